@@ -29,7 +29,7 @@
 #define CLAIM_TAKES_NS 400000000ull
 /* A client sends for so long before the reset reaches it. If it still sends later, that reset was
  * lost, or a filter here drops them all: then the agent has to send one. */
-#define ANSWER_TAKES_NS 500000000ull
+#define ANSWER_TAKES_NS 700000000ull
 
 struct lost_client {
 	__u64 asked_ns;	/* when `seq` was flooded first */
@@ -37,7 +37,7 @@ struct lost_client {
 	__u16 owner;	/* or XG_HOST_UNOWNED */
 	__u8 loss;	/* which of its owner's: XG_OWNER_LOSS */
 	__u8 has_data;	/* `seq` is of a segment with data */
-	__u64 answered_ns;	/* when the stack here got a segment first, or 0 */
+	__u64 answered_ns;	/* when the stack here got a segment first, or the agent last; or 0 */
 };
 
 /* Exact, and not a memory in which flows overwrite each other: of two such clients that repeat
@@ -90,7 +90,7 @@ __noinline int lacks_data(struct xdp_md *ctx, const struct xg_packet *packet)
 
 /* The stack here gets its segment, and resets the client. */
 static __always_inline void answer(struct lost_client *client, const struct xg_packet *packet,
-				   __u16 slot, __u64 hash)
+				   __u16 slot)
 {
 	struct xg_event event = { .kind = XG_EVENT_TOLD };
 	__u64 now = bpf_ktime_get_ns();
@@ -103,9 +103,9 @@ static __always_inline void answer(struct lost_client *client, const struct xg_p
 		if (client->owner != XG_HOST_UNOWNED)
 			count_waiting(client->owner, -1);
 	} else if (now - client->answered_ns > ANSWER_TAKES_NS) {
+		client->answered_ns = now;
 		tell_agent(packet, XG_EVENT_MISS, slot, 1, 0);
 	}
-	lend(packet, hash);
 }
 
 /* Of a session that no table has: has this segment been flooded for long enough? */
@@ -120,7 +120,7 @@ __noinline int is_unserved(struct xdp_md *ctx, const struct xg_packet *packet, _
 	    bpf_ktime_get_ns() - client->asked_ns < UNSERVED_NS(cfg) ||
 	    lacks_data(ctx, packet))
 		return 0;
-	answer(client, packet, slot, hash);
+	answer(client, packet, slot);
 	return 1;
 }
 
@@ -153,6 +153,22 @@ static __always_inline void note_first(const struct xg_packet *packet, const str
 	bpf_map_update_elem(&lost_clients, &hash, &first, BPF_ANY);
 	if (packet->protocol == XG_PROTO_TCP)
 		tell_agent(packet, XG_EVENT_WAITS, slot, found->owner, 0);
+}
+
+/* Another host has flooded a segment that this kernel does not know. If its session is lost, that
+ * host resets the client, and the agent here need not tickle it. Not static, so that the verifier
+ * checks it once. */
+__noinline int note_others_flood(const struct xg_packet *packet, __u32 slot)
+{
+	struct found found = {};
+
+	if (!packet || packet->protocol != XG_PROTO_TCP)
+		return 0;
+	locate_session(packet, slot, &found);
+	find_session(packet, slot, &found);
+	if (found.lost && remember(found.hash, OF_WAITING) <= RECENT_SEEN)
+		tell_agent(packet, XG_EVENT_WAITS_THERE, slot, found.owner, 0);
+	return 0;
 }
 
 /* Only data shows whether a client is served: new data says that it is. The agent needs the number
@@ -221,7 +237,7 @@ __noinline int judge_lost(struct xdp_md *ctx, const struct xg_packet *packet,
 		return within_budget(cfg, XG_BUDGET_SEEN) ? LOST_FLOOD : LOST_OVER_BUDGET;
 	if (fate == XG_OWNER_WAITS)
 		return LOST_WAITS;
-	answer(client, packet, slot, hash);
+	answer(client, packet, slot);
 	return LOST_ANSWER;
 }
 

@@ -133,6 +133,7 @@ enum xg_event_kind {
 	XG_EVENT_GOES_ON = 18,		/* its client repeated data, and now sends the next */
 	XG_EVENT_UNHEARD = 19,		/* its client strays, and acknowledges nothing */
 	XG_EVENT_WAITS = 20,		/* the first one of a session that `host` lost */
+	XG_EVENT_WAITS_THERE = 21,	/* likewise, but another host got it, and flooded it */
 };
 
 /* How a socket of a service ended, as far as the kernel tells. */

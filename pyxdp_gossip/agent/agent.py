@@ -152,12 +152,7 @@ class Agent:
             self._datagrams = DatagramSessions(answered, self._services, gossip.idle_timeout_s)
             self._unheard_clients = UnheardClients(self._services, self._client_packets.tickle)
             self._kernel = KernelEvents(
-                plane,
-                self._ownership,
-                tcp,
-                self._datagrams,
-                self._unheard_clients,
-                self._waiting.reminders,
+                plane, self._ownership, tcp, self._datagrams, self._unheard_clients, self._waiting
             )
             stack.callback(self._kernel.close)
             self._interfaces = [

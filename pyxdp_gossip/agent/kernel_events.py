@@ -11,9 +11,9 @@ from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.agent import kernel_questions
 from pyxdp_gossip.agent.datagram_sessions import DatagramSessions
 from pyxdp_gossip.agent.in_turn import InTurn
-from pyxdp_gossip.agent.reminders import Reminders
 from pyxdp_gossip.agent.tracked_sessions import TrackedSessions
 from pyxdp_gossip.agent.unheard_clients import UnheardClients
+from pyxdp_gossip.agent.waiting_clients import WaitingClients
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.settings import EVENTS_A_READ
 from pyxdp_gossip.errors import HostError
@@ -46,7 +46,7 @@ class KernelEvents:
         services: TCP services, (VIP, port) to slot.
         datagrams: takes the claims of UDP, whose end nothing reports.
         unheard: takes the clients that acknowledge nothing.
-        reminders: takes the clients of lost sessions.
+        waiting: takes the clients of lost sessions.
 
     Attributes:
         behind_nat: slots of services that had sessions of which connection tracking tells.
@@ -60,12 +60,12 @@ class KernelEvents:
         services: Mapping[tuple[Address, int], int],
         datagrams: DatagramSessions,
         unheard: UnheardClients,
-        reminders: Reminders,
+        waiting: WaitingClients,
     ) -> None:
         self._dataplane = dataplane
         self._datagrams = datagrams
         self._unheard_clients = unheard
-        self._reminders = reminders
+        self._waiting = waiting
         self._log = log
         self._services = services
         self._slots = frozenset(services.values())
@@ -120,7 +120,9 @@ class KernelEvents:
         if EventKind.UNHEARD in by_kind:
             self._unheard_clients.timed_out(by_kind[EventKind.UNHEARD], now)
         if EventKind.WAITS in by_kind:
-            self._reminders.add(by_kind[EventKind.WAITS], now)
+            self._waiting.arrived_here(by_kind[EventKind.WAITS], now)
+        if EventKind.WAITS_THERE in by_kind:
+            self._waiting.arrived_elsewhere(by_kind[EventKind.WAITS_THERE])
         if EventKind.MISDIRECTED in by_kind:
             yield Misdirected(by_kind[EventKind.MISDIRECTED])
         if EventKind.PATH in by_kind:

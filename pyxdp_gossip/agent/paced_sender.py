@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
+from itertools import islice
 from typing import Final
 
 from pyxdp_gossip.agent.client_packets import ClientPackets
@@ -15,22 +15,46 @@ from pyxdp_gossip.agent.reminders import Due
 from pyxdp_gossip.agent.tickler import Tickles
 from pyxdp_gossip.gossip.records import EVENT
 
-TICKLES_PER_S: Final = 2000
-"""Clients of a round, by all hosts together. Each costs up to 14 packets, and would never be told
-without the round. A faster one delays the clients that do send, on hosts that are busy already."""
+TICKLES_PER_S: Final = 10_000
+"""Clients of a round, by all hosts together: 25 Mbit/s of IPv4. All may answer to one host, whose
+floods then take a fifth of the default `flood_rate_pps`."""
+TICKLES_SHARE: Final = 0.05
+"""Of a processor, at most. Clients that only wait would never be reset without a round, so it must
+not delay the clients that do send."""
 REMINDERS_PER_S: Final = 40_000  # clients; two or three packets each
 BURST: Final = 16  # clients at a time: up to 64 packets, a quarter of a small RX ring
 KEY_BYTES: Final = {4: 8, 6: 24}
 
-Burst = tuple[Callable[[], object], float]
-"""What sends it, and the seconds until the next one."""
+Job = Iterator[float]
+"""Each step sends a burst, and yields the seconds until the next one."""
+
+
+def tickle_job(packets: ClientPackets, tickles: Tickles) -> Job:
+    """A round of tickles."""
+    count = BURST * tickles.shares
+    for family, keys in tickles.keys.items():
+        wanted = (key for key in _parts(keys, KEY_BYTES[family]) if key not in tickles.arrived)
+        while burst := b"".join(islice(wanted, count)):
+            began = time.thread_time()
+            packets.tickle_all(family, burst, tickles.services, tickles.share, tickles.shares)
+            yield max(count / TICKLES_PER_S, (time.thread_time() - began) / TICKLES_SHARE)
+
+
+def reminder_job(packets: ClientPackets, due: Due, services: bytes) -> Job:
+    """The reminders that are due; `services` is of `tcp_rows()`."""
+    for send, records in (
+        (packets.tickle_known, due.to_answer),
+        (packets.hasten_many, due.to_repeat),
+    ):
+        for burst in _parts(records, BURST * EVENT.size):
+            send(burst, services)
+            yield BURST / REMINDERS_PER_S
 
 
 class PacedSender:
     """One job at a time."""
 
-    def __init__(self, packets: ClientPackets) -> None:
-        self._packets = packets
+    def __init__(self) -> None:
         self._thread: threading.Thread | None = None
         self._ends = threading.Event()
 
@@ -39,40 +63,19 @@ class PacedSender:
         """Whether the last job goes on; the next one must wait until it has ended."""
         return self._thread is not None and self._thread.is_alive()
 
-    def tickle(self, tickles: Tickles) -> None:
-        """Begin a round of tickles."""
-        self._begin(self._tickles(tickles))
-
-    def remind(self, due: Due, services: bytes) -> None:
-        """Begin to remind clients; `services` is of `tcp_rows()`."""
-        self._begin(self._reminders(due, services))
-
-    def _tickles(self, tickles: Tickles) -> Iterator[Burst]:
-        count = BURST * tickles.shares
-        whose = tickles.services, tickles.share, tickles.shares
-        for family, keys in tickles.keys.items():
-            for part in _parts(keys, count * KEY_BYTES[family]):
-                yield partial(self._packets.tickle_all, family, part, *whose), count / TICKLES_PER_S
-
-    def _reminders(self, due: Due, services: bytes) -> Iterator[Burst]:
-        for part in _parts(due.to_answer, BURST * EVENT.size):
-            yield partial(self._packets.tickle_known, part, services), BURST / REMINDERS_PER_S
-        for part in _parts(due.to_repeat, BURST * EVENT.size):
-            yield partial(self._packets.hasten_many, part, services), BURST / REMINDERS_PER_S
-
-    def _begin(self, bursts: Iterable[Burst]) -> None:
-        thread = threading.Thread(target=self._run, args=(bursts,), name="xg-tickles", daemon=True)
+    def begin(self, job: Job) -> None:
+        """Starts the thread."""
+        thread = threading.Thread(target=self._run, args=(job,), name="xg-tickles", daemon=True)
         with suppress(RuntimeError):  # a limit of tasks: the clients wait until they send again
             thread.start()
             self._thread = thread
 
-    def _run(self, bursts: Iterable[Burst]) -> None:
+    def _run(self, job: Job) -> None:
         next_at = time.monotonic()
-        for send, pause in bursts:
+        for pause in job:
+            next_at = max(next_at, time.monotonic() - pause) + pause
             if self._ends.wait(max(0, next_at - time.monotonic())):
                 return
-            send()
-            next_at = max(next_at, time.monotonic() - pause) + pause
 
     def close(self) -> None:
         """Ends the job, and waits for its thread."""

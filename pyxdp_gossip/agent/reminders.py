@@ -17,11 +17,11 @@ from pyxdp_gossip.gossip.lost_hosts import KEPT
 from pyxdp_gossip.gossip.records import each_record, host_in
 from pyxdp_gossip.units import NS_PER_MS
 
-PAUSES: Final = (600 * NS_PER_MS, 600 * NS_PER_MS, 1700 * NS_PER_MS)
+PAUSES: Final = (600 * NS_PER_MS, 1000 * NS_PER_MS)
 """Before each reminder. The program waits 400 ms for another host's claim, and Linux answers a
-tickle once in 500 ms. The second reminder makes up for a lost one. The third is for a firewall of
-this host that drops the stack's reset: after 2.2 s (`lend()` of csrc/bpf/taken.h) the program
-reports the client again, and the agent sends the reset."""
+tickle once in 500 ms. The second reminder makes up for a lost one, and for a firewall of this host
+that drops the stack's reset: the program reports a client that answers 700 ms after its reset, and
+the agent sends another one."""
 GRACE: Final = 300 * NS_PER_MS
 """After the silence, which counts from a host's last heartbeat and not from its failure."""
 

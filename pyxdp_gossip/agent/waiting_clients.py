@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from pyxdp_gossip._native import SessionTable
 from pyxdp_gossip.agent.client_packets import ClientPackets, tcp_rows
-from pyxdp_gossip.agent.paced_sender import PacedSender
+from pyxdp_gossip.agent.paced_sender import PacedSender, reminder_job, tickle_job
 from pyxdp_gossip.agent.reminders import Reminders
 from pyxdp_gossip.agent.tickler import Tickler
 from pyxdp_gossip.config.config import Config
@@ -23,9 +23,6 @@ class WaitingClients:
     Args:
         tables: 4 and 6 → session table.
         services: by slot; they grow.
-
-    Attributes:
-        reminders: takes the clients that the XDP program reports.
     """
 
     def __init__(
@@ -38,9 +35,9 @@ class WaitingClients:
         self._services = services
         self._packets = packets
         self._tickler = Tickler(config.host.id, tables)
-        self.reminders = Reminders(config.dataplane.silence_s * NS_PER_S)
-        self._tickle_sender = PacedSender(packets)
-        self._reminder_sender = PacedSender(packets)
+        self._reminders = Reminders(config.dataplane.silence_s * NS_PER_S)
+        self._tickle_sender = PacedSender()
+        self._reminder_sender = PacedSender()
 
     def close(self) -> None:
         """Stops sending."""
@@ -56,14 +53,22 @@ class WaitingClients:
 
     def lost(self, event: SessionsLost, now: int) -> None:
         """The fate of a host's clients was decided."""
-        self.reminders.lost(event.host, event.fate, now)
-        if event.was_dead:
-            self._tickler.lost(event.host, event.fate, now)
+        self._reminders.lost(event.host, event.fate, now)
+        self._tickler.lost(event, now)
+
+    def arrived_here(self, records: bytes, now: int) -> None:
+        """Take in struct xg_event records of kind WAITS."""
+        self._reminders.add(records, now)
+        self._tickler.arrived(records)
+
+    def arrived_elsewhere(self, records: bytes) -> None:
+        """Take in struct xg_event records of kind WAITS_THERE."""
+        self._tickler.arrived(records)
 
     def try_again(self, event: TryAgain) -> None:
         """These clients should repeat what they sent."""
         if event.are_many:
-            self.reminders.add_unowned(event.records)
+            self._reminders.add_unowned(event.records)
         else:
             self._packets.hasten(event.records, self._services)
 
@@ -73,6 +78,6 @@ class WaitingClients:
         if not self._tickle_sender.is_busy and (
             tickles := self._tickler.next_round(helpers, self._services, now)
         ):
-            self._tickle_sender.tickle(tickles)
-        if not self._reminder_sender.is_busy and (due := self.reminders.take_due(now)):
-            self._reminder_sender.remind(due, tcp_rows(self._services))
+            self._tickle_sender.begin(tickle_job(self._packets, tickles))
+        if not self._reminder_sender.is_busy and (due := self._reminders.take_due(now)):
+            self._reminder_sender.begin(reminder_job(self._packets, due, tcp_rows(self._services)))

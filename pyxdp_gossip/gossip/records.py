@@ -43,6 +43,7 @@ class EventKind(IntEnum):
     GOES_ON = 18
     UNHEARD = 19
     WAITS = 20
+    WAITS_THERE = 21
 
 
 class End(IntEnum):

@@ -71,6 +71,7 @@ EVENT_KINDS: Final = {
     17: "REPEATED_THERE",
     18: "GOES_ON",
     20: "WAITS",
+    21: "WAITS_THERE",
 }
 EVENTS_MAX: Final = 4096
 CLOCK_MONOTONIC_COARSE: Final = 6  # linux/time.h; not in the time module

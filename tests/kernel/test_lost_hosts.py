@@ -14,6 +14,7 @@ from pyxdp_gossip._native import DOUBT, OVER, WAITS
 from pyxdp_gossip.dataplane.missed_sessions import keep
 from pyxdp_gossip.gossip.records import EventKind, unpack_records
 from tests.golden import ethernet, ip, tcp
+from tests.golden_tunnel import flooded
 from tests.golden_world import CLIENTS, PEER, State
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.model import Entry
@@ -21,7 +22,7 @@ from tests.model import Entry
 CLAIM_TAKES_NS = 400_000_000  # of csrc/bpf/lost.h
 SILENCE_S = 1
 LATER_SEQ = 16_000_000  # a second later, by Linux's clock of initial sequence numbers
-ANSWER_TAKES_S = 0.51  # then the agent finds out why the client still sends
+ANSWER_TAKES_S = 0.71  # then the agent finds out why the client still sends
 
 _ports = itertools.count(51_000)
 Send = Callable[..., str]
@@ -38,13 +39,19 @@ def send(host: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Send]:
     host.packet_events()
 
     def sent(
-        data: bytes = b"data", *, seq: int = 7, flags: str = "PA", is_known: bool = True
+        data: bytes = b"data",
+        *,
+        seq: int = 7,
+        flags: str = "PA",
+        is_known: bool = True,
+        is_flood: bool = False,
     ) -> str:
         if not is_known:
             host.remove(CLIENTS[family], port, TCP_SLOTS[family])
         segment = tcp(State.ABSENT, flags, sport=port)
         segment.seq = seq
-        return host.run(bytes(ethernet() / ip(family) / segment / Raw(data))).ending
+        packet = ip(family) / segment / Raw(data)
+        return host.run(flooded(packet) if is_flood else bytes(ethernet() / packet)).ending
 
     host.remembers_misses = True
     yield sent
@@ -85,8 +92,19 @@ def test_after_the_silence_the_stack_here_answers_a_client_that_was_flooded(
     assert host.plane.owners.waiting(PEER) == 0
     assert [event.kind for event in host.packet_events()] == ["WAITS"]
     time.sleep(ANSWER_TAKES_S)
-    assert send() == "passed_lost"  # that reset was lost, or something here drops all
+    assert [send(), send()] == ["passed_lost"] * 2  # the reset was lost, or a filter drops all
     assert [event.kind for event in host.packet_events()] == ["MISS"]
+
+
+def test_another_hosts_flood_shows_that_a_lost_client_has_arrived_there(
+    host: HostUnderTest, send: Send
+) -> None:
+    assert send(is_flood=True) == "flood_unknown"
+    assert host.packet_events() == []
+    lose(host, WAITS)
+    assert [send(is_flood=True) for _ in range(3)] == ["flood_unknown"] * 3
+    assert [(one.kind, one.host) for one in host.packet_events()] == [("WAITS_THERE", PEER)]
+    assert host.plane.owners.waiting(PEER) == 0
 
 
 def test_a_new_session_of_the_same_client_opens_here(host: HostUnderTest, send: Send) -> None:

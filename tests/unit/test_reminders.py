@@ -22,27 +22,27 @@ def due(reminders: Reminders, since_ms: int, until_ms: int) -> dict[int, Due]:
     return {ms: one for ms, one in found.items() if one}
 
 
-def test_a_client_is_reminded_three_times_when_the_silence_is_over() -> None:
+def test_a_client_is_reminded_twice_when_the_silence_is_over() -> None:
     reminders = Reminders(SILENCE_NS)
     reminders.lost(3, WAITS, 0)
     reminders.add(waits(1), 0)
     assert due(reminders, 0, 2000) == {}
     reminders.lost(3, OVER, 2 * NS_PER_S)
-    assert due(reminders, 2000, 9000) == dict.fromkeys((2300, 2900, 4600), Due(waits(1), b""))
+    assert due(reminders, 2000, 9000) == dict.fromkeys((2300, 3300), Due(waits(1), b""))
 
 
 def test_one_that_arrives_later_is_reminded_when_no_host_has_claimed_it() -> None:
     reminders = Reminders(SILENCE_NS)
     reminders.lost(3, OVER, 0)
     reminders.add(waits(1), 13 * NS_PER_S)
-    assert list(due(reminders, 13_000, 20_000)) == [13_600, 14_200, 15_900]
+    assert list(due(reminders, 13_000, 20_000)) == [13_600, 14_600]
 
 
 def test_in_doubt_it_is_to_repeat_its_data_after_half_the_silence() -> None:
     reminders = Reminders(SILENCE_NS)
     reminders.lost(3, DOUBT, 0)
     reminders.add(waits(1), 0)
-    assert due(reminders, 0, 9000) == dict.fromkeys((1500, 2100, 3800), Due(b"", waits(1)))
+    assert due(reminders, 0, 9000) == dict.fromkeys((1500, 2500), Due(b"", waits(1)))
 
 
 def test_each_client_follows_the_fate_of_its_own_host() -> None:

@@ -38,7 +38,7 @@ enum state { CLOSED, CONNECTING, IDLE, WAITING };
 
 struct client {
 	int fd;
-	uint32_t due_ms, needed_ms;	/* when it acts next; since when it needs an answer */
+	uint32_t needed_ms;	/* since when it needs an answer */
 	uint32_t served_ms, told_ms, present_told_ms;
 	uint16_t opened, broken, answers, left;	/* `left`: bytes of the answer's body */
 	uint8_t state, newlines, resets;
@@ -51,6 +51,7 @@ struct client {
 };
 
 static struct client *clients;
+static uint32_t *due_ms;	/* when each acts next; apart, because each turn reads all of them */
 static int count, first, total, body, poller, undone;
 static uint32_t pause_ms;
 static struct sockaddr_storage vip, *sources;
@@ -68,7 +69,7 @@ static uint32_t now_ms(void)
 
 static void act_in(int i, uint32_t delay_ms)
 {
-	clients[i].due_ms = now_ms() + delay_ms;
+	due_ms[i] = now_ms() + delay_ms;
 }
 
 static uint32_t max(uint32_t one, uint32_t other)
@@ -171,7 +172,7 @@ static void act(int i)
 		finish_wait(i, LIMIT_MS);
 		return;
 	}
-	c->due_ms = c->needed_ms + LIMIT_MS;
+	due_ms[i] = c->needed_ms + LIMIT_MS;
 	if (c->state == CLOSED)
 		open_next(i);
 	else if (c->state == IDLE)
@@ -261,7 +262,7 @@ static void run_until_done(void)
 			continue;
 		looked_ms = now_ms();
 		for (int i = 0; i < count; i++)
-			if ((int32_t)(clients[i].due_ms - looked_ms) <= 0)
+			if ((int32_t)(due_ms[i] - looked_ms) <= 0)
 				act(i);
 	}
 }
@@ -282,6 +283,7 @@ int main(int argc, char **argv)
 	source_count = argc - 9;
 	sources = calloc((size_t)source_count, sizeof(*sources));
 	clients = calloc((size_t)count, sizeof(*clients));
+	due_ms = calloc((size_t)count, sizeof(*due_ms));
 	for (int i = 0; i < source_count; i++)
 		read_address(argv[9 + i], &sources[i], 0);
 	srandom((unsigned int)first);
