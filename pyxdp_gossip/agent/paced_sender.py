@@ -19,8 +19,9 @@ TICKLES_PER_S: Final = 10_000
 """Clients of a round, by all hosts together: 25 Mbit/s of IPv4. All may answer to one host, whose
 floods then take a fifth of the default `flood_rate_pps`."""
 TICKLES_SHARE: Final = 0.05
-"""Of a processor, at most. Clients that only wait would never be reset without a round, so it must
-not delay the clients that do send."""
+"""Of the time, at most, that a host spends sending them: a busy host sends more slowly. Clients
+that only wait would never be reset without a round, so it must not delay those that do send."""
+TICKLES_PAUSE_MAX_S: Final = 0.1  # a host that stood still for a moment goes on at once
 REMINDERS_PER_S: Final = 40_000  # clients; two or three packets each
 BURST: Final = 16  # clients at a time: up to 64 packets, a quarter of a small RX ring
 KEY_BYTES: Final = {4: 8, 6: 24}
@@ -35,9 +36,10 @@ def tickle_job(packets: ClientPackets, tickles: Tickles) -> Job:
     for family, keys in tickles.keys.items():
         wanted = (key for key in _parts(keys, KEY_BYTES[family]) if key not in tickles.arrived)
         while burst := b"".join(islice(wanted, count)):
-            began = time.thread_time()
+            began = time.monotonic()
             packets.tickle_all(family, burst, tickles.services, tickles.share, tickles.shares)
-            yield max(count / TICKLES_PER_S, (time.thread_time() - began) / TICKLES_SHARE)
+            pause = min((time.monotonic() - began) / TICKLES_SHARE, TICKLES_PAUSE_MAX_S)
+            yield max(pause, count / TICKLES_PER_S)
 
 
 def reminder_job(packets: ClientPackets, due: Due, services: bytes) -> Job:

@@ -4,11 +4,12 @@
 from __future__ import annotations
 
 import itertools
-import time
+from types import SimpleNamespace
 
 import pytest
 
-from pyxdp_gossip.agent.paced_sender import BURST, TICKLES_PER_S, TICKLES_SHARE, tickle_job
+from pyxdp_gossip.agent import paced_sender
+from pyxdp_gossip.agent.paced_sender import BURST, tickle_job
 from pyxdp_gossip.agent.tickler import Tickles
 
 KEYS = [number.to_bytes(8, "big") for number in range(100_000)]
@@ -40,11 +41,12 @@ def test_clients_that_arrive_before_their_turn_are_left_out() -> None:
 
 @pytest.mark.parametrize(
     ("burst_takes_s", "pause_s"),
-    [(0, BURST * HOSTS / TICKLES_PER_S), (0.01, 0.01 / TICKLES_SHARE)],
-    ids=["by the rate", "by processor time"],
+    [(0, 0.0048), (0.002, 0.04), (3, 0.1)],
+    ids=["an idle host", "a busy host", "a host that stood still"],
 )
-def test_the_slower_of_two_limits_sets_the_pace(
+def test_a_busy_host_tickles_more_slowly(
     monkeypatch: pytest.MonkeyPatch, burst_takes_s: float, pause_s: float
 ) -> None:
-    monkeypatch.setattr(time, "thread_time", itertools.count(0, burst_takes_s).__next__)
+    clock = SimpleNamespace(monotonic=itertools.count(0, burst_takes_s).__next__)
+    monkeypatch.setattr(paced_sender, "time", clock)
     assert next(tickle_job(Packets(), round_of(set()))) == pytest.approx(pause_s)

@@ -25,7 +25,7 @@ from tests.box.situations.situation import Clients
 
 SOURCE: Final = Path(__file__).with_name("many_clients.c")
 EACH: Final = 16_000  # clients a process
-OPENED_PER_S: Final = 6000  # by all processes; nginx accepts as many beside the agents
+OPENED_PER_S: Final = 6000  # by all processes, at most
 ADDRESSES: Final = 32  # 60,000 ports each
 SOURCES: Final = {
     4: [f"203.0.113.{128 + number}" for number in range(ADDRESSES)],

@@ -5,9 +5,9 @@
  *   many_clients VIP PORT BODY FIRST COUNT TOTAL PAUSE_MS RATE ADDRESS...
  *
  * It has the clients FIRST to FIRST + COUNT of TOTAL. Each asks again PAUSE_MS to 2 * PAUSE_MS
- * after an answer of BODY bytes. RATE connections open a second. Prints "ready" once each client
- * had an answer or gave up, and measures from then on. After a line on standard input each asks
- * once more, and a line comes for each:
+ * after an answer of BODY bytes. At most RATE connections open a second. Prints "ready" once each
+ * client had an answer, and measures from then on. After a line on standard input each asks once
+ * more, and a line comes for each:
  *
  *   SERVED_MS TOLD_MS BROKEN ANSWERS [OWNER@MS ...]	longest waits; resets, by CLOCK_MONOTONIC
  */
@@ -31,6 +31,7 @@
 #define FIRST_PORT 2000
 #define PORTS 60000
 #define TURN_MS 10	/* between two looks at all clients */
+#define OPENING_MAX 64	/* first requests under way: a busy machine gets them more slowly */
 #define RESETS 4	/* that are kept of each client */
 #define NOBODY -1
 
@@ -52,7 +53,7 @@ struct client {
 
 static struct client *clients;
 static uint32_t *due_ms;	/* when each acts next; apart, because each turn reads all of them */
-static int count, first, total, body, poller, undone;
+static int count, first, total, body, poller, undone, opening;
 static uint32_t pause_ms;
 static struct sockaddr_storage vip, *sources;
 static socklen_t address_len;
@@ -92,6 +93,10 @@ static void finish_wait(int i, uint32_t waited_ms)
 	c->served_ms = max(c->served_ms, waited_ms);
 	c->told_ms = max(c->told_ms, c->is_told ? c->present_told_ms : waited_ms);
 	c->needs = false;
+	if (!c->answers) {	/* it would be missing in the play */
+		fprintf(stderr, "a client had no answer to its first request\n");
+		exit(1);
+	}
 	undone -= !c->is_done;
 	c->is_done = true;
 	act_in(i, pause_ms + (uint32_t)random() % pause_ms);
@@ -163,6 +168,9 @@ static void act(int i)
 	uint32_t now = now_ms();
 
 	if (!c->needs) {
+		if (!c->answers && opening >= OPENING_MAX)
+			return;
+		opening += !c->answers;
 		c->needs = true;
 		c->is_told = false;
 		c->needed_ms = now;
@@ -195,7 +203,7 @@ static void read_answer(int i, const char *data, ssize_t len)
 	if (c->newlines < 2 || c->left)
 		return;
 	c->state = IDLE;
-	c->answers++;
+	opening -= !c->answers++;
 	finish_wait(i, now_ms() - c->needed_ms);
 }
 
@@ -271,7 +279,6 @@ int main(int argc, char **argv)
 {
 	struct epoll_event input = { .events = EPOLLIN, .data.u32 = (uint32_t)NOBODY };
 	const struct linger reset = { .l_onoff = 1 };
-	int served = 0;
 	char line[16];
 	double rate;
 
@@ -297,13 +304,8 @@ int main(int argc, char **argv)
 	for (int i = 0; i < count; i++) {	/* what came before was the opening */
 		struct client *c = &clients[i];
 
-		served += c->answers > 0;
 		c->served_ms = c->told_ms = 0;
 		c->broken = c->resets = 0;
-	}
-	if (served < count / 2) {
-		fprintf(stderr, "only %d of %d clients had an answer at first\n", served, count);
-		return 1;
 	}
 	puts("ready");
 	fflush(stdout);

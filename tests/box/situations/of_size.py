@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -56,6 +57,7 @@ def orphans() -> int:
 
 
 LINK: Final = "tbf rate 60mbit burst 15kb limit 64mb"
+MASK_BITS: Final = 32  # a longer mask of processors needs commas
 
 
 def links_have_queues(stage: Stage) -> None:
@@ -67,6 +69,17 @@ def links_have_queues(stage: Stage) -> None:
         ends = ((box.host_namespace(host), "eth0"), (box.router_namespace(), names.host_port(host)))
         for namespace, device in ends:
             box.run_in(namespace, ["sh", "-ec", f"tc qdisc replace dev {device} root {LINK}"])
+
+
+def clients_use_all_processors(stage: Stage) -> None:
+    """Both ends of the clients' link spread its packets, as a network card does (RPS). Otherwise
+    one processor gets all the strays of a failure, and its backlog overflows."""
+    box, mask = stage.box, f"{(1 << min(os.cpu_count() or 1, MASK_BITS)) - 1:x}"
+    ends = ((box.client_namespace(1), "eth0"), (box.router_namespace(), names.client_port(1)))
+    for namespace, device in ends:
+        setting = f"/sys/class/net/{device}/queues/rx-0/rps_cpus"
+        script = f"mount -t sysfs sysfs /sys; echo {mask} > {setting}"
+        box.run_in(namespace, ["unshare", "--mount", "sh", "-ec", script])
 
 
 def of_size(
@@ -82,7 +95,12 @@ def of_size(
         sentence,
         events,
         clients=(clients,),
-        before=(earlier_sockets_are_gone, clients_have_addresses, links_have_queues),
+        before=(
+            earlier_sockets_are_gone,
+            clients_have_addresses,
+            links_have_queues,
+            clients_use_all_processors,
+        ),
         box={"workers": WORKERS, **more.pop("box", {})},
         settings={"table": TABLE, **more.pop("settings", {})},
         settle_s=10,
