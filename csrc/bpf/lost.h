@@ -36,7 +36,10 @@ struct lost_client {
 	__u32 seq;
 	__u16 owner;	/* or XG_HOST_UNOWNED */
 	__u8 loss;	/* which of its owner's: XG_OWNER_LOSS */
-	__u8 has_data;	/* `seq` is of a segment with data */
+	union {
+		__u8 has_data;	/* `seq` is of a segment with data */
+		__u8 is_repeated;	/* of XG_HOST_UNOWNED: it was flooded again */
+	};
 	__u64 answered_ns;	/* when the stack here got a segment first, or the agent last; or 0 */
 };
 
@@ -124,20 +127,25 @@ __noinline int is_unserved(struct xdp_md *ctx, const struct xg_packet *packet, _
 	return 1;
 }
 
-/* It is flooded now. */
-static __always_inline void note_miss(struct xdp_md *ctx, const struct xg_packet *packet,
-				      __u64 hash)
+/* It is flooded now. True: it is data that was flooded twice before, so the agent knows that its
+ * client repeats it. */
+static __always_inline int note_miss(struct xdp_md *ctx, const struct xg_packet *packet, __u64 hash)
 {
 	struct lost_client *client, miss = { .owner = XG_HOST_UNOWNED };
+	int was_repeated;
 
 	if (lacks_data(ctx, packet))
-		return;
+		return 0;
 	client = bpf_map_lookup_elem(&lost_clients, &hash);
-	if (client && client->owner == XG_HOST_UNOWNED && client->seq == packet->seq)
-		return;
+	if (client && client->owner == XG_HOST_UNOWNED && client->seq == packet->seq) {
+		was_repeated = client->is_repeated;
+		client->is_repeated = 1;
+		return was_repeated;
+	}
 	miss.asked_ns = bpf_ktime_get_ns();
 	miss.seq = packet->seq;
 	bpf_map_update_elem(&lost_clients, &hash, &miss, BPF_ANY);
+	return 0;
 }
 
 /* The first packet of a lost session is flooded now. */

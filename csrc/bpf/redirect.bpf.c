@@ -119,11 +119,12 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 		return XG_COUNT_passed_unowned;
 	if (!within_budget(cfg, is_new ? XG_BUDGET_NEW : XG_BUDGET_SEEN))
 		return is_new ? XG_COUNT_miss_over_budget_new : XG_COUNT_miss_over_budget_seen;
+	if (!found->lost &&
+	    (cfg->flood_template != XG_NO_TEMPLATE || cfg->flood_copies || cfg->relay_count) &&
+	    note_miss(ctx, packet, hash))
+		return flood(ctx, cfg, packet, mark);
 	if (seen <= RECENT_SEEN && !(packet->tcp_flags & XG_TCP_RST))	/* it needs no answer */
 		tell_agent(packet, XG_EVENT_MISS, service->slot, lacks_data(ctx, packet), 0);
-	if (!found->lost &&
-	    (cfg->flood_template != XG_NO_TEMPLATE || cfg->flood_copies || cfg->relay_count))
-		note_miss(ctx, packet, hash);
 	return flood(ctx, cfg, packet, mark);
 }
 

@@ -7,6 +7,7 @@
 
 #include <netinet/in.h>
 #include <netinet/ip6.h>
+#include <stddef.h>
 #include <sys/socket.h>
 
 #include "packet/services.h"
@@ -47,6 +48,13 @@ __u8 *xg_burst_add(struct xg_client_burst *burst, const struct xg_service *servi
 
 /* Sends what was added; what the kernel refuses is lost. */
 void xg_burst_send(struct xg_client_burst *burst);
+
+/* The row of a slot, among `count`. NULL: its clients are left alone. */
+static inline const struct xg_service *xg_service_in(const struct xg_service *rows, __u32 count,
+						     __u16 slot)
+{
+	return slot < count && rows[slot].port_be ? &rows[slot] : NULL;
+}
 
 /* The VIP of a service, network bytes of `address_len`. */
 static inline const void *xg_vip(const struct xg_service *service, size_t address_len)

@@ -62,13 +62,11 @@ static void send_once(const struct xg_hasten *h, const struct xg_event *events, 
 	__u8 message[XG_BURST_PAYLOAD];
 
 	for (const struct xg_event *event = events; event < events + count; event++) {
-		const struct xg_service *service;
+		const struct xg_service *service =
+			xg_service_in(h->services, h->service_count, event->slot);
 		size_t len;
 
-		if (event->family != h->family || event->slot >= h->service_count)
-			continue;
-		service = &h->services[event->slot];
-		if (!service->port_be)
+		if (!service || event->family != h->family)
 			continue;
 		len = write_error(message, service, event, address_len);
 		memcpy(xg_burst_add(burst, service, event->address, address_len, protocol, len),

@@ -30,12 +30,6 @@ static __u32 crc32(const __u8 *data, size_t len)
 	return ~crc;
 }
 
-/* NULL: its clients are left alone. */
-static const struct xg_service *service_of(const struct xg_tickle *t, __u16 slot)
-{
-	return slot < t->service_count && t->services[slot].port_be ? &t->services[slot] : NULL;
-}
-
 static void add_segment(struct xg_client_burst *burst, const struct xg_service *service,
 			const void *client, size_t address_len, __u16 port_be, __u32 seq, __u32 ack)
 {
@@ -66,7 +60,7 @@ __u32 xg_tickle_send(const struct xg_tickle *t, const void *keys, __u32 count)
 
 		memcpy(&port_be, key + address_len, sizeof(port_be));
 		memcpy(&slot, key + address_len + sizeof(port_be), sizeof(slot));
-		service = service_of(t, slot);
+		service = xg_service_in(t->services, t->service_count, slot);
 		if (!service || crc32(key, key_len) % t->shares != t->share)
 			continue;
 		for (int i = 0; i < XG_TICKLE_SEGMENTS; i++)
@@ -86,7 +80,8 @@ void xg_tickle_send_known(const struct xg_tickle *t, const struct xg_event *even
 	burst.fd = t->fd;
 	burst.count = 0;
 	for (const struct xg_event *event = events; event < events + count; event++) {
-		const struct xg_service *service = service_of(t, event->slot);
+		const struct xg_service *service =
+			xg_service_in(t->services, t->service_count, event->slot);
 
 		if (service && event->family == t->family)
 			add_segment(&burst, service, event->address, address_len, event->port_be,

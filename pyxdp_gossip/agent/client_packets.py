@@ -91,8 +91,7 @@ class ClientPackets:
     def ask(self, record: bytes, services: Mapping[int, Service]) -> None:
         """Have one client say where its session stands, after `end`: a reset with the number of an
         acknowledgement that is not its last is dropped without a word (RFC 5961 section 3.2)."""
-        last = EventRecord.unpack(record)
-        self.tickle(services[last.slot], last.client, last.client_port)
+        self.tickle_known(*_with_its_row(record, services))
 
     def tickle(self, service: Service, client: Address, port: int) -> int:
         """Have one client say where its session stands; 0: there is no socket of its family."""
@@ -127,18 +126,18 @@ class ClientPackets:
         for family, sender in self._sockets.items():
             tickle_known_clients(sender.fileno(), family, services, records)
 
-    def hasten(self, records: bytes, services: Mapping[int, Service]) -> None:
-        """Have clients send again now what was lost: see csrc/io/hasten.h.
+    def hasten(self, record: bytes, services: Mapping[int, Service]) -> None:
+        """Have one client send again now what was lost: see csrc/io/hasten.h.
 
         One that only receives answers with an acknowledgement that may have been lost as well.
 
         Args:
-            records: struct xg_event of each client's first lost segment.
+            record: struct xg_event of its first lost segment.
             services: by slot.
         """
-        rows = tcp_rows(services)
-        self.hasten_many(records, rows, DOUBLINGS)
-        self.tickle_known(records, rows)
+        record, row = _with_its_row(record, services)
+        self.hasten_many(record, row, DOUBLINGS)
+        self.tickle_known(record, row)
 
     def hasten_many(
         self, records: bytes, services: bytes, doublings: int = DOUBLINGS_OF_MANY
@@ -192,6 +191,12 @@ def tcp_rows(services: Mapping[int, Service]) -> bytes:
         if service.protocol == "tcp" and service.forward != "observe"
     }
     return b"".join(wanted.get(slot, NO_SERVICE) for slot in range(max(wanted, default=-1) + 1))
+
+
+def _with_its_row(record: bytes, services: Mapping[int, Service]) -> tuple[bytes, bytes]:
+    """A record moved to slot 0, and `tcp_rows()` of its service alone: there may be thousands."""
+    found = EventRecord.unpack(record)
+    return found._replace(slot=0).pack(), tcp_rows({0: services[found.slot]})
 
 
 def families() -> dict[int, socket.AddressFamily]:

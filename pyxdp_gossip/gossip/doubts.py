@@ -35,13 +35,14 @@ from pyxdp_gossip.units import NS_PER_MS
 
 CLAIM_TAKES: Final = 50 * NS_PER_MS
 """A flood reaches the host that has the session, which claims it at once: then nobody is asked."""
-QUESTIONS_PER_S: Final = 60
+QUESTIONS_PER_S: Final = 15
 QUESTIONS_BURST: Final = 100
 """For missed data, to one host each. In a storm, more of them would delay what the clients send.
 The XDP program resets the other clients when they repeat their data (csrc/bpf/lost.h)."""
-NEEDED_TIMES: Final = 10
-"""The budget for other misses is so much larger, because only the agent can reset their clients:
-acknowledgements, keep-alives, UDP. It takes about a tenth of a processor."""
+NEEDED_PER_S: Final = 600
+NEEDED_BURST: Final = 1000
+"""For other misses, because only the agent can reset their clients: acknowledgements, keep-alives,
+UDP. It takes about a tenth of a processor."""
 REPEATED_MAX: Final = 4096  # clients at a time; a further one repeats itself again
 WINDOW: Final = 64
 """Questions under way to one owner; each answer lets the next one go. Whether an owner answers at
@@ -100,7 +101,7 @@ class Doubts:
         self._peer_logs = peer_logs
         self._budgets = {
             False: TokenBucket(QUESTIONS_PER_S, QUESTIONS_BURST),
-            True: TokenBucket(NEEDED_TIMES * QUESTIONS_PER_S, NEEDED_TIMES * QUESTIONS_BURST),
+            True: TokenBucket(NEEDED_PER_S, NEEDED_BURST),
         }  # by whether the client needs the agent
         self._open: dict[bytes, Doubt] = {}
         self._missed: set[bytes] = set()  # those of them that are MISSED

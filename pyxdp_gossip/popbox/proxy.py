@@ -69,6 +69,7 @@ http {{
   server {{
 {listens}
     root {content};
+    location = /one-segment {{ alias {content}/small; sendfile off; }}
     location = /long {{ limit_rate {LONG_RATE_BYTES_S}; }}
   }}
 }}

@@ -23,6 +23,7 @@ CLAIM_TAKES_NS = 400_000_000  # of csrc/bpf/lost.h
 SILENCE_S = 1
 LATER_SEQ = 16_000_000  # a second later, by Linux's clock of initial sequence numbers
 ANSWER_TAKES_S = 0.71  # then the agent finds out why the client still sends
+EVENTS_APART_S = 0.11  # RECENT_HOT_MS of csrc/bpf/session_maps.h
 
 _ports = itertools.count(51_000)
 Send = Callable[..., str]
@@ -235,6 +236,16 @@ def test_where_no_table_has_the_session_a_client_that_repeats_its_data_is_reset(
     assert send(seq=104) == "passed_unowned"  # that reset was lost, or something here drops all
     assert [event.kind for event in host.packet_events()] == ["MISS"]
     assert send(seq=108) == "miss_flooded"
+
+
+def test_the_agent_gets_missed_data_and_its_first_repetition(
+    host: HostUnderTest, send: Send
+) -> None:
+    host.plane.maps.publish(host.plane.maps.config._replace(silence_s=60))
+    for seq in (100, 100, 100, 104):
+        assert send(seq=seq, is_known=False) == "miss_flooded"
+        time.sleep(EVENTS_APART_S)
+    assert [one.seq for one in unpack_records(host.plane.packet_events.read(9))] == [100, 100, 104]
 
 
 def test_it_is_not_reset_if_the_agent_finds_the_session_elsewhere(

@@ -58,7 +58,7 @@ static uint32_t pause_ms;
 static struct sockaddr_storage vip, *sources;
 static socklen_t address_len;
 static int source_count;
-static char request[] = "GET /small HTTP/1.1\r\nHost: vip\r\n\r\n";
+static char request[] = "GET /one-segment HTTP/1.1\r\nHost: vip\r\n\r\n";
 
 static uint32_t now_ms(void)
 {

@@ -82,6 +82,13 @@ def clients_use_all_processors(stage: Stage) -> None:
         box.run_in(namespace, ["unshare", "--mount", "sh", "-ec", script])
 
 
+def switch_filters_nothing(stage: Stage) -> None:
+    """Where br_netfilter is loaded, a bridge gives each packet to netfilter, at the hosts' cost."""
+    switch = "/proc/sys/net/bridge/bridge-nf-call-ip"
+    script = f"for one in {switch}*; do [ ! -e $one ] || echo 0 > $one; done"
+    stage.box.run_in(stage.box.router_namespace(), ["sh", "-ec", script])
+
+
 def of_size(
     name: str,
     sentence: str,
@@ -100,6 +107,7 @@ def of_size(
             clients_have_addresses,
             links_have_queues,
             clients_use_all_processors,
+            switch_filters_nothing,
         ),
         box={"workers": WORKERS, **more.pop("box", {})},
         settings={"table": TABLE, **more.pop("settings", {})},
