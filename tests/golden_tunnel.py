@@ -78,9 +78,11 @@ def tunnelled(inner: Any, *, cookie: bytes = COOKIES.unicast[0], mark: int = 0,
     return outer(gue(proto, cookie, mark=mark) + bytes(inner), **more)
 
 
-def flooded(inner: Any, *, cookie: bytes = COOKIES.flood[0], **more: Any) -> bytes:
+def flooded(
+    inner: Any, *, cookie: bytes = COOKIES.flood[0], mark: int = FLOOD_MARK, **more: Any
+) -> bytes:
     """`inner` as host 4 floods it to the group."""
-    return tunnelled(inner, cookie=cookie, mark=FLOOD_MARK, destination=FLOOD_GROUP, **more)
+    return tunnelled(inner, cookie=cookie, mark=mark, destination=FLOOD_GROUP, **more)
 
 
 def stripped(inner: Any, tags: tuple[Any, ...] = ()) -> bytes:

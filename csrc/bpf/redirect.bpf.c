@@ -329,7 +329,8 @@ static __always_inline int judge_inner(struct xdp_md *ctx, struct xg_config *cfg
 		    ((tunnel->shim.mark & XG_MARK_ALONE) &&
 		     remember(session_hash(inner, slot), OF_MISS) == RECENT_NEW))
 			tell_repeated(ctx, inner, slot, tunnel->is_flood ? tunnel->host : 0);
-		if (tunnel->is_search)
+		/* with these marks, no agent there looks after the client */
+		if (tunnel->is_search && !(tunnel->shim.mark & (XG_MARK_REPEATED | XG_MARK_ALONE)))
 			note_others_flood(inner, slot);
 		return tunnel->is_flood ? XG_COUNT_flood_unknown :
 					  handle_misdirected(ctx, cfg, tunnel, inner, slot, known);

@@ -7,6 +7,7 @@
 #include "io/client_burst.h"
 
 #define DATA_OFFSET 0x50
+#define RST 0x04
 #define ACK 0x10
 #define FAR 0x80000000u
 
@@ -30,14 +31,20 @@ static __u32 crc32(const __u8 *data, size_t len)
 	return ~crc;
 }
 
-static void add_segment(struct xg_client_burst *burst, const struct xg_service *service,
-			const void *client, size_t address_len, __u16 port_be, __u32 seq, __u32 ack)
+static struct segment tickle(__u32 seq, __u32 ack)
 {
-	struct segment tcp = {
-		.source_be = service->port_be, .destination_be = port_be, .seq_be = htonl(seq),
-		.ack_be = htonl(ack), .offset = DATA_OFFSET, .flags = ACK };
+	return (struct segment){ .seq_be = htonl(seq), .ack_be = htonl(ack), .flags = ACK };
+}
+
+/* `tcp` has its numbers and flags. */
+static void add_segment(struct xg_client_burst *burst, const struct xg_service *service,
+			const void *client, size_t address_len, __u16 port_be, struct segment tcp)
+{
 	__u32 sum = htons(IPPROTO_TCP) + htons(sizeof(tcp));
 
+	tcp.source_be = service->port_be;
+	tcp.destination_be = port_be;
+	tcp.offset = DATA_OFFSET;
 	sum = xg_sum_words(xg_vip(service, address_len), address_len, sum);
 	sum = xg_sum_words(client, address_len, sum);
 	tcp.checksum = xg_fold_sum(xg_sum_words(&tcp, sizeof(tcp), sum));
@@ -64,15 +71,16 @@ __u32 xg_tickle_send(const struct xg_tickle *t, const void *keys, __u32 count)
 		if (!service || crc32(key, key_len) % t->shares != t->share)
 			continue;
 		for (int i = 0; i < XG_TICKLE_SEGMENTS; i++)
-			add_segment(&burst, service, key, address_len, port_be, i & 1 ? FAR : 0,
-				    i & 2 ? FAR : 0);
+			add_segment(&burst, service, key, address_len, port_be,
+				    tickle(i & 1 ? FAR : 0, i & 2 ? FAR : 0));
 		clients++;
 	}
 	xg_burst_send(&burst);
 	return clients;
 }
 
-void xg_tickle_send_known(const struct xg_tickle *t, const struct xg_event *events, __u32 count)
+void xg_tickle_send_known(const struct xg_tickle *t, const struct xg_event *events, __u32 count,
+			  int resets)
 {
 	const size_t address_len = t->family == 4 ? 4 : 16;
 	struct xg_client_burst burst;
@@ -82,10 +90,11 @@ void xg_tickle_send_known(const struct xg_tickle *t, const struct xg_event *even
 	for (const struct xg_event *event = events; event < events + count; event++) {
 		const struct xg_service *service =
 			xg_service_in(t->services, t->service_count, event->slot);
+		struct segment reset = { .seq_be = htonl(event->ack), .flags = RST };
 
 		if (service && event->family == t->family)
 			add_segment(&burst, service, event->address, address_len, event->port_be,
-				    event->ack & FAR, event->seq & FAR);
+				    resets ? reset : tickle(event->ack & FAR, event->seq & FAR));
 	}
 	xg_burst_send(&burst);
 }

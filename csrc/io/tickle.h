@@ -28,8 +28,9 @@ struct xg_tickle {
 __u32 xg_tickle_send(const struct xg_tickle *tickle, const void *keys, __u32 count);
 
 /* Sends to the clients of `count` events of their packets, whatever the share. Their numbers are
- * known, so only the one of the four segments is sent that lies behind both. */
+ * known, so only the one of the four segments is sent that lies behind both. With `resets`, each
+ * gets the reset that a stack would send for its packet (RFC 9293 section 3.5.2). */
 void xg_tickle_send_known(const struct xg_tickle *tickle, const struct xg_event *events,
-			  __u32 count);
+			  __u32 count, int resets);
 
 #endif

@@ -791,12 +791,15 @@ def tickle_clients(
         ValueError: a length is wrong.
     """
 
-def tickle_known_clients(fd: int, family: int, services: Buffer, events: Buffer) -> None:
+def tickle_known_clients(
+    fd: int, family: int, services: Buffer, events: Buffer, resets: bool
+) -> None:
     """Asks TCP clients for a sign by one segment each, made of their own numbers.
 
     Args:
         fd, family, services: as for `hasten_clients`.
         events: (n * 40,) bytes of `struct xg_event`: a packet of each client.
+        resets: the segment is a reset.
 
     Raises:
         ValueError: a length is wrong.

@@ -414,7 +414,8 @@ cdef extern from "io/tickle.h" nogil:
         u32 shares
 
     u32 xg_tickle_send(const xg_tickle *tickle, const void *keys, u32 count) noexcept
-    void xg_tickle_send_known(const xg_tickle *tickle, const xg_event *events, u32 count) noexcept
+    void xg_tickle_send_known(const xg_tickle *tickle, const xg_event *events, u32 count,
+                              bint resets) noexcept
 
 
 # ---- hasten.h ----

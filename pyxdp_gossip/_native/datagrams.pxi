@@ -100,12 +100,13 @@ def tickle_clients(int fd, int family, services not None, keys not None, share=0
     return count
 
 
-def tickle_known_clients(int fd, int family, services not None, events not None):
+def tickle_known_clients(int fd, int family, services not None, events not None, bint resets):
     """Asks TCP clients for a sign by one segment each, made of their own numbers.
 
     Args:
         fd, family, services: as for `hasten_clients`.
         events: (n * 40,) bytes of `struct xg_event`: a packet of each client.
+        resets: the segment is a reset.
 
     Raises:
         ValueError: a length is wrong.
@@ -120,7 +121,7 @@ def tickle_known_clients(int fd, int family, services not None, events not None)
     tickle.service_count = service_view.shape[0] // sizeof(xg_service)
     with nogil:
         xg_tickle_send_known(&tickle, <const xg_event *>start(event_view),
-                             event_view.shape[0] // sizeof(xg_event))
+                             event_view.shape[0] // sizeof(xg_event), resets)
 
 
 def hasten_clients(int fd, int family, services not None, events not None, int doublings):

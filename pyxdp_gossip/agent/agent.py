@@ -123,7 +123,8 @@ class Agent:
         self._failure: Exception | None = None
         self._stay_attached = False
         self._keep_at = 0
-        self._lost_clients: list[bytes] = []
+        self._lost_clients: list[bytes] = []  # that the XDP program passed to the stack
+        self._lost_elsewhere: list[bytes] = []  # to be reset in one batch
         startup.warn_of_settings_without_effect(config, self.log)
         startup.warn_of_observed_services(config, self.log)
         settings = dataplane_settings(config, self._slots)
@@ -525,6 +526,10 @@ class Agent:
         while (event := self.core.next_event()) is not None:
             HANDLERS[type(event)](self, event, now)
             self._tell(event)
+        if records := b"".join(self._lost_elsewhere):
+            self._lost_elsewhere.clear()
+            self._unserved.tell_lost(records, self._services)
+            self.history.told(records)
 
     def _send(self, now: int) -> None:
         for destination, data in self.core.datagrams_to_send(now):
@@ -554,6 +559,9 @@ class Agent:
     def _on_unserved(self, event: Unserved, now: int) -> None:
         if self._is_datagram(event.record):
             return  # the server here answers what comes next, as without other hosts
+        if event.is_lost:
+            self._lost_elsewhere.append(event.record)
+            return
         if event.record[0] == EventKind.REPEATED:
             if event.is_received:
                 self.oversight.answers_lost(now)

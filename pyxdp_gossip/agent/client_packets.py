@@ -124,7 +124,12 @@ class ClientPackets:
             services: of `tcp_rows()`.
         """
         for family, sender in self._sockets.items():
-            tickle_known_clients(sender.fileno(), family, services, records)
+            tickle_known_clients(sender.fileno(), family, services, records, False)
+
+    def reset_known(self, records: bytes, services: bytes) -> None:
+        """Send these clients a reset; the arguments are as for `tickle_known`."""
+        for family, sender in self._sockets.items():
+            tickle_known_clients(sender.fileno(), family, services, records, True)
 
     def hasten(self, record: bytes, services: Mapping[int, Service]) -> None:
         """Have one client send again now what was lost: see csrc/io/hasten.h.

@@ -23,7 +23,7 @@ from pyxdp_gossip.gossip.events import (
     MemberChanged,
 )
 from pyxdp_gossip.gossip.messages import AskHistory, History
-from pyxdp_gossip.gossip.records import EVENT, EventKind, EventRecord, each_record
+from pyxdp_gossip.gossip.records import EVENT, EventKind, each_record, unpack_records
 from pyxdp_gossip.history import store
 from pyxdp_gossip.history.next_hops import NextHopWatch
 from pyxdp_gossip.history.plain import plain
@@ -129,10 +129,11 @@ class HistoryKeeper:
             except HostError as error:
                 self._complaints.say(error)
 
-    def told(self, record: bytes) -> None:
-        """The agent has reset the client of this `struct xg_event`, for no host has its session."""
-        found = EventRecord.unpack(record)
-        self._append(found._replace(kind=EventKind.TOLD, host=0, at=store.tai_ns()).pack())
+    def told(self, records: bytes) -> None:
+        """The agent has reset the clients of these `struct xg_event` records."""
+        at = store.tai_ns()
+        told = (one._replace(kind=EventKind.TOLD, host=0, at=at) for one in unpack_records(records))
+        self._append(b"".join(one.pack() for one in told))
 
     def member_changed(self, event: MemberChanged) -> None:
         """Another host died or left, or is back."""

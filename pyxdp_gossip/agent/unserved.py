@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from pyxdp_gossip.agent import kernel_questions
-from pyxdp_gossip.agent.client_packets import ClientPackets, Ended
+from pyxdp_gossip.agent.client_packets import ClientPackets, Ended, tcp_rows
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.missed_sessions import keep, lend
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.gossip.records import unpack_records
+from pyxdp_gossip.gossip.records import each_record, slot_in, unpack_records
 from pyxdp_gossip.session import KernelView, Service
 from pyxdp_gossip.units import NS_PER_S
 
@@ -95,6 +95,14 @@ class UnservedClients:
                 self._fuse.asked(miss.slot, before)
         self._packets.ask(record, services)
         return True
+
+    def tell_lost(self, records: bytes, services: Mapping[int, Service]) -> None:
+        """Reset many clients of a lost host at once. No kernel is asked: this one did not know the
+        packets of these struct xg_event records."""
+        slots = [slot_in(record) for record in each_record(records)]
+        self._packets.reset_known(records, tcp_rows({slot: services[slot] for slot in set(slots)}))
+        for slot in slots:
+            self._plane.maps.outcomes.told(slot)
 
     def spare(self, record: bytes) -> None:
         """A host has the session of one struct xg_event after all."""

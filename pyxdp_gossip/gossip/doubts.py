@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import Final
 
-from pyxdp_gossip._native import LINGER, WAITS, SessionTable
+from pyxdp_gossip._native import DOUBT, LINGER, OVER, WAITS, SessionTable
 from pyxdp_gossip.gossip.context import Context
 from pyxdp_gossip.gossip.doubt import AGAIN_FIRST, Doubt, State
 from pyxdp_gossip.gossip.events import Served, TryAgain, Unserved
@@ -19,13 +19,13 @@ from pyxdp_gossip.gossip.peer_logs import PeerLogs
 from pyxdp_gossip.gossip.program_questions import ProgramInquiry, ProgramQuestions
 from pyxdp_gossip.gossip.rates import TokenBucket
 from pyxdp_gossip.gossip.records import (
+    EVENT,
     EventKind,
     EventRecord,
     check_records,
     each_record,
     host_in,
     key_in,
-    unpack_records,
 )
 from pyxdp_gossip.gossip.roster import Roster
 from pyxdp_gossip.gossip.translation import serves
@@ -44,6 +44,11 @@ NEEDED_BURST: Final = 1000
 """For other misses, because only the agent can reset their clients: acknowledgements, keep-alives,
 UDP. It takes about a tenth of a processor."""
 REPEATED_MAX: Final = 4096  # clients at a time; a further one repeats itself again
+REPEATED_PER_S: Final = 1000
+REPEATED_BURST: Final = 256
+"""Further clients that repeat themselves. All clients of a host do so before its death is known; on
+a busy host, an agent that looked after each would notice the death seconds late."""
+REPEATED_A_TURN: Final = 1024  # events that are looked at, for the same reason
 WINDOW: Final = 64
 """Questions under way to one owner; each answer lets the next one go. Whether an owner answers at
 all is found out by a few of its clients, not by each."""
@@ -103,6 +108,7 @@ class Doubts:
             False: TokenBucket(QUESTIONS_PER_S, QUESTIONS_BURST),
             True: TokenBucket(NEEDED_PER_S, NEEDED_BURST),
         }  # by whether the client needs the agent
+        self._repeaters = TokenBucket(REPEATED_PER_S, REPEATED_BURST)
         self._open: dict[bytes, Doubt] = {}
         self._missed: set[bytes] = set()  # those of them that are MISSED
         self._due: list[tuple[int, bytes]] = []  # a heap: when to ask for which
@@ -130,17 +136,29 @@ class Doubts:
         self._leave(left, now)
 
     def add_repeated(self, records: bytes, now: int) -> None:
-        """Take in struct xg_event records of kind REPEATED, REPEATED_THERE and GOES_ON."""
-        for record in unpack_records(records, REPEATED_MAX):
-            if record.kind == EventKind.GOES_ON:
-                self._drop(record.key)
-                continue
-            owner = self._owner(record)
-            is_here = record.kind == EventKind.REPEATED
-            if is_here or not record.host or self._acts_for_others(owner, record.slot):
-                apart = record.host * NS_PER_MS if is_here else 0
-                packet = record._replace(kind=EventKind.REPEATED, host=0)
-                self._repeat(packet, owner, apart, now, is_here=is_here)
+        """Take in struct xg_event records of one kind: REPEATED, REPEATED_THERE or GOES_ON."""
+        check_records(records)
+        if records and records[0] == EventKind.REPEATED:
+            records = records[-REPEATED_A_TURN * EVENT.size :]
+        for record in each_record(records):
+            key = key_in(record)
+            if record[0] == EventKind.GOES_ON:
+                self._drop(key)
+            elif key in self._open or self._is_due(record, key) or self._repeaters.take(now):
+                self._add_repetition(EventRecord.unpack(record), now)
+
+    def _is_due(self, record: bytes, key: bytes) -> bool:
+        """A lost host's client at a host without an agent: its reset needs no question."""
+        is_there = record[0] == EventKind.REPEATED_THERE
+        return is_there and self._tables[record[1]].fate_of(key) in (OVER, DOUBT)
+
+    def _add_repetition(self, record: EventRecord, now: int) -> None:
+        owner = self._owner(record)
+        is_here = record.kind == EventKind.REPEATED
+        if is_here or not record.host or self._acts_for_others(owner, record.slot):
+            apart = record.host * NS_PER_MS if is_here else 0
+            packet = record._replace(kind=EventKind.REPEATED, host=0)
+            self._repeat(packet, owner, apart, now, is_here=is_here)
 
     def _repeat(
         self, packet: EventRecord, owner: Member | None, apart: int, now: int, *, is_here: bool
@@ -199,19 +217,20 @@ class Doubts:
         """No host has it by the table. Of a lost host's clients the XDP program sees to those that
         arrive here; where no agent runs, it does not know of the loss."""
         fate = self._tables[packet.family].fate_of(packet.key)
-        packet = packet._replace(kind=EventKind.MISS)
+        packet = packet._replace(kind=EventKind.MISS, host=not is_here)  # it needs this agent
         is_cut_off = any(loss.is_cut_off for loss in self._roster.losses.values())
         if not fate or (is_cut_off and not is_here):  # that host may reach one that this does not
             self.add_missed(packet.pack(), now)
             return
         self._drop(packet.key)
-        if not is_here:
-            doubt = Doubt.of_repeated(packet, 0, now, is_here=False)
-            if fate != WAITS:
-                self._end(doubt)
-            elif len(self._open) < REPEATED_MAX:  # its host may return
-                self._open[packet.key] = doubt
-                self._ask_at(doubt, now + AGAIN_FIRST)
+        if is_here:
+            return
+        if fate != WAITS:
+            self._tally.add("clients_told")
+            self._emit(Unserved(packet.pack(), is_lost=True))
+        elif len(self._open) < REPEATED_MAX:  # its host may return
+            doubt = self._open[packet.key] = Doubt.of_repeated(packet, 0, now, is_here=False)
+            self._ask_at(doubt, now + AGAIN_FIRST)
 
     def _leave(self, records: list[bytes], now: int) -> None:
         """To the XDP program."""

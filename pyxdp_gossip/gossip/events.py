@@ -166,10 +166,13 @@ class Unserved:
     Attributes:
         is_received: its owner has what it sends, but the answers do not arrive; else no host that
             can be reached has it.
+        is_lost: its owner was lost, and its packets arrive at a host without an agent. There may be
+            thousands of these.
     """
 
     record: bytes
     is_received: bool = False
+    is_lost: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from pyxdp_gossip._native import DOUBT, OVER, WAITS
 from pyxdp_gossip.dataplane.missed_sessions import keep
 from pyxdp_gossip.gossip.records import EventKind, unpack_records
 from tests.golden import ethernet, ip, tcp
-from tests.golden_tunnel import flooded
+from tests.golden_tunnel import FLOOD_MARK, flooded
 from tests.golden_world import CLIENTS, PEER, State
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.model import Entry
@@ -24,6 +24,7 @@ SILENCE_S = 1
 LATER_SEQ = 16_000_000  # a second later, by Linux's clock of initial sequence numbers
 ANSWER_TAKES_S = 0.71  # then the agent finds out why the client still sends
 EVENTS_APART_S = 0.11  # RECENT_HOT_MS of csrc/bpf/session_maps.h
+REPEATED_MARK, ALONE_MARK = 0x04, 0x08  # of csrc/packet/encapsulation.h
 
 _ports = itertools.count(51_000)
 Send = Callable[..., str]
@@ -45,14 +46,14 @@ def send(host: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Send]:
         seq: int = 7,
         flags: str = "PA",
         is_known: bool = True,
-        is_flood: bool = False,
+        mark: int = 0,
     ) -> str:
         if not is_known:
             host.remove(CLIENTS[family], port, TCP_SLOTS[family])
         segment = tcp(State.ABSENT, flags, sport=port)
         segment.seq = seq
         packet = ip(family) / segment / Raw(data)
-        return host.run(flooded(packet) if is_flood else bytes(ethernet() / packet)).ending
+        return host.run(flooded(packet, mark=mark) if mark else bytes(ethernet() / packet)).ending
 
     host.remembers_misses = True
     yield sent
@@ -100,12 +101,21 @@ def test_after_the_silence_the_stack_here_answers_a_client_that_was_flooded(
 def test_another_hosts_flood_shows_that_a_lost_client_has_arrived_there(
     host: HostUnderTest, send: Send
 ) -> None:
-    assert send(is_flood=True) == "flood_unknown"
+    assert send(mark=FLOOD_MARK) == "flood_unknown"
     assert host.packet_events() == []
     lose(host, WAITS)
-    assert [send(is_flood=True) for _ in range(3)] == ["flood_unknown"] * 3
+    assert [send(mark=FLOOD_MARK) for _ in range(3)] == ["flood_unknown"] * 3
     assert [(one.kind, one.host) for one in host.packet_events()] == [("WAITS_THERE", PEER)]
     assert host.plane.owners.waiting(PEER) == 0
+
+
+@pytest.mark.parametrize("mark", [REPEATED_MARK, ALONE_MARK])
+def test_a_flood_of_a_host_without_an_agent_does_not(
+    host: HostUnderTest, send: Send, mark: int
+) -> None:
+    lose(host, WAITS)
+    assert send(mark=FLOOD_MARK | mark) == "flood_unknown"
+    assert [one.kind for one in host.packet_events()] == ["REPEATED_THERE"]
 
 
 def test_a_new_session_of_the_same_client_opens_here(host: HostUnderTest, send: Send) -> None:

@@ -84,6 +84,14 @@ def ports_of(sniffed: socket.socket) -> set[int]:
             found.add(frame[TCP].sport)
 
 
+def last_packet(accepted: socket.socket, family: int) -> bytes:
+    """struct xg_event of what the client of this socket would send now."""
+    address, port, *_ = accepted.getpeername()
+    there, source = numbers(accepted), ip_address(address).packed.ljust(16, b"\0")
+    fields = family, 0, port, 0, there.rcv_nxt, there.write_seq, source, 0
+    return EventRecord(EventKind.WAITS, *fields).pack()
+
+
 @pytest.mark.parametrize("are_known", [False, True], ids=["unknown numbers", "known numbers"])
 @pytest.mark.parametrize("family", [4, 6])
 @pytest.mark.parametrize("rules", [DROP_INVALID, MASQUERADE], ids=["firewall", "nat"])
@@ -111,10 +119,7 @@ def test_each_idle_client_answers(
             accepted.sendall(b"x" * 100)
             assert len(client.recv(100)) == 100
             keys += PACK_KEY[family](ip_address(address).packed, port, 0)
-            there, source = numbers(accepted), ip_address(address).packed.ljust(16, b"\0")
-            records += EventRecord(
-                EventKind.WAITS, family, 0, port, 0, there.rcv_nxt, there.write_seq, source, 0
-            ).pack()
+            records += last_packet(accepted, family)
         packets = stack.enter_context(server.run(ClientPackets))
         sniffed = stack.enter_context(closing(server.run(sniffer)))
         ports_of(sniffed)
@@ -130,3 +135,25 @@ def test_each_idle_client_answers(
             return len(answered) == CONNECTIONS
 
         wait_for(all_did, f"{CONNECTIONS} answers")
+
+
+@pytest.mark.parametrize("family", [4, 6])
+@pytest.mark.parametrize("rules", [DROP_INVALID, MASQUERADE], ids=["firewall", "nat"])
+def test_a_client_takes_the_reset_that_is_made_of_its_own_numbers(
+    spaces: tuple[Namespace, Namespace, Namespace], tmp_path: Path, rules: str, family: int
+) -> None:
+    clients, router, server = spaces
+    (tmp_path / "rules").write_text(rules)
+    router.exec(f"nft -f {tmp_path / 'rules'}")
+    vip = NETS[family][1] + "2"
+    kind = socket.AF_INET if family == 4 else socket.AF_INET6
+    with (
+        server.run(lambda: socket.create_server((vip, PORT), family=kind)) as listener,
+        clients.run(socket.create_connection, (vip, PORT), 5) as client,
+        listener.accept()[0] as accepted,
+        server.run(ClientPackets) as packets,
+    ):
+        services = pack_services({0: Service(ip_address(vip), PORT, "tcp")})
+        packets.reset_known(last_packet(accepted, family), services)
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)

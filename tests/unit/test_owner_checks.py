@@ -287,6 +287,48 @@ def test_of_more_such_clients_than_can_be_looked_after_one_is_told_when_it_repea
     assert told(first) == 2 + first.answers(CLIENT)
 
 
+MANY = 5000
+
+
+def owned_by_many() -> tuple[ScriptedPop, list[ScriptedHost]]:
+    pop, hosts = owned()
+    pop.happens(hosts[1], *(event(EventKind.OPEN, CLIENT + 1 + one) for one in range(MANY)))
+    pop.run(2000)
+    return pop, hosts
+
+
+def all_repeat(pop: ScriptedPop, host: ScriptedHost, kind: EventKind) -> None:
+    records = (event(kind, CLIENT + 1 + one)._replace(host=400, at=pop.now) for one in range(MANY))
+    host.core.handle_event(Misses(b"".join(one.pack() for one in records), True), pop.now)
+
+
+def test_when_all_clients_of_a_host_repeat_themselves_the_agent_asks_for_some() -> None:
+    pop, (first, owner, _) = owned_by_many()
+    owner.kernel = dict.fromkeys(range(CLIENT + 1 + MANY), KernelView.FULL)
+    first.events.clear()
+    all_repeat(pop, first, EventKind.REPEATED)
+    pop.run(1000)
+    assert sum(isinstance(row, QuestionWanted) for row in first.events) == doubts.REPEATED_BURST
+
+
+def test_all_clients_of_a_dead_host_that_arrive_at_one_without_an_agent_are_reset_at_once() -> None:
+    pop, (first, owner, _) = owned_by_many()
+    owner.runs = owner.up = False
+    pop.run(pop.timing.silence_ms + 500)
+    all_repeat(pop, first, EventKind.REPEATED_THERE)
+    pop.run(1)
+    assert [row.is_lost for row in first.events if isinstance(row, Unserved)] == [True] * MANY
+
+
+def test_unknown_sessions_at_a_host_without_an_agent_have_the_larger_budget_of_questions() -> None:
+    """That host's table may still have them, so its XDP program resets none."""
+    pop, (first, *_) = owned()
+    there = (event(EventKind.REPEATED_THERE, CLIENT + 1 + one) for one in range(200))
+    first.core.handle_event(Misses(b"".join(one.pack() for one in there), True), pop.now)
+    pop.run(1000)
+    assert told(first) == 200
+
+
 def test_who_asks_for_a_host_without_an_agent_serves_the_clients_service() -> None:
     """The program of any other host ends what is flooded, and tells its agent nothing."""
     pop = ScriptedPop()

@@ -178,6 +178,13 @@ SITUATIONS: Final = (
         Event(5.3, WITHDRAWN),
     ),
     of_size(
+        "host killed; its clients arrive where no agent runs",
+        "The same, but the router sends the dead host's clients to the host without an agent.",
+        Event(1, agents_killed(3)),
+        Event(5, power_fails(4)),
+        Event(5.3, WITHDRAWN),
+    ),
+    of_size(
         "two of four hosts killed",
         "Half of the POP loses its power; the router withdraws both 0.3 s later.",
         Event(1, power_fails(3, 4)),
@@ -217,15 +224,15 @@ SITUATIONS: Final = (
     ),
     of_size(
         "whole POP rebooted",
-        "All hosts lose their power, and are announced again after 6.5 s. Clients ask every 30 to "
-        "60 s.",
-        Event(21, power_fails(*HOSTS)),  # by then they ask: 15,000 of them during the outage
-        Event(21, all_withdrawn),
-        Event(22, power_returns(*HOSTS)),
-        Event(22, links_have_queues),  # the links are new, too
-        Event(22, agents_started(*HOSTS)),  # four on one machine need longer than one elsewhere
-        Event(27.5, next_hops(*HOSTS)),
-        # All connect again. At 5,000 a second, two processors fall behind without agents, too.
-        clients=replace(ALL, pause_s=30),
+        "All hosts lose their power, and are announced again after 6.5 s. Clients ask every 45 to "
+        "90 s.",
+        Event(36, power_fails(*HOSTS)),  # by then they ask: 8,000 of them during the outage
+        Event(36, all_withdrawn),
+        Event(37, power_returns(*HOSTS)),
+        Event(37, links_have_queues),  # the links are new, too
+        Event(37, agents_started(*HOSTS)),  # four on one machine need longer than one elsewhere
+        Event(42.5, next_hops(*HOSTS)),
+        # All connect again. With agents, two slow processors serve 3,000 a second (docs/limits.md).
+        clients=replace(ALL, pause_s=45),
     ),
 )
