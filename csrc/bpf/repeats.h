@@ -46,12 +46,41 @@ struct {
 	__type(value, __u64);
 } repeated SEC(".maps");
 
-/* Two words a flow, in one cache line: acknowledgements may come between its repeated data. */
-static __always_inline __u64 *repeated_at(__u64 hash, int data)
+/* `place`: 0 to 7, in one cache line. */
+static __always_inline __u64 *repeated_at(__u64 hash, __u32 place)
 {
-	__u32 index = ((__u32)hash ^ data) & (XG_RECENT - 1);
+	__u32 index = ((__u32)hash ^ place) & (XG_RECENT - 1);
 
 	return bpf_map_lookup_elem(&repeated, &index);
+}
+
+#define REPEATED_WAYS 4
+
+/* The word of a flow, or else the oldest of four. Clients that repeat themselves in turns must not
+ * share one, or neither would be noticed. Data and acknowledgements have words of their own,
+ * because they may alternate. */
+static __always_inline __u64 *repeated_of(__u64 hash, int data, __u64 ticks)
+{
+	__u64 *oldest = NULL;
+	int most = -1;
+
+	for (__u32 way = 0; way < REPEATED_WAYS; way++) {
+		__u64 *at = repeated_at(hash, way << 1 | data);
+		union repeated seen;
+		int age;
+
+		if (!at)
+			return NULL;
+		seen.word = *(volatile __u64 *)at;
+		if (!seen.word || seen.flow == hash >> 52)
+			return at;
+		age = (ticks - seen.at) & 0x3fff;
+		if (age > most) {
+			most = age;
+			oldest = at;
+		}
+	}
+	return oldest;
 }
 
 /* When another host's agent probed this one last, as it does while it hears no agent here. */
@@ -158,11 +187,11 @@ __noinline int note_repeats(struct xdp_md *ctx, struct xg_packet *packet, __u64 
 	if ((void *)(header + 4) > end)
 		return REPEATS_LITTLE;
 	data = has_data(packet, header);
-	at = repeated_at(hash, data);
+	ticks = TICKS(bpf_ktime_get_coarse_ns());
+	at = repeated_of(hash, data, ticks);
 	if (!at)
 		return REPEATS_LITTLE;
 	seen.word = *(volatile __u64 *)at;
-	ticks = TICKS(bpf_ktime_get_coarse_ns());
 	/* an acknowledgement is repeated if neither its number nor its window has changed */
 	segment = data ? packet->seq : ~(packet->ack + ((__u32)header[2] << 8 | header[3]));
 	now.flow = hash >> 52;

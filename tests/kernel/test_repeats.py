@@ -11,11 +11,14 @@ from contextlib import contextmanager
 import pytest
 from scapy.packet import Raw
 
+from pyxdp_gossip._native import pack_key4, session_hash
+from pyxdp_gossip.dataplane.missed_sessions import HASH_KEY
 from tests.golden import ethernet, ip, tcp
 from tests.golden_tunnel import FLOOD_MARK, probe_rows, tunnelled
-from tests.golden_world import PEER, State
+from tests.golden_world import CLIENTS, PEER, State
 from tests.kernel.cases import full
-from tests.kernel.dataplane_fixture import HostUnderTest
+from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
+from tests.model import Entry
 
 SILENCE_S = 1
 OUT_OF_PATIENCE_S = 0.6  # more than half of it
@@ -23,6 +26,7 @@ REPEATED_S = 0.11
 SOURCE_PORT = slice(34, 36)  # of the outer UDP header over IPv4
 MARK = 47  # of the GUE header
 REPEATED, ALONE = 0x04, 0x08
+TAG_SHIFT = 52  # the bits of a hash by which the program tells flows apart
 
 
 _ports = itertools.count(49000)
@@ -84,6 +88,35 @@ def test_the_agent_is_told_of_the_second_repetition(host: HostUnderTest) -> None
     (event,) = host.packet_events()
     assert (event.kind, event.seq) == ("REPEATED", 200)
     assert 1000 * REPEATED_S <= event.host < 1000 * SILENCE_S  # after so many ms
+
+
+def ports_of_one_place(host: HostUnderTest) -> list[int]:
+    """Of two sessions whose hashes choose the same word of the program's memory."""
+    maps = host.plane.maps.by_name
+    key, ports = maps["sessions4"].lookup(bytes(4))[HASH_KEY], {}
+    for port in range(2000, 20_000):
+        found = session_hash(key, pack_key4(CLIENTS[4].packed, port, TCP_SLOTS[4]))
+        other, others_hash = ports.setdefault(found % maps["repeated"].max_entries, (port, found))
+        if others_hash >> TAG_SHIFT != found >> TAG_SHIFT:
+            return [other, port]
+    raise AssertionError("no two sessions share a word")
+
+
+def test_two_clients_that_repeat_themselves_in_turns_are_both_reported(host: HostUnderTest) -> None:
+    """Among the 25,000 clients of a dead host, one in a hundred has such a partner."""
+    ports = ports_of_one_place(host)
+    frames = [
+        bytes(ethernet() / ip(4) / tcp(State.OTHER, "PA", sport=port) / Raw(b"data"))
+        for port in ports
+    ]
+    for port in ports:
+        host.put(CLIENTS[4], port, TCP_SLOTS[4], Entry(PEER))
+    for _ in range(3):
+        host.run_all(frames)
+        time.sleep(REPEATED_S)
+    for port in ports:
+        host.remove(CLIENTS[4], port, TCP_SLOTS[4])
+    assert [event.kind for event in host.packet_events()] == ["REPEATED"] * 2
 
 
 def test_the_agent_is_told_at_once_of_a_client_that_has_waited_long(host: HostUnderTest) -> None:
