@@ -40,7 +40,7 @@ struct lost_client {
 		__u8 has_data;	/* `seq` is of a segment with data */
 		__u8 is_repeated;	/* of XG_HOST_UNOWNED: it was flooded again */
 	};
-	__u64 answered_ns;	/* when the stack here got a segment first, or the agent last; or 0 */
+	__u64 answered_ns;	/* when the stack got a segment first, or the agent last; or 0 */
 };
 
 /* Exact, and not a memory in which flows overwrite each other: of two such clients that repeat

@@ -52,7 +52,7 @@ struct client {
 };
 
 static struct client *clients;
-static uint32_t *due_ms;	/* when each acts next; apart, because each turn reads all of them */
+static uint32_t *due_ms;	/* when each acts next; apart, because each turn reads all */
 static int count, first, total, body, poller, undone, opening;
 static uint32_t pause_ms;
 static struct sockaddr_storage vip, *sources;
