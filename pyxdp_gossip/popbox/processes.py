@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from pyxdp_gossip.popbox import cgroups
@@ -22,6 +23,14 @@ PACKAGE_PARENT = Path(__file__).resolve().parent.parent.parent
 def python_command(*arguments: str) -> list[str]:
     """This interpreter running a module; the module is found wherever this package was."""
     return [sys.executable, "-m", *arguments]
+
+
+def _keep_priority(pid: int) -> None:
+    """The process leads a new session. Among sessions, only the nice value of their autogroup
+    counts, which begins at 0 (sched(7))."""
+    if niceness := os.getpriority(os.PRIO_PROCESS, 0):
+        with suppress(OSError):  # the kernel has no autogroups, or the process has ended
+            Path(f"/proc/{pid}/autogroup").write_text(str(niceness))
 
 
 class Process:
@@ -42,6 +51,7 @@ class Process:
                 env={**environment(), "PYTHONPATH": os.pathsep.join(filter(None, paths))},
                 start_new_session=True,  # an interrupt at the terminal is ours to handle
             )
+        _keep_priority(self.pid)
 
     @property
     def pid(self) -> int:

@@ -8,9 +8,8 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-SEED = 83
-"""Two agents are killed while the next hops change. No host fails: a busy machine would lengthen
-that outage, and clients would miss one more retransmission than in the play without agents."""
+SEED = 13
+"""Agents are killed and upgraded while the next hops change."""
 
 
 def test_no_promise_breaks_while_several_things_fail() -> None:
