@@ -226,13 +226,13 @@ SITUATIONS: Final = (
         "whole POP rebooted",
         "All hosts lose their power, and are announced again after 6.5 s. Clients ask every 45 to "
         "90 s.",
-        Event(36, power_fails(*HOSTS)),  # by then they ask: 8,000 of them during the outage
+        Event(36, power_fails(*HOSTS)),  # by then they begin to ask
         Event(36, all_withdrawn),
         Event(37, power_returns(*HOSTS)),
         Event(37, links_have_queues),  # the links are new, too
         Event(37, agents_started(*HOSTS)),  # four on one machine need longer than one elsewhere
         Event(42.5, next_hops(*HOSTS)),
-        # All connect again. With agents, two slow processors serve 3,000 a second (docs/limits.md).
+        # All connect again. At a faster pace, two slow processors fall far behind with agents.
         clients=replace(ALL, pause_s=45),
     ),
 )
