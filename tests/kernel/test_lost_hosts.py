@@ -14,7 +14,7 @@ from pyxdp_gossip._native import DOUBT, OVER, WAITS
 from pyxdp_gossip.dataplane.missed_sessions import keep
 from pyxdp_gossip.gossip.records import EventKind, unpack_records
 from tests.golden import ethernet, ip, tcp
-from tests.golden_tunnel import FLOOD_MARK, flooded
+from tests.golden_tunnel import ALONE_MARK, FLOOD_MARK, REPEATED_MARK, flooded
 from tests.golden_world import CLIENTS, PEER, State
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.model import Entry
@@ -24,7 +24,6 @@ SILENCE_S = 1
 LATER_SEQ = 16_000_000  # a second later, by Linux's clock of initial sequence numbers
 ANSWER_TAKES_S = 0.71  # then the agent finds out why the client still sends
 EVENTS_APART_S = 0.11  # RECENT_HOT_MS of csrc/bpf/session_maps.h
-REPEATED_MARK, ALONE_MARK = 0x04, 0x08  # of csrc/packet/encapsulation.h
 
 _ports = itertools.count(51_000)
 Send = Callable[..., str]

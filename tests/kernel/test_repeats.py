@@ -14,7 +14,7 @@ from scapy.packet import Raw
 from pyxdp_gossip._native import pack_key4, session_hash
 from pyxdp_gossip.dataplane.missed_sessions import HASH_KEY
 from tests.golden import ethernet, ip, tcp
-from tests.golden_tunnel import FLOOD_MARK, probe_rows, tunnelled
+from tests.golden_tunnel import ALONE_MARK, FLOOD_MARK, REPEATED_MARK, probe_rows, tunnelled
 from tests.golden_world import CLIENTS, PEER, State
 from tests.kernel.cases import full
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
@@ -25,7 +25,6 @@ OUT_OF_PATIENCE_S = 0.6  # more than half of it
 REPEATED_S = 0.11
 SOURCE_PORT = slice(34, 36)  # of the outer UDP header over IPv4
 MARK = 47  # of the GUE header
-REPEATED, ALONE = 0x04, 0x08
 TAG_SHIFT = 52  # the bits of a hash by which the program tells flows apart
 
 
@@ -147,21 +146,21 @@ def test_without_an_agent_those_of_other_hosts_are_asked(host: HostUnderTest) ->
             time.sleep(REPEATED_S)
         verdict = host.run(frame(State.OTHER, b"data", seq=300))
     assert verdict.ending == "miss_flooded"
-    assert verdict.frame[MARK] == FLOOD_MARK | REPEATED
+    assert verdict.frame[MARK] == FLOOD_MARK | REPEATED_MARK
 
 
 def test_without_an_agent_those_of_other_hosts_ask_who_has_a_session(host: HostUnderTest) -> None:
     """Once: what floods serve is flooded on."""
     segment = tcp(State.ABSENT, "A", sport=next(_ports))
     for expected in (["REPEATED_THERE"], []):
-        flood = tunnelled(ip(4) / segment, mark=FLOOD_MARK | ALONE)
+        flood = tunnelled(ip(4) / segment, mark=FLOOD_MARK | ALONE_MARK)
         assert host.run(flood).ending == "flood_unknown"
         assert [event.kind for event in host.packet_events()] == expected
 
 
 def test_nobody_is_asked_for_a_clients_reset(host: HostUnderTest) -> None:
     segment = tcp(State.ABSENT, "R", sport=next(_ports))
-    flood = tunnelled(ip(4) / segment, mark=FLOOD_MARK | ALONE)
+    flood = tunnelled(ip(4) / segment, mark=FLOOD_MARK | ALONE_MARK)
     assert host.run(flood).ending == "flood_unknown"
     assert host.packet_events() == []
 
@@ -175,7 +174,7 @@ def test_a_repeated_segment_that_another_host_floods_is_for_an_agent_to_find_out
     ):  # an empty one: what is before it
         segment = tcp(State.ABSENT, "PA")
         segment.seq = 350
-        flood = tunnelled(ip(4) / segment / Raw(data), mark=FLOOD_MARK | REPEATED)
+        flood = tunnelled(ip(4) / segment / Raw(data), mark=FLOOD_MARK | REPEATED_MARK)
         assert host.run(flood).ending == "flood_unknown"
         (event,) = host.packet_events()
         assert (event.kind, event.seq, event.host) == ("REPEATED_THERE", seq, PEER)

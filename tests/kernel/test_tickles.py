@@ -92,25 +92,37 @@ def last_packet(accepted: socket.socket, family: int) -> bytes:
     return EventRecord(EventKind.WAITS, *fields).pack()
 
 
-@pytest.mark.parametrize("are_known", [False, True], ids=["unknown numbers", "known numbers"])
-@pytest.mark.parametrize("family", [4, 6])
-@pytest.mark.parametrize("rules", [DROP_INVALID, MASQUERADE], ids=["firewall", "nat"])
-def test_each_idle_client_answers(
+@pytest.fixture(params=[4, 6])
+def family(request: pytest.FixtureRequest) -> int:
+    return request.param
+
+
+@pytest.fixture(params=[DROP_INVALID, MASQUERADE], ids=["firewall", "nat"])
+def listener(
     spaces: tuple[Namespace, Namespace, Namespace],
     tmp_path: Path,
-    rules: str,
+    family: int,
+    request: pytest.FixtureRequest,
+) -> Iterator[socket.socket]:
+    """The server's, behind a router with these rules."""
+    _, router, server = spaces
+    (tmp_path / "rules").write_text(request.param)
+    router.exec(f"nft -f {tmp_path / 'rules'}")
+    end, kind = (NETS[family][1] + "2", PORT), socket.AF_INET if family == 4 else socket.AF_INET6
+    with server.run(lambda: socket.create_server(end, family=kind, backlog=CONNECTIONS)) as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("are_known", [False, True], ids=["unknown numbers", "known numbers"])
+def test_each_idle_client_answers(
+    spaces: tuple[Namespace, Namespace, Namespace],
+    listener: socket.socket,
     family: int,
     are_known: bool,
 ) -> None:
-    clients, router, server = spaces
-    (tmp_path / "rules").write_text(rules)
-    router.exec(f"nft -f {tmp_path / 'rules'}")
-    vip = NETS[family][1] + "2"
-    kind = socket.AF_INET if family == 4 else socket.AF_INET6
+    clients, _, server = spaces
+    vip = listener.getsockname()[0]
     with ExitStack() as stack:
-        listener = stack.enter_context(
-            server.run(lambda: socket.create_server((vip, PORT), family=kind, backlog=CONNECTIONS))
-        )
         keys = records = b""
         for _ in range(CONNECTIONS):
             client = clients.run(socket.create_connection, (vip, PORT), 5)
@@ -137,18 +149,12 @@ def test_each_idle_client_answers(
         wait_for(all_did, f"{CONNECTIONS} answers")
 
 
-@pytest.mark.parametrize("family", [4, 6])
-@pytest.mark.parametrize("rules", [DROP_INVALID, MASQUERADE], ids=["firewall", "nat"])
 def test_a_client_takes_the_reset_that_is_made_of_its_own_numbers(
-    spaces: tuple[Namespace, Namespace, Namespace], tmp_path: Path, rules: str, family: int
+    spaces: tuple[Namespace, Namespace, Namespace], listener: socket.socket, family: int
 ) -> None:
-    clients, router, server = spaces
-    (tmp_path / "rules").write_text(rules)
-    router.exec(f"nft -f {tmp_path / 'rules'}")
-    vip = NETS[family][1] + "2"
-    kind = socket.AF_INET if family == 4 else socket.AF_INET6
+    clients, _, server = spaces
+    vip = listener.getsockname()[0]
     with (
-        server.run(lambda: socket.create_server((vip, PORT), family=kind)) as listener,
         clients.run(socket.create_connection, (vip, PORT), 5) as client,
         listener.accept()[0] as accepted,
         server.run(ClientPackets) as packets,

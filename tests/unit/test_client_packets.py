@@ -152,13 +152,17 @@ def test_clients_are_asked_again_soon_after_another_agent_is_back() -> None:
     assert rounds(tickler, [], 9)[0][0] == 50
 
 
+def arrival(kind: EventKind, port: int) -> bytes:
+    """struct xg_event of one of host 3's clients."""
+    return EventRecord(kind, 4, 1, port, 3, 0, 0, CLIENTS[4].packed.ljust(16, b"\0"), 0).pack()
+
+
 def tickler_after_an_arrival() -> Tickler:
     """One of host 3's two clients has answered the first round."""
     tickler = Tickler(1, {4: table_of_lost_clients(2)})
     tickler.lost(died(WAITS), 0)
     rounds(tickler, [], 1)
-    address = CLIENTS[4].packed.ljust(16, b"\0")
-    tickler.arrived(EventRecord(EventKind.WAITS_THERE, 4, 1, 1, 3, 0, 0, address, 0).pack())
+    tickler.arrived(arrival(EventKind.WAITS_THERE, 1))
     return tickler
 
 
