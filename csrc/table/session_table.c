@@ -230,13 +230,14 @@ int xg_session_table_is_current(const struct xg_session_table *t, __u64 meta)
 
 static __u32 slot_for(struct xg_session_table *t, __u64 hash, __u32 now_ms)
 {
-	__u32 slot = free_slot_in(t, xg_hash_bucket1(hash, t->buckets));
+	__u32 first = free_slot_in(t, xg_hash_bucket1(hash, t->buckets)), second;
 
-	if (slot == XG_NO_SLOT)
-		slot = free_slot_in(t, xg_hash_bucket2(hash, t->buckets));
-	if (slot == XG_NO_SLOT)
-		slot = xg_session_make_room(t, hash, now_ms);
-	return slot;
+	if (first != XG_NO_SLOT && !is_lost(t, meta_at(t, first)))
+		return first;
+	second = free_slot_in(t, xg_hash_bucket2(hash, t->buckets));
+	if (second != XG_NO_SLOT && (first == XG_NO_SLOT || !is_lost(t, meta_at(t, second))))
+		return second;
+	return first != XG_NO_SLOT ? first : xg_session_make_room(t, hash, now_ms);
 }
 
 /* A writer killed in the middle of a move leaves two copies in adopted memory: drop the second,

@@ -16,6 +16,7 @@ from pyxdp_gossip._native import (
     ABSENT,
     LINGER,
     UNOWNED,
+    WAITS,
     Entry,
     OwnerStates,
     SessionTable,
@@ -250,3 +251,15 @@ def test_read_only_memory_is_refused() -> None:
     owners, _ = make()
     with pytest.raises((BufferError, ValueError)):
         SessionTable(4, 64, owners, memory=bytes(SessionTable.required_bytes(4, 64)))
+
+
+def test_new_sessions_take_the_places_of_lost_ones_only_where_both_buckets_are_full() -> None:
+    """A quarter of 100,000 sessions is lost, and their clients connect again."""
+    owners, table = make(4, buckets_for(200_000))
+    for number in range(100_000):
+        table.put(number.to_bytes(8, "big"), 1 + number % 4)
+    owners.lose(4)
+    owners.set_fate(4, WAITS)
+    for number in range(100_000, 125_000):
+        table.put(number.to_bytes(8, "big"), 1)
+    assert len(table.keys_of(4, lost=True)) // 8 > 24_000
