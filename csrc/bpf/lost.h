@@ -15,7 +15,8 @@
  * answer its clients.
  *
  * A session that no table has is flooded, too. If its client repeats its data for nearly half the
- * silence, the stack here resets it. For some, the agent finds out sooner.
+ * silence, the stack here resets it. For some, the agent finds out sooner by asking all hosts.
+ * If they are too many, it reports whether the tables are complete; then one repetition is enough.
  */
 #ifndef XG_BPF_LOST_H
 #define XG_BPF_LOST_H
@@ -51,6 +52,14 @@ struct {
 	__type(key, __u64);	/* keyed hash of the session */
 	__type(value, struct lost_client);
 } lost_clients SEC(".maps");
+
+/* The tables have all sessions that opened before this time (gossip/completeness.py). */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u64);
+} complete_as_of SEC(".maps");
 
 /* A client sends again after 0.2, 0.6, 1.4 and 3 s. With the usual silence of 3 s, the third time
  * shows that nobody serves it. */
@@ -117,11 +126,16 @@ __noinline int is_unserved(struct xdp_md *ctx, const struct xg_packet *packet, _
 {
 	struct lost_client *client = bpf_map_lookup_elem(&lost_clients, &hash);
 	struct xg_config *cfg = the_config();
+	__u32 zero = 0;
+	__u64 *complete_ns = bpf_map_lookup_elem(&complete_as_of, &zero);
 
-	if (!cfg || !packet || !client || client->owner != XG_HOST_UNOWNED ||
-	    client->seq != packet->seq || (packet->tcp_flags & XG_TCP_RST) ||
-	    bpf_ktime_get_ns() - client->asked_ns < UNSERVED_NS(cfg) ||
-	    lacks_data(ctx, packet))
+	if (!cfg || !complete_ns || !packet || !client || client->owner != XG_HOST_UNOWNED ||
+	    client->seq != packet->seq || (packet->tcp_flags & XG_TCP_RST))
+		return 0;
+	if (client->asked_ns > *complete_ns &&
+	    bpf_ktime_get_ns() - client->asked_ns < UNSERVED_NS(cfg))
+		return 0;
+	if (lacks_data(ctx, packet))
 		return 0;
 	answer(client, packet, slot);
 	return 1;

@@ -123,7 +123,7 @@ cdef class SteadyMembers:
                 return False
         elif not self._follow(run, steady, payload, counter, now, latest):
             return False
-        steady._member.heard_at = steady._member.seen_at = now
+        steady._member.heard_at = steady._member.seen_at = steady._member.position_at = now
         return True
 
     cdef bint _follow(self, SteadyRun run, SteadyMember steady, bytes payload, u64 counter,

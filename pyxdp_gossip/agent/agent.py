@@ -54,6 +54,7 @@ from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.member_source import MemberSource
 from pyxdp_gossip.dataplane import covered_pins
 from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.missed_sessions import MissedSessions
 from pyxdp_gossip.dataplane.pins import FolderLock
 from pyxdp_gossip.dataplane.settings import ENTRIES_A_BUCKET
 from pyxdp_gossip.dataplane.uplink import Uplink
@@ -80,6 +81,7 @@ from pyxdp_gossip.gossip.events import (
     SessionsLost,
     SetBack,
     Synced,
+    TablesComplete,
     TryAgain,
     Undrain,
     UnknownService,
@@ -144,7 +146,10 @@ class Agent:
             self._client_packets = enter(ClientPackets(self._gossip.vrf))
             tables = {4: plane.table4, 6: plane.table6}
             self._tracking = TrackingWatch(plane.set_tracked, time.monotonic_ns())
-            self._waiting = WaitingClients(config, tables, self._services, self._client_packets)
+            self._missed_sessions = missed = MissedSessions(plane.maps.by_name)
+            self._waiting = WaitingClients(
+                config, tables, self._services, self._client_packets, missed
+            )
             stack.callback(self._waiting.close)
             self._follower = enter(netlink.Follower())
             self._ownership = OwnershipLog(plane.table4, plane.table6, config.host.id)
@@ -198,7 +203,7 @@ class Agent:
                 self.log,
             )
             self._fuse = Fuse(plane.maps.outcomes.told_so_far, time.monotonic_ns())
-            self._unserved = UnservedClients(plane, self._client_packets, self._fuse)
+            self._unserved = UnservedClients(plane, missed, self._client_packets, self._fuse)
             self.oversight = Oversight(
                 config,
                 plane,
@@ -625,6 +630,7 @@ HANDLERS: Final[dict[type, Callable[[Agent, Any, int], object]]] = {
     Unserved: Agent._on_unserved,
     Served: lambda agent, event, _: agent._unserved.spare(event.record),
     TryAgain: lambda agent, event, _: agent._waiting.try_again(event),
+    TablesComplete: lambda agent, event, _: agent._missed_sessions.set_complete(event.as_of),
     Refused: lambda agent, event, now: agent.oversight.refused(event, now),
     DuplicateHost: Agent._on_duplicate,
     SetBack: Agent._on_set_back,

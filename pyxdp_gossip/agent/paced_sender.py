@@ -5,23 +5,24 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Final
 
 from pyxdp_gossip.agent.client_packets import ClientPackets
+from pyxdp_gossip.agent.idle_time import IdleTime
 from pyxdp_gossip.agent.reminders import Due
 from pyxdp_gossip.agent.tickler import Tickles
-from pyxdp_gossip.gossip.records import EVENT
+from pyxdp_gossip.gossip.records import each_record, key_in
 
 TICKLES_PER_S: Final = 10_000
 """Clients of a round, by all hosts together: 25 Mbit/s of IPv4. All may answer to one host, whose
 floods then take a fifth of the default `flood_rate_pps`."""
 TICKLES_SHARE: Final = 0.05
-"""Of the time, at most, that a host spends sending them: a busy host sends more slowly. Clients
-that only wait would never be reset without a round, so it must not delay those that do send."""
-TICKLES_PAUSE_MAX_S: Final = 0.1  # a host that stood still for a moment goes on at once
+"""Of the time that a host spends sending them while a processor is idle; less if less is idle.
+A round must not delay the clients that send, because those have their reset at once without us."""
+TICKLES_PAUSE_MAX_S: Final = 0.1  # so a saturated host sends to 160 clients a second
 REMINDERS_PER_S: Final = 40_000  # clients; two or three packets each
 BURST: Final = 16  # clients at a time: up to 64 packets, a quarter of a small RX ring
 KEY_BYTES: Final = {4: 8, 6: 24}
@@ -32,23 +33,32 @@ Job = Iterator[float]
 
 def tickle_job(packets: ClientPackets, tickles: Tickles) -> Job:
     """A round of tickles."""
-    count = BURST * tickles.shares
+    count, idle = BURST * tickles.shares, IdleTime()
     for family, keys in tickles.keys.items():
         wanted = (key for key in _parts(keys, KEY_BYTES[family]) if key not in tickles.arrived)
         while burst := b"".join(islice(wanted, count)):
             began = time.monotonic()
             packets.tickle_all(family, burst, tickles.services, tickles.share, tickles.shares)
-            pause = min((time.monotonic() - began) / TICKLES_SHARE, TICKLES_PAUSE_MAX_S)
+            took, share = time.monotonic() - began, TICKLES_SHARE * min(1, idle.processors())
+            pause = min(took / share, TICKLES_PAUSE_MAX_S) if share else TICKLES_PAUSE_MAX_S
             yield max(pause, count / TICKLES_PER_S)
 
 
-def reminder_job(packets: ClientPackets, due: Due, services: bytes) -> Job:
-    """The reminders that are due; `services` is of `tcp_rows()`."""
+def reminder_job(
+    packets: ClientPackets, due: Due, services: bytes, is_done: Callable[[int, bytes], bool]
+) -> Job:
+    """The reminders that are due.
+
+    Args:
+        services: of `tcp_rows()`.
+        is_done: `MissedSessions.is_done`; such clients are left out.
+    """
     for send, records in (
         (packets.tickle_known, due.to_answer),
         (packets.hasten_many, due.to_repeat),
     ):
-        for burst in _parts(records, BURST * EVENT.size):
+        wanted = (one for one in each_record(records) if not is_done(one[1], key_in(one)))
+        while burst := b"".join(islice(wanted, BURST)):
             send(burst, services)
             yield BURST / REMINDERS_PER_S
 

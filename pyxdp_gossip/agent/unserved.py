@@ -10,7 +10,7 @@ from typing import Final
 from pyxdp_gossip.agent import kernel_questions
 from pyxdp_gossip.agent.client_packets import ClientPackets, Ended, tcp_rows
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.missed_sessions import keep, lend
+from pyxdp_gossip.dataplane.missed_sessions import MissedSessions
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.records import each_record, slot_in, unpack_records
 from pyxdp_gossip.session import KernelView, Service
@@ -73,15 +73,18 @@ class Fuse:
 class UnservedClients:
     """Those whose session no host has, as far as this host's agent found out."""
 
-    def __init__(self, plane: Dataplane, packets: ClientPackets, fuse: Fuse) -> None:
+    def __init__(
+        self, plane: Dataplane, missed: MissedSessions, packets: ClientPackets, fuse: Fuse
+    ) -> None:
         self._plane = plane
+        self._missed = missed
         self._packets = packets
         self._fuse = fuse
 
     def tell(self, record: bytes, services: Mapping[int, Service], now: int) -> bool:
         """Tell the client of one struct xg_event; False if the kernel sent nothing."""
         (miss,) = unpack_records(record)
-        maps, outcomes = self._plane.maps.by_name, self._plane.maps.outcomes
+        outcomes = self._plane.maps.outcomes
         has_socket = self._has_socket(record, services)
         before = outcomes.told_so_far(miss.slot)
         ended = self._packets.end(record, services)
@@ -90,7 +93,7 @@ class UnservedClients:
         if ended is Ended.TOLD:
             outcomes.told(miss.slot)
         else:
-            lend(maps, miss.family, miss.key, miss.seq, now)
+            self._missed.lend(miss.family, miss.key, miss.seq, now)
             if not (has_socket or self._plane.uncounted_resets):
                 self._fuse.asked(miss.slot, before)
         self._packets.ask(record, services)
@@ -107,7 +110,7 @@ class UnservedClients:
     def spare(self, record: bytes) -> None:
         """A host has the session of one struct xg_event after all."""
         (miss,) = unpack_records(record)
-        keep(self._plane.maps.by_name, miss.family, miss.key)
+        self._missed.keep(miss.family, miss.key)
 
     def _has_socket(self, record: bytes, services: Mapping[int, Service]) -> bool:
         """A newer connection of the same client port, or what is left of it, takes the segment: no

@@ -11,6 +11,7 @@ from pyxdp_gossip.agent.paced_sender import PacedSender, reminder_job, tickle_jo
 from pyxdp_gossip.agent.reminders import Reminders
 from pyxdp_gossip.agent.tickler import Tickler
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.dataplane.missed_sessions import MissedSessions
 from pyxdp_gossip.gossip.events import MemberChanged, MemberState, SessionsLost, TryAgain
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
@@ -31,7 +32,9 @@ class WaitingClients:
         tables: Mapping[int, SessionTable],
         services: Mapping[int, Service],
         packets: ClientPackets,
+        missed: MissedSessions,
     ) -> None:
+        self._missed = missed
         self._services = services
         self._packets = packets
         self._tickler = Tickler(config.host.id, tables)
@@ -80,4 +83,5 @@ class WaitingClients:
         ):
             self._tickle_sender.begin(tickle_job(self._packets, tickles))
         if not self._reminder_sender.is_busy and (due := self._reminders.take_due(now)):
-            self._reminder_sender.begin(reminder_job(self._packets, due, tcp_rows(self._services)))
+            job = reminder_job(self._packets, due, tcp_rows(self._services), self._missed.is_done)
+            self._reminder_sender.begin(job)

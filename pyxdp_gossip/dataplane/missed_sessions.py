@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tells the XDP program what the agent found out about a session that no table has."""
+"""What the agent and the XDP program tell each other about sessions that no living host claims."""
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Mapping
 from typing import Final
 
@@ -13,30 +14,48 @@ TAG: Final = 0xFFFF_FFFC_0000_0000  # TAKEN_TAG
 LENT: Final = 1 << 33  # TAKEN_LENT
 LENT_SEQ: Final = 0xFFFF_0000
 HASH_KEY: Final = slice(16, 32)  # of struct xg_table_header
+LOST_CLIENT: Final = struct.Struct("=15x?Q")  # has_data and answered_ns of struct lost_client
+FIRST: Final = bytes(4)  # index of an array
 
 
-def lend(maps: Mapping[str, BpfMap], family: int, key: bytes, seq: int, now: int) -> None:
-    """No host has it: passes what the router sends of it to the stack here, for a second or two
-    (csrc/bpf/taken.h).
+class MissedSessions:
+    """The maps of csrc/bpf/lost.h and taken.h, for any thread. A `key` is of the session table, and
+    times are CLOCK_MONOTONIC in ns."""
 
-    Args:
-        key: of the session table.
-        seq: of the client's last segment.
-        now: CLOCK_MONOTONIC in ns.
-    """
-    found = _hash(maps, family, key)
-    place = (found % maps["taken"].max_entries).to_bytes(4, "little")
-    word = found & TAG | LENT | seq & LENT_SEQ | now >> 30 & 0xFFFF
-    maps["taken"].update(place, word.to_bytes(8, "little"))
+    def __init__(self, maps: Mapping[str, BpfMap]) -> None:
+        self._maps = maps
+        self._hash_keys = {family: _hash_key(maps[f"sessions{family}"]) for family in (4, 6)}
+
+    def lend(self, family: int, key: bytes, seq: int, now: int) -> None:
+        """No host has the session: passes its packets to the stack here, for a second or two.
+
+        Args:
+            seq: of the client's last segment.
+        """
+        taken, found = self._maps["taken"], session_hash(self._hash_keys[family], key)
+        word = found & TAG | LENT | seq & LENT_SEQ | now >> 30 & 0xFFFF
+        taken.update((found % taken.max_entries).to_bytes(4, "little"), word.to_bytes(8, "little"))
+
+    def keep(self, family: int, key: bytes) -> None:
+        """A host has the session. Its client is not reset for data that was flooded until now, and
+        that it may repeat because the answer was lost."""
+        self._maps["lost_clients"].delete(self._client_key(family, key))
+
+    def set_complete(self, as_of: int) -> None:
+        """The tables have all sessions that opened before this time."""
+        self._maps["complete_as_of"].update(FIRST, max(0, as_of).to_bytes(8, "little"))
+
+    def is_done(self, family: int, key: bytes) -> bool:
+        """Whether the stack here got data of a lost session. Its client needs no reminder, because
+        it retransmits if the reset is lost."""
+        client = self._maps["lost_clients"].lookup(self._client_key(family, key))
+        return client is not None and all(LOST_CLIENT.unpack(client))
+
+    def _client_key(self, family: int, key: bytes) -> bytes:
+        return session_hash(self._hash_keys[family], key).to_bytes(8, "little")
 
 
-def keep(maps: Mapping[str, BpfMap], family: int, key: bytes) -> None:
-    """A host has it: its client is not reset for data that was flooded until now, and that it may
-    repeat because the answer was lost (csrc/bpf/lost.h)."""
-    maps["lost_clients"].delete(_hash(maps, family, key).to_bytes(8, "little"))
-
-
-def _hash(maps: Mapping[str, BpfMap], family: int, key: bytes) -> int:
-    header = maps[f"sessions{family}"].lookup(bytes(4))
+def _hash_key(table: BpfMap) -> bytes:
+    header = table.lookup(FIRST)
     assert header is not None
-    return session_hash(header[HASH_KEY], key)
+    return header[HASH_KEY]

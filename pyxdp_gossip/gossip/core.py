@@ -12,6 +12,7 @@ from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.errors import PeerError
 from pyxdp_gossip.gossip.anti_entropy import Comparer, DigestService
 from pyxdp_gossip.gossip.clock import HybridClock
+from pyxdp_gossip.gossip.completeness import Completeness
 from pyxdp_gossip.gossip.context import Context, Delivery, LocalHost
 from pyxdp_gossip.gossip.counters import GossipCounters, Tally
 from pyxdp_gossip.gossip.doubts import Doubts
@@ -194,7 +195,10 @@ class GossipCore:
         digests = DigestService(context, own_log)
         self._paths = paths = Paths(context, roster, now)
         programs = ProgramQuestions(context.emit, nonces(envelope.secret_of_start(b"questions")))
-        self._doubts = doubts = Doubts(context, roster, join, tables, programs, peer_logs)
+        completeness = Completeness(timing, roster, join, comparer, tables)
+        self._doubts = doubts = Doubts(
+            context, roster, join, tables, programs, peer_logs, completeness
+        )
         self._lost_hosts = LostHosts(context, roster, doubts)
         self._histories = histories = Histories(context)
 

@@ -10,6 +10,7 @@ from enum import Enum, auto
 from typing import Final
 
 from pyxdp_gossip._native import DOUBT, LINGER, OVER, WAITS, SessionTable
+from pyxdp_gossip.gossip.completeness import Completeness
 from pyxdp_gossip.gossip.context import Context
 from pyxdp_gossip.gossip.doubt import AGAIN_FIRST, Doubt, State
 from pyxdp_gossip.gossip.events import Served, TryAgain, Unserved
@@ -93,6 +94,7 @@ class Doubts:
         tables: Mapping[int, SessionTable],
         programs: ProgramQuestions,
         peer_logs: PeerLogs,
+        completeness: Completeness,
     ) -> None:
         self._host = context.local.host
         self._log = context.log
@@ -104,6 +106,7 @@ class Doubts:
         self._tables = tables
         self._programs = programs
         self._peer_logs = peer_logs
+        self._completeness = completeness
         self._budgets = {
             False: TokenBucket(QUESTIONS_PER_S, QUESTIONS_BURST),
             True: TokenBucket(NEEDED_PER_S, NEEDED_BURST),
@@ -113,7 +116,7 @@ class Doubts:
         self._missed: set[bytes] = set()  # those of them that are MISSED
         self._due: list[tuple[int, bytes]] = []  # a heap: when to ask for which
         self._queued: defaultdict[int, deque[bytes]] = defaultdict(deque)  # by owner, to be asked
-        self._unasked = Unasked(self._silence, context.emit)
+        self._unasked = Unasked(self._silence, completeness.as_of, context.emit)
 
     # ---- what clients send ----
 
@@ -356,6 +359,7 @@ class Doubts:
         self._end_served(doubt, now)
         if inquiry.holder is None:  # the table says it by now
             return
+        self._completeness.disprove(now)
         if inquiry.view is KernelView.FULL:  # its agent cannot claim it
             self._peer_logs.learn(inquiry.holder, inquiry.record, now)
         self._emit(Served(inquiry.record.pack()))  # the table may be full

@@ -196,6 +196,14 @@ class TryAgain:
 
 
 @dataclass(frozen=True, slots=True)
+class TablesComplete:
+    """The tables have all sessions that opened before `as_of`, in ns. Reported only while there are
+    too many misses to ask the other hosts for each."""
+
+    as_of: int
+
+
+@dataclass(frozen=True, slots=True)
 class Refused:
     """A datagram that another host may have meant for this POP was refused.
 
@@ -247,6 +255,7 @@ OutgoingEvent = (
     | Unserved
     | Served
     | TryAgain
+    | TablesComplete
     | Refused
     | UnknownService
     | HistoryAsked

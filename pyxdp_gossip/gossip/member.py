@@ -75,6 +75,7 @@ class Member:
     state: MemberState
     heard_at: int
     seen_at: int = 0  # it was heard, or its XDP program answered, or it could not be heard
+    position_at: int = 0  # a heartbeat or its newest batch showed how far its log goes
     salt: int | None = None  # of its start; None: known by hearsay only
     endpoint: Endpoint | None = None
     established: bool = False  # it says that its own join ended

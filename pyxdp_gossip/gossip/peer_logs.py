@@ -38,6 +38,7 @@ class PeerLogs:
 
     def beat(self, delivery: Delivery, beat: Heartbeat) -> None:
         """A member says how far its log goes."""
+        delivery.member.position_at = delivery.now
         missed = delivery.member.batches.extend_to(beat.last_batch)
         if missed:
             self._miss(delivery, missed)
@@ -61,6 +62,8 @@ class PeerLogs:
         if arrival is Arrival.LATE:
             self._tally.add("batches_late")
             self._nacker.repaired(member)
+        else:
+            member.position_at = delivery.now
         if member.generation is None:
             self._tally.add("batches_before_services")
             return

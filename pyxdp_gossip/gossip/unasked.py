@@ -7,24 +7,37 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from pyxdp_gossip.gossip.events import OutgoingEvent, TryAgain
+from pyxdp_gossip.gossip.events import OutgoingEvent, TablesComplete, TryAgain
 from pyxdp_gossip.gossip.records import session_in
 from pyxdp_gossip.units import NS_PER_MS
 
 MOST: Final = 32_768
 MARGIN_NS: Final = 100 * NS_PER_MS
+CHECK_EACH_NS: Final = 50 * NS_PER_MS
+QUIET_IF_COMPLETE_NS: Final = 300 * NS_PER_MS  # most clients have retransmitted by then
 REPEATS: Final = b""
 
 
 class Unasked:
-    """The XDP program resets a client that repeats its data (csrc/bpf/lost.h). But after an outage
-    a client may wait for many seconds before it does; so one that was heard only once is asked to.
+    """The XDP program resets a client that repeats its data (csrc/bpf/lost.h): after half the
+    silence, or as soon as the tables are known to be complete. But after an outage a client may
+    wait for many seconds before it repeats itself; so one that was heard only once is asked to.
+
+    Args:
+        complete_as_of: `Completeness.as_of`.
     """
 
-    def __init__(self, silence: int, emit: Callable[[OutgoingEvent], None]) -> None:
+    def __init__(
+        self,
+        silence: int,
+        complete_as_of: Callable[[int], int | None],
+        emit: Callable[[OutgoingEvent], None],
+    ) -> None:
         self._quiet = silence // 2 + MARGIN_NS
         """By then the XDP program has reset those that repeated their data in time."""
+        self._complete_as_of = complete_as_of
         self._emit = emit
+        self._check_at = 0
         self._latest: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
         """By session, the oldest first: when its client was heard, and its record if only once."""
 
@@ -38,21 +51,27 @@ class Unasked:
                 self._latest[session] = now, record
 
     def next_timer(self) -> int | None:
-        """When the next client is to be asked, in ns."""
-        if not self._latest:
-            return None
-        oldest, _ = next(iter(self._latest.values()))
-        return oldest + self._quiet
+        """When the tables are checked next, in ns; only while clients wait."""
+        return self._check_at if self._latest else None
 
     def handle_timer(self, now: int) -> None:
-        """Ask those that are silent for long enough."""
-        asked: list[bytes] = []
+        """Report complete tables, and ask the clients that are silent for long enough."""
+        if not self._latest or now < self._check_at:
+            return
+        self._check_at = now + CHECK_EACH_NS
+        heard_until = now - self._quiet
+        if (as_of := self._complete_as_of(now)) is not None:
+            self._emit(TablesComplete(as_of))
+            heard_until = max(heard_until, min(as_of, now - QUIET_IF_COMPLETE_NS))
+        if asked := self._take(heard_until):
+            self._emit(TryAgain(asked, are_many=True))
+
+    def _take(self, heard_until: int) -> bytes:
+        records: list[bytes] = []
         while self._latest:
             session, (heard_at, record) = next(iter(self._latest.items()))
-            if now - heard_at < self._quiet:
+            if heard_at > heard_until:
                 break
-            if record is not REPEATS:
-                asked.append(record)
+            records.append(record)
             del self._latest[session]
-        if asked:
-            self._emit(TryAgain(b"".join(asked), are_many=True))
+        return b"".join(records)

@@ -65,9 +65,10 @@ class Datapath:
         return self._flood(host, client, "flood")
 
     def _is_unserved(self, host: Host, client: int) -> bool:
-        """As csrc/bpf/lost.h: it has been flooded for nearly half the silence."""
+        """As csrc/bpf/lost.h: flooded before the tables were complete, or half a silence ago."""
         now = self.clock()
-        return now - host.asked.setdefault(client, now) >= self.silence * 45 // 100
+        asked_at = host.asked.setdefault(client, now)
+        return asked_at <= host.complete_as_of or now - asked_at >= self.silence * 45 // 100
 
     def forget(self, client: int) -> None:
         """Its next session has other sequence numbers: none is taken for the one before."""

@@ -143,6 +143,7 @@ class Host:
     rests_until: int = 0  # as agent/loop.py rests between two turns
     busy_until: int = 0  # by its agent's processor time
     asked: dict[int, int] = field(default_factory=dict)  # clients of lost hosts, and since when
+    complete_as_of: int = -1  # as its agent reported last
     is_alarmed: bool = False
     turns: int = 0
     wall_skew: int = 0

@@ -27,6 +27,7 @@ from pyxdp_gossip.gossip.events import (
     Served,
     SessionsLost,
     Synced,
+    TablesComplete,
     Unserved,
     WayChanged,
 )
@@ -159,6 +160,8 @@ class Simulation(VirtualAgents):
             host.asked.pop(client_of(unpack_records(event.record)[0]), None)
         elif isinstance(event, SessionsLost) and event.fate == WAITS:
             self.datapath.begin_loss(host, event.host)
+        elif isinstance(event, TablesComplete):
+            host.complete_as_of = event.as_of
         elif isinstance(event, Synced):
             host.announced = True
             self.counts["partial" if event.partial else "synced"] += 1

@@ -11,7 +11,7 @@ import pytest
 from scapy.packet import Raw
 
 from pyxdp_gossip._native import DOUBT, OVER, WAITS
-from pyxdp_gossip.dataplane.missed_sessions import keep
+from pyxdp_gossip.dataplane.missed_sessions import MissedSessions
 from pyxdp_gossip.gossip.records import EventKind, unpack_records
 from tests.golden import ethernet, ip, tcp
 from tests.golden_tunnel import ALONE_MARK, FLOOD_MARK, REPEATED_MARK, flooded
@@ -247,6 +247,34 @@ def test_where_no_table_has_the_session_a_client_that_repeats_its_data_is_reset(
     assert send(seq=108) == "miss_flooded"
 
 
+def test_one_repetition_is_enough_once_the_tables_are_complete(
+    host: HostUnderTest, send: Send
+) -> None:
+    host.plane.maps.publish(host.plane.maps.config._replace(silence_s=60))
+    missed = MissedSessions(host.plane.maps.by_name)
+    missed.set_complete(time.monotonic_ns())  # its session may be younger than that
+    assert [send(seq=100, is_known=False) for _ in range(2)] == ["miss_flooded"] * 2
+    missed.set_complete(time.monotonic_ns())
+    assert send(b"", seq=100, flags="A") == "miss_flooded"
+    assert send(seq=100) == "passed_unowned"
+    assert send(seq=104) == "miss_flooded"
+
+
+@pytest.mark.parametrize(("data", "is_done"), [(b"data", True), (b"", False)])
+def test_a_client_needs_no_reminder_once_the_stack_got_its_data(
+    host: HostUnderTest, send: Send, data: bytes, is_done: bool
+) -> None:
+    """One without data would not notice that its reset was lost."""
+    missed = MissedSessions(host.plane.maps.by_name)
+    lose(host, OVER)
+    assert send(data, flags="A") == "miss_flooded"
+    (waits,) = unpack_records(bytes(host.plane.packet_events.read(1)))
+    assert not missed.is_done(waits.family, waits.key)
+    turn(host, CLAIM_TAKES_NS)
+    assert send(data, flags="A") == "passed_lost"
+    assert missed.is_done(waits.family, waits.key) == is_done
+
+
 def test_the_agent_gets_missed_data_and_its_first_repetition(
     host: HostUnderTest, send: Send
 ) -> None:
@@ -264,7 +292,7 @@ def test_it_is_not_reset_if_the_agent_finds_the_session_elsewhere(
     assert send(seq=100, is_known=False) == "miss_flooded"
     time.sleep(SILENCE_S / 2)
     (missed,) = unpack_records(bytes(host.plane.packet_events.read(1)))
-    keep(host.plane.maps.by_name, missed.family, missed.key)
+    MissedSessions(host.plane.maps.by_name).keep(missed.family, missed.key)
     assert send(seq=100) == "miss_flooded"
 
 

@@ -1,16 +1,20 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""A round of tickles: which clients it has, and how long it pauses."""
+"""Tickles and reminders: which clients get them, and how long a round pauses."""
 
 from __future__ import annotations
 
 import itertools
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from pyxdp_gossip.agent import paced_sender
-from pyxdp_gossip.agent.paced_sender import BURST, tickle_job
+from pyxdp_gossip.agent.paced_sender import BURST, reminder_job, tickle_job
+from pyxdp_gossip.agent.reminders import Due
 from pyxdp_gossip.agent.tickler import Tickles
+from pyxdp_gossip.gossip.records import EventKind
+from tests.unit.scripted_pop import event
 
 KEYS = [number.to_bytes(8, "big") for number in range(100_000)]
 HOSTS = 3
@@ -40,13 +44,22 @@ def test_clients_that_arrive_before_their_turn_are_left_out() -> None:
 
 
 @pytest.mark.parametrize(
-    ("burst_takes_s", "pause_s"),
-    [(0, 0.0048), (0.002, 0.04), (3, 0.1)],
-    ids=["an idle host", "a busy host", "a host that stood still"],
+    ("burst_takes_s", "idle", "pause_s"),
+    [(0, 30, 0.0048), (0.001, 30, 0.02), (0.001, 0.5, 0.04), (0.001, 0, 0.1), (3, 30, 0.1)],
+    ids=["fast", "slow", "busy", "saturated", "stood still"],
 )
-def test_a_busy_host_tickles_more_slowly(
-    monkeypatch: pytest.MonkeyPatch, burst_takes_s: float, pause_s: float
+def test_a_slow_or_busy_host_tickles_more_slowly(
+    monkeypatch: pytest.MonkeyPatch, burst_takes_s: float, idle: float, pause_s: float
 ) -> None:
     clock = SimpleNamespace(monotonic=itertools.count(0, burst_takes_s).__next__)
     monkeypatch.setattr(paced_sender, "time", clock)
+    monkeypatch.setattr(paced_sender.IdleTime, "processors", lambda _self: idle)
     assert next(tickle_job(Packets(), round_of(set()))) == pytest.approx(pause_s)
+
+
+def test_a_client_that_was_reset_meanwhile_gets_no_reminder() -> None:
+    first, done, last = (event(EventKind.WAITS, client) for client in range(3))
+    packets, due = Mock(), Due(first.pack() + done.pack(), done.pack() + last.pack())
+    list(reminder_job(packets, due, b"", lambda *client: client == (4, done.key)))
+    packets.tickle_known.assert_called_once_with(first.pack(), b"")
+    packets.hasten_many.assert_called_once_with(last.pack(), b"")

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip.gossip.events import OutgoingEvent, TryAgain
+from pyxdp_gossip.gossip.events import OutgoingEvent, TablesComplete, TryAgain
 from pyxdp_gossip.gossip.records import EVENT, EventKind
-from pyxdp_gossip.gossip.unasked import MARGIN_NS, MOST, Unasked
+from pyxdp_gossip.gossip.unasked import MARGIN_NS, MOST, QUIET_IF_COMPLETE_NS, Unasked
 from pyxdp_gossip.units import NS_PER_S
 from tests.unit.scripted_pop import event
 
@@ -31,7 +31,7 @@ def said() -> list[OutgoingEvent]:
 
 @pytest.fixture
 def unasked(said: list[OutgoingEvent]) -> Unasked:
-    return Unasked(SILENCE_NS, said.append)
+    return Unasked(SILENCE_NS, lambda _now: None, said.append)
 
 
 def test_a_client_that_repeats_itself_is_left_to_the_xdp_program(
@@ -40,12 +40,23 @@ def test_a_client_that_repeats_itself_is_left_to_the_xdp_program(
     assert unasked.next_timer() is None
     unasked.add([miss(1), miss(2)], 0)
     unasked.add([miss(2)], QUIET_NS // 2)
-    assert unasked.next_timer() == QUIET_NS
     unasked.handle_timer(QUIET_NS - 1)
     assert said == []
+    assert QUIET_NS < unasked.next_timer() < 2 * QUIET_NS
     unasked.handle_timer(2 * QUIET_NS)
     assert said == [TryAgain(miss(1), are_many=True)]
     assert unasked.next_timer() is None
+
+
+def test_it_is_asked_sooner_once_the_tables_would_have_its_session(
+    said: list[OutgoingEvent],
+) -> None:
+    times = iter([-1, 0])
+    unasked = Unasked(SILENCE_NS, lambda _now: next(times), said.append)
+    unasked.add([miss(1)], 0)
+    for turn in (1, 2, 3):
+        unasked.handle_timer(turn * QUIET_IF_COMPLETE_NS)
+    assert said == [TablesComplete(-1), TablesComplete(0), TryAgain(miss(1), are_many=True)]
 
 
 def test_no_more_clients_are_remembered_than_there_is_room_for(

@@ -16,7 +16,7 @@ from tests.unit.test_client_packets import CLIENTS, SERVICES, arrival, died, tab
 def test_a_round_leaves_out_the_clients_that_arrived_here_or_elsewhere() -> None:
     config, packets = Mock(host=Mock(id=1), dataplane=Mock(silence_s=3)), Mock()
     tables = {4: table_of_lost_clients(3)}
-    with closing(WaitingClients(config, tables, SERVICES, packets)) as waiting:
+    with closing(WaitingClients(config, tables, SERVICES, packets, Mock())) as waiting:
         waiting.lost(died(WAITS), 0)
         waiting.arrived_here(arrival(EventKind.WAITS, 0), 0)
         waiting.arrived_elsewhere(arrival(EventKind.WAITS_THERE, 1))

@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Whatever fails, tables that an agent finds complete have each session that a kernel has."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyxdp_gossip.gossip.completeness import Completeness
+from pyxdp_gossip.sim.pop import Simulation
+from pyxdp_gossip.sim.run import simulate
+
+SEEDS = (*range(5), 86, 110, 118, 127, 170)
+"""In the last five, the first datagram after lost batches does not show the gap."""
+
+
+def lacking(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """For each session and each turn of an agent with complete tables: whether they lack it."""
+    opened_at: dict[int, int] = {}
+    found: list[bool] = []
+    establish, take = Simulation._establish, Simulation.take
+
+    def established(pop, client):
+        opened_at[client] = pop.now
+        establish(pop, client)
+
+    def turned(pop, host, core):
+        take(pop, host, core)
+        if (as_of := core._doubts._completeness.as_of(pop.now)) is not None:
+            found.extend(
+                host.entry(client) is None
+                for client, owner in pop.live.items()
+                if owner != host.id
+                and client in pop.hosts[owner].sockets
+                and opened_at[client] < as_of
+                and pop.network.carries(host.id, owner)
+            )
+
+    monkeypatch.setattr(Simulation, "_establish", established)
+    monkeypatch.setattr(Simulation, "take", turned)
+    for seed in SEEDS:
+        simulate(4, seed, seconds=8.0)
+    return found
+
+
+def test_complete_tables_lack_no_session(monkeypatch: pytest.MonkeyPatch) -> None:
+    found = lacking(monkeypatch)
+    assert (sum(found), len(found) > 10_000) == (0, True)
+
+
+def test_these_seeds_have_logs_with_gaps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Completeness, "_is_followed", lambda _self, member: member.talks)
+    assert any(lacking(monkeypatch))
