@@ -31,16 +31,17 @@
 /* A client sends for so long before the reset reaches it. If it still sends later, that reset was
  * lost, or a filter here drops them all: then the agent has to send one. */
 #define ANSWER_TAKES_NS 700000000ull
+#define OFTEN_NS 1000000000ull	/* a client that retransmits within so long does so often */
 
 struct lost_client {
 	__u64 asked_ns;	/* when `seq` was flooded first */
 	__u32 seq;
 	__u16 owner;	/* or XG_HOST_UNOWNED */
 	__u8 loss;	/* which of its owner's: XG_OWNER_LOSS */
-	union {
-		__u8 has_data;	/* `seq` is of a segment with data */
-		__u8 is_repeated;	/* of XG_HOST_UNOWNED: it was flooded again */
-	};
+	__u8 is_done : 1;	/* answered while it retransmits often: it needs no reminder */
+	__u8 has_data : 1;	/* `seq` is of a segment with data */
+	__u8 is_repeated : 1;	/* that data came again */
+	__u8 reserved : 5;
 	__u64 answered_ns;	/* when the stack got a segment first, or the agent last; or 0 */
 };
 
@@ -109,6 +110,7 @@ static __always_inline void answer(struct lost_client *client, const struct xg_p
 
 	if (!client->answered_ns) {
 		client->answered_ns = now;
+		client->is_done = client->is_repeated && now - client->asked_ns < OFTEN_NS;
 		odd_event_of(packet, slot, &event);
 		event.at_ns = bpf_ktime_get_tai_ns();
 		tell_odd(&event);
@@ -208,6 +210,7 @@ static __always_inline void follow_data(struct lost_client *client, const struct
 		tell_agent(packet, XG_EVENT_WAITS, slot, client->owner, 0);
 	client->seq = packet->seq;
 	client->has_data = 1;
+	client->is_repeated = 0;
 }
 
 /* What to do with a segment of a session that was found to be lost. Not static, so that the
@@ -249,7 +252,9 @@ __noinline int judge_lost(struct xdp_md *ctx, const struct xg_packet *packet,
 	}
 	/* an acknowledgement alone does not show whether its client is served */
 	has_news = !in_doubt || data;
-	if (data && fate != XG_OWNER_OVER)
+	if (data && client->has_data && packet->seq == client->seq)
+		client->is_repeated = 1;
+	else if (data && fate != XG_OWNER_OVER)
 		follow_data(client, packet, slot);
 	if (!has_news && (flags & XG_OWNER_CUT_OFF))	/* the agent asks how far the owner is */
 		return LOST_MISS;

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import islice
@@ -14,7 +15,8 @@ from pyxdp_gossip.agent.client_packets import ClientPackets
 from pyxdp_gossip.agent.idle_time import IdleTime
 from pyxdp_gossip.agent.reminders import Due
 from pyxdp_gossip.agent.tickler import Tickles
-from pyxdp_gossip.gossip.records import each_record, key_in
+from pyxdp_gossip.dataplane.missed_sessions import Answered
+from pyxdp_gossip.gossip.records import EVENT, each_record, key_in
 
 TICKLES_PER_S: Final = 10_000
 """Clients of a round, by all hosts together: 25 Mbit/s of IPv4. All may answer to one host, whose
@@ -45,21 +47,26 @@ def tickle_job(packets: ClientPackets, tickles: Tickles) -> Job:
 
 
 def reminder_job(
-    packets: ClientPackets, due: Due, services: bytes, is_done: Callable[[int, bytes], bool]
+    packets: ClientPackets, due: Due, services: bytes, answered: Callable[[int, bytes], Answered]
 ) -> Job:
-    """The reminders that are due.
+    """The reminders that are due. A client that the stack has answered gets its reset again
+    instead, or nothing.
 
     Args:
         services: of `tcp_rows()`.
-        is_done: `MissedSessions.is_done`; such clients are left out.
+        answered: `MissedSessions.answered`.
     """
-    for send, records in (
+    for remind, records in (
         (packets.tickle_known, due.to_answer),
         (packets.hasten_many, due.to_repeat),
     ):
-        wanted = (one for one in each_record(records) if not is_done(one[1], key_in(one)))
-        while burst := b"".join(islice(wanted, BURST)):
-            send(burst, services)
+        sends = {Answered.NO: remind, Answered.ONCE: packets.reset_known}
+        for burst in _parts(records, BURST * EVENT.size):
+            clients: defaultdict[Answered, bytes] = defaultdict(bytes)
+            for record in each_record(burst):
+                clients[answered(record[1], key_in(record))] += record
+            for state in clients.keys() & sends:
+                sends[state](clients[state], services)
             yield BURST / REMINDERS_PER_S
 
 

@@ -19,9 +19,8 @@ from pyxdp_gossip.units import NS_PER_MS
 
 PAUSES: Final = (600 * NS_PER_MS, 1000 * NS_PER_MS)
 """Before each reminder. The program waits 400 ms for another host's claim, and Linux answers a
-tickle once in 500 ms. The second reminder makes up for a lost one, and for a firewall of this host
-that drops the stack's reset: the program reports a client that answers 700 ms after its reset, and
-the agent sends another one."""
+tickle once in 500 ms. The second reminder makes up for a lost one. If the stack has answered the
+client by then, it is a reset: the stack's may have been lost, or dropped by a firewall here."""
 GRACE: Final = 300 * NS_PER_MS
 """After the silence, which counts from a host's last heartbeat and not from its failure."""
 

@@ -83,5 +83,5 @@ class WaitingClients:
         ):
             self._tickle_sender.begin(tickle_job(self._packets, tickles))
         if not self._reminder_sender.is_busy and (due := self._reminders.take_due(now)):
-            job = reminder_job(self._packets, due, tcp_rows(self._services), self._missed.is_done)
+            job = reminder_job(self._packets, due, tcp_rows(self._services), self._missed.answered)
             self._reminder_sender.begin(job)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping
+from enum import Enum, auto
 from typing import Final
 
 from pyxdp_gossip._native import session_hash
@@ -14,8 +15,19 @@ TAG: Final = 0xFFFF_FFFC_0000_0000  # TAKEN_TAG
 LENT: Final = 1 << 33  # TAKEN_LENT
 LENT_SEQ: Final = 0xFFFF_0000
 HASH_KEY: Final = slice(16, 32)  # of struct xg_table_header
-LOST_CLIENT: Final = struct.Struct("=15x?Q")  # has_data and answered_ns of struct lost_client
+LOST_CLIENT: Final = struct.Struct("=15xBQ")  # its bits and `answered_ns`
+IS_DONE: Final = 1
 FIRST: Final = bytes(4)  # index of an array
+
+
+class Answered(Enum):
+    """Whether the stack here got a packet of a lost session, and so has reset its client."""
+
+    NO = auto()
+    ONCE = auto()
+    """If that reset was lost, the client would not send again soon."""
+    FOR_GOOD = auto()
+    """If that reset was lost, the client soon retransmits, and gets another."""
 
 
 class MissedSessions:
@@ -45,11 +57,13 @@ class MissedSessions:
         """The tables have all sessions that opened before this time."""
         self._maps["complete_as_of"].update(FIRST, max(0, as_of).to_bytes(8, "little"))
 
-    def is_done(self, family: int, key: bytes) -> bool:
-        """Whether the stack here got data of a lost session. Its client needs no reminder, because
-        it retransmits if the reset is lost."""
+    def answered(self, family: int, key: bytes) -> Answered:
+        """Of a client whose host lost its session."""
         client = self._maps["lost_clients"].lookup(self._client_key(family, key))
-        return client is not None and all(LOST_CLIENT.unpack(client))
+        bits, answered_at = LOST_CLIENT.unpack(client) if client else (0, 0)
+        if not answered_at:
+            return Answered.NO
+        return Answered.FOR_GOOD if bits & IS_DONE else Answered.ONCE
 
     def _client_key(self, family: int, key: bytes) -> bytes:
         return session_hash(self._hash_keys[family], key).to_bytes(8, "little")

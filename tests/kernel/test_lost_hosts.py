@@ -11,7 +11,7 @@ import pytest
 from scapy.packet import Raw
 
 from pyxdp_gossip._native import DOUBT, OVER, WAITS
-from pyxdp_gossip.dataplane.missed_sessions import MissedSessions
+from pyxdp_gossip.dataplane.missed_sessions import Answered, MissedSessions
 from pyxdp_gossip.gossip.records import EventKind, unpack_records
 from tests.golden import ethernet, ip, tcp
 from tests.golden_tunnel import ALONE_MARK, FLOOD_MARK, REPEATED_MARK, flooded
@@ -260,19 +260,23 @@ def test_one_repetition_is_enough_once_the_tables_are_complete(
     assert send(seq=104) == "miss_flooded"
 
 
-@pytest.mark.parametrize(("data", "is_done"), [(b"data", True), (b"", False)])
-def test_a_client_needs_no_reminder_once_the_stack_got_its_data(
-    host: HostUnderTest, send: Send, data: bytes, is_done: bool
+@pytest.mark.parametrize(
+    ("second", "after_s", "answered"),
+    [(b"data", 0, Answered.FOR_GOOD), (b"data", 1.1, Answered.ONCE), (b"", 0, Answered.ONCE)],
+    ids=["retransmits soon", "has backed off", "only answers a reminder"],
+)
+def test_a_client_needs_no_reminder_if_it_would_soon_notice_that_its_reset_was_lost(
+    host: HostUnderTest, send: Send, second: bytes, after_s: float, answered: Answered
 ) -> None:
-    """One without data would not notice that its reset was lost."""
     missed = MissedSessions(host.plane.maps.by_name)
     lose(host, OVER)
-    assert send(data, flags="A") == "miss_flooded"
+    assert send() == "miss_flooded"
     (waits,) = unpack_records(bytes(host.plane.packet_events.read(1)))
-    assert not missed.is_done(waits.family, waits.key)
+    assert missed.answered(waits.family, waits.key) is Answered.NO
+    time.sleep(after_s)
     turn(host, CLAIM_TAKES_NS)
-    assert send(data, flags="A") == "passed_lost"
-    assert missed.is_done(waits.family, waits.key) == is_done
+    assert send(second, flags="A") == "passed_lost"
+    assert missed.answered(waits.family, waits.key) is answered
 
 
 def test_the_agent_gets_missed_data_and_its_first_repetition(

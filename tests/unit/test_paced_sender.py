@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import itertools
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -13,6 +13,7 @@ from pyxdp_gossip.agent import paced_sender
 from pyxdp_gossip.agent.paced_sender import BURST, reminder_job, tickle_job
 from pyxdp_gossip.agent.reminders import Due
 from pyxdp_gossip.agent.tickler import Tickles
+from pyxdp_gossip.dataplane.missed_sessions import Answered
 from pyxdp_gossip.gossip.records import EventKind
 from tests.unit.scripted_pop import event
 
@@ -57,9 +58,11 @@ def test_a_slow_or_busy_host_tickles_more_slowly(
     assert next(tickle_job(Packets(), round_of(set()))) == pytest.approx(pause_s)
 
 
-def test_a_client_that_was_reset_meanwhile_gets_no_reminder() -> None:
-    first, done, last = (event(EventKind.WAITS, client) for client in range(3))
-    packets, due = Mock(), Due(first.pack() + done.pack(), done.pack() + last.pack())
-    list(reminder_job(packets, due, b"", lambda *client: client == (4, done.key)))
-    packets.tickle_known.assert_called_once_with(first.pack(), b"")
-    packets.hasten_many.assert_called_once_with(last.pack(), b"")
+def test_a_client_that_the_stack_has_answered_gets_its_reset_again_or_nothing() -> None:
+    waits, once, for_good = clients = [event(EventKind.WAITS, client) for client in range(3)]
+    states = {waits.key: Answered.NO, once.key: Answered.ONCE, for_good.key: Answered.FOR_GOOD}
+    packets, records = Mock(), b"".join(client.pack() for client in clients)
+    list(reminder_job(packets, Due(records, records), b"", lambda _family, key: states[key]))
+    packets.tickle_known.assert_called_once_with(waits.pack(), b"")
+    packets.hasten_many.assert_called_once_with(waits.pack(), b"")
+    assert packets.reset_known.call_args_list == [call(once.pack(), b"")] * 2
