@@ -25,7 +25,7 @@ def python_command(*arguments: str) -> list[str]:
     return [sys.executable, "-m", *arguments]
 
 
-def _keep_priority(pid: int) -> None:
+def keep_priority(pid: int) -> None:
     """The process leads a new session. Among sessions, only the nice value of their autogroup
     counts, which begins at 0 (sched(7))."""
     if niceness := os.getpriority(os.PRIO_PROCESS, 0):
@@ -51,7 +51,7 @@ class Process:
                 env={**environment(), "PYTHONPATH": os.pathsep.join(filter(None, paths))},
                 start_new_session=True,  # an interrupt at the terminal is ours to handle
             )
-        _keep_priority(self.pid)
+        keep_priority(self.pid)
 
     @property
     def pid(self) -> int:

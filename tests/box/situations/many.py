@@ -8,6 +8,7 @@ Takes the plan of `crowd.py`, of one group that asks, and answers as that does.
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.processes import keep_priority
 from pyxdp_gossip.popbox.proxy import SMALL_BYTES
 from tests import c_programs
 from tests.box.situations.clients import VIPS
@@ -26,6 +28,7 @@ from tests.box.situations.situation import Clients
 SOURCE: Final = Path(__file__).with_name("many_clients.c")
 EACH: Final = 16_000  # clients a process
 OPENED_PER_S: Final = 6000  # by all processes, at most
+NICENESS: Final = -10
 ADDRESSES: Final = 32  # 60,000 ports each
 SOURCES: Final = {
     4: [f"203.0.113.{128 + number}" for number in range(ADDRESSES)],
@@ -42,6 +45,12 @@ def route_scripts() -> tuple[str, str]:
     clients = [f"ip -{n} route add local {net} dev lo\n" for n, net in NETS.items()]
     clients.append("sysctl -qw net.ipv6.ip_nonlocal_bind=1\n")  # IPv4 needs the route alone
     return "".join(router), "".join(clients)
+
+
+def take_priority() -> None:
+    """Real clients have processors of their own, so other work on the hosts must not slow them."""
+    os.setpriority(os.PRIO_PROCESS, 0, NICENESS)
+    keep_priority(os.getpid())
 
 
 def start(group: Clients) -> list[subprocess.Popen[str]]:
@@ -83,6 +92,7 @@ def main() -> None:
     """Reads the plan from the first argument and plays it."""
     (plan,) = Plan(**json.loads(sys.argv[1])).groups
     group = Clients(**plan)
+    take_priority()
     processes = start(group)
     for process in processes:
         assert process.stdout is not None

@@ -21,7 +21,7 @@ from tests.box.situations.events import (
     proxy_signalled,
 )
 from tests.box.situations.many import route_scripts
-from tests.box.situations.situation import Clients, Event, Situation
+from tests.box.situations.situation import Action, Clients, Event, Situation
 from tests.box.situations.stage import Stage
 from tests.waiting import wait_for
 
@@ -89,14 +89,23 @@ def switch_filters_nothing(stage: Stage) -> None:
     stage.box.run_in(stage.box.router_namespace(), ["sh", "-ec", script])
 
 
+def hosts_are_busy(stage: Stage) -> None:
+    """Two of the hosts have other work, for each processor one process that never rests."""
+    for number in range(os.cpu_count() or 1):
+        stage.box.start_on_host(
+            1 + number % 2, f"work-{number}", ["sh", "-c", "while :; do :; done"]
+        )
+
+
 def of_size(
     name: str,
     sentence: str,
     *events: Event,
     clients: Clients = ALL,
+    other_work: tuple[Action, ...] = (hosts_are_busy,),
     **more: Any,
 ) -> Situation:
-    """The situation of this name, as a POP with 100,000 connections meets it."""
+    """The situation of this name, as a busy POP with 100,000 connections meets it."""
     return Situation(
         f"real size: {name}",
         sentence,
@@ -108,6 +117,7 @@ def of_size(
             links_have_queues,
             clients_use_all_processors,
             switch_filters_nothing,
+            *other_work,
         ),
         box={"workers": WORKERS, **more.pop("box", {})},
         settings={"table": TABLE, **more.pop("settings", {})},
@@ -156,8 +166,15 @@ SITUATIONS: Final = (
         Event(1.3, WITHDRAWN),
     ),
     of_size(
+        "host killed; no other work",
+        "The same on a machine that has idle time, so that the agents tickle at their full pace.",
+        Event(1, power_fails(4)),
+        Event(1.3, WITHDRAWN),
+        other_work=(),
+    ),
+    of_size(
         "host killed; IPv6, no multicast",
-        "The same with clients that speak IPv6; the agents are configured with `members`.",
+        "A host is killed, with clients that speak IPv6; the agents are configured with `members`.",
         Event(1, power_fails(4)),
         Event(1.3, WITHDRAWN),
         clients=ALL6,
@@ -232,7 +249,8 @@ SITUATIONS: Final = (
         Event(37, links_have_queues),  # the links are new, too
         Event(37, agents_started(*HOSTS)),  # four on one machine need longer than one elsewhere
         Event(42.5, next_hops(*HOSTS)),
-        # All connect again. At a faster pace, two slow processors fall far behind with agents.
+        Event(42.5, hosts_are_busy),
+        # All connect again. At a faster pace, two slow processors fall behind with agents.
         clients=replace(ALL, pause_s=45),
     ),
 )
