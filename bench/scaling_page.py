@@ -37,7 +37,7 @@ These run for anyone, in network namespaces of one machine.
 | what | size | command |
 |---|---|---|
 | next hops change; a host dies, drains or restarts; all clients connect again | 100,000 open \
-TCP connections on four hosts | `make situations ONLY="real size"` |
+TCP connections on four busy hosts | `make situations ONLY="real size"` |
 | a dead host's clients are reset | 20,000 open connections on four hosts | \
 `pytest tests/box/test_many_clients.py` |
 | packets of sessions that no host knows | 1,000,000, as fast as the machine sends | \
