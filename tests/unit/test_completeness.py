@@ -68,10 +68,13 @@ def test_they_lack_a_batch_that_was_lost() -> None:
     assert all(as_of < opened_at for as_of in reported)
 
 
-def test_a_full_table_is_not_complete() -> None:
+@pytest.mark.parametrize("are_own", [False, True])
+def test_a_full_table_is_not_complete(are_own: bool) -> None:
+    """If this host's own sessions fill it, no digest of another host shows that."""
     pop, (first, second) = settled(1, 2)
+    owner = first if are_own else second
     for start in range(0, first.table.capacity + 1, 1000):
-        pop.happens(second, *(event(EventKind.OPEN, start + one) for one in range(1000)))
+        pop.happens(owner, *(event(EventKind.OPEN, start + one) for one in range(1000)))
         pop.run(10)
     assert first.table.refused
     assert not storm(pop, first)
