@@ -14,9 +14,10 @@
  * another host is down, no claim of that one comes; and a host that is cut off may get floods, and
  * answer its clients.
  *
- * A session that no table has is flooded, too. If its client repeats its data for nearly half the
- * silence, the stack here resets it. For some, the agent finds out sooner by asking all hosts.
- * If they are too many, it reports whether the tables are complete; then one repetition is enough.
+ * A session that no table has is flooded, too, and the agent queries all hosts for it. If there are
+ * too many for that, it reports whether the tables are complete; then the stack here resets a client
+ * that retransmits. If no agent is left to query the hosts, the stack gets the retransmission after
+ * half the silence, as it would without this program.
  */
 #ifndef XG_BPF_LOST_H
 #define XG_BPF_LOST_H
@@ -28,9 +29,6 @@
 /* From a flood to the claim that it leads to: its receiver's agent sends that at once, and this
  * host's agent reads it with its next turn. */
 #define CLAIM_TAKES_NS 400000000ull
-/* A client sends for so long before the reset reaches it. If it still sends later, that reset was
- * lost, or a filter here drops them all: then the agent has to send one. */
-#define ANSWER_TAKES_NS 700000000ull
 #define OFTEN_NS 1000000000ull	/* a client that retransmits within so long does so often */
 
 struct lost_client {
@@ -39,10 +37,10 @@ struct lost_client {
 	__u16 owner;	/* or XG_HOST_UNOWNED */
 	__u8 loss;	/* which of its owner's: XG_OWNER_LOSS */
 	__u8 is_done : 1;	/* answered while it retransmits often: it needs no reminder */
+	__u8 is_answered : 1;	/* the stack here got a segment */
 	__u8 has_data : 1;	/* `seq` is of a segment with data */
 	__u8 is_repeated : 1;	/* that data came again */
-	__u8 reserved : 5;
-	__u64 answered_ns;	/* when the stack got a segment first, or the agent last; or 0 */
+	__u8 reserved : 4;
 };
 
 /* Exact, and not a memory in which flows overwrite each other: of two such clients that repeat
@@ -106,23 +104,19 @@ static __always_inline void answer(struct lost_client *client, const struct xg_p
 				   __u16 slot)
 {
 	struct xg_event event = { .kind = XG_EVENT_TOLD };
-	__u64 now = bpf_ktime_get_ns();
 
-	if (!client->answered_ns) {
-		client->answered_ns = now;
-		client->is_done = client->is_repeated && now - client->asked_ns < OFTEN_NS;
-		odd_event_of(packet, slot, &event);
-		event.at_ns = bpf_ktime_get_tai_ns();
-		tell_odd(&event);
-		if (client->owner != XG_HOST_UNOWNED)
-			count_waiting(client->owner, -1);
-	} else if (now - client->answered_ns > ANSWER_TAKES_NS) {
-		client->answered_ns = now;
-		tell_agent(packet, XG_EVENT_MISS, slot, 1, 0);
-	}
+	if (client->is_answered)
+		return;
+	client->is_answered = 1;
+	client->is_done = client->is_repeated && bpf_ktime_get_ns() - client->asked_ns < OFTEN_NS;
+	odd_event_of(packet, slot, &event);
+	event.at_ns = bpf_ktime_get_tai_ns();
+	tell_odd(&event);
+	if (client->owner != XG_HOST_UNOWNED)
+		count_waiting(client->owner, -1);
 }
 
-/* Of a session that no table has: has this segment been flooded for long enough? */
+/* Returns whether the stack here gets a segment of a session that no table has. */
 __noinline int is_unserved(struct xdp_md *ctx, const struct xg_packet *packet, __u64 hash,
 			   __u32 slot)
 {
@@ -135,7 +129,8 @@ __noinline int is_unserved(struct xdp_md *ctx, const struct xg_packet *packet, _
 	    client->seq != packet->seq || (packet->tcp_flags & XG_TCP_RST))
 		return 0;
 	if (client->asked_ns > *complete_ns &&
-	    bpf_ktime_get_ns() - client->asked_ns < UNSERVED_NS(cfg))
+	    (agent_decides(cfg) || is_looked_after(cfg) ||
+	     bpf_ktime_get_ns() - client->asked_ns < UNSERVED_NS(cfg)))
 		return 0;
 	if (lacks_data(ctx, packet))
 		return 0;
@@ -143,25 +138,22 @@ __noinline int is_unserved(struct xdp_md *ctx, const struct xg_packet *packet, _
 	return 1;
 }
 
-/* It is flooded now. True: it is data that was flooded twice before, so the agent knows that its
- * client repeats it. */
-static __always_inline int note_miss(struct xdp_md *ctx, const struct xg_packet *packet, __u64 hash)
+/* Records when the data of a session that no table has was first flooded. */
+static __always_inline void note_miss(struct xdp_md *ctx, const struct xg_packet *packet,
+				      __u64 hash)
 {
 	struct lost_client *client, miss = { .owner = XG_HOST_UNOWNED };
-	int was_repeated;
 
 	if (lacks_data(ctx, packet))
-		return 0;
+		return;
 	client = bpf_map_lookup_elem(&lost_clients, &hash);
 	if (client && client->owner == XG_HOST_UNOWNED && client->seq == packet->seq) {
-		was_repeated = client->is_repeated;
 		client->is_repeated = 1;
-		return was_repeated;
+		return;
 	}
 	miss.asked_ns = bpf_ktime_get_ns();
 	miss.seq = packet->seq;
 	bpf_map_update_elem(&lost_clients, &hash, &miss, BPF_ANY);
-	return 0;
 }
 
 /* The first packet of a lost session is flooded now. */
@@ -177,22 +169,6 @@ static __always_inline void note_first(const struct xg_packet *packet, const str
 	bpf_map_update_elem(&lost_clients, &hash, &first, BPF_ANY);
 	if (packet->protocol == XG_PROTO_TCP)
 		tell_agent(packet, XG_EVENT_WAITS, slot, found->owner, 0);
-}
-
-/* Another host has flooded a segment that this kernel does not know. If its session is lost, that
- * host resets the client, and the agent here need not tickle it. Not static, so that the verifier
- * checks it once. */
-__noinline int note_others_flood(const struct xg_packet *packet, __u32 slot)
-{
-	struct found found = {};
-
-	if (!packet || packet->protocol != XG_PROTO_TCP)
-		return 0;
-	locate_session(packet, slot, &found);
-	find_session(packet, slot, &found);
-	if (found.lost && remember(found.hash, OF_WAITING) <= RECENT_SEEN)
-		tell_agent(packet, XG_EVENT_WAITS_THERE, slot, found.owner, 0);
-	return 0;
 }
 
 /* Only data shows whether a client is served: new data says that it is. The agent needs the number
@@ -243,7 +219,7 @@ __noinline int judge_lost(struct xdp_md *ctx, const struct xg_packet *packet,
 	client = bpf_map_lookup_elem(&lost_clients, &hash);
 	is_counted = client && client->owner == owner && client->loss == loss;
 	if (!is_counted || !is_same_session(packet, client->seq)) {
-		is_counted = is_counted && !client->answered_ns;
+		is_counted = is_counted && !client->is_answered;
 		if (!within_budget(cfg, XG_BUDGET_SEEN))
 			return LOST_OVER_BUDGET;
 		note_first(packet, found, slot, data);

@@ -88,7 +88,7 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 				 struct xg_packet *packet, const struct xg_service *service,
 				 const struct found *found)
 {
-	int seen, is_new, mark = 0, repeats = REPEATS_LITTLE;
+	int seen, is_new, mark = 0;
 	__u64 hash = found->hash;
 
 	if (is_for_another(ctx))
@@ -106,23 +106,19 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 	case LOST_OVER_BUDGET:
 		return XG_COUNT_miss_over_budget_seen;
 	}
-	if (!found->lost && is_unserved(ctx, packet, hash, service->slot))
+	if (is_unserved(ctx, packet, hash, service->slot))
 		return XG_COUNT_passed_unowned;
 	seen = remember(hash, OF_MISS);
 	/* A flow that floods more than a live one may is on the budget of new ones. */
 	is_new = seen == RECENT_NEW || seen == RECENT_FLOODING;
 	if (!agent_alive(cfg)) {
-		repeats = note_repeats(ctx, packet, hash, (__u16)service->slot);
+		int repeats = note_repeats(ctx, packet, hash, (__u16)service->slot);
+
 		mark = XG_MARK_ALONE | (repeats == REPEATS_ASK ? XG_MARK_REPEATED : 0);
 	}
-	if (repeats == REPEATS_UNSERVED)
-		return XG_COUNT_passed_unowned;
 	if (!within_budget(cfg, is_new ? XG_BUDGET_NEW : XG_BUDGET_SEEN))
 		return is_new ? XG_COUNT_miss_over_budget_new : XG_COUNT_miss_over_budget_seen;
-	if (!found->lost &&
-	    (cfg->flood_template != XG_NO_TEMPLATE || cfg->flood_copies || cfg->relay_count) &&
-	    note_miss(ctx, packet, hash))
-		return flood(ctx, cfg, packet, mark);
+	note_miss(ctx, packet, hash);
 	if (seen <= RECENT_SEEN && !(packet->tcp_flags & XG_TCP_RST))	/* it needs no answer */
 		tell_agent(packet, XG_EVENT_MISS, service->slot, lacks_data(ctx, packet), 0);
 	return flood(ctx, cfg, packet, mark);
@@ -142,9 +138,8 @@ static __always_inline int forward(struct xdp_md *ctx, struct xg_config *cfg,
 		if (service->flags & XG_SERVICE_OBSERVE)
 			return XG_COUNT_observed_stray;
 		repeats = note_repeats(ctx, packet, found->hash, (__u16)service->slot);
-		if (repeats == REPEATS_UNSERVED)
-			return ending == XG_COUNT_syn_forwarded ? XG_COUNT_passed_syn :
-								  XG_COUNT_passed_unowned;
+		if (repeats == REPEATS_SYN)
+			return XG_COUNT_passed_syn;
 		if (repeats == REPEATS_ASK && within_budget(cfg, XG_BUDGET_SEEN))
 			return flood(ctx, cfg, packet, XG_MARK_REPEATED);
 		/* the loop knows no other paths */
@@ -329,9 +324,6 @@ static __always_inline int judge_inner(struct xdp_md *ctx, struct xg_config *cfg
 		    ((tunnel->shim.mark & XG_MARK_ALONE) &&
 		     remember(session_hash(inner, slot), OF_MISS) == RECENT_NEW))
 			tell_repeated(ctx, inner, slot, tunnel->is_flood ? tunnel->host : 0);
-		/* with these marks, no agent there looks after the client */
-		if (tunnel->is_search && !(tunnel->shim.mark & (XG_MARK_REPEATED | XG_MARK_ALONE)))
-			note_others_flood(inner, slot);
 		return tunnel->is_flood ? XG_COUNT_flood_unknown :
 					  handle_misdirected(ctx, cfg, tunnel, inner, slot, known);
 	}

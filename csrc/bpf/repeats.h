@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * A client that repeats itself is not served, whatever the reason: a path that loses its packets,
- * an owner that is gone, or one that lacks the VIP. Only this host sees that, since the owner
- * answers the client directly.
+ * Tracks the TCP segments that this host forwards, to notice retransmissions. Only this host can
+ * see that a forwarded client gets no answer, because the owner answers the client directly.
  *
- * Each repetition takes another outer source port, and so another path where links or routers
- * spread flows (Protective ReRoute, Wetherall et al., SIGCOMM 2023). From the second one on, an
- * agent asks the owner's kernel whether it received the segment: the agent of this host, or, while
- * that does not run, another host's. Where no agent is left, the stack here answers the client.
+ * A repeated segment gets another outer source port, and so another path where links or routers
+ * spread flows (Protective ReRoute, Wetherall et al., SIGCOMM 2023). If data is retransmitted
+ * twice, an agent queries the owner's kernel: the agent of this host, or another host's while that
+ * one is down. A retransmission alone never leads to a reset, because a slow link or a slow proxy
+ * causes it too.
  */
 #ifndef XG_BPF_REPEATS_H
 #define XG_BPF_REPEATS_H
@@ -18,22 +18,21 @@
 #define XG_TCP_WORDS_AT 12	/* the byte of the header that has its length; the window follows */
 #define XG_PROBE_BYTES 1	/* a keep-alive or a probe of a closed window: no data */
 #define TICKS(ns) ((ns) >> 24)	/* 17 ms each */
-#define TICKS_MS(ticks) (((__u64)(ticks) << 24) / 1000000)
-#define SINCE_SHIFT 2	/* from ticks to the unit of `since`, 67 ms */
 #define REPEATED_TICKS 6u	/* 0.1 s: sooner, it is a fast retransmission or a duplicate ACK */
 #define WAITED_TICKS 60u	/* 1 s: a client that waits for so long did not begin here */
 #define PROBED_NS 2000000000ull	/* four probes: an agent of another host looks after this one */
-#define PROBED_PATIENCE 8	/* so much longer is the answer left to that agent */
+#define FLOW_SHIFT 40	/* the tag of a flow is the upper 24 bits of its hash */
 
-/* What a client sent last, in one word: all of them fit the second cache, and CPUs store one whole.
- * Flow and segment are hashes. A wrong match costs a question to the owner. */
+/* A client's last segment, in one word that a CPU stores atomically. The agent reads these words
+ * to find the clients that were forwarded to a failed host (dataplane/forwarded_clients.py). */
 union repeated {
 	__u64 word;
 	struct {
-		__u64 flow : 12;
-		__u64 segment : 13;
-		__u64 at : 14;	/* it was sent last, in ticks, ... */
-		__u64 since : 16;	/* ... and first; longer than any silence */
+		__u64 flow : 24;
+		__u64 at : 16;	/* when the segment was sent last, in ticks */
+		__u64 seq_half : 1;	/* the top bits of its two numbers, for a tickle */
+		__u64 ack_half : 1;
+		__u64 segment : 13;	/* a hash; a wrong match only changes the path */
 		__u64 times : 2;	/* it was repeated; 2: more often, or after a long wait */
 		__u64 path : 7;	/* as in struct xg_packet */
 	};
@@ -41,6 +40,7 @@ union repeated {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, XG_RECENT);
 	__type(key, __u32);
 	__type(value, __u64);
@@ -72,9 +72,9 @@ static __always_inline __u64 *repeated_of(__u64 hash, int data, __u64 ticks)
 		if (!at)
 			return NULL;
 		seen.word = *(volatile __u64 *)at;
-		if (!seen.word || seen.flow == hash >> 52)
+		if (!seen.word || seen.flow == hash >> FLOW_SHIFT)
 			return at;
-		age = (ticks - seen.at) & 0x3fff;
+		age = (__u16)(ticks - seen.at);
 		if (age > most) {
 			most = age;
 			oldest = at;
@@ -94,7 +94,7 @@ struct {
 enum repeats {
 	REPEATS_LITTLE = 0,	/* nothing is to be done but to send it */
 	REPEATS_ASK,		/* another host's agent should find out why */
-	REPEATS_UNSERVED,	/* the stack here may answer; taken */
+	REPEATS_SYN,		/* the owner did not answer a SYN, so this host accepts it */
 };
 
 /* Something that its receiver acknowledges. `header`: the four bytes at XG_TCP_WORDS_AT. */
@@ -118,54 +118,31 @@ static __always_inline void note_probe(__u16 host)
 }
 
 /* Another host's agent hears of this host's repeated segments: the format has room for the mark. */
-static __always_inline int is_looked_after(const struct xg_config *cfg, __u64 now)
+static __always_inline int is_looked_after(const struct xg_config *cfg)
 {
 	__u32 zero = 0;
 	__u64 *at = bpf_map_lookup_elem(&probed, &zero);
 
 	return (cfg->encapsulation == XG_GUE || cfg->encapsulation == XG_GENEVE) && at && *at &&
-	       now - *at < PROBED_NS;
+	       bpf_ktime_get_coarse_ns() - *at < PROBED_NS;
 }
 
-/* For how long a client repeats its data before this host answers without an agent. Half the
- * silence: a client waits twice as long each time, so its next repetition would come too late. */
-static __always_inline __u32 patience_ms(const struct xg_config *cfg, __u64 now)
-{
-	return cfg->silence_s * 500u * (is_looked_after(cfg, now) ? PROBED_PATIENCE : 1);
-}
-
-/* Nobody can find out why a client repeats its data. An agent that ran until a moment ago may only
- * be starved, on a loaded host: then it knows of the repetition, and goes on with it. */
-static __always_inline int is_out_of_patience(const struct xg_config *cfg, __u64 now, __u32 for_ms)
-{
-	return for_ms >= patience_ms(cfg, now) &&
-	       now - cfg->heartbeat_ns >= HEARTBEAT_LIMIT_NS + cfg->silence_s * 1000000000ull;
-}
-
-/* Of a segment that was repeated. */
+/* Decides what follows from a repeated segment. Healthy connections repeat keep-alives, window
+ * probes and the answers to them, so a segment without data is no retransmission. */
 static __always_inline int judge_repeated(const struct xg_config *cfg, struct xg_packet *packet,
 					  __u64 hash, __u16 slot, int data,
-					  const union repeated *seen, __u32 waited)
+					  const union repeated *seen)
 {
-	__u64 now = bpf_ktime_get_coarse_ns();
-	__u16 ago = (__u16)(TICKS(now) >> SINCE_SHIFT) - seen->since;
-	__u64 waited_ms = TICKS_MS(waited);
-
 	if (packet->tcp_flags & XG_TCP_SYN) {	/* it has no session that could live */
 		take(packet, hash);
-		return REPEATS_UNSERVED;
+		return REPEATS_SYN;
 	}
-	if (agent_alive(cfg)) {
-		if (data && seen->times > 1)
-			tell_agent(packet, XG_EVENT_REPEATED, slot,
-				   waited_ms < 0xffff ? waited_ms : 0xffff, 0);
+	if (!data || seen->times < 2)
 		return REPEATS_LITTLE;
-	}
-	if (data && is_out_of_patience(cfg, now, TICKS_MS((__u64)ago << SINCE_SHIFT))) {
-		lend(packet, hash);
-		return REPEATS_UNSERVED;
-	}
-	return seen->times > 1 ? REPEATS_ASK : REPEATS_LITTLE;
+	if (!agent_alive(cfg))
+		return REPEATS_ASK;
+	tell_agent(packet, XG_EVENT_REPEATED, slot, 0, 0);
+	return REPEATS_LITTLE;
 }
 
 /* Notes a segment that is to be sent to another host, chooses its path, and reports it to this
@@ -194,31 +171,28 @@ __noinline int note_repeats(struct xdp_md *ctx, struct xg_packet *packet, __u64 
 	seen.word = *(volatile __u64 *)at;
 	/* an acknowledgement is repeated if neither its number nor its window has changed */
 	segment = data ? packet->seq : ~(packet->ack + ((__u32)header[2] << 8 | header[3]));
-	now.flow = hash >> 52;
+	now.flow = hash >> FLOW_SHIFT;
 	now.segment = segment * 0x9e3779b1u >> 19;
 	now.at = ticks;
+	now.seq_half = packet->seq >> 31;
+	now.ack_half = packet->ack >> 31;
 	if (seen.flow != now.flow || seen.segment != now.segment) {
-		if (seen.flow == now.flow) {
+		if (seen.flow == now.flow)
 			now.path = seen.path;
-			if (data && seen.times > 1 && agent_alive(cfg))
-				tell_agent(packet, XG_EVENT_GOES_ON, slot, 0, 0);
-		}
-		now.since = ticks >> SINCE_SHIFT;
 		*(volatile __u64 *)at = now.word;
 		packet->path = now.path;
 		return REPEATS_LITTLE;
 	}
 	packet->path = seen.path;
-	waited = (now.at - seen.at) & 0x3fff;
+	waited = (__u16)(now.at - seen.at);
 	if (waited < REPEATED_TICKS)
 		return REPEATS_LITTLE;
-	now.since = seen.since;
 	now.times = seen.times || (data && waited >= WAITED_TICKS) ? 2 : 1;
 	/* the loop knows no other paths */
 	now.path = seen.path + !cfg->only_loops_send;
 	packet->path = now.path;
 	*(volatile __u64 *)at = now.word;
-	return judge_repeated(cfg, packet, hash, slot, data, &now, waited);
+	return judge_repeated(cfg, packet, hash, slot, data, &now);
 }
 
 /* Has this host's agent ask in the place of another one's, which sent the segment here for that.

@@ -17,8 +17,6 @@
 #include "bpf/session_end.h"
 #include "bpf/session_maps.h"
 
-#define UNHEARD_TIMEOUTS 2	/* before this one: 1.4 s or more after the first try */
-
 /* A load that the compiler must not merge with that of another branch: the verifier refuses
  * one through a computed context pointer. */
 #define FIELD(field)                              \
@@ -100,24 +98,6 @@ static __always_inline void tell(struct bpf_sock_ops *skops, const struct xg_con
 		      XG_COUNT_socket_events_lost : XG_COUNT_socket_events);
 }
 
-/* A client whose packets come by another host has not acknowledged what the kernel sends again and
- * again: it may be lost for ever. */
-static __always_inline void tell_unheard(struct bpf_sock_ops *skops,
-					 const struct xg_config *config_, __u16 slot,
-					 struct xg_event *event)
-{
-	struct strayed_key key;
-
-	event->kind = XG_EVENT_UNHEARD;
-	event->slot = slot;
-	event->at_ns = bpf_ktime_get_ns();
-	fill_client(skops, event);
-	key_of(event, &key);
-	if (mark_of(&key) && bpf_ringbuf_output(&packet_events, event, sizeof(*event),
-						wake_if(config_, &packet_events, 0)))
-		count(XG_COUNT_packet_events_lost);
-}
-
 /* A socket that goes to CLOSE from these states leaves a TIME_WAIT socket or an orphan behind:
  * the client's last FIN or ACK is still to come, so its entry lingers. */
 static __always_inline __u8 close_kind(__u32 old_state)
@@ -136,8 +116,7 @@ int xg_sessions(struct bpf_sock_ops *skops)
 	__u32 local_be[4] = {};
 
 	if (skops->op != BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB &&
-	    skops->op != BPF_SOCK_OPS_STATE_CB && skops->op != BPF_SOCK_OPS_TCP_LISTEN_CB &&
-	    (skops->op != BPF_SOCK_OPS_RTO_CB || skops->args[0] < UNHEARD_TIMEOUTS))
+	    skops->op != BPF_SOCK_OPS_STATE_CB && skops->op != BPF_SOCK_OPS_TCP_LISTEN_CB)
 		return 1;
 	if (!config_ || bpf_get_netns_cookie(skops) != config_->netns_cookie)
 		return 1;
@@ -153,11 +132,8 @@ int xg_sessions(struct bpf_sock_ops *skops)
 	if (skops->op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB) {
 		/* the flags that other programs have set stay */
 		bpf_sock_ops_cb_flags_set(skops, (int)FIELD(bpf_sock_ops_cb_flags) |
-							 BPF_SOCK_OPS_STATE_CB_FLAG |
-							 BPF_SOCK_OPS_RTO_CB_FLAG);
+							 BPF_SOCK_OPS_STATE_CB_FLAG);
 		tell(skops, config_, XG_EVENT_OPEN, service->slot, &event);
-	} else if (skops->op == BPF_SOCK_OPS_RTO_CB) {
-		tell_unheard(skops, config_, service->slot, &event);
 	} else if (skops->args[1] == BPF_TCP_CLOSE || skops->args[1] == BPF_TCP_TIME_WAIT) {
 		__u32 old_state = skops->args[0];
 

@@ -16,10 +16,10 @@
  * whether a segment after the SYN was passed, and the last sequence number that was seen of its
  * client. Newer connections overwrite it.
  *
- * A connection that no host seems to have is lent to the stack, which resets the client and answers
- * what that says. Another host may have it after all. So this ends within two seconds, and counts
- * only for what the router sends here, not for floods and questions of other hosts. Such a word has
- * half of the sequence number, and the time.
+ * If no host seems to have a connection, the agent lends it to the stack, which resets the client.
+ * Another host may have it after all. So this ends within two seconds, and counts only for what the
+ * router sends here, not for floods and queries of other hosts. Such a word has half of the
+ * sequence number, and the time.
  *
  * The connection tracking forgets what was idle for long, and everything by `conntrack -F`. The
  * next segment is translated anew: so a connection behind a NAT rule is remembered, too. */
@@ -82,16 +82,6 @@ static __always_inline void remember_here(const struct xg_packet *packet, __u64 
 
 #define LENT_TIME(ns) ((__u16)((ns) >> 30))	/* a little more than a second */
 #define LENT_SEQ 0xffff0000u
-
-static __always_inline void lend(const struct xg_packet *packet, __u64 hash)
-{
-	__u64 *at = taken_at(hash);
-
-	if (at)
-		*(volatile __u64 *)at = (hash & TAKEN_TAG) | TAKEN_LENT |
-					(packet->seq & LENT_SEQ) |
-					LENT_TIME(bpf_ktime_get_coarse_ns());
-}
 
 static __always_inline int is_lent(const struct xg_packet *packet, __u64 word)
 {

@@ -10,6 +10,9 @@
 #define RST 0x04
 #define ACK 0x10
 #define FAR 0x80000000u
+/* lwIP accepts the window of a segment before it checks the sequence number, and then takes the
+ * server's own segments for older ones (tcp_receive(), lwIP 2.1.3). So the window must be open. */
+#define WINDOW 0xffff
 
 struct segment {	/* of TCP, without options */
 	__u16 source_be, destination_be;
@@ -33,7 +36,8 @@ static __u32 crc32(const __u8 *data, size_t len)
 
 static struct segment tickle(__u32 seq, __u32 ack)
 {
-	return (struct segment){ .seq_be = htonl(seq), .ack_be = htonl(ack), .flags = ACK };
+	return (struct segment){ .seq_be = htonl(seq), .ack_be = htonl(ack), .flags = ACK,
+				 .window_be = htons(WINDOW) };
 }
 
 /* `tcp` has its numbers and flags. */

@@ -126,14 +126,10 @@ enum xg_event_kind {
 	XG_EVENT_BACK = 14,		/* ... and is there again */
 	XG_EVENT_GAP = 15,		/* no agent wrote for `seq` seconds */
 	/* of a packet again: */
-	XG_EVENT_REPEATED = 16,		/* its client repeats it; `seq`: a byte that the owner must
-					 * have; `host`: after so many ms */
+	XG_EVENT_REPEATED = 16,		/* its client retransmits; `seq`: the first byte */
 	XG_EVENT_REPEATED_THERE = 17,	/* likewise, or nobody's, at a host without an agent;
 					 * `host`: that one, if it asks all agents, or 0 */
-	XG_EVENT_GOES_ON = 18,		/* its client repeated data, and now sends the next */
-	XG_EVENT_UNHEARD = 19,		/* its client strays, and acknowledges nothing */
 	XG_EVENT_WAITS = 20,		/* the first one of a session that `host` lost */
-	XG_EVENT_WAITS_THERE = 21,	/* likewise, but another host got it, and flooded it */
 };
 
 /* How a socket of a service ended, as far as the kernel tells. */

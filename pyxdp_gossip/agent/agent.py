@@ -32,6 +32,7 @@ from pyxdp_gossip.agent.interface_watch import InterfaceChanged, InterfaceState,
 from pyxdp_gossip.agent.kernel_events import KernelEvents, tcp_services
 from pyxdp_gossip.agent.listener_watch import ListenerWatch
 from pyxdp_gossip.agent.loop import EventLoop
+from pyxdp_gossip.agent.lost_answers import LostAnswers
 from pyxdp_gossip.agent.member_watch import MemberWatch
 from pyxdp_gossip.agent.members import Members
 from pyxdp_gossip.agent.oversight import Oversight
@@ -45,7 +46,6 @@ from pyxdp_gossip.agent.sessions import Sessions
 from pyxdp_gossip.agent.settings import dataplane_settings
 from pyxdp_gossip.agent.tracked_sessions import TrackingWatch
 from pyxdp_gossip.agent.underlay import Underlay
-from pyxdp_gossip.agent.unheard_clients import UnheardClients
 from pyxdp_gossip.agent.unserved import Fuse, UnservedClients
 from pyxdp_gossip.agent.waiting_clients import WaitingClients
 from pyxdp_gossip.config.announce import AnnounceConfig
@@ -54,7 +54,6 @@ from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.member_source import MemberSource
 from pyxdp_gossip.dataplane import covered_pins
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.missed_sessions import MissedSessions
 from pyxdp_gossip.dataplane.pins import FolderLock
 from pyxdp_gossip.dataplane.settings import ENTRIES_A_BUCKET
 from pyxdp_gossip.dataplane.uplink import Uplink
@@ -77,6 +76,7 @@ from pyxdp_gossip.gossip.events import (
     QuestionAnswered,
     QuestionWanted,
     Refused,
+    SegmentsLost,
     Served,
     SessionsLost,
     SetBack,
@@ -88,7 +88,7 @@ from pyxdp_gossip.gossip.events import (
     Unserved,
     WayChanged,
 )
-from pyxdp_gossip.gossip.records import EventKind, slot_in
+from pyxdp_gossip.gossip.records import slot_in
 from pyxdp_gossip.gossip.sealing import INSECURE_SECRET
 from pyxdp_gossip.session import Address, Service, Session
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
@@ -125,7 +125,6 @@ class Agent:
         self._failure: Exception | None = None
         self._stay_attached = False
         self._keep_at = 0
-        self._lost_clients: list[bytes] = []  # that the XDP program passed to the stack
         self._lost_elsewhere: list[bytes] = []  # to be reset in one batch
         startup.warn_of_settings_without_effect(config, self.log)
         startup.warn_of_observed_services(config, self.log)
@@ -146,20 +145,15 @@ class Agent:
             self._client_packets = enter(ClientPackets(self._gossip.vrf))
             tables = {4: plane.table4, 6: plane.table6}
             self._tracking = TrackingWatch(plane.set_tracked, time.monotonic_ns())
-            self._missed_sessions = missed = MissedSessions(plane.maps.by_name)
-            self._waiting = WaitingClients(
-                config, tables, self._services, self._client_packets, missed
-            )
+            self._waiting = WaitingClients(config, plane.maps, self._services, self._client_packets)
             stack.callback(self._waiting.close)
             self._follower = enter(netlink.Follower())
             self._ownership = OwnershipLog(plane.table4, plane.table6, config.host.id)
             tcp = tcp_services(self._services)
             answered = plane.maps.by_name["answered_clients"]
             self._datagrams = DatagramSessions(answered, self._services, gossip.idle_timeout_s)
-            self._unheard_clients = UnheardClients(self._services, self._client_packets.tickle)
-            self._kernel = KernelEvents(
-                plane, self._ownership, tcp, self._datagrams, self._unheard_clients, self._waiting
-            )
+            self._lost_answers = LostAnswers(plane.maps.outcomes, self._services)
+            self._kernel = KernelEvents(plane, self._ownership, tcp, self._datagrams, self._waiting)
             stack.callback(self._kernel.close)
             self._interfaces = [
                 InterfaceWatch(uplink, address, plane, self._gossip, self._interface_changed)
@@ -176,7 +170,6 @@ class Agent:
                         plane.maps.odd_events,
                         self._complaints,
                         self.core.handle_event,
-                        self._lost_clients.append,
                     )
                 )
             )
@@ -203,7 +196,7 @@ class Agent:
                 self.log,
             )
             self._fuse = Fuse(plane.maps.outcomes.told_so_far, time.monotonic_ns())
-            self._unserved = UnservedClients(plane, missed, self._client_packets, self._fuse)
+            self._unserved = UnservedClients(plane, self._client_packets, self._fuse)
             self.oversight = Oversight(
                 config,
                 plane,
@@ -480,11 +473,10 @@ class Agent:
             self._service_changes.only_observe(slot)
         self.oversight.update(now, self.synced, self._members.states)
         self.sessions.release_idle(now)
-        self._refuse_lost_clients()
         self.history.write(now)
+        if self._lost_answers.check(now):
+            self.oversight.answers_lost(now)
         try:
-            if self._unheard_clients.check(now):
-                self.oversight.answers_lost(now)
             for event in self._kernel.resync_if_due(now):
                 self.core.handle_event(event, now)
         except HostError as error:  # it stays due
@@ -551,39 +543,21 @@ class Agent:
         self._kernel.resync_soon()  # notifications may have been missed meanwhile
         self._tell(event)
 
-    def _on_member(self, event: MemberChanged, now: int) -> None:
-        before = self._members.states.get(event.host)
+    def _on_member(self, event: MemberChanged, _now: int) -> None:
         self._members.change(event)
         self.history.member_changed(event)
-        self._waiting.member_changed(event, before, now)
 
     def _on_way(self, event: WayChanged, now: int) -> None:
         self._members.way_changed(event)
         self.oversight.way_changed(event)
 
     def _on_unserved(self, event: Unserved, now: int) -> None:
-        if self._is_datagram(event.record):
+        if self._services[slot_in(event.record)].protocol == "udp":
             return  # the server here answers what comes next, as without other hosts
         if event.is_lost:
             self._lost_elsewhere.append(event.record)
-            return
-        if event.record[0] == EventKind.REPEATED:
-            if event.is_received:
-                self.oversight.answers_lost(now)
-            else:
-                self.oversight.segments_lost(now)
-        if self._unserved.tell(event.record, self._services, now):
+        elif self._unserved.tell(event.record, self._services, now):
             self.history.told(event.record)
-
-    def _refuse_lost_clients(self) -> None:
-        """The stack here gets their packets since the last turn. It has reset those of TCP, and
-        some servers of UDP reset theirs; the others are silent."""
-        for record in filter(self._is_datagram, self._lost_clients):
-            self._client_packets.refuse(record, self._services)
-        self._lost_clients.clear()
-
-    def _is_datagram(self, record: bytes) -> bool:
-        return self._services[slot_in(record)].protocol == "udp"
 
     def _on_synced(self, event: Synced, now: int) -> None:
         self._attach_packets()
@@ -628,9 +602,10 @@ HANDLERS: Final[dict[type, Callable[[Agent, Any, int], object]]] = {
     Synced: Agent._on_synced,
     QuestionWanted: lambda agent, event, _: agent._probes.ask(event, agent._services),
     Unserved: Agent._on_unserved,
+    SegmentsLost: lambda agent, _, now: agent.oversight.segments_lost(now),
     Served: lambda agent, event, _: agent._unserved.spare(event.record),
     TryAgain: lambda agent, event, _: agent._waiting.try_again(event),
-    TablesComplete: lambda agent, event, _: agent._missed_sessions.set_complete(event.as_of),
+    TablesComplete: lambda agent, event, _: agent.dataplane.maps.missed.set_complete(event.as_of),
     Refused: lambda agent, event, now: agent.oversight.refused(event, now),
     DuplicateHost: Agent._on_duplicate,
     SetBack: Agent._on_set_back,

@@ -14,7 +14,7 @@ from pyxdp_gossip._native import hasten_clients, tickle_clients, tickle_known_cl
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.checksum import folded_sum
 from pyxdp_gossip.forward.forwarder import pack_services
-from pyxdp_gossip.gossip.records import EventRecord, session_key
+from pyxdp_gossip.gossip.records import EventRecord
 from pyxdp_gossip.netlink.buffers import set_buffers
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
 from pyxdp_gossip.session import Address, Service
@@ -29,9 +29,6 @@ SEND_BYTES: Final = 8 << 20
 IP_FREEBIND: Final = 15  # linux/in.h: the VIP need not be an address of this host
 IPV6_FREEBIND: Final = 78  # linux/in6.h; Linux 4.15 and later
 IP_PKTINFO: Final = 8  # linux/in.h; Python has it from 3.12
-REFUSED: Final = {4: (socket.IPPROTO_ICMP, 3, 3), 6: (socket.IPPROTO_ICMPV6, 1, 4)}
-"""Port unreachable: protocol, type and code."""
-QUOTED: Final = 8  # bytes behind the IP header, which RFC 792 wants
 NO_SERVICE: Final = bytes(24)
 DOUBLINGS: Final = 7
 """Taken back at once: of a client that would wait for another 25 s."""
@@ -93,11 +90,6 @@ class ClientPackets:
         acknowledgement that is not its last is dropped without a word (RFC 5961 section 3.2)."""
         self.tickle_known(*_with_its_row(record, services))
 
-    def tickle(self, service: Service, client: Address, port: int) -> int:
-        """Have one client say where its session stands; 0: there is no socket of its family."""
-        key = session_key(client.version, 0, port, client.packed)
-        return self.tickle_all(client.version, key, pack_services({0: service}))
-
     def tickle_all(
         self, family: int, keys: bytes | bytearray, services: bytes, share: int = 0, shares: int = 1
     ) -> int:
@@ -151,17 +143,6 @@ class ClientPackets:
         `services` is of `tcp_rows()`."""
         for family, sender in self._sockets.items():
             hasten_clients(sender.fileno(), family, services, records, doublings)
-
-    def refuse(self, record: bytes, services: Mapping[int, Service]) -> None:
-        """Have one client of UDP told that its session is over: nobody listens any more.
-
-        Chromium and curl close their connection then and open another one, since their sockets are
-        connected; a client that asks for no errors, as quic-go's, hears nothing.
-        """
-        last = EventRecord.unpack(record)
-        service = services[last.slot]
-        packet = refusal(service, last.client, last.client_port)
-        self._send(self._sockets, last.client, service.vip, packet)
 
     def _send(
         self, sockets: Mapping[int, socket.socket], to: Address, source: Address, packet: bytes
@@ -251,21 +232,6 @@ def repetition(service: Service, client: Address, client_port: int, seq: int, ac
     """
     there = _ends(service, client, client_port)
     return _segment(there[::-1], seq, ack, ACK, urgent=URGENT_OF_AGENT)
-
-
-def refusal(service: Service, client: Address, client_port: int) -> bytes:
-    """An ICMP packet from the service: nobody listens where a datagram of the client arrived."""
-    udp = struct.pack("!HHHH", client_port, service.port, QUOTED, 0)
-    quoted = _ip(client, service.vip, socket.IPPROTO_UDP, udp)
-    protocol, number, code = REFUSED[client.version]
-    if client.version == 4:  # of a sent packet, the kernel would write it
-        quoted = quoted[:10] + _checksum(quoted[:IPV4_BYTES]) + quoted[12:]
-    message = struct.pack("!BBHI", number, code, 0, 0) + quoted
-    pseudo = b""
-    if client.version == 6:
-        pseudo = service.vip.packed + client.packed + struct.pack("!II", len(message), protocol)
-    message = message[:2] + _checksum(pseudo + message) + message[4:]
-    return _ip(service.vip, client, protocol, message)
 
 
 End = tuple[Address, int]  # address and port

@@ -23,7 +23,7 @@ from pyxdp_gossip.gossip.events import (
     MemberChanged,
 )
 from pyxdp_gossip.gossip.messages import AskHistory, History
-from pyxdp_gossip.gossip.records import EVENT, EventKind, each_record, unpack_records
+from pyxdp_gossip.gossip.records import EVENT, EventKind, unpack_records
 from pyxdp_gossip.history import store
 from pyxdp_gossip.history.next_hops import NextHopWatch
 from pyxdp_gossip.history.plain import plain
@@ -68,7 +68,6 @@ class HistoryKeeper:
         services: by slot.
         ring: what the kernel's programs tell for it.
         tell_core: hands an event to the gossip core.
-        answered: gets the record of each client of a lost host that the stack here may answer now.
     """
 
     def __init__(
@@ -78,13 +77,11 @@ class HistoryKeeper:
         ring: EventRing,
         complaints: Complaints,
         tell_core: Callable[[HistoryWanted | HistoryFound, int], None],
-        answered: Callable[[bytes], None],
     ) -> None:
         self._path = path
         self._ring = ring
         self._complaints = complaints
         self._tell_core = tell_core
-        self._answered = answered
         self._next_hops = NextHopWatch()
         self._gone: set[int] = set()
         self._numbers = count(time.time_ns() // NS_PER_S & 0xFFFFFF)
@@ -111,10 +108,6 @@ class HistoryKeeper:
                 kinds = records[:: EVENT.size]
                 self._next_hops.add(kinds.count(EventKind.STRAYED), now)
                 self._append(records)
-                if EventKind.TOLD in kinds:
-                    for record in each_record(records):
-                        if record[0] == EventKind.TOLD:
-                            self._answered(record)
             if len(records) < EVENTS_A_READ * EVENT.size:
                 break
         if change := self._next_hops.take(now):

@@ -12,7 +12,6 @@ from pyxdp_gossip.agent import kernel_questions
 from pyxdp_gossip.agent.datagram_sessions import DatagramSessions
 from pyxdp_gossip.agent.in_turn import InTurn
 from pyxdp_gossip.agent.tracked_sessions import TrackedSessions
-from pyxdp_gossip.agent.unheard_clients import UnheardClients
 from pyxdp_gossip.agent.waiting_clients import WaitingClients
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.settings import EVENTS_A_READ
@@ -45,7 +44,6 @@ class KernelEvents:
         log: the codec, which knows what this host said.
         services: TCP services, (VIP, port) to slot.
         datagrams: takes the claims of UDP, whose end nothing reports.
-        unheard: takes the clients that acknowledge nothing.
         waiting: takes the clients of lost sessions.
 
     Attributes:
@@ -59,12 +57,10 @@ class KernelEvents:
         log: OwnershipLog,
         services: Mapping[tuple[Address, int], int],
         datagrams: DatagramSessions,
-        unheard: UnheardClients,
         waiting: WaitingClients,
     ) -> None:
         self._dataplane = dataplane
         self._datagrams = datagrams
-        self._unheard_clients = unheard
         self._waiting = waiting
         self._log = log
         self._services = services
@@ -114,15 +110,11 @@ class KernelEvents:
                 yield SocketEvents(records)
         if EventKind.MISS in by_kind:
             yield Misses(by_kind[EventKind.MISS])
-        for kind in (EventKind.REPEATED, EventKind.REPEATED_THERE, EventKind.GOES_ON):
+        for kind in (EventKind.REPEATED, EventKind.REPEATED_THERE):
             if kind in by_kind:
                 yield Misses(by_kind[kind], are_repeated=True)
-        if EventKind.UNHEARD in by_kind:
-            self._unheard_clients.timed_out(by_kind[EventKind.UNHEARD], now)
         if EventKind.WAITS in by_kind:
             self._waiting.arrived_here(by_kind[EventKind.WAITS], now)
-        if EventKind.WAITS_THERE in by_kind:
-            self._waiting.arrived_elsewhere(by_kind[EventKind.WAITS_THERE])
         if EventKind.MISDIRECTED in by_kind:
             yield Misdirected(by_kind[EventKind.MISDIRECTED])
         if EventKind.PATH in by_kind:

@@ -126,13 +126,13 @@ class Oversight:
             self._closed[event.host] = event.closed
 
     def segments_lost(self, now: int) -> None:
-        """A client was reset though its session's owner lives: its segments did not arrive there.
-        If some were too big for the way, the client does not hear of it."""
+        """A client's segments do not arrive at its owner. If some were too big for the path, the
+        client probably does not receive the ICMP errors."""
         counted = self._plane.statistics().too_big_answered
         if self._watch.has_risen("too_big_answered", counted):
             tunnel, own = self._config.dataplane.tunnel, self._plane.settings.address
             text = (
-                "clients are reset: their packets are too big for the way to their host, and they "
+                "clients stall: their packets are too big for the way to their host, and they "
                 "receive no ICMP"
             )
             remedy = (
@@ -142,14 +142,14 @@ class Oversight:
             self.health.happened("too_big", text, remedy, now, time.time())
 
     def answers_lost(self, now: int) -> None:
-        """A client was reset that does not receive what the owner of its session sends."""
+        """The clients whose packets other hosts forward do not receive what this host sends."""
         text = (
-            "clients are reset after a change of next hops: the answers to packets that came by "
-            "another host are lost"
+            "connections stall after a change of next hops: the answers to packets that came "
+            "through another host are lost"
         )
         remedy = (
-            "a firewall in front of each host tracks connections, and drops answers to what it did "
-            "not see: have it leave out the services' ports"
+            "if a stateful firewall is in front of this host, exclude the services' ports from its "
+            'connection tracking; or set [dataplane] forward = "observe" on all hosts'
         )
         self.health.happened("answers_lost", text, remedy, now, time.time())
 

@@ -19,8 +19,7 @@ from pyxdp_gossip.units import NS_PER_MS
 
 PAUSES: Final = (600 * NS_PER_MS, 1000 * NS_PER_MS)
 """Before each reminder. The program waits 400 ms for another host's claim, and Linux answers a
-tickle once in 500 ms. The second reminder makes up for a lost one. If the stack has answered the
-client by then, it is a reset: the stack's may have been lost, or dropped by a firewall here."""
+tickle once in 500 ms. The second reminder makes up for a lost reminder or a lost reset."""
 GRACE: Final = 300 * NS_PER_MS
 """After the silence, which counts from a host's last heartbeat and not from its failure."""
 
@@ -66,6 +65,10 @@ class Reminders:
     def lost(self, host: int, fate: int, now: int) -> None:
         """The fate of a host's clients was decided."""
         self._fates[host] = fate, now
+
+    def fate_of(self, host: int) -> int:
+        """The last one that was decided for this host's clients."""
+        return self._fates[host][0]
 
     def add(self, records: bytes, now: int) -> None:
         """Take in struct xg_event records of kind WAITS. The program reports a client's first

@@ -10,7 +10,6 @@ from typing import Final
 from pyxdp_gossip.agent import kernel_questions
 from pyxdp_gossip.agent.client_packets import ClientPackets, Ended, tcp_rows
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.missed_sessions import MissedSessions
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.records import each_record, slot_in, unpack_records
 from pyxdp_gossip.session import KernelView, Service
@@ -73,11 +72,8 @@ class Fuse:
 class UnservedClients:
     """Those whose session no host has, as far as this host's agent found out."""
 
-    def __init__(
-        self, plane: Dataplane, missed: MissedSessions, packets: ClientPackets, fuse: Fuse
-    ) -> None:
+    def __init__(self, plane: Dataplane, packets: ClientPackets, fuse: Fuse) -> None:
         self._plane = plane
-        self._missed = missed
         self._packets = packets
         self._fuse = fuse
 
@@ -93,7 +89,7 @@ class UnservedClients:
         if ended is Ended.TOLD:
             outcomes.told(miss.slot)
         else:
-            self._missed.lend(miss.family, miss.key, miss.seq, now)
+            self._plane.maps.missed.lend(miss.family, miss.key, miss.seq, now)
             if not (has_socket or self._plane.uncounted_resets):
                 self._fuse.asked(miss.slot, before)
         self._packets.ask(record, services)
@@ -110,7 +106,7 @@ class UnservedClients:
     def spare(self, record: bytes) -> None:
         """A host has the session of one struct xg_event after all."""
         (miss,) = unpack_records(record)
-        self._missed.keep(miss.family, miss.key)
+        self._plane.maps.missed.keep(miss.family, miss.key)
 
     def _has_socket(self, record: bytes, services: Mapping[int, Service]) -> bool:
         """A newer connection of the same client port, or what is left of it, takes the segment: no

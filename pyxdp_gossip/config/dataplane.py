@@ -19,6 +19,7 @@ CPU_MAX = 8191  # the kernel's own limit, CONFIG_NR_CPUS
 CPUS_MOST = 128  # XG_QUEUES: more queues have no loop
 SILENCE_S = 3  # an agent that is restarted is back by then; a client waits as long for a lost SYN
 SILENCE_MAX_S = 3600
+RESET_IDLE_MAX_S = 50  # the tables keep the sessions of a dead host for a minute
 PRIORITY_MAX = 65535  # libxdp takes more; its own programs say 10 and 50
 RATE_MAX_PPS = 10_000_000
 DEFAULT_PINS = "/sys/fs/bpf/pyxdp-gossip"
@@ -156,6 +157,17 @@ class DataplaneConfig:
         default="on",
         after="mss",
         is_live=True,
+    )
+    reset_idle_after_s: int | None = key(
+        whole(1, RESET_IDLE_MAX_S),
+        "Seconds after a host is declared dead until its idle clients are reset; at least "
+        "`silence_s` passes. Set it on all hosts, to more than the router needs to withdraw one.",
+        "If the host returns later, its idle connections are gone, which would have survived "
+        "without pyxdp-gossip.",
+        example="10",
+        default=None,
+        default_is="idle clients are left alone",
+        after="silence_s",
     )
 
     @property

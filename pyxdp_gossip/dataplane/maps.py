@@ -21,6 +21,7 @@ from pyxdp_gossip._native import (
 )
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, BpfObject
 from pyxdp_gossip.dataplane import answers, next_program
+from pyxdp_gossip.dataplane.missed_sessions import MissedSessions
 from pyxdp_gossip.dataplane.outcomes import OutcomeCount
 from pyxdp_gossip.dataplane.service_array import ARRAY_BYTES, write_layouts
 from pyxdp_gossip.dataplane.settings import ODD_RING_BYTES, RING_BYTES, DataplaneSettings
@@ -57,6 +58,7 @@ class HostMaps:
         socket_events, packet_events: what the programs tell the agent.
         odd_events: what the programs tell for the history.
         outcomes: what became of sessions, by service.
+        missed: the state of clients whose sessions no living host claims.
 
     Raises:
         AdoptionError: the pinned maps are not of the kind that is needed, or damaged.
@@ -96,6 +98,7 @@ class HostMaps:
             self.packet_events = EventRing(self.by_name["packet_events"].fd, RING_BYTES)
             self.odd_events = EventRing(self.by_name["odd_events"].fd, ODD_RING_BYTES)
             self.outcomes = OutcomeCount(self.by_name["outcomes"], self.by_name["strayed"])
+            self.missed = MissedSessions(self.by_name)
             self._config = memoryview(self.by_name["config"].memory())
             self._opened = opened.pop_all()
 

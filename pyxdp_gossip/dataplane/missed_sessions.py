@@ -3,9 +3,7 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Mapping
-from enum import Enum, auto
 from typing import Final
 
 from pyxdp_gossip._native import session_hash
@@ -15,19 +13,9 @@ TAG: Final = 0xFFFF_FFFC_0000_0000  # TAKEN_TAG
 LENT: Final = 1 << 33  # TAKEN_LENT
 LENT_SEQ: Final = 0xFFFF_0000
 HASH_KEY: Final = slice(16, 32)  # of struct xg_table_header
-LOST_CLIENT: Final = struct.Struct("=15xBQ")  # its bits and `answered_ns`
-IS_DONE: Final = 1
+FLAGS_AT: Final = 15  # in struct lost_client
+IS_DONE, IS_ANSWERED, HAS_DATA = 1, 2, 4
 FIRST: Final = bytes(4)  # index of an array
-
-
-class Answered(Enum):
-    """Whether the stack here got a packet of a lost session, and so has reset its client."""
-
-    NO = auto()
-    ONCE = auto()
-    """If that reset was lost, the client would not send again soon."""
-    FOR_GOOD = auto()
-    """If that reset was lost, the client soon retransmits, and gets another."""
 
 
 class MissedSessions:
@@ -36,7 +24,7 @@ class MissedSessions:
 
     def __init__(self, maps: Mapping[str, BpfMap]) -> None:
         self._maps = maps
-        self._hash_keys = {family: _hash_key(maps[f"sessions{family}"]) for family in (4, 6)}
+        self._hash_keys = {family: hash_key(maps, family) for family in (4, 6)}
 
     def lend(self, family: int, key: bytes, seq: int, now: int) -> None:
         """No host has the session: passes its packets to the stack here, for a second or two.
@@ -57,19 +45,24 @@ class MissedSessions:
         """The tables have all sessions that opened before this time."""
         self._maps["complete_as_of"].update(FIRST, max(0, as_of).to_bytes(8, "little"))
 
-    def answered(self, family: int, key: bytes) -> Answered:
-        """Of a client whose host lost its session."""
+    def needs_reminder(self, family: int, key: bytes) -> bool:
+        """False if the client was reset, and would retransmit soon if that reset was lost."""
+        return not self._flags(family, key) & IS_DONE
+
+    def is_quiet(self, family: int, key: bytes) -> bool:
+        """True unless the client was reset, or has sent data here that it will retransmit."""
+        return not self._flags(family, key) & (IS_ANSWERED | HAS_DATA)
+
+    def _flags(self, family: int, key: bytes) -> int:
         client = self._maps["lost_clients"].lookup(self._client_key(family, key))
-        bits, answered_at = LOST_CLIENT.unpack(client) if client else (0, 0)
-        if not answered_at:
-            return Answered.NO
-        return Answered.FOR_GOOD if bits & IS_DONE else Answered.ONCE
+        return client[FLAGS_AT] if client else 0
 
     def _client_key(self, family: int, key: bytes) -> bytes:
         return session_hash(self._hash_keys[family], key).to_bytes(8, "little")
 
 
-def _hash_key(table: BpfMap) -> bytes:
-    header = table.lookup(FIRST)
+def hash_key(maps: Mapping[str, BpfMap], family: int) -> bytes:
+    """The secret with which the programs hash the sessions of an address family."""
+    header = maps[f"sessions{family}"].lookup(FIRST)
     assert header is not None
     return header[HASH_KEY]

@@ -6,15 +6,18 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from ipaddress import ip_address
+from itertools import islice
 from typing import Final
 
 from pyxdp_gossip._native import EventStruct
 from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.session import Service
+from pyxdp_gossip.session import Address, Service
 
 _ROW: Final = struct.Struct("=4Q")  # struct xg_outcomes
 KEPT, RESETS, TOLD, KEPT_OLD = range(4)
 _MARK: Final = struct.Struct("=QHHI")  # struct strayed
+_KEY: Final = struct.Struct("=16s2sHI")  # struct strayed_key
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +71,13 @@ class OutcomeCount:
         """Resets of a service for sessions that no host has."""
         return self._words[4 * slot + TOLD]
 
+    def forwarded_here(self, most: int) -> Iterator[tuple[int, Address, int]]:
+        """Slot, client and port of some sessions whose packets other hosts have forwarded."""
+        for key in islice(self._strayed.each_key(), most):
+            address, port, slot, family = _KEY.unpack(key)
+            client = ip_address(address[:4] if family == 4 else address)
+            yield slot, client, int.from_bytes(port, "big")
+
     def ended(self, records: bytes) -> None:
         """Sessions ended of which the sockops program does not tell: those of UDP, and sockets that
         were there before it.
@@ -88,4 +98,4 @@ def _keys(records: bytes) -> Iterator[tuple[int, bytes]]:
     """Slot, and `struct strayed_key`."""
     for one in EventStruct.iter_unpack(records):
         port = one.client_port.to_bytes(2, "big")
-        yield one.slot, one.address + port + struct.pack("=HI", one.slot, one.family)
+        yield one.slot, _KEY.pack(one.address, port, one.slot, one.family)

@@ -21,7 +21,7 @@ a table costs a flood or a question. No host leads, and each decides by what it 
 * Questions: if no table has a stray's session, the XDP programs of all other hosts are asked
   whether their kernels have it (`doubts.py`, `program_questions.py`). Only if none has it, or
   `silence_ms` is over, is its client reset. Where there are too many to ask, this host's XDP
-  program resets those that repeat their data (`unasked.py`), and sooner if the tables are complete
+  program resets those that retransmit (`unasked.py`), provided that the tables are complete
   (`completeness.py`).
 
 If two hosts claim one session, the later claim wins, and the other host closes its own

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Self
 
-from pyxdp_gossip.gossip.progress import NUMBERS, Progress, is_after
+from pyxdp_gossip.gossip.progress import NUMBERS, Progress
 from pyxdp_gossip.gossip.records import EventRecord
 from pyxdp_gossip.units import NS_PER_MS
 
@@ -15,12 +15,7 @@ AGAIN_FIRST = 250 * NS_PER_MS  # hosts in doubt are asked again; each further ti
 FAR = 1 << 24  # bytes that a connection does not send while its client hears nothing
 
 WAITED = 400 * NS_PER_MS
-"""Of the 600 ms or more that a client waited before it repeats itself for the second time. So its
-fourth repetition, 3 s after the first segment, may still arrive (TCP_RTO_MIN of Linux)."""
-
-RARELY = 15_000 * NS_PER_MS
-"""A client that has waited for 13 s repeats itself after 26 s: each time it waits twice as long."""
-TIMERS_LATE = 8  # a kernel's timer may be late by this part of its time (kernel/time/timer.c)
+"""A client has waited at least this long when it retransmits for the second time."""
 
 
 class State(Enum):
@@ -30,8 +25,6 @@ class State(Enum):
     """No table has the session: does any host have it?"""
     REPEATED = auto()
     """The client repeats what was sent to its session's owner: did that receive it?"""
-    RECEIVED = auto()
-    """The owner received it: does the client receive the answers?"""
 
 
 @dataclass(slots=True)
@@ -47,10 +40,6 @@ class Doubt:
         is_served: MISSED, but floods reach a host that has it, though that is slow or held for
             dead.
         is_here: its packets arrive at this host, not at one without an agent.
-        apart: how long before `packet` the same had come, in ns; 0: that is not known.
-        tries: how often the client was asked to send again.
-        received_at: when the owner first said that it has the segment, or the client was asked to
-            send again after that.
     """
 
     packet: EventRecord
@@ -61,9 +50,6 @@ class Doubt:
     again: int = AGAIN_FIRST
     is_served: bool = False
     is_here: bool = True
-    apart: int = 0
-    tries: int = 0
-    received_at: int = 0
 
     @classmethod
     def of_missed(cls, packet: EventRecord, since: int) -> Self:
@@ -71,10 +57,9 @@ class Doubt:
         return cls(packet, since, Progress.of(packet))
 
     @classmethod
-    def of_repeated(cls, packet: EventRecord, apart: int, now: int, *, is_here: bool) -> Self:
+    def of_repeated(cls, packet: EventRecord, now: int, *, is_here: bool) -> Self:
         """The second repetition of a segment, or a later one."""
-        progress = Progress.of(packet)
-        return cls(packet, now - WAITED, progress, State.REPEATED, apart=apart, is_here=is_here)
+        return cls(packet, now - WAITED, Progress.of(packet), State.REPEATED, is_here=is_here)
 
     def follow_missed(self, packet: EventRecord, now: int) -> None:
         """Take in another packet of a session that no table has."""
@@ -84,25 +69,14 @@ class Doubt:
             self.since, self.is_served = now, True
         self.packet = packet
 
-    def follow_repeated(self, packet: EventRecord, apart: int, now: int) -> None:
+    def follow_repeated(self, packet: EventRecord, now: int) -> None:
         """Take in another repetition. A higher number may be of another request: then the wait is
         new."""
         highest = self.progress.seq, self.progress.ack
         self.progress.rises(packet)
         if highest != (self.progress.seq, self.progress.ack):
-            self.state, self.since = State.REPEATED, now - WAITED
-            self.again, self.tries = AGAIN_FIRST, 0
-        elif is_after(packet.seq, self.packet.seq):
-            return  # an acknowledgement, between repeated data
-        elif packet.seq == self.packet.seq:
-            apart = apart or packet.at - self.packet.at
-        self.packet, self.apart = packet, apart
-
-    @property
-    def over_at(self) -> int:
-        """When the client would have repeated itself again: each time it waits twice as long."""
-        wait = 2 * max(self.apart or RARELY, WAITED)
-        return self.packet.at + wait + wait // TIMERS_LATE
+            self.since, self.again = now - WAITED, AGAIN_FIRST
+        self.packet = packet
 
 
 def _continues(later: EventRecord, earlier: EventRecord) -> bool:

@@ -13,7 +13,7 @@ from pyxdp_gossip._native import DOUBT, LINGER, OVER, WAITS, SessionTable
 from pyxdp_gossip.gossip.completeness import Completeness
 from pyxdp_gossip.gossip.context import Context
 from pyxdp_gossip.gossip.doubt import AGAIN_FIRST, Doubt, State
-from pyxdp_gossip.gossip.events import Served, TryAgain, Unserved
+from pyxdp_gossip.gossip.events import SegmentsLost, Served, TryAgain, Unserved
 from pyxdp_gossip.gossip.join import Join
 from pyxdp_gossip.gossip.member import Member
 from pyxdp_gossip.gossip.peer_logs import PeerLogs
@@ -38,12 +38,12 @@ CLAIM_TAKES: Final = 50 * NS_PER_MS
 """A flood reaches the host that has the session, which claims it at once: then nobody is asked."""
 QUESTIONS_PER_S: Final = 15
 QUESTIONS_BURST: Final = 100
-"""For missed data, to one host each. In a storm, more of them would delay what the clients send.
-The XDP program resets the other clients when they repeat their data (csrc/bpf/lost.h)."""
+"""These limit the queries for missed data while the tables are complete. In a storm, more of them
+would delay what the clients send. The XDP program resets the other clients (csrc/bpf/lost.h)."""
 NEEDED_PER_S: Final = 600
 NEEDED_BURST: Final = 1000
-"""For other misses, because only the agent can reset their clients: acknowledgements, keep-alives,
-UDP. It takes about a tenth of a processor."""
+"""These limit the queries for clients that only the agent can reset: those without data, and all
+while the tables are incomplete. They take about a tenth of a processor."""
 REPEATED_MAX: Final = 4096  # clients at a time; a further one repeats itself again
 REPEATED_PER_S: Final = 1000
 REPEATED_BURST: Final = 256
@@ -55,10 +55,6 @@ WINDOW: Final = 64
 all is found out by a few of its clients, not by each."""
 LOST_AFTER: Final = 1000 * NS_PER_MS
 """A host that is found so late did not get what its client sent first."""
-TRIES: Final = 3
-"""A client is told while its owner lives only after it was asked so often to try again, ..."""
-LAST_TRIES: Final = 750 * NS_PER_MS
-"""... or so long after the silence: a bad path loses questions, too."""
 
 
 class Finding(Enum):
@@ -73,12 +69,13 @@ class Finding(Enum):
 
 
 class Doubts:
-    """Asks the hosts' XDP programs until one serves the client, all deny it, or `silence_ms` is
-    over. `_STEPS` has what follows from each answer.
+    """Queries the hosts' XDP programs for clients that may not be served. `_STEPS` has what follows
+    from each answer.
 
-    In doubt a client hears nothing, but not for longer than `silence_ms`: then what cannot be asked
-    does not count, and the client is told as the kernel of a host without this library would tell
-    it. Of more sessions than it may ask for, the XDP program finds out by itself, a little later.
+    A client whose session is in no table is reset if all hosts deny it, or if the remaining ones do
+    not answer for `silence_ms`. A client that retransmits to a known owner is reset only if that
+    owner denies the session. Whether the owner is unreachable is decided for the whole host
+    (`lost_hosts.py`), and never from the fate of one client's packets.
 
     Args:
         tables: 4 and 6 → session table.
@@ -116,7 +113,7 @@ class Doubts:
         self._missed: set[bytes] = set()  # those of them that are MISSED
         self._due: list[tuple[int, bytes]] = []  # a heap: when to ask for which
         self._queued: defaultdict[int, deque[bytes]] = defaultdict(deque)  # by owner, to be asked
-        self._unasked = Unasked(self._silence, completeness.as_of, context.emit)
+        self._unasked = Unasked(completeness.as_of, context.emit)
 
     # ---- what clients send ----
 
@@ -124,14 +121,16 @@ class Doubts:
         """Take in struct xg_event of kind MISS; `host` is 1 if the client needs the agent."""
         check_records(records)
         room = self._room(now)
+        is_incomplete = self._completeness.as_of(now) is None
         left: list[bytes] = []
         for record in each_record(records):
             key = key_in(record)
             doubt = self._open.get(key)
             if doubt is not None and doubt.state is State.MISSED:
                 doubt.follow_missed(EventRecord.unpack(record), now)
-            elif len(self._missed) < room[bool(host_in(record))]:
-                self._miss(EventRecord.unpack(record), doubt.since if doubt else now, now)
+            elif len(self._missed) < room[needs_agent := is_incomplete or bool(host_in(record))]:
+                packet = EventRecord.unpack(record)._replace(host=needs_agent)
+                self._miss(packet, doubt.since if doubt else now, now)
             else:
                 left.append(record)
                 if doubt is not None:
@@ -139,15 +138,13 @@ class Doubts:
         self._leave(left, now)
 
     def add_repeated(self, records: bytes, now: int) -> None:
-        """Take in struct xg_event records of one kind: REPEATED, REPEATED_THERE or GOES_ON."""
+        """Take in struct xg_event records of one kind: REPEATED or REPEATED_THERE."""
         check_records(records)
         if records and records[0] == EventKind.REPEATED:
             records = records[-REPEATED_A_TURN * EVENT.size :]
         for record in each_record(records):
             key = key_in(record)
-            if record[0] == EventKind.GOES_ON:
-                self._drop(key)
-            elif key in self._open or self._is_due(record, key) or self._repeaters.take(now):
+            if key in self._open or self._is_due(record, key) or self._repeaters.take(now):
                 self._add_repetition(EventRecord.unpack(record), now)
 
     def _is_due(self, record: bytes, key: bytes) -> bool:
@@ -159,24 +156,21 @@ class Doubts:
         owner = self._owner(record)
         is_here = record.kind == EventKind.REPEATED
         if is_here or not record.host or self._acts_for_others(owner, record.slot):
-            apart = record.host * NS_PER_MS if is_here else 0
             packet = record._replace(kind=EventKind.REPEATED, host=0)
-            self._repeat(packet, owner, apart, now, is_here=is_here)
+            self._repeat(packet, owner, now, is_here=is_here)
 
     def _repeat(
-        self, packet: EventRecord, owner: Member | None, apart: int, now: int, *, is_here: bool
+        self, packet: EventRecord, owner: Member | None, now: int, *, is_here: bool
     ) -> None:
         doubt = self._open.get(packet.key)
         if owner is None:
             self._lose(packet, now, is_here=is_here)
         elif doubt is not None and doubt.state is not State.MISSED:
             doubt.is_here |= is_here
-            doubt.follow_repeated(packet, apart, now)
-            if now - doubt.since >= self._silence:  # this was waited for
-                self._ask(doubt, now)
+            doubt.follow_repeated(packet, now)
         elif len(self._open) < REPEATED_MAX:
             self._drop(packet.key)
-            doubt = self._open[packet.key] = Doubt.of_repeated(packet, apart, now, is_here=is_here)
+            doubt = self._open[packet.key] = Doubt.of_repeated(packet, now, is_here=is_here)
             self._ask(doubt, now)
 
     def _room(self, now: int) -> dict[bool, int]:
@@ -232,7 +226,7 @@ class Doubts:
             self._tally.add("clients_told")
             self._emit(Unserved(packet.pack(), is_lost=True))
         elif len(self._open) < REPEATED_MAX:  # its host may return
-            doubt = self._open[packet.key] = Doubt.of_repeated(packet, 0, now, is_here=False)
+            doubt = self._open[packet.key] = Doubt.of_repeated(packet, now, is_here=False)
             self._ask_at(doubt, now + AGAIN_FIRST)
 
     def _leave(self, records: list[bytes], now: int) -> None:
@@ -399,12 +393,12 @@ class Doubts:
         if now - doubt.since >= LOST_AFTER:
             self._emit(TryAgain(doubt.packet._replace(seq=doubt.progress.oldest).pack()))
 
-    def _end(self, doubt: Doubt, *, is_received: bool = False) -> None:
+    def _end(self, doubt: Doubt) -> None:
         """Its client is told with the numbers of its own last segment: if that was forged, the
         client does not take the reset."""
         self._drop(doubt.packet.key)
         self._tally.add("clients_told")
-        self._emit(Unserved(doubt.packet.pack(), is_received=is_received))
+        self._emit(Unserved(doubt.packet.pack()))
 
     # ---- REPEATED: did the owner receive what the client repeats? ----
 
@@ -416,61 +410,20 @@ class Doubts:
         self._lose(doubt.packet, now, is_here=doubt.is_here)
 
     def _not_received(self, doubt: Doubt, inquiry: ProgramInquiry, now: int) -> None:
-        """If the owner can be reached, the client is to send it again at once, by another way. When
-        the silence is over, the client is told, if it still waits: one that no longer repeats
-        itself here may be served by way of another host."""
-        waits_for = now - doubt.since
-        is_last = waits_for >= self._silence
-        if _has_old_program(inquiry):
-            self._drop(doubt.packet.key)  # the client repeats itself again
-        elif not is_last or (
-            (inquiry.is_unfit or doubt.tries)
-            and doubt.tries < TRIES
-            and waits_for < self._silence + LAST_TRIES
-        ):
-            if is_last:
-                doubt.again = AGAIN_FIRST
-            if inquiry.is_unfit and now - doubt.packet.at >= AGAIN_FIRST:  # not under way
-                doubt.tries += 1
-                self._emit(TryAgain(doubt.packet.pack()))
-            self._ask_again(doubt, now)
-        elif now > doubt.over_at:
-            self._drop(doubt.packet.key)
-        elif doubt.apart:
-            self._end(doubt)
-        else:  # until it repeats itself again
-            self._ask_again(doubt, now)
-
-    # ---- RECEIVED: does the client receive the answers? ----
-
-    def _received(self, doubt: Doubt, inquiry: ProgramInquiry, now: int) -> None:
-        doubt.state, doubt.received_at = State.RECEIVED, now
-        self._not_answered(doubt, inquiry, now)
-
-    def _not_answered(self, doubt: Doubt, inquiry: ProgramInquiry, now: int) -> None:
-        """The owner answers directly, and its answers are lost: mostly for a moment. But a stateful
-        firewall in front of the owner drops them for ever: it sees no packet that comes by another
-        host. So a client that repeats itself after the silence whenever it is asked to is told."""
-        ends_at = doubt.since + self._silence
-        if now < ends_at:
-            self._ask_at(doubt, ends_at)
-        elif doubt.packet.at <= doubt.received_at:
-            self._wait(doubt, inquiry, now)
-        elif now < doubt.received_at + AGAIN_FIRST:
-            self._ask_at(doubt, doubt.received_at + AGAIN_FIRST)
-        elif now < ends_at + LAST_TRIES:
-            doubt.received_at = now
+        """If the owner answers, the client is prompted to retransmit, which takes another path.
+        The queries end with the silence; the client's next retransmission starts them again."""
+        if inquiry.is_unfit and now - doubt.packet.at >= AGAIN_FIRST:  # it is not in flight
             self._emit(TryAgain(doubt.packet.pack()))
-            self._ask_at(doubt, now + AGAIN_FIRST)
-        else:
-            self._end(doubt, is_received=True)
+        if now - doubt.since < self._silence:
+            self._ask_again(doubt, now)
+            return
+        self._drop(doubt.packet.key)
+        if inquiry.is_unfit:
+            self._emit(SegmentsLost())
 
-    def _wait(self, doubt: Doubt, _inquiry: ProgramInquiry, now: int) -> None:
-        """Until the client repeats itself again, or has no more reason to."""
-        if now > doubt.over_at:
-            self._drop(doubt.packet.key)
-        else:
-            self._ask_at(doubt, doubt.over_at + 1)
+    def _received(self, doubt: Doubt, _inquiry: ProgramInquiry, _now: int) -> None:
+        """The rest is between the owner and its client, as it is without forwarding."""
+        self._drop(doubt.packet.key)
 
 
 def _cost(others: list[Member]) -> int:
@@ -489,7 +442,4 @@ _STEPS: Final[dict[tuple[State, Finding], Callable[[Doubts, Doubt, ProgramInquir
     (State.REPEATED, Finding.HELD): Doubts._received,
     (State.REPEATED, Finding.DENIED): Doubts._not_owned,
     (State.REPEATED, Finding.OPEN): Doubts._not_received,
-    (State.RECEIVED, Finding.HELD): Doubts._not_answered,
-    (State.RECEIVED, Finding.DENIED): Doubts._not_owned,
-    (State.RECEIVED, Finding.OPEN): Doubts._wait,
 }

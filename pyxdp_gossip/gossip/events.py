@@ -164,15 +164,17 @@ class Unserved:
     """The client of this struct xg_event's session is to be told by a reset.
 
     Attributes:
-        is_received: its owner has what it sends, but the answers do not arrive; else no host that
-            can be reached has it.
         is_lost: its owner was lost, and its packets arrive at a host without an agent. There may be
             thousands of these.
     """
 
     record: bytes
-    is_received: bool = False
     is_lost: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SegmentsLost:
+    """A client has retransmitted a segment for the whole silence, and its owner still lacks it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,6 +255,7 @@ OutgoingEvent = (
     | IncompatibleHost
     | QuestionWanted
     | Unserved
+    | SegmentsLost
     | Served
     | TryAgain
     | TablesComplete
@@ -277,8 +280,7 @@ class SocketEvents:
 @dataclass(frozen=True, slots=True)
 class Misses:
     """struct xg_event records of kind MISS: flooded packets without a known owner. Or, if
-    `are_repeated`, of kind REPEATED, REPEATED_THERE and GOES_ON: packets to an owner that did not
-    help their client, or did after all."""
+    `are_repeated`, of kind REPEATED or REPEATED_THERE: data that a client retransmits."""
 
     records: bytes
     are_repeated: bool = False

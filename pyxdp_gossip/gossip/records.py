@@ -16,6 +16,7 @@ EVENT = EventStruct
 NO_SLOT = 0xFFFF  # in a translation: this host does not have the service
 POSITION_MASK = (1 << 32) - 1  # the codec compares log positions modulo 2**32
 RECORD_BYTES = {4: 8, 6: 20}  # XG_RECORD4_LEN, XG_RECORD6_LEN
+KEY_BYTES = {4: 8, 6: 24}  # struct xg_key4, xg_key6
 OPEN_KINDS = {4: 0x10, 6: 0x18}  # XG_SECTION_OPEN4, XG_SECTION_OPEN6
 _SLOT = struct.Struct("=H")
 
@@ -40,10 +41,7 @@ class EventKind(IntEnum):
     GAP = 15
     REPEATED = 16
     REPEATED_THERE = 17
-    GOES_ON = 18
-    UNHEARD = 19
     WAITS = 20
-    WAITS_THERE = 21
 
 
 class End(IntEnum):
@@ -95,6 +93,20 @@ def unpack_records(records: bytes, most: int | None = None) -> list[EventRecord]
 def each_record(records: bytes) -> Iterator[bytes]:
     """One after the other, packed."""
     return (records[at : at + EVENT.size] for at in range(0, len(records), EVENT.size))
+
+
+def each_key(keys: bytes | bytearray, family: int) -> Iterator[bytes]:
+    """Splits packed session keys."""
+    size = KEY_BYTES[family]
+    return (bytes(keys[at : at + size]) for at in range(0, len(keys), size))
+
+
+def record_of_key(family: int, key: bytes, seq: int, ack: int) -> bytes:
+    """A record of kind WAITS for a segment of the session with this key."""
+    address, tail = (key[:4], key[4:]) if family == 4 else (key[:16], key[16:])
+    port, (slot,) = int.from_bytes(tail[:2], "big"), _SLOT.unpack(tail[2:4])
+    padded = address.ljust(16, b"\0")
+    return EventRecord(EventKind.WAITS, family, slot, port, 0, seq, ack, padded, 0).pack()
 
 
 def session_in(record: bytes) -> bytes:

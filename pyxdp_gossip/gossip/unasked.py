@@ -12,16 +12,15 @@ from pyxdp_gossip.gossip.records import session_in
 from pyxdp_gossip.units import NS_PER_MS
 
 MOST: Final = 32_768
-MARGIN_NS: Final = 100 * NS_PER_MS
 CHECK_EACH_NS: Final = 50 * NS_PER_MS
-QUIET_IF_COMPLETE_NS: Final = 300 * NS_PER_MS  # most clients have retransmitted by then
-REPEATS: Final = b""
+QUIET_NS: Final = 500 * NS_PER_MS  # a client that has not backed off retransmits within this time
+RETAIN_NS: Final = 10_000 * NS_PER_MS  # tables that are incomplete for longer probably stay so
 
 
 class Unasked:
-    """The XDP program resets a client that repeats its data (csrc/bpf/lost.h): after half the
-    silence, or as soon as the tables are known to be complete. But after an outage a client may
-    wait for many seconds before it repeats itself; so one that was heard only once is asked to.
+    """Once the tables are known to be complete, the XDP program resets a client that retransmits
+    (csrc/bpf/lost.h). After an outage a client may have backed off for many seconds, so one that
+    stays quiet is prompted to retransmit.
 
     Args:
         complete_as_of: `Completeness.as_of`.
@@ -29,25 +28,21 @@ class Unasked:
 
     def __init__(
         self,
-        silence: int,
         complete_as_of: Callable[[int], int | None],
         emit: Callable[[OutgoingEvent], None],
     ) -> None:
-        self._quiet = silence // 2 + MARGIN_NS
-        """By then the XDP program has reset those that repeated their data in time."""
         self._complete_as_of = complete_as_of
         self._emit = emit
         self._check_at = 0
         self._latest: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
-        """By session, the oldest first: when its client was heard, and its record if only once."""
+        """By session, the oldest first: when its last packet arrived, and the record of that."""
 
     def add(self, records: Iterable[bytes], now: int) -> None:
         """Take in struct xg_event of misses, one each."""
         for record in records:
             session = session_in(record)
-            if self._latest.pop(session, None) is not None:
-                self._latest[session] = now, REPEATS
-            elif len(self._latest) < MOST:
+            self._latest.pop(session, None)
+            if len(self._latest) < MOST:
                 self._latest[session] = now, record
 
     def next_timer(self) -> int | None:
@@ -59,12 +54,13 @@ class Unasked:
         if not self._latest or now < self._check_at:
             return
         self._check_at = now + CHECK_EACH_NS
-        heard_until = now - self._quiet
-        if (as_of := self._complete_as_of(now)) is not None:
-            self._emit(TablesComplete(as_of))
-            heard_until = max(heard_until, min(as_of, now - QUIET_IF_COMPLETE_NS))
-        if asked := self._take(heard_until):
-            self._emit(TryAgain(asked, are_many=True))
+        as_of = self._complete_as_of(now)
+        if as_of is None:
+            self._take(now - RETAIN_NS)
+            return
+        self._emit(TablesComplete(as_of))
+        if quiet := self._take(min(as_of, now - QUIET_NS)):
+            self._emit(TryAgain(quiet, are_many=True))
 
     def _take(self, heard_until: int) -> bytes:
         records: list[bytes] = []

@@ -7,12 +7,11 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from pyxdp_gossip._native import DOUBT, OVER
-from pyxdp_gossip.gossip.records import EventKind
+from pyxdp_gossip.gossip.records import EventKind, each_key
 from pyxdp_gossip.sim.host import HEARTBEAT_LIMIT, MS, Host, key_of
 from pyxdp_gossip.sim.network import HEARD_AGAIN, Network
 
 CLAIM_TAKES = 400 * MS  # CLAIM_TAKES_NS of csrc/bpf/lost.h
-KEY_BYTES = 8  # struct xg_key4
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,8 +76,7 @@ class Datapath:
 
     def begin_loss(self, host: Host, owner: int) -> None:
         """As XG_OWNER_LOSS: what was flooded during an earlier loss of the owner does not count."""
-        keys = bytes(host.table.keys_of(owner, lost=True))
-        lost = {keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)}
+        lost = set(each_key(host.table.keys_of(owner, lost=True), 4))
         host.asked = {client: at for client, at in host.asked.items() if key_of(client) not in lost}
 
     def _lost(self, host: Host, client: int, fate: int) -> Outcome | None:

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Reads the progress of one TCP socket of a service, by inet_diag."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from typing import Final, NamedTuple
+
+from pyxdp_gossip.netlink.formats import question, read
+from pyxdp_gossip.netlink.sock_diag import SOCK_DIAG_BY_FAMILY
+from pyxdp_gossip.netlink.socket import NETLINK_SOCK_DIAG, NetlinkError, NetlinkSocket, host_error
+from pyxdp_gossip.session import Address, Service
+
+INET_DIAG_INFO: Final = 2
+TCP_LISTEN: Final = 10
+NO_COOKIE: Final = b"\xff" * 8
+
+# inet_diag_req_v2: family, protocol, extensions; ports, addresses, cookie.
+REQUEST: Final = struct.Struct("=BBB5x2s2s16s16s4x8s")
+ANSWER: Final = struct.Struct("=xB70x")  # inet_diag_msg: state
+INFO: Final = struct.Struct("=2xB117xQ12xI")  # tcp_info: retransmits, bytes_acked, segs_in
+
+
+class TcpInfo(NamedTuple):
+    """Fields of struct tcp_info; `timeouts` counts the consecutive retransmission timeouts."""
+
+    timeouts: int
+    bytes_acked: int
+    segments_in: int
+
+
+def tcp_info(service: Service, client: Address, port: int) -> TcpInfo | None:
+    """Returns None if the session has no open socket.
+
+    Raises:
+        HostError: the kernel has no inet_diag, or refused.
+    """
+    request = REQUEST.pack(
+        socket.AF_INET if client.version == 4 else socket.AF_INET6,
+        socket.IPPROTO_TCP,
+        1 << INET_DIAG_INFO - 1,
+        service.port.to_bytes(2, "big"),
+        port.to_bytes(2, "big"),
+        service.vip.packed,
+        client.packed,
+        NO_COOKIE,
+    )
+    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
+        try:
+            answer = netlink.reply(question(SOCK_DIAG_BY_FAMILY, 0, request))
+        except NetlinkError as error:
+            if error.errno == errno.ENOENT:
+                return None
+            raise host_error(error, "read a TCP socket (inet_diag)") from error
+    (state,), values = read(answer, ANSWER)
+    # The kernel finds the listener if there is no other socket; one in TIME_WAIT has no tcp_info.
+    if state == TCP_LISTEN or INET_DIAG_INFO not in values:
+        return None
+    return TcpInfo(*INFO.unpack_from(values[INET_DIAG_INFO]))
