@@ -39,7 +39,7 @@ CLAIM_TAKES: Final = 50 * NS_PER_MS
 QUESTIONS_PER_S: Final = 15
 QUESTIONS_BURST: Final = 100
 """These limit the queries for missed data while the tables are complete. In a storm, more of them
-would delay what the clients send. The XDP program resets the other clients (csrc/bpf/lost.h)."""
+would delay what the clients send. The XDP program resets the others (csrc/bpf/lost.h)."""
 NEEDED_PER_S: Final = 600
 NEEDED_BURST: Final = 1000
 """These limit the queries for clients that only the agent can reset: those without data, and all

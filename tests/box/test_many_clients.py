@@ -56,6 +56,7 @@ def test_all_clients_of_a_dead_host_are_told_though_no_agent_asks_for_each() -> 
         killed,
         events=(*killed.events, Event(MEANWHILE_S, look_who_waits)),
         clients=(clients,),
+        mix=(),
         after=(count_questions,),
         settle_s=SETTLE_S,
     )

@@ -20,8 +20,8 @@ from pyxdp_gossip.popbox import leftovers
 from pyxdp_gossip.popbox.failures import BoxError
 from tests.box.chaos import answers, verdict, witness
 from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, situation
-from tests.box.situations.judge import reasons
-from tests.box.situations.measured import Outcome, Play
+from tests.box.situations.judge import delays, harm
+from tests.box.situations.measured import Play
 from tests.box.situations.stage import Stage, play
 
 ROOT: Final = Path(__file__).resolve().parents[3]
@@ -29,14 +29,13 @@ LOGS: Final = ROOT / "build" / "chaos"
 GOOD, BROKEN, NOT_PLAYED = 0, 1, 2
 """Exit statuses."""
 OVERHEAD_S: Final = 300.0
-"""A run may take so much longer than twice its seconds: boxes, agents, last answers."""
+"""A run may take so much longer than twice the seconds of its two plays."""
 END_S: Final = 60.0
 """A run that was told to end takes its box down by then."""
 
 
 def judged(seed: int, faults: list[Fault]) -> tuple[list[str], bool]:
-    """Plays a schedule with agents, and without if a client waited long; the report, and whether a
-    promise broke."""
+    """Plays a schedule with agents and without them; the report, and whether a promise broke."""
     history, seen = History(), []
     logs = LOGS / f"seed-{seed}"
 
@@ -59,12 +58,11 @@ def judged(seed: int, faults: list[Fault]) -> tuple[list[str], bool]:
         crowd="tests.box.chaos.witness",
     )
     played = excused(play(chosen, has_agents=True))
-    late = reasons(unhurried(played), played)
-    if late:
-        late = reasons(excused(play(situation(seed, faults, History()), has_agents=False)), played)
+    without = play(situation(seed, faults, History()), has_agents=False)
+    harmed, late = harm(without, played), list(delays(without, played).values())
     lines, resets = verdict.report(seen[0], with_waits=bool(late))
-    lines += [f"  {line}" for line in [*late, *history.failures]]
-    is_broken = bool(resets or late or history.failures)
+    lines += [f"  {line}" for line in [*harmed, *late, *history.failures]]
+    is_broken = bool(resets or harmed or late or history.failures)
     if is_broken:
         lines.append(f"  logs: {logs.relative_to(ROOT)}")
     else:
@@ -84,11 +82,6 @@ def clients_log(stage: Stage) -> Path:
 def excused(played: Play) -> Play:
     """Leaves the resets to `verdict`, which knows when each host could be reached."""
     return replace(played, gone=dict.fromkeys(range(1, HOSTS + 1), 0.0))
-
-
-def unhurried(played: Play) -> Play:
-    """As if no client had waited at all."""
-    return replace(played, outcomes=[Outcome(one.group) for one in played.outcomes])
 
 
 def run_apart(seed: int, options: list[str], timeout_s: float) -> int:
@@ -192,7 +185,7 @@ def main(seeds: tuple[str, ...], seconds: float, at_once: int, faults: str, with
     else:
         options = ["--seconds", str(seconds), "--at-once", str(at_once)]
         options += ["--faults", faults, "--without", without]
-        timeout_s = 2 * seconds + OVERHEAD_S
+        timeout_s = 4 * seconds + OVERHEAD_S
         results = {seed: run_apart(seed, options, timeout_s) for seed in chosen}
     bad = [seed for seed, result in results.items() if result != GOOD]
     if len(chosen) > 1:

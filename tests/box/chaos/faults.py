@@ -16,6 +16,7 @@ from tests.box.situations.agent_events import (
     agents_told,
 )
 from tests.box.situations.events import (
+    host_is_frozen,
     link_is,
     power_fails,
     power_returns,
@@ -146,6 +147,25 @@ KINDS: Final = (
         (0.2, 4),
         partial(link_is, "down"),
         partial(link_is, "up"),
+        cuts=True,
+    ),
+    Kind(
+        "link fails, host withdrawn",
+        3,
+        ("link", "agent"),
+        (0.5, 8),
+        partial(link_is, "down"),
+        partial(link_is, "up"),
+        cuts=True,
+        withdrawn_s=(0.3, 0.3),
+    ),
+    Kind(
+        "host frozen",
+        2,
+        WHOLE_HOST,
+        (0.5, 8),
+        partial(host_is_frozen, is_frozen=True),
+        partial(host_is_frozen, is_frozen=False),
         cuts=True,
     ),
     Kind("proxy crashes", 1, ("proxy",), (0, 0), proxy_crashes, kills=True),

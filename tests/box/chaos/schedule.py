@@ -12,7 +12,7 @@ from typing import Any, Final
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.routes import KINDS as HOP_KINDS
 from pyxdp_gossip.popbox.routes import Kind as HopKind
-from tests.box.chaos.faults import KINDS, NEXT_HOPS, Kind
+from tests.box.chaos.faults import KINDS, NEXT_HOPS, WHOLE_HOST, Kind
 from tests.box.situations.events import next_hops
 from tests.box.situations.network_events import clients_far_away
 from tests.box.situations.situation import Action, Clients, Event, Situation
@@ -20,12 +20,11 @@ from tests.box.situations.stage import Stage
 
 HOSTS: Final = 4
 CLIENTS: Final = (
-    Clients("keep-alive", "asks", 20),
-    Clients("keep-alive, IPv6", "asks", 10, family=6),
+    Clients("busy, IPv6", "asks", 10, family=6),
     Clients("mostly idle", "asks", 10, pause_s=6),
-    Clients("downloads", "downloads", 6),
     Clients("behind a NAT", "opens", 4, pause_s=0.2, ports=4),
 )
+"""These are added to the mix of every situation."""
 FIRST_S: Final = 1.0
 AT_ONCE: Final = 2
 """So many faults last at a time: with half of the POP gone, its clients wait for good reasons."""
@@ -106,7 +105,8 @@ def _draw_one(source: random.Random, number: int, now: float, seconds: float) ->
         return Fault(number, kind, host, now, end)
     withdrawn = now + source.uniform(*kind.withdrawn_s)
     end = max(end, withdrawn)
-    return Fault(number, kind, host, now, end, withdrawn, end + AGENT_STARTS_S)
+    announced = end + (AGENT_STARTS_S if kind.parts == WHOLE_HOST else 0)
+    return Fault(number, kind, host, now, end, withdrawn, announced)
 
 
 def situation(
@@ -119,6 +119,8 @@ def situation(
     """The same schedule as a situation; `history` fills while it is played. Clients that speak IPv4
     are far away, the others are near."""
     events = sorted(_events(faults, history), key=lambda event: event.at_s)
+    # Idle clients reach their own hosts again in the end, so they survive without agents.
+    events.append(Event(events[-1].at_s, next_hops(*range(1, HOSTS + 1))))
     return Situation(
         f"seed {seed}",
         f"{len(faults)} faults",

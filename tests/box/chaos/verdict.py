@@ -14,8 +14,10 @@ from tests.box.chaos.witness import Incident
 
 SILENCE_S: Final = 3.0
 """`[dataplane] silence_s`: a host that could not be reached for so long does not count."""
-CUT_OFF_S: Final = 1.5
-"""Of the last `SILENCE_S` and a second: most of the silence explains a reset."""
+CUT_OFF_S: Final = SILENCE_S - 0.3
+"""The silence counts from a host's last heartbeat, which may be this much before its failure."""
+LOOK_BACK_S: Final = 2 * SILENCE_S
+"""An outage may be made of several faults, and a reset may be on its way when it ends."""
 SLACK_S: Final = 0.5
 """Between an action and what it does to connections."""
 AFTERMATH_S: Final = 5.0
@@ -76,7 +78,7 @@ class Run:
 
     def cut_off_s(self, host: int | None, at: float) -> float:
         """For how much of the last seconds others could not reach a host."""
-        since = at - SILENCE_S - 1
+        since = at - LOOK_BACK_S
         total = 0.0
         for fault in self.faults:
             begun, ended = self.span(fault)

@@ -17,16 +17,16 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.leftovers import NETNS_ROOT
 from tests.box.situations import crowd
 from tests.box.situations.clients import Client
 from tests.box.situations.judge import LATER_S
 from tests.box.situations.measured import LIMIT_S, Clock, Outcome
+from tests.box.situations.situation import SLOW_PROXY_PORT
 
 LIVE_STATES: Final = ["state", "established", "state", "close-wait"]
-LIVE_SOCKETS: Final = ["ss", "-Htn", *LIVE_STATES, "sport", "=", f":{names.VIP_PORT}"]
+LIVE_SOCKETS: Final = ["ss", "-Htn", *LIVE_STATES, "sport", "<=", f":{SLOW_PROXY_PORT}"]
 SOCKETS_TIMEOUT_S: Final = 5.0
 
 
@@ -95,10 +95,6 @@ class WitnessClock(Clock):
         super().__init__(outcome)
         self._client = client
 
-    @property
-    def told_s(self) -> float:
-        return self.waited_s if self._told_s is None else self._told_s
-
     def _enter(self) -> None:
         if self.waited_s > LATER_S:
             self._client.write_down("waited")
@@ -110,7 +106,8 @@ class Witness(Client):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._clock: WitnessClock = WitnessClock(self.outcome, self)
+        if self._group.is_timed:
+            self._clock = WitnessClock(self.outcome, self)
         self._opened_at = 0.0
 
     def write_down(self, how: str) -> None:

@@ -5,10 +5,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.box.situations import of_agents, of_hosts, of_network, of_size, of_traffic
+from tests.box.situations import of_agents, of_hosts, of_network, of_outages, of_size, of_traffic
 
 GROUPS: Final = {
     "Router, hosts and proxies": of_hosts.SITUATIONS,
+    "Outages that heal": of_outages.SITUATIONS,
     "Agents": of_agents.SITUATIONS,
     "The network between the hosts": of_network.SITUATIONS,
     "Clients and services": of_traffic.SITUATIONS,

@@ -7,11 +7,15 @@ import hashlib
 import socket
 import threading
 import time
+from contextlib import suppress
 from typing import Any, Final
 
+from bench.world import enter
 from pyxdp_gossip.popbox import names
-from tests.box.situations.measured import Clock, Outcome
+from tests.box.situations.lwip import LwipSocket
+from tests.box.situations.measured import LIMIT_S, Clock, Outcome, PatientClock
 from tests.box.situations.situation import Clients
+from tests.box.situations.slow_proxy import UPLOAD_BYTES
 
 FIRST_PORT: Final = 10000
 PORTS: Final = 50000
@@ -19,11 +23,16 @@ RETRY_S: Final = 0.1
 """A client that was told opens its next connection after so long."""
 END_S: Final = 1.0
 """A client waits so long for the host's FIN behind a whole answer."""
+POLL_S: Final = 0.5
+PAUSED_BUFFER_BYTES: Final = 4096
+KEEPALIVE_PROBES: Final = 60  # more than any outage loses
 MOMENT_S: Final = 0.001  # a timeout of 0 would mean "do not wait"
 CHUNK: Final = 65536
 ACKNOWLEDGED_S: Final = 0.1
 """By then the kernel has acknowledged the answer, and the host has nothing to send again."""
 TCP_REPAIR: Final = 19  # a socket closed in this state says nothing to its peer
+ENDS_WITH_THE_PLAY: Final = ("downloads", "pauses", "uploads")
+"""Such a client has had its last answer if it has dropped its connection."""
 VIPS: Final = {4: names.VIP4, 6: names.VIP6}
 FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 
@@ -41,7 +50,9 @@ class Client(threading.Thread):
     """
 
     space = ""
-    """The network namespace that all clients of this process are in."""
+    """The network namespace that this process is in."""
+    slow_space = ""
+    """The one behind the slow link."""
 
     def __init__(
         self,
@@ -53,7 +64,8 @@ class Client(threading.Thread):
     ) -> None:
         super().__init__(daemon=True)
         self._group = group
-        self._path = "/long" if group.habit in ("downloads", "half-closes") else "/small"
+        self._number = number
+        self._path = "/long" if group.habit in ("downloads", "pauses", "half-closes") else "/small"
         self._sha256 = sha256[self._path]
         self._ports = range(FIRST_PORT + number, FIRST_PORT + PORTS, total)
         if group.ports:
@@ -63,15 +75,18 @@ class Client(threading.Thread):
         self._socket: Any = None
         self._owner: int | None = None
         self.outcome = Outcome(group.name)
-        self._clock = Clock(self.outcome)
+        self._clock = Clock(self.outcome) if group.is_timed else PatientClock(self.outcome, finish)
         self.ready = threading.Event()
 
     def run(self) -> None:
+        if self._group.has_slow_link:
+            enter(self.slow_space)
         self._ask()
         self.ready.set()
         while not self._finish.wait(self._group.pause_s):
             self._ask()
-        self._ask()
+        if self._socket is not None or self._group.habit not in ENDS_WITH_THE_PLAY:
+            self._ask()
 
     def _ask(self) -> None:
         """One question, on new connections until one of them brings the answer."""
@@ -99,18 +114,19 @@ class Client(threading.Thread):
     def _was_reset(self) -> None:
         self.outcome.resets.append((self._owner, time.monotonic()))
 
-    def _open(self) -> socket.socket:
+    def _open(self) -> Any:
         """The next connection; a port of the client's own that is still in use is left out."""
         while True:
             port = self._ports[self._opened % len(self._ports)]
             self._opened += 1
-            opened = socket.socket(FAMILIES[self._group.family])
-            opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            opened.settimeout(self._left_s())
-            self._socket, self._owner = opened, None
+            self._owner = None
+            if self._group.is_lwip:
+                self._socket = LwipSocket(self._number, port)
+                return self._socket
+            self._socket = opened = self._new_socket()
             try:
                 opened.bind(("", port))
-                opened.connect((VIPS[self._group.family], names.VIP_PORT))
+                opened.connect((VIPS[self._group.family], self._group.vip_port))
             except OSError as error:
                 if error.errno not in (98, 99):  # EADDRINUSE, EADDRNOTAVAIL
                     raise
@@ -118,9 +134,42 @@ class Client(threading.Thread):
             else:
                 return opened
 
+    def _new_socket(self) -> socket.socket:
+        group = self._group
+        made = socket.socket(FAMILIES[group.family])
+        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        made.settimeout(self._left_s() if group.is_timed else LIMIT_S)
+        if group.habit == "pauses":
+            made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, PAUSED_BUFFER_BYTES)
+        if group.keepalive_s:
+            made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, group.keepalive_s)
+            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, group.keepalive_s)
+            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+        return made
+
+    def _found_owner(self, host: int) -> None:
+        if self._group.keeps_connection and self._opened == 1:
+            self.outcome.owner = host
+        self._owner = host
+        self.ready.set()
+
+    def _upload(self, connection: socket.socket) -> None:
+        """Begins after a pause, so that the next hops have changed by then."""
+        self._found_owner(self._receive(connection)[0])
+        self._finish.wait(self._group.pause_s)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * UPLOAD_BYTES)
+        connection.sendall(bytes(UPLOAD_BYTES))
+        self._receive(connection)
+        self._clock.served()
+        self._drop()
+
     def _exchange(self, connection: socket.socket) -> None:
         """Sends the question and takes the whole answer."""
         group = self._group
+        if group.habit == "uploads":
+            self._upload(connection)
+            return
         is_last = group.habit in ("opens", "half-closes")
         lines = [f"GET {self._path} HTTP/1.1", "Host: vip"]
         lines += ["Connection: close"] if is_last else []
@@ -143,21 +192,35 @@ class Client(threading.Thread):
             data += self._receive(connection)
         head, _, body = data.partition(b"\r\n\r\n")
         fields = dict(line.lower().split(b": ", 1) for line in head.split(b"\r\n")[1:])
-        self._owner = int(fields[b"x-host"])
+        self._found_owner(int(fields[b"x-host"]))
+        if self._group.habit == "pauses":
+            self._resume_at_the_end(connection)
+            return
         left = int(fields[b"content-length"]) - len(body)
         digest = hashlib.sha256(body)
         while left > 0:
+            piece = self._receive(connection)
             if self._group.habit == "downloads":  # it waits for each piece
                 self._clock.served()
                 self._clock.need()
                 if self._finish.is_set():
                     self._drop()
                     return
-            piece = self._receive(connection)
             digest.update(piece)
             left -= len(piece)
         self._clock.served()
         self.outcome.wrong += digest.hexdigest() != self._sha256
+
+    def _resume_at_the_end(self, connection: socket.socket) -> None:
+        """Reads more than its buffer holds, which shows that the connection has survived."""
+        self._clock.served()
+        self._finish.wait()
+        self._clock.need()
+        left = CHUNK
+        while left > 0:
+            left -= len(self._receive(connection))
+        self._clock.served()
+        self._drop()
 
     def _take_end(self, connection: socket.socket) -> None:
         """Lets the host close first, so that no TIME_WAIT here keeps the port."""
@@ -176,11 +239,13 @@ class Client(threading.Thread):
         return max(MOMENT_S, self._clock.left_s)
 
     def _receive(self, connection: socket.socket) -> bytes:
-        connection.settimeout(self._left_s())
-        data = connection.recv(CHUNK)
-        if not data:
-            raise EndedError
-        return data
+        while self._clock.left_s > 0:
+            connection.settimeout(min(POLL_S, self._left_s()))
+            with suppress(TimeoutError):
+                if data := connection.recv(CHUNK):
+                    return data
+                raise EndedError
+        raise TimeoutError
 
     def _drop(self) -> None:
         if self._socket is not None:

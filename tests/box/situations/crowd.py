@@ -34,35 +34,50 @@ class Plan:
         groups: a `Clients` each, as a dictionary.
         sha256: of each file that is asked for, by its path.
         space: the network namespace that the process is in.
+        slow_space: the one behind the slow link.
     """
 
     groups: list[dict[str, Any]]
     sha256: dict[str, str]
     space: str
+    slow_space: str
+
+
+class Crowd:
+    """Starts the clients, and returns once each has had its first answer or has given up.
+
+    Args:
+        http: the class of HTTP clients.
+    """
+
+    def __init__(self, plan: Plan, http: type[Client] = Client) -> None:
+        Client.space, Client.slow_space = plan.space, plan.slow_space
+        groups = [Clients(**group) for group in plan.groups]
+        chosen = [group for group in groups for _ in range(group.count)]
+        self.finish = threading.Event()
+        self._clients = [
+            KINDS.get(group.habit, http)(group, number, len(chosen), plan.sha256, self.finish)
+            for number, group in enumerate(chosen)
+        ]
+        for client in self._clients:
+            client.start()
+        for client in self._clients:
+            client.ready.wait()
+
+    def outcomes(self) -> list[dict[str, Any]]:
+        """Waits for the clients' last answers, after `finish` was set."""
+        for client in self._clients:
+            client.join()
+        return [asdict(client.outcome) for client in self._clients]
 
 
 def main(http: type[Client] = Client) -> None:
-    """Reads the plan from the first argument and plays it; `http` is the class of HTTP clients."""
-    plan = Plan(**json.loads(sys.argv[1]))
-    Client.space = plan.space
-    groups = [Clients(**group) for group in plan.groups]
-    finish = threading.Event()
-    chosen = [group for group in groups for _ in range(group.count)]
-    clients = [
-        KINDS.get(group.habit, http)(group, number, len(chosen), plan.sha256, finish)
-        for number, group in enumerate(chosen)
-    ]
-    for client in clients:
-        client.start()
-    for client in clients:
-        client.ready.wait()
+    """Reads the plan from the first argument and plays it."""
+    crowd = Crowd(Plan(**json.loads(sys.argv[1])), http)
     print(json.dumps({"event": "ready"}), flush=True)
     sys.stdin.readline()
-    finish.set()
-    for client in clients:
-        client.join()
-    outcomes = [asdict(client.outcome) for client in clients]
-    print(json.dumps({"event": "result", "outcomes": outcomes}), flush=True)
+    crowd.finish.set()
+    print(json.dumps({"event": "result", "outcomes": crowd.outcomes()}), flush=True)
 
 
 if __name__ == "__main__":

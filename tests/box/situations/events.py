@@ -112,22 +112,32 @@ def power_returns(*hosts: int) -> Action:
     def act(stage: Stage) -> None:
         for host in hosts:
             stage.box.boot_host(host)
+        stage.start_slow_proxies(hosts)
 
     return act
 
 
-def host_pauses(host: int, seconds: float) -> Action:
-    """A virtual machine that stands still while it is moved: its sockets are there afterwards."""
+def unreachable_for_long(host: int) -> Action:
+    """An outage begins that lasts for `silence_s` or longer."""
+    return lambda stage: stage.excuse(host)
+
+
+def port_forwards(host: int, forwards: bool) -> Action:
+    """The switch stops or resumes forwarding on a host's port; the link keeps its carrier."""
 
     def act(stage: Stage) -> None:
-        stage.excuse(host)
-        switch = stage.box.host_cgroup(host) / "cgroup.freeze"
-        port = ["ip", "link", "set", names.host_port(host)]
-        switch.write_text("1")
-        stage.box.run_in(stage.box.router_namespace(), [*port, "down"])
-        time.sleep(seconds)
-        stage.box.run_in(stage.box.router_namespace(), [*port, "up"])
-        switch.write_text("0")
+        words = f"bridge link set dev {names.host_port(host)} state {3 if forwards else 0}"
+        stage.box.run_in(stage.box.router_namespace(), words.split())
+
+    return act
+
+
+def host_is_frozen(host: int, is_frozen: bool) -> Action:
+    """A virtual machine is paused, as while it is migrated, or resumed. It keeps its sockets."""
+
+    def act(stage: Stage) -> None:
+        port_forwards(host, not is_frozen)(stage)
+        (stage.box.host_cgroup(host) / "cgroup.freeze").write_text(str(int(is_frozen)))
 
     return act
 
@@ -160,7 +170,6 @@ def vips_are(verb: Literal["add", "del"], host: int) -> Action:
     a routing daemon announces the addresses that are there."""
 
     def act(stage: Stage) -> None:
-        stage.excuse(host)
         lines = f"addr {verb} {names.VIP4}/32 dev lo\naddr {verb} {names.VIP6}/128 dev lo\n"
         stage.box.run_in(stage.box.host_namespace(host), ["ip", "-batch", "-"], lines)
 
@@ -185,7 +194,8 @@ def proxy_signalled(number: Signals, host: int) -> Action:
     connections. SIGSTOP: the kernel takes what clients send, and nobody answers it."""
 
     def act(stage: Stage) -> None:
-        stage.excuse(host)
+        if number == Signals.SIGKILL:
+            stage.excuse(host)
         agent = stage.box.agent(host).process
         for pid in cgroups.processes(stage.box.host_cgroup(host)):
             if agent is None or pid != agent.pid:

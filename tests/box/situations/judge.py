@@ -1,37 +1,55 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Compares a situation without and with agents, by the clients' own clocks (pure)."""
+"""Compares a play with agents to the same play without them, which is the oracle (pure)."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from tests.box.situations.measured import Outcome, Play
+from tests.box.situations.measured import LIMIT_S, Outcome, Play
 
 LATER_S: Final = 5.0
 """What the project promises: with agents a client waits at most so much longer."""
 
 
-def reasons(without: Play, played: Play) -> list[str]:
-    """What is worse with agents (`played`) than without; a row is red if there is anything.
-
-    The longest waits of each group are compared with the longest, and so on down to the shortest:
-    so the worst client and the median are among them, and it does not matter which clients a change
-    of the next hops met.
-    """
-    found: list[str] = []
-    for group in dict.fromkeys(outcome.group for outcome in played.outcomes):
-        before, after = _of_group(without, group), _of_group(played, group)
-        told = list(_later(f"{group} told", _told(before), _told(after)))
-        found += told or _later(f"{group} served", _served(before), _served(after))
+def harm(without: Play, played: Play) -> list[str]:
+    """What the agents (`played`) did to connections. No documented limit excuses any of it."""
+    found = [
+        f"{count} {group} survived only without agents"
+        for group, count in Counter(broken_only_with_agents(without, played)).items()
+    ]
+    if moved := sum(before.owner != after.owner for before, after in _pairs(without, played)):
+        found.append(f"the plays differ: {moved} connections opened on another host")
     innocent = list(resets_of_live_owners(played))
     if innocent:
         owners = ", ".join(sorted({"unknown" if one is None else str(one) for one in innocent}))
         found.append(f"{len(innocent)} resets though the owner could be reached (host {owners})")
-    wrong = sum(outcome.wrong for outcome in played.outcomes)
-    if wrong:
+    if wrong := sum(outcome.wrong for outcome in played.outcomes):
         found.append(f"{wrong} wrong answers")
     return found
+
+
+def delays(without: Play, played: Play) -> dict[str, str]:
+    """A sentence for each group of clients in which one waited too long with agents.
+
+    The longest waits of a group are compared with the longest, and so on down to the shortest: so
+    it does not matter which client happened to send at the worst moment.
+    """
+    found = {}
+    for group in dict.fromkeys(outcome.group for outcome in played.outcomes):
+        before, after = _of_group(without, group), _of_group(played, group)
+        late = _later(f"{group} notified", _told(before), _told(after))
+        if late := late or _later(f"{group} served", _served(before), _served(after)):
+            found[group] = late
+    return found
+
+
+def broken_only_with_agents(without: Play, played: Play) -> Iterator[str]:
+    """The group of each connection that survived without agents, and broke or hung with them."""
+    for before, after in _pairs(without, played):
+        if before.has_survived and (after.broken or after.served_s >= LIMIT_S):
+            yield after.group
 
 
 def resets_of_live_owners(play: Play) -> Iterator[int | None]:
@@ -47,6 +65,13 @@ def resets_of_live_owners(play: Play) -> Iterator[int | None]:
                 yield owner
 
 
+def _pairs(without: Play, played: Play) -> Iterator[tuple[Outcome, Outcome]]:
+    """Each client that keeps one connection, in both plays."""
+    for before, after in zip(without.outcomes, played.outcomes, strict=True):
+        if before.owner is not None and after.owner is not None:
+            yield before, after
+
+
 def _of_group(play: Play, group: str) -> list[Outcome]:
     return [outcome for outcome in play.outcomes if outcome.group == group]
 
@@ -59,10 +84,10 @@ def _told(outcomes: Sequence[Outcome]) -> list[float]:
     return sorted((outcome.told_s for outcome in outcomes), reverse=True)
 
 
-def _later(what: str, before: Sequence[float], after: Sequence[float]) -> Iterator[str]:
+def _later(what: str, before: Sequence[float], after: Sequence[float]) -> str | None:
     """One sentence if any client waits longer than its counterpart by more than `LATER_S`."""
     late = [pair for pair in zip(before, after, strict=True) if pair[1] - pair[0] > LATER_S]
-    if late:
-        old, new = late[0]
-        count = f"{len(late)} of {len(after)} {what} later"
-        yield f"{count}, the worst after {new:.1f} s, not {old:.1f} s"
+    if not late:
+        return None
+    old, new = late[0]
+    return f"{len(late)} of {len(after)} {what} later, the worst after {new:.1f} s, not {old:.1f} s"

@@ -2,7 +2,7 @@
 """Runs the clients of a situation of real size: a C program for each of their parts, because a
 process may have 20,000 descriptors.
 
-Takes the plan of `crowd.py`, of one group that asks, and answers as that does.
+Takes the plan of `crowd.py`, and answers as that does. The plan's first group is the large one.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import IO, Final
 
@@ -21,13 +21,14 @@ from pyxdp_gossip.popbox.processes import keep_priority
 from pyxdp_gossip.popbox.proxy import SMALL_BYTES
 from tests import c_programs
 from tests.box.situations.clients import VIPS
-from tests.box.situations.crowd import Plan
-from tests.box.situations.measured import Outcome
+from tests.box.situations.crowd import Crowd, Plan
+from tests.box.situations.measured import LIMIT_S, Outcome
 from tests.box.situations.situation import Clients
 
 SOURCE: Final = Path(__file__).with_name("many_clients.c")
 EACH: Final = 16_000  # clients a process
 OPENED_PER_S: Final = 6000  # by all processes, at most
+LAST_S: Final = 20  # in which all clients ask for the last time
 NICENESS: Final = -10
 ADDRESSES: Final = 32  # 60,000 ports each
 SOURCES: Final = {
@@ -61,7 +62,8 @@ def start(group: Clients) -> list[subprocess.Popen[str]]:
         count = min(EACH, group.count - first)
         numbers = (names.VIP_PORT, SMALL_BYTES, first, count, group.count)
         rate = OPENED_PER_S * count / group.count
-        argv = [program, VIPS[group.family], *numbers, round(1000 * group.pause_s), rate]
+        times_s = group.pause_s, group.last_s or max(LAST_S, 1.5 * group.pause_s)
+        argv = [program, VIPS[group.family], *numbers, *(round(1000 * s) for s in times_s), rate]
         processes.append(
             subprocess.Popen(
                 [str(word) for word in (*argv, *SOURCES[group.family])],
@@ -76,7 +78,7 @@ def start(group: Clients) -> list[subprocess.Popen[str]]:
 def outcomes(name: str, lines: IO[str]) -> Iterator[Outcome]:
     """What one process measured."""
     for line in lines:
-        served, told, broken, answers, *resets = line.split()
+        served, told, broken, answers, first_owner, *resets = line.split()
         at = [reset.split("@") for reset in resets]
         yield Outcome(
             name,
@@ -85,21 +87,25 @@ def outcomes(name: str, lines: IO[str]) -> Iterator[Outcome]:
             int(broken),
             [(int(owner) if int(owner) >= 0 else None, int(when) / 1000) for owner, when in at],
             answers=int(answers),
+            owner=int(first_owner),
+            gave_up=int(served) / 1000 >= LIMIT_S,
         )
 
 
 def main() -> None:
     """Reads the plan from the first argument and plays it."""
-    (plan,) = Plan(**json.loads(sys.argv[1])).groups
-    group = Clients(**plan)
+    plan = Plan(**json.loads(sys.argv[1]))
+    group = Clients(**plan.groups[0])
     take_priority()
     processes = start(group)
     for process in processes:
         assert process.stdout is not None
         if process.stdout.readline() != "ready\n":
             sys.exit("the clients could not connect")  # behind the C program's own words
+    others = Crowd(replace(plan, groups=plan.groups[1:]))
     print(json.dumps({"event": "ready"}), flush=True)
     sys.stdin.readline()
+    others.finish.set()
     for process in processes:
         assert process.stdin is not None
         process.stdin.write("finish\n")
@@ -110,7 +116,7 @@ def main() -> None:
         if process.stdout is not None
         for one in outcomes(group.name, process.stdout)
     ]
-    print(json.dumps({"event": "result", "outcomes": found}), flush=True)
+    print(json.dumps({"event": "result", "outcomes": found + others.outcomes()}), flush=True)
 
 
 if __name__ == "__main__":

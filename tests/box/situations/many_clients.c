@@ -2,14 +2,16 @@
 /*
  * Thousands of HTTP clients in one process, each with its own clock, as clients.py has a few.
  *
- *   many_clients VIP PORT BODY FIRST COUNT TOTAL PAUSE_MS RATE ADDRESS...
+ *   many_clients VIP PORT BODY FIRST COUNT TOTAL PAUSE_MS LAST_MS RATE ADDRESS...
  *
  * It has the clients FIRST to FIRST + COUNT of TOTAL. Each asks again PAUSE_MS to 2 * PAUSE_MS
  * after an answer of BODY bytes. At most RATE connections open a second. Prints "ready" once each
  * client had an answer, and measures from then on. After a line on standard input each asks once
- * more, and a line comes for each:
+ * more within LAST_MS, and a line comes for each:
  *
- *   SERVED_MS TOLD_MS BROKEN ANSWERS [OWNER@MS ...]	longest waits; resets, by CLOCK_MONOTONIC
+ *   SERVED_MS TOLD_MS BROKEN ANSWERS FIRST_OWNER [OWNER@MS ...]
+ *
+ * The first two are its longest waits; the last are its resets, by CLOCK_MONOTONIC.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -26,8 +28,6 @@
 
 #define LIMIT_MS 15000	/* LIMIT_S of measured.py */
 #define RETRY_MS 100	/* RETRY_S of clients.py */
-/* In which all ask for the last time. */
-#define LAST_MS(pause_ms) max(20000, (pause_ms) * 3 / 2)
 #define FIRST_PORT 2000
 #define PORTS 60000
 #define TURN_MS 10	/* between two looks at all clients */
@@ -44,7 +44,7 @@ struct client {
 	uint16_t opened, broken, answers, left;	/* `left`: bytes of the answer's body */
 	uint8_t state, newlines, resets;
 	bool needs, is_told, is_done;
-	int16_t owner;
+	int16_t owner, first_owner;
 	struct {
 		int16_t owner;
 		uint32_t at_ms;
@@ -54,7 +54,7 @@ struct client {
 static struct client *clients;
 static uint32_t *due_ms;	/* when each acts next; apart, because each turn reads all */
 static int count, first, total, body, poller, undone, opening;
-static uint32_t pause_ms;
+static uint32_t pause_ms, last_ms;
 static struct sockaddr_storage vip, *sources;
 static socklen_t address_len;
 static int source_count;
@@ -282,17 +282,17 @@ int main(int argc, char **argv)
 	char line[16];
 	double rate;
 
-	if (argc < 10)
+	if (argc < 11)
 		return 2;
 	read_address(argv[1], &vip, (uint16_t)atoi(argv[2]));
 	body = atoi(argv[3]), first = atoi(argv[4]), count = atoi(argv[5]), total = atoi(argv[6]);
-	pause_ms = (uint32_t)atoi(argv[7]), rate = atof(argv[8]);
-	source_count = argc - 9;
+	pause_ms = (uint32_t)atoi(argv[7]), last_ms = (uint32_t)atoi(argv[8]), rate = atof(argv[9]);
+	source_count = argc - 10;
 	sources = calloc((size_t)source_count, sizeof(*sources));
 	clients = calloc((size_t)count, sizeof(*clients));
 	due_ms = calloc((size_t)count, sizeof(*due_ms));
 	for (int i = 0; i < source_count; i++)
-		read_address(argv[9 + i], &sources[i], 0);
+		read_address(argv[10 + i], &sources[i], 0);
 	srandom((unsigned int)first);
 	poller = epoll_create1(0);
 	for (int i = 0; i < count; i++) {
@@ -306,6 +306,7 @@ int main(int argc, char **argv)
 
 		c->served_ms = c->told_ms = 0;
 		c->broken = c->resets = 0;
+		c->first_owner = c->owner;
 	}
 	puts("ready");
 	fflush(stdout);
@@ -319,13 +320,14 @@ int main(int argc, char **argv)
 	for (int i = 0; i < count; i++) {
 		clients[i].is_done = false;
 		if (!clients[i].needs)
-			act_in(i, (uint32_t)random() % LAST_MS(pause_ms));
+			act_in(i, (uint32_t)random() % last_ms);
 	}
 	run_until_done();
 	for (int i = 0; i < count; i++) {
 		const struct client *c = &clients[i];
 
-		printf("%u %u %u %u", c->served_ms, c->told_ms, c->broken, c->answers);
+		printf("%u %u %u %u %d", c->served_ms, c->told_ms, c->broken, c->answers,
+		       c->first_owner);
 		for (int n = 0; n < c->resets; n++)
 			printf(" %d@%u", c->reset[n].owner, c->reset[n].at_ms);
 		puts("");

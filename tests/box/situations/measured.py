@@ -3,12 +3,15 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 LIMIT_S: Final = 15.0
 """A client that waited so long counts with this time; TCP has sent again six times by then."""
+LAST_WAIT_S: Final = 3.0
+"""A client that is not timed waits this long for its last answer."""
 
 
 @dataclass(slots=True)
@@ -24,6 +27,8 @@ class Outcome:
             the time.
         wrong: answers with other bytes than those that the hosts serve.
         answers: how often it was served.
+        owner: the host of its first connection, if it keeps its connections.
+        gave_up: how often it stopped waiting for an answer.
     """
 
     group: str
@@ -33,6 +38,13 @@ class Outcome:
     resets: list[tuple[int | None, float]] = field(default_factory=list)
     wrong: int = 0
     answers: int = 0
+    owner: int | None = None
+    gave_up: int = 0
+
+    @property
+    def has_survived(self) -> bool:
+        """Whether its first connection was still served at the end."""
+        return not (self.broken or self.gave_up)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +87,11 @@ class Clock:
         return min(time.monotonic() - self._needed, LIMIT_S)
 
     @property
+    def told_s(self) -> float:
+        """The wait until any word came, or until now."""
+        return self.waited_s if self._told_s is None else self._told_s
+
+    @property
     def left_s(self) -> float:
         """Until the client gives up."""
         return LIMIT_S - self.waited_s
@@ -91,11 +108,28 @@ class Clock:
 
     def give_up(self) -> None:
         """No answer came within the limit."""
+        self._outcome.gave_up += 1
         self._needed = time.monotonic() - LIMIT_S
         self._enter()
 
     def _enter(self) -> None:
-        served_s = self.waited_s
-        told_s = served_s if self._told_s is None else self._told_s
-        self._outcome.served_s = max(self._outcome.served_s, served_s)
-        self._outcome.told_s = max(self._outcome.told_s, told_s)
+        self._outcome.served_s = max(self._outcome.served_s, self.waited_s)
+        self._outcome.told_s = max(self._outcome.told_s, self.told_s)
+
+
+class PatientClock(Clock):
+    """For a client whose link or proxy is slow: it enters no waits, and runs out only after the
+    end of the play."""
+
+    def __init__(self, outcome: Outcome, finish: threading.Event) -> None:
+        super().__init__(outcome)
+        self._finish = finish
+
+    @property
+    def left_s(self) -> float:
+        if not self._finish.is_set():
+            self.need()
+        return LAST_WAIT_S - self.waited_s
+
+    def _enter(self) -> None:
+        pass

@@ -7,7 +7,7 @@ from typing import Final
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import GOSSIP_PORT
-from tests.box.situations.situation import Action
+from tests.box.situations.situation import SLOW_PROXY_PORT, Action
 from tests.box.situations.stage import Stage
 
 MULTICAST: Final = "ip daddr 224.0.0.0/4"
@@ -35,7 +35,7 @@ table ip security_group {{
   ct state established,related accept
   ct state invalid drop
   ip saddr {{ 10.8.0.0/24, {vip} }} accept
-  tcp dport {port} accept
+  tcp dport {{ {ports} }} accept
  }}
 }}
 END
@@ -52,13 +52,13 @@ def hypervisors_track_connections(stage: Stage) -> None:
     """Each host is a virtual machine, and its hypervisor filters its packets by a connection
     tracking of its own: as OpenStack's security groups and Proxmox do. IPv4 alone."""
     box = stage.box
-    stage.excuse(*box.host_ids)
     for host in box.host_ids:
         own, space = names.host_address(host), box.host_namespace(host)
         hypervisor = box.client_namespace(100 + host)  # a name that goes with the box
         box.run_in(space, ["ip", "netns", "add", hypervisor])
         box.run_in(space, ["ip", "link", "set", "eth0", "down", "netns", hypervisor, "name", "up0"])
-        words = {"mtu": names.POP_MTU, "vip": names.VIP4, "port": names.VIP_PORT}
+        ports = f"{names.VIP_PORT}, {SLOW_PROXY_PORT}"
+        words = {"mtu": names.POP_MTU, "vip": names.VIP4, "ports": ports}
         script = HYPERVISOR.format(host=host, mac=own.mac, space=space, **words)
         box.run_in(hypervisor, ["sh", "-ec", script])
         to_router = {"router": names.ROUTER4, "router_mac": names.ROUTER_MAC}

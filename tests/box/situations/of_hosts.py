@@ -12,7 +12,7 @@ from tests.box.situations.events import (
     address_changes,
     all_withdrawn,
     announced_when_ready,
-    host_pauses,
+    host_is_frozen,
     link_flaps,
     link_is,
     next_hops,
@@ -23,12 +23,18 @@ from tests.box.situations.events import (
     proxy_drained,
     proxy_reconfigured,
     proxy_signalled,
+    unreachable_for_long,
     vips_are,
 )
 from tests.box.situations.network_events import switch_learns
-from tests.box.situations.situation import DOWNLOADS, KEEP_ALIVE, Event, Situation
+from tests.box.situations.situation import MIX, Clients, Event, Situation
 
-IPV6: Final = (replace(KEEP_ALIVE, family=6), replace(DOWNLOADS, family=6))
+IPV6: Final = tuple(
+    replace(group, name=f"{group.name}, IPv6", family=6, count=group.count // 2)
+    for group in MIX
+    if not group.is_lwip and group.habit != "uploads"
+)
+OCCASIONAL: Final = Clients("occasional", "asks", 40, pause_s=3)
 KILLED: Final = (Event(1, power_fails(4)), Event(1.3, next_hops(1, 2, 3)))
 
 SITUATIONS: Final = (
@@ -69,6 +75,12 @@ SITUATIONS: Final = (
         "The same with clients that use IPv6.",
         KILLED,
         clients=IPV6,
+    ),
+    Situation(
+        "host killed, idle clients reset",
+        "A host is killed, with `reset_idle_after_s = 1`.",
+        KILLED,
+        settings={"dataplane": {"reset_idle_after_s": 1}},
     ),
     Situation(
         "host killed in a POP of two",
@@ -156,14 +168,14 @@ SITUATIONS: Final = (
         late=(4,),
     ),
     Situation(
-        "host stands still",
-        "A virtual machine is migrated, and does not respond for 3 s.",
-        (Event(1, host_pauses(4, 3)),),
-    ),
-    Situation(
-        "withdrawn host stands still",
-        "The same with a host that the router has taken out of its next hops.",
-        (Event(1, next_hops(1, 2, 3)), Event(2, host_pauses(4, 3))),
+        "withdrawn host frozen",
+        "A host is taken out of the next hops; then it is paused for 3 s, as in a migration.",
+        (
+            Event(1, next_hops(1, 2, 3)),
+            Event(2, unreachable_for_long(4)),
+            Event(2, host_is_frozen(4, True)),
+            Event(5, host_is_frozen(4, False)),
+        ),
     ),
     Situation(
         "link flaps",
@@ -180,6 +192,7 @@ SITUATIONS: Final = (
         "host removes its VIPs",
         "A host takes the VIPs off its loopback; the router withdraws it 0.3 s later.",
         (Event(1, vips_are("del", 4)), Event(1.3, next_hops(1, 2, 3))),
+        may_wait=MIX,
     ),
     Situation(
         "host's address changes",
@@ -197,7 +210,7 @@ SITUATIONS: Final = (
         "The proxy of a host stands still; the router withdraws the host 1 s later, before most "
         "clients ask again.",
         (Event(1, proxy_signalled(SIGSTOP, 4)), Event(2, next_hops(1, 2, 3))),
-        clients=(replace(KEEP_ALIVE, pause_s=3),),
-        is_limit=True,
+        clients=(OCCASIONAL,),
+        may_wait=(OCCASIONAL, *MIX),
     ),
 )

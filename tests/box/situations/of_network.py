@@ -24,7 +24,7 @@ from tests.box.situations.network_events import (
     hypervisors_track_connections,
     switch_drops,
 )
-from tests.box.situations.situation import DOWNLOADS, KEEP_ALIVE, Clients, Event, Situation
+from tests.box.situations.situation import BUSY, MIX, Clients, Event, Situation
 
 ALL: Final = (1, 2, 3, 4)
 AWAY_THEN_THERE: Final = (
@@ -45,7 +45,7 @@ SITUATIONS: Final = (
     Situation(
         "multicast stops reaching one host",
         "The same, but only after all hosts have found each other.",
-        (Event(1, switch_drops(MULTICAST, to=(4,))), *LATER),
+        (Event(1, switch_drops(MULTICAST, to=(4,), is_excuse=False)), *LATER),
     ),
     Situation(
         "one host is not heard",
@@ -62,7 +62,7 @@ SITUATIONS: Final = (
     Situation(
         "multicast stops for all hosts",
         "The same, but only after all hosts have found each other.",
-        (Event(1, switch_drops(MULTICAST, to=ALL)), *LATER),
+        (Event(1, switch_drops(MULTICAST, to=ALL, is_excuse=False)), *LATER),
     ),
     Situation(
         "gossip port filtered on one host",
@@ -96,7 +96,7 @@ SITUATIONS: Final = (
         "multicast stops after a minute",
         "A switch without a querier forgets the group a minute after the start.",
         (
-            Event(60, switch_drops(MULTICAST, to=ALL)),
+            Event(60, switch_drops(MULTICAST, to=ALL, is_excuse=False)),
             Event(63, next_hops(1, 2, 3)),
             Event(66, next_hops(4)),
         ),
@@ -118,7 +118,6 @@ SITUATIONS: Final = (
             Event(12, next_hops(2)),
             Event(22, next_hops(3)),
         ),
-        is_limit=True,
     ),
     Situation(
         "one path between the hosts lost",
@@ -135,14 +134,13 @@ SITUATIONS: Final = (
             Event(5, power_fails(4)),
             Event(5.3, next_hops(1, 2, 3)),
         ),
-        clients=(KEEP_ALIVE,),
         settings={"dataplane": {"plane": "xdp", "mode": "skb"}},
     ),
     Situation(
         "small MTU between the hosts",
         "The switch carries 1500 bytes, so that a full packet and the outer headers do not fit.",
         (Event(1, next_hops(1, 2, 3)),),
-        clients=(KEEP_ALIVE, DOWNLOADS, Clients("uploads", "asks", 20, padding=6000)),
+        clients=(Clients("uploads", "asks", 20, padding=6000),),
         box={"mtu": 1500},
     ),
     Situation(
@@ -150,7 +148,7 @@ SITUATIONS: Final = (
         "Hosts 1 and 2 answer IPv4, 3 and 4 IPv6, with the same group, key and host ids, and "
         "another site number; both POPs lose a next hop.",
         (Event(1, next_hops_by_family([1], [3])),),
-        clients=(KEEP_ALIVE, replace(KEEP_ALIVE, name="keep-alive of the other POP", family=6)),
+        clients=(replace(BUSY, name="busy, of the other POP", family=6),),
         before=(
             next_hops_by_family([1, 2], [3, 4]),
             setting("gossip", {"site": 2}, 3, 4),
@@ -164,6 +162,7 @@ SITUATIONS: Final = (
         "hosts; the next hops change.",
         (Event(1, next_hops(1, 2, 3)),),
         before=(hypervisors_track_connections,),
+        may_wait=MIX,
     ),
     Situation(
         "network without multicast",

@@ -21,14 +21,14 @@ from tests.box.situations.events import (
     proxy_signalled,
 )
 from tests.box.situations.many import route_scripts
-from tests.box.situations.situation import Action, Clients, Event, Situation
+from tests.box.situations.situation import UNTIL_THE_END_S, Action, Clients, Event, Situation
 from tests.box.situations.stage import Stage
 from tests.waiting import wait_for
 
 CLIENTS: Final = 100_000
 WORKERS: Final = 8
 """Of nginx on each host: two hosts that are left have all clients."""
-ALL: Final = Clients("keep-alive", "asks", CLIENTS, pause_s=15)
+ALL: Final = Clients("crowd", "asks", CLIENTS, pause_s=15)
 ALL6: Final = replace(ALL, family=6)
 TABLE: Final = {"sessions_v4": 2 * CLIENTS, "sessions_v6": 2 * CLIENTS}
 """For all clients and, for a minute, what they had with a host that died."""
@@ -102,7 +102,7 @@ def of_size(
     sentence: str,
     *events: Event,
     clients: Clients = ALL,
-    other_work: tuple[Action, ...] = (hosts_are_busy,),
+    before: tuple[Action, ...] = (hosts_are_busy,),
     **more: Any,
 ) -> Situation:
     """The situation of this name, as a busy POP with 100,000 connections meets it."""
@@ -117,11 +117,11 @@ def of_size(
             links_have_queues,
             clients_use_all_processors,
             switch_filters_nothing,
-            *other_work,
+            *before,
         ),
         box={"workers": WORKERS, **more.pop("box", {})},
         settings={"table": TABLE, **more.pop("settings", {})},
-        settle_s=10,
+        settle_s=more.pop("settle_s", 10),
         is_busy=True,
         crowd="tests.box.situations.many",
         **more,
@@ -166,11 +166,21 @@ SITUATIONS: Final = (
         Event(1.3, WITHDRAWN),
     ),
     of_size(
-        "host killed; no other work",
-        "The same on a machine that has idle time, so that the agents tickle at their full pace.",
+        "host killed; idle clients reset",
+        "The same with `reset_idle_after_s = 3`, on hosts without other work.",
         Event(1, power_fails(4)),
         Event(1.3, WITHDRAWN),
-        other_work=(),
+        before=(),
+        settings={"dataplane": {"reset_idle_after_s": 3}},
+    ),
+    of_size(
+        "host killed; its 15,000 clients send at once",
+        "A host with 15,000 idle clients is killed; they all send within 2 s of its withdrawal.",
+        Event(1, power_fails(4)),
+        Event(1.3, WITHDRAWN),
+        clients=replace(ALL, count=15_000, pause_s=UNTIL_THE_END_S, last_s=2),
+        before=(next_hops(4),),
+        settle_s=0,
     ),
     of_size(
         "host killed; IPv6, no multicast",

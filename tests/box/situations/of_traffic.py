@@ -18,15 +18,18 @@ from tests.box.situations.events import (
 from tests.box.situations.server_events import (
     ANSWERED_SETTINGS,
     DATAGRAM_SETTINGS,
+    LATE_SETTINGS,
     QUIC_SETTINGS,
     datagram_answers,
     late_answers,
     quic_servers,
 )
-from tests.box.situations.situation import KEEP_ALIVE, VANISHING, Clients, Event, Situation
+from tests.box.situations.servers import LATE_PORT
+from tests.box.situations.situation import SLOW_DOWNLOADS, VANISHING, Clients, Event, Situation
 
 NAT: Final = Clients("behind a NAT", "opens", 20, pause_s=0.08, ports=4)
 """More than 200 connections a second; each port is used again after a third of a second."""
+MORE_SLOW_DOWNLOADS: Final = replace(SLOW_DOWNLOADS, name="more slow downloads", count=40)
 IDLE_S: Final = 65.0
 WITHDRAWN: Final = Event(1, next_hops(1, 2, 3))
 
@@ -57,16 +60,36 @@ SITUATIONS: Final = (
         f"The next hops change while connections are idle for {IDLE_S:g} s, longer than any timer "
         "of an agent; 20 minutes would make no difference.",
         (WITHDRAWN, Event(IDLE_S + 3, next_hops(1, 2, 3))),
-        clients=(Clients("idle", "asks", 40, pause_s=IDLE_S),),
+    ),
+    Situation(
+        "slow clients",
+        "40 more downloads share the slow link, and all slow clients are forwarded for 14 s.",
+        (Event(1, next_hops(1, 2)),),
+        clients=(MORE_SLOW_DOWNLOADS,),
+        settle_s=14,
+    ),
+    Situation(
+        "slow clients, one agent stopped",
+        "The same, and half of them arrive at a host whose agent has ended for an upgrade.",
+        (Event(1, agents_ended(SIGHUP, 1)), Event(1, next_hops(1, 2))),
+        clients=(MORE_SLOW_DOWNLOADS,),
+        settle_s=14,
+    ),
+    Situation(
+        "slow clients, all agents stopped",
+        "The same while no agent runs in the POP.",
+        (Event(1, agents_ended(SIGHUP, 1, 2, 3, 4)), Event(1, next_hops(1, 2))),
+        clients=(MORE_SLOW_DOWNLOADS,),
+        settle_s=14,
     ),
     Situation(
         "clients that end their side first",
         "Clients send a question and a FIN; hosts answer 4 s later, and the next hops change "
         "meanwhile.",
         (Event(2, next_hops(1, 2, 3)), Event(6, next_hops(2, 3, 4))),
-        clients=(Clients("half-closed", "half-closes", 40),),
+        clients=(Clients("half-closed", "half-closes", 40, vip_port=LATE_PORT),),
         before=(late_answers,),
-        box={"proxy": "none"},
+        settings=LATE_SETTINGS,
     ),
     Situation(
         "clients that vanish",
@@ -79,7 +102,7 @@ SITUATIONS: Final = (
         "SYN cookies on all hosts",
         "Hosts answer each SYN by a cookie (here they share one secret); the next hops change.",
         (WITHDRAWN, Event(3, next_hops(2, 3, 4))),
-        clients=(KEEP_ALIVE, replace(NAT, count=8)),
+        clients=(replace(NAT, count=8),),
         box={"tcp_syncookies": dict.fromkeys((1, 2, 3, 4), 2)},
     ),
     Situation(
@@ -88,7 +111,6 @@ SITUATIONS: Final = (
         (WITHDRAWN,),
         clients=(Clients("datagrams", "sends", 20),),
         before=(datagram_answers,),
-        box={"proxy": "none"},
         settings=DATAGRAM_SETTINGS,
     ),
     Situation(
@@ -97,7 +119,6 @@ SITUATIONS: Final = (
         (WITHDRAWN, Event(3, next_hops(2, 3, 4))),
         clients=(Clients("QUIC", "speaks QUIC", 12),),
         before=(quic_servers,),
-        box={"proxy": "none"},
         settings=QUIC_SETTINGS,
     ),
     Situation(
@@ -106,7 +127,6 @@ SITUATIONS: Final = (
         (WITHDRAWN,),
         clients=(Clients("roaming", "roams", 12),),
         before=(quic_servers,),
-        box={"proxy": "none"},
         settings=QUIC_SETTINGS,
     ),
     Situation(
@@ -115,7 +135,6 @@ SITUATIONS: Final = (
         (WITHDRAWN, Event(3, next_hops(2, 3, 4))),
         clients=(Clients("QUIC", "speaks QUIC", 12),),
         before=(quic_servers,),
-        box={"proxy": "none"},
         settings=ANSWERED_SETTINGS,
     ),
     Situation(
@@ -129,7 +148,6 @@ SITUATIONS: Final = (
         ),
         clients=(Clients("QUIC", "speaks QUIC", 12),),
         before=(quic_servers,),
-        box={"proxy": "none"},
         settings=ANSWERED_SETTINGS,
     ),
     Situation(
@@ -138,7 +156,6 @@ SITUATIONS: Final = (
         (Event(4, power_fails(4)), Event(4.3, next_hops(1, 2, 3))),
         clients=(Clients("QUIC", "speaks QUIC", 12),),
         before=(quic_servers,),
-        box={"proxy": "none"},
         settings=ANSWERED_SETTINGS,
     ),
     Situation(
@@ -157,7 +174,7 @@ SITUATIONS: Final = (
         "port published by a container engine",
         "Hosts translate the VIP to the proxy's own address (DNAT); the next hops change.",
         (Event(0, resets_as_without), WITHDRAWN),
-        clients=(KEEP_ALIVE, replace(NAT, count=4)),
+        clients=(replace(NAT, count=4),),
         before=(port_published,),
         box={"proxy": "haproxy"},
     ),
@@ -166,7 +183,7 @@ SITUATIONS: Final = (
         "The same on a single host; nothing happens to it.",
         (),
         hosts=1,
-        clients=(KEEP_ALIVE, replace(NAT, count=4)),
+        clients=(replace(NAT, count=4),),
         before=(port_published,),
         box={"proxy": "haproxy"},
     ),

@@ -110,7 +110,7 @@ def _table(title: str, group: Sequence[Situation], lines: Mapping[str, str]) -> 
 
 
 def _line(row: Row, situation: Situation) -> str:
-    mark = RED if row.is_red else "[limit](../limits.md)" if row.reasons else ""
+    mark = RED if row.is_red else "[limit](../limits.md)" if row.limits else ""
     cells = [*row.without.cells(), *row.with_agents.cells(), mark]
     return f"| **{row.name}**: {situation.sentence} | " + " | ".join(cells) + " |"
 

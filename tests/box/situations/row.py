@@ -48,33 +48,47 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A situation's result; `reasons` say why it is red, unless it is a known limit."""
+    """A situation's result.
+
+    Attributes:
+        harmed: connections that survived only without agents.
+        reasons: why it is red.
+        limits: longer waits that docs/limits.md explains.
+    """
 
     name: str
     without: Column
     with_agents: Column
+    harmed: int
     reasons: list[str]
-    is_limit: bool = False
+    limits: list[str]
 
     @classmethod
     def of(cls, situation: Situation, without: Play, with_agents: Play) -> Self:
-        columns = Column.of(without), Column.of(with_agents)
-        reasons = judge.reasons(without, with_agents)
-        return cls(situation.name, *columns, reasons, situation.is_limit)
+        delays = judge.delays(without, with_agents)
+        limits = [delays.pop(group.name) for group in situation.may_wait if group.name in delays]
+        return cls(
+            situation.name,
+            Column.of(without),
+            Column.of(with_agents),
+            len(list(judge.broken_only_with_agents(without, with_agents))),
+            [*judge.harm(without, with_agents), *delays.values()],
+            limits,
+        )
 
     @property
     def is_red(self) -> bool:
-        return bool(self.reasons) and not self.is_limit
+        return bool(self.reasons)
 
     @property
     def verdict(self) -> str:
         """In a word or two, and why."""
-        if not self.reasons:
-            return "good"
-        return f"{'RED' if self.is_red else 'known limit'}: {'; '.join(self.reasons)}"
+        if self.reasons:
+            return f"RED: {'; '.join(self.reasons)}"
+        return f"known limit: {'; '.join(self.limits)}" if self.limits else "good"
 
     def as_json(self) -> dict[str, Any]:
-        return {"is_red": self.is_red, **asdict(self)}
+        return {"is_red": self.is_red, "is_limit": bool(self.limits), **asdict(self)}
 
 
 def in_words(seconds: float, without_end: int) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Other servers than a box's own proxies, as actions before a situation begins."""
+"""Further servers beside a box's own proxies, as actions before a situation begins."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.processes import python_command
+from tests.box.situations.servers import LATE_PORT
 from tests.box.situations.stage import Stage
 from tests.box.situations.udp_clients import QUIC_PORT
 
@@ -18,6 +19,9 @@ QUIC_SETTINGS: Final[dict[str, Any]] = {
 ANSWERED_SETTINGS: Final[dict[str, Any]] = {
     "service": [{"vip": names.VIP4, "port": QUIC_PORT, "protocol": "udp", "sessions": "quic"}],
     "quic": [{"config_id": 2}],  # for the servers: the agents do not read their ids
+}
+LATE_SETTINGS: Final[dict[str, Any]] = {
+    "service": [{"vip": names.VIP4, "port": LATE_PORT, "protocol": "tcp"}],
 }
 DATAGRAM_SETTINGS: Final[dict[str, Any]] = {
     "service": [{"vip": names.VIP4, "port": names.VIP_PORT, "protocol": "udp"}],

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from pyxdp_gossip.popbox import names
 
+LATE_PORT: Final = 82
 LATE_S: Final = 4.0
 """An answer is so long in the making: time enough for the next hops to change in silence."""
 
@@ -33,7 +34,7 @@ async def serve_late(vip: str, answer: bytes) -> None:
         writer.write(answer)
         writer.close()
 
-    await asyncio.start_server(handle, vip, names.VIP_PORT)
+    await asyncio.start_server(handle, vip, LATE_PORT)
 
 
 class Datagrams(asyncio.DatagramProtocol):

@@ -7,12 +7,15 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+from pyxdp_gossip.popbox import names
+
 if TYPE_CHECKING:
     from tests.box.situations.stage import Stage
 
 Habit = Literal[
-    "asks", "opens", "vanishes", "downloads", "half-closes", "sends", "speaks QUIC", "roams"
-]
+    "asks", "opens", "vanishes", "downloads", "pauses", "uploads", "half-closes",
+    "sends", "speaks QUIC", "roams",
+]  # fmt: skip
 Action = Callable[["Stage"], None]
 """Something that happens to the POP; what concerns agents alone does nothing without them."""
 
@@ -29,12 +32,17 @@ class Clients:
         name: what they are called in the results; unique in a situation.
         habit: "asks" again and again on one connection; "opens" one for each question, from few
             ports in turn, as behind a NAT; "vanishes" after each answer without a word, and comes
-            back from the same port; "downloads" a long file, and only acknowledges; "half-closes":
-            ends its side, then waits for the answer; "sends" a datagram; "speaks QUIC" on one
-            connection; "roams": the same, by another port each time.
+            back from the same port; "downloads" a long file, and only acknowledges; "pauses" such a
+            download until the end, with a closed window; "uploads" to the slow proxy;
+            "half-closes": ends its side, then waits for the answer; "sends" a datagram;
+            "speaks QUIC" on one connection; "roams": the same, by another port each time.
         pause_s: between an answer and the next question.
         ports: how many a client uses in turn; 0: as many as it needs.
         padding: bytes of a header that make a question long.
+        keepalive_s: between two TCP keep-alive probes; 0: it sends none.
+        has_slow_link: it is in the namespace behind the slow link.
+        is_lwip: its TCP stack is lwIP instead of Linux.
+        last_s: in which a crowd of real size asks for the last time; 0: at its usual pace.
     """
 
     name: str
@@ -44,6 +52,21 @@ class Clients:
     family: int = 4
     ports: int = 0
     padding: int = 0
+    vip_port: int = names.VIP_PORT
+    keepalive_s: int = 0
+    has_slow_link: bool = False
+    is_lwip: bool = False
+    last_s: float = 0
+
+    @property
+    def keeps_connection(self) -> bool:
+        """Whether one TCP connection would last for the whole play."""
+        return self.habit in ("asks", "downloads", "pauses", "uploads")
+
+    @property
+    def is_timed(self) -> bool:
+        """Waits that a slow link or a slow proxy causes are not compared."""
+        return not self.has_slow_link and self.habit != "uploads"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +77,22 @@ class Event:
     do: Action
 
 
-KEEP_ALIVE: Final = Clients("keep-alive", "asks", 40)
+SLOW_PROXY_PORT: Final = 81
+UNTIL_THE_END_S: Final = 3600.0
+
+BUSY: Final = Clients("busy", "asks", 40)
 DOWNLOADS: Final = Clients("downloads", "downloads", 8)
+IDLE: Final = Clients("idle", "asks", 16, pause_s=UNTIL_THE_END_S)
+KEEP_ALIVES: Final = Clients("keep-alives", "asks", 12, pause_s=UNTIL_THE_END_S, keepalive_s=1)
+PAUSED: Final = Clients("paused", "pauses", 8)
+SLOW_DOWNLOADS: Final = Clients("slow downloads", "downloads", 6, has_slow_link=True)
+SLOW_UPLOADS: Final = Clients("slow uploads", "asks", 6, 0, padding=7000, has_slow_link=True)
+TO_SLOW_PROXY: Final = Clients("uploads to a slow proxy", "uploads", 8, 3, vip_port=SLOW_PROXY_PORT)
+LWIP: Final = Clients("lwIP", "asks", 12, pause_s=UNTIL_THE_END_S, is_lwip=True)
+MIX: Final = (
+    BUSY, DOWNLOADS, IDLE, KEEP_ALIVES, PAUSED, SLOW_DOWNLOADS, SLOW_UPLOADS, TO_SLOW_PROXY, LWIP,
+)  # fmt: skip
+"""Every situation has these clients."""
 VANISHING: Final = Clients("vanishing", "vanishes", 40, pause_s=0.5, ports=1)
 
 
@@ -67,6 +104,7 @@ class Situation:
         name: in an operator's words; also how it is chosen.
         sentence: what happens.
         events: in the order of time.
+        clients: further ones, beside the `mix`.
         before: what is so before the agents start.
         after: what is read at the end, while the box is still there.
         box: further arguments of `Box`.
@@ -75,14 +113,15 @@ class Situation:
         late: hosts without an agent until an event starts it.
         is_busy: it needs both processors, so no other one is played beside it.
         crowd: the module that runs the clients.
-        is_limit: it breaks a promise, and docs/limits.md says why.
+        may_wait: groups of clients that wait too long, for a reason in docs/limits.md.
     """
 
     name: str
     sentence: str
     events: tuple[Event, ...]
     hosts: int = 4
-    clients: tuple[Clients, ...] = (KEEP_ALIVE, DOWNLOADS)
+    clients: tuple[Clients, ...] = ()
+    mix: tuple[Clients, ...] = MIX
     before: tuple[Action, ...] = ()
     after: tuple[Action, ...] = ()
     box: Mapping[str, Any] = field(default_factory=dict)
@@ -91,4 +130,4 @@ class Situation:
     late: tuple[int, ...] = ()
     is_busy: bool = False
     crowd: str = "tests.box.situations.crowd"
-    is_limit: bool = False
+    may_wait: tuple[Clients, ...] = ()

@@ -13,22 +13,35 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict
+from functools import partial
 from typing import Any, Final
 
 from pyxdp_gossip.control.client import ask
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.popbox import Box
+from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.agents import Agent
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
-from pyxdp_gossip.popbox.processes import python_command
+from pyxdp_gossip.popbox.processes import is_listening, python_command
+from tests.box.situations import lwip
 from tests.box.situations.crowd import Plan
 from tests.box.situations.measured import Outcome, Play
-from tests.box.situations.situation import Clients, Situation
+from tests.box.situations.situation import SLOW_PROXY_PORT, Clients, Situation
 
 POLL_S: Final = 0.1
 SAME_HASH: Final = "echo 1 > /proc/sys/net/ipv4/fib_multipath_hash_seed"
 """The router sends the same ports to the same hosts in each play, also after a reboot."""
+SERVICES: Final = [
+    {"vip": vip, "port": port, "protocol": "tcp"}
+    for vip, port in (
+        (names.VIP4, names.VIP_PORT),
+        (names.VIP6, names.VIP_PORT),
+        (names.VIP4, SLOW_PROXY_PORT),
+    )
+]
+"""A situation's own services are added to these."""
+SLOW_CLIENT: Final = 2  # the number of the namespace behind the slow link
+SLOW_LINK: Final = "tbf rate 1mbit burst 3kb limit 15kb"
 
 
 class Stage:
@@ -39,14 +52,39 @@ class Stage:
         self.has_agents = has_agents
         self.gone: dict[int, float] = {}
         self.announced_anyway: set[int] = set()
+        services = [*SERVICES, *situation.settings.get("service", ())]
         self.settings: dict[int, dict[str, Any]] = {
-            host: copy.deepcopy(dict(situation.settings)) for host in box.host_ids
+            host: copy.deepcopy({**situation.settings, "service": services})
+            for host in box.host_ids
         }
+        self.finish_file = box.folder / "finish"
 
     def excuse(self, *hosts: int) -> None:
-        """From now on the sessions of these hosts may end: nothing can keep them."""
+        """From now on the sessions of these hosts may be reset: they have ended, or their hosts
+        are unreachable for longer than `silence_s`."""
         for host in hosts:
             self.gone.setdefault(host, time.monotonic())
+
+    def prepare_mix(self) -> None:
+        """Sets up the slow link, the route to the lwIP clients, and the slow proxies."""
+        box = self.box
+        router, port = box.router_namespace(), names.client_port(SLOW_CLIENT)
+        for space, device in ((router, port), (box.client_namespace(SLOW_CLIENT), "eth0")):
+            box.run_in(space, f"tc qdisc replace dev {device} root {SLOW_LINK}".split())
+        gateway = f"via {names.client_address(1).ipv4} dev {names.client_port(1)}"
+        box.run_in(router, f"ip route add {lwip.NETWORK} {gateway}".split())
+        box.run_in(box.client_namespace(1), ["sysctl", "-qw", "net.ipv4.ip_forward=1"])
+        lwip.relay_program()
+        self.start_slow_proxies(box.host_ids)
+
+    def start_slow_proxies(self, hosts: Iterable[int]) -> None:
+        started = []
+        for host in hosts:
+            words = map(str, (names.VIP4, SLOW_PROXY_PORT, host, self.finish_file))
+            argv = python_command("tests.box.situations.slow_proxy", *words)
+            started.append(self.box.start_on_host(host, "slow-proxy", argv))
+        for process in started:
+            process.wait_until(partial(is_listening, process.pid, SLOW_PROXY_PORT), "listening")
 
     def spawn_agents(self, hosts: Iterable[int]) -> None:
         """Starts agents, and does not wait for them."""
@@ -67,8 +105,8 @@ class Stage:
     def start_clients(self, groups: Iterable[Clients], module: str) -> Client:
         content = self.box.content
         sha256 = {"/small": content.small_sha256, "/long": content.long_sha256}
-        space = self.box.client_namespace(1)
-        plan = Plan([asdict(group) for group in groups], sha256, space)
+        spaces = map(self.box.client_namespace, (1, SLOW_CLIENT))
+        plan = Plan([asdict(group) for group in groups], sha256, *spaces)
         argv = python_command(module, json.dumps(asdict(plan)))
         return Client(self.box.start_on_client(1, "clients", argv))
 
@@ -86,19 +124,21 @@ def announce_anyway(agent: Agent) -> None:
 def play(situation: Situation, has_agents: bool) -> Play:
     """Raises BoxError: the box, an agent or the clients could not be started."""
     begin = time.monotonic()
-    with Box(hosts=situation.hosts, **situation.box) as box:
+    with Box(hosts=situation.hosts, clients=SLOW_CLIENT, **situation.box) as box:
         box.run_in(box.router_namespace(), ["sh", "-ec", SAME_HASH])
         stage = Stage(box, situation, has_agents)
+        stage.prepare_mix()
         for action in situation.before:
             action(stage)
         stage.start_agents([host for host in box.host_ids if host not in situation.late])
-        clients = stage.start_clients(situation.clients, situation.crowd)
+        clients = stage.start_clients((*situation.clients, *situation.mix), situation.crowd)
         clients.wait_for("ready")
         opened = time.monotonic()
         for event in situation.events:
             time.sleep(max(0.0, opened + event.at_s - time.monotonic()))
             event.do(stage)
         time.sleep(situation.settle_s)
+        stage.finish_file.touch()
         clients.tell(do="finish")
         result = clients.wait_for("result")
         outcomes = [Outcome(**outcome) for outcome in result["outcomes"]]
