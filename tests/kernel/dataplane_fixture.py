@@ -69,9 +69,7 @@ EVENT_KINDS: Final = {
     6: "MISDIRECTED",
     16: "REPEATED",
     17: "REPEATED_THERE",
-    18: "GOES_ON",
     20: "WAITS",
-    21: "WAITS_THERE",
 }
 EVENTS_MAX: Final = 4096
 CLOCK_MONOTONIC_COARSE: Final = 6  # linux/time.h; not in the time module
@@ -222,6 +220,10 @@ class HostUnderTest:
     def set_agent(self, alive: bool) -> None:
         """An agent whose heartbeat is always, or never, fresh enough."""
         self.plane.heartbeat(time.clock_gettime_ns(time.CLOCK_MONOTONIC) + HOUR_NS if alive else 0)
+
+    def forget_probes(self) -> None:
+        """As if no other host's agent had probed this host."""
+        self.plane.maps.by_name["probed"].update(bytes(4), bytes(8))
 
     def put(self, client: Address, port: int, slot: int, entry: Entry) -> None:
         """An entry of the session table."""

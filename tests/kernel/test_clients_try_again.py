@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from pyxdp_gossip.agent.client_packets import DOUBLINGS_OF_MANY, ClientPackets, tcp_rows
-from pyxdp_gossip.gossip.records import EventKind, EventRecord
+from pyxdp_gossip.gossip.records import EventKind, EventRecord, session_key
 from pyxdp_gossip.session import Service
 from tests.golden_world import CLIENTS, PORT, VIPS
 from tests.kernel.dataplane_fixture import DEVICE, Pair
@@ -88,6 +88,7 @@ def test_a_client_that_this_host_does_not_route_to_is_left_alone(
     service = Service(VIPS[family], PORT, "tcp")
     try:
         with inside.run(ClientPackets) as packets:
-            inside.run(packets.tickle, service, client, 0xC350)
+            key = session_key(family, 0, 0xC350, client.packed)
+            inside.run(packets.tickle_all, family, key, tcp_rows({0: service}))
     finally:
         inside.ip(f"route del {route} {client}")

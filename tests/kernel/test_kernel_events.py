@@ -20,7 +20,6 @@ from pyxdp_gossip.agent.datagram_sessions import DatagramSessions
 from pyxdp_gossip.agent.in_turn import ASKED_AT_ONCE, TIMES_MOST
 from pyxdp_gossip.agent.kernel_events import EVENTS_A_READ, READS_MAX, RESYNC_EVERY_NS, KernelEvents
 from pyxdp_gossip.agent.reminders import Reminders
-from pyxdp_gossip.agent.unheard_clients import UnheardClients
 from pyxdp_gossip.bpf.libbpf import possible_cpus
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.stats import NAMES
@@ -42,7 +41,6 @@ from tests.waiting import wait_for
 Pair = tuple[Any, Any]
 UDP_SLOT = 1
 NO_DATAGRAMS = DatagramSessions(None, {}, 0)  # type: ignore[arg-type] # it asks no map
-NOBODY = UnheardClients({}, lambda *_: None)
 ABORT = struct.pack("ii", 1, 0)  # of SO_LINGER: close() resets the connection
 _ports = itertools.count(43000)
 
@@ -63,7 +61,7 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> FakeKernel:
 
 
 def made(kernel: Any) -> KernelEvents:
-    return KernelEvents(kernel, kernel.log, SERVICES, NO_DATAGRAMS, NOBODY, Reminders(0))
+    return KernelEvents(kernel, kernel.log, SERVICES, NO_DATAGRAMS, Reminders(0))
 
 
 @pytest.fixture
@@ -345,9 +343,7 @@ def followed(host: HostUnderTest) -> Iterator[KernelEvents]:
     """The sockops program attached, and all that it tells from here on."""
     host.namespace.run(host.plane.attach_sessions)
     log = OwnershipLog(host.plane.table4, host.plane.table6, OWN_HOST)
-    made = host.namespace.run(
-        KernelEvents, host.plane, log, SERVICES, NO_DATAGRAMS, NOBODY, Reminders(0)
-    )
+    made = host.namespace.run(KernelEvents, host.plane, log, SERVICES, NO_DATAGRAMS, Reminders(0))
     with closing(made):
         yield made
 

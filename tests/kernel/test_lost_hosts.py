@@ -11,7 +11,6 @@ import pytest
 from scapy.packet import Raw
 
 from pyxdp_gossip._native import DOUBT, OVER, WAITS
-from pyxdp_gossip.dataplane.missed_sessions import Answered, MissedSessions
 from pyxdp_gossip.gossip.records import EventKind, unpack_records
 from tests.golden import ethernet, ip, tcp
 from tests.golden_tunnel import ALONE_MARK, FLOOD_MARK, REPEATED_MARK, flooded
@@ -22,7 +21,6 @@ from tests.model import Entry
 CLAIM_TAKES_NS = 400_000_000  # of csrc/bpf/lost.h
 SILENCE_S = 1
 LATER_SEQ = 16_000_000  # a second later, by Linux's clock of initial sequence numbers
-ANSWER_TAKES_S = 0.71  # then the agent finds out why the client still sends
 EVENTS_APART_S = 0.11  # RECENT_HOT_MS of csrc/bpf/session_maps.h
 
 _ports = itertools.count(51_000)
@@ -92,24 +90,22 @@ def test_after_the_silence_the_stack_here_answers_a_client_that_was_flooded(
     assert [send(b"", flags="A") for _ in range(3)] == ["passed_lost"] * 3
     assert host.plane.owners.waiting(PEER) == 0
     assert [event.kind for event in host.packet_events()] == ["WAITS"]
-    time.sleep(ANSWER_TAKES_S)
+    time.sleep(SILENCE_S)
     assert [send(), send()] == ["passed_lost"] * 2  # the reset was lost, or a filter drops all
-    assert [event.kind for event in host.packet_events()] == ["MISS"]
+    assert host.packet_events() == []
 
 
-def test_another_hosts_flood_shows_that_a_lost_client_has_arrived_there(
+def test_another_hosts_flood_of_a_lost_session_is_left_to_that_host(
     host: HostUnderTest, send: Send
 ) -> None:
-    assert send(mark=FLOOD_MARK) == "flood_unknown"
-    assert host.packet_events() == []
     lose(host, WAITS)
     assert [send(mark=FLOOD_MARK) for _ in range(3)] == ["flood_unknown"] * 3
-    assert [(one.kind, one.host) for one in host.packet_events()] == [("WAITS_THERE", PEER)]
+    assert host.packet_events() == []
     assert host.plane.owners.waiting(PEER) == 0
 
 
 @pytest.mark.parametrize("mark", [REPEATED_MARK, ALONE_MARK])
-def test_a_flood_of_a_host_without_an_agent_does_not(
+def test_a_flood_of_a_host_without_an_agent_is_reported(
     host: HostUnderTest, send: Send, mark: int
 ) -> None:
     lose(host, WAITS)
@@ -228,30 +224,26 @@ def test_what_a_late_agent_decided_holds_until_it_must_be_taken_for_dead(
     assert [event.kind for event in host.packet_events()] == events
 
 
-def test_where_no_table_has_the_session_a_client_that_repeats_its_data_is_reset(
+def test_an_unknown_session_is_not_reset_while_the_tables_may_be_incomplete(
     host: HostUnderTest, send: Send
 ) -> None:
-    """However many there are: the agent need not ask for it."""
-    assert [send(seq=100, is_known=False) for _ in range(2)] == ["miss_flooded"] * 2
-    time.sleep(SILENCE_S / 2)
-    assert send(seq=104) == "miss_flooded"  # it goes on: somebody serves it
-    time.sleep(SILENCE_S / 2)
-    assert send(b"", seq=104, flags="A") == "miss_flooded"
-    assert send(b"", seq=104, flags="R") == "miss_flooded"
+    host.set_agent(True)
+    for pause_s in (SILENCE_S / 2, SILENCE_S, 0):
+        assert send(seq=100, is_known=False) == "miss_flooded"
+        time.sleep(pause_s)
+    host.plane.maps.missed.set_complete(time.monotonic_ns())
+    assert send(b"", seq=100, flags="R") == "miss_flooded"
+    assert send(b"\0", seq=100, flags="A") == "miss_flooded"
     host.packet_events()
-    assert [send(seq=104) for _ in range(2)] == ["passed_unowned"] * 2
+    assert [send(seq=100) for _ in range(2)] == ["passed_unowned"] * 2
     assert host.packet_events() == []
-    time.sleep(ANSWER_TAKES_S)
-    assert send(seq=104) == "passed_unowned"  # that reset was lost, or something here drops all
-    assert [event.kind for event in host.packet_events()] == ["MISS"]
-    assert send(seq=108) == "miss_flooded"
 
 
 def test_one_repetition_is_enough_once_the_tables_are_complete(
     host: HostUnderTest, send: Send
 ) -> None:
     host.plane.maps.publish(host.plane.maps.config._replace(silence_s=60))
-    missed = MissedSessions(host.plane.maps.by_name)
+    missed = host.plane.maps.missed
     missed.set_complete(time.monotonic_ns())  # its session may be younger than that
     assert [send(seq=100, is_known=False) for _ in range(2)] == ["miss_flooded"] * 2
     missed.set_complete(time.monotonic_ns())
@@ -261,32 +253,58 @@ def test_one_repetition_is_enough_once_the_tables_are_complete(
 
 
 @pytest.mark.parametrize(
-    ("second", "after_s", "answered"),
-    [(b"data", 0, Answered.FOR_GOOD), (b"data", 1.1, Answered.ONCE), (b"", 0, Answered.ONCE)],
+    ("second", "after_s", "needs_reminder"),
+    [(b"data", 0, False), (b"data", 1.1, True), (b"", 0, True)],
     ids=["retransmits soon", "has backed off", "only answers a reminder"],
 )
 def test_a_client_needs_no_reminder_if_it_would_soon_notice_that_its_reset_was_lost(
-    host: HostUnderTest, send: Send, second: bytes, after_s: float, answered: Answered
+    host: HostUnderTest, send: Send, second: bytes, after_s: float, needs_reminder: bool
 ) -> None:
-    missed = MissedSessions(host.plane.maps.by_name)
+    missed = host.plane.maps.missed
     lose(host, OVER)
     assert send() == "miss_flooded"
     (waits,) = unpack_records(bytes(host.plane.packet_events.read(1)))
-    assert missed.answered(waits.family, waits.key) is Answered.NO
+    assert missed.needs_reminder(waits.family, waits.key)
     time.sleep(after_s)
     turn(host, CLAIM_TAKES_NS)
     assert send(second, flags="A") == "passed_lost"
-    assert missed.answered(waits.family, waits.key) is answered
+    assert missed.needs_reminder(waits.family, waits.key) is needs_reminder
 
 
-def test_the_agent_gets_missed_data_and_its_first_repetition(
+@pytest.mark.parametrize(
+    ("fate", "data", "ending", "is_quiet"),
+    [
+        (WAITS, b"", "miss_waits", True),
+        (WAITS, b"data", "miss_waits", False),
+        (OVER, b"", "passed_lost", False),
+    ],
+    ids=["acknowledges", "sends data", "is reset"],
+)
+def test_a_client_is_quiet_until_it_sends_data_or_is_reset(
+    host: HostUnderTest, send: Send, fate: int, data: bytes, ending: str, is_quiet: bool
+) -> None:
+    missed = host.plane.maps.missed
+    lose(host, fate)
+    assert send(b"", flags="A") == "miss_flooded"
+    (waits,) = unpack_records(bytes(host.plane.packet_events.read(1)))
+    assert missed.is_quiet(waits.family, waits.key)
+    host.set_agent(True)
+    assert send(data, flags="A") == ending
+    assert missed.is_quiet(waits.family, waits.key) is is_quiet
+    missed.keep(waits.family, waits.key)  # the program has no state for the client now
+    assert missed.is_quiet(waits.family, waits.key)
+    assert missed.needs_reminder(waits.family, waits.key)
+
+
+def test_the_agent_gets_missed_data_and_its_retransmissions(
     host: HostUnderTest, send: Send
 ) -> None:
     host.plane.maps.publish(host.plane.maps.config._replace(silence_s=60))
     for seq in (100, 100, 100, 104):
         assert send(seq=seq, is_known=False) == "miss_flooded"
         time.sleep(EVENTS_APART_S)
-    assert [one.seq for one in unpack_records(host.plane.packet_events.read(9))] == [100, 100, 104]
+    reported = unpack_records(host.plane.packet_events.read(9))
+    assert [one.seq for one in reported] == [100, 100, 100, 104]
 
 
 def test_it_is_not_reset_if_the_agent_finds_the_session_elsewhere(
@@ -294,9 +312,9 @@ def test_it_is_not_reset_if_the_agent_finds_the_session_elsewhere(
 ) -> None:
     """As where the table is full, and the answer to its client was lost."""
     assert send(seq=100, is_known=False) == "miss_flooded"
-    time.sleep(SILENCE_S / 2)
+    host.plane.maps.missed.set_complete(time.monotonic_ns())
     (missed,) = unpack_records(bytes(host.plane.packet_events.read(1)))
-    MissedSessions(host.plane.maps.by_name).keep(missed.family, missed.key)
+    host.plane.maps.missed.keep(missed.family, missed.key)
     assert send(seq=100) == "miss_flooded"
 
 

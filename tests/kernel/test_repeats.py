@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""A client that repeats itself is not served: other paths, an agent's question, and an end."""
+"""Retransmitted data takes another path and is reported, but a known owner always gets it."""
 
 from __future__ import annotations
 
 import itertools
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import pytest
 from scapy.packet import Raw
@@ -16,16 +16,15 @@ from pyxdp_gossip.dataplane.missed_sessions import HASH_KEY
 from tests.golden import ethernet, ip, tcp
 from tests.golden_tunnel import ALONE_MARK, FLOOD_MARK, REPEATED_MARK, probe_rows, tunnelled
 from tests.golden_world import CLIENTS, PEER, State
-from tests.kernel.cases import full
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.model import Entry
 
 SILENCE_S = 1
-OUT_OF_PATIENCE_S = 0.6  # more than half of it
+UNSERVED_S = 0.6  # more than half of it
 REPEATED_S = 0.11
 SOURCE_PORT = slice(34, 36)  # of the outer UDP header over IPv4
 MARK = 47  # of the GUE header
-TAG_SHIFT = 52  # the bits of a hash by which the program tells flows apart
+TAG_SHIFT = 40  # FLOW_SHIFT of csrc/bpf/repeats.h
 
 
 _ports = itertools.count(49000)
@@ -44,7 +43,9 @@ def _repeats(host: HostUnderTest) -> Iterator[None]:
     for data in (b"data", b""):  # it goes on, after the last test's repetitions
         host.run(frame(State.OTHER, data, seq=1, ack=1))
     host.packet_events()
+    host.forget_probes()
     yield
+    host.remembers_misses = False
     host.plane.maps.publish(before)
 
 
@@ -86,7 +87,6 @@ def test_the_agent_is_told_of_the_second_repetition(host: HostUnderTest) -> None
         time.sleep(REPEATED_S)
     (event,) = host.packet_events()
     assert (event.kind, event.seq) == ("REPEATED", 200)
-    assert 1000 * REPEATED_S <= event.host < 1000 * SILENCE_S  # after so many ms
 
 
 def ports_of_one_place(host: HostUnderTest) -> list[int]:
@@ -125,18 +125,47 @@ def test_the_agent_is_told_at_once_of_a_client_that_has_waited_long(host: HostUn
     host.run(frame(State.OTHER, b"data", seq=250))
     (event,) = host.packet_events()
     assert (event.kind, event.seq) == ("REPEATED", 250)
-    assert event.host >= 1000
 
 
-def test_the_agent_is_told_once_if_a_client_goes_on(host: HostUnderTest) -> None:
+def test_new_data_after_a_retransmission_causes_no_event(host: HostUnderTest) -> None:
     for _ in range(3):
         host.run(frame(State.OTHER, b"data", seq=270))
         time.sleep(REPEATED_S)
     for seq in (270, 274, 278):
         host.run(frame(State.OTHER, b"", seq=seq))
         host.run(frame(State.OTHER, b"more", seq=seq + 4))
-    kinds = [event.kind for event in host.packet_events()]
-    assert kinds == ["REPEATED", "GOES_ON"]
+    assert [event.kind for event in host.packet_events()] == ["REPEATED"]
+
+
+# A keep-alive or a window probe has either no byte or one byte, depending on the client's stack.
+PROBES = pytest.mark.parametrize("data", [b"", b"\0"], ids=["no byte", "one byte"])
+
+
+@PROBES
+@pytest.mark.parametrize("has_agent", [True, False])
+def test_a_repeated_probe_is_no_retransmission(
+    host: HostUnderTest, data: bytes, has_agent: bool
+) -> None:
+    with nullcontext() if has_agent else without_agent(host):
+        for pause_s in (REPEATED_S, REPEATED_S, 1.05, 0):
+            verdict = host.run(frame(State.OTHER, data, seq=280, flags="A"))
+            assert verdict.ending == "stray_forwarded"
+            assert not verdict.frame[MARK] & REPEATED_MARK
+            time.sleep(pause_s)
+    assert host.packet_events() == []
+
+
+@PROBES
+def test_without_any_agent_the_probes_of_an_unknown_session_are_only_flooded(
+    host: HostUnderTest, data: bytes
+) -> None:
+    host.remembers_misses = True
+    with without_agent(host):
+        for pause_s in (REPEATED_S, REPEATED_S, UNSERVED_S, 0):
+            verdict = host.run(frame(State.ABSENT, data, seq=290, flags="A"))
+            assert verdict.ending == "miss_flooded"
+            assert verdict.frame[MARK] == FLOOD_MARK | ALONE_MARK
+            time.sleep(pause_s)
 
 
 def test_without_an_agent_those_of_other_hosts_are_asked(host: HostUnderTest) -> None:
@@ -186,36 +215,44 @@ def test_a_repeated_syn_opens_a_session_here(host: HostUnderTest) -> None:
     assert host.run(frame(State.OTHER, b"", seq=400, flags="S")).ending == "passed_syn"
 
 
-@pytest.mark.parametrize("state", [full(State.OTHER), State.ABSENT])
-def test_without_any_agent_repeated_data_are_for_the_stack(
-    host: HostUnderTest, state: State
+@pytest.mark.parametrize("has_agent", [True, False])
+def test_a_stray_with_a_known_owner_is_never_passed_to_the_stack(
+    host: HostUnderTest, has_agent: bool
 ) -> None:
-    first = host.run(frame(state, b"data")).ending
-    assert first in ("stray_forwarded", "miss_flooded")
+    host.remembers_misses = True
+    endings = set()
+    with nullcontext() if has_agent else without_agent(host):
+        for pause_s in (REPEATED_S, UNSERVED_S, UNSERVED_S, SILENCE_S, 0):
+            endings.add(host.run(frame(State.OTHER, b"data", seq=420)).ending)
+            host.plane.maps.missed.set_complete(time.monotonic_ns())
+            time.sleep(pause_s)
+    assert endings == ({"stray_forwarded"} if has_agent else {"stray_forwarded", "miss_flooded"})
+
+
+def test_without_any_agent_retransmitted_data_of_an_unknown_session_is_for_the_stack(
+    host: HostUnderTest,
+) -> None:
+    host.remembers_misses = True
     with without_agent(host):
-        assert host.run(frame(state, b"data")).ending == first
-        time.sleep(OUT_OF_PATIENCE_S)
-        assert host.run(frame(state, b"more", seq=11)).ending == first  # it goes on: it is served
-        assert host.run(frame(state, b"more", seq=11)).ending == first
-        assert host.run(frame(state, b"")).ending == first  # an acknowledgement, or a keep-alive
-        time.sleep(OUT_OF_PATIENCE_S)
-        assert host.run(frame(state, b"")).ending == first
-        assert host.run(frame(state, b"more", seq=11)).ending == "passed_unowned"
-        host.set_agent(True)
-        assert host.run(frame(state, b"more", seq=11)).ending == first
+        assert host.run(frame(State.ABSENT, b"data")).ending == "miss_flooded"
+        time.sleep(UNSERVED_S)
+        assert host.run(frame(State.ABSENT, b"more", seq=11)).ending == "miss_flooded"  # new data
+        time.sleep(UNSERVED_S)
+        assert host.run(frame(State.ABSENT, b"", seq=11)).ending == "miss_flooded"
+        assert host.run(frame(State.ABSENT, b"more", seq=11)).ending == "passed_unowned"
+    assert host.run(frame(State.ABSENT, b"more", seq=11)).ending == "miss_flooded"
 
 
 def test_an_agent_that_ran_until_a_moment_ago_is_left_to_find_out(host: HostUnderTest) -> None:
     """It may be starved: the stack would reset a live session."""
-    host.run(frame(State.OTHER, b"data", seq=450))
-    time.sleep(OUT_OF_PATIENCE_S)
-    now = time.clock_gettime_ns(time.CLOCK_MONOTONIC)
+    host.remembers_misses = True
+    host.run(frame(State.ABSENT, b"data", seq=450))
+    time.sleep(UNSERVED_S)
     try:
-        host.plane.heartbeat(now - int(1.1e9))  # too old for one that runs
-        assert host.run(frame(State.OTHER, b"data", seq=450)).ending == "stray_forwarded"
-        time.sleep(REPEATED_S)
-        host.plane.heartbeat(now - int(4e9))
-        assert host.run(frame(State.OTHER, b"data", seq=450)).ending == "passed_unowned"
+        host.plane.heartbeat(time.monotonic_ns() - int(1.1e9))  # too old for one that runs
+        assert host.run(frame(State.ABSENT, b"data", seq=450)).ending == "miss_flooded"
+        host.plane.heartbeat(time.monotonic_ns() - int(4e9))
+        assert host.run(frame(State.ABSENT, b"data", seq=450)).ending == "passed_unowned"
     finally:
         host.set_agent(True)
 
@@ -223,9 +260,12 @@ def test_an_agent_that_ran_until_a_moment_ago_is_left_to_find_out(host: HostUnde
 def test_a_host_that_is_probed_leaves_the_answer_to_the_agent_that_probes(
     host: HostUnderTest,
 ) -> None:
+    host.remembers_misses = True
     probe = next(row.frame for row in probe_rows() if row.ending == "probe_answered")
     with without_agent(host):
-        host.run(frame(State.OTHER, b"data", seq=500))
-        time.sleep(OUT_OF_PATIENCE_S)
+        host.run(frame(State.ABSENT, b"data", seq=500))
+        time.sleep(UNSERVED_S)
         assert host.run(probe).ending == "probe_answered"
-        assert host.run(frame(State.OTHER, b"data", seq=500)).ending != "passed_unowned"
+        assert host.run(frame(State.ABSENT, b"data", seq=500)).ending == "miss_flooded"
+        host.forget_probes()
+        assert host.run(frame(State.ABSENT, b"data", seq=500)).ending == "passed_unowned"

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
@@ -18,7 +18,7 @@ from scapy.layers.l2 import Ether
 from pyxdp_gossip._native import pack_key4, pack_key6
 from pyxdp_gossip.agent.client_packets import ClientPackets
 from pyxdp_gossip.forward.forwarder import pack_services
-from pyxdp_gossip.gossip.records import EventKind, EventRecord
+from pyxdp_gossip.gossip.records import EventKind, EventRecord, record_of_key
 from pyxdp_gossip.netlink.buffers import set_buffers
 from pyxdp_gossip.session import Service
 from tests.kernel.live_connection import numbers
@@ -63,7 +63,7 @@ def spaces() -> Iterator[tuple[Namespace, Namespace, Namespace]]:
 
 
 def sniffer() -> socket.socket:
-    """What arrives at the server's interface."""
+    """Captures the frames at the server's interface, in both directions."""
     opened = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
     opened.bind(("sr", 0))
     set_buffers(opened, receive=8 << 20)
@@ -147,6 +147,35 @@ def test_each_idle_client_answers(
             return len(answered) == CONNECTIONS
 
         wait_for(all_did, f"{CONNECTIONS} answers")
+
+
+@pytest.mark.parametrize("method", ["tickle_all", "tickle_known", "ask", "hasten"])
+def test_every_tickle_has_an_open_window(
+    spaces: tuple[Namespace, Namespace, Namespace], family: int, method: str
+) -> None:
+    """lwIP takes over the window of a segment that it otherwise rejects."""
+    server = spaces[2]
+    client, vip = (ip_address(net + "2") for net in NETS[family][:2])
+    services = {0: Service(vip, PORT, "tcp")}
+    key = PACK_KEY[family](client.packed, 50_000, 0)
+    record = record_of_key(family, key, 1, 2)
+    arguments = {
+        "tickle_all": (family, key, pack_services(services)),
+        "tickle_known": (record, pack_services(services)),
+    }.get(method, (record, services))
+    windows: list[int] = []
+    with server.run(ClientPackets) as packets, closing(server.run(sniffer)) as sniffed:
+        getattr(packets, method)(*arguments)
+
+        def all_were_sent() -> bool:
+            with suppress(BlockingIOError):
+                while frame := Ether(sniffed.recv(200)):
+                    if TCP in frame and frame[TCP].sport == PORT:
+                        windows.append(frame[TCP].window)
+            return len(windows) >= (4 if method == "tickle_all" else 1)
+
+        wait_for(all_were_sent, "the tickles")
+    assert set(windows) == {0xFFFF}
 
 
 def test_a_client_takes_the_reset_that_is_made_of_its_own_numbers(

@@ -112,6 +112,12 @@ def test_insecure_is_a_warning() -> None:
     assert "not sealed" in config.warnings[0]
 
 
+def test_idle_clients_are_reset_only_if_that_is_configured() -> None:
+    assert Config.from_dict(least()).dataplane.reset_idle_after_s is None
+    data = least() | {"dataplane": {"reset_idle_after_s": 50}}
+    assert Config.from_dict(data).dataplane.reset_idle_after_s == 50
+
+
 def test_peers_are_read() -> None:
     data = least()
     data["peer"] = [{"id": 4, "address": "10.8.0.14", "gateway_mac": "02:00:00:00:00:0a"}]
@@ -195,6 +201,10 @@ WRONG = [
     ("dataplane", {"mode": "fast"}, '"auto" or "zero-copy" or "copy" or "native"'),
     ("dataplane", {"flood_rate_pps": 0}, "flood_rate_pps is 0"),
     ("dataplane", {"too_big_rate_pps": 0}, "too_big_rate_pps is 0"),
+    ("dataplane", {"reset_idle_after_s": 0}, r"reset_idle_after_s is 0, expected .* 1\.\.50"),
+    ("dataplane", {"reset_idle_after_s": 51}, "reset_idle_after_s is 51"),
+    ("dataplane", {"reset_idle_after_s": True}, "reset_idle_after_s is True"),
+    ("dataplane", {"reset_idle_after_s": "10"}, "reset_idle_after_s is '10'"),
     ("dataplane", {"mss": 535}, 'mss is 535, expected a whole number of 536..32767, or "auto"'),
     ("dataplane", {"mss": 32768}, "mss is 32768"),
     ("dataplane", {"mss": True}, "mss is True"),

@@ -138,9 +138,7 @@ def test_an_agent_without_a_file_says_so_once_and_goes_on(tmp_path: Path) -> Non
     log = SimpleNamespace(error=lambda _event, text: said.append(text))
     ring = SimpleNamespace(read=lambda _: record())
     path = tmp_path / "file" / "1.history"
-    keeper = HistoryKeeper(
-        path, SERVICES, ring, Complaints(log), lambda event, now: None, lambda record: None
-    )
+    keeper = HistoryKeeper(path, SERVICES, ring, Complaints(log), lambda event, now: None)
     for second in range(5):
         keeper.write(second * NS_PER_S)
     keeper.change_services(SERVICES)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from pyxdp_gossip.gossip.doubts import QUESTIONS_BURST
 from pyxdp_gossip.gossip.events import Misses, TryAgain, Unserved
 from pyxdp_gossip.gossip.records import EventKind, EventRecord, unpack_records
 from tests.unit.scripted_pop import ScriptedHost, ScriptedPop, event
@@ -49,6 +50,24 @@ def test_a_storm_of_data_leaves_questions_for_clients_that_only_the_agent_can_re
     pop.run(1000)
     reset = [EventRecord.unpack(one.record) for one in first.events if isinstance(one, Unserved)]
     assert {one.client_port for one in reset} >= set(keep_alives)
+
+
+@pytest.mark.parametrize("are_complete", [True, False])
+def test_missed_data_has_the_larger_query_budget_while_the_tables_are_incomplete(
+    are_complete: bool,
+) -> None:
+    """The XDP program resets no client then, so each depends on the agent."""
+    pop = ScriptedPop()
+    first, second, third = pop.start_all(1, 2, 3)
+    for host in (first, second, third):
+        host.kernel = {}
+    third.runs = are_complete  # its XDP program answers without the agent
+    pop.run(3000)
+    clients = 300
+    first.core.handle_event(Misses(b"".join(map(miss, range(1, clients + 1)))), pop.now)
+    pop.run(1000)
+    resets = sum(isinstance(one, Unserved) for one in first.events)
+    assert resets == (QUESTIONS_BURST // 2 if are_complete else clients)
 
 
 def miss(port: int, host: int = 0) -> bytes:

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
 from pyxdp_gossip.gossip import doubts
@@ -11,6 +13,7 @@ from pyxdp_gossip.gossip.events import (
     Misses,
     QuestionAnswered,
     QuestionWanted,
+    SegmentsLost,
     TryAgain,
     Unserved,
 )
@@ -39,8 +42,8 @@ def hear(pop: ScriptedPop, host: ScriptedHost, kind: EventKind, seq: int, about:
     host.core.handle_event(Misses(record.pack(), are_repeated=True), pop.now)
 
 
-def repeat(pop: ScriptedPop, host: ScriptedHost, *, after_ms: int = 400, seq: int = 1) -> None:
-    hear(pop, host, EventKind.REPEATED, seq, after_ms)
+def repeat(pop: ScriptedPop, host: ScriptedHost, *, seq: int = 1) -> None:
+    hear(pop, host, EventKind.REPEATED, seq, 0)
 
 
 def repeat_there(pop: ScriptedPop, host: ScriptedHost, *, seq: int = 1) -> None:
@@ -48,12 +51,15 @@ def repeat_there(pop: ScriptedPop, host: ScriptedHost, *, seq: int = 1) -> None:
 
 
 def repeat_again_and_again(pop: ScriptedPop, host: ScriptedHost) -> None:
-    """From the second repetition on, as a client does that hears nothing: 0.6, 1.4 and 3 s after it
-    sent the segment first."""
-    for after_ms in (400, 800, 1600):
-        repeat(pop, host, after_ms=after_ms)
-        if after_ms < 1600:
-            pop.run(2 * after_ms)
+    """A client without an answer retransmits 0.6, 1.4 and 3 s after the first segment."""
+    repeat(pop, host)
+    for after_ms in (800, 1600):
+        pop.run(after_ms)
+        repeat(pop, host)
+
+
+def count(host: ScriptedHost, kind: type) -> int:
+    return sum(isinstance(row, kind) for row in host.events)
 
 
 def told(*hosts: ScriptedHost) -> int:
@@ -70,88 +76,86 @@ def test_a_client_whose_owner_has_its_segment_is_left_alone() -> None:
     assert hosts[0].owner(CLIENT) == 2
 
 
+@pytest.mark.parametrize("retransmit", [repeat, repeat_there])
+@pytest.mark.parametrize("view", [KernelView.FULL, KernelView.IN_DOUBT, None])
+def test_a_client_that_retransmits_is_never_reset_while_its_owner_is_alive(
+    view: KernelView | None, retransmit: Callable[[ScriptedPop, ScriptedHost], None]
+) -> None:
+    """With None, the owner gossips but answers no query."""
+    pop, hosts = owned()
+    hosts[1].kernel = None if view is None else {CLIENT: view}
+    for after_ms in (800, 1600, 3200, 6400, *[250] * 20, 12_800):
+        retransmit(pop, hosts[0])
+        pop.run(after_ms)
+    assert count(hosts[0], QuestionWanted)
+    assert told(*hosts) == 0
+    assert hosts[0].owner(CLIENT) == 2
+
+
+@pytest.mark.parametrize(
+    ("at_first", "later", "reports"),
+    [
+        (KernelView.IN_DOUBT, KernelView.IN_DOUBT, 1),
+        (KernelView.IN_DOUBT, KernelView.FULL, 0),
+        (KernelView.IN_DOUBT, None, 0),
+        (KernelView.FULL, KernelView.FULL, 0),
+        (None, None, 0),
+    ],
+)
+def test_segments_are_reported_lost_only_if_the_owner_lacks_them_for_the_whole_silence(
+    at_first: KernelView | None, later: KernelView | None, reports: int
+) -> None:
+    pop, (first, owner, _) = owned()
+    owner.kernel = None if at_first is None else {CLIENT: at_first}
+    repeat(pop, first)
+    pop.run(pop.timing.silence_ms - 500)  # the client had waited for 400 ms
+    assert count(first, SegmentsLost) == 0
+    owner.kernel = None if later is None else {CLIENT: later}
+    pop.run(2 * pop.timing.silence_ms)
+    assert count(first, SegmentsLost) == reports
+
+
+def test_segments_are_not_reported_lost_while_the_client_advances() -> None:
+    pop, (first, owner, _) = owned()
+    owner.kernel = {CLIENT: KernelView.IN_DOUBT}
+    for seq in range(1, 10):
+        repeat(pop, first, seq=seq)
+        pop.run(pop.timing.silence_ms // 2)
+    assert count(first, SegmentsLost) == 0
+
+
 @pytest.mark.parametrize("view", [KernelView.IN_DOUBT, None])
-def test_a_client_whose_segments_do_not_reach_the_owner_is_told_in_time(
+def test_the_queries_end_with_the_silence_and_resume_with_a_retransmission(
     view: KernelView | None,
 ) -> None:
-    pop, hosts = owned()
-    hosts[1].kernel = None if view is None else {CLIENT: view}  # None: no question comes there
-    repeat_again_and_again(pop, hosts[0])
-    assert told(*hosts) == 0
-    pop.run(1000)
-    assert told(*hosts) == 1
-
-
-def test_a_client_that_goes_on_is_left_alone_though_its_owner_does_not_answer() -> None:
-    """A slow owner: its client repeats segments, which arrive, and its answers are lost."""
-    pop, hosts = owned()
-    hosts[1].kernel = None
-    for seq in (1, 2, 3):
-        repeat(pop, hosts[0], after_ms=6400, seq=seq)
-        pop.run(1600)
-        hear(pop, hosts[0], EventKind.GOES_ON, seq + 1, 0)
-    pop.run(4 * pop.timing.silence_ms)
-    assert told(*hosts) == 0
-
-
-def test_a_client_that_no_longer_repeats_itself_here_is_left_alone() -> None:
-    """The router may send it to another host now, which reaches the owner."""
-    pop, hosts = owned()
-    hosts[1].kernel = None
-    repeat(pop, hosts[0])
-    pop.run(4 * pop.timing.silence_ms)
-    assert told(*hosts) == 0
-
-
-def test_a_client_that_repeats_itself_rarely_is_told_before_its_next_repetition() -> None:
-    pop, hosts = owned()
-    hosts[1].kernel = None
-    repeat(pop, hosts[0], after_ms=12_800)
-    pop.run(pop.timing.silence_ms - 1000)
-    assert told(*hosts) == 0
-    pop.run(1500)
-    assert told(*hosts) == 1
-
-
-@pytest.mark.parametrize("apart_ms", [4000, 25_600])
-def test_at_a_host_without_an_agent_it_is_told_with_its_next_repetition(apart_ms: int) -> None:
-    pop, hosts = owned()
-    hosts[1].kernel = None
-    repeat_there(pop, hosts[0])
-    pop.run(apart_ms)
-    assert told(*hosts) == 0
-    repeat_there(pop, hosts[0])
-    pop.run(500)
-    assert told(*hosts) == 1
-
-
-def test_acknowledgements_between_repeated_data_are_no_progress() -> None:
-    """A host without an agent floods both."""
-    pop, hosts = owned()
-    hosts[1].kernel = None
-    for _ in range(3):
-        repeat_there(pop, hosts[0], seq=5)  # before its end
-        repeat_there(pop, hosts[0], seq=1)
-        pop.run(1100)
-    pop.run(1000)
-    assert told(*hosts) == 1
-
-
-def test_a_slow_owners_late_answer_counts() -> None:
-    pop, hosts = owned()
-    hosts[1].kernel = None  # the test answers
-    repeat_again_and_again(pop, hosts[0])
-    first = next(row for row in hosts[0].events if isinstance(row, QuestionWanted))
-    answer = QuestionAnswered(first.nonce, KernelView.FULL)
-    hosts[0].core.handle_event(answer, pop.now)
+    pop, (first, owner, _) = owned()
+    owner.kernel = None if view is None else {CLIENT: view}
+    repeat(pop, first)
     pop.run(2 * pop.timing.silence_ms)
-    assert told(*hosts) == 0
+    first.events.clear()
+    pop.run(2 * pop.timing.silence_ms)
+    assert count(first, QuestionWanted) == 0
+    repeat(pop, first)
+    pop.run(10)
+    assert count(first, QuestionWanted) == 1
+
+
+def test_a_slow_owners_late_answer_ends_the_queries() -> None:
+    pop, (first, owner, _) = owned()
+    owner.kernel = None  # the test answers
+    repeat(pop, first)
+    pop.run(1000)
+    query = next(row for row in first.events if isinstance(row, QuestionWanted))
+    first.core.handle_event(QuestionAnswered(query.nonce, KernelView.FULL), pop.now)
+    first.events.clear()
+    pop.run(2 * pop.timing.silence_ms)
+    assert count(first, QuestionWanted) == 0
 
 
 def test_a_client_is_to_try_again_once_its_owner_can_be_reached() -> None:
     pop, hosts = owned()
     hosts[1].kernel = None
-    repeat(pop, hosts[0], after_ms=800)
+    repeat(pop, hosts[0])
     pop.run(1000)
     assert not any(isinstance(row, TryAgain) for row in hosts[0].events)
     hosts[1].kernel = {CLIENT: KernelView.IN_DOUBT}  # it has the session, but not the segment
@@ -160,52 +164,12 @@ def test_a_client_is_to_try_again_once_its_owner_can_be_reached() -> None:
     assert told(*hosts) == 0
 
 
-def test_it_tries_again_before_it_is_told_though_questions_were_lost() -> None:
-    """Three packets in ten are lost between two hosts that live: no reason to end a session."""
-    pop, hosts = owned()
-    hosts[1].kernel = None
-    repeat_again_and_again(pop, hosts[0])
-    hosts[1].kernel = {CLIENT: KernelView.IN_DOUBT}
-    while not any(isinstance(row, TryAgain) for row in hosts[0].events):
-        assert told(*hosts) == 0
-        pop.run(50)
-    hosts[1].kernel = {CLIENT: KernelView.FULL}
-    pop.run(2 * pop.timing.silence_ms)
-    assert told(*hosts) == 0
-
-
-def test_a_client_whose_segments_arrive_after_all_is_left_alone() -> None:
-    pop, hosts = owned()
-    hosts[1].kernel = {CLIENT: KernelView.IN_DOUBT}
-    repeat(pop, hosts[0])
-    pop.run(1000)
-    hosts[1].kernel = {CLIENT: KernelView.FULL}
-    pop.run(2 * pop.timing.silence_ms)
-    assert told(*hosts) == 0
-
-
-def test_a_client_that_never_gets_the_owners_answers_is_told_in_time() -> None:
-    """A firewall in front of the owner drops them, for it sees no packet that comes by this host.
-    Asked to try again, the client does so at once."""
-    pop, hosts = owned()
-    repeat_again_and_again(pop, hosts[0])
-    assert told(*hosts) == 0
-    for _ in range(60):
-        seen = len(hosts[0].events)
-        pop.run(20)
-        if any(isinstance(row, TryAgain) for row in hosts[0].events[seen:]):
-            pop.run(1)
-            repeat(pop, hosts[0], after_ms=250)
-    assert [row.is_received for row in hosts[0].events if isinstance(row, Unserved)] == [True]
-
-
-def test_a_client_that_gets_the_owners_answer_late_is_left_alone() -> None:
-    """Its provider lost them for three seconds. Asked to try again, it has nothing to send."""
+def test_a_client_whose_owner_has_its_segments_gets_no_packet_from_the_agent() -> None:
+    """The owner's answers are lost, or wait in the queue of a slow link."""
     pop, hosts = owned()
     repeat_again_and_again(pop, hosts[0])
     pop.run(4 * pop.timing.silence_ms)
-    assert any(isinstance(row, TryAgain) for row in hosts[0].events)
-    assert told(*hosts) == 0
+    assert (count(hosts[0], TryAgain), told(*hosts)) == (0, 0)
 
 
 def test_a_session_that_its_owner_does_not_have_is_a_miss() -> None:
@@ -221,7 +185,7 @@ def test_a_session_that_its_owner_does_not_have_is_a_miss() -> None:
 def test_a_client_does_not_wait_twice_if_its_owner_is_known_to_be_cut_off_meanwhile() -> None:
     pop, hosts = owned()
     hosts[1].kernel = None
-    repeat(pop, hosts[0], after_ms=800)
+    repeat(pop, hosts[0])
     hosts[1].runs = hosts[1].up = False
     pop.run(pop.timing.silence_ms + 500)
     assert hosts[0].states(2)[-1] is MemberState.DEAD
@@ -238,7 +202,7 @@ def test_what_came_before_does_not_shorten_the_wait_of_the_next_request() -> Non
     repeat(pop, hosts[0], seq=1)
     pop.run(2000)
     assert hosts[0].states(2)[-1] is MemberState.DEAD
-    repeat(pop, hosts[0], seq=1, after_ms=2000)
+    repeat(pop, hosts[0], seq=1)
     pop.run(250)
     assert told(*hosts) == 0
     pop.run(1500)
@@ -298,7 +262,7 @@ def owned_by_many() -> tuple[ScriptedPop, list[ScriptedHost]]:
 
 
 def all_repeat(pop: ScriptedPop, host: ScriptedHost, kind: EventKind) -> None:
-    records = (event(kind, CLIENT + 1 + one)._replace(host=400, at=pop.now) for one in range(MANY))
+    records = (event(kind, CLIENT + 1 + one)._replace(host=4, at=pop.now) for one in range(MANY))
     host.core.handle_event(Misses(b"".join(one.pack() for one in records), True), pop.now)
 
 

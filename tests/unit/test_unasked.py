@@ -1,68 +1,66 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""In a storm, clients that were heard once are asked to repeat what they sent."""
+"""In a storm of misses, quiet clients are prompted to retransmit once the tables are complete."""
 
 from __future__ import annotations
 
-import pytest
-
 from pyxdp_gossip.gossip.events import OutgoingEvent, TablesComplete, TryAgain
-from pyxdp_gossip.gossip.records import EVENT, EventKind
-from pyxdp_gossip.gossip.unasked import MARGIN_NS, MOST, QUIET_IF_COMPLETE_NS, Unasked
-from pyxdp_gossip.units import NS_PER_S
+from pyxdp_gossip.gossip.records import EventKind
+from pyxdp_gossip.gossip.unasked import CHECK_EACH_NS, MOST, QUIET_NS, RETAIN_NS, Unasked
 from tests.unit.scripted_pop import event
-
-SILENCE_NS = 5 * NS_PER_S
-QUIET_NS = SILENCE_NS // 2 + MARGIN_NS
 
 
 def miss(client: int) -> bytes:
     return event(EventKind.MISS, client).pack()
 
 
-def asked(said: list[OutgoingEvent]) -> int:
-    """How many clients are to try again."""
-    return sum(len(event.records) for event in said if isinstance(event, TryAgain)) // EVENT.size
+class Storm:
+    """An `Unasked` whose tables are as complete as the test sets them."""
+
+    def __init__(self) -> None:
+        self.events: list[OutgoingEvent] = []
+        self._as_of: int | None = None
+        self.unasked = Unasked(lambda _now: self._as_of, self.events.append)
+
+    def prompted(self, now: int, *, complete_as_of: int | None) -> bytes:
+        """Runs the timer, and returns the records of the clients that it prompts."""
+        self._as_of = complete_as_of
+        self.events.clear()
+        self.unasked.handle_timer(now)
+        return b"".join(one.records for one in self.events if isinstance(one, TryAgain))
 
 
-@pytest.fixture
-def said() -> list[OutgoingEvent]:
-    return []
+def test_a_client_is_prompted_only_when_the_tables_would_have_its_session() -> None:
+    storm = Storm()
+    assert storm.unasked.next_timer() is None
+    storm.unasked.add([miss(1)], 0)
+    storm.prompted(RETAIN_NS // 2, complete_as_of=None)
+    assert storm.events == []
+    storm.prompted(storm.unasked.next_timer(), complete_as_of=-1)
+    assert storm.events == [TablesComplete(-1)]
+    storm.prompted(storm.unasked.next_timer(), complete_as_of=0)
+    assert storm.events == [TablesComplete(0), TryAgain(miss(1), are_many=True)]
+    assert storm.unasked.next_timer() is None
 
 
-@pytest.fixture
-def unasked(said: list[OutgoingEvent]) -> Unasked:
-    return Unasked(SILENCE_NS, lambda _now: None, said.append)
+def test_a_client_is_prompted_only_when_it_has_been_quiet() -> None:
+    storm = Storm()
+    storm.unasked.add([miss(1), miss(2)], 0)
+    storm.unasked.add([miss(1)], QUIET_NS // 2)
+    times = QUIET_NS - CHECK_EACH_NS, QUIET_NS, 2 * QUIET_NS
+    assert [storm.prompted(now, complete_as_of=now) for now in times] == [b"", miss(2), miss(1)]
 
 
-def test_a_client_that_repeats_itself_is_left_to_the_xdp_program(
-    unasked: Unasked, said: list[OutgoingEvent]
-) -> None:
-    assert unasked.next_timer() is None
-    unasked.add([miss(1), miss(2)], 0)
-    unasked.add([miss(2)], QUIET_NS // 2)
-    unasked.handle_timer(QUIET_NS - 1)
-    assert said == []
-    assert QUIET_NS < unasked.next_timer() < 2 * QUIET_NS
-    unasked.handle_timer(2 * QUIET_NS)
-    assert said == [TryAgain(miss(1), are_many=True)]
-    assert unasked.next_timer() is None
+def test_a_client_is_forgotten_if_the_tables_stay_incomplete() -> None:
+    storm = Storm()
+    storm.unasked.add([miss(1)], 0)
+    storm.unasked.add([miss(2)], 1)
+    assert storm.prompted(RETAIN_NS, complete_as_of=None) == b""
+    assert storm.prompted(2 * RETAIN_NS, complete_as_of=RETAIN_NS) == miss(2)
+    assert storm.unasked.next_timer() is None
 
 
-def test_it_is_asked_sooner_once_the_tables_would_have_its_session(
-    said: list[OutgoingEvent],
-) -> None:
-    times = iter([-1, 0])
-    unasked = Unasked(SILENCE_NS, lambda _now: next(times), said.append)
-    unasked.add([miss(1)], 0)
-    for turn in (1, 2, 3):
-        unasked.handle_timer(turn * QUIET_IF_COMPLETE_NS)
-    assert said == [TablesComplete(-1), TablesComplete(0), TryAgain(miss(1), are_many=True)]
-
-
-def test_no_more_clients_are_remembered_than_there_is_room_for(
-    unasked: Unasked, said: list[OutgoingEvent]
-) -> None:
-    unasked.add((miss(client) for client in range(MOST + 9)), 0)
-    unasked.handle_timer(QUIET_NS)
-    assert asked(said) == MOST
-    assert unasked.next_timer() is None
+def test_no_more_clients_are_remembered_than_there_is_room_for() -> None:
+    storm = Storm()
+    storm.unasked.add(map(miss, range(MOST + 9)), 0)
+    assert storm.prompted(QUIET_NS, complete_as_of=0) == b"".join(map(miss, range(MOST)))
+    assert storm.unasked.next_timer() is None
