@@ -15,9 +15,9 @@
  * answer its clients.
  *
  * A session that no table has is flooded, too, and the agent queries all hosts for it. If there are
- * too many for that, it reports whether the tables are complete; then the stack here resets a client
- * that retransmits. If no agent is left to query the hosts, the stack gets the retransmission after
- * half the silence, as it would without this program.
+ * too many for that, it reports whether the tables are complete; then the stack here resets a
+ * client that retransmits. If no agent is left to query the hosts, the stack gets a retransmission
+ * after nearly half the silence, as it would without this program.
  */
 #ifndef XG_BPF_LOST_H
 #define XG_BPF_LOST_H

@@ -2,6 +2,10 @@
 /*
  * Asks TCP clients for a sign: segments that fit no connection, which a client answers with an
  * acknowledgement of what it expects (RFC 9293 section 3.10.7.4, first step).
+ *
+ * A live connection takes nothing from such a segment. Linux (tcp_validate_incoming()) and gVisor
+ * (handleRcvdSegment()) drop it for its sequence number. XNU and FreeBSD (tcp_input()) drop it if
+ * that is ahead, and ignore its window if it is behind. For lwIP, see WINDOW in tickle.c.
  */
 #ifndef XG_TICKLE_H
 #define XG_TICKLE_H

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-SEED = 13
+SEED = 131
 """Agents are killed and upgraded while the next hops change."""
 
 

@@ -1,43 +1,47 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Behind a hypervisor's stateful firewall no stray is served: its client is told, if it only
-receives, too."""
+"""A stateful firewall in front of each host is reported, and a slow link is not taken for one."""
 
 from __future__ import annotations
 
-import socket
-from contextlib import closing
-from types import SimpleNamespace
-from typing import Any, Final
+from dataclasses import replace
 
 import pytest
 
-from tests.box.kept import MakeBox
-from tests.box.situations.network_events import hypervisors_track_connections
+from tests.box.situations.catalogue import SITUATIONS
+from tests.box.situations.events import next_hops
+from tests.box.situations.situation import BUSY, Event
+from tests.box.situations.stage import Stage, play
 from tests.box.test_several_networks import problems
-from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
-WINDOW: Final = 60_000  # bytes, of a download of 655,360: the firewall lets so much pass
-DOWNLOAD: Final = b"GET /long HTTP/1.1\r\nHost: vip\r\n\r\n"
+pytestmark = pytest.mark.usefixtures("no_box")
 
 
-def receive_all(client: socket.socket) -> None:
-    while client.recv(WINDOW):
-        pass
+def test_stalled_connections_are_reported_and_resume_when_the_next_hops_return() -> None:
+    def wait_for_the_problem(stage: Stage) -> None:
+        wait_for(lambda: "answers_lost" in problems(stage.box, 4), "the problem")
+
+    situation = replace(
+        SITUATIONS["stateful firewall in front of each host"],
+        events=(
+            Event(1, next_hops(1, 2, 3)),
+            Event(1, wait_for_the_problem),
+            Event(1, next_hops(1, 2, 3, 4)),
+        ),
+        mix=(BUSY,),
+        settle_s=0,
+    )
+    assert not any(one.broken for one in play(situation, has_agents=True).outcomes)
 
 
-def test_a_download_that_a_firewall_stops_is_reset(make_box: MakeBox) -> None:
-    box = make_box(hosts=2)
-    stage: Any = SimpleNamespace(box=box, excuse=lambda *_: None)
-    hypervisors_track_connections(stage)
-    box.start_agents()
-    box.set_next_hops([1])
-    with closing(Connection(box)) as client:
-        client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, WINDOW)
-        client.connect()
-        client.socket.sendall(DOWNLOAD)
-        assert client.socket.recv(WINDOW)
-        box.set_next_hops([2])
-        with pytest.raises(ConnectionResetError):
-            receive_all(client.socket)
-    wait_for(lambda: "answers_lost" in problems(box, 1), "the problem")
+@pytest.mark.full
+def test_a_slow_link_and_a_slow_proxy_are_no_problem() -> None:
+    found = []
+
+    def read_problems(stage: Stage) -> None:
+        found.extend(code for host in stage.box.host_ids for code in problems(stage.box, host))
+
+    slow = SITUATIONS["slow clients"]
+    mix = tuple(group for group in slow.mix if not group.is_timed)
+    play(replace(slow, mix=mix, after=(read_problems,)), has_agents=True)
+    assert found == []

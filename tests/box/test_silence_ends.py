@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -14,6 +15,7 @@ from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.families import ipv6_first
 from tests.box.kept import KeepPop, MakeBox
 from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke
+from tests.box.situations.clients import ACKNOWLEDGED_S
 from tests.box.traffic import Connection, on_a_quiet_machine, session_of
 from tests.waiting import wait_for
 
@@ -77,15 +79,30 @@ def test_the_client_of_a_host_that_crashed_is_told(make_box: MakeBox, hosts: int
         pop.close()
 
 
-@ipv6_first
-def test_a_client_that_only_waits_is_told(keep_pop: KeepPop, family: int) -> None:
-    """It would send nothing by itself, as in a download."""
-    pop = keep_pop(settings=DEFAULTS)
-    connection, owner = opened(pop, family)
-    pop.box.kill_host(owner)
-    pop.box.set_next_hops(set(pop.box.host_ids) - {owner})
+def assert_reset_when_killed(box: Box, connection: Connection, owner: int) -> None:
+    """The client only waits for data, as in a download."""
+    box.kill_host(owner)
+    box.set_next_hops(set(box.host_ids) - {owner})
     with pytest.raises(ConnectionResetError):
         connection.socket.recv(1)
+
+
+@ipv6_first
+def test_a_forwarded_client_that_only_waits_is_reset(keep_pop: KeepPop, family: int) -> None:
+    pop = keep_pop(settings=DEFAULTS)
+    connection, owner = opened(pop, family)
+    pop.box.set_next_hops(set(pop.box.host_ids) - {owner})
+    assert connection.ask() == owner
+    time.sleep(ACKNOWLEDGED_S)
+    assert_reset_when_killed(pop.box, connection, owner)
+
+
+def test_an_idle_client_is_reset_on_request(make_box: MakeBox) -> None:
+    pop = RunningPop(make_box(hosts=3), AGENTS, {"dataplane": {"reset_idle_after_s": 1}})
+    try:
+        assert_reset_when_killed(pop.box, *opened(pop))
+    finally:
+        pop.close()
 
 
 @pytest.mark.full

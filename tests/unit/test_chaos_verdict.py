@@ -69,6 +69,7 @@ def verdict_of(
         pytest.param("link fails", 1, 3.5, False, id="the owner was cut off for long"),
         pytest.param("link fails", 2, 3.5, False, id="the host that reset it was cut off"),
         pytest.param("link fails", 1, 1.0, True, id="the owner was cut off for a moment"),
+        pytest.param("host frozen", 1, 2.0, True, id="the owner was back within the silence"),
         pytest.param("link fails", 3, 3.5, True, id="a third host was cut off"),
     ],
 )

@@ -5,8 +5,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.box.situations.judge import reasons
+from tests.box.situations.judge import delays, harm
 from tests.box.situations.measured import LIMIT_S, Outcome, Play
+from tests.box.situations.row import Row
+from tests.box.situations.situation import IDLE, Situation
 
 
 def play_of(
@@ -44,7 +46,7 @@ NEVER = (LIMIT_S, LIMIT_S)
 def test_a_client_may_wait_five_seconds_longer_than_its_counterpart(
     without: list[tuple[float, float]], with_agents: list[tuple[float, float]], is_red: bool
 ) -> None:
-    assert bool(reasons(play_of(*without), play_of(*with_agents))) == is_red
+    assert bool(delays(play_of(*without), play_of(*with_agents))) == is_red
 
 
 @pytest.mark.parametrize(
@@ -55,12 +57,45 @@ def test_a_reset_is_excused_by_the_end_of_its_owner_alone(
     owner: int | None, at: float, is_red: bool
 ) -> None:
     played = play_of(QUICK, resets=[(owner, at)], gone={2: 40.0})
-    assert bool(reasons(play_of(QUICK), played)) == is_red
+    assert bool(harm(play_of(QUICK), played)) == is_red
 
 
 def test_resets_without_agents_count_for_nothing() -> None:
-    assert reasons(play_of(QUICK, resets=[(1, 5.0)]), play_of(QUICK)) == []
+    assert harm(play_of(QUICK, resets=[(1, 5.0)]), play_of(QUICK)) == []
 
 
 def test_wrong_bytes_are_red() -> None:
-    assert reasons(play_of(QUICK), play_of(QUICK, wrong=1)) != []
+    assert harm(play_of(QUICK), play_of(QUICK, wrong=1)) != []
+
+
+KEPT = Outcome("idle", owner=1)
+RESET = Outcome("idle", owner=1, broken=1, resets=[(1, 50.0)])
+HUNG = Outcome("idle", LIMIT_S, LIMIT_S, owner=1, gave_up=1)
+STARVED = Outcome("idle", owner=1, gave_up=1)  # on a slow link, where waits are not entered
+
+
+@pytest.mark.parametrize(
+    ("without", "with_agents", "is_red"),
+    [
+        pytest.param([KEPT], [KEPT], False, id="survives in both"),
+        pytest.param([KEPT], [RESET], True, id="reset only with agents"),
+        pytest.param([KEPT], [HUNG], True, id="hangs only with agents"),
+        pytest.param([KEPT], [STARVED], False, id="its slow link starves it"),
+        pytest.param([RESET], [RESET], False, id="reset in both"),
+        pytest.param([HUNG], [RESET], False, id="it had not survived"),
+        pytest.param([KEPT, RESET], [RESET, KEPT], True, id="saving another does not make up"),
+        pytest.param([KEPT], [Outcome("idle", owner=2)], True, id="the plays differ in owners"),
+    ],
+)
+def test_a_connection_that_survives_without_agents_must_survive_even_if_its_host_was_away(
+    without: list[Outcome], with_agents: list[Outcome], is_red: bool
+) -> None:
+    plays = (Play(outcomes, {1: 40.0}, 0, 20.0) for outcomes in (without, with_agents))
+    assert bool(harm(*plays)) == is_red
+
+
+def test_a_documented_limit_excuses_waits_but_no_harm() -> None:
+    situation = Situation("name", "sentence", (), may_wait=(IDLE,))
+    reset, kept, hung = (Play([outcome], {}, 0, 20.0) for outcome in (RESET, KEPT, HUNG))
+    assert Row.of(situation, reset, hung).verdict.startswith("known limit")
+    assert Row.of(situation, kept, hung).is_red

@@ -7,6 +7,7 @@ from tests.box.situations.catalogue import GROUPS, NOT_PLAYED, SITUATIONS
 from tests.box.situations.measured import LIMIT_S, Outcome, Play
 from tests.box.situations.page import lines_of, page
 from tests.box.situations.row import Row
+from tests.box.situations.situation import MIX
 
 MACHINE = {"cpu": "a processor", "cores": 2, "memory_gib": 8.0, "kernel": "6.1", "source": "abc"}
 
@@ -21,7 +22,9 @@ def test_names_are_unique_and_events_in_the_order_of_time() -> None:
     for one in listed:
         times = [event.at_s for event in one.events]
         assert times == sorted(times), one.name
-        assert len({group.name for group in one.clients}) == len(one.clients), one.name
+        groups = [group.name for group in (*one.clients, *one.mix)]
+        assert len(set(groups)) == len(groups), one.name
+        assert one.mix == MIX, one.name
 
 
 def test_the_page_has_each_row_and_says_why_one_is_red() -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Clients of a dead host's HTTP/3 connections hear of it, as those of TCP do."""
+"""What happens to the HTTP/3 connections of a host that dies, or seems to."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from tests.box.kept import MakeBox
 
 HOSTS = 3
 DEAD = 3
+OUTAGE_S = 5
 OTHERS = [pytest.param(name, marks=pytest.mark.full) for name in ("haproxy", "envoy")]
 
 
@@ -41,19 +42,22 @@ def test_servers_with_one_key_reset_the_clients_of_a_dead_host(
     assert result.reasons == {"stateless reset": ready.owners[str(DEAD)]}, result
 
 
-@pytest.mark.parametrize("vip", [names.VIP4, pytest.param(names.VIP6, marks=pytest.mark.full)])
-def test_clients_of_servers_without_a_common_key_are_told_that_nobody_listens(
-    make_box: MakeBox, vip: str
+def test_clients_survive_an_outage_of_their_host_that_is_longer_than_the_silence(
+    make_box: MakeBox,
 ) -> None:
+    """Without a common key no other server can end their connections, and the agents do not."""
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.nginx)
     box.start_agents(settings=SETTINGS)
-    learn(box, vip)
-    with crowd(box, 90, vip=vip, interval_s=0.5, stall_s=12.0) as clients:
-        ready = clients.wait_ready()
-        assert ready.broken == 0
+    learn(box)
+    port = ["ip", "link", "set", names.host_port(DEAD)]
+    with crowd(box, 90, interval_s=0.5, stall_s=25.0) as clients:
+        assert clients.wait_ready().owners[str(DEAD)] > 0
         time.sleep(1)
-        box.kill_host(DEAD)
+        box.run_in(box.router_namespace(), [*port, "down"])
         box.set_next_hops([1, 2])
+        time.sleep(OUTAGE_S)
+        box.run_in(box.router_namespace(), [*port, "up"])
+        box.set_next_hops(box.host_ids)
         result = clients.finish()
-    assert result.reasons == {"refused": ready.owners[str(DEAD)]}, result
+    assert result.broken == 0, result

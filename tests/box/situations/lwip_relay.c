@@ -50,7 +50,9 @@ static void *receive_packets(void *unused)
 	while ((len = read(tun, bytes, MTU)) > 0) {
 		struct pbuf *packet = pbuf_alloc(PBUF_RAW, (u16_t)len, PBUF_RAM);
 
-		if (packet && (pbuf_take(packet, bytes, (u16_t)len) || tcpip_input(packet, &interface)))
+		if (!packet)
+			continue;
+		if (pbuf_take(packet, bytes, (u16_t)len) || tcpip_input(packet, &interface))
 			pbuf_free(packet);
 	}
 	return unused;

@@ -11,9 +11,14 @@ from typing import Any, Final
 from tests.box.situations.judge import LATER_S
 from tests.box.situations.measured import LIMIT_S
 from tests.box.situations.row import Row
-from tests.box.situations.situation import Situation
+from tests.box.situations.situation import MIX, Situation
 
 PAGE: Final = Path(__file__).resolve().parents[3] / "docs" / "measurements" / "reliability.md"
+MIX_TABLE: Final = "\n".join([
+    "| " + " | ".join(group.name for group in MIX) + " |",
+    "|--:" * len(MIX) + "|",
+    "| " + " | ".join(str(group.count) for group in MIX) + " |",
+])  # fmt: skip
 INTRODUCTION: Final = f"""\
 # Tested failures
 
@@ -21,8 +26,10 @@ INTRODUCTION: Final = f"""\
 ([the box](../../tests/box/README.md)): once without agents, and once with them. Then it writes this
 page. It ends with status 1 if a row is red.
 
-The goal: *pyxdp-gossip delays no client by more than {LATER_S:g} seconds, whether the client waits
-for an answer or for a reset.* The clients measure the times.
+The play without agents is the oracle. Both plays give each connection the same owner, and the
+clients measure what happens to it. Each situation has this mix of clients, and some have more:
+
+{MIX_TABLE}
 
 | column | meaning |
 |---|---|
@@ -34,19 +41,15 @@ is served. |
 | notified | The longest time until a client received anything: an answer, a reset, a FIN or a \
 refusal. |
 | *never* | Number of clients that waited for {LIMIT_S:g} s in vain. |
-| last column | *Red*: with agents, a client waited more than {LATER_S:g} s longer than without \
-them, a session was reset although its owner could be reached, or an answer was wrong. *Limit*: \
-the row misses the goal, and [limits.md](../limits.md) says why, and what to do. |
+| last column | *Red*: a connection survived only without agents; or it was reset although its \
+owner had the socket and was not unreachable for `silence_s`; or an answer was wrong; or a client \
+waited more than {LATER_S:g} s longer than without agents. *Limit*: clients waited longer, and \
+[limits.md](../limits.md#clients-that-wait) says why, and what to do. |
 
-For *red*, the waits of each group of clients are compared in order: the longest without agents with
-the longest with agents, the second with the second, and so on.
-
-`make chaos` draws failures at random, two at a time ([how to read its
-report](../../tests/README.md#random-failures)). Of 44 such runs (`SEED=900-943 SECONDS=30`), 39
-reached the goal, and none reset a session whose host lived. In the other five, clients waited for 6
-to 15 s: one outage followed another, and by then the clients retransmit only every few seconds. A
-client that only waits for an answer is never notified if its host had no agent when it connected,
-and then lost its power.
+The waits of each group of clients are compared in order: the longest without agents with the
+longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
+proxy are not compared. [`make chaos`](../../tests/README.md#random-failures) applies the same rules
+to random failures.
 """
 RED: Final = "**red**"
 ROW: Final = re.compile(r"\| \*\*(.+?)\*\*: ")
@@ -79,10 +82,12 @@ def page(
         for one in group
         if one.name in rows
     }
+    harmed = sum(row.harmed for row in rows.values())
     red = {name: "; ".join(row.reasons) for name, row in rows.items() if row.is_red}
     return "\n".join([
         INTRODUCTION,
-        f"{len(lines)} situations, {len(red)} red. {_machine_line(machine)}",
+        f"{len(lines)} situations, {len(red)} red. Connections that only agents broke: {harmed}.",
+        _machine_line(machine),
         *_reasons("Red", red),
         *(line for title, group in groups.items() for line in _table(title, group, lines)),
         *_reasons("Without a result in this run", failures),
@@ -110,7 +115,7 @@ def _table(title: str, group: Sequence[Situation], lines: Mapping[str, str]) -> 
 
 
 def _line(row: Row, situation: Situation) -> str:
-    mark = RED if row.is_red else "[limit](../limits.md)" if row.limits else ""
+    mark = RED if row.is_red else "[limit](../limits.md#clients-that-wait)" if row.limits else ""
     cells = [*row.without.cells(), *row.with_agents.cells(), mark]
     return f"| **{row.name}**: {situation.sentence} | " + " | ".join(cells) + " |"
 

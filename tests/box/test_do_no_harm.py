@@ -1,0 +1,31 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Connections that survive without agents survive with them: a selection of `make situations`.
+
+Waits are not compared here, because other tests run beside these.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.box.situations.catalogue import SITUATIONS
+from tests.box.situations.judge import harm
+from tests.box.situations.stage import play
+
+pytestmark = pytest.mark.usefixtures("no_box")
+
+
+def test_idle_clients_survive_an_outage_of_their_host() -> None:
+    situation = SITUATIONS["link down for 5 s, withdrawn"]
+    without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)
+    survivors = {one.group for one in without.outcomes if one.owner == 4 and one.has_survived}
+    assert survivors >= {"idle", "paused", "lwIP"}
+    assert harm(without, with_agents) == []
+
+
+def test_slow_and_quiet_clients_survive_forwarding_with_and_without_an_agent() -> None:
+    situation = SITUATIONS["slow clients, one agent stopped"]
+    without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)
+    assert {one.group for one in without.outcomes if one.broken} >= {"keep-alives", "slow uploads"}
+    assert harm(without, with_agents) == []
+    assert not [one.group for one in with_agents.outcomes if one.broken]
