@@ -27,6 +27,11 @@ GOSSIP_PORT = 7946
 TURN = MS  # an agent under load turns once a flush interval; what came meanwhile comes along
 BOUNDS_EACH = 16  # turns between two looks at an agent's memory
 VIOLATIONS_MAX = 20
+RING_EVENTS: tuple[Callable[[bytes], SocketEvents | Misses], ...] = (
+    SocketEvents,
+    Misses,
+    partial(Misses, are_repeated=True),
+)
 DATAGRAM_PRICE = 15_000
 PRICES: Mapping[type, int] = {
     ProbeWanted: 100_000,
@@ -112,7 +117,7 @@ class VirtualAgents:
             self.wake(host, max(timer, self.now + TURN // 4))
 
     def _read(self, host: Host, core: SimulatedCore) -> None:
-        for ring, event in ((host.ring, SocketEvents), (host.misses, Misses)):
+        for ring, event in zip((host.ring, host.misses, host.repeats), RING_EVENTS, strict=True):
             if ring:
                 core.handle_event(event(b"".join(row.pack() for row in ring)), self.now)
                 ring.clear()

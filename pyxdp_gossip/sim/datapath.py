@@ -6,12 +6,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from pyxdp_gossip._native import DOUBT, OVER
+from pyxdp_gossip._native import DOUBT, WAITS
 from pyxdp_gossip.gossip.records import EventKind, each_key
 from pyxdp_gossip.sim.host import HEARTBEAT_LIMIT, MS, Host, key_of
 from pyxdp_gossip.sim.network import HEARD_AGAIN, Network
 
 CLAIM_TAKES = 400 * MS  # CLAIM_TAKES_NS of csrc/bpf/lost.h
+PROBED = 2000 * MS  # PROBED_NS of csrc/bpf/repeats.h
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,10 +54,12 @@ class Datapath:
             assert owner is not None
             if not syn and host.knows(client):
                 return Outcome(host.id, "local")  # a claim is only for what sockops did not tell
+            if is_repeated:
+                self.tell(host, EventKind.REPEATED, client, 0)
             return self._forward(host, owner, client, syn=syn)
         if syn or host.knows(client):
             return Outcome(host.id, "local")
-        if (fate := host.fate(client)) and (found := self._lost(host, client, fate)):
+        if (fate := host.fate(client)) and (found := self._lost(host, client, fate, is_repeated)):
             return found
         if is_repeated and self._is_unserved(host, client):
             return Outcome(host.id, "over")
@@ -64,10 +67,15 @@ class Datapath:
         return self._flood(host, client, "flood")
 
     def _is_unserved(self, host: Host, client: int) -> bool:
-        """As csrc/bpf/lost.h: flooded before the tables were complete, or half a silence ago."""
+        """As in csrc/bpf/lost.h, the tables are complete, or no agent can query the hosts."""
         now = self.clock()
         asked_at = host.asked.setdefault(client, now)
-        return asked_at <= host.complete_as_of or now - asked_at >= self.silence * 45 // 100
+        is_alone = not self._agent_decides(host) and now - host.probed_at >= PROBED
+        is_overdue = now - asked_at >= self.silence * 45 // 100
+        return asked_at <= host.complete_as_of or (is_alone and is_overdue)
+
+    def _agent_decides(self, host: Host) -> bool:
+        return self.clock() - host.beat_at < HEARTBEAT_LIMIT + self.silence
 
     def forget(self, client: int) -> None:
         """Its next session has other sequence numbers: none is taken for the one before."""
@@ -79,20 +87,21 @@ class Datapath:
         lost = set(each_key(host.table.keys_of(owner, lost=True), 4))
         host.asked = {client: at for client, at in host.asked.items() if key_of(client) not in lost}
 
-    def _lost(self, host: Host, client: int, fate: int) -> Outcome | None:
+    def _lost(self, host: Host, client: int, fate: int, is_repeated: bool) -> Outcome | None:
         """As csrc/bpf/lost.h; None: the agent has to find out."""
         now = self.clock()
-        if fate == DOUBT or now - host.beat_at >= HEARTBEAT_LIMIT:
+        if (fate == DOUBT and not is_repeated) or not self._agent_decides(host):
             return None
         asked_at = host.asked.setdefault(client, now)
         is_cut_off = self._owner(host, client)[0] in host.closed
-        if host.beat_at - asked_at < CLAIM_TAKES or (fate != OVER and is_cut_off):
+        patience = self.silence // 2 if fate == DOUBT else CLAIM_TAKES
+        if host.beat_at - asked_at < patience or (fate == WAITS and is_cut_off):
             return self._flood(host, client, "flood")
         is_lost = now - self.network.opened_at < HEARD_AGAIN or any(
             other.knows(client) and not self.network.carries(host.id, other.id)
             for other in self._others(host)
         )
-        if fate != OVER or is_lost:
+        if fate == WAITS or is_lost:
             return Outcome(None, "waits", lost=is_lost)
         del host.asked[client]
         return Outcome(host.id, "over")

@@ -135,8 +135,10 @@ class Host:
     half_open: set[int] = field(default_factory=set)  # clients with a handshake under way here
     runs_since: int = 0  # when its agent was started, or went on
     beat_at: int = 0  # when its agent last told the XDP program that it lives
+    probed_at: int = 0  # when another host's agent last probed it
     ring: deque[EventRecord] = field(default_factory=deque)  # kernel events not read yet
     misses: deque[EventRecord] = field(default_factory=deque)
+    repeats: deque[EventRecord] = field(default_factory=deque)
     inbox: list[tuple[bytes, int]] = field(default_factory=list)
     turn_at: int | None = None
     timer_at: int = 0
@@ -214,6 +216,7 @@ class Host:
         self.runs_since = self.timer_at = now
         self.inbox.clear()
         self.misses.clear()
+        self.repeats.clear()
         self.ring = deque(record(EventKind.OPEN, client) for client in sorted(self.sockets))
 
     def kill_agent(self) -> None:
@@ -230,5 +233,6 @@ class Host:
         self.up = False
         self.sockets.clear()
         self.half_open.clear()
+        self.asked.clear()
         self.owners = OwnerStates()
         self._clear_table()

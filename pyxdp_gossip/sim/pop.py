@@ -28,6 +28,7 @@ from pyxdp_gossip.gossip.events import (
     SessionsLost,
     Synced,
     TablesComplete,
+    TryAgain,
     Unserved,
     WayChanged,
 )
@@ -36,7 +37,7 @@ from pyxdp_gossip.gossip.records import EventKind, EventRecord, unpack_records
 from pyxdp_gossip.session import KernelView
 from pyxdp_gossip.sim.agents import GOSSIP_PORT, TURN, VirtualAgents
 from pyxdp_gossip.sim.core import SimulatedCore
-from pyxdp_gossip.sim.datapath import Datapath
+from pyxdp_gossip.sim.datapath import Datapath, Outcome
 from pyxdp_gossip.sim.host import (
     WALL,
     Host,
@@ -55,6 +56,7 @@ REUSE_AFTER = 3 * MS  # a client's port, while OPEN and CLOSE are on their way
 RECORDED_MAX = 2000
 WATCHED = 0.25  # of the OPENs: how long they take to all tables
 AGAIN = 200 * MS  # a client's retransmission
+SLOW_SILENCES = 2  # A slow client retransmits for longer than any timeout of an agent.
 LATE = 3  # times as patient is an agent that was not run twice lately: LocalHealth
 PATH_SIZE = 1500
 SETTLE_STEP = 100 * MS
@@ -84,6 +86,7 @@ class Simulation(VirtualAgents):
         self.hosts: dict[int, Host] = {}
         self.live: dict[int, int] = {}  # client → the host with its socket
         self.free_at: dict[int, int] = {}  # client → when its port may be used
+        self.slow: dict[int, tuple[Host, bool]] = {}  # client → the arguments of `stall`
         self.recorded: list[bytes] = []
         self.convergence: list[int] = []
         self.reached: int | None = None  # by the last packet
@@ -95,10 +98,17 @@ class Simulation(VirtualAgents):
         self._reader = Reader()
         self._opened: Counter[int] = Counter()  # how many sessions each client had
         self._served: Counter[int] = Counter()  # how often it was served
+        self._strays: set[tuple[int, int, int]] = set()  # host, client and sequence number
+
+    def _arrive(self, client: int, host: Host, *, is_repeated: bool) -> Outcome:
+        outcome = self.datapath.arrive(host, client, syn=False, is_repeated=is_repeated)
+        if outcome.way in ("table", "flood", "waits"):
+            self._strays.add((host.id, client, number_of(self._opened[client])))
+        return outcome
 
     def _answers(self, client: int, host: Host) -> bool:
         """A client repeats its data, which arrives at a host; whether any host takes it."""
-        return self.datapath.arrive(host, client, syn=False, is_repeated=True).host is not None
+        return self._arrive(client, host, is_repeated=True).host is not None
 
     # ---- agents ----
 
@@ -156,6 +166,8 @@ class Simulation(VirtualAgents):
             self._question(host, event)
         elif isinstance(event, Unserved):
             self._tell_client(host, unpack_records(event.record)[0])
+        elif isinstance(event, TryAgain):
+            self._prompt(host, unpack_records(event.records))
         elif isinstance(event, Served):
             host.asked.pop(client_of(unpack_records(event.record)[0]), None)
         elif isinstance(event, SessionsLost) and event.fate == WAITS:
@@ -178,6 +190,15 @@ class Simulation(VirtualAgents):
         self.untold.end(client)
         self.free_at[client] = self.now + REUSE_AFTER
 
+    def _prompt(self, host: Host, events: Sequence[EventRecord]) -> None:
+        """An agent may prompt only the clients that its host would have reset without agents."""
+        for event in events:
+            client = client_of(event)
+            self.counts["prompted"] += 1
+            if (host.id, client, event.seq) not in self._strays:
+                self.violated(f"host {host.id} prompted client {client}, which sent it no stray")
+            self.at(self.now + MS, partial(self._retransmit, client))
+
     def follow(self, host: Host, event: MemberChanged) -> None:
         """As the agent does where there is no multicast."""
         if event.state is not MemberState.LEFT:
@@ -185,12 +206,15 @@ class Simulation(VirtualAgents):
         elif event.host not in (self.told_of or ()):
             host.peers.discard(event.host)
 
-    def _view(self, host: Host, client: int) -> KernelView:
-        """What its kernel says of a client's session; now and then it cannot be asked."""
+    def _view(self, host: Host, query: EventRecord) -> KernelView:
+        """A kernel's answer, if it gives one. Only a query of kind REPEATED checks the segment."""
+        client = client_of(query)
         if self.random.random() < IN_DOUBT:
             return KernelView.IN_DOUBT
         if client in host.sockets:
-            return KernelView.FULL
+            _, has_segment = self.slow.get(client, (host, True))
+            is_unfit = query.kind == EventKind.REPEATED and not has_segment
+            return KernelView.IN_DOUBT if is_unfit else KernelView.FULL
         return KernelView.HALF if client in host.half_open else KernelView.ABSENT
 
     def _probe(self, host: Host, wanted: ProbeWanted) -> None:
@@ -198,6 +222,8 @@ class Simulation(VirtualAgents):
         there = self.network.arrivals(host.id, wanted.host, self.now)
         if target is None or not target.up or not there:
             return
+        if target.accepts(host.id):
+            target.probed_at = self.now
         back = self.network.arrivals(wanted.host, host.id, there[0])
         for time in back:
             self.at(time, partial(self._probe_answered, host, wanted))
@@ -227,7 +253,7 @@ class Simulation(VirtualAgents):
         if target is None or not target.up or not there or not target.accepts(host.id):
             return
         (row,) = unpack_records(wanted.record)
-        answer = QuestionAnswered(wanted.nonce, self._view(target, client_of(row)))
+        answer = QuestionAnswered(wanted.nonce, self._view(target, row))
         for time in self.network.arrivals(wanted.host, host.id, there[0]):
             self.at(time, partial(self._question_answered, host, answer))
 
@@ -304,9 +330,10 @@ class Simulation(VirtualAgents):
         self.counts[kind.name.lower()] += 1
         if host.core is None or host.frozen:
             return
-        if kind is EventKind.MISS:  # it waits for the next turn
-            session, answers = self._opened[client], self._served[client]
-            host.misses.append(record(kind, client, session=session, answers=answers))
+        if kind in (EventKind.MISS, EventKind.REPEATED):  # it waits for the next turn
+            row = record(kind, client, session=self._opened[client], answers=self._served[client])
+            ring = host.misses if kind is EventKind.MISS else host.repeats
+            ring.append(row._replace(at=self.now))
             return
         if kind is EventKind.CLAIM:
             host.ring.append(record(kind, client))
@@ -379,10 +406,24 @@ class Simulation(VirtualAgents):
         host.sockets.clear()
         host.half_open.clear()
 
-    def packet(self, client: int, host: Host) -> None:
+    def stall(self, client: int, host: Host, *, has_segment: bool) -> None:
+        """A live client sends data to a host, and retransmits it for longer than the silence.
+        Its owner has the socket, and has received the data only if `has_segment` is set."""
+        self.slow[client] = host, has_segment
+        self.packet(client, host)
+        end = self.now + SLOW_SILENCES * self.timing.silence_ms * MS
+        for time in range(self.now + AGAIN, end, self.random.randint(AGAIN, 4 * AGAIN)):
+            self.at(time, partial(self._retransmit, client))
+        self.at(end, lambda: self.slow.__delitem__(client))
+
+    def _retransmit(self, client: int) -> None:
+        if client in self.slow and client in self.live and (host := self.slow[client][0]).up:
+            self.packet(client, host, is_repeated=True)
+
+    def packet(self, client: int, host: Host, *, is_repeated: bool = False) -> None:
         """A packet of a session, live or not, arrives at a host; the promise is checked."""
         owner = self.live.get(client)
-        outcome = self.datapath.arrive(host, client, syn=False)
+        outcome = self._arrive(client, host, is_repeated=is_repeated)
         self.reached = outcome.host
         self.counts[f"packets_{outcome.way}"] += 1
         self.counts["packets_refused"] += outcome.refused
@@ -400,7 +441,7 @@ class Simulation(VirtualAgents):
             )
         elif outcome.host is None and not outcome.lost:
             self.violated(f"client {client} of host {owner} was not found from host {host.id}")
-        else:
+        elif not is_repeated:
             self._served[client] += outcome.host == owner
 
     # ---- what must hold ----

@@ -23,6 +23,7 @@ TICK_MS = 5
 FAULTS_MAX = 5
 TOLD_OF = 5  # hosts, more than nearly any run loses of them at once
 HANDSHAKES_SEEN = 0.3  # their last packet may come to another host; the others end at once
+SLOW = 0.1  # This share of the other sessions has a slow link or proxy.
 SILENCE_MS = 2000  # longer than any host is cut off by one fault
 HEARTBEATS_MS = (100, 200, 300)
 CALM_MS = (100, 100, 50)  # where it is less than 100, each session is told at once
@@ -85,6 +86,8 @@ class Clients:
     def _act(self, client: int, up: list[Host]) -> None:
         pop, random = self._pop, self._random
         host = random.choice(up)
+        if client in pop.slow:
+            return
         if client not in pop.live:
             if random.random() < 0.1:
                 pop.packet(client, host)  # of a session that ended
@@ -110,6 +113,8 @@ class Clients:
             pop.open(client, host)
             if client in pop.live:
                 pop.watch_open(client)
+                if random.random() < SLOW:
+                    pop.stall(client, random.choice(takers), has_segment=random.random() < 0.5)
 
 
 def simulate(

@@ -1,0 +1,154 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Slow clients keep their connections, and the simulator reports an agent that harms a client."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyxdp_gossip.gossip import doubts
+from pyxdp_gossip.gossip.doubt import State
+from pyxdp_gossip.gossip.doubts import Doubts, Finding
+from pyxdp_gossip.gossip.events import TryAgain
+from pyxdp_gossip.gossip.records import EventKind
+from pyxdp_gossip.sim import datapath
+from pyxdp_gossip.sim.host import record
+from pyxdp_gossip.sim.network import MS
+from pyxdp_gossip.sim.pop import Simulation
+from pyxdp_gossip.sim.run import simulate
+from tests.sim.test_simulator import KNOWN, pop_of
+
+CLIENT = 1
+
+
+def pop_with_session() -> Simulation:
+    """Host 1 has the client's socket, and all three tables show it."""
+    pop = pop_of(3)
+    pop.open(CLIENT, pop.hosts[1])
+    pop.run_until(pop.now + KNOWN)
+    return pop
+
+
+def stall(pop: Simulation, *, has_segment: bool) -> None:
+    """The client retransmits to host 2 for as long as a slow client does."""
+    pop.stall(CLIENT, pop.hosts[2], has_segment=has_segment)
+    while pop.slow:
+        pop.run_until(pop.now + 100 * MS)
+
+
+def prompt(pop: Simulation, number: int, session: int = 1) -> None:
+    host = pop.hosts[number]
+    assert host.core is not None
+    event = TryAgain(record(EventKind.REPEATED, CLIENT, session=session).pack())
+    pop.on_event(host, host.core, event)
+
+
+# ---- slow clients ----
+
+
+@pytest.mark.parametrize("has_segment", [False, True])
+def test_a_slow_client_is_not_reset(has_segment: bool) -> None:
+    pop = pop_with_session()
+    stall(pop, has_segment=has_segment)
+    assert pop.violations == []
+    assert pop.counts["asked"] > 0
+    assert (pop.counts["prompted"] > 0) is not has_segment
+
+
+def test_a_slow_client_retransmits_when_it_is_prompted() -> None:
+    pop = pop_with_session()
+    pop.stall(CLIENT, pop.hosts[2], has_segment=False)
+    prompt(pop, 2)
+    pop.run_until(pop.now + 10 * MS)
+    assert pop.counts["repeated"] == 1
+
+
+@pytest.mark.parametrize(("has_segment", "finding"), [(False, Finding.OPEN), (True, Finding.HELD)])
+def test_a_reset_of_a_slow_client_is_found_by_some_seed(
+    has_segment: bool, finding: Finding, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The agent gives up on a client that still retransmits after the silence."""
+
+    def give_up(self, doubt, inquiry, now):
+        if now - doubt.since < self._silence:
+            self._ask_again(doubt, now)
+        else:
+            self._end(doubt)
+
+    monkeypatch.setitem(doubts._STEPS, (State.REPEATED, finding), give_up)
+    pop = pop_with_session()
+    stall(pop, has_segment=has_segment)
+    assert "client 1 of host 1 was reset by host 2" in pop.violations[0]
+    results = (simulate(6, seed, seconds=6.0, calm=True) for seed in range(5))
+    assert any("was reset by host" in line for result in results for line in result.violations)
+
+
+# ---- retransmissions of a session that no table has ----
+
+
+def pop_with_unknown_session() -> Simulation:
+    """Host 1 has the client's socket, but no agent that could announce it."""
+    pop = pop_of(3)
+    pop.hosts[1].kill_agent()
+    pop.open(CLIENT, pop.hosts[1])
+    return pop
+
+
+@pytest.mark.parametrize("has_agent", [False, True])
+def test_incomplete_tables_keep_retransmissions_from_the_stack(has_agent: bool) -> None:
+    """Without an agent of its own, host 2 is probed by the agent of host 3."""
+    pop = pop_with_unknown_session()
+    if not has_agent:
+        pop.hosts[2].kill_agent()
+    stall(pop, has_segment=False)
+    assert pop.violations == []
+    assert pop.counts["packets_flood"] > (0 if has_agent else 5)
+
+
+def test_a_timeout_for_unknown_sessions_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The XDP program of host 2 disregards the probes of the agent that looks after it."""
+    monkeypatch.setattr(datapath, "PROBED", 0)
+    pop = pop_with_unknown_session()
+    pop.hosts[2].kill_agent()
+    stall(pop, has_segment=False)
+    assert "client 1 of host 1 was answered by host 2 (over)" in pop.violations[0]
+
+
+def test_without_any_agent_the_stack_gets_the_retransmission_of_an_unknown_session() -> None:
+    pop = pop_of(3)
+    for host in pop.hosts.values():
+        host.kill_agent()
+    pop.packet(CLIENT, pop.hosts[2])
+    assert CLIENT in pop.untold
+    pop.run_until(pop.now + 2 * pop.timing.silence_ms * MS)
+    assert CLIENT not in pop.untold
+
+
+# ---- prompts ----
+
+
+@pytest.mark.parametrize(
+    ("arrives_at", "prompter", "session", "is_allowed"),
+    [(2, 2, 1, True), (None, 2, 1, False), (3, 2, 1, False), (1, 1, 1, False), (2, 2, 2, False)],
+    ids=["forwarded", "idle", "forwarded by another host", "local", "another session"],
+)
+def test_a_prompt_is_a_violation_unless_the_host_had_a_stray_of_the_session(
+    arrives_at: int | None, prompter: int, session: int, is_allowed: bool
+) -> None:
+    pop = pop_with_session()
+    if arrives_at is not None:
+        pop.packet(CLIENT, pop.hosts[arrives_at])
+    prompt(pop, prompter, session)
+    violation = f"{pop.now / MS:.3f} ms: host {prompter} prompted client 1, which sent it no stray"
+    assert pop.violations == ([] if is_allowed else [violation])
+
+
+def test_an_agent_that_prompts_an_idle_client_is_a_violation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The agent prompts the clients of a host when it loses that host."""
+    pop = pop_with_session()
+    idle = TryAgain(record(EventKind.MISS, CLIENT, session=1).pack(), are_many=True)
+    monkeypatch.setattr(Doubts, "leave_lost", lambda self: self._emit(idle))
+    pop.hosts[1].crash()
+    pop.run_until(pop.now + 3 * pop.timing.death_ms * MS)
+    assert "prompted client 1, which sent it no stray" in pop.violations[0]
