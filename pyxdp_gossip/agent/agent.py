@@ -544,12 +544,16 @@ class Agent:
         self._tell(event)
 
     def _on_member(self, event: MemberChanged, _now: int) -> None:
+        if event.state.active and self._members.states.get(event.host) is MemberState.DEAD:
+            self._waiting.back(event.host)
         self._members.change(event)
         self.history.member_changed(event)
 
     def _on_way(self, event: WayChanged, now: int) -> None:
         self._members.way_changed(event)
         self.oversight.way_changed(event)
+        if event.closed is None:
+            self._waiting.back(event.host)
 
     def _on_unserved(self, event: Unserved, now: int) -> None:
         if self._services[slot_in(event.record)].protocol == "udp":

@@ -29,8 +29,8 @@ class Due:
     """Clients to be reminded, as struct xg_event records of their first packets.
 
     Attributes:
-        to_answer: any packet of theirs leads to a reset.
-        to_repeat: only repeated data does, because a host may still serve them.
+        to_answer: they get a tickle.
+        to_repeat: they are prompted to retransmit their data.
     """
 
     to_answer: bytes
@@ -60,6 +60,7 @@ class Reminders:
         self._kept = silence + KEPT
         self._fates: dict[int, tuple[int, int]] = {}  # and when each was decided
         self._batches: list[_Batch] = []  # the oldest first
+        self._to_answer: list[bytes] = []
         self._to_repeat: list[bytes] = []
 
     def lost(self, host: int, fate: int, now: int) -> None:
@@ -79,6 +80,12 @@ class Reminders:
         for host, found in by_host.items():
             self._batches.append(_Batch(host, b"".join(found), now, now + PAUSES[0]))
 
+    def back(self, host: int) -> None:
+        """A lost host is reachable again. Its held clients have backed off, so they are due now."""
+        held = [batch.records for batch in self._batches if batch.host == host]
+        self._to_answer += held
+        self._to_repeat += held
+
     def add_unowned(self, records: bytes) -> None:
         """Take in records of sessions that no table has, and whose clients are due now."""
         self._to_repeat.append(records)
@@ -91,7 +98,7 @@ class Reminders:
         """
         if not (self._batches or self._to_repeat):
             return None
-        to_answer: list[bytes] = []
+        to_answer, self._to_answer = self._to_answer, []
         to_repeat, self._to_repeat = self._to_repeat, []
         left: list[_Batch] = []
         for batch in reversed(self._batches):

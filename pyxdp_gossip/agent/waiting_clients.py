@@ -76,6 +76,10 @@ class WaitingClients:
         else:
             self._idle_due_at.pop(event.host, None)
 
+    def back(self, host: int) -> None:
+        """A host that was dead or cut off is reachable again."""
+        self._reminders.back(host)
+
     def arrived_here(self, records: bytes, now: int) -> None:
         """Take in struct xg_event records of kind WAITS."""
         self._reminders.add(records, now)

@@ -19,7 +19,8 @@ SEQ_BIT, ACK_BIT = 40, 41
 WORDS_PER_LINE: Final = 8
 
 RECENT_TICKS: Final = 60 * NS_PER_S >> TICK_SHIFT
-"""A client may wait this long for the response to a forwarded request."""
+"""A client may wait this long for the response to a forwarded request. The ticks wrap
+after 18 minutes, so a client that was forwarded long ago may count as recent."""
 
 
 def recently_forwarded(

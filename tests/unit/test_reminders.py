@@ -75,3 +75,10 @@ def test_clients_that_no_table_has_are_due_at_once() -> None:
     reminders.add_unowned(waits(1))
     reminders.add_unowned(waits(2))
     assert due(reminders, 0, 9000) == {0: Due(b"", waits(1) + waits(2))}
+
+
+def test_held_clients_are_prompted_once_as_soon_as_their_host_is_back() -> None:
+    reminders = Reminders(SILENCE_NS)
+    reminders.add(waits(1, 3) + waits(2, 4), 0)
+    reminders.back(3)
+    assert due(reminders, 0, 9000) == {0: Due(waits(1, 3), waits(1, 3))}

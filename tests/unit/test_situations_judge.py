@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.box.situations.judge import delays, harm
@@ -81,6 +83,7 @@ STARVED = Outcome("idle", owner=1, gave_up=1)  # on a slow link, where waits are
         pytest.param([KEPT], [RESET], True, id="reset only with agents"),
         pytest.param([KEPT], [HUNG], True, id="hangs only with agents"),
         pytest.param([KEPT], [STARVED], False, id="its slow link starves it"),
+        pytest.param([KEPT], [replace(RESET, has_slow_link=True)], False, id="it sends by chance"),
         pytest.param([RESET], [RESET], False, id="reset in both"),
         pytest.param([HUNG], [RESET], False, id="it had not survived"),
         pytest.param([KEPT, RESET], [RESET, KEPT], True, id="saving another does not make up"),

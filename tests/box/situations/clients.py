@@ -74,7 +74,7 @@ class Client(threading.Thread):
         self._finish = finish
         self._socket: Any = None
         self._owner: int | None = None
-        self.outcome = Outcome(group.name)
+        self.outcome = Outcome(group.name, has_slow_link=group.has_slow_link)
         self._clock = Clock(self.outcome) if group.is_timed else PatientClock(self.outcome, finish)
         self.ready = threading.Event()
 

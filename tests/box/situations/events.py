@@ -76,10 +76,15 @@ def next_hops_by_family(hosts4: Iterable[int], hosts6: Iterable[int]) -> Action:
     return act
 
 
-def all_withdrawn(stage: Stage) -> None:
-    """The router has no route to the VIPs, and says so to the clients."""
-    lines = f"route replace unreachable {names.VIP4}\nroute replace unreachable {names.VIP6}\n"
-    stage.box.run_in(stage.box.router_namespace(), ["ip", "-batch", "-"], lines)
+def all_withdrawn(kind: Literal["unreachable", "blackhole"]) -> Action:
+    """The router has no next hop for the VIPs. With "unreachable" it sends ICMP errors, and its
+    rate limit decides which clients get one."""
+
+    def act(stage: Stage) -> None:
+        lines = "".join(f"route replace {kind} {vip}\n" for vip in (names.VIP4, names.VIP6))
+        stage.box.run_in(stage.box.router_namespace(), ["ip", "-batch", "-"], lines)
+
+    return act
 
 
 def announced_when_ready(*hosts: int) -> Action:

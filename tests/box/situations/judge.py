@@ -46,8 +46,14 @@ def delays(without: Play, played: Play) -> dict[str, str]:
 
 
 def broken_only_with_agents(without: Play, played: Play) -> Iterator[str]:
-    """The group of each connection that survived without agents, and broke or hung with them."""
+    """The group of each connection that survived without agents, and broke or hung with them.
+
+    On the slow link chance decides when a client sends, and so whether it does while its host is
+    away. Such a connection is compared only if its host is not excused.
+    """
     for before, after in _pairs(without, played):
+        if after.has_slow_link and after.owner in played.gone:
+            continue
         if before.has_survived and (after.broken or after.served_s >= LIMIT_S):
             yield after.group
 

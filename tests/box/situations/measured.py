@@ -29,6 +29,7 @@ class Outcome:
         answers: how often it was served.
         owner: the host of its first connection, if it keeps its connections.
         gave_up: how often it stopped waiting for an answer.
+        has_slow_link: as in its `Clients`.
     """
 
     group: str
@@ -40,6 +41,7 @@ class Outcome:
     answers: int = 0
     owner: int | None = None
     gave_up: int = 0
+    has_slow_link: bool = False
 
     @property
     def has_survived(self) -> bool:

@@ -23,7 +23,7 @@ from tests.box.situations.agent_events import (
 )
 from tests.box.situations.events import link_is, next_hops, power_fails
 from tests.box.situations.network_events import answers_arrive, answers_lost, clients_far_away
-from tests.box.situations.situation import VANISHING, Event, Situation
+from tests.box.situations.situation import MIX, PAUSED, VANISHING, Event, Situation
 
 WITHDRAWN: Final = Event(2, next_hops(1, 2, 3))
 AROUND: Final = Event(2, next_hops(4, 1, 2, 3))
@@ -55,6 +55,7 @@ SITUATIONS: Final = (
         "agent frozen",
         "The agent of a host stands still (SIGSTOP), then all packets arrive at this host.",
         (Event(1, agents_told(SIGSTOP, 4)), ONE_LEFT),
+        may_wait=(PAUSED,),
     ),
     Situation(
         "agent out of memory",
@@ -130,6 +131,7 @@ SITUATIONS: Final = (
         "All agents stand still (SIGSTOP), as on hosts without a processor to spare; next hops "
         "change.",
         (Event(1, agents_told(SIGSTOP, 1, 2, 3, 4)), WITHDRAWN),
+        may_wait=(PAUSED,),
     ),
     Situation(
         "agent crashes again and again",
@@ -156,6 +158,7 @@ SITUATIONS: Final = (
         "host killed, and one agent was dead already",
         "The agent of a host is killed and does not come back; then another host loses its power.",
         (Event(1, agents_killed(1)), Event(3, power_fails(4)), Event(3.3, next_hops(1, 2, 3))),
+        may_wait=(PAUSED,),
     ),
     Situation(
         "host killed, and all agents were dead already",
@@ -165,6 +168,7 @@ SITUATIONS: Final = (
             Event(3, power_fails(4)),
             Event(3.3, next_hops(1, 2, 3)),
         ),
+        may_wait=MIX,
     ),
     Situation(
         "host killed, and all agents were frozen",
@@ -174,6 +178,7 @@ SITUATIONS: Final = (
             Event(3, power_fails(4)),
             Event(3.3, next_hops(1, 2, 3)),
         ),
+        may_wait=MIX,
     ),
     Situation(
         "service missing in one configuration",
@@ -234,6 +239,7 @@ SITUATIONS: Final = (
         "The same with an agent that stands still (SIGSTOP).",
         (Event(1, agents_told(SIGSTOP, 1)), *ANSWERS_LOST),
         before=(clients_far_away,),
+        may_wait=(PAUSED,),
     ),
     Situation(
         "agent killed, another host killed, and clients come back",
@@ -241,5 +247,6 @@ SITUATIONS: Final = (
         "first one from the same ports.",
         (Event(1, agents_killed(1)), Event(3, power_fails(4)), Event(3.3, next_hops(1))),
         clients=(VANISHING,),
+        may_wait=(PAUSED,),
     ),
 )

@@ -153,7 +153,7 @@ SITUATIONS: Final = (
         "Both hosts lose their power, boot, and are announced once they are ready.",
         (
             Event(1, power_fails(1, 2)),
-            Event(1, all_withdrawn),
+            Event(1, all_withdrawn("unreachable")),
             Event(3, power_returns(1, 2)),
             Event(3, announced_when_ready(1, 2)),
         ),

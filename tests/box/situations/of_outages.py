@@ -21,7 +21,9 @@ from tests.box.situations.situation import Action, Event, Situation
 DURATIONS_S: Final = (0.5, 2, 5, 20)
 BEGIN_S: Final = 1.0
 DETECTION_S: Final = 0.3  # by the router, as with BFD
-PORTS_APART_S: Final = 2.6
+PORTS_APART_S: Final = {0.5: 2.5, 2: 3, 5: 3, 20: 3}
+"""By the duration. No port returns when the clients retransmit, after 6 to 7.5 s or 13 to 14.5 s,
+or chance would decide which play has the longer waits."""
 SWITCH_HOSTS: Final = (1, 2, 3)
 
 
@@ -53,15 +55,16 @@ def _of_one_host(
 
 
 def _of_the_switch(seconds: float, is_withdrawn: bool) -> Situation:
-    events = [Event(BEGIN_S + DETECTION_S, all_withdrawn)] if is_withdrawn else []
+    apart_s = PORTS_APART_S[seconds]
+    events = [Event(BEGIN_S + DETECTION_S, all_withdrawn("blackhole"))] if is_withdrawn else []
     for earlier, host in enumerate(SWITCH_HOSTS):
-        away_s = seconds + earlier * PORTS_APART_S
+        away_s = seconds + earlier * apart_s
         events += _excuse(host, away_s)
         events.append(Event(BEGIN_S, port_forwards(host, False)))
         events.append(Event(BEGIN_S + away_s, port_forwards(host, True)))
         if is_withdrawn:
             events.append(Event(BEGIN_S + away_s, next_hops(*SWITCH_HOSTS[:host])))
-    sentence = f"The switch restarts, and then its three ports return {PORTS_APART_S} s apart"
+    sentence = f"The switch restarts, and then its three ports return {apart_s} s apart"
     name = f"switch down for {seconds:g} s"
     return _situation(name, sentence, events, is_withdrawn, hosts=len(SWITCH_HOSTS))
 

@@ -21,7 +21,14 @@ from tests.box.situations.events import (
     proxy_signalled,
 )
 from tests.box.situations.many import route_scripts
-from tests.box.situations.situation import UNTIL_THE_END_S, Action, Clients, Event, Situation
+from tests.box.situations.situation import (
+    PAUSED,
+    UNTIL_THE_END_S,
+    Action,
+    Clients,
+    Event,
+    Situation,
+)
 from tests.box.situations.stage import Stage
 from tests.waiting import wait_for
 
@@ -203,6 +210,7 @@ SITUATIONS: Final = (
         Event(1, agents_killed(1)),
         Event(5, power_fails(4)),
         Event(5.3, WITHDRAWN),
+        may_wait=(PAUSED,),
     ),
     of_size(
         "host killed; its clients arrive where no agent runs",
@@ -210,6 +218,7 @@ SITUATIONS: Final = (
         Event(1, agents_killed(3)),
         Event(5, power_fails(4)),
         Event(5.3, WITHDRAWN),
+        may_wait=(PAUSED,),
     ),
     of_size(
         "two of four hosts killed",
@@ -254,7 +263,7 @@ SITUATIONS: Final = (
         "All hosts lose their power, and are announced again after 6.5 s. Clients ask every 45 to "
         "90 s.",
         Event(36, power_fails(*HOSTS)),  # by then they begin to ask
-        Event(36, all_withdrawn),
+        Event(36, all_withdrawn("unreachable")),
         Event(37, power_returns(*HOSTS)),
         Event(37, links_have_queues),  # the links are new, too
         Event(37, agents_started(*HOSTS)),  # four on one machine need longer than one elsewhere

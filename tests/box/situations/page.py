@@ -48,8 +48,9 @@ waited more than {LATER_S:g} s longer than without agents. *Limit*: clients wait
 
 The waits of each group of clients are compared in order: the longest without agents with the
 longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
-proxy are not compared. [`make chaos`](../../tests/README.md#random-failures) applies the same rules
-to random failures.
+proxy are not compared. Nor is the survival of a client on the slow link whose host is away for
+`silence_s` or longer: chance decides whether it sends meanwhile.
+[`make chaos`](../../tests/README.md#random-failures) applies the same rules to random failures.
 """
 RED: Final = "**red**"
 ROW: Final = re.compile(r"\| \*\*(.+?)\*\*: ")
