@@ -64,7 +64,6 @@ class Paths:
         self._roster = roster
         self._paths: dict[int, Path] = {}
         self._next_at = now
-        self._interval = INTERVAL
 
     def listen_again(self, now: int) -> None:
         """This agent was not run: what came meanwhile is not known."""
@@ -87,7 +86,7 @@ class Paths:
         if now < self._next_at:
             return
         partners = [one for one in self._roster if one.talks and one.knows_paths]
-        self._interval = interval = max(INTERVAL, INTERVAL_A_HOST * len(partners))
+        interval = max(INTERVAL, INTERVAL_A_HOST * len(partners))
         self._next_at = self._clock.beat_in(interval, now)
         for host in self._paths.keys() - {one.host for one in partners}:
             self._forget(host)
@@ -136,8 +135,7 @@ class Paths:
         before, path.limit = path.limit, limit
         path.tries_sizes = limit is not None
         if limit == 0 and not member.is_deaf:
-            # The member reports a loss after MISSED intervals, and this is its second report.
-            member.deaf_at = path.told_at - MISSED * self._interval
+            member.deaf_at = path.told_at
         self._roster.set_way(member, is_deaf=limit == 0)
         if limit != before and (limit is None or limit >= USEFUL_MIN):
             self._emit(PathLimited(member.host, limit))

@@ -32,9 +32,13 @@ class QuicClient:
     Args:
         vip: of the service, IPv4 or IPv6.
         client: whose namespace it is in.
+        next_port: gives the port of each new socket; 0: the kernel chooses.
     """
 
-    def __init__(self, box: Box, vip: str, port: int, client: int = 1) -> None:
+    def __init__(
+        self, box: Box, vip: str, port: int, client: int = 1, next_port: Callable[[], int] = int
+    ) -> None:
+        self._next_port = next_port
         self._space = box.client_namespace(client)
         self._peer = (vip, port)
         self._received = bytearray()
@@ -50,6 +54,7 @@ class QuicClient:
         with inside(self._space):
             family = socket.AF_INET6 if ":" in self._peer[0] else socket.AF_INET
             made = socket.socket(family, socket.SOCK_DGRAM)
+        made.bind(("", self._next_port()))
         made.connect(self._peer)
         return made
 

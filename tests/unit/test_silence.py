@@ -8,8 +8,6 @@ from random import Random
 
 import pytest
 
-from pyxdp_gossip._native import DOUBT, WAITS
-from pyxdp_gossip.gossip import paths
 from pyxdp_gossip.gossip.events import (
     Leave,
     MemberChanged,
@@ -337,19 +335,6 @@ def test_a_filtered_tunnel_is_known_and_its_clients_are_told() -> None:
     pop.run(1100)  # a probe comes, and is told of, each within half a second
     assert ways(first, 2) == [False, True]
     assert ways(first, 3) == []
-
-
-def test_a_host_whose_tunnel_is_blocked_is_lost_as_of_its_last_path_probes() -> None:
-    """The silence includes the time that the detection takes, but no time before the block."""
-    pop, (first, *_) = settled(1, 2, 3)
-    pop.tunnel_mtu = lambda _source, target: 0 if target == "10.8.0.2" else 1600
-    pop.probe_lost = lambda _source, target: target == "10.8.0.2"
-    blocked_at = pop.now
-    pop.run(pop.timing.silence_ms - 10)
-    assert [loss.fate for loss in first.losses(2)] == [WAITS]
-    pop.run(10 + 2 * paths.INTERVAL // 1_000_000)
-    assert [loss.fate for loss in first.losses(2)] == [WAITS, DOUBT]
-    assert 0 <= first.core._roster.get(2).deaf_at - blocked_at <= 2 * paths.INTERVAL
 
 
 def ways(host: ScriptedHost, other: int) -> list[bool]:

@@ -38,7 +38,9 @@ def test_the_page_has_each_row_and_says_why_one_is_red() -> None:
     lines = text.splitlines()
     row_of = {name: next(line for line in lines if f"**{name}**:" in line) for name in rows}
     assert row_of[good].endswith("| 0 | 0.2 s | 0.2 s | 0 | 0.3 s | 0.3 s |  |")
-    assert row_of[red].endswith("| 0 | 0.2 s | 0.2 s | 0 | 1 never | 1 never | **red** |")
+    assert row_of[red].endswith(
+        "| 0 | 0.2 s | 0.2 s | 0 | 0.1 s, 1 never | 0.1 s, 1 never | **red** |"
+    )
     assert f"* {red}: {rows[red].reasons[0]}" in lines
     assert f"* {failed}: no nginx" in lines
     again = {red: Row.of(SITUATIONS[red], play_of(0.2, 0.1), play_of(0.3, 0.1))}

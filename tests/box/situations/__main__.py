@@ -23,7 +23,7 @@ from tests.box.situations.situation import Situation
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 PLAY_TIMEOUT_S: Final = 600
-LINE: Final = "{:<60} {:>7} {:>8} {:>8}   {:>7} {:>8} {:>8}  {}"
+LINE: Final = "{:<60} {:>7} {:>16} {:>16}   {:>7} {:>16} {:>16}  {}"
 
 
 class PlayError(Exception):

@@ -117,8 +117,7 @@ class Client(threading.Thread):
     def _open(self) -> Any:
         """The next connection; a port of the client's own that is still in use is left out."""
         while True:
-            port = self._ports[self._opened % len(self._ports)]
-            self._opened += 1
+            port = self._next_port()
             self._owner = None
             if self._group.is_lwip:
                 self._socket = LwipSocket(self._number, port)
@@ -133,6 +132,10 @@ class Client(threading.Thread):
                 opened.close()
             else:
                 return opened
+
+    def _next_port(self) -> int:
+        self._opened += 1
+        return self._ports[(self._opened - 1) % len(self._ports)]
 
     def _new_socket(self) -> socket.socket:
         group = self._group

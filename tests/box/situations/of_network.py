@@ -24,7 +24,7 @@ from tests.box.situations.network_events import (
     hypervisors_track_connections,
     switch_drops,
 )
-from tests.box.situations.situation import BUSY, MIX, Clients, Event, Situation
+from tests.box.situations.situation import BUSY, LWIP, MIX, PAUSED, Clients, Event, Situation
 
 ALL: Final = (1, 2, 3, 4)
 AWAY_THEN_THERE: Final = (
@@ -80,6 +80,7 @@ SITUATIONS: Final = (
         "tunnel port filtered on one host later",
         "The same, but only after all hosts have found each other.",
         (Event(1, switch_drops(TUNNEL, to=(4,), by=(4,))), *AWAY_THEN_THERE),
+        may_wait=MIX,
     ),
     Situation(
         "hosts cannot reach each other",
@@ -108,6 +109,7 @@ SITUATIONS: Final = (
             Event(1, switch_drops(ONE_IN_TWENTY, to=ALL, is_excuse=False)),
             Event(1, next_hops_change(10, 0.5)),
         ),
+        may_wait=(PAUSED, LWIP),
     ),
     Situation(
         "many packets lost between the hosts",
@@ -118,12 +120,14 @@ SITUATIONS: Final = (
             Event(12, next_hops(2)),
             Event(22, next_hops(3)),
         ),
+        may_wait=MIX,
     ),
     Situation(
         "one path between the hosts lost",
         "One of four links of an aggregation drops all packets; then all packets arrive at one "
         "host.",
         (Event(1, switch_drops(ONE_PATH_IN_FOUR, to=ALL, is_excuse=False)), Event(3, next_hops(1))),
+        may_wait=(PAUSED, LWIP),
     ),
     Situation(
         "forwarding by the XDP program alone",

@@ -40,7 +40,8 @@ download. If its connection broke, the client opens another one, and the wait go
 is served. |
 | notified | The longest time until a client received anything: an answer, a reset, a FIN or a \
 refusal. |
-| *never* | Number of clients that waited for {LIMIT_S:g} s in vain. |
+| *never* | Number of clients that waited for {LIMIT_S:g} s in vain. The downloads of a dead \
+host do so in both plays, because they send nothing. |
 | last column | *Red*: a connection survived only without agents; or it was reset although its \
 owner had the socket and was not unreachable for `silence_s`; or an answer was wrong; or a client \
 waited more than {LATER_S:g} s longer than without agents. *Limit*: clients waited longer, and \

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from typing import Any, Self
 
@@ -13,7 +14,7 @@ from tests.box.situations.situation import Situation
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """One play in figures: connections that broke, and the longest wait of any client."""
+    """One play in figures: connections that broke, and the longest wait that had an end."""
 
     clients: int
     never_served: int
@@ -33,8 +34,8 @@ class Column:
             never_served=sum(outcome.served_s >= LIMIT_S for outcome in outcomes),
             never_told=sum(outcome.told_s >= LIMIT_S for outcome in outcomes),
             broken=sum(outcome.broken for outcome in outcomes),
-            served_s=round(max(outcome.served_s for outcome in outcomes), 2),
-            told_s=round(max(outcome.told_s for outcome in outcomes), 2),
+            served_s=_longest(outcome.served_s for outcome in outcomes),
+            told_s=_longest(outcome.told_s for outcome in outcomes),
             resets_of_live_owners=len(list(judge.resets_of_live_owners(play))),
             misdelivered=play.misdelivered,
             seconds=round(play.seconds, 1),
@@ -91,6 +92,10 @@ class Row:
         return {"is_red": self.is_red, "is_limit": bool(self.limits), **asdict(self)}
 
 
+def _longest(waits_s: Iterable[float]) -> float:
+    return round(max((wait for wait in waits_s if wait < LIMIT_S), default=0), 2)
+
+
 def in_words(seconds: float, without_end: int) -> str:
-    """The longest wait, or how many clients waited to the limit."""
-    return f"{without_end} never" if without_end else f"{seconds:.1f} s"
+    """The longest wait, and how many clients waited to the limit."""
+    return f"{seconds:.1f} s, {without_end:,} never" if without_end else f"{seconds:.1f} s"

@@ -81,11 +81,11 @@ SLOW_PROXY_PORT: Final = 81
 UNTIL_THE_END_S: Final = 3600.0
 
 BUSY: Final = Clients("busy", "asks", 40)
-DOWNLOADS: Final = Clients("downloads", "downloads", 8)
+DOWNLOADS: Final = Clients("downloads", "downloads", 8, pause_s=0)
 IDLE: Final = Clients("idle", "asks", 16, pause_s=UNTIL_THE_END_S)
 KEEP_ALIVES: Final = Clients("keep-alives", "asks", 12, pause_s=UNTIL_THE_END_S, keepalive_s=1)
 PAUSED: Final = Clients("paused", "pauses", 8)
-SLOW_DOWNLOADS: Final = Clients("slow downloads", "downloads", 6, has_slow_link=True)
+SLOW_DOWNLOADS: Final = Clients("slow downloads", "downloads", 6, 0, has_slow_link=True)
 SLOW_UPLOADS: Final = Clients("slow uploads", "asks", 6, 0, padding=7000, has_slow_link=True)
 TO_SLOW_PROXY: Final = Clients("uploads to a slow proxy", "uploads", 8, 3, vip_port=SLOW_PROXY_PORT)
 LWIP: Final = Clients("lwIP", "asks", 12, pause_s=UNTIL_THE_END_S, is_lwip=True)

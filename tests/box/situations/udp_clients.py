@@ -52,7 +52,7 @@ class QuicAsker(Client):
     """Asks again and again on one QUIC connection; one that roams has another port each time."""
 
     def _open(self) -> Any:
-        self._socket = QuicClient(Here(self.space), VIPS[4], QUIC_PORT)
+        self._socket = QuicClient(Here(self.space), VIPS[4], QUIC_PORT, next_port=self._next_port)
         self._tried(self._socket.connect)
         return self._socket
 
