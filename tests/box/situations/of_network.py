@@ -80,7 +80,6 @@ SITUATIONS: Final = (
         "tunnel port filtered on one host later",
         "The same, but only after all hosts have found each other.",
         (Event(1, switch_drops(TUNNEL, to=(4,), by=(4,))), *AWAY_THEN_THERE),
-        may_wait=MIX,
     ),
     Situation(
         "hosts cannot reach each other",
