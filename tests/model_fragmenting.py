@@ -25,6 +25,11 @@ UDP: Final = 17
 FRAGMENT: Final = 44
 
 
+def datagram_id(udp: bytes) -> bytes:
+    """The UDP checksum; without one, the one's-complement sum of the datagram."""
+    return udp[6:8] if any(udp[6:8]) else (0xFFFF - checksum(udp + bytes(len(udp) % 2))).to_bytes(2)
+
+
 def cut(data: bytes, mtu: int) -> list[bytes]:
     """The fragments of an IPv4 packet that is larger than `mtu`, or none. With DF, of UDP alone:
     they are named by its checksum."""
@@ -33,7 +38,7 @@ def cut(data: bytes, mtu: int) -> list[bytes]:
     came, flags = header, int.from_bytes(header[6:8])
     if flags & 0x4000 and data[9] == UDP:
         flags &= ~0x4000
-        header = header[:4] + payload[6:8] + header[6:]
+        header = header[:4] + datagram_id(payload) + header[6:]
     room = (mtu - length) // 8 * 8
     if mtu < MTU_MIN or flags & 0x4000 or (flags & 0x1FFF) * 8 + len(payload) > BYTES_MAX:
         return []
@@ -55,7 +60,7 @@ def cut6(data: bytes, mtu: int) -> list[bytes]:
     """The same of a datagram over IPv6, which its client's port and its checksum name."""
     room = (mtu - 48) // 8 * 8
     header, udp = data[:40], data[40:]
-    name = udp[:2] + udp[6:8]
+    name = udp[:2] + datagram_id(udp)
     found = []
     for at in range(0, len(udp), room):
         part, has_more = udp[at : at + room], at + room < len(udp)

@@ -60,7 +60,6 @@ static __always_inline int read_answer(struct __sk_buff *skb, struct xg_packet *
 /* True: a long header of QUIC. The kernel puts a large datagram's payload into further pages. */
 static __always_inline int is_long(struct __sk_buff *skb, __u32 offset)
 {
-	const __u8 bits = XG_QUIC_LONG | XG_QUIC_FIXED;
 	const __u8 *at = (void *)(long)skb->data + XG_MASKED(offset, 0xff);
 	__u8 first = 0;
 
@@ -68,40 +67,45 @@ static __always_inline int is_long(struct __sk_buff *skb, __u32 offset)
 		first = *at;
 	else if (bpf_skb_load_bytes(skb, offset, &first, 1))
 		return 0;
-	return (first & bits) == bits;
+	return first & XG_QUIC_LONG;
 }
 
-/* The id that the server chose, in a long header; 0: none, or it opens nothing: a Retry packet, or
- * one that lists versions. */
-static __always_inline __u64 id_chosen(struct __sk_buff *skb, __u32 offset)
+/* Returns the key of the id that the server chose in a long header, and records the id's length.
+ * Returns 0 for a Retry packet, which opens nothing, and for any version but 1 and 2: their 32 bits
+ * are the evidence that the service speaks QUIC. */
+static __always_inline __u64 id_chosen(struct __sk_buff *skb, __u32 offset,
+				       struct xg_udp_service *service)
 {
+	__u64 words[XG_QUIC_KEY_WORDS] = {}, size;
 	__u8 head[XG_QUIC_HEAD], len;
-	__u64 octets = 0;
-	__u32 version;
+	int type;
 
 	if (bpf_skb_load_bytes(skb, offset, head, sizeof(head)))
 		return 0;
-	version = xg_quic_version(head);
-	if (version == 0 || xg_quic_type(head[0], version) == XG_QUIC_RETRY)
+	type = xg_quic_type(head[0], xg_quic_version(head));
+	if (type < 0 || type == XG_QUIC_RETRY)
 		return 0;
 	offset += XG_QUIC_HEAD + XG_MASKED(head[XG_QUIC_HEAD - 1], 0x1f);
-	if (bpf_skb_load_bytes(skb, offset, &len, 1) ||
-	    bpf_skb_load_bytes(skb, offset + 1, &octets, sizeof(octets)))
+	if (bpf_skb_load_bytes(skb, offset, &len, 1))
 		return 0;
-	return xg_quic_id_seen(octets, len);
+	size = len;
+	XG_FORGET(size);	/* as in id_shown() */
+	if (size < XG_QUIC_KEY_MIN || size > XG_QUIC_ID_MAX ||
+	    bpf_skb_load_bytes(skb, offset + 1, words, size))
+		return 0;
+	if (service->id_len != len)
+		service->id_len = len;
+	return xg_quic_id_key(words);
 }
 
 /* The server answers a handshake: until its client shows the id, whoever it is may have forged the
  * address. */
-static __always_inline void note_handshake(const struct xg_client_key *key, __u32 slot, __u64 id,
-					   int is_known, __u64 now)
+static __always_inline void note_handshake(const struct xg_client_key *key, __u64 id, int is_known,
+					   __u64 now)
 {
 	struct xg_first_answer *first = bpf_map_lookup_elem(&first_answers, key);
 	struct xg_first_answer answer = { .since_ns = now, .id = id };
-	__u64 *since = bpf_map_lookup_elem(&quic_since, &slot);
 
-	if (since && !*since)
-		*since = now;
 	if (is_known)	/* a further connection, from the same port */
 		bpf_map_update_elem(&answered_ids, &id, &now, BPF_ANY);
 	else if (!first || first->id != id)
@@ -134,6 +138,7 @@ int xg_answers(struct __sk_buff *skb)
 {
 	struct xg_packet packet = {};
 	struct xg_client_key key = {};
+	struct xg_udp_service *learned;
 	struct xg_service *service;
 	__u64 *at, now, id = 0;
 	__u32 place, payload;
@@ -146,14 +151,21 @@ int xg_answers(struct __sk_buff *skb)
 		return GO_ON;
 	payload = packet.l4_offset + XG_UDP_LEN;
 	client_key_of(&packet, &key);
+	learned = udp_service(service->slot);
+	if (!learned)
+		return GO_ON;
 	now = bpf_ktime_get_coarse_ns();
+	if (learned->answered_s != coarse_seconds(now)) {
+		learned->answered_s = coarse_seconds(now);
+		learned->unanswered = 0;
+	}
 	at = bpf_map_lookup_elem(&answered_clients, &key);
 	if (at && now - *at >= NOTED_EACH_NS)
 		*at = now;
 	if ((service->flags & XG_SERVICE_CONNECTIONS) && is_long(skb, payload))
-		id = id_chosen(skb, payload);
+		id = id_chosen(skb, payload, learned);
 	if (id)
-		note_handshake(&key, service->slot, id, at != NULL, now);
+		note_handshake(&key, id, at != NULL, now);
 	else if (!at)
 		note_datagram(&packet, &key, service->slot, now);
 	return GO_ON;

@@ -81,12 +81,11 @@ static __always_inline int fits_tracked(const struct nf_conn *ct, const struct x
 	return XG_KNOWN_TRACKED;
 }
 
-/* Of TCP. `tuple`: as for the sockets, `tuple_len` bytes. The caller releases what it gets. */
+/* `tuple`: as for the sockets, `tuple_len` bytes. The caller releases what it gets. */
 static __always_inline struct nf_conn *tracked_at(struct xdp_md *ctx, struct bpf_sock_tuple *tuple,
-						  __u32 tuple_len)
+						  __u32 tuple_len, __u8 protocol)
 {
-	struct bpf_ct_opts___12 opts = { .netns_id = BPF_F_CURRENT_NETNS,
-					 .l4proto = XG_PROTO_TCP };
+	struct bpf_ct_opts___12 opts = { .netns_id = BPF_F_CURRENT_NETNS, .l4proto = protocol };
 
 	return bpf_xdp_ct_lookup(ctx, tuple, tuple_len, &opts, sizeof(opts));
 }
@@ -103,12 +102,29 @@ static __always_inline int ask_conntrack(struct xdp_md *ctx, const struct xg_pac
 	/* An empty table costs a cache miss as well, for each stray. */
 	if (cfg && cfg->is_untracked && agent_alive(cfg))
 		return XG_UNKNOWN;
-	ct = tracked_at(ctx, tuple, tuple_len);
+	ct = tracked_at(ctx, tuple, tuple_len, XG_PROTO_TCP);
 	if (!ct)
 		return XG_UNKNOWN;
 	known = fits_tracked(ct, packet);
 	bpf_ct_release(ct);
 	return known;
+}
+
+/* Returns whether a NAT rule takes the datagrams of a UDP session to a server elsewhere. */
+static __always_inline int is_translated(struct xdp_md *ctx, struct bpf_sock_tuple *tuple,
+					 __u32 tuple_len)
+{
+	struct nf_conn *ct;
+	int has_nat;
+
+	if (!bpf_xdp_ct_lookup || !bpf_ct_release)
+		return 0;
+	ct = tracked_at(ctx, tuple, tuple_len, XG_PROTO_UDP);
+	if (!ct)
+		return 0;
+	has_nat = ct->status & XG_STATUS_DST_NAT;
+	bpf_ct_release(ct);
+	return has_nat;
 }
 
 /* As has_received(), by what the proxy has acknowledged, and the window that it announced. */
@@ -120,7 +136,7 @@ static __always_inline int proxy_received(struct xdp_md *ctx, const struct xg_pa
 
 	if (!bpf_xdp_ct_lookup || !bpf_ct_release)
 		return 0;
-	ct = tracked_at(ctx, tuple, tuple_len);
+	ct = tracked_at(ctx, tuple, tuple_len, XG_PROTO_TCP);
 	if (!ct)
 		return 0;
 	received = (ct->proto.tcp.seen[XG_REPLY].flags & XG_BE_LIBERAL) ||

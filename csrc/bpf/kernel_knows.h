@@ -178,6 +178,16 @@ static __always_inline struct bpf_sock *tcp_socket_of(struct xdp_md *ctx,
 							BPF_F_CURRENT_NETNS, 0);
 }
 
+static __always_inline struct bpf_sock *udp_socket_of(struct xdp_md *ctx,
+						      const struct xg_packet *packet,
+						      struct bpf_sock_tuple *tuple)
+{
+	return packet->family == 4 ? bpf_sk_lookup_udp(ctx, tuple, sizeof(tuple->ipv4),
+						       BPF_F_CURRENT_NETNS, 0) :
+				     bpf_sk_lookup_udp(ctx, tuple, sizeof(tuple->ipv6),
+						       BPF_F_CURRENT_NETNS, 0);
+}
+
 /* The session's socket has the byte `packet->seq` of its client, or no room for it: until the proxy
  * reads, it answers each try with a closed window. Yes, if it is of a kind that does not tell.
  * `known`: of the segment, by host_knows(). Not static, so that the verifier checks it once. */
@@ -218,10 +228,7 @@ static __always_inline int ask_kernel(struct xdp_md *ctx, const struct xg_packet
 	fill_tuple(packet, &tuple);
 
 	if (packet->protocol == XG_PROTO_UDP) {
-		sk = packet->family == 4 ? bpf_sk_lookup_udp(ctx, &tuple, sizeof(tuple.ipv4),
-							     BPF_F_CURRENT_NETNS, 0) :
-					   bpf_sk_lookup_udp(ctx, &tuple, sizeof(tuple.ipv6),
-							     BPF_F_CURRENT_NETNS, 0);
+		sk = udp_socket_of(ctx, packet, &tuple);
 		if (!sk)
 			return XG_UNKNOWN;
 		known = sk->state == XG_STATE_ESTABLISHED ? XG_KNOWN_HALF : XG_UNKNOWN;

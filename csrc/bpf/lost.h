@@ -18,6 +18,9 @@
  * too many for that, it reports whether the tables are complete; then the stack here resets a
  * client that retransmits. If no agent is left to query the hosts, the stack gets a retransmission
  * after nearly half the silence, as it would without this program.
+ *
+ * A UDP datagram that no table has is flooded only until a claim would have come. Then the local
+ * server gets its client's datagrams, because it may have a connection that no map has recorded.
  */
 #ifndef XG_BPF_LOST_H
 #define XG_BPF_LOST_H
@@ -154,6 +157,25 @@ static __always_inline void note_miss(struct xdp_md *ctx, const struct xg_packet
 	miss.asked_ns = bpf_ktime_get_ns();
 	miss.seq = packet->seq;
 	bpf_map_update_elem(&lost_clients, &hash, &miss, BPF_ANY);
+}
+
+/* Returns whether the datagrams of a UDP client were flooded for so long that no host has its
+ * session. Not static, so that the verifier checks it once. */
+__noinline int is_unclaimed(__u64 hash)
+{
+	struct lost_client *client = bpf_map_lookup_elem(&lost_clients, &hash);
+	struct lost_client first = { .asked_ns = bpf_ktime_get_ns(), .owner = XG_HOST_UNOWNED };
+
+	if (client && client->owner == XG_HOST_UNOWNED)
+		return first.asked_ns - client->asked_ns >= CLAIM_TAKES_NS;
+	bpf_map_update_elem(&lost_clients, &hash, &first, BPF_ANY);
+	return 0;
+}
+
+/* Another host has the session, so the wait for its claim starts again. */
+static __always_inline void forget_miss(__u64 hash)
+{
+	bpf_map_delete_elem(&lost_clients, &hash);
 }
 
 /* The first packet of a lost session is flooded now. */

@@ -25,8 +25,8 @@
  * no socket shows, its next segment is flooded, and passed when the client repeats it.
  *
  * The functions below return an ending (stats.h); only the entry point turns it into an XDP
- * action. A packet whose session this kernel does not know is never passed to it: the stack
- * could only reset the connection.
+ * action. A packet whose session this kernel does not know is passed to it only once no other host
+ * has claimed the session (lost.h): the stack might reset the connection.
  */
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
@@ -106,7 +106,8 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 	case LOST_OVER_BUDGET:
 		return XG_COUNT_miss_over_budget_seen;
 	}
-	if (is_unserved(ctx, packet, hash, service->slot))
+	if (packet->protocol == XG_PROTO_UDP ? (!found->meta || found->lost) && is_unclaimed(hash) :
+					       is_unserved(ctx, packet, hash, service->slot))
 		return XG_COUNT_passed_unowned;
 	seen = remember(hash, OF_MISS);
 	/* A flow that floods more than a live one may is on the budget of new ones. */
@@ -114,13 +115,15 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 	if (!agent_alive(cfg)) {
 		int repeats = note_repeats(ctx, packet, hash, (__u16)service->slot);
 
-		mark = XG_MARK_ALONE | (repeats == REPEATS_ASK ? XG_MARK_REPEATED : 0);
+		mark = XG_MARK_ALONE | (repeats == REPEATS_ASK ? XG_MARK_REPEATED : 0) |
+		       (packet->protocol == XG_PROTO_UDP ? XG_MARK_CONFIRM : 0);
 	}
 	if (!within_budget(cfg, is_new ? XG_BUDGET_NEW : XG_BUDGET_SEEN))
 		return is_new ? XG_COUNT_miss_over_budget_new : XG_COUNT_miss_over_budget_seen;
 	note_miss(ctx, packet, hash);
 	if (seen <= RECENT_SEEN && !(packet->tcp_flags & XG_TCP_RST))	/* it needs no answer */
-		tell_agent(packet, XG_EVENT_MISS, service->slot, lacks_data(ctx, packet), 0);
+		tell_agent(packet, XG_EVENT_MISS, service->slot, lacks_data(ctx, packet),
+			   packet->protocol == XG_PROTO_UDP);
 	return flood(ctx, cfg, packet, mark);
 }
 
@@ -195,6 +198,15 @@ static __always_inline int is_surely_elsewhere(const struct xg_packet *packet,
 	       !is_remembered(found->hash);
 }
 
+/* Passes a datagram that may open a session here. */
+static __always_inline int open_datagram_session(const struct xg_packet *packet,
+						 const struct xg_service *service, __u64 hash)
+{
+	remember_here(packet, hash);
+	count_unanswered(service->slot);
+	return XG_COUNT_passed_udp_new;
+}
+
 /* Steps 3 to 6: a packet that came straight from the router. */
 static __always_inline int handle_plain(struct xdp_md *ctx, struct xg_config *cfg,
 					struct xg_packet *packet)
@@ -222,9 +234,13 @@ static __always_inline int handle_plain(struct xdp_md *ctx, struct xg_config *cf
 	load_lines(repeated_at(found.hash, 0), sizeof(__u64));
 	find_session(packet, service->slot, &found);
 	decision = xg_decide(packet, found.meta, cfg->host);
-	if (decision == XG_COUNT_passed_udp_new && known != ID_NAMES_US &&
-	    (service->flags & XG_SERVICE_DATAGRAMS))
-		decision = XG_DECIDE_MISS;	/* the table may not have it yet */
+	if (packet->protocol == XG_PROTO_UDP && (service->flags & XG_SERVICE_DATAGRAMS)) {
+		note_server(ctx, packet, service->slot);
+		if (decision == XG_COUNT_passed_own)
+			follow_id(ctx, packet, service->slot);
+		else if (decision == XG_COUNT_passed_udp_new && known != ID_NAMES_US)
+			decision = XG_DECIDE_MISS;	/* the table may not have it yet */
+	}
 	XG_FORGET(decision);
 	if (decision == XG_DECIDE_FORWARD_SYN)
 		return forward(ctx, cfg, packet, &found, service, XG_COUNT_syn_forwarded);
@@ -243,15 +259,18 @@ static __always_inline int handle_plain(struct xdp_md *ctx, struct xg_config *cf
 		return decision;
 	}
 	/* what is left: a segment, or UDP of another host's session or of no table */
+	if (decision == XG_DECIDE_STRAY && (service->flags & XG_SERVICE_CONNECTIONS) &&
+	    opens_at_draining_host(ctx, packet, xg_meta_owner(found.meta)))
+		return open_datagram_session(packet, service, found.hash);
 	if (is_surely_elsewhere(packet, service, decision, &found)) {
 		known = XG_UNKNOWN;
 	} else if (packet->protocol == XG_PROTO_UDP) {
-		known = decision == XG_DECIDE_STRAY ? XG_UNKNOWN : has_answered(ctx, packet);
+		known = has_answered(ctx, packet, service->slot, decision == XG_DECIDE_STRAY);
 		if (decision == XG_DECIDE_MISS && known < XG_KNOWN_HALF &&
-		    !is_others_datagram(ctx, packet, service)) {
-			remember_here(packet, found.hash);
-			return XG_COUNT_passed_udp_new;
-		}
+		    !goes_on_elsewhere(ctx, packet, service->slot))
+			return open_datagram_session(packet, service, found.hash);
+		if (known == XG_KNOWN_FULL)
+			follow_id(ctx, packet, service->slot);
 		if (known == XG_UNKNOWN)
 			known = ask_kernel_once(ctx, packet);
 	} else {
@@ -300,6 +319,42 @@ static __always_inline int handle_misdirected(struct xdp_md *ctx, struct xg_conf
 	return relay(ctx, cfg, inner, 0);
 }
 
+/* Sends a datagram back to the host that sent it here. Returns `otherwise` if it cannot. */
+static __always_inline int return_datagram(struct xdp_md *ctx, const struct xg_config *cfg,
+					   const struct xg_tunnel *tunnel,
+					   const struct xg_packet *inner, __u8 mark, int otherwise)
+{
+	struct xg_owner_state *sender = owner_state(tunnel->host);
+
+	if (!sender || sender->template_index == XG_NO_TEMPLATE || !has_marks(cfg) ||
+	    inner->fragment)
+		return otherwise;
+	return encapsulate(ctx, inner, sender->template_index, mark, XG_COUNT_udp_returned);
+}
+
+/* A datagram that another host sent to this one alone. If its server has ended here, the sender's
+ * server gets it; the mark keeps it from circling. */
+static __always_inline int judge_datagram(struct xdp_md *ctx, const struct xg_config *cfg,
+					  const struct xg_tunnel *tunnel,
+					  const struct xg_packet *inner, __u16 slot)
+{
+	if (tunnel->shim.mark & XG_MARK_HOP)
+		return XG_COUNT_delivered_udp;
+	if (tunnel->shim.mark & XG_MARK_CONFIRM) {
+		forget_miss(session_hash(inner, slot));
+		return return_datagram(ctx, cfg, tunnel, inner, 0, XG_COUNT_misdirected_dropped);
+	}
+	if (end_if_server_is_gone(ctx, inner, slot)) {
+		if (remember(session_hash(inner, slot), OF_DENIAL) <= RECENT_SEEN)
+			tell_agent(inner, XG_EVENT_MISDIRECTED, slot, tunnel->host, 1);
+		return return_datagram(ctx, cfg, tunnel, inner, XG_MARK_HOP,
+				       XG_COUNT_misdirected_dropped);
+	}
+	note_stray(inner, slot, XG_KNOWN_FULL, tunnel->host, 0);
+	follow_id(ctx, inner, slot);
+	return XG_COUNT_delivered_udp;
+}
+
 /* What becomes of the inner packet, by socket: an ending of the delivered_* kind, or another. */
 static __always_inline int judge_inner(struct xdp_md *ctx, struct xg_config *cfg,
 				       const struct xg_tunnel *tunnel, struct xg_packet *inner)
@@ -315,7 +370,7 @@ static __always_inline int judge_inner(struct xdp_md *ctx, struct xg_config *cfg
 	if (ending == XG_COUNT_delivered_syn)
 		take(inner, session_hash(inner, slot));
 	if (ending == XG_COUNT_delivered_udp)
-		note_stray(inner, slot, XG_KNOWN_FULL, tunnel->host, 0);
+		return judge_datagram(ctx, cfg, tunnel, inner, slot);
 	if (ending != XG_TUNNEL_ASK)
 		return ending;
 	known = host_knows(ctx, inner);
@@ -337,6 +392,10 @@ static __always_inline int judge_inner(struct xdp_md *ctx, struct xg_config *cfg
 	if (known >= XG_KNOWN_FULL &&
 	    remember(session_hash(inner, slot), OF_CLAIM) <= RECENT_SEEN)
 		tell_agent(inner, XG_EVENT_CLAIM, slot, known == XG_KNOWN_TRACKED, 1);
+	/* The sender has no agent that could read a claim, and would soon keep the datagrams. */
+	if (inner->protocol == XG_PROTO_UDP && (tunnel->shim.mark & XG_MARK_CONFIRM))
+		return return_datagram(ctx, cfg, tunnel, inner, XG_MARK_CONFIRM,
+				       XG_COUNT_delivered_flood);
 	return XG_COUNT_delivered_flood;
 }
 

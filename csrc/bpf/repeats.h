@@ -117,14 +117,18 @@ static __always_inline void note_probe(__u16 host)
 		bpf_map_update_elem(&probed, &zero, &now, BPF_ANY);
 }
 
+static __always_inline int has_marks(const struct xg_config *cfg)
+{
+	return cfg->encapsulation == XG_GUE || cfg->encapsulation == XG_GENEVE;
+}
+
 /* Another host's agent hears of this host's repeated segments: the format has room for the mark. */
 static __always_inline int is_looked_after(const struct xg_config *cfg)
 {
 	__u32 zero = 0;
 	__u64 *at = bpf_map_lookup_elem(&probed, &zero);
 
-	return (cfg->encapsulation == XG_GUE || cfg->encapsulation == XG_GENEVE) && at && *at &&
-	       bpf_ktime_get_coarse_ns() - *at < PROBED_NS;
+	return has_marks(cfg) && at && *at && bpf_ktime_get_coarse_ns() - *at < PROBED_NS;
 }
 
 /* Decides what follows from a repeated segment. Healthy connections repeat keep-alives, window

@@ -407,6 +407,7 @@ static __always_inline int trust(const struct xg_packet *packet, __u64 hash, int
 #define OF_MISS 0
 #define OF_CLAIM ~0ull
 #define OF_DENIAL 0x5555555555555555ull
+#define OF_ID 0xaaaaaaaaaaaaaaaaull
 
 /* A small memory of flows, overwritten by newer ones; a wrong answer costs one budget token. It is
  * apart from that of repeats.h: random packets fill this one, and would wipe out the other. */

@@ -8,9 +8,9 @@
 
 #include <linux/tcp.h>
 
-#include "bpf/answered.h"
 #include "bpf/kernel_knows.h"
 #include "bpf/session_maps.h"
+#include "bpf/udp_owner.h"
 
 /* A word for each connection, so that cores store it whole: the upper bits of its keyed hash,
  * whether a segment after the SYN was passed, and the last sequence number that was seen of its
@@ -170,10 +170,24 @@ __noinline int kernel_knows(struct xdp_md *ctx, const struct xg_packet *packet)
 	return known & ~XG_OPENING;
 }
 
-/* The same; of UDP, by this host's own answers, else by a connected socket. */
+/* A UDP session is here if its server answers the client, and has not ended. Not static, so that
+ * the verifier checks it once. */
+__noinline int server_knows(struct xdp_md *ctx, const struct xg_packet *packet)
+{
+	struct xg_service *service;
+
+	if (!packet)
+		return XG_UNKNOWN;
+	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_UDP);
+	if (!service || end_if_server_is_gone(ctx, packet, service->slot))
+		return XG_UNKNOWN;
+	return has_answered(ctx, packet, service->slot, 0);
+}
+
+/* kernel_knows() for any protocol. For UDP it asks for a connected socket last. */
 static __always_inline int host_knows(struct xdp_md *ctx, const struct xg_packet *packet)
 {
-	int known = packet->protocol == XG_PROTO_UDP ? has_answered(ctx, packet) : XG_UNKNOWN;
+	int known = packet->protocol == XG_PROTO_UDP ? server_knows(ctx, packet) : XG_UNKNOWN;
 
 	return known == XG_UNKNOWN ? kernel_knows(ctx, packet) : known;
 }

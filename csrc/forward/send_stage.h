@@ -256,7 +256,7 @@ static int is_quic_miss(const struct xg_frame *frame, const struct xg_packet *pa
 {
 	return decision == XG_COUNT_passed_udp_new && (service->flags & XG_SERVICE_CONNECTIONS) &&
 	       xg_quic_goes_on((const void *)(frame->data + packet->l4_offset),
-			       frame->data + frame->len, xg_transport_len(packet));
+			       frame->data + frame->len, xg_transport_len(packet), 0);
 }
 
 static uint32_t act(const struct xg_forwarder *forwarder, struct xg_frame *frame,

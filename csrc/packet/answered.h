@@ -2,8 +2,8 @@
 /*
  * What a host remembers of the clients that its UDP services answer.
  *
- * These maps outlive any change of the other ones: so a client is named by addresses and ports
- * alone, not by a slot.
+ * The maps of clients and ids outlive any change of the other ones. So a client is named by
+ * addresses and ports alone, not by a slot.
  */
 #ifndef XG_ANSWERED_H
 #define XG_ANSWERED_H
@@ -21,9 +21,27 @@ struct xg_client_key {
 
 struct xg_first_answer {
 	__u64 since_ns;		/* CLOCK_MONOTONIC, coarse */
-	__u64 id;		/* of xg_quic_id_seen(), for the client to show; 0: none */
+	__u64 id;		/* of xg_quic_id_key(), for the client to show; 0: none */
 };
 
+/* How the datagrams of a service reach its server. */
+enum xg_udp_server {
+	XG_SERVER_NONE = 0,
+	XG_SERVER_SOCKET,
+	XG_SERVER_NAT,
+};
+
+/* What the programs have learned about a UDP service of this host. */
+struct xg_udp_service {
+	__u8 id_len;		/* of the ids that its QUIC server chooses; 0: none was seen */
+	__u8 is_greased;	/* a client clears the fixed bit (RFC 9287) */
+	__u8 server;		/* enum xg_udp_server, as it was found last */
+	__u8 reserved;
+	__u32 answered_s;	/* when an answer left last */
+	__u32 unanswered;	/* datagrams of new clients since then */
+};
+
+_Static_assert(sizeof(struct xg_udp_service) == 12, "shared with the agent");
 _Static_assert(sizeof(struct xg_client_key) == 24, "no padding: the kernel hashes all of it");
 _Static_assert(sizeof(struct xg_first_answer) == 16, "shared by the programs of two versions");
 

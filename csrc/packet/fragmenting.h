@@ -121,8 +121,20 @@ static inline void xg_blank_options(__u8 *header, __u32 header_len)
 	}
 }
 
-/* xg_write_fragment() for a datagram over IPv6. Its client's port and its checksum tell datagrams
- * of one client apart. */
+/* Writes 16 bits that distinguish the datagrams of one client: the UDP checksum, or the same sum
+ * over the datagram if its sender computed none (RFC 768). With equal ids, one lost fragment would
+ * mix all later datagrams (RFC 4963). */
+static inline void xg_write_datagram_id(__u8 *to, const __u8 *udp, __u32 len)
+{
+	__u32 id = (__u32)udp[6] << 8 | udp[7];
+
+	if (!id)
+		id = xg_sum_bytes(udp, len);
+	to[0] = (__u8)(id >> 8);
+	to[1] = (__u8)id;
+}
+
+/* xg_write_fragment() for a datagram over IPv6. The fragment id begins with the client's port. */
 static inline __u32 xg_write_fragment6(__u8 *to, const __u8 *l3, const struct xg_packet *packet,
 				       __u32 mtu, __u32 number)
 {
@@ -142,7 +154,7 @@ static inline __u32 xg_write_fragment6(__u8 *to, const __u8 *l3, const struct xg
 	header[2] = (__u8)(at >> 8);	/* in units of 8 bytes, and three bits behind */
 	header[3] = (__u8)(at | !is_last);
 	memcpy(header + 4, udp, 2);
-	memcpy(header + 6, udp + 6, 2);
+	xg_write_datagram_id(header + 6, udp, payload);
 	memcpy(header + XG_FRAGMENT_HEADER, udp + at, len - XG_FRAGMENT_HEADER);
 	return XG_IPV6_LEN + len;
 }
@@ -166,10 +178,9 @@ static inline __u32 xg_write_fragment(__u8 *to, const __u8 *l3, const struct xg_
 	if (number)
 		xg_blank_options(to, header_len);
 	if (flags & XG_IPV4_DF) {
-		/* Its identification means nothing (RFC 6864), and is mostly 0. The UDP checksum
-		 * tells datagrams apart. */
+		/* Its identification means nothing (RFC 6864), and is mostly 0. */
 		flags &= ~XG_IPV4_DF;
-		memcpy(to + 4, l3 + header_len + 6, 2);
+		xg_write_datagram_id(to + 4, l3 + header_len, payload);
 	}
 	flags = (flags & ~XG_IPV4_OFFSET) | ((flags & XG_IPV4_OFFSET) + at / 8);
 	if (!is_last)

@@ -2,8 +2,8 @@
 /*
  * Which datagrams of a QUIC service go on with a connection, and the connection id that they show.
  *
- * Pure, for BPF and user space. A host that does not know the connection must not pass such a
- * datagram to its own server, which could only reset it (RFC 9000 section 10.3).
+ * Pure, for BPF and user space. A host that does not know the connection first offers such a
+ * datagram to the other hosts, because its own server might reset it (RFC 9000 section 10.3).
  *
  * Source: RFC 9000 sections 5.2, 12.2, 16 and 17; RFC 9443 section 4, for the other protocols that
  * share a port with QUIC; RFC 9369 section 3.2.
@@ -14,10 +14,10 @@
 #include "packet/quic_lb.h"
 
 #define XG_QUIC_LONG 0x80	/* of the first octet: a long header */
-#define XG_QUIC_FIXED 0x40	/* ... set in each packet of QUIC, but not of DTLS or WireGuard */
+#define XG_QUIC_FIXED 0x40	/* ... set in QUIC unless it is greased; not in DTLS or WireGuard */
 #define XG_QUIC_SHORT_LEAST 21	/* bytes of a datagram with a short header: RFC 9000 10.3 */
-#define XG_QUIC_ID_SEEN 8	/* octets of an id that tell connections apart */
-#define XG_QUIC_ID_SHORT 4	/* ... of a shorter one; below that it tells nothing */
+#define XG_QUIC_KEY_MIN 4	/* octets; a shorter id does not identify a connection */
+#define XG_QUIC_KEY_WORDS 3	/* hold the longest id */
 #define XG_QUIC_BEYOND 0x10000	/* behind the end of any datagram */
 
 /* Reads a number of variable length and steps over it; XG_QUIC_BEYOND: it is cut, or too large. */
@@ -72,8 +72,8 @@ XG_INLINE __u32 xg_quic_version(const __u8 *head)
 
 /* True: no server could take the datagram for the first one of a connection. Of an unknown version
  * nobody can tell; its server has to say which versions it speaks. `room`: bytes from the UDP
- * header to the end of the IP packet. */
-XG_INLINE int xg_quic_goes_on(const struct xg_udp *udp, const void *end, __u32 room)
+ * header to the end of the IP packet. `is_greased`: the fixed bit may be clear. */
+XG_INLINE int xg_quic_goes_on(const struct xg_udp *udp, const void *end, __u32 room, int is_greased)
 {
 	const __u8 *quic = (const __u8 *)(udp + 1);
 	__u32 len, version;
@@ -83,7 +83,7 @@ XG_INLINE int xg_quic_goes_on(const struct xg_udp *udp, const void *end, __u32 r
 		return 0;
 	len = xg_quic_payload_len(room, XG_BE16(udp->len_be));
 	if (len < XG_QUIC_SHORT_LEAST || (const void *)(quic + XG_QUIC_HEAD) > end ||
-	    !(quic[0] & XG_QUIC_FIXED))
+	    !((quic[0] & XG_QUIC_FIXED) || is_greased))
 		return 0;
 	if (!(quic[0] & XG_QUIC_LONG))
 		return 1;
@@ -93,14 +93,22 @@ XG_INLINE int xg_quic_goes_on(const struct xg_udp *udp, const void *end, __u32 r
 	       (type == XG_QUIC_INITIAL && xg_quic_has_handshake(quic, end, len, version));
 }
 
-/* What an id is known by: its first octets, the first one highest. `octets`: XG_QUIC_ID_SEEN bytes
- * of it, zeros or others behind a shorter one. 0: it is too short to tell connections apart. */
-XG_INLINE __u64 xg_quic_id_seen(__u64 octets, __u32 len)
+/* Returns whether a datagram is one of the first of a connection: Initial alone, or 0-RTT. */
+XG_INLINE int xg_quic_opens(const struct xg_udp *udp, const void *end, __u32 room)
 {
-	octets = __builtin_bswap64(octets);
-	if (len >= XG_QUIC_ID_SEEN)
-		return octets;
-	return len >= XG_QUIC_ID_SHORT ? octets & ~0ull << 32 : 0;
+	const __u8 *quic = (const __u8 *)(udp + 1);
+
+	return (const void *)(quic + XG_QUIC_HEAD) <= end && (quic[0] & XG_QUIC_LONG) &&
+	       xg_quic_type(quic[0], xg_quic_version(quic)) >= 0 &&
+	       !xg_quic_goes_on(udp, end, room, 1);
+}
+
+/* Folds a connection id, padded with zeros, into the key of a map. All octets count: nginx begins
+ * each id with the cookie of its socket (ngx_quic_create_server_id(), nginx 1.26). */
+XG_INLINE __u64 xg_quic_id_key(const __u64 words[XG_QUIC_KEY_WORDS])
+{
+	return __builtin_bswap64(words[0]) + words[1] * 0x9e3779b97f4a7c15ull +
+	       words[2] * 0xc2b2ae3d27d4eb4full;
 }
 
 #endif

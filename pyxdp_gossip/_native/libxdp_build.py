@@ -57,6 +57,8 @@ ffibuilder.cdef(
     int xg_link_update(int link_fd, int program_fd);
     int xg_link_target(int link_fd, uint64_t *target, uint32_t *program_id);
     int xg_next_link(uint32_t *id, uint32_t *type, uint32_t *program_id);
+    int bpf_prog_query(int target, int attach_type, uint32_t query_flags, uint32_t *attach_flags,
+                       uint32_t *program_ids, uint32_t *count);
     int xg_program_maps(uint32_t program_id, uint32_t *ids, uint32_t most);
     int xg_xdp_attached(int ifindex, uint32_t *program_id, uint8_t *mode);
     int xg_test_run(int program_fd, const void *data_in, uint32_t data_in_len, void *data_out,

@@ -327,6 +327,7 @@ class Agent:
     def _set_draining(self, is_draining: bool) -> None:
         now = time.monotonic_ns()
         self.oversight.readiness.is_draining = is_draining
+        self._datagrams.set_draining(is_draining, now)
         self.core.handle_event(Drain() if is_draining else Undrain(), now)
         self.oversight.update(now, self.synced, self._members.states)
 
@@ -546,6 +547,8 @@ class Agent:
     def _on_member(self, event: MemberChanged, _now: int) -> None:
         if event.state.active and self._members.states.get(event.host) is MemberState.DEAD:
             self._waiting.back(event.host)
+        if event.state not in (MemberState.SUSPECT, MemberState.SILENT):
+            self.dataplane.maps.set_draining(event.host, event.state is MemberState.DRAINING)
         self._members.change(event)
         self.history.member_changed(event)
 

@@ -1,45 +1,58 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Whether the answers of this host's UDP services leave where the programs see them."""
+"""Detects UDP services that have new clients, but whose answers the egress program does not see."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from pyxdp_gossip.agent.health import Wrong
-from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.errors import some
+from pyxdp_gossip.dataplane import answers
+from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.errors import HostError, some
 from pyxdp_gossip.session import ANSWERED_SESSIONS, Service
+from pyxdp_gossip.units import NS_PER_S
 
-NEW_LEAST: Final = 100  # datagrams of no session in 5 s, of which none was answered
+INTERVAL_NS: Final = 4 * NS_PER_S  # at least, between two checks
+UNANSWERED_MIN: Final = 100  # datagrams in one interval; a port scan sends fewer
+REMEDY: Final = (
+    "name the interface by which answers leave in [host] interfaces; "
+    'if the service answers nobody, set its `sessions = "none"`'
+)
 
 
 class AnswerWatch:
-    """Looks for any answer in the memory of the tc program.
+    """Follows each service's count of unanswered datagrams, which any answer sets to zero."""
 
-    Args:
-        maps: those of the data path, by name.
-    """
+    def __init__(self, plane: Dataplane) -> None:
+        self._plane = plane
+        self._counts: dict[Service, int] = {}
+        self._due_at = 0
+        self._found: dict[str, Wrong] = {}
 
-    def __init__(self, maps: Mapping[str, BpfMap]) -> None:
-        self._memories = maps["answered_clients"], maps["first_answers"]
+    def problems(self, now: int) -> dict[str, Wrong]:
+        """By code; `now` is in ns."""
+        if now < self._due_at:
+            return self._found
+        self._due_at = now + INTERVAL_NS
+        before, maps = self._counts, self._plane.maps.by_name
+        self._counts = {
+            service: answers.unanswered(maps, slot)
+            for service, slot in self._plane.settings.services.items()
+            if service.sessions in ANSWERED_SESSIONS
+        }
+        unseen = [
+            service
+            for service, count in self._counts.items()
+            if count - before.get(service, count) >= UNANSWERED_MIN
+        ]
+        self._found = {"answers_unseen": self._describe(unseen)} if unseen else {}
+        return self._found
 
-    def problems(self, services: Iterable[Service], new: int) -> dict[str, Wrong]:
-        """By code.
-
-        Args:
-            new: datagrams in the last 5 s that could open a session.
-        """
-        kept = [one for one in services if one.sessions in ANSWERED_SESSIONS]
-        if not kept or new < NEW_LEAST or any(map(_has_any, self._memories)):
-            return {}
-        text = f"no answer of {some(kept)} leaves by this host's interfaces: no session is kept"
-        remedy = (
-            "name the interface by which answers leave in [host] interfaces; "
-            'if the service answers nobody, set its `sessions = "none"`'
-        )
-        return {"answers_unseen": (text, remedy)}
-
-
-def _has_any(memory: BpfMap) -> bool:
-    return next(memory.each_key(), None) is not None
+    def _describe(self, services: list[Service]) -> Wrong:
+        text = f"no answer of {some(services)} leaves by this host's interfaces: no session is kept"
+        for uplink in self._plane.uplinks:
+            with suppress(HostError):  # the interface is gone
+                if remedy := answers.obstacle(uplink.device.index):
+                    return text, f"on {uplink.name}, {remedy}"
+        return text, REMEDY

@@ -41,6 +41,7 @@ class DatagramSessions:
         self._services = services
         self._idle = max(idle_timeout_s or USUAL_IDLE_S, IDLE_LEAST_S) * NS_PER_S
         self._look_at: OrderedDict[bytes, int] = OrderedDict()  # the next one first
+        self._drained_at: int | None = None
 
     def __len__(self) -> int:
         return len(self._look_at)
@@ -76,6 +77,17 @@ class DatagramSessions:
             found.append(Session(client, port, service.vip, service.port, "udp"))
         return found
 
+    def set_draining(self, is_draining: bool, now: int) -> None:
+        """A drain ends all sessions after the idle time, because a client may never fall silent."""
+        if not is_draining:
+            self._drained_at = None
+        elif self._drained_at is None:
+            self._drained_at = now + self._idle
+
+    def is_drained(self, now: int) -> bool:
+        """Whether a drain has lasted so long that this host claims no UDP session any more."""
+        return self._drained_at is not None and now >= self._drained_at
+
     def claimed(self, records: Iterable[bytes], now: int) -> None:
         """The programs found these; those of other services are left alone."""
         for record in records:
@@ -86,14 +98,14 @@ class DatagramSessions:
                 self._look_at.move_to_end(session)
 
     def ask(self, now: int) -> bytes:
-        """CLOSE records of those that were idle for too long."""
-        closed = []
+        """CLOSE records of those that were idle for too long, or whose host is drained."""
+        closed, is_drained = [], self.is_drained(now)
         for _ in range(ASKED_AT_ONCE):
-            if not self._look_at or next(iter(self._look_at.values())) > now:
+            if not self._look_at or (next(iter(self._look_at.values())) > now and not is_drained):
                 break
             session, _ = self._look_at.popitem(last=False)
             key = self._key(session)
-            if key is None or self._is_idle(key, now):
+            if key is None or is_drained or self._is_idle(key, now):
                 closed.append(close_record(session, now))
                 if key is not None:
                     self._answered.delete(key)

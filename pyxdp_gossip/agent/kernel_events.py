@@ -97,6 +97,8 @@ class KernelEvents:
         if sockets:
             self.last_sockets = (self.last_sockets + sockets[-LAST * RECORD :])[-LAST * RECORD :]
         claims = by_kind.get(EventKind.CLAIM, b"")
+        if claims and self._datagrams.is_drained(now):
+            claims = b"".join(one for one in each_record(claims) if slot_in(one) in self._slots)
         for record in each_record(claims):
             if host_in(record):
                 self._tracked.claimed(record)

@@ -14,7 +14,6 @@ from pyxdp_gossip.session import ANSWERED_SESSIONS, PROTOCOL_NUMBERS, Service
 TCP_ACK: Final = 0x10
 TCP_PSH: Final = 0x08  # only a socket that received the byte at `seq` knows the session
 UDP_BYTES: Final = 8
-QUIC_SHORT: Final = 0x40  # the first octet of a short header: RFC 9000 section 17.3
 ETHERTYPES: Final = {4: b"\x08\x00", 6: b"\x86\xdd"}
 
 
@@ -26,9 +25,8 @@ def frames(events: bytes, services: Mapping[int, Service]) -> Iterator[bytes | N
         services: this host's slots.
 
     Yields:
-        A frame from Ethernet to TCP, no payload, checksums zero; of UDP, one with a short header of
-        QUIC that shows the connection id of `seq` and `ack`. None for an unknown slot, and for UDP
-        without sessions.
+        A frame from Ethernet to TCP or UDP, without payload and checksums. None for an unknown
+        slot, and for UDP without sessions.
     """
     for kind, family, slot, port, _, seq, ack, address, _ in EVENT.iter_unpack(events):
         service = services.get(slot)
@@ -37,16 +35,15 @@ def frames(events: bytes, services: Mapping[int, Service]) -> Iterator[bytes | N
             continue
         if service.protocol == "udp":
             has_sessions = service.sessions in ANSWERED_SESSIONS
-            yield _datagram(family, port, service, seq, ack, address) if has_sessions else None
+            yield _datagram(family, port, service, address) if has_sessions else None
             continue
         flags = TCP_ACK | TCP_PSH if kind == EventKind.REPEATED else TCP_ACK
         tcp = struct.pack("!HHIIBBHHH", port, service.port, seq, ack, 0x50, flags, 0xFFFF, 0, 0)
         yield bytes(12) + ETHERTYPES[family] + _ip(family, address, service, len(tcp)) + tcp
 
 
-def _datagram(family: int, port: int, service: Service, seq: int, ack: int, client: bytes) -> bytes:
-    payload = struct.pack("!BII", QUIC_SHORT, seq, ack)
-    udp = struct.pack("!HHHH", port, service.port, UDP_BYTES + len(payload), 0) + payload
+def _datagram(family: int, port: int, service: Service, client: bytes) -> bytes:
+    udp = struct.pack("!HHHH", port, service.port, UDP_BYTES, 0)
     return bytes(12) + ETHERTYPES[family] + _ip(family, client, service, len(udp)) + udp
 
 

@@ -14,7 +14,7 @@ from pyxdp_gossip.session import Service
 
 
 class ListenerWatch:
-    """Looks for the sockets of TCP services.
+    """Looks for the sockets of the services. A UDP server is missed only if it had a socket.
 
     Args:
         behind_nat: slots of services whose sessions NAT takes to a proxy elsewhere; it grows.
@@ -32,13 +32,16 @@ class ListenerWatch:
         """By code. A proxy that had listened at the last look may be starting anew."""
         listeners = Listeners()
         try:
-            served = {one for one in services if one.protocol != "tcp" or listeners.serve(one)}
+            served = {one for one in services if listeners.serve(one)}
         except HostError:
             return {}  # refused this time
         deaf = [
             one
             for one, slot in services.items()
-            if one not in served and one not in self._served and slot not in self._behind_nat
+            if one not in served
+            and one not in self._served
+            and slot not in self._behind_nat
+            and (one.protocol == "tcp" or one in self._had_listener)
         ]
         self._served = served
         self._had_listener |= served

@@ -92,7 +92,7 @@ class Oversight:
         self._addresses = addresses
         self._listeners = listeners
         self._clients = clients
-        self._answers = AnswerWatch(plane.maps.by_name)
+        self._answers = AnswerWatch(plane)
         self._misjudged = misjudged
         self._log = log
         self.health = Health(config.host.id, log)
@@ -256,9 +256,9 @@ class Oversight:
     # ---- problems ----
 
     def _judge(self, members: list[MemberView], now: int) -> None:
-        self.health.judge(self._problems(members), now, time.time())
+        self.health.judge(self._problems(members, now), now, time.time())
 
-    def _problems(self, members: list[MemberView]) -> dict[str, Wrong]:
+    def _problems(self, members: list[MemberView], now: int) -> dict[str, Wrong]:
         gossip, host = self._config.gossip, self._config.host
         others = sum(one.state.active for one in members)
         where = f" and multicast on {host.interface}" if gossip.group else " between the hosts"
@@ -326,8 +326,7 @@ class Oversight:
             found |= self._listeners.problems(self._plane.settings.services)
         if self._synced_at is not None:
             found |= self._clients.problems(self._synced_at)
-        new = self._vitals.risen.get("passed_udp_new", 0)
-        found |= self._answers.problems(self._plane.settings.services, new)
+        found |= self._answers.problems(now)
         return found | self._addresses.problems() | self._announcing.problems()
 
     def _with_other_keys(self, members: list[MemberView]) -> list[int]:

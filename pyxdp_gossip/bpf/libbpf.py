@@ -401,8 +401,8 @@ class PinnedLink:
             pin: a path in a BPF file system whose folder exists; None: the program goes with the
                 process.
             target: an interface's index, or a cgroup's descriptor.
-            attach_type: BPF_XDP or BPF_CGROUP_SOCK_OPS.
-            flags: XDP_FLAGS_*; 0 for a cgroup.
+            attach_type: BPF_XDP, BPF_TCX_EGRESS or BPF_CGROUP_SOCK_OPS.
+            flags: XDP_FLAGS_*, or the place among tcx programs; 0 for a cgroup.
             what: how an error names it.
             hints: what an errno means here.
         """
@@ -443,6 +443,11 @@ class PinnedLink:
     def is_attached(self) -> bool:
         """False: its device or cgroup is gone, or somebody took the program off."""
         return self._target[0] != 0
+
+    @property
+    def program_id(self) -> int:
+        """The kernel's number of the link's program."""
+        return self._target[1]
 
     def is_on(self, ifindex: int) -> bool:
         """Its XDP program is on this interface, and not on one with the same number in another

@@ -106,7 +106,8 @@ class GossipConfig:
     timing: Timing = PRESETS["lan"]
     idle_timeout_s: int = key(
         whole(0, IDLE_TIMEOUT_MAX_S),
-        "Releases a claimed UDP session that was not renewed for this many seconds; 0: never.",
+        "Seconds after which a UDP session ends if it is idle or its host is draining. With 0, "
+        "claims never end, and other sessions after 300 s.",
         example="60",
         default=IDLE_TIMEOUT_S,
     )

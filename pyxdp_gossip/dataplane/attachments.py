@@ -125,9 +125,9 @@ class Attachments:
     def _note_answers(self, index: int) -> None:
         """From now on, or no longer, if an agent before had UDP services with sessions."""
         if self._maps.answers:
-            answers.attach(index, self._maps.answers.program_fd("xg_answers"))
+            answers.attach(self._pins, index, self._maps.answers.program_fd("xg_answers"))
         else:
-            answers.detach(index)
+            answers.detach(self._pins, index)
 
     def _tag_answers(self, uplink: Uplink, attached: Attached, vlan: int | None) -> None:
         """Has the programs put back the tag that the NIC took off: csrc/bpf/answer_tag.h."""
@@ -146,7 +146,7 @@ class Attachments:
             if link.ifindex in wanted:
                 link.close()
             else:
-                _clear(link, self._config.gossip.flood_group)
+                _clear(self._pins, link, self._config.gossip.flood_group)
 
     def renew_program(self, uplink: Uplink) -> None:
         """Puts a copy of the XDP program in its place: a driver that made new queues without it
@@ -180,7 +180,7 @@ class Attachments:
             if attached.has_filter and not netlink.has_filter(index, FILTER_NAME):
                 self._attach_filter(index)
                 found.append("the tc filter")
-            if self._maps.answers and not answers.is_attached(index):
+            if self._maps.answers and answers.needs_attaching(self._pins, index):
                 self._note_answers(index)
                 found.append("the tc filter of answers")
         if (lost := self._sockops) and not lost.is_attached:
@@ -224,6 +224,7 @@ class Attachments:
         """Gives up what was on an interface that is gone, a predecessor's program included; the
         sockops program stays."""
         lost = self._on.pop(uplink.device.index, None)
+        answers.detach(self._pins, uplink.device.index)
         if lost and lost.xdp:
             lost.xdp.remove()
         for link in program_pins.links(self._pins):
@@ -254,7 +255,7 @@ class Attachments:
         finally:
             if attached.has_filter:
                 netlink.detach_filter(index, FILTER_NAME)
-            answers.detach(index)
+            answers.detach(self._pins, index)
             group = self._config.gossip.flood_group
             if group and attached.group_index:
                 netlink.leave_group_address(attached.group_index, group)
@@ -268,12 +269,12 @@ class Attachments:
         self._sockops = None
 
 
-def _clear(link: Place, group: Address | None) -> None:
+def _clear(pins: Path, link: Place, group: Address | None) -> None:
     """Takes an earlier agent's program, group and filter off its interface."""
     index = link.ifindex
     link.remove()
     if index:
         netlink.detach_filter(index, FILTER_NAME)
-        answers.detach(index)
+        answers.detach(pins, index)
         if group:
             netlink.leave_group_address(index, group)

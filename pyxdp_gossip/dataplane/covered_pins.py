@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterable
 from typing import Final
 
-from pyxdp_gossip.bpf import libbpf, mounts
+from pyxdp_gossip.bpf import libbpf, mounts, tcx
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane import program_pins
@@ -44,6 +44,8 @@ def _pin_links(config: Config, index: int) -> None:
                 link.pin_at(program_pins.new_place(pins))
             elif kind == lib.BPF_LINK_TYPE_CGROUP and not (pins / "sockops").exists():
                 link.pin_at(pins / "sockops")
+            elif kind == tcx.LINK_TYPE:
+                link.detach()  # the next agent attaches its own
             link.close()
     except KernelError:
         raise HostError(

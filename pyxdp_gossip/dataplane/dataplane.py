@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import io
-import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Self
@@ -92,15 +91,9 @@ class Dataplane:
             write_services(self.maps.services, settings.by_slot)
             if self.adopted:
                 self._pins.pin(answers.NAMES, self.maps.by_name)  # they may be larger than before
-                self._learn_again()
             else:
                 self._pins.keep(self.maps.by_name)
             undo.pop_all()
-
-    def _learn_again(self) -> None:
-        """Takes no datagram for another host's while the sessions here are not known again."""
-        for slot in self.settings.by_slot if not self.maps.remembers_clients else ():
-            self.maps.by_name["quic_since"].update(slot.to_bytes(4, sys.byteorder), bytes(8))
 
     def __enter__(self) -> Self:
         return self
@@ -444,11 +437,8 @@ class Dataplane:
 
     def _services_at_work(self) -> Iterator[tuple[int, Service]]:
         """By slot. One whose server has not answered a handshake yet has no connections to miss."""
-        since = self.maps.by_name["quic_since"]
         for slot, service in self.settings.by_slot.items():
-            is_new = service.sessions == "quic" and not any(
-                since.lookup(slot.to_bytes(4, sys.byteorder)) or b""
-            )
+            is_new = service.sessions == "quic" and not answers.speaks_quic(self.maps.by_name, slot)
             yield slot, replace(service, sessions="datagrams") if is_new else service
 
     def kernel_view(self, frame: bytes) -> KernelView:

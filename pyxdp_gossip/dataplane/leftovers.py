@@ -61,7 +61,7 @@ def take_off(config: Config) -> list[str]:
     for index in indexes:
         if netlink.detach_filter(index, FILTER_NAME):
             found.append("the tc filter")
-        if answers.detach(index):
+        if answers.detach(pins, index):
             found.append("the tc filter of answers")
         if group and netlink.has_joined(index, group):
             netlink.leave_group_address(index, group)
@@ -77,9 +77,11 @@ def _clear(pins: Path) -> list[str]:
     if sockops:
         sockops.remove()
     sent_resets.detach(pins)
+    had_answers = [answers.detach(pins, index) for index in answers.pinned_interfaces(pins)]
     next_program.forget(pins)
     remove_maps(pins)
-    return ["the sockops program"] if sockops else []
+    found = {"the sockops program": sockops, "the tc filter of answers": had_answers}
+    return [name for name, was_there in found.items() if was_there]
 
 
 def take_off_another(pins: Path, index: int) -> Path | None:

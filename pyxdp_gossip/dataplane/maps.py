@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import sys
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
@@ -48,7 +49,6 @@ class HostMaps:
         takes_several_buffers: the XDP program takes frames that fill several, as jumbo frames do.
         sessions: the object of the sockops program.
         answers: the object of the tc program, if a UDP service has sessions.
-        remembers_clients: what an agent before has seen of them is still there.
         by_name: the maps that both share.
         owners, table4, table6: which host owns which session.
         templates: (1024 * 128,) bytes, rows of `struct xg_template`; `slots` says which are used.
@@ -76,7 +76,6 @@ class HostMaps:
             ):
                 self.takes_several_buffers = chain.takes_several_buffers
                 redirect = self._load_redirect(pinned, {**chain.maps, **answered})
-                self.remembers_clients = "answered_clients" in answered
             self.redirect = opened.enter_context(contextlib.closing(redirect))
             self.by_name: Mapping[str, BpfMap] = self.redirect.maps
             self.sessions = opened.enter_context(
@@ -153,6 +152,14 @@ class HostMaps:
     def publish(self, config: ConfigStruct) -> None:
         """Has the programs read this from now on; the heartbeat stays."""
         publish_config(self._config, config)
+
+    def set_draining(self, host: int, is_draining: bool) -> None:
+        """A draining host gets no new QUIC connections, even from the ports of its sessions."""
+        hosts, key = self.by_name["draining_hosts"], host.to_bytes(4, sys.byteorder)
+        if is_draining:
+            hosts.update(key, b"\1")
+        else:
+            hosts.delete(key)
 
     def heartbeat(self, now: int) -> None:
         """Says that the agent runs; `now` in ns of CLOCK_MONOTONIC."""

@@ -116,6 +116,10 @@ class CounterAttributes:
         """QUIC whose connection id names another host, encapsulated to it. The frame is sent."""
 
     @property
+    def udp_returned(self) -> int:
+        """UDP sent back: its server has ended, or as a claim without agent. The frame is sent."""
+
+    @property
     def miss_flooded(self) -> int:
         """A miss, encapsulated to the flood group. The frame is sent."""
 

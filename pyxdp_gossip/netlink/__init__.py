@@ -36,7 +36,13 @@ from pyxdp_gossip.netlink.routes import (
     way_to_router,
 )
 from pyxdp_gossip.netlink.sock_diag import netns_cookie
-from pyxdp_gossip.netlink.tc_filter import attach_filter, detach_filter, has_filter
+from pyxdp_gossip.netlink.tc_filter import (
+    attach_filter,
+    detach_filter,
+    earlier_egress_filters,
+    has_filter,
+    has_ingress_qdisc,
+)
 
 __all__ = [
     "Follower",
@@ -48,8 +54,10 @@ __all__ = [
     "detach_filter",
     "device_of",
     "duplicates",
+    "earlier_egress_filters",
     "first_address",
     "has_filter",
+    "has_ingress_qdisc",
     "has_joined",
     "interface_with",
     "is_there",

@@ -48,8 +48,8 @@ PARENTS = {"ingress": CLSACT_INGRESS, "egress": CLSACT_EGRESS}
 ETH_P_ALL = 0x0003
 TCA_BPF_FLAG_ACT_DIRECT = 1
 
-# Our place in the chain: early, so that a filter that ends the chain (Cilium's, at 1, hands on;
-# tc's automatic priorities count down from 49152) seldom comes before us. The handle is "XG".
+# Our place in the chain is early, so that a filter that ends the chain seldom comes before ours:
+# tc's automatic priorities count down from 49152. The handle is "XG".
 FILTER_PRIORITY = 7
 FILTER_HANDLE = 0x5847
 
@@ -149,6 +149,28 @@ def detach_filter(
     return True
 
 
+def has_ingress_qdisc(interface_index: int) -> bool:
+    """Whether the older `ingress` qdisc has the place of clsact. The kernel would put an egress
+    filter at its ingress, without an error (ingress_tcf_block() of net/sched/sch_ingress.c)."""
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        return "ingress" in _qdisc_kinds(netlink, interface_index)
+
+
+def earlier_egress_filters(interface_index: int) -> list[str]:
+    """Describes the filters that run before ours."""
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        filters = _filters(netlink, interface_index, CLSACT_EGRESS)
+    # Each priority is listed once without a handle, and then with its filters.
+    earlier = (one for one in filters if one.priority < FILTER_PRIORITY and one.handle)
+    return sorted({f"{one.name or one.kind} (priority {one.priority})" for one in earlier})
+
+
+def _qdisc_kinds(netlink: NetlinkSocket, index: int) -> set[str]:
+    place = TRAFFIC_CONTROL.pack(0, index, 0, 0, 0)
+    qdiscs = _dump(netlink, question(RTM_GETQDISC, NLM_F_DUMP, place))
+    return {qdisc.kind for qdisc in qdiscs if qdisc.interface == index}
+
+
 def _our_place(index: int, direction: Direction, handle: int) -> bytes:
     info = FILTER_PRIORITY << 16 | socket.htons(ETH_P_ALL)
     return TRAFFIC_CONTROL.pack(0, index, handle, PARENTS[direction], info)
@@ -168,10 +190,7 @@ def _add_clsact(netlink: NetlinkSocket, index: int) -> None:
 
 
 def _remove_empty_clsact(netlink: NetlinkSocket, index: int) -> None:
-    place = TRAFFIC_CONTROL.pack(0, index, 0, 0, 0)
-    qdiscs = _dump(netlink, question(RTM_GETQDISC, NLM_F_DUMP, place))
-    kinds = {qdisc.kind for qdisc in qdiscs if qdisc.interface == index}
-    if "clsact" not in kinds:
+    if "clsact" not in _qdisc_kinds(netlink, index):
         return
     if _filters(netlink, index, CLSACT_INGRESS) or _filters(netlink, index, CLSACT_EGRESS):
         return

@@ -259,7 +259,7 @@ def _fill(host: HostUnderTest) -> None:
         for state, entry in ENTRIES.items():
             host.put(CLIENTS[family], state.client_port, slot, entry)
     for slot in SESSIONS:  # their servers answered a handshake long ago
-        plane.maps.by_name["quic_since"].update(slot.to_bytes(4, "little"), b"\1" + bytes(7))
+        plane.maps.by_name["udp_services"].update(slot.to_bytes(4, "little"), b"\x08" + bytes(11))
     host.set_agent(True)
 
 
