@@ -178,6 +178,21 @@ CHANGES: Final = (
         "self._write(line.encode())",
         "tests/kernel/test_outages.py",
     ),
+    Change(
+        "a datagram that no host claims goes to the local server",
+        "csrc/bpf/lost.h",
+        "return first.asked_ns - client->asked_ns >= CLAIM_TAKES_NS;",
+        "return 0;",
+        "tests/kernel/test_udp_owner.py",
+        rebuild=True,
+    ),
+    Change(
+        "a drain ends even if a UDP client never falls silent",
+        "pyxdp_gossip/agent/datagram_sessions.py",
+        "if key is None or is_drained or self._is_idle(key, now):",
+        "if key is None or self._is_idle(key, now):",
+        "tests/unit/test_datagram_sessions.py",
+    ),
 )
 
 

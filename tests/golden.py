@@ -131,13 +131,19 @@ def patched(frame: bytes, offset: int, value: bytes) -> bytes:
     return frame[:offset] + value + frame[offset + len(value) :]
 
 
+def _flooded(frame: bytes, is_agent_alive: bool) -> bytes:
+    """Without an agent a flood has the alone mark, and one of UDP also has the confirm mark."""
+    alone = 0x0C if parse(frame).protocol == 17 else 0x08
+    return encapsulated(frame, FLOOD, 0x80 if is_agent_alive else 0x80 | alone)
+
+
 def row(description: str, frame: Any, ending: str, **more: Any) -> Golden:
     """A row; the output follows from the ending where there is but one route for it."""
     data = bytes(frame)
     output = more.pop("output", None)
     if output is None:
-        mark = 0x80 if more.get("agent_alive", True) else 0x88
-        output = encapsulated(data, FLOOD, mark) if ending == "miss_flooded" else data
+        is_alive = more.get("agent_alive", True)
+        output = _flooded(data, is_alive) if ending == "miss_flooded" else data
     return Golden(description, data, ending, output, **more)
 
 

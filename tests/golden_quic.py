@@ -250,7 +250,9 @@ def connection_rows() -> Iterator[Golden]:
             frame = packet(family, datagram, State.OTHER, dport=KEPT_PORT)
             title = f"IPv{family} kept QUIC, {name}, another's"
             yield to_owner(title, frame, "stray_forwarded", PEER)
-            frame = packet(family, datagram, State.OWN, dport=KEPT_PORT)
+            # The program records the id of an own session, so no other row may have it.
+            own = datagram.replace(cid, b"this host id")
+            frame = packet(family, own, State.OWN, dport=KEPT_PORT)
             yield row(f"IPv{family} kept QUIC, {name}, own", frame, "passed_own")
         for name, datagram in opening.items():
             frame = packet(family, datagram, dport=KEPT_PORT)

@@ -40,6 +40,7 @@ EXTENSION_BYTES_MAX = 256
 VLAN_TYPES = (0x8100, 0x88A8)
 VLAN_TAGS_MAX = 2
 MARK_FLOOD, MARK_RELAY, MARK_HOP, MARK_ALONE = 0x80, 0x02, 0x01, 0x08
+MARK_CONFIRM = 0x04  # on UDP: the owner returns the datagram as its claim
 MASK64 = (1 << 64) - 1
 UNOWNED = 65535
 
@@ -438,6 +439,8 @@ def _run_elsewhere(world: World, owner: int, frame: bytes, packet: Packet) -> tu
 
 def _flood_miss(world: World, frame: bytes, packet: Packet) -> tuple[str, bytes]:
     mark = MARK_FLOOD if world.agent_alive else MARK_FLOOD | MARK_ALONE
+    if not world.agent_alive and packet.protocol == UDP:
+        mark |= MARK_CONFIRM
     return _flood(world, frame, packet, mark, "miss_flooded")
 
 

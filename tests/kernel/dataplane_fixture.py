@@ -135,6 +135,7 @@ class HostUnderTest:
         self.remembers_fragments = False  # True: a first fragment counts for later frames
         self.remembers_taken = False  # True: so does a SYN
         self.remembers_misses = False  # True: so does a miss that was flooded
+        self.remembers_ids = False  # True: so does the QUIC connection id of an own session
 
     def run(self, frame: bytes) -> Verdict:
         """One frame through the XDP program; asserts that exactly one ending was counted.
@@ -161,7 +162,9 @@ class HostUnderTest:
         if result.action == "pass" and not self.remembers_taken:
             self._forget_taken(result.frame)
         if not self.remembers_misses:
-            self._empty("lost_clients")
+            self.forget_misses()
+        if not self.remembers_ids:
+            self._empty("answered_ids")
         return Verdict(endings[0], result.action, result.frame)
 
     def _run_program(self, frame: bytes) -> ProgramRun:
@@ -172,6 +175,10 @@ class HostUnderTest:
     def forget_fragments(self) -> None:
         """Empties the program's memory of first fragments."""
         self._empty("fragments")
+
+    def forget_misses(self) -> None:
+        """Empties the program's memory of clients whose packets it has flooded."""
+        self._empty("lost_clients")
 
     def _empty(self, name: str) -> None:
         memory = self.plane.maps.by_name[name]

@@ -60,6 +60,7 @@ from tests.templates_of_routes import template
 NOT_ADOPTED = {
     "next_program", "socket_events", "packet_events", "odd_events", "trusted", "fragments",
     "repeated", "probed", "other_macs", "uplink_vlans", "lost_clients", "complete_as_of",
+    "draining_hosts",
 }  # fmt: skip
 """For an agent that is gone, the socket look-ups that are reused for one clock tick, what lives two
 seconds, and what each agent finds out as it starts."""

@@ -8,10 +8,10 @@ import random
 from collections import Counter
 
 from pyxdp_gossip.forward.stats import ENDINGS
-from tests.golden_world import golden_world
+from tests.golden_world import KEPT_PORT, golden_world
 from tests.kernel import test_golden_loop
 from tests.kernel.test_golden_loop import HANDED_OVER, ROWS, Link
-from tests.model import run
+from tests.model import NotReadableError, World, parse, run
 from tests.mutations import ETHERNET_BYTES, odd_frames
 from tests.waiting import wait_for
 
@@ -20,27 +20,40 @@ link = test_golden_loop.link
 FRAMES = 6000
 AT_ONCE = 100  # fewer than any ring on the way holds: none is lost before the program sees it
 OF_LATER_FRAGMENTS = ("passed_fragment", "fragment_unknown", "fragment_forwarded")
+KINDS = dict.fromkeys(OF_LATER_FRAGMENTS, "a later fragment") | {"passed_unowned": "miss_flooded"}
 GOLDEN = [row.frame for row in ROWS if ETHERNET_BYTES <= len(row.frame) < 1000]
 
 
 def by_kind(endings: Counter[str]) -> Counter[str]:
-    """What becomes of a later fragment hangs on what came before, and when."""
+    """The ending of a later fragment or of a miss depends on what came before, and when."""
     found: Counter[str] = Counter()
     for name, count in endings.items():
-        found["a later fragment" if name in OF_LATER_FRAGMENTS else name] += count
+        found[KINDS.get(name, name)] += count
     return found
+
+
+def records_an_id(world: World, frame: bytes) -> bool:
+    """Whether the program may learn a QUIC connection id from the frame; the model learns none."""
+    ending, passed = run(world, frame)
+    try:
+        is_kept = parse(passed).destination_port == KEPT_PORT
+    except NotReadableError:
+        return False
+    return is_kept and ending in ("passed_own", "delivered_udp")
 
 
 def test_each_of_many_odd_frames_ends_once_and_as_in_the_model(link: Link) -> None:
     frames = odd_frames(GOLDEN, FRAMES, random.Random(9000))
+    frames = [frame for frame in frames if not records_an_id(golden_world(), frame)]
     world = golden_world()
     expected = Counter(run(world, frame)[0] for frame in frames)
     assert len(expected) > len(ENDINGS) // 2, "the frames are not odd enough"
     link.host.set_agent(True)
     plane = link.host.plane
     before = plane.statistics()
-    for start in range(0, FRAMES, AT_ONCE):
+    for start in range(0, len(frames), AT_ONCE):
         burst = frames[start : start + AT_ONCE]
+        link.host.forget_misses()
         link.far.send(*burst)
         due = start + len(burst)
         wait_for(
@@ -51,7 +64,7 @@ def test_each_of_many_odd_frames_ends_once_and_as_in_the_model(link: Link) -> No
     risen = plane.statistics().since(before)
     found = Counter({name: risen[name] for name in ENDINGS if risen[name]})
     assert by_kind(found) == by_kind(expected)
-    assert risen.frames == FRAMES
+    assert risen.frames == len(frames)
     assert (
         0
         < risen.handed_over

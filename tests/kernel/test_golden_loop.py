@@ -55,6 +55,7 @@ class Link:
 
     def check(self, row: Golden) -> dict[str, int]:
         """One frame over the link; its ending, and its bytes if it comes back."""
+        self.host.forget_misses()  # rows share a client, which would soon count as unclaimed
         before = dict(self.host.plane.statistics().counters)
         self.far.send(row.frame)
         risen = self.counted(before, row.description)

@@ -60,10 +60,7 @@ def test_udp_sessions_of_a_service_added_live_are_kept_after_a_restart(
     reload(lone_agent, process)
     log = end(process, signal.SIGHUP)
     assert any("sessions are kept after a restart" in line for line in log)
-    with pinned_map(lone_agent.pins, "quic_since") as since:
-        since.update(bytes([1, 0, 0, 0]), b"a moment")
-        log = end(lone_agent.start_synced(), signal.SIGHUP)
-        assert since.lookup(bytes([1, 0, 0, 0])) == bytes(8)  # it learns what is there
+    log = end(lone_agent.start_synced(), signal.SIGHUP)
     assert any("maps adopted" in line for line in log)
     with pinned_map(lone_agent.pins, "answered_clients") as found:
         assert found.max_entries >= 5000

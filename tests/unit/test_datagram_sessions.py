@@ -10,7 +10,6 @@ from ipaddress import ip_address
 import pytest
 
 from pyxdp_gossip._native import pack_event
-from pyxdp_gossip.agent.answer_watch import AnswerWatch
 from pyxdp_gossip.agent.datagram_sessions import IDLE_LEAST_S, DatagramSessions
 from pyxdp_gossip.gossip.records import EventKind, unpack_records
 from pyxdp_gossip.session import Service
@@ -100,12 +99,26 @@ def test_a_new_agent_finds_what_is_in_use(sessions: DatagramSessions, memory: Me
     assert idle.begin(3 * IDLE_NS) == b""
 
 
-def test_answers_that_leave_elsewhere_are_a_problem(memory: Memory) -> None:
-    watch = AnswerWatch({"answered_clients": Memory(), "first_answers": memory})  # type: ignore
-    assert watch.problems(SERVICES.values(), new=10) == {}
-    [(code, (text, remedy, *_))] = watch.problems(SERVICES.values(), new=1000).items()
-    assert code == "answers_unseen"
-    assert "udp 198.51.100.1:443" in text
-    assert 'sessions = "none"' in remedy
-    memory.values[b"a client"] = b""
-    assert watch.problems(SERVICES.values(), new=1000) == {}
+def test_a_drain_ends_busy_sessions_after_the_idle_time(
+    sessions: DatagramSessions, memory: Memory
+) -> None:
+    sessions.set_draining(True, 5)
+    sessions.set_draining(True, IDLE_NS // 2)  # a repeated command does not postpone the end
+    memory.answer(sessions, IDLE_NS)
+    assert sessions.ask(IDLE_NS + 4) == b""
+    assert not sessions.is_drained(IDLE_NS + 4)
+    ended = unpack_records(sessions.ask(IDLE_NS + 5))
+    assert [(one.kind, one.client_port) for one in ended] == [
+        (EventKind.CLOSE, 1000), (EventKind.CLOSE, 2000),
+    ]  # fmt: skip
+    assert sessions.is_drained(IDLE_NS + 5)
+    assert (len(sessions), memory.values) == (0, {})
+
+
+def test_an_undrain_keeps_the_sessions(sessions: DatagramSessions, memory: Memory) -> None:
+    sessions.set_draining(True, 0)
+    sessions.set_draining(False, 1)
+    memory.answer(sessions, 2 * IDLE_NS)
+    assert sessions.ask(2 * IDLE_NS) == b""
+    assert not sessions.is_drained(2 * IDLE_NS)
+    assert len(sessions) == 2

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from scapy.layers.inet import IP, UDP, defragment
@@ -125,6 +126,24 @@ def test_fragments_of_any_datagram_over_ipv6_put_it_together(
         inner = [IPv6(_inner(one)) for one in found]
         assert max(map(len, inner)) <= mtu - OVERHEAD
         assert bytes(defragment6(inner)) == packet
+
+
+@pytest.mark.parametrize("family", [4, 6])
+def test_fragments_of_datagrams_without_a_checksum_get_different_ids(family: int) -> None:
+    header = ip(4, flags="DF", id=0) if family == 4 else ip(6)
+    id_at = slice(4, 6) if family == 4 else slice(44, 48)
+    ids = set()
+    for number in range(100):
+        payload = bytes(1600) + bytes([number])  # they differ in the last fragment only
+        frame = bytes(ethernet() / header / udp(State.SMALL_PATH, chksum=0) / Raw(payload))
+        world = replace(golden_world(), sent=[])
+        run_untunnelled(world, frame)
+        found = FORWARDER.fragments(frame)
+        assert found == world.sent
+        first, last = (_inner(one)[id_at] for one in found)
+        assert first == last
+        ids.add(first)
+    assert len(ids) == 100
 
 
 def _inner(frame: bytes) -> bytes:

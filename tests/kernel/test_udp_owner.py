@@ -1,0 +1,281 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""A UDP client is served where it arrives if no host claims it, or its owner cannot serve it."""
+
+from __future__ import annotations
+
+import random
+import socket
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import pytest
+
+from pyxdp_gossip._native import DOUBT
+from pyxdp_gossip.agent.listener_watch import ListenerWatch
+from pyxdp_gossip.session import KernelView, Service
+from tests.golden import encapsulated
+from tests.golden_quic import HANDSHAKE, INITIAL, V1, V2, ZERO_RTT, long
+from tests.golden_tunnel import ALONE_MARK, CONFIRM_MARK, FLOOD_MARK, HOP_MARK, flooded, tunnelled
+from tests.golden_world import CLIENTS, FLOOD, PEER, PORT, ROUTES, VIPS, State
+from tests.kernel import test_answered
+from tests.kernel.dataplane_fixture import Pair, make_pair
+from tests.kernel.namespaces import Namespace, connect
+from tests.kernel.test_answered import (
+    CLIENT_ID,
+    SERVER_ID,
+    SLOT,
+    Answering,
+    answering_host,
+    from_server,
+    short,
+)
+from tests.kernel.test_behind_nat import forget_all
+from tests.model import Entry
+
+loaded, answering = test_answered.loaded, test_answered.answering
+
+CLAIM_TAKES_S: Final = 0.4  # CLAIM_TAKES_NS of csrc/bpf/lost.h
+DATAGRAM: Final = short(SERVER_ID)
+PATIENCE_S: Final = 30
+SERVER_PORT: Final = 8443  # behind the NAT rule
+
+
+def bound(namespace: Namespace, address: Any, port: int) -> socket.socket:
+    """A UDP socket in a namespace."""
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    made = namespace.run(socket.socket, family, socket.SOCK_DGRAM)
+    made.bind((str(address), port))
+    made.settimeout(PATIENCE_S)
+    return made
+
+
+def owned_by_peer(host: Answering) -> int:
+    """The port of a new client whose session the table gives to the other host."""
+    port = host.new_client()
+    host.put(CLIENTS[4], port, SLOT, Entry(PEER))
+    return port
+
+
+def check_fails_open(host: Answering, port: int, payload: Callable[[], bytes]) -> None:
+    """The client's datagrams are flooded for the time of a claim, and passed from then on."""
+    began = time.monotonic()
+    assert host.arrives(payload(), port) == "miss_flooded"
+    due = time.monotonic() + CLAIM_TAKES_S
+    while time.monotonic() < due:
+        ending = host.arrives(payload(), port)
+        assert ending == "miss_flooded" or time.monotonic() - began >= CLAIM_TAKES_S
+        time.sleep(CLAIM_TAKES_S / 8)
+    assert [host.arrives(payload(), port) for _ in range(3)] == ["passed_unowned"] * 3
+
+
+# ---- no host claims the client ----
+
+
+@pytest.mark.parametrize("alive", [True, False], ids=["agent alive", "agent dead"])
+@pytest.mark.parametrize("varies", [False, True], ids=["same bytes", "other bytes"])
+def test_an_unclaimed_client_is_flooded_and_then_passed(
+    answering: Answering, alive: bool, varies: bool
+) -> None:
+    answering.set_agent(alive)
+    source = random.Random(9000)
+    check_fails_open(
+        answering,
+        answering.new_client(),
+        lambda: short(source.randbytes(20)) if varies else DATAGRAM,
+    )
+    assert answering.arrives(DATAGRAM, answering.new_client()) == "miss_flooded"
+
+
+def test_the_client_of_a_lost_owner_in_doubt_is_passed(answering: Answering) -> None:
+    port, owners = owned_by_peer(answering), answering.plane.owners
+    owners.lose(PEER)
+    owners.set_fate(PEER, DOUBT)
+    try:
+        check_fails_open(answering, port, lambda: DATAGRAM)
+    finally:
+        owners.regain(PEER)
+    assert answering.arrives(DATAGRAM, port) == "stray_forwarded"
+
+
+def test_the_client_of_an_active_owner_without_a_template_stays_flooded(
+    answering: Answering,
+) -> None:
+    assert answering.arrives(DATAGRAM, State.NO_TEMPLATE.client_port) == "miss_flooded"
+    time.sleep(CLAIM_TAKES_S)
+    assert answering.arrives(DATAGRAM, State.NO_TEMPLATE.client_port) == "miss_flooded"
+
+
+# ---- a claim without an agent ----
+
+
+@pytest.mark.parametrize("alive", [True, False], ids=["agent alive", "agent dead"])
+def test_only_a_flood_without_an_agent_has_the_confirm_mark(
+    answering: Answering, alive: bool
+) -> None:
+    answering.set_agent(alive)
+    frame = bytes(answering.frame(DATAGRAM, answering.new_client()))
+    mark = 0 if alive else ALONE_MARK | CONFIRM_MARK
+    assert answering.run(frame).frame == encapsulated(frame, FLOOD, mark)
+
+
+def test_only_the_owner_returns_a_flood_with_the_confirm_mark(answering: Answering) -> None:
+    mark = FLOOD_MARK | ALONE_MARK | CONFIRM_MARK
+    frame = answering.frame(DATAGRAM, answering.new_client())
+    assert answering.run(flooded(frame.payload, mark=mark)).ending == "flood_unknown"
+    frame = answering.frame(DATAGRAM, answering.connect(SERVER_ID))
+    verdict = answering.run(flooded(frame.payload, mark=mark))
+    assert verdict.ending == "udp_returned"
+    assert verdict.frame == encapsulated(bytes(frame), ROUTES[PEER], CONFIRM_MARK)
+    assert answering.run(flooded(frame.payload)).ending == "delivered_flood"
+
+
+def test_a_confirmed_datagram_goes_to_its_owner_and_restarts_the_wait(answering: Answering) -> None:
+    answering.set_agent(False)
+    port = answering.new_client()
+    frame = answering.frame(DATAGRAM, port)
+    assert answering.arrives(DATAGRAM, port) == "miss_flooded"
+    time.sleep(CLAIM_TAKES_S)
+    verdict = answering.run(tunnelled(frame.payload, mark=CONFIRM_MARK))
+    assert verdict.ending == "udp_returned"
+    assert verdict.frame == encapsulated(bytes(frame), ROUTES[PEER])
+    check_fails_open(answering, port, lambda: DATAGRAM)
+
+
+# ---- the server has ended ----
+
+
+def check_served(host: Answering, frame: Any) -> None:
+    """This host accepts the datagram in each way in which another host may offer it."""
+    assert host.run(tunnelled(frame.payload)).ending == "delivered_udp"
+    assert host.run(flooded(frame.payload)).ending == "delivered_flood"
+    assert host.view(bytes(frame)) is KernelView.FULL
+
+
+def check_returned(host: Answering, frame: Any) -> None:
+    """This host returns the forwarded datagram, and reports that to its agent."""
+    host.packet_events()
+    verdict = host.run(tunnelled(frame.payload))
+    assert verdict.ending == "udp_returned"
+    assert verdict.frame == encapsulated(bytes(frame), ROUTES[PEER], HOP_MARK)
+    [event] = host.packet_events()
+    assert (event.kind, event.port, event.host) == ("MISDIRECTED", frame.sport, PEER)
+
+
+@pytest.fixture(params=[4, 6])
+def orphan(answering: Answering, request: pytest.FixtureRequest) -> Any:
+    """A datagram of a session whose server has closed its socket."""
+    family, port = request.param, answering.new_client()
+    with bound(answering.namespace, VIPS[family], PORT):
+        assert answering.arrives(long(V1, INITIAL, CLIENT_ID), port, family) == "passed_udp_new"
+        answering.answer(from_server(SERVER_ID), port, family)
+        if family == 6:  # a session of datagrams needs a second answer
+            time.sleep(1.1)
+            answering.answer(b"an answer", port, family)
+        frame = answering.frame(DATAGRAM, port, family)
+        check_served(answering, frame)
+    return frame
+
+
+def test_a_forwarded_datagram_is_returned_once_its_server_has_ended(
+    answering: Answering, orphan: Any
+) -> None:
+    check_returned(answering, orphan)
+    assert answering.count("answered_clients") == 0
+    assert answering.run(tunnelled(orphan.payload)).ending == "udp_returned"
+    with bound(answering.namespace, VIPS[orphan.payload.version], PORT):
+        assert answering.run(tunnelled(orphan.payload)).ending == "delivered_udp"
+
+
+def test_a_returned_datagram_is_not_returned_again(answering: Answering, orphan: Any) -> None:
+    assert answering.run(tunnelled(orphan.payload, mark=HOP_MARK)).ending == "delivered_udp"
+
+
+def test_a_flood_is_denied_once_the_server_has_ended(answering: Answering, orphan: Any) -> None:
+    assert answering.run(flooded(orphan.payload)).ending == "flood_unknown"
+
+
+def test_a_query_is_denied_once_the_server_has_ended(answering: Answering, orphan: Any) -> None:
+    assert answering.view(bytes(orphan)) is KernelView.ABSENT
+
+
+def test_a_server_whose_socket_was_never_found_keeps_its_sessions(answering: Answering) -> None:
+    check_served(answering, answering.frame(DATAGRAM, answering.connect(SERVER_ID)))
+
+
+@pytest.fixture
+def translating(netns: Callable[[str], Namespace]) -> Iterator[tuple[Answering, Namespace]]:
+    """A host with a DNAT rule in front of its server, and the client's namespace."""
+    inside, outside = make_pair(netns, connect)
+    for rule in (
+        "add table ip published",
+        "add chain ip published pre { type nat hook prerouting priority dstnat ; }",
+        f"add rule ip published pre udp dport {PORT} dnat to {VIPS[4]}:{SERVER_PORT}",
+    ):
+        inside.exec(f"nft {rule}")
+    with answering_host(inside) as host:
+        yield host, outside
+
+
+def test_a_session_behind_a_nat_rule_ends_with_its_conntrack_entry(
+    translating: tuple[Answering, Namespace],
+) -> None:
+    host, outside = translating
+    port = host.new_client()
+    with bound(host.namespace, VIPS[4], SERVER_PORT) as server:
+        with bound(outside, CLIENTS[4], port) as client:
+            client.sendto(b"hello", (str(VIPS[4]), PORT))
+        assert server.recv(100) == b"hello"
+    host.answer(from_server(SERVER_ID), port)
+    assert host.arrives(DATAGRAM, port) == "passed_known"
+    check_served(host, host.frame(DATAGRAM, port))
+    rebound = host.frame(DATAGRAM, host.new_client())  # it has no conntrack entry yet
+    assert host.run(tunnelled(rebound.payload)).ending == "delivered_udp"
+    host.namespace.run(forget_all)
+    check_returned(host, host.frame(DATAGRAM, port))
+    assert host.count("answered_clients") == 0
+
+
+def test_a_udp_server_is_missed_only_if_it_had_a_socket(pair: Pair) -> None:
+    watch, services = ListenerWatch((), lambda _: 0), {Service(VIPS[4], PORT, "udp"): SLOT}
+
+    def check() -> str:
+        return "".join(wrong[0] for wrong in pair[0].run(watch.problems, services).values())
+
+    assert check() == check() == ""
+    with bound(pair[0], VIPS[4], PORT):
+        assert check() == ""
+    assert check() == ""  # the server may be restarting
+    assert f"nobody listens on udp {VIPS[4]}:{PORT}" in check()
+
+
+# ---- the owner is draining ----
+
+
+@pytest.mark.parametrize("version", [V1, V2], ids=["version 1", "version 2"])
+@pytest.mark.parametrize("kind", [INITIAL, ZERO_RTT], ids=["Initial", "0-RTT"])
+def test_a_draining_owner_gets_no_new_connection(
+    answering: Answering, version: bytes, kind: int
+) -> None:
+    port, first = owned_by_peer(answering), long(version, kind, CLIENT_ID)
+    assert answering.arrives(first, port) == "stray_forwarded"
+    answering.plane.maps.set_draining(PEER, True)
+    assert answering.arrives(first, State.OTHER_VLAN.client_port) == "stray_forwarded"
+    for later in (DATAGRAM, long(version, HANDSHAKE, SERVER_ID), b"not QUIC"):
+        assert answering.arrives(later, port) == "stray_forwarded"
+    assert answering.arrives(first, port) == "passed_udp_new"
+    answering.plane.maps.set_draining(PEER, False)
+    assert answering.arrives(first, port) == "stray_forwarded"
+
+
+def test_the_id_of_a_new_connection_wins_over_the_draining_owners_entry(
+    answering: Answering,
+) -> None:
+    port = owned_by_peer(answering)
+    answering.plane.maps.set_draining(PEER, True)
+    assert answering.arrives(long(V1, INITIAL, CLIENT_ID), port) == "passed_udp_new"
+    answering.answer(from_server(SERVER_ID), port)
+    assert answering.arrives(short(SERVER_ID[::-1]), port) == "stray_forwarded"
+    assert answering.arrives(long(V1, HANDSHAKE, SERVER_ID), port) == "passed_stale_entry"
+    assert answering.claims() == [port]
+    assert answering.arrives(DATAGRAM, port) == "passed_stale_entry"
