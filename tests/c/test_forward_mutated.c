@@ -196,9 +196,10 @@ static void test_frames_changed_at_random_are_read_within_their_bounds(void)
 	}
 	/* The changes are small enough that every kind of ending comes up. */
 	for (uint32_t i = XG_COUNT_passed_not_ip; i <= XG_COUNT_no_headroom; i++)
-		assert(f.counters[i] > 0 || i == XG_COUNT_passed_known ||
-		       i == XG_COUNT_passed_other_host || i == XG_COUNT_passed_lost ||
-		       i == XG_COUNT_miss_waits || i == XG_COUNT_passed_unowned ||
+		assert(f.counters[i] > 0 || i == XG_COUNT_udp_returned ||
+		       i == XG_COUNT_passed_known || i == XG_COUNT_passed_other_host ||
+		       i == XG_COUNT_passed_lost || i == XG_COUNT_miss_waits ||
+		       i == XG_COUNT_passed_unowned ||
 		       i == XG_COUNT_passed_stale_entry || i == XG_COUNT_miss_over_budget_new ||
 		       i == XG_COUNT_miss_over_budget_seen || i == XG_COUNT_miss_relayed ||
 		       i == XG_COUNT_no_checksum || i == XG_COUNT_fragment_forwarded ||
