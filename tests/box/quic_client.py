@@ -14,7 +14,7 @@ from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 
 from pyxdp_gossip.popbox import Box
-from tests.box.quic_server import ALPN
+from tests.box.quic_server import ALPN, FIXED_BIT, LONG_HEADER
 from tests.box.traffic import inside
 from tests.waiting import PATIENCE_S
 
@@ -38,6 +38,8 @@ class QuicClient:
     def __init__(
         self, box: Box, vip: str, port: int, client: int = 1, next_port: Callable[[], int] = int
     ) -> None:
+        self.is_greased = False
+        """It clears the fixed bit of short headers on the wire, as RFC 9287 allows."""
         self._next_port = next_port
         self._space = box.client_namespace(client)
         self._peer = (vip, port)
@@ -103,7 +105,10 @@ class QuicClient:
 
     def _send(self) -> None:
         for data, _ in self.quic.datagrams_to_send(now=time.monotonic()):
-            self.socket.send(data)
+            if self.is_greased and not data[0] & LONG_HEADER:
+                self.socket.send(bytes([data[0] & ~FIXED_BIT]) + data[1:])
+            else:
+                self.socket.send(data)
 
     def _until(self, done: Callable[[], bool], patience_s: float = PATIENCE_S) -> None:
         deadline = time.monotonic() + patience_s

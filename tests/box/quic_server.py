@@ -18,6 +18,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from aioquic.asyncio import serve
+from aioquic.asyncio.server import QuicServer
 from aioquic.quic import connection as quic_connection
 from aioquic.quic.configuration import QuicConfiguration
 
@@ -25,6 +26,15 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.popbox.certificate import write_certificate
 
 ALPN = "lines"
+LONG_HEADER, FIXED_BIT = 0x80, 0x40
+
+
+def accept_greased_packets(server: QuicServer) -> None:
+    """aioquic lacks RFC 9287, so the test's client clears the bit after it has sealed a packet."""
+    receive = server.datagram_received
+    server.datagram_received = lambda data, address: receive(
+        bytes([data[0] | FIXED_BIT]) + data[1:], address
+    )
 
 
 def draw_ids_by(config: Config) -> int:
@@ -57,7 +67,8 @@ async def main(path: str, vip: str, port: str, ready: str) -> None:
     def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         tasks.add(asyncio.ensure_future(answer(config.host.id, reader, writer)))
 
-    await serve(vip, int(port), configuration=configuration, stream_handler=handle)
+    server = await serve(vip, int(port), configuration=configuration, stream_handler=handle)
+    accept_greased_packets(server)
     Path(ready).touch()
     await asyncio.Event().wait()
 

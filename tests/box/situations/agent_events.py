@@ -11,6 +11,9 @@ from pathlib import Path
 from signal import Signals
 from typing import Any, Final
 
+from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.control.client import ask
+from pyxdp_gossip.dataplane.pins import pinned_map
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import write_key_file
 from tests.box.situations.situation import Action
@@ -91,6 +94,26 @@ def agents_started_again(*hosts: int) -> Action:
         stage.spawn_agents(hosts)
 
     return act
+
+
+def host_drained(host: int) -> Action:
+    """The operator runs `pyxdp-gossip drain`."""
+
+    def act(stage: Stage) -> None:
+        if stage.has_agents:
+            ask(stage.box.host_folder(host) / "control.sock", "drain")
+
+    return act
+
+
+def udp_maps_filled(stage: Stage) -> None:
+    """Other clients displace every UDP client and connection id that the hosts have recorded."""
+    for host in stage.box.host_ids if stage.has_agents else ():
+        pins = Config.load(stage.box.agent(host).config).dataplane.pins
+        for name in ("answered_clients", "answered_ids"):
+            with pinned_map(pins, name) as lru:
+                for _ in range(4 * lru.max_entries):
+                    lru.update(os.urandom(lru.key_size), bytes(8))
 
 
 def agent_out_of_memory(host: int) -> Action:

@@ -5,7 +5,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.box.situations import of_agents, of_hosts, of_network, of_outages, of_size, of_traffic
+from tests.box.situations import (
+    of_agents,
+    of_hosts,
+    of_network,
+    of_outages,
+    of_size,
+    of_traffic,
+    of_udp,
+)
 
 GROUPS: Final = {
     "Router, hosts and proxies": of_hosts.SITUATIONS,
@@ -13,6 +21,7 @@ GROUPS: Final = {
     "Agents": of_agents.SITUATIONS,
     "The network between the hosts": of_network.SITUATIONS,
     "Clients and services": of_traffic.SITUATIONS,
+    "UDP and QUIC": of_udp.SITUATIONS,
     "With 100,000 connections": of_size.SITUATIONS,
 }
 SITUATIONS: Final = {one.name: one for group in GROUPS.values() for one in group}

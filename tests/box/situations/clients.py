@@ -152,7 +152,7 @@ class Client(threading.Thread):
         return made
 
     def _found_owner(self, host: int) -> None:
-        if self._group.keeps_connection and self._opened == 1:
+        if self._group.keeps_connection and self.outcome.has_survived:
             self.outcome.owner = host
         self._owner = host
         self.ready.set()

@@ -16,12 +16,12 @@ from typing import Any, Final
 
 from tests.box.situations.clients import Client
 from tests.box.situations.situation import Clients
-from tests.box.situations.udp_clients import DatagramClient, QuicAsker
+from tests.box.situations.udp_clients import DatagramClient, OneShotClient, QuicAsker
 
 KINDS: Final[dict[str, type[Client]]] = {
     "sends": DatagramClient,
-    "speaks QUIC": QuicAsker,
-    "roams": QuicAsker,
+    "sends once": OneShotClient,
+    **dict.fromkeys(("speaks QUIC", "roams", "rotates", "migrates"), QuicAsker),
 }
 """By habit; all others speak HTTP."""
 

@@ -24,7 +24,7 @@ def harm(without: Play, played: Play) -> list[str]:
     innocent = list(resets_of_live_owners(played))
     if innocent:
         owners = ", ".join(sorted({"unknown" if one is None else str(one) for one in innocent}))
-        found.append(f"{len(innocent)} resets though the owner could be reached (host {owners})")
+        found.append(f"{len(innocent)} resets or losses though host {owners} could be reached")
     if wrong := sum(outcome.wrong for outcome in played.outcomes):
         found.append(f"{wrong} wrong answers")
     return found

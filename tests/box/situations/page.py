@@ -47,6 +47,10 @@ owner had the socket and was not unreachable for `silence_s`; or an answer was w
 waited more than {LATER_S:g} s longer than without agents. *Limit*: clients waited longer, and \
 [limits.md](../limits.md#clients-that-wait) says why, and what to do. |
 
+The situations *UDP* add QUIC clients that are busy, are idle, clear the fixed bit, change their
+connection ids, or migrate; clients with a fixed port, which count as broken if another host
+answers; one-shot requests; and random bytes on port 443. A lost one-shot request counts as a reset.
+
 The waits of each group of clients are compared in order: the longest without agents with the
 longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
 proxy are not compared. Nor is the survival of a client on the slow link whose host is away for

@@ -8,6 +8,7 @@ Run as `python -m tests.box.situations.servers late|datagrams VIP HOST FILE READ
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +16,7 @@ from typing import Any, Final
 from pyxdp_gossip.popbox import names
 
 LATE_PORT: Final = 82
+RANDOM_PORT: Final = 443  # where the agents expect QUIC
 LATE_S: Final = 4.0
 """An answer is so long in the making: time enough for the next hops to change in silence."""
 
@@ -38,7 +40,7 @@ async def serve_late(vip: str, answer: bytes) -> None:
 
 
 class Datagrams(asyncio.DatagramProtocol):
-    """Answers each datagram with one, and remembers no client."""
+    """Answers each datagram, and remembers no client. An empty `answer` means random bytes."""
 
     def __init__(self, answer: bytes) -> None:
         self._answer = answer
@@ -47,12 +49,13 @@ class Datagrams(asyncio.DatagramProtocol):
         self._transport = transport
 
     def datagram_received(self, data: bytes, address: Any) -> None:
-        self._transport.sendto(self._answer, address)
+        self._transport.sendto(self._answer or os.urandom(len(data)), address)
 
 
 async def serve_datagrams(vip: str, answer: bytes) -> None:
     loop = asyncio.get_running_loop()
     await loop.create_datagram_endpoint(lambda: Datagrams(answer), (vip, names.VIP_PORT))
+    await loop.create_datagram_endpoint(lambda: Datagrams(b""), (vip, RANDOM_PORT))
 
 
 SERVERS: Final = {"late": serve_late, "datagrams": serve_datagrams}

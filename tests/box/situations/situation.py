@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 Habit = Literal[
     "asks", "opens", "vanishes", "downloads", "pauses", "uploads", "half-closes",
-    "sends", "speaks QUIC", "roams",
+    "sends", "sends once", "speaks QUIC", "roams", "rotates", "migrates",
 ]  # fmt: skip
 Action = Callable[["Stage"], None]
 """Something that happens to the POP; what concerns agents alone does nothing without them."""
@@ -34,14 +34,17 @@ class Clients:
             ports in turn, as behind a NAT; "vanishes" after each answer without a word, and comes
             back from the same port; "downloads" a long file, and only acknowledges; "pauses" such a
             download until the end, with a closed window; "uploads" to the slow proxy;
-            "half-closes": ends its side, then waits for the answer; "sends" a datagram;
-            "speaks QUIC" on one connection; "roams": the same, by another port each time.
+            "half-closes": ends its side, then waits for the answer; "sends" datagrams from one
+            port; "sends once" from each port, and never repeats; "speaks QUIC" on one connection;
+            "roams": the same, by another port each time; "rotates": with another connection id
+            each time; "migrates": with both.
         pause_s: between an answer and the next question.
         ports: how many a client uses in turn; 0: as many as it needs.
         padding: bytes of a header that make a question long.
         keepalive_s: between two TCP keep-alive probes; 0: it sends none.
         has_slow_link: it is in the namespace behind the slow link.
         is_lwip: its TCP stack is lwIP instead of Linux.
+        is_greased: it clears the fixed bit of QUIC.
         last_s: in which a crowd of real size asks for the last time; 0: at its usual pace.
     """
 
@@ -56,12 +59,13 @@ class Clients:
     keepalive_s: int = 0
     has_slow_link: bool = False
     is_lwip: bool = False
+    is_greased: bool = False
     last_s: float = 0
 
     @property
     def keeps_connection(self) -> bool:
-        """Whether one TCP connection would last for the whole play."""
-        return self.habit in ("asks", "downloads", "pauses", "uploads")
+        """Whether one connection would last for the whole play."""
+        return self.habit not in ("opens", "vanishes", "half-closes", "sends once")
 
     @property
     def is_timed(self) -> bool:

@@ -3,39 +3,64 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
-from pyxdp_gossip.popbox import names
 from tests.box.quic_client import QuicClient, SilenceError
-from tests.box.situations.clients import VIPS, Client, EndedError
+from tests.box.situations.clients import RETRY_S, VIPS, Client, EndedError
 
 QUIC_PORT: Final = 4433
+REQUEST_BYTES: Final = 100
 AGAIN_S: Final = 1.0
 """A question without an answer is sent again after so long, as a resolver does."""
 
 
 class DatagramClient(Client):
-    """Asks in one datagram, from the same port each time."""
+    """Asks in one datagram, from the same port each time. Its session counts as broken when
+    another host answers, as that of a VPN would."""
 
     def _open(self) -> Any:
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self._socket.connect((VIPS[4], names.VIP_PORT))
+        self._socket.bind(("", self._next_port()))
+        self._socket.connect((VIPS[4], self._group.vip_port))
         return self._socket
 
     def _exchange(self, connection: Any) -> None:
-        while True:
-            connection.settimeout(min(AGAIN_S, self._left_s()))
-            connection.send(b"?")
-            try:
-                connection.recv(2048)
-            except TimeoutError:
-                if self._clock.left_s <= 0:
-                    raise
-            else:
-                self._clock.served()
-                return
+        answer = None
+        while answer is None:
+            if self._clock.left_s <= 0:
+                raise TimeoutError
+            with suppress(TimeoutError, ConnectionRefusedError):
+                answer = self._request(connection, b"?")
+        self._clock.served()
+        host = int(answer.partition(b"X-Host: ")[2].split()[0])
+        self.outcome.broken += self._owner not in (None, host)
+        self._found_owner(host)
+
+    def _request(self, connection: Any, data: bytes) -> bytes:
+        connection.settimeout(min(AGAIN_S, self._left_s()))
+        connection.send(data)
+        try:
+            return connection.recv(2048)
+        except ConnectionRefusedError:
+            time.sleep(RETRY_S)
+            raise
+
+
+class OneShotClient(DatagramClient):
+    """Sends random bytes from a new port each time. A lost request counts as a reset."""
+
+    def _exchange(self, connection: Any) -> None:
+        try:
+            self._request(connection, os.urandom(REQUEST_BYTES))
+        except (TimeoutError, ConnectionRefusedError):
+            raise ConnectionResetError from None
+        self._clock.served()
+        self._drop()
 
 
 class Here:
@@ -49,10 +74,12 @@ class Here:
 
 
 class QuicAsker(Client):
-    """Asks again and again on one QUIC connection; one that roams has another port each time."""
+    """Asks again and again on one QUIC connection."""
 
     def _open(self) -> Any:
         self._socket = QuicClient(Here(self.space), VIPS[4], QUIC_PORT, next_port=self._next_port)
+        self._socket.is_greased = self._group.is_greased
+        self._owner = None
         self._tried(self._socket.connect)
         return self._socket
 
@@ -69,7 +96,9 @@ class QuicAsker(Client):
             raise EndedError from error
 
     def _exchange(self, connection: Any) -> None:
-        if self._group.habit == "roams":
+        if self._owner and self._group.habit in ("rotates", "migrates"):
+            connection.quic.change_connection_id()
+        if self._owner and self._group.habit in ("roams", "migrates"):
             connection.rebind()
-        self._owner = self._tried(lambda: connection.ask(self._left_s()))
+        self._found_owner(self._tried(lambda: connection.ask(self._left_s())))
         self._clock.served()
