@@ -125,7 +125,7 @@ OF_COUNTERS: Final = {
     "passed_stale_entry": NOTHING,
     "passed_syn": NOTHING,
     "passed_udp_new": "Nothing. If clients lose UDP sessions, see [quic.md](quic.md).",
-    "passed_unowned": "Nothing: the client is reset, because no host has its session.",
+    "passed_unowned": "Nothing: no host has the session, so this one answers as it would alone.",
     "passed_unparsed": NOTHING,
     "path_probed": NOTHING,
     "probe_answered": NOTHING,

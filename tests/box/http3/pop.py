@@ -15,7 +15,7 @@ from pyxdp_gossip.popbox.processes import Process
 from tests.box.http3 import servers
 
 START_S: Final = 60.0
-LEARNS_S: Final = 3.2  # LEARNING_NS of csrc/bpf/answered.h, and the granularity of its clock
+LEARNS_S: Final = 3.2  # in which two answers, a second apart, show a connection that is open
 SERVICE: Final = {"vip": names.VIP4, "port": servers.PORT, "protocol": "udp"}
 SETTINGS: Final[Mapping[str, Any]] = {
     "service": [SERVICE, SERVICE | {"vip": names.VIP6}],
@@ -50,6 +50,10 @@ class PatientCrowd(Http3Crowd):
     def finish(self) -> Report:
         """What became of them, after one more request on each."""
         time.sleep(1.5 * self._plan.interval_s + self._plan.stall_s)
+        return self.finish_now()
+
+    def finish_now(self) -> Report:
+        """The same without watching them first, for clients that are idle."""
         return super().finish()
 
 
@@ -59,11 +63,10 @@ def crowd(box: Box, connections: int = 100, **plan: Any) -> PatientCrowd:
 
 
 def learn(box: Box, vip: str = names.VIP4) -> None:
-    """Until the programs of each host have seen its server at work for long enough."""
+    """Until the programs of each host have seen its server answer a handshake."""
     with crowd(box, 12 * len(box.host_ids), vip=vip, interval_s=0.5) as first:
         owners = first.wait_ready().owners
         assert len(owners) == len(box.host_ids), owners
-        time.sleep(LEARNS_S)
 
 
 def change_hops(box: Box, changes: int, pause_s: float, seed: int = 1) -> None:

@@ -9,6 +9,7 @@ from typing import Final
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.certificate import write_certificate
+from tests import c_programs
 from tests.box.http3 import programs
 
 PORT: Final = 443
@@ -57,7 +58,17 @@ http {{
   }}
 }}
 """)
-    return [*programs.of_debian("sbin/nginx"), "-p", str(folder), "-c", str(file), "-e", str(log)]
+    words = ["-p", str(folder), "-c", str(file), "-e", str(log)]
+    return ["env", f"LD_PRELOAD={_same_cookie()}", *programs.of_debian("sbin/nginx"), *words]
+
+
+def _same_cookie() -> Path:
+    source = Path(__file__).with_name("same_cookie.c")
+    return c_programs.made_once(
+        c_programs.CACHE / "same_cookie.so",
+        source.read_bytes(),
+        lambda target: c_programs.link([source], target, "gcc", "-shared", "-fPIC"),
+    )
 
 
 def haproxy(folder: Path, host: int) -> list[str]:

@@ -10,7 +10,7 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from tests.box.http3 import servers
-from tests.box.http3.pop import LEARNS_S, SETTINGS, change_hops, crowd, learn, start_servers
+from tests.box.http3.pop import SETTINGS, change_hops, crowd, learn, start_servers
 from tests.box.kept import MakeBox
 
 HOSTS = 3
@@ -22,7 +22,6 @@ def test_no_connection_breaks_while_next_hops_change(make_box: MakeBox, server: 
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.SERVERS[server])
     box.start_agents(settings=SETTINGS)
-    learn(box)
     with crowd(box, 100, interval_s=0.5, stall_s=4.0) as clients:
         assert clients.wait_ready().broken == 0
         change_hops(box, 20, 0.4)
@@ -41,26 +40,24 @@ def test_without_agents_the_same_connections_break(make_box: MakeBox) -> None:
         assert clients.finish().broken > 25
 
 
-@pytest.mark.parametrize("command", ["rebind"])
-def test_a_client_behind_a_nat_keeps_its_connection_with_another_port(
-    make_box: MakeBox, command: str
-) -> None:
+def test_a_client_behind_a_nat_keeps_its_connection_with_another_port(make_box: MakeBox) -> None:
+    """All hosts' connection ids begin with the same eight octets."""
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.nginx)
     box.start_agents(settings=SETTINGS)
     with crowd(box, 100, interval_s=0.5, stall_s=4.0) as clients:
         assert clients.wait_ready().broken == 0
-        time.sleep(LEARNS_S)
-        clients.tell(command)
+        clients.tell("rebind")
         result = clients.finish()
     assert result.broken == 0, result
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("server", ["nginx", "envoy"])
+@pytest.mark.parametrize(("server", "may_break"), [("nginx", 0), ("envoy", 4)])
 def test_connections_open_while_next_hops_change_all_the_time(
-    make_box: MakeBox, server: str
+    make_box: MakeBox, server: str, may_break: int
 ) -> None:
+    """Two Envoys may answer one client with the same connection id: docs/limits.md."""
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.SERVERS[server])
     box.start_agents(settings=SETTINGS)
@@ -82,7 +79,7 @@ def test_connections_open_while_next_hops_change_all_the_time(
     finally:
         stop.set()
         changing.join()
-    assert result.broken == 0, result
+    assert result.broken <= may_break, result
 
 
 @pytest.mark.full
@@ -90,7 +87,6 @@ def test_connections_open_where_the_hosts_have_no_multicast(make_box: MakeBox) -
     box = make_box(hosts=HOSTS, proxy="none", multicast=False)
     start_servers(box, servers.nginx)
     box.start_agents(settings=SETTINGS)
-    learn(box)
     with crowd(box, 100, interval_s=0.5, stall_s=4.0) as clients:
         assert clients.wait_ready().broken == 0
         clients.tell("rebind")  # by another port, so most of them are flooded

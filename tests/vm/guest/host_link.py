@@ -71,6 +71,7 @@ class Link:
 
     def ended(self, row: Row) -> dict[str, int]:
         """Sends a frame; the counters that rose, with the right ending among them."""
+        self.host.forget_misses()  # the rows share their clients
         before = self.host.plane.statistics()
         self.far.send(row.frame)
         limit = time.monotonic() + WAIT_S

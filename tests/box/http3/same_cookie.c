@@ -1,0 +1,19 @@
+// SPDX-License-Identifier: BSD-2-Clause
+/*
+ * Preloaded into nginx, which begins each connection id with the cookie of its socket. Separate
+ * machines may count to the same cookie, but the hosts of a box share one kernel's counter.
+ */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <stdint.h>
+#include <sys/socket.h>
+
+int getsockopt(int fd, int level, int option, void *value, socklen_t *len)
+{
+	typeof(getsockopt) *real = dlsym(RTLD_NEXT, "getsockopt");
+
+	if (level != SOL_SOCKET || option != SO_COOKIE)
+		return real(fd, level, option, value, len);
+	*(uint64_t *)value = 0x2002;
+	return 0;
+}

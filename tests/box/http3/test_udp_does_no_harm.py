@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""UDP clients fare no worse with agents than without them."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+
+from pyxdp_gossip.popbox import Box
+from tests.box.http3 import servers
+from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
+from tests.box.kept import MakeBox
+from tests.box.situations.catalogue import SITUATIONS
+from tests.box.situations.judge import harm
+from tests.box.situations.measured import Play
+from tests.box.situations.of_udp import UDP_MIX
+from tests.box.situations.situation import Event
+from tests.box.situations.stage import Stage, play
+from tests.waiting import PATIENCE_S
+
+FULL = pytest.mark.full
+FIXED_PORT = next(group for group in UDP_MIX if group.name == "fixed port")
+
+
+@pytest.mark.parametrize("server", ["nginx", pytest.param("envoy", marks=FULL)])
+def test_a_client_that_changes_its_port_and_id_reaches_its_own_host(
+    make_box: MakeBox, server: str
+) -> None:
+    box = make_box(hosts=2, proxy="none")
+    start_servers(box, servers.SERVERS[server])
+    box.start_agents(settings=SETTINGS)
+    box.set_next_hops([1])
+    with crowd(box, 20, interval_s=0.5, stall_s=4.0) as clients:
+        assert clients.wait_ready().broken == 0
+        clients.tell("migrate")
+        result = clients.finish()
+    assert result.broken == 0, result
+    assert box.agent_stats(1)["dataplane"]["passed_unowned"] >= 20
+
+
+@pytest.mark.parametrize("server", ["nginx", pytest.param("caddy", marks=FULL)])
+def test_connections_that_are_idle_while_the_agents_first_start_live(
+    make_box: MakeBox, server: str
+) -> None:
+    box = make_box(hosts=2, proxy="none")
+    start_servers(box, servers.SERVERS[server])
+    with crowd(box, 30, interval_s=1000, stall_s=4.0) as clients:
+        assert clients.wait_ready().broken == 0
+        box.start_agents(settings=SETTINGS)
+        learn(box)
+        result = clients.finish_now()
+    assert result.broken == 0, result
+
+
+@pytest.mark.usefixtures("no_box")
+@pytest.mark.parametrize(
+    "name", ["UDP: nothing happens", pytest.param("UDP: maps full", marks=FULL)]
+)
+def test_the_mix_of_clients_is_not_harmed(name: str) -> None:
+    situation = replace(SITUATIONS[name], mix=())
+    without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)
+    assert any(one.has_survived for one in without.outcomes if one.group == "QUIC, migrating")
+    assert harm(without, with_agents) == []
+
+
+def assert_moved_and_served(played: Play) -> None:
+    of_host_4 = [one for one in played.outcomes if one.owner == 4]
+    assert of_host_4
+    assert all(one.broken and not one.gave_up for one in of_host_4)
+
+
+@pytest.mark.usefixtures("no_box")
+def test_clients_move_to_another_host_when_their_server_ends() -> None:
+    situation = replace(SITUATIONS["UDP: servers end"], clients=(FIXED_PORT,), mix=())
+    assert_moved_and_served(play(situation, has_agents=True))
+
+
+def drain_and_wait(box: Box, host: int) -> None:
+    socket = str(box.host_folder(host) / "control.sock")
+    words = ["drain", "--wait", "--deadline", str(round(PATIENCE_S)), "--socket", socket]
+    subprocess.run([sys.executable, "-m", "pyxdp_gossip", *words], check=True, capture_output=True)
+
+
+@pytest.mark.usefixtures("no_box")
+def test_a_drain_ends_although_the_clients_never_fall_silent() -> None:
+    def wait(stage: Stage) -> None:
+        drain_and_wait(stage.box, 4)
+
+    drained = SITUATIONS["UDP: host drained"]
+    events = (*drained.events, Event(drained.events[-1].at_s, wait))
+    situation = replace(drained, events=events, clients=(FIXED_PORT,), mix=(), settle_s=1)
+    assert_moved_and_served(play(situation, has_agents=True))
