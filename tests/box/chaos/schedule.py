@@ -126,8 +126,8 @@ def situation(
         f"{len(faults)} faults",
         tuple(events),
         HOSTS,
-        CLIENTS,
-        (*before, clients_far_away),
+        clients=CLIENTS,
+        before=(*before, clients_far_away),
         **parts,
     )
 
