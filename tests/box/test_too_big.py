@@ -29,6 +29,7 @@ from tests.waiting import wait_for
 
 OWNER, OTHER = 1, 2
 MTU: Final = 1500
+LONGER_THAN_THE_SILENCE_S = 5
 LEAST_STRAYS: Final = BULK_BYTES // MTU
 DEAF: Final = {  # the client's kernel does not hear of the path's MTU
     4: "icmp type destination-unreachable",
@@ -134,10 +135,10 @@ def test_a_client_that_does_not_hear_it_is_told_again_and_goes_on_once_it_hears(
 
 
 @ipv4_first
-def test_a_client_that_never_hears_it_is_reset_and_status_says_why(
+def test_a_client_that_never_hears_it_is_not_reset_and_status_says_why(
     make_pop: Callable[..., RunningPop], family: int
 ) -> None:
-    """As without pyxdp-gossip, where the other host's stack resets it at once."""
+    """Its owner is alive and has the socket."""
     pop = make_pop()
     problems = partial(problem_codes, pop, OTHER)
     with (
@@ -145,9 +146,10 @@ def test_a_client_that_never_hears_it_is_reset_and_status_says_why(
         lost(pop.box, pop.box.client_namespace(1), "input", DEAF[family]),
     ):
         connection.socket.sendall(content()[:1420])
-        with pytest.raises(ConnectionResetError):
+        connection.socket.settimeout(LONGER_THAN_THE_SILENCE_S)
+        with pytest.raises(TimeoutError):
             connection.socket.recv(1)
-    wait_for(lambda: "too_big" in problems(), "the problem")
+        wait_for(lambda: "too_big" in problems(), "the problem")
 
 
 def problem_codes(pop: RunningPop, host: int) -> set[str]:
