@@ -135,8 +135,7 @@ OF_COUNTERS: Final = {
     "CPU time.",
     "stray_forwarded": "Nothing: these packets kept a connection of another host alive.",
     "syn_forwarded": NOTHING,
-    "udp_returned": "Nothing, if it is rare. If it keeps rising, start the UDP server here, or the "
-    "agent of the host that floods.",
+    "udp_returned": "Nothing, unless `status` reports `no_listener`.",
     "too_big": MTU,
     "too_big_answered": MTU,
     "tunnel_bad_cookie": "Compare the key files: `pyxdp-gossip doctor` names the host that "

@@ -132,9 +132,11 @@ def patched(frame: bytes, offset: int, value: bytes) -> bytes:
 
 
 def _flooded(frame: bytes, is_agent_alive: bool) -> bytes:
-    """Without an agent a flood has the alone mark, and one of UDP also has the confirm mark."""
-    alone = 0x0C if parse(frame).protocol == 17 else 0x08
-    return encapsulated(frame, FLOOD, 0x80 if is_agent_alive else 0x80 | alone)
+    """Without an agent a flood has the alone mark. UDP that is in no table has the confirm mark."""
+    packet = parse(frame)
+    confirms = packet.protocol == 17 and packet.source_port != State.NO_TEMPLATE.client_port
+    mark = 0x80 | (0 if is_agent_alive else 0x08) | (0x04 if confirms else 0)
+    return encapsulated(frame, FLOOD, mark)
 
 
 def row(description: str, frame: Any, ending: str, **more: Any) -> Golden:

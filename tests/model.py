@@ -421,7 +421,7 @@ def _run_absent(world: World, frame: bytes, packet: Packet) -> tuple[str, bytes]
         return "passed_syn", frame
     if world.knows(packet):
         return "passed_known", frame
-    return _flood_miss(world, frame, packet)
+    return _flood_miss(world, frame, packet, MARK_CONFIRM if packet.protocol == UDP else 0)
 
 
 def _run_elsewhere(world: World, owner: int, frame: bytes, packet: Packet) -> tuple[str, bytes]:
@@ -437,16 +437,15 @@ def _run_elsewhere(world: World, owner: int, frame: bytes, packet: Packet) -> tu
     return wrap(world, route, frame, packet, 0, "stray_forwarded")
 
 
-def _flood_miss(world: World, frame: bytes, packet: Packet) -> tuple[str, bytes]:
-    mark = MARK_FLOOD if world.agent_alive else MARK_FLOOD | MARK_ALONE
-    if not world.agent_alive and packet.protocol == UDP:
-        mark |= MARK_CONFIRM
+def _flood_miss(world: World, frame: bytes, packet: Packet, mark: int = 0) -> tuple[str, bytes]:
+    mark |= MARK_FLOOD if world.agent_alive else MARK_FLOOD | MARK_ALONE
     return _flood(world, frame, packet, mark, "miss_flooded")
 
 
 def _flood(world: World, frame: bytes, packet: Packet, mark: int, ending: str) -> tuple[str, bytes]:
     if world.flood is None and world.relay is not None:
-        return wrap(world, world.relay, frame, packet, MARK_RELAY, "miss_relayed")
+        relayed = MARK_RELAY | mark & MARK_CONFIRM
+        return wrap(world, world.relay, frame, packet, relayed, "miss_relayed")
     if world.flood is None:
         return "miss_no_flood", frame
     return wrap(world, world.flood, frame, packet, mark, ending)

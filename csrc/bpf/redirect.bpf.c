@@ -106,17 +106,21 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 	case LOST_OVER_BUDGET:
 		return XG_COUNT_miss_over_budget_seen;
 	}
-	if (packet->protocol == XG_PROTO_UDP ? (!found->meta || found->lost) && is_unclaimed(hash) :
-					       is_unserved(ctx, packet, hash, service->slot))
-		return XG_COUNT_passed_unowned;
+	if (packet->protocol != XG_PROTO_UDP) {
+		if (is_unserved(ctx, packet, hash, service->slot))
+			return XG_COUNT_passed_unowned;
+	} else if (!found->meta || found->lost) {
+		if (is_unclaimed(hash))
+			return XG_COUNT_passed_unowned;
+		mark = XG_MARK_CONFIRM;
+	}
 	seen = remember(hash, OF_MISS);
 	/* A flow that floods more than a live one may is on the budget of new ones. */
 	is_new = seen == RECENT_NEW || seen == RECENT_FLOODING;
 	if (!agent_alive(cfg)) {
 		int repeats = note_repeats(ctx, packet, hash, (__u16)service->slot);
 
-		mark = XG_MARK_ALONE | (repeats == REPEATS_ASK ? XG_MARK_REPEATED : 0) |
-		       (packet->protocol == XG_PROTO_UDP ? XG_MARK_CONFIRM : 0);
+		mark |= XG_MARK_ALONE | (repeats == REPEATS_ASK ? XG_MARK_REPEATED : 0);
 	}
 	if (!within_budget(cfg, is_new ? XG_BUDGET_NEW : XG_BUDGET_SEEN))
 		return is_new ? XG_COUNT_miss_over_budget_new : XG_COUNT_miss_over_budget_seen;
@@ -341,8 +345,12 @@ static __always_inline int judge_datagram(struct xdp_md *ctx, const struct xg_co
 	if (tunnel->shim.mark & XG_MARK_HOP)
 		return XG_COUNT_delivered_udp;
 	if (tunnel->shim.mark & XG_MARK_CONFIRM) {
-		forget_miss(session_hash(inner, slot));
-		return return_datagram(ctx, cfg, tunnel, inner, 0, XG_COUNT_misdirected_dropped);
+		int ending = return_datagram(ctx, cfg, tunnel, inner, 0,
+					     XG_COUNT_misdirected_dropped);
+
+		if (ending != XG_COUNT_misdirected_dropped)
+			forget_miss(session_hash(inner, slot));
+		return ending;
 	}
 	if (end_if_server_is_gone(ctx, inner, slot)) {
 		if (remember(session_hash(inner, slot), OF_DENIAL) <= RECENT_SEEN)
@@ -392,7 +400,7 @@ static __always_inline int judge_inner(struct xdp_md *ctx, struct xg_config *cfg
 	if (known >= XG_KNOWN_FULL &&
 	    remember(session_hash(inner, slot), OF_CLAIM) <= RECENT_SEEN)
 		tell_agent(inner, XG_EVENT_CLAIM, slot, known == XG_KNOWN_TRACKED, 1);
-	/* The sender has no agent that could read a claim, and would soon keep the datagrams. */
+	/* The sender would soon keep the datagrams, and a claim by gossip may come too late. */
 	if (inner->protocol == XG_PROTO_UDP && (tunnel->shim.mark & XG_MARK_CONFIRM))
 		return return_datagram(ctx, cfg, tunnel, inner, XG_MARK_CONFIRM,
 				       XG_COUNT_delivered_flood);

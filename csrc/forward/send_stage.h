@@ -154,12 +154,13 @@ static uint32_t take_tunnel(const struct xg_forwarder *forwarder, struct xg_fram
 }
 
 static uint32_t flood_miss(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-			   const struct xg_packet *packet, const struct xg_service *service)
+			   const struct xg_packet *packet, const struct xg_service *service,
+			   uint8_t mark)
 {
 	note_flood(forwarder);
 	if (xg_forward_observes(forwarder, service))
 		return XG_COUNT_observed_miss;
-	return flood(forwarder, frame, packet, XG_MARK_FLOOD, XG_COUNT_miss_flooded);
+	return flood(forwarder, frame, packet, XG_MARK_FLOOD | mark, XG_COUNT_miss_flooded);
 }
 
 /* An answer leaves by the VLAN that the frame came by: vlan_tag.h. */
@@ -285,14 +286,14 @@ static uint32_t act(const struct xg_forwarder *forwarder, struct xg_frame *frame
 		return (uint32_t)xg_decide_known(decision);
 	/* an own entry for what the kernel does not know is one that lags behind */
 	if (decision == XG_DECIDE_MISS || decision == XG_DECIDE_OWN)
-		return flood_miss(forwarder, frame, packet, service);
+		return flood_miss(forwarder, frame, packet, service, is_miss ? XG_MARK_CONFIRM : 0);
 	index = xg_owner_load(&forwarder->owners[xg_meta_owner(meta)]).template_index;
 	if (index != XG_NO_TEMPLATE)
 		return send_to_owner(forwarder, frame, packet, service, index, ending);
 	xg_note(forwarder, XG_STEP_owner_no_headers, 0, 0);
 	if (decision == XG_DECIDE_FORWARD_SYN)
 		return XG_COUNT_passed_syn;
-	return flood_miss(forwarder, frame, packet, service);
+	return flood_miss(forwarder, frame, packet, service, 0);
 }
 
 /* What the XDP program has chosen headers for: a fragment, or what must become fragments. */

@@ -117,7 +117,7 @@ class CounterAttributes:
 
     @property
     def udp_returned(self) -> int:
-        """UDP sent back: its server has ended, or as a claim without agent. The frame is sent."""
+        """UDP sent back: its server has ended, or to confirm a flood. The frame is sent."""
 
     @property
     def miss_flooded(self) -> int:

@@ -20,7 +20,7 @@ from tests.golden_world import OWN_MAC, PEER, ROUTES, VLAN_PEER
 from tests.kernel.cases import full
 from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.kernel.wire import Wire, wired_host
-from tests.model import MARK_FLOOD, MARK_HOP, World, parse
+from tests.model import World, parse
 from tests.mutations import ETHERNET_BYTES
 from tests.waiting import wait_for
 
@@ -28,6 +28,7 @@ ALL_ROWS = plain_rows() + too_big_rows() + tunnel_rows() + quic_rows()
 ROWS = [row for row in ALL_ROWS if row.flood]
 HANDED_OVER = ("stray_forwarded", "syn_forwarded", "quic_forwarded")
 FLOODED = ("miss_flooded", "misdirected_flooded")
+MARK_AT = 13  # from the outer UDP header
 UDP_AND_GUE = 8 + 16
 MTU = 1700  # the largest golden packet has outer headers of its own
 
@@ -111,7 +112,7 @@ def copy_for(row: Golden, host: int) -> bytes:
     """The copy of a flood that a host beyond the group must get, or any without a group."""
     inner = row.output[parse(row.output).l4 + UDP_AND_GUE :]
     ethernet = bytes(12) + (b"\x08\x00" if inner[0] >> 4 == 4 else b"\x86\xdd")
-    mark = MARK_FLOOD if row.ending == "miss_flooded" else MARK_FLOOD | MARK_HOP
+    mark = row.output[parse(row.output).l4 + MARK_AT]  # as in the flood to the group
     return encapsulated(ethernet + inner, ROUTES[host], mark)
 
 

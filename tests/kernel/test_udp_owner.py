@@ -106,16 +106,16 @@ def test_the_client_of_an_active_owner_without_a_template_stays_flooded(
     assert answering.arrives(DATAGRAM, State.NO_TEMPLATE.client_port) == "miss_flooded"
 
 
-# ---- a claim without an agent ----
+# ---- the owner confirms a flood ----
 
 
 @pytest.mark.parametrize("alive", [True, False], ids=["agent alive", "agent dead"])
-def test_only_a_flood_without_an_agent_has_the_confirm_mark(
+def test_the_flood_of_an_unknown_datagram_has_the_confirm_mark(
     answering: Answering, alive: bool
 ) -> None:
     answering.set_agent(alive)
     frame = bytes(answering.frame(DATAGRAM, answering.new_client()))
-    mark = 0 if alive else ALONE_MARK | CONFIRM_MARK
+    mark = CONFIRM_MARK if alive else ALONE_MARK | CONFIRM_MARK
     assert answering.run(frame).frame == encapsulated(frame, FLOOD, mark)
 
 
