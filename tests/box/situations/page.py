@@ -50,6 +50,7 @@ waited more than {LATER_S:g} s longer than without agents. *Limit*: clients wait
 The situations *UDP* add QUIC clients that are busy, are idle, clear the fixed bit, change their
 connection ids, or migrate; clients with a fixed port, which count as broken if another host
 answers; one-shot requests; and random bytes on port 443. A lost one-shot request counts as a reset.
+A client that migrates to another host is never answered, in both plays.
 
 The waits of each group of clients are compared in order: the longest without agents with the
 longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
