@@ -119,14 +119,14 @@ def test_short_connections_live_while_the_next_hops_never_rest(
     orders = ([1, 2, 3], [3, 1, 2], [2, 3], [2, 3, 1], [1, 3])
     brought = pop.count_all(*BROUGHT)
     with nothing_misdelivered(pop.box):
-        short = ShortConnections(pop.box, family)
         changes = 0
-        while short.running():
-            pop.box.set_next_hops(orders[changes % len(orders)])
-            time.sleep(PAUSES_S[changes % 2])
-            changes += 1
-    assert short.failures == []
-    assert changes > 2
+        while changes <= 2:  # on a busy machine, the connections may end before the third change
+            short = ShortConnections(pop.box, family)
+            while short.running():
+                pop.box.set_next_hops(orders[changes % len(orders)])
+                time.sleep(PAUSES_S[changes % 2])
+                changes += 1
+            assert short.failures == []
     assert pop.count_all(*BROUGHT) > brought
 
 
