@@ -93,7 +93,8 @@ def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
         for address in (VIP, CLIENT):
             world.ip(HOST, f"addr add {address}/32 dev lo")
         world.ip(HOST, f"route add {own_sockets.CLIENTS} dev lo")
-        with inside(world.namespace(HOST)):
+        with inside(world.namespace(HOST)), socket.socket(type=socket.SOCK_DGRAM) as server:
+            server.bind((str(VIP), PORT))  # until it finds one, the program searches for a server
             return measure(world.pins / "host-1", seed, effort or FULL)
 
 
