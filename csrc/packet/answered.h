@@ -21,7 +21,7 @@ struct xg_client_key {
 
 struct xg_first_answer {
 	__u64 since_ns;		/* CLOCK_MONOTONIC, coarse */
-	__u64 id;		/* of xg_quic_id_key(), for the client to show; 0: none */
+	__u64 id;		/* key of the id that the client must use, or 0 */
 };
 
 /* How the datagrams of a service reach its server. */
@@ -31,9 +31,9 @@ enum xg_udp_server {
 	XG_SERVER_NAT,
 };
 
-/* What the programs have learned about a UDP service of this host. */
+/* The state of one UDP service of this host, written by the XDP and egress programs. */
 struct xg_udp_service {
-	__u8 id_len;		/* of the ids that its QUIC server chooses; 0: none was seen */
+	__u8 id_len;		/* length of the server's QUIC ids; 0 before its first handshake */
 	__u8 is_greased;	/* a client clears the fixed bit (RFC 9287) */
 	__u8 server;		/* enum xg_udp_server, as it was found last */
 	__u8 reserved;

@@ -138,9 +138,9 @@ class WaitingClients:
             )
         ]
         is_quiet = self._maps.missed.is_quiet
+        send = partial(self._packets.tickle_known, services=services)
         for pause in (PAUSES[0] / NS_PER_S, 0):
             records = [one for one in records if is_quiet(one[1], key_in(one))]
-            send = partial(self._packets.tickle_known, services=services)
             yield from paced(send, records, TICKLES_PER_S)
             yield pause
 

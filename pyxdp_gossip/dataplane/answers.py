@@ -113,7 +113,7 @@ def needs_attaching(pins: Path, index: int) -> bool:
 
 
 def obstacle(index: int) -> str:
-    """What to change so that the program runs on an interface; "" if nothing is in its way."""
+    """Returns the remedy if a qdisc or filter blocks the program, or an empty string."""
     if tcx.egress_programs(index) is not None:
         return ""
     if netlink.has_ingress_qdisc(index):

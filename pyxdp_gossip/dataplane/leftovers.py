@@ -77,11 +77,14 @@ def _clear(pins: Path) -> list[str]:
     if sockops:
         sockops.remove()
     sent_resets.detach(pins)
-    had_answers = [answers.detach(pins, index) for index in answers.pinned_interfaces(pins)]
+    found = ["the sockops program"] if sockops else []
+    if indexes := answers.pinned_interfaces(pins):
+        found.append("the tc filter of answers")
+    for index in indexes:
+        answers.detach(pins, index)
     next_program.forget(pins)
     remove_maps(pins)
-    found = {"the sockops program": sockops, "the tc filter of answers": had_answers}
-    return [name for name, was_there in found.items() if was_there]
+    return found
 
 
 def take_off_another(pins: Path, index: int) -> Path | None:

@@ -60,11 +60,11 @@ class VirtualAgents:
 
     def on_event(self, host: Host, core: SimulatedCore, event: OutgoingEvent) -> None:
         """An agent's core reports something, or wants something done."""
-        raise NotImplementedError
+        raise NotImplementedError  # each simulation implements it
 
     def send(self, source: Host, destination: tuple[str, int] | None, data: bytes) -> None:
         """An agent sends a datagram; None: to the group."""
-        raise NotImplementedError
+        raise NotImplementedError  # each simulation implements it
 
     def violated(self, what: str) -> None:
         """An invariant does not hold."""
