@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from ipaddress import ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from pyxdp_gossip.netlink.interfaces import (
     MAC_BYTES,
@@ -55,6 +55,8 @@ RTM_NEWNEIGH = 28
 RTN_UNICAST, RTN_LOCAL = 1, 2
 NTF_EXT_MANAGED = 1
 RTM_F_FIB_MATCH = 0x2000  # Requests the matching table entry instead of the resolved route.
+# Routes with prefixes up to this length serve as default routes: 0.0.0.0/1 and 2000::/3 are usual.
+DEFAULT_PREFIX_MAX = 3
 
 # This program sets the "managed" flag on neighbour entries, and marks those entries with this
 # protocol number (`ip neigh` shows "proto 88"). Only marked entries are ever released, so the
@@ -365,9 +367,24 @@ def default_interface(version: int) -> str | None:
     Raises:
         HostError: The kernel rejected the query.
     """
-    # A lookup of a documentation address (RFC 5737, RFC 3849) finds the default route, because
-    # hosts have no more specific route to such an address.
-    anywhere = ip_address("192.0.2.1" if version == 4 else "2001:db8::1")
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        route = _query_route(netlink, anywhere, 0)
-    return socket.if_indextoname(route.index) if route and route.kind == RTN_UNICAST else None
+        for address in _remote_addresses(version):
+            match = _query_route(netlink, address, 0, RTM_F_FIB_MATCH)
+            if match is None or match.prefix_len > DEFAULT_PREFIX_MAX:
+                continue
+            # Only the resolved route names one interface if the route has several next hops.
+            route = _query_route(netlink, address, 0)
+            if route and route.kind == RTN_UNICAST:
+                return socket.if_indextoname(route.index)
+    return None
+
+
+def _remote_addresses(version: int) -> Iterator[Address]:
+    """Yields addresses from all over the global unicast space, for route lookups only.
+
+    Any one of them may have a more specific route, such as a bogon filter's null route. Unlike a
+    dump, lookups follow the policy rules, and take no longer with a full BGP table.
+    """
+    if version == 4:
+        return (IPv4Address(first << 24 | 0x201) for first in range(1, 224))
+    return (IPv6Address(first << 116 | 1) for first in range(0x200, 0x400))
