@@ -49,6 +49,14 @@ def require_packages() -> None:
         sys.exit(f"pyxdp-gossip: missing system packages; run: apt-get install {' '.join(missing)}")
 
 
+def memory_order_flags() -> list[str]:
+    """Returns the flags that enable the BPF programs' barriers, which only x86-64 can omit.
+
+    In a cross build, `sysconfig.get_platform()` names the target, unlike `platform.machine()`.
+    """
+    return [] if sysconfig.get_platform() == "linux-x86_64" else ["-DXG_WEAK_ORDER"]
+
+
 def build_bpf(target_dir: Path) -> None:
     """Compiles csrc/bpf/*.bpf.c into `target_dir`. On failure, clang prints its own errors."""
     target_dir.mkdir(parents=True, exist_ok=True)
@@ -58,6 +66,7 @@ def build_bpf(target_dir: Path) -> None:
             [
                 "clang", "-target", "bpf", "-mcpu=v3", "-std=gnu11", "-O2", "-g",
                 "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter",
+                *memory_order_flags(),
                 f"-ffile-prefix-map={ROOT}=.",
                 f"-I{ROOT / 'csrc'}",
                 "-idirafter", f"/usr/include/{platform.machine()}-linux-gnu",
