@@ -183,25 +183,53 @@ chaos: test-setup
 	$(SUDO) $(BIN)/python -m tests.box.chaos $(SEED) --seconds $(SECONDS) --at-once $(AT_ONCE) \
 		--faults "$(FAULTS)" --without "$(WITHOUT)"
 
-# An sdist, and a wheel for each of $(PYTHONS) that needs neither compiler nor libxdp. The stable
-# ABI would make one for all; its look-ups take 1.3 times as long.
+# `wheel` and `deb` build for ARCH, and write into DIST. Only the command line sets these two,
+# because other tools export variables of the same names.
+NATIVE_ARCH := $(shell dpkg --print-architecture 2> /dev/null)
+ARCH := $(NATIVE_ARCH)
+DIST := dist
+ARCHES := $(strip $(NATIVE_ARCH) $(if $(filter amd64,$(NATIVE_ARCH)),arm64))
+CROSS := $(if $(filter-out $(NATIVE_ARCH),$(ARCH)),$(BIN)/python packages/cross.py)
+WHEELS = "$(DIST)"/pyxdp_gossip-*_$(if $(CROSS),aarch64,$$(uname -m)).whl
 PYTHONS ?= $(BIN)/python
+
+# These checks run while the file is read, and so before `setup`, which takes minutes.
+ifneq ($(filter wheel deb,$(MAKECMDGOALS)),)
+ifneq ($(words $(ARCH)) $(filter $(ARCH),$(ARCHES)),1 $(ARCH))
+$(error ARCH=$(ARCH): this machine builds only for: $(ARCHES))
+endif
+ifeq ($(strip $(DIST)),)
+$(error DIST is empty: name a folder)
+endif
+ifneq ($(and $(CROSS),$(filter-out $(BIN)/python,$(PYTHONS))),)
+$(error ARCH=$(ARCH): a cross build supports only the Python of $(VENV), so leave out PYTHONS)
+endif
+endif
+
+# An sdist, and a wheel for each of $(PYTHONS) that needs neither compiler nor libxdp. The stable
+# ABI would make one for all; its look-ups take 1.3 times as long. They replace the earlier
+# packages for ARCH in DIST, whose other files stay. A cross build uses the tools in $(VENV),
+# because pip would fill an isolated environment with tools for the target.
 wheel: setup
-	@rm -rf build/wheels dist && mkdir -p build/wheels
+	$(call install_debian,$(if $(CROSS),gcc-aarch64-linux-gnu libc6-dev-arm64-cross))
+	@rm -rf build/wheels && mkdir -p build/wheels "$(DIST)"
 	@echo "source distribution"
-	@$(BIN)/python -m build --sdist --outdir dist . > build/sdist.log
+	@$(BIN)/python -m build --sdist --outdir build/wheels . > build/sdist.log
 	@for python in $(PYTHONS); do \
-		echo "wheel for $$($$python --version)"; \
-		$(PIP) --python $$(command -v $$python) wheel --no-deps -w build/wheels \
-			dist/*.tar.gz || exit 1; done
-	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/auditwheel repair --strip -w dist build/wheels/*.whl \
+		echo "wheel for $$($$python --version) on $(ARCH)"; \
+		$(CROSS) $(PIP) --python $$(command -v $$python) wheel --no-deps -w build/wheels \
+			$(if $(CROSS),--no-build-isolation) build/wheels/*.tar.gz || exit 1; done
+	@PATH="$$PWD/$(BIN):$$PATH" $(CROSS) $(BIN)/auditwheel repair --strip \
+		-w build/wheels/repaired build/wheels/*.whl \
 		> build/auditwheel.log 2>&1 || { cat build/auditwheel.log; exit 1; }
-	@ls dist
+	@rm -f $(WHEELS) "$(DIST)"/pyxdp_gossip-*.tar.gz "$(DIST)"/pyxdp-gossip_*_$(ARCH).deb
+	@mv build/wheels/*.tar.gz build/wheels/repaired/*.whl "$(DIST)"
+	@ls "$(DIST)"/pyxdp_gossip-*.tar.gz $(WHEELS)
 
 # A Debian package for the Pythons of several releases: its wheel has the stable ABI.
 deb: export XG_STABLE_ABI := 1
 deb: wheel
-	@$(BIN)/python packages/deb.py dist/*.whl
+	@$(BIN)/python packages/deb.py $(WHEELS)
 
 # A container image of that package, in this machine's own storage: examples/kubernetes.
 image: deb
