@@ -25,6 +25,9 @@ ffibuilder.cdef(
                                                  const char *name);
     struct bpf_program *bpf_object__find_program_by_name(const struct bpf_object *object,
                                                          const char *name);
+    struct bpf_program *bpf_object__next_program(const struct bpf_object *object,
+                                                 struct bpf_program *program);
+    const char *bpf_program__section_name(const struct bpf_program *program);
     const char *bpf_map__name(const struct bpf_map *map);
     int bpf_map__fd(const struct bpf_map *map);
     uint32_t bpf_map__max_entries(const struct bpf_map *map);
@@ -85,11 +88,22 @@ ffibuilder.cdef(
     #define XDP_FLAGS_DRV_MODE ...
     #define XDP_FLAGS_SKB_MODE ...
 
-    /* ---- libbpf's last warning, saved for the next error message ---- */
+    /* ---- libbpf: the kernel's BTF, and calls of conntrack's kfuncs ---- */
+    struct btf;
+    #define BTF_KIND_FUNC ...
+
+    struct btf *btf__load_vmlinux_btf(void);
+    struct btf *btf__load_module_btf(const char *module, struct btf *vmlinux);
+    int32_t btf__find_by_name_kind(const struct btf *btf, const char *name, uint32_t kind);
+    void btf__free(struct btf *btf);
+    int xg_open_module_btf(const char *module);
+    int xg_register_conntrack_linker(void);
+    void xg_use_conntrack(int btf_fd, int32_t lookup_id, int32_t release_id);
+
+    /* ---- this thread's latest warnings from libbpf and libxdp, for the next error message ---- */
     void xg_capture_messages(void);
-    const char *xg_last_message(void);
+    const char *xg_messages(void);
     void xg_clear_message(void);
-    bool xg_packet_write_refused(void);
 
     /* ---- libxdp: its dispatcher ---- */
     struct xdp_program;
@@ -161,6 +175,7 @@ ffibuilder.set_source(
     #include <errno.h>
     #include <stdarg.h>
     #include <stdio.h>
+    #include <stdlib.h>
     #include <string.h>
     #include <unistd.h>
     #include <linux/if_link.h>
@@ -171,6 +186,8 @@ ffibuilder.set_source(
     #include <sys/socket.h>
     #include <sys/syscall.h>
 
+    #include "io/conntrack_linker.h"
+
     #ifndef XDP_USE_SG	/* Linux 6.6 */
     #define XDP_USE_SG (1 << 4)
     #endif
@@ -178,43 +195,41 @@ ffibuilder.set_source(
     #define SOL_XDP 283
     #endif
 
-    static char last_message[2048];
-    static bool packets_are_fixed;
+    /* The end of the verifier's log has its reason, so only the end of a message is kept. */
+    #define XG_MESSAGE_MAX 1024
 
-    /* Saves libbpf's last warning, truncated. The verifier's reason is its last error line. */
+    static __thread char messages[8 * XG_MESSAGE_MAX];
+
+    /* Appends a message to `messages`, and drops their older half if it does not fit. */
+    static int keep(const char *format, va_list arguments)
+    {
+        char *text;
+        int length = vasprintf(&text, format, arguments);
+
+        if (length < 0)
+            return length;
+        if (strlen(messages) + XG_MESSAGE_MAX >= sizeof(messages))
+            memmove(messages, messages + sizeof(messages) / 2, sizeof(messages) / 2);
+        strcat(messages, text + (length > XG_MESSAGE_MAX ? length - XG_MESSAGE_MAX : 0));
+        free(text);
+        return length;
+    }
+
     static int keep_message(enum libbpf_print_level level, const char *format, va_list arguments)
     {
-        int length = 0;
-
-        if (level == LIBBPF_WARN)
-            length = vsnprintf(last_message, sizeof(last_message), format, arguments);
-        /* This text comes from bpf_check_attach_target() in kernel/bpf/verifier.c, Linux 6.13 to
-         * 7.3. It is recorded in a flag, because less specific warnings follow it. */
-        if (strstr(last_message, "changes packet data, while original does not"))
-            packets_are_fixed = true;
-        return length;
+        return level == LIBBPF_WARN ? keep(format, arguments) : 0;
     }
 
     static int keep_message_of_libxdp(enum libxdp_print_level level, const char *format,
                                       va_list arguments)
     {
-        return level == LIBXDP_WARN
-                   ? vsnprintf(last_message, sizeof(last_message), format, arguments) : 0;
+        return level == LIBXDP_WARN ? keep(format, arguments) : 0;
     }
 
     static void xg_capture_messages(void) { libbpf_set_print(keep_message); }
     static void xg_capture_libxdp(void) { libxdp_set_print(keep_message_of_libxdp); }
-    static const char *xg_last_message(void) { return last_message; }
-
-    /* Returns whether an extension was refused because it modifies packets, and the function that
-     * it replaces does not. */
-    static bool xg_packet_write_refused(void) { return packets_are_fixed; }
-
-    static void xg_clear_message(void)
-    {
-        last_message[0] = 0;
-        packets_are_fixed = false;
-    }
+    static const char *xg_messages(void) { return messages; }
+    static void xg_clear_message(void) { messages[0] = 0; }
 
     static struct bpf_object *xg_open_object(const char *path)
     {
@@ -560,6 +575,8 @@ ffibuilder.set_source(
     }
     """,
     libraries=["xdp", "bpf"],
+    include_dirs=["csrc"],
+    depends=["csrc/io/conntrack_linker.h", "csrc/packet/conntrack_calls.h"],
 )
 
 if __name__ == "__main__":

@@ -29,10 +29,10 @@ from pyxdp_gossip.bpf.libbpf import (
     OBJECT_DIR,
     OCCUPIED_ERRNOS,
     checked,
-    last_message,
     system_error,
 )
 from pyxdp_gossip.bpf.libxdp import ffi, lib
+from pyxdp_gossip.bpf.messages import load_failure, messages
 from pyxdp_gossip.errors import HostError
 
 SECTION: Final = b"xdp"
@@ -49,6 +49,9 @@ ERROR_HINTS: Final = {code: HINTS[code] for code in (errno.EPERM, errno.ENOMEM)}
 OLD_LIBRARY: Final = (
     "install libxdp 1.5.5 or newer, whose dispatcher takes programs that change packets"
 )
+# The verifier's reason to refuse an extension for such a dispatcher (bpf_check_attach_target() in
+# kernel/bpf/verifier.c, Linux 6.13 to 7.3).
+PACKET_WRITE_REFUSED: Final = "changes packet data, while original does not"
 NEWER_DISPATCHER: Final = (
     "libxdp's dispatcher was loaded there by a newer libxdp than this one: install libxdp 1.5.5 or "
     "newer (a wheel has its own)"
@@ -152,7 +155,7 @@ def obstacle() -> str:
         with _closing(found, "libxdp's dispatcher"):
             target = lib.xdp_program__bpf_obj(found)
             if lib.bpf_object__load(target) < 0:
-                return f"the kernel refuses libxdp's dispatcher ({last_message()})"
+                return f"the kernel refuses libxdp's dispatcher ({load_failure(messages())})"
             main = lib.bpf_object__find_program_by_name(target, DISPATCHER)
             extension = lib.bpf_object__find_program_by_name(entry, PROGRAM)
             lib.bpf_program__set_type(extension, lib.BPF_PROG_TYPE_EXT)
@@ -162,7 +165,7 @@ def obstacle() -> str:
                 return NO_PRIVILEGE  # Reading the target's BTF types needs CAP_SYS_ADMIN.
             if lib.bpf_object__load(entry) == 0:
                 return ""
-    return OLD_LIBRARY if lib.xg_packet_write_refused() else NO_EXTENSIONS
+    return OLD_LIBRARY if PACKET_WRITE_REFUSED in messages() else NO_EXTENSIONS
 
 
 def attach(array: int, ifindex: int, mode: str, priority: int) -> None:

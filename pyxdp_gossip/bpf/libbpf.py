@@ -12,7 +12,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from pyxdp_gossip.bpf import conntrack
 from pyxdp_gossip.bpf.libxdp import ffi, lib
+from pyxdp_gossip.bpf.messages import last_message, load_failure, messages
 from pyxdp_gossip.errors import HostError, KernelError
 
 OBJECT_DIR: Final = Path(__file__).parent
@@ -63,19 +65,16 @@ ATTACH_HINTS: Final[Mapping[int, str]] = {
     errno.ENOMEM: "out of memory, or the driver has too few queues",
 }
 
-LOCKDOWN_HINTS: Final = {
-    errno.EINVAL: "it reads the kernel's memory, which lockdown=confidentiality forbids",
+LOAD_HINTS: Final[Mapping[int, str]] = {
+    code: HINTS[code] for code in (errno.EPERM, errno.ENOMEM, errno.EMFILE, errno.ENOSYS)
 }
+LOCKDOWN_HINT: Final = "it reads the kernel's memory, which lockdown=confidentiality forbids"
+# The ELF section of the programs that call conntrack's kfuncs (XG_XDP_WITH_CONNTRACK).
+CONNTRACK_SECTION: Final = b"xdp/conntrack"
 
 # The kernel returns these errors if another XDP program is attached. A busy driver may return the
 # same errors.
 OCCUPIED_ERRNOS: Final = frozenset((errno.EBUSY, errno.EEXIST))
-
-
-def last_message() -> str:
-    """Returns the last line of the latest error message from libbpf or libxdp, or ""."""
-    lines = ffi.string(lib.xg_last_message()).decode(errors="replace").strip().splitlines()
-    return lines[-1] if lines else ""
 
 
 def system_error(what: str, code: int, hints: Mapping[int, str] = HINTS) -> KernelError:
@@ -271,6 +270,16 @@ def may_read_kernel() -> bool:
     return int(lib.xg_probe_kernel_read()) != -errno.EINVAL
 
 
+def _load_error(file: str, code: int) -> KernelError:
+    """Builds the error for a failed load, with the verifier's or libbpf's reason and a hint."""
+    reason, hint = load_failure(messages()), LOAD_HINTS.get(code, "")
+    if code == errno.E2BIG and "verifier" not in reason:
+        hint = HINTS[code]
+    elif code == errno.EINVAL and not may_read_kernel():
+        hint = LOCKDOWN_HINT
+    return system_error(f"load {file}", code, {code: "; ".join(filter(None, (reason, hint)))})
+
+
 def lru_size(entries: int, cpus: int) -> int:
     """Returns the `max_entries` that an LRU map needs to hold `entries` without an eviction.
 
@@ -298,6 +307,9 @@ class BpfObject:
             frames, or "" if no program does.
         for_extension: The name of the XDP program that an extension will tail-call (see
             dispatcher.py), or "".
+
+    Attributes:
+        conntrack_obstacle: The reason why the programs' conntrack lookups find nothing, or None.
 
     Raises:
         HostError: The file is missing, or the kernel rejected it.
@@ -339,13 +351,20 @@ class BpfObject:
             if for_extension:
                 rc = lib.bpf_program__set_expected_attach_type(self._program(for_extension), 0)
                 checked(f"attach type of {for_extension}", rc)
-            rc = lib.bpf_object__load(self._object)
-            hints = LOCKDOWN_HINTS if rc == -errno.EINVAL and not may_read_kernel() else HINTS
-            checked(f"load {path.name}", rc, hints)
+            self.conntrack_obstacle = conntrack.link() if self._calls_conntrack() else None
+            if (rc := lib.bpf_object__load(self._object)) < 0:
+                raise _load_error(path.name, -rc)
         except (HostError, AdoptionError):
             self.close()
             raise
         self.maps = {bpf_map.name: bpf_map for bpf_map in self._maps()}
+
+    def _calls_conntrack(self) -> bool:
+        program = ffi.NULL
+        while program := lib.bpf_object__next_program(self._object, program):
+            if ffi.string(lib.bpf_program__section_name(program)) == CONNTRACK_SECTION:
+                return True
+        return False
 
     def _handles(self) -> dict[str, Any]:
         handles = {}

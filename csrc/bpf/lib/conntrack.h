@@ -3,10 +3,11 @@
  * Looks up sessions that a local NAT rule sends to a proxy elsewhere, such as a container with a
  * published port.
  *
- * These sessions have no socket in this network namespace, but they have a conntrack entry. The two
- * conntrack kfuncs exist in Linux 5.18 and later, if nf_conntrack is loaded before this program.
- * Without that module no NAT rule works, so there is nothing to look up. A missing kfunc costs
- * nothing, because the verifier removes the branch that calls it.
+ * These sessions have no socket in this network namespace, but they have a conntrack entry, which
+ * two kfuncs of nf_conntrack look up and release. The kfuncs are not declared as kernel symbols.
+ * Their calls are placeholders, which the loader links (pyxdp_gossip/bpf/conntrack.py has the
+ * reasons). If the kfuncs are unavailable, it replaces each call with the result NULL, and the
+ * verifier removes the code behind it.
  */
 #ifndef XG_BPF_CONNTRACK_H
 #define XG_BPF_CONNTRACK_H
@@ -15,6 +16,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "bpf/lib/maps.h"
+#include "packet/conntrack_calls.h"
 #include "packet/decide.h"
 
 #define XG_STATUS_DST_NAT (1 << 5)	/* IPS_DST_NAT of linux/netfilter/nf_conntrack_common.h */
@@ -62,10 +64,10 @@ struct bpf_ct_opts___12 {
 	__u8 reserved[2];
 };
 
-extern struct nf_conn *bpf_xdp_ct_lookup(struct xdp_md *ctx, struct bpf_sock_tuple *tuple,
-					 __u32 tuple_len, struct bpf_ct_opts___12 *opts,
-					 __u32 opts_len) __ksym __weak;
-extern void bpf_ct_release(struct nf_conn *ct) __ksym __weak;
+static struct nf_conn *(*const bpf_xdp_ct_lookup)(struct xdp_md *ctx, struct bpf_sock_tuple *tuple,
+						  __u32 tuple_len, struct bpf_ct_opts___12 *opts,
+						  __u32 opts_len) = (void *)XG_CALL_CT_LOOKUP;
+static void (*const bpf_ct_release)(struct nf_conn *ct) = (void *)XG_CALL_CT_RELEASE;
 
 /* Returns the xg_sock_state of a segment, given its conntrack entry. As in check_established(), the
  * segment's acknowledgement number must lie within the data that the proxy has recently sent. */
@@ -108,8 +110,6 @@ static __always_inline int lookup_conntrack(struct xdp_md *ctx, const struct xg_
 	struct nf_conn *ct;
 	int sock_state;
 
-	if (!bpf_xdp_ct_lookup || !bpf_ct_release)
-		return XG_SOCK_NONE;
 	/* Skip the lookup if conntrack is unused. Even in an empty conntrack table, a lookup would
 	 * cost a CPU cache miss for each stray. */
 	if (cfg && cfg->is_untracked && agent_alive(cfg))
@@ -129,8 +129,6 @@ static __always_inline int is_translated(struct xdp_md *ctx, struct bpf_sock_tup
 	struct nf_conn *ct;
 	int has_nat;
 
-	if (!bpf_xdp_ct_lookup || !bpf_ct_release)
-		return 0;
 	ct = find_conntrack_entry(ctx, tuple, tuple_len, XG_PROTO_UDP);
 	if (!ct)
 		return 0;
@@ -148,8 +146,6 @@ static __always_inline int proxy_received(struct xdp_md *ctx, const struct xg_pa
 	struct nf_conn *ct;
 	int received;
 
-	if (!bpf_xdp_ct_lookup || !bpf_ct_release)
-		return 0;
 	ct = find_conntrack_entry(ctx, tuple, tuple_len, XG_PROTO_TCP);
 	if (!ct)
 		return 0;
