@@ -20,8 +20,11 @@ from pyxdp_gossip.afxdp import busy_poll
 from pyxdp_gossip.agent import startup
 from pyxdp_gossip.agent.context import AgentContext, slots_of
 from pyxdp_gossip.agent.health.health import Health
+from pyxdp_gossip.agent.health.monitor import HealthCheck
+from pyxdp_gossip.agent.health.pop_checks import misjudged_services
 from pyxdp_gossip.agent.health.status import status_of
 from pyxdp_gossip.agent.loop import EventLoop
+from pyxdp_gossip.agent.missing_lookups import MissingLookups
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.reload import ServiceChanges
 from pyxdp_gossip.agent.reset.resets import Resets
@@ -123,10 +126,13 @@ class Agent:
                 closing(Sessions(context, core, ownership, network, resets.tickles, now))
             )
             self._reload = ServiceChanges(context, sessions)
+            self._lookups = MissingLookups(context, self._reload, sessions.events.behind_nat)
+            checks: list[HealthCheck] = [
+                lambda _: misjudged_services(self._reload.misjudged),
+                lambda _: self._lookups.problems(),
+            ]
             self.health = enter(
-                closing(
-                    Health(context, core, network, sessions.events, self._reload.misjudged, now)
-                )
+                closing(Health(context, core, network, sessions.events, checks, now))
             )
             self._loop = enter(closing(self._make_loop()))
             self._start(time.monotonic_ns())
@@ -177,6 +183,7 @@ class Agent:
         self._handle_core_events(now)
         takes_over = self.dataplane.has_predecessor and not self.dataplane.adopted
         self.sessions.attach(now)
+        self._lookups.check()
         if not takes_over:
             self._attach_xdp()
 
@@ -306,6 +313,7 @@ class Agent:
                 sockets, the agent retries it soon.
         """
         unlisted = self._reload.apply(services, remove=remove)
+        self._lookups.check()
         self._resets.breaker.clear()
         self._check_addresses(time.monotonic_ns())
         self.health.announcing.change_services(services)
@@ -402,6 +410,7 @@ class Agent:
         self.network.poll_discovery()
         for slot in self._resets.breaker.tripped(now):
             self._reload.only_observe(slot)
+        self._lookups.check_if_due(now)
         self.health.housekeeping(now)
         self.sessions.housekeeping(now)
         if underlay.needs_refresh and underlay.may_refresh(now):

@@ -22,6 +22,7 @@ class ServiceChanges:
     Attributes:
         misjudged: maps each service whose circuit breaker has tripped to its previous `forward`
             setting. The strays of these services are not forwarded until the next `apply`.
+        held: maps each service that `hold` keeps observed to the code of its problem.
     """
 
     def __init__(self, context: AgentContext, sessions: Sessions) -> None:
@@ -32,6 +33,16 @@ class ServiceChanges:
         self._log = context.log
         self._sessions = sessions
         self.misjudged: dict[Service, Forward] = {}
+        self.held: dict[Service, str] = {}
+
+    def hold(self, services: Sequence[Service], code: str) -> None:
+        """Only observes these services from now on, whatever a reload sets.
+
+        Raises:
+            HostError: the kernel refused the change; nothing was changed.
+        """
+        self._change_forwarding([replace(one, forward="observe") for one in services])
+        self.held |= dict.fromkeys(services, code)
 
     def only_observe(self, slot: int) -> None:
         """Stops forwarding a service's strays, because its live sessions were mistaken for dead.
@@ -72,7 +83,7 @@ class ServiceChanges:
             [
                 replace(service, forward=service.forward or self.misjudged.get(service))
                 for service in wanted
-                if service in self._slots
+                if service in self._slots and service not in self.held
             ]
         )
         self.misjudged.clear()
@@ -103,6 +114,8 @@ class ServiceChanges:
         self._sessions.read(now)  # The waiting events may still refer to these slots.
         for slot in slots:
             del self._slots[self._services.pop(slot)]
+        for service in services:
+            self.held.pop(service, None)
         self._sessions.on_services_removed(slots, now)
         self._log.info("services removed", services=list(summarize(services)))
 

@@ -22,6 +22,7 @@ from pyxdp_gossip.dataplane.settings import FILTER_NAME, DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.dataplane.xdp_program import XdpProgram
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.socket import NoModuleError
 from pyxdp_gossip.session import Address
 
 
@@ -36,6 +37,7 @@ class Attached:
         reply_vlan: The VLAN tag that is added to untagged replies, or None to add no tag.
         replaced_pins: If this process replaced the program of an agent with a different [host] id,
             that agent's pin folder. Otherwise None.
+        missing_modules: The kernel modules for lack of which a tc filter is not attached, or "".
     """
 
     xdp: XdpAttachment | None = None
@@ -45,6 +47,7 @@ class Attached:
     group_index: int = 0
     reply_vlan: int | None = None
     replaced_pins: Path | None = None
+    missing_modules: str = ""
 
     @property
     def is_dispatched(self) -> bool:
@@ -107,12 +110,16 @@ class Attachments:
         if group := self._config.gossip.flood_group:
             netlink.join_group_address(uplink.link.index, group)
             attached.group_index = uplink.link.index
-        # A veth classifies a flood as not addressed to this host before XDP rewrites the frame, and
-        # TCP would drop such a packet. The tc filter resets the packet type to PACKET_HOST.
-        if group and device.kind == "veth":
-            self._attach_filter(device.index)
-            attached.has_filter = True
-        self._update_udp_egress(device.index)
+        attached.missing_modules = ""
+        try:
+            self._update_udp_egress(device.index)
+            # A veth classifies a flood as not addressed to this host before XDP rewrites the frame,
+            # and TCP would drop such a packet. The tc filter resets the packet type to PACKET_HOST.
+            if group and device.kind == "veth":
+                self._attach_filter(device.index)
+                attached.has_filter = True
+        except NoModuleError as error:
+            attached.missing_modules = error.modules
         self._set_reply_vlan(uplink, attached, uplink.link.vlan)
         # The old program is usually the previous agent's. This process may also have attached it,
         # in an earlier attempt in which the AF_XDP loops failed to start.
@@ -192,7 +199,7 @@ class Attachments:
             found.append("the pins of its programs")
             self._count_resets()  # Removing the pins also detached the tracepoint programs.
         for index, attached in self._attached.items():
-            if not netlink.link_exists(index):
+            if attached.missing_modules or not netlink.link_exists(index):
                 continue
             if attached.has_filter and not netlink.has_filter(index, FILTER_NAME):
                 self._attach_filter(index)

@@ -9,11 +9,13 @@ import socket
 import struct
 import sys
 from array import array
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from pyxdp_gossip._native import pack_event
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.messages import NESTED, TYPE_MASK, build_request, nested, pack_attributes
 from pyxdp_gossip.netlink.sock_diag import Services, slots_of
 from pyxdp_gossip.netlink.socket import (
@@ -24,9 +26,12 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkError,
     NetlinkSocket,
     NoFamilyError,
+    NoModuleError,
     attributes,
     host_error,
+    no_module,
 )
+from pyxdp_gossip.session import Service
 
 NETLINK_NETFILTER: Final = 12
 GROUPS: Final = (2, 3)  # NFNLGRP_CONNTRACK_UPDATE and NFNLGRP_CONNTRACK_DESTROY
@@ -47,6 +52,7 @@ EVENT_OPEN, EVENT_CLOSE, EVENT_LINGER = 1, 2, 3  # These are the kinds of struct
 OPEN_STATES: Final = range(3, 6)  # TCP_CONNTRACK_ESTABLISHED, FIN_WAIT and CLOSE_WAIT
 TIME_WAIT, CLOSED = 7, 8  # TCP_CONNTRACK_TIME_WAIT and TCP_CONNTRACK_CLOSE
 TCP: Final = bytes([socket.IPPROTO_TCP])
+PROTOCOLS: Final = {"tcp": TCP, "udp": bytes([socket.IPPROTO_UDP])}
 IPV4_TUPLE: Final = struct.Struct("=12s4s4s4s8s1s7s2s6s2s")
 """The usual start of an IPv4 entry: its original tuple, as pairs of attribute headers and values.
 
@@ -84,6 +90,46 @@ def tracked_connections() -> int:
         return int(os.read(file, NUMBER_BYTES))
     finally:
         os.close(file)
+
+
+def translated_services(services: Iterable[Service], entries_max: int) -> set[Service]:
+    """Returns the services that have a DNAT entry among the first `entries_max` such entries.
+
+    The kernel lists the entries in the order of their hashes, so these are a random sample.
+
+    Raises:
+        NoModuleError: The kernel has no ctnetlink.
+        HostError: The kernel rejected the query.
+    """
+    tuples = map(_original_tuple, islice(_dnat_entries(), entries_max))
+    found = {(protocol, vip, port) for _, protocol, _, _, vip, port in tuples}
+    return {
+        one
+        for one in services
+        if (PROTOCOLS[one.protocol], one.vip.packed, one.port.to_bytes(2)) in found
+    }
+
+
+def _dnat_entries() -> Iterator[memoryview]:
+    """Yields the entries whose destination is translated. Each is valid until the next one."""
+    # With this filter, the kernel lists only the entries with DNAT (since Linux 5.15).
+    wanted = dict.fromkeys((STATUS, STATUS_MASK), DST_NAT.to_bytes(4, "big"))
+    request = build_request(GET, NLM_F_DUMP, FAMILY.pack(socket.AF_UNSPEC), wanted)
+    try:
+        # Skip the dump if conntrack is empty, because the request would make the kernel load the
+        # module nf_conntrack_netlink.
+        if tracked_connections():
+            with NetlinkSocket(NETLINK_NETFILTER) as netlink:
+                yield from (message for _, message in netlink.dump(request))
+    except OSError as error:
+        raise _refused(error, "list the connections behind NAT") from error
+
+
+def _refused(error: OSError, what: str) -> HostError:
+    # See nfnetlink_rcv_msg() in net/netfilter/nfnetlink.c.
+    if error.errno in (errno.EINVAL, errno.EOPNOTSUPP):
+        return no_module(what, "nf_conntrack_netlink")
+    return host_error(error, what)
 
 
 class ConntrackListener:
@@ -144,25 +190,15 @@ class ConntrackListener:
         """
         if self._netlink is None or not self._slots:
             return b""
-        # With this filter, the kernel lists only the entries with DNAT (since Linux 5.15).
-        wanted = dict.fromkeys((STATUS, STATUS_MASK), DST_NAT.to_bytes(4, "big"))
-        request = build_request(GET, NLM_F_DUMP, FAMILY.pack(socket.AF_UNSPEC), wanted)
         try:
-            # Skip the dump if conntrack is empty, because the request would make the kernel load
-            # the module nf_conntrack_netlink.
-            if not tracked_connections():
-                return b""
-            with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-                return b"".join(
-                    record
-                    for _, message in netlink.dump(request)
-                    if (record := self._record_of(message, EVENT_OPEN, now))
-                    and _tcp_state(message) in OPEN_STATES
-                )
-        except OSError as error:
-            if error.errno in (errno.EINVAL, errno.EOPNOTSUPP):  # The kernel has no ctnetlink.
-                return b""
-            raise host_error(error, "list the connections behind NAT") from error
+            return b"".join(
+                record
+                for message in _dnat_entries()
+                if (record := self._record_of(message, EVENT_OPEN, now))
+                and _tcp_state(message) in OPEN_STATES
+            )
+        except NoModuleError:  # The XDP program then reports each session at its next packet.
+            return b""
 
     def _event(self, message: memoryview, kind: int, now: int) -> bytes:
         """Returns an event's record, or b"" unless the connection goes to a service via DNAT."""
@@ -299,4 +335,4 @@ def _look_up(
     except NetlinkError as error:
         if error.errno == errno.ENOENT:
             return None
-        raise host_error(error, "ask the connection tracking") from error
+        raise _refused(error, "look up a connection behind NAT") from error

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkError,
     NetlinkSocket,
     host_error,
+    no_module,
 )
 from pyxdp_gossip.session import Address, Service, unpacked16
 
@@ -94,7 +96,10 @@ def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes]]:
             with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
                 messages = netlink.dump_all(dump_request(family, number, states))
         except NetlinkError as error:
-            raise host_error(error, f"read the {protocol} sockets (inet_diag)") from error
+            what = f"read the {protocol} sockets (inet_diag)"
+            if error.errno == errno.ENOENT:  # See inet_diag_lock_handler() in the kernel.
+                raise no_module(what, f"{protocol}_diag") from error
+            raise host_error(error, what) from error
         for message in messages:
             port, address = RECORD.unpack_from(message)
             (bound_to,) = BOUND_TO.unpack_from(message, RECORD.size)

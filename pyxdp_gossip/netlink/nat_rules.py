@@ -6,7 +6,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip.netlink.conntrack import FAMILY, HEADERS, NETLINK_NETFILTER
+from pyxdp_gossip.netlink.conntrack import COUNT_PATH, FAMILY, HEADERS, NETLINK_NETFILTER
 from pyxdp_gossip.netlink.messages import build_request, nested, string, values_of
 from pyxdp_gossip.netlink.socket import NLM_F_DUMP, NetlinkError, NetlinkSocket, NoFamilyError
 
@@ -24,6 +24,9 @@ def has_dnat_rules() -> bool:
     The affected services are not identified, because iptables and nftables rules have too many
     forms. Returns False if this process may not read the rules.
     """
+    # NAT needs conntrack. Without this test, the query would make the kernel load nf_tables.
+    if not Path(COUNT_PATH).exists():
+        return False
     return _has_legacy_table() or any(_is_dnat_chain(one) for one in _chains())
 
 

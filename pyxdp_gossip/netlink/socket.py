@@ -66,6 +66,27 @@ class NoFamilyError(HostError):
     """The kernel was built without this netlink family."""
 
 
+class NoModuleError(HostError):
+    """A request needs a kernel module that is not loaded, and that the kernel could not load.
+
+    The kernel loads a module on the first request that needs it, unless the module is missing or
+    blacklisted, or `kernel.modules_disabled` is set.
+
+    Attributes:
+        modules: The modules' names, separated by spaces.
+    """
+
+    def __init__(self, text: str = "", modules: str = "") -> None:
+        super().__init__(text)
+        self.modules = modules
+
+
+def no_module(what: str, modules: str) -> NoModuleError:
+    """Builds the error for a missing module. `what` completes "cannot {what}: ..."."""
+    text = f"cannot {what}: a kernel module is missing; run `modprobe -a {modules}`"
+    return NoModuleError(text, modules)
+
+
 def host_error(error: OSError, what: str) -> HostError:
     """Converts a rejected request's error into a HostError for the operator.
 

@@ -33,6 +33,7 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkError,
     NetlinkSocket,
     host_error,
+    no_module,
 )
 
 Direction = Literal["ingress", "egress"]
@@ -76,6 +77,7 @@ def attach_filter(
         handle: The id that distinguishes the filter from our other filters in that direction.
 
     Raises:
+        NoModuleError: The kernel lacks the qdisc or the classifier.
         HostError: CAP_NET_ADMIN is missing, the interface does not exist, or another program's
             filter has our priority and handle.
     """
@@ -99,6 +101,9 @@ def attach_filter(
             header = _filter_header(interface_index, direction, handle)
             netlink.request(build_request(RTM_NEWTFILTER, flags, header, values))
         except NetlinkError as error:
+            # See qdisc_create() and tcf_proto_lookup_ops() in net/sched.
+            if error.errno == errno.ENOENT:
+                raise no_module(what, "sch_ingress cls_bpf") from error
             raise host_error(error, what) from error
 
 

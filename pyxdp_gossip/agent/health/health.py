@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -31,7 +31,6 @@ from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import DatagramRefused, MemberState, ReportUpdated
 from pyxdp_gossip.gossip.wire.messages import Problem
-from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 
 CHECK_INTERVAL_NS: Final = 5 * NS_PER_S
@@ -43,9 +42,7 @@ class Health:
 
     Args:
         events: the event reader, which provides the sessions that recently opened on this host.
-        misjudged: the services whose strays are no longer forwarded, because their live sessions
-            were mistaken for dead (see `CircuitBreaker`). The caller updates this collection in
-            place.
+        checks: further checks, for the parts of the agent that this class does not know.
         now: the current time. All times in this class are in ns of CLOCK_MONOTONIC.
 
     Raises:
@@ -58,7 +55,7 @@ class Health:
         core: GossipCore,
         network: Network,
         events: EventReader,
-        misjudged: Collection[Service],
+        checks: Sequence[HealthCheck],
         now: int,
     ) -> None:
         config, plane, vrf = context.config, context.plane, network.gossip.vrf
@@ -69,7 +66,7 @@ class Health:
         self.settings_check = HostSettingsCheck(plane, context.log)
         self.addresses = AddressCheck(config.host, plane.settings.address, vrf)
         self._lost_replies = LostRepliesCheck(plane.maps.outcomes, context.services)
-        self._monitor = HealthMonitor(config.host.id, self._checks(events, misjudged), context.log)
+        self._monitor = HealthMonitor(config.host.id, [*self._checks(events), *checks], context.log)
         self._sampler = LoadSampler(plane.statistics().as_dict(), now)
         self._load = Load(0, 0, {})
         self._keys = config.gossip.keys
@@ -84,7 +81,7 @@ class Health:
         self.readiness = Readiness(config.gossip.expect, config.gossip.group is None, now)
         self.readiness.was_announced = self.announcing.was_announced
 
-    def _checks(self, events: EventReader, misjudged: Collection[Service]) -> list[HealthCheck]:
+    def _checks(self, events: EventReader) -> list[HealthCheck]:
         context, plane, network = self._context, self._context.plane, self._network
         listeners = ListenerCheck(events.behind_nat, plane.maps.outcomes.kernel_resets)
         ingress = IngressCheck(
@@ -96,7 +93,6 @@ class Health:
             lambda _: descriptors_exhausted(),
             lambda _: network.underlay.problems(),
             lambda _: network.peers.problems() if network.underlay.is_up else {},
-            lambda _: pop_checks.misjudged_services(misjudged),
             # Skip the listener check if the announcer runs, as its health checks are more precise.
             lambda _: {} if self.announcing.is_enabled else listeners.problems(context.slots),
             lambda view: {} if view.synced_at is None else ingress.problems(view.synced_at),

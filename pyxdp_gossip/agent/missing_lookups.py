@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Only observes the services whose sessions the programs cannot find for lack of a kernel module.
+
+The packets of such a session would count as misses, and the agent would reset a live connection.
+While its service is only observed, they go to the local stack, as they would without an agent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.agent.context import AgentContext
+from pyxdp_gossip.agent.reload import ServiceChanges
+from pyxdp_gossip.bpf.conntrack import Obstacle
+from pyxdp_gossip.dataplane.checks.faults import Faults
+from pyxdp_gossip.dataplane.programs import udp_egress
+from pyxdp_gossip.errors import HostError, abbreviate_list
+from pyxdp_gossip.netlink.conntrack import translated_services
+from pyxdp_gossip.netlink.socket import NoModuleError
+from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
+from pyxdp_gossip.units import NS_PER_S
+
+NO_CONNTRACK: Final = "conntrack_unavailable"
+NO_MODULE: Final = "module_missing"
+# Until the next check finds a new NAT rule, the cache of accepted SYNs keeps its connections local.
+INTERVAL_NS: Final = 5 * NS_PER_S
+# The most conntrack entries that one check reads, which takes about 10 ms.
+SAMPLE_ENTRIES: Final = 4096
+
+
+class MissingLookups:
+    """Finds the services that need an unavailable lookup, and has them observed until a restart.
+
+    Args:
+        behind_nat: the slots of the services that the agent has found in conntrack. The caller
+            updates this collection in place.
+    """
+
+    def __init__(
+        self, context: AgentContext, changes: ServiceChanges, behind_nat: Collection[int]
+    ) -> None:
+        self._context = context
+        self._changes = changes
+        self._behind_nat = behind_nat
+        self._due_at = 0
+
+    def check_if_due(self, now: int) -> None:
+        """Runs `check` every INTERVAL_NS; `now` is in ns."""
+        if now >= self._due_at:
+            self._due_at = now + INTERVAL_NS
+            self.check()
+
+    def check(self) -> None:
+        """Examines the services. Call it as soon as the sessions of new services were read."""
+        context, held = self._context, self._changes.held
+        try:
+            if context.plane.maps.redirect.conntrack_obstacle:
+                others = [one for one in context.slots if one not in held]
+                self._changes.hold(self._translated(others), NO_CONNTRACK)
+            if self._modules_for_replies():
+                udp = context.services.values()
+                tracked = [one for one in udp if one.sessions in REPLY_TRACKED_SESSIONS]
+                self._changes.hold(tracked, NO_MODULE)
+        except HostError as error:  # The next check retries it.
+            context.errors.log_once(error)
+
+    def _translated(self, services: list[Service]) -> list[Service]:
+        """Returns the services whose connections a NAT rule translates, or may translate."""
+        slots, sampled = self._context.slots, set()
+        try:
+            if services and netlink.has_dnat_rules():
+                sampled = translated_services(services, SAMPLE_ENTRIES)
+        except NoModuleError:
+            return services
+        return [one for one in services if one in sampled or slots[one] in self._behind_nat]
+
+    def _modules_for_replies(self) -> str:
+        """Returns the missing modules that the tc program for UDP replies needs, or ""."""
+        plane = self._context.plane
+        for uplink in plane.uplinks:
+            modules = plane.attached_on(uplink).missing_modules
+            if modules and udp_egress.needs_attaching(plane.settings.pins, uplink.device.index):
+                return modules
+        return ""
+
+    def problems(self) -> Faults:
+        """Returns the current faults, by problem code."""
+        plane, found = self._context.plane, Faults()
+        if services := self._held_for(NO_CONNTRACK):
+            # Without an obstacle, the programs were loaded again after they had one.
+            obstacle = plane.maps.redirect.conntrack_obstacle or Obstacle.NOT_LOADED
+            text = f"{services} is behind NAT, and is only observed: {obstacle.reason}"
+            found[NO_CONNTRACK] = text, obstacle.remedy
+        for uplink in plane.uplinks:
+            if modules := plane.attached_on(uplink).missing_modules:
+                services = self._held_for(NO_MODULE)
+                effect = f"{services} is only observed" if services else "floods are not received"
+                found[NO_MODULE] = (
+                    f"{effect}: the kernel cannot load the modules for a tc filter",
+                    f"run `modprobe -a {modules}`, and restart the agent",
+                )
+        return found
+
+    def _held_for(self, code: str) -> str:
+        return abbreviate_list([one for one, why in self._changes.held.items() if why == code])
