@@ -164,6 +164,7 @@ spec:
             - --ready-file=/run/pyxdp-gossip/ready
           env:
             - &config {name: PYXDP_GOSSIP_CONFIG, value: /run/pyxdp-gossip/kubernetes/pop.toml}
+            - {name: PYXDP_GOSSIP_DROP_SYS_ADMIN, value: "1"}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -186,7 +187,8 @@ spec:
             capabilities:
               drop: [ALL]
               # These load and attach the programs, and lock the memory of the AF_XDP sockets.
-              add: [BPF, PERFMON, NET_ADMIN, NET_RAW, IPC_LOCK]
+              # The agent drops SYS_ADMIN as soon as it has opened the BTF of nf_conntrack.
+              add: [BPF, PERFMON, NET_ADMIN, NET_RAW, IPC_LOCK, SYS_ADMIN]
             # The default profiles forbid bpf() (seccomp), and pins below /sys/fs/bpf (AppArmor).
             seccompProfile: {type: Unconfined}
             appArmorProfile: {type: Unconfined}

@@ -35,6 +35,8 @@ spec:
             - --config=/etc/pyxdp-gossip/$(NODE_NAME).toml
             - --ready-file=/run/pyxdp-gossip/ready
           env:
+            - name: PYXDP_GOSSIP_DROP_SYS_ADMIN
+              value: "1"
             - name: NODE_NAME
               valueFrom:
                 fieldRef:
@@ -53,7 +55,8 @@ spec:
             allowPrivilegeEscalation: false
             capabilities:
               drop: [ALL]
-              add: [BPF, PERFMON, NET_ADMIN, NET_RAW, IPC_LOCK, CHOWN]
+              # The agent drops SYS_ADMIN as soon as it has opened the BTF of nf_conntrack.
+              add: [BPF, PERFMON, NET_ADMIN, NET_RAW, IPC_LOCK, CHOWN, SYS_ADMIN]
             # Default profiles forbid bpf() (seccomp), or pins below /sys/fs/bpf (AppArmor).
             seccompProfile:
               type: Unconfined

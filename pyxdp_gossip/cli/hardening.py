@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Keeps secrets out of files that other users can read, and out of core dumps."""
+"""Keeps secrets out of core dumps and of files that others can read, and drops capabilities."""
 
 from __future__ import annotations
 
@@ -7,9 +7,12 @@ import ctypes
 import os
 import stat
 import sys
+from collections.abc import Collection
 from typing import Final
 
 import click
+
+from pyxdp_gossip.errors import HostError
 
 OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
@@ -33,7 +36,7 @@ def make_stdout_private() -> None:
         click.echo(f"other users can read this file, which holds secrets: {reason}", err=True)
 
 
-PR_SET_DUMPABLE: Final = 4  # linux/prctl.h
+PR_SET_DUMPABLE, PR_SET_NO_NEW_PRIVS = 4, 38  # linux/prctl.h
 
 
 def disable_core_dumps() -> None:
@@ -43,3 +46,30 @@ def disable_core_dumps() -> None:
     crash handler (core(5)). Root can still read this process's memory.
     """
     ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, 0, 0, 0, 0)
+
+
+CAP_SYS_ADMIN: Final = 21
+CAPABILITY_VERSION: Final = 0x20080522  # _LINUX_CAPABILITY_VERSION_3
+
+
+def drop_capabilities(numbers: Collection[int]) -> bool:
+    """Drops capabilities from the calling thread, and from all that it starts later.
+
+    Other threads keep them (capabilities(7)). Root would get them back by executing a program, so
+    the thread also sets no_new_privs.
+
+    Returns:
+        Whether the thread had any of them.
+    """
+    libc = ctypes.CDLL(None, use_errno=True)
+    header = (ctypes.c_uint32 * 2)(CAPABILITY_VERSION, 0)
+    # The effective, permitted and inheritable sets of capabilities 0 to 31, and then of 32 to 63.
+    sets = (ctypes.c_uint32 * 3 * 2)()
+    failed = libc.capget(header, sets)
+    before = bytes(sets)
+    for number in numbers:
+        half = sets[number // 32]
+        half[:] = [bits & ~(1 << number % 32) for bits in half]
+    if failed or libc.capset(header, sets) or libc.prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0):
+        raise HostError(f"cannot drop capabilities: {os.strerror(ctypes.get_errno())}")
+    return bytes(sets) != before

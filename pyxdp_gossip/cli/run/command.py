@@ -16,6 +16,7 @@ from typing import Any, Final, TextIO, cast
 import click
 
 from pyxdp_gossip.cli import hardening
+from pyxdp_gossip.cli.run import sys_admin
 from pyxdp_gossip.cli.run.daemon import SIGNALS, Controller, Daemon
 from pyxdp_gossip.cli.run.ready_file import ReadyFile
 from pyxdp_gossip.config.config import Config
@@ -53,8 +54,20 @@ WRONG_CONFIG: Final = 78  # This is EX_CONFIG from sysexits.h, which systemd dis
     help="File that exists while this host may be announced.",
 )
 @click.option("--log-level", default="info", show_default=True, type=click.Choice(list(PRIORITIES)))
+@click.option(
+    "--drop-sys-admin",
+    is_flag=True,
+    envvar="PYXDP_GOSSIP_DROP_SYS_ADMIN",
+    show_envvar=True,
+    help="Use CAP_SYS_ADMIN only to open the BTF of nf_conntrack, and then drop it. The agent then "
+    "exits to be restarted if it needs that module, and the module was loaded later.",
+)
 def run_command(
-    path: Path | None, selected: str | None, ready_file: Path | None, log_level: str
+    path: Path | None,
+    selected: str | None,
+    ready_file: Path | None,
+    log_level: str,
+    drop_sys_admin: bool,
 ) -> None:
     """SIGTERM and SIGINT: leave the POP and remove everything, unless [host] on_stop is "stay".
     SIGHUP: stop for an upgrade, and leave the programs attached for the next start. SIGUSR1: write
@@ -68,18 +81,25 @@ def run_command(
     _raise_soft_limit()
     # A core dump would contain the keys and the cookies derived from them.
     hardening.disable_core_dumps()
+    late = sys_admin.give_up(path) if drop_sys_admin else None
     writer = cast(TextIO, LogWriter(_standard_error()))
     log = Log(log_level, stream=writer)
     if selected:
         from pyxdp_gossip.cli.run.in_cluster import controlled
 
         with controlled(path, log, keep_all=selected == "all") as controller:
-            _run(controller.config, ready_file, log, controller)
+            _run(controller.config, ready_file, log, controller, late)
     elif path:
-        _run(path, ready_file, log, None)
+        _run(path, ready_file, log, None, late)
 
 
-def _run(path: Path, ready_file: Path | None, log: Any, controller: Controller | None) -> None:
+def _run(
+    path: Path,
+    ready_file: Path | None,
+    log: Any,
+    controller: Controller | None,
+    late: sys_admin.LateConntrack | None,
+) -> None:
     # Exclude the imported objects from garbage collection. They are never freed, and scanning them
     # would pause the agent for 20 ms.
     gc.freeze()
@@ -113,7 +133,7 @@ def _run(path: Path, ready_file: Path | None, log: Any, controller: Controller |
         daemon = Daemon(node, path, ready_file, log, controller)
         try:
             with ControlServer(node, daemon, log=log):
-                daemon.run()
+                daemon.run(late)
         except BaseException as error:
             # As after a crash, the programs stay attached, and the next start adopts them.
             daemon.ended_by = str(error) or type(error).__name__
