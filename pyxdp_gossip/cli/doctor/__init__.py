@@ -7,6 +7,7 @@ The entry point is `checks.examine()`. Each check takes a `CheckContext` and yie
     checks.py            lists and runs the checks
     finding.py           defines the input and the result of a check
     host.py              checks the kernel, privileges, files and mounts
+    programs.py          loads the BPF programs with the agent's capabilities
     network.py           checks the interface, paths, services and agent
     peers.py             checks the other hosts' keys, clocks and MTUs
     mtu_probe.py         tests the MTU to another host by ICMP echo

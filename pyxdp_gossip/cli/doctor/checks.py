@@ -15,6 +15,7 @@ from pyxdp_gossip.cli.doctor import host as doctor_host
 from pyxdp_gossip.cli.doctor import network as doctor_network
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.doctor.peers import others
+from pyxdp_gossip.cli.doctor.programs import programs
 from pyxdp_gossip.cli.doctor.routing_daemon import announced
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_source import MemberSource, ResolvedMembers
@@ -29,6 +30,7 @@ Check = Callable[[CheckContext], Iterable[Finding]]
 CHECKS: Final[tuple[Check, ...]] = (
     doctor_host.kernel,
     doctor_host.privileges,
+    programs,
     doctor_network.interface,
     doctor_host.features,
     doctor_network.address,

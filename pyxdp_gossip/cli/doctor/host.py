@@ -11,19 +11,18 @@ from typing import Final
 from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.capabilities.report import Feature
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
+from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
 from pyxdp_gossip.dataplane.drivers.quirks import release
 from pyxdp_gossip.errors import HostError, format_count
 
 KERNEL_MIN: Final = (6, 1)
-CAP_SYS_ADMIN: Final = 21
 CAPABILITIES: Final = {
     12: "CAP_NET_ADMIN", 13: "CAP_NET_RAW", 38: "CAP_PERFMON", 39: "CAP_BPF",
 }  # fmt: skip
 # Every host needs these kernel features. AF_XDP is required only with plane = "xsk".
-REQUIRED_FEATURES: Final = (
-    "xdp", "tcp-lookup", "sockops", "ring-buffer", "mmapable-arrays", "btf", "socket-ends",
-)  # fmt: skip
+REQUIRED_FEATURES: Final = ("xdp", "tcp-lookup", "sockops", "ring-buffer", "mmapable-arrays", "btf")
 FALLBACKS: Final = {
+    "socket-ends": "`init` fails, and the agent does not notice a missing listener",
     "native-xdp": "packets take the slower generic XDP",
     "managed-neighbours": "the agent asks for neighbours itself",
 }
@@ -73,10 +72,14 @@ def _feature(context: CheckContext, feature: Feature) -> Finding:
     return Finding(feature.name, "ok", str(feature))
 
 
+def missing_capabilities(context: CheckContext) -> list[str]:
+    """Returns the names of the capabilities that the agent needs and this process lacks."""
+    return [name for number, name in CAPABILITIES.items() if number not in context.capabilities]
+
+
 def privileges(context: CheckContext) -> Iterator[Finding]:
     """Checks that this process has the capabilities that the agent needs."""
-    missing = [name for number, name in CAPABILITIES.items() if number not in context.capabilities]
-    if missing:
+    if missing := missing_capabilities(context):
         yield Finding("privileges", "problem", f"{', '.join(missing)} missing", "run as root")
     else:
         yield Finding("privileges", "ok", "all that the agent needs")

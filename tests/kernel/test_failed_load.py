@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that a failed load names its reason, and that `doctor` fails where the agent would."""
+
+from __future__ import annotations
+
+import os
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
+from pyxdp_gossip.errors import KernelError
+from tests.kernel.agent_host import AgentHost
+from tests.kernel.test_doctor import lines
+
+CAP_PERFMON = 38
+NEEDED = "cap_net_admin cap_net_raw cap_perfmon cap_bpf"
+
+
+def test_verifiers_reason_is_in_the_one_line() -> None:
+    def load() -> None:
+        drop_capabilities([CAP_PERFMON, CAP_SYS_ADMIN])
+        BpfObject("redirect", max_entries={"sessions4": 2, "sessions6": 2})
+
+    with ThreadPoolExecutor(1) as thread, pytest.raises(KernelError) as raised:
+        thread.submit(load).result()
+    [line] = str(raised.value).splitlines()
+    assert re.search(r"verifier refused xg_\w+: \S", line), line
+    assert "processed " not in line
+
+
+def test_libbpfs_first_reason_is_in_the_one_line() -> None:
+    with pytest.raises(KernelError, match="libbpf: map 'xsks': failed to create"):
+        BpfObject("xsk_all", max_entries={"xsks": 0})
+
+
+@pytest.mark.parametrize(
+    ("unit", "state"), [(NEEDED, "ok"), (NEEDED.replace("cap_perfmon", ""), "problem")]
+)
+def test_doctor_loads_with_the_installed_units_capabilities(
+    lone_agent: AgentHost, unit: str, state: str
+) -> None:
+    systemctl = lone_agent.folder / "systemctl"
+    systemctl.write_text(f"#!/bin/sh\necho LoadState=loaded; echo CapabilityBoundingSet={unit}\n")
+    systemctl.chmod(0o755)
+    through = ("env", f"PATH={lone_agent.folder}:{os.environ['PATH']}")
+    [line] = lines(lone_agent, "BPF programs", state, through=through)
+    assert "pyxdp-gossip.service" in line
+    assert ("verifier refused" in line) == (state == "problem")
+    assert lone_agent.attached() == []

@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests an agent that cannot look up conntrack entries, and one that drops CAP_SYS_ADMIN.
+
+This machine's conntrack may be built in. tests/servers runs kernels in which it is a module.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
+from pyxdp_gossip.control.client import send_request
+from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_host
+from tests.kernel.namespaces import Namespace
+from tests.kernel.test_doctor import lines
+from tests.waiting import wait_for
+
+VIP = "198.51.100.1"
+MODULE_HIDDEN = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /sys/module; exec "$@"', "")
+DROP = {"PYXDP_GOSSIP_DROP_SYS_ADMIN": "1"}
+Setup = tuple[AgentHost, Namespace]
+
+
+@pytest.fixture
+def setup(netns: Callable[[str], Namespace], tmp_path: Path) -> Iterator[Setup]:
+    """Yields a host with services on ports 80 and 81, and the namespace of its clients."""
+    with agent_host(netns("h"), tmp_path) as host:
+        far = netns("far")
+        host.connect(far)
+        host.namespace.ip(f"addr add {VIP}/32 dev lo")
+        far.ip(f"addr add 10.8.0.1/24 dev {DEVICE}")
+        far.ip(f"route add {VIP} via {host.address}")
+        host.tables["service"] = [{"vip": VIP, "port": [80, 81], "protocol": ["tcp", "udp"]}]
+        host.configure({"gossip": {"expect": 1}})
+        yield host, far
+
+
+def redirect(host: AgentHost, protocol: str = "tcp") -> None:
+    for rule in (
+        "add table ip nat",
+        "add chain ip nat pre { type nat hook prerouting priority dstnat ; }",
+        f"add rule ip nat pre {protocol} dport 80 redirect to :8080",
+    ):
+        host.namespace.exec(f"nft {rule}")
+
+
+def connect(setup: Setup, stack: ExitStack) -> tuple[socket.socket, socket.socket]:
+    host, far = setup
+    listener = stack.enter_context(host.namespace.run(socket.create_server, ("", 8080)))
+    client = stack.enter_context(far.run(socket.create_connection, (VIP, 80), WAIT_TIMEOUT_S))
+    server = stack.enter_context(listener.accept()[0])
+    server.settimeout(WAIT_TIMEOUT_S)
+    return client, server
+
+
+def status(host: AgentHost) -> dict[str, Any]:
+    return dict(send_request(host.folder / "control.sock", "status"))
+
+
+def observed(host: AgentHost) -> list[str]:
+    return [one["service"] for one in status(host)["services"] if one["forward"] == "observe"]
+
+
+@pytest.mark.parametrize("has_lookup", [True, False])
+def test_older_nat_connection_survives_and_only_its_service_is_observed(
+    setup: Setup, has_lookup: bool
+) -> None:
+    host, _ = setup
+    through = () if has_lookup else MODULE_HIDDEN
+    redirect(host)
+    with ExitStack() as stack:
+        client, server = connect(setup, stack)
+        host.start_synced(through=through)
+        assert "error" not in send_request(host.folder / "control.sock", "reload")
+        client.sendall(b"?")
+        assert server.recv(1) == b"?"
+        assert observed(host) == ([] if has_lookup else [f"tcp {VIP}:80"])
+    codes = {one["code"] for one in status(host)["problems"]}
+    assert ("conntrack_unavailable" in codes) != has_lookup
+    assert bool(lines(host, "conntrack", "warning", through=through)) != has_lookup
+
+
+def test_udp_service_is_observed_once_a_later_rule_translates_it(setup: Setup) -> None:
+    host, far = setup
+    host.start_synced(through=MODULE_HIDDEN)
+    assert observed(host) == []
+    redirect(host, "udp")
+    with far.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as client:
+        found = wait_for(lambda: client.sendto(b"?", (VIP, 80)) and observed(host), "the check")
+    assert found == [f"udp {VIP}:80"]
+
+
+def test_agent_exits_attached_if_it_needs_a_module_that_loaded_later(setup: Setup) -> None:
+    host, _ = setup
+    agent = host.start_synced(through=MODULE_HIDDEN, environment=DROP)
+    Path(f"/proc/{agent.pid}/root/sys/module/nf_conntrack").mkdir()
+    redirect(host)
+    with ExitStack() as stack:
+        client, server = connect(setup, stack)
+        assert "its service manager restarts it" in host.exit_message(agent)
+        assert host.xdp_program()
+        host.start_synced(environment=DROP)
+        client.sendall(b"?")
+        assert server.recv(1) == b"?"
+        assert observed(host) == []
+
+
+@pytest.mark.parametrize("drops", [True, False])
+def test_every_thread_drops_sys_admin_on_request(lone_agent: AgentHost, drops: bool) -> None:
+    agent = lone_agent.start_synced(environment=DROP if drops else {})
+    threads = [
+        dict(line.split(":\t", 1) for line in path.read_text().splitlines())
+        for path in Path(f"/proc/{agent.pid}/task").glob("*/status")
+    ]
+    assert len(threads) > 1
+    assert {int(one["CapPrm"], 16) >> CAP_SYS_ADMIN & 1 for one in threads} == {not drops}
+    assert all(one["NoNewPrivs"] == "1" for one in threads) or not drops
+    lone_agent.stop(agent)
+    assert lone_agent.attached() == []
