@@ -12,6 +12,7 @@ DEBIAN_BUILD := gcc clang libbpf-dev libxdp-dev libelf-dev linux-libc-dev python
 DEBIAN_DEMO := bpftool ethtool iproute2 nginx-light util-linux
 DEBIAN_TEST := haproxy bird2 procps nftables tcpdump libclang-rt-dev wrk nghttp2-client tshark \
 	prometheus m4 pkg-config libpcap-dev conntrackd systemd liblwip-dev
+DEBIAN_SERVERS := mmdebstrap e2fsprogs openssh-client
 DEBIAN_BENCH := dpdk-dev libdpdk-dev libcuckoo-dev pkg-config valgrind
 
 NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
@@ -20,12 +21,12 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 
 .PHONY: help setup demo test test-setup test-full test-zerocopy guest udp-servers released sim \
 	lint stubs pictures docs bench bench-setup report scaling situations chaos wheel deb image \
-	test-systems test-cluster cluster-programs manifest fuzz clean
+	test-systems test-servers test-cluster cluster-programs manifest fuzz clean
 
 help:
-	@echo "make setup | demo | test | test-zerocopy | test-cluster | test-full | sim |" \
-		"bench | report | scaling | situations | chaos | wheel | deb | image |" \
-		"test-systems | fuzz | lint | docs | manifest | stubs | pictures | clean"
+	@echo "make setup | demo | test | test-zerocopy | test-servers | test-cluster |" \
+		"test-full | sim | bench | report | scaling | situations | chaos | wheel | deb |" \
+		"image | test-systems | fuzz | lint | docs | manifest | stubs | pictures | clean"
 
 # Bytecode of the sources as they are now: where PYTHONDONTWRITEBYTECODE is set, as on many CI
 # machines, each process would compile them anew.
@@ -92,6 +93,19 @@ test: test-setup lint guest udp-servers released
 	@echo "tests: those that are not marked full, and the slowest ten at the end"
 	@$(SUDO) env ZEROCOPY=$(ZEROCOPY) EXAMPLES=$(EXAMPLES) $(RUN) $(PYTEST) \
 		-m "not full" --durations=10 tests
+	@$(if $(filter off,$(ZEROCOPY)),echo "ZEROCOPY=off: the servers are left out", \
+		$(MAKE) --no-print-directory test-servers SERVERS="--first-day bookworm")
+
+# Boots three whole servers for each system, installs the package as the README says, and writes
+# docs/measurements/systems.md. SERVERS=trixie tests one system.
+SERVERS ?= bookworm trixie backports container arm64
+FOR_SERVERS := $(MAKE) --no-print-directory DIST=build/servers/packages
+test-servers: test-setup
+	$(call install_debian,$(DEBIAN_SERVERS) $(if $(filter arm64,$(SERVERS)),qemu-user-static))
+	@$(if $(filter-out arm64,$(SERVERS)), \
+		$(FOR_SERVERS) $(if $(filter container,$(SERVERS)),image,deb))
+	@$(if $(filter arm64,$(SERVERS)),$(FOR_SERVERS) deb ARCH=arm64)
+	@$(SUDO) $(RUN) -m tests.servers $(SERVERS)
 
 # The version that hosts are upgraded from, out of the repository's history.
 released: test-setup
@@ -113,7 +127,7 @@ udp-servers: test-setup
 
 test-full: test-setup lint guest udp-servers released
 	$(call install_debian,podman runc chromium)
-	@$(MAKE) --no-print-directory test-cluster
+	@$(MAKE) --no-print-directory test-cluster test-servers
 	@echo "tests: all others, and the slowest fifty at the end"
 	@$(SUDO) env ZEROCOPY=$(ZEROCOPY) $(RUN) $(PYTEST) --durations=50 \
 		--ignore=tests/cluster tests
@@ -235,12 +249,12 @@ deb: wheel
 image: deb
 	$(call install_debian,buildah debootstrap)
 	@echo "container image of Debian and the package: a few minutes"
-	@$(SUDO) sh examples/kubernetes/image.sh "$$(ls -t dist/pyxdp-gossip_*.deb | head -n 1)" \
+	@$(SUDO) sh examples/kubernetes/image.sh "$(DIST)"/pyxdp-gossip_*_$(NATIVE_ARCH).deb \
 		$(BIN)/python > build/image.log 2>&1 || { cat build/image.log; exit 1; }
 	@$(SUDO) buildah images --filter reference=pyxdp-gossip
 
-# Tests whole machines of Debian 12, 13 and testing, which it makes from nothing, and writes
-# docs/measurements/systems.md. Takes half an hour; SYSTEMS=trixie tests one of them.
+# Builds the project on Debian 12, 13 and testing, each made from nothing in a folder, and writes
+# docs/measurements/builds.md. Takes half an hour; SYSTEMS=trixie tests one of them.
 SYSTEMS ?= bookworm,trixie,testing
 test-systems: setup
 	$(call install_debian,debootstrap)

@@ -13,7 +13,7 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 FIRST: Final = "1f737ca30606792abb6fb7fccbc7382b53ccb62c"
-NEWEST: Final = "3afdccdb3391cd2c99f6d38a256a76ea55ad4c62"
+NEWEST: Final = "b8376504316c56ed9da4f92238da2776060825f1"
 QUICK: Final = {"CFLAGS": "-O0 -fno-lto", "LDFLAGS": "-fno-lto"}
 
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""`python -m tests.systems` tests the last commit on several Debian releases.
+"""`python -m tests.systems` builds the last commit on several Debian releases.
 
 On each release, it runs the README's commands on a minimal system, compiles with warnings as
-errors, and installs the built packages on a system without a compiler. The results are written to
-docs/measurements/systems.md.
+errors, and installs the built wheel on a system without a compiler. The results are written to
+docs/measurements/builds.md. All systems run on this machine's kernel; tests/servers boots theirs.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from tests.systems.tree import FailedError, Tree
 ROOT: Final = Path(__file__).resolve().parents[2]
 WORK: Final = ROOT / "build" / "systems"
 APT: Final = "apt-get install -y --no-install-recommends"
-CROSS_BUILDS: Final = ("trixie",)
 WITH_FRR: Final = ("trixie", "testing")
 DEMO: Final = "demo --hosts 3 --connections 60 --changes 4"
 SOURCE: Final = "/srv/pyxdp-gossip.git"
@@ -74,11 +73,6 @@ def clang(tree: Tree, _: dict[str, str]) -> None:
     )  # fmt: skip
 
 
-def arm64(tree: Tree, _: dict[str, str]) -> None:
-    """Cross-compiles for arm64, and runs the result under emulation."""
-    tree.run("cd /root/pyxdp-gossip; bash tests/systems/arm64.sh .", 1800)
-
-
 def examples(tree: Tree, _: dict[str, str]) -> None:
     """Runs the library's examples with this system's Python and an installed wheel."""
     tree.run(
@@ -110,10 +104,7 @@ def packages(tree: Tree, other: Tree) -> None:
     """Builds the packages, and copies them to a system without a compiler, libxdp or the source."""
     tree.run("cd /root/pyxdp-gossip; make deb PYTHONS=python3", 1800)
     shutil.copytree(tree.place / "root/pyxdp-gossip/dist", other.place / "packages")
-    shutil.copy(Path(__file__).with_name("package_life.py"), other.place / "packages")
-    other.run(
-        f"{APT} systemd-sysv python3-venv iproute2 procps util-linux nginx-light ethtool bpftool"
-    )
+    other.run(f"{APT} python3-venv iproute2 procps util-linux nginx-light ethtool bpftool")
 
 
 def wheel(tree: Tree, _: dict[str, str]) -> None:
@@ -123,19 +114,6 @@ def wheel(tree: Tree, _: dict[str, str]) -> None:
         f"./pip -q install /packages/*.whl; program=$PWD/pyxdp-gossip; {COMMANDS}"
         f"ip link set lo up; $program {DEMO}"
     )
-
-
-def deb(tree: Tree, _: dict[str, str]) -> None:
-    """Installs, upgrades and removes the Debian package under load, with the system's systemd."""
-    tree.run(
-        "cd /packages; dpkg-deb -R *.deb new; sed -i 's/^Version: .*/&.1/' new/DEBIAN/control;"
-        "dpkg-deb -b new new.deb; cp -r new/usr/lib/pyxdp-gossip /root/driver; rm -r new"
-    )
-    with tree.booted() as system:
-        system.run(
-            "cd /packages; export PYTHONPATH=/root/driver;"
-            "python3 package_life.py pyxdp-gossip_*.deb new.deb"
-        )
 
 
 def examine(suite: str) -> dict[str, str]:
@@ -165,12 +143,9 @@ def examine(suite: str) -> dict[str, str]:
         part("examples", lambda: examples(builder, facts))
         if suite in WITH_FRR:
             part("frr", lambda: frr(builder))
-        if suite in CROSS_BUILDS:
-            part("arm64", lambda: arm64(builder, facts))
         part("from git", lambda: from_git(builder, facts))
         if part("packages", lambda: packages(builder, other)):
             part("wheel", lambda: wheel(other, facts))
-            part("deb", lambda: deb(other, facts))
     shutil.rmtree(place)
     return facts
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Writes the results of a run into docs/measurements/systems.md, keeping other systems' rows."""
+"""Writes the results of a run into docs/measurements/builds.md, keeping other systems' rows."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
-PAGE: Final = Path(__file__).resolve().parents[2] / "docs" / "measurements" / "systems.md"
+PAGE: Final = Path(__file__).resolve().parents[2] / "docs" / "measurements" / "builds.md"
 COLUMNS: Final = {
     "Debian": "system",
     "release": "release",
@@ -20,10 +20,8 @@ COLUMNS: Final = {
     "demo": "demo",
     "C by clang": "by clang",
     "examples": "examples",
-    "arm64": "arm64",
     "from git": "from git",
     "wheel": "wheel",
-    "deb": "deb",
 }
 BEGIN: Final = f"| {' | '.join(COLUMNS)} |\n|{'---|' * len(COLUMNS)}\n"
 

@@ -40,6 +40,11 @@ KERNELS: Final = {
 }
 """Maps each kernel to its Debian suite and package."""
 QEMU: Final = "qemu-system-x86"
+EMULATORS: Final = {
+    "amd64": ("emulator", QEMU, "qemu-system-x86_64"),
+    "arm64": ("emulator-arm64", "qemu-system-arm", "qemu-system-aarch64"),
+}
+"""Maps each architecture to the folder, the package and the program of its QEMU."""
 PIN: Final = "Package: *\nPin: release n={}\nPin-Priority: 50\n\n"
 FETCH_S: Final = 900
 
@@ -49,28 +54,17 @@ class CannotRunError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
-    """The downloaded parts of a guest: QEMU in `tree`, and a kernel in `kernel_tree`."""
+class Emulator:
+    """A downloaded QEMU in `tree`, and the name of its program."""
 
     tree: Path
-    kernel_tree: Path
-    versions: dict[str, str]
-
-    @property
-    def kernel(self) -> Path:
-        """The bootable kernel."""
-        return _only(self.kernel_tree, "usr/lib/modules/*/vmlinuz", "boot/vmlinuz-*")
-
-    @property
-    def modules(self) -> Path:
-        """The folder of the kernel's modules."""
-        return _only(self.kernel_tree, "usr/lib/modules/*/kernel", "lib/modules/*/kernel")
+    program: str
 
     @property
     def qemu(self) -> str:
         """The path of the unpacked QEMU, or of the installed QEMU if none was unpacked."""
-        unpacked = self.tree / "usr/bin/qemu-system-x86_64"
-        return str(unpacked) if unpacked.exists() else shutil.which(unpacked.name) or unpacked.name
+        unpacked = self.tree / "usr/bin" / self.program
+        return str(unpacked) if unpacked.exists() else shutil.which(self.program) or self.program
 
     @property
     def libraries(self) -> str:
@@ -84,6 +78,24 @@ class Parts:
         places = [self.tree / "usr/share", Path("/usr/share")]
         found = [place / name for place in places for name in ("qemu", "seabios")]
         return [str(one) for one in found if one.is_dir()]
+
+
+@dataclass(frozen=True, slots=True)
+class Parts(Emulator):
+    """The downloaded parts of a guest: QEMU, and a kernel in `kernel_tree`."""
+
+    kernel_tree: Path
+    versions: dict[str, str]
+
+    @property
+    def kernel(self) -> Path:
+        """The bootable kernel."""
+        return _only(self.kernel_tree, "usr/lib/modules/*/vmlinuz", "boot/vmlinuz-*")
+
+    @property
+    def modules(self) -> Path:
+        """The folder of the kernel's modules."""
+        return _only(self.kernel_tree, "usr/lib/modules/*/kernel", "lib/modules/*/kernel")
 
     def __str__(self) -> str:
         [kernel, *_] = [name for name in self.versions if name != QEMU]
@@ -103,15 +115,27 @@ def parts(kernel: str = SUITE) -> Parts:
     Raises:
         CannotRunError: this machine is unsupported, or the packages are unavailable.
     """
-    stamps = CACHE / "emulator.json", CACHE / f"{kernel}.json"
-    if not all(stamp.exists() for stamp in stamps):
+    found, stamp = emulator(), CACHE / f"{kernel}.json"
+    if not stamp.exists():
         _prepare()
-    if not stamps[0].exists():
-        _fetch(stamps[0], "install", "--download-only", "--no-install-recommends", *_from(), QEMU)
-    if not stamps[1].exists():
-        _fetch(stamps[1], "download", *_kernel_packages(*KERNELS[kernel]))
-    versions = {**json.loads(stamps[1].read_text()), **json.loads(stamps[0].read_text())}
-    return Parts(stamps[0].with_suffix(""), stamps[1].with_suffix(""), versions)
+        _fetch(stamp, "download", *_kernel_packages(*KERNELS[kernel]))
+    stamps = stamp, found.tree.with_suffix(".json")
+    versions = {name: one for path in stamps for name, one in json.loads(path.read_text()).items()}
+    return Parts(found.tree, found.program, stamp.with_suffix(""), versions)
+
+
+def emulator(architecture: str = "amd64") -> Emulator:
+    """Returns the QEMU for guests of one of EMULATORS, and downloads it if it is not cached.
+
+    Raises:
+        CannotRunError: this machine is unsupported, or the packages are unavailable.
+    """
+    folder, package, program = EMULATORS[architecture]
+    stamp = CACHE / f"{folder}.json"
+    if not stamp.exists():
+        _prepare()
+        _fetch(stamp, "install", "--download-only", "--no-install-recommends", *_from(), package)
+    return Emulator(stamp.with_suffix(""), program)
 
 
 def _codename() -> str:

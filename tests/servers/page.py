@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Writes one system's results into docs/measurements/systems.md, and keeps the other systems'."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from typing import Final
+
+from tests.servers.systems import ALL_STEPS, SYSTEMS, Step, System
+from tests.vm.packages import ROOT
+
+PAGE: Final = ROOT / "docs" / "measurements" / "systems.md"
+BEGIN, END = "<!-- make test-servers writes from here -->\n", "<!-- to here -->\n"
+
+
+def name_of(step: Step) -> str:
+    """Returns a step's name, as the page and the output show it."""
+    return step.__name__.replace("_", " ")
+
+
+def write(system: System, kernel: str, results: Mapping[Step, bool]) -> None:
+    """Replaces the system's row, and the descriptions of the steps."""
+    before, _, rest = PAGE.read_text().partition(BEGIN)
+    old, _, after = rest.partition(END)
+    rows = {line.split("|")[1].strip(): line for line in old.splitlines() if line.startswith("|")}
+    words = {True: "passed", False: "**failed**", None: "-"}
+    cells = [words[results.get(step)] for step in ALL_STEPS]
+    rows[system.title] = _row(system.title, kernel, *cells)
+    lines = [
+        _row("system", "kernel", *map(name_of, ALL_STEPS)),
+        "|---" * (2 + len(ALL_STEPS)) + "|",
+        *(rows[one.title] for one in SYSTEMS.values() if one.title in rows),
+        "",
+        _row("step", "what is tested"),
+        "|---|---|",
+        *(_row(name_of(one), " ".join(str(inspect.getdoc(one)).split())) for one in ALL_STEPS),
+    ]
+    PAGE.write_text(before + BEGIN + "\n" + "\n".join(lines) + "\n\n" + END + after)
+
+
+def _row(*cells: str) -> str:
+    return f"| {' | '.join(cells)} |"

@@ -1,0 +1,292 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Does to a POP what its operator does, while clients keep their connections busy.
+
+Each step starts with the POP that the steps before it left. Its docstring is its description in
+docs/measurements/systems.md.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
+from tests.released.build import NEWEST
+from tests.servers.clients import Clients
+from tests.servers.pop import Pop, add_firewall, move_behind_nat
+from tests.servers.server import Server
+from tests.vm.packages import ROOT
+
+UNIT: Final = "pyxdp-gossip.service"
+OWN_UNIT: Final = f"/etc/systemd/system/{UNIT}"
+CONFIG: Final = "/etc/pyxdp-gossip/pop.toml"
+STATUS: Final = "pyxdp-gossip status"
+READY: Final = "/run/pyxdp-gossip/ready"
+UDP_SERVICE: Final = '[[service]]\nvip = "198.51.100.1"\nport = 53\nprotocol = "udp"'
+
+
+def control(pop: Pop, _package: Path) -> None:
+    """Without agents, the same changes of next hops break every connection."""
+    with pop.clients() as clients:
+        pop.change_next_hops(clients)
+    assert not len(clients), f"{len(clients)} connections survived"
+
+
+def readme(pop: Pop, package: Path) -> None:
+    """The commands of the README's *On your hosts* are typed as they stand there. Connections from
+    before the installation, and later ones, then survive going through each host.
+    """
+    with _kept(pop) as clients:
+        pop.on_each(lambda one: one.upload(package, package.name))
+        for command, where in _readme_commands():
+            _type(pop, command, where)
+        _wait_joined(pop)
+        clients.open([one.name for one in pop.servers])
+    assert pop.plain.attempt("test -e /sys/module/nf_conntrack").returncode, "conntrack was loaded"
+
+
+def privileges(pop: Pop, _package: Path) -> None:
+    """No thread of the agent has CAP_SYS_ADMIN, and `doctor` finds no problem. With a unit that
+    lacks CAP_PERFMON, `doctor` fails and names the reason.
+    """
+    for server in pop.servers:
+        _assert_unprivileged(server, f"systemctl show -P MainPID {UNIT}")
+    for findings in pop.on_each(_doctor):
+        assert not [one for one in findings if one["state"] == "problem"], findings
+    drop_in = f"/run/systemd/system/{UNIT}.d"
+    pop.plain.run(
+        f"mkdir {drop_in}; printf '[Service]\\nCapabilityBoundingSet=~CAP_PERFMON CAP_SYS_ADMIN\\n'"
+        f" > {drop_in}/less.conf; systemctl daemon-reload"
+    )
+    [problem] = [one for one in _doctor(pop.plain) if one["state"] == "problem"]
+    pop.plain.run(f"rm -r {drop_in}; systemctl daemon-reload")
+    assert re.search("verifier refused|libbpf: ", problem["text"]), problem
+
+
+def restart(pop: Pop, _package: Path) -> None:
+    """`systemctl restart` on one host after the other, while the connections are forwarded."""
+    with _kept(pop):
+        _roll(pop, f"systemctl restart {UNIT}")
+
+
+def upgrade(pop: Pop, package: Path) -> None:
+    """The same with `apt install` of the package under a higher version number."""
+    with tempfile.TemporaryDirectory() as folder:
+        script = (
+            'dpkg-deb -R "$0" tree; sed -i "s/^Version: .*/&.1/" tree/DEBIAN/control;'
+            "dpkg-deb -Zgzip -z1 -b tree newer.deb"
+        )
+        subprocess.run(["sh", "-ec", script, package], cwd=folder, capture_output=True, check=True)
+        pop.on_each(lambda one: one.upload(Path(folder, "newer.deb"), "newer.deb"))
+    with _kept(pop):
+        _roll(pop, "apt install ./newer.deb")
+
+
+def reboot(pop: Pop, _package: Path) -> None:
+    """The host with DNAT is taken out and rebooted. The others keep their connections, and its
+    agent starts by itself and keeps new ones.
+    """
+    with _kept(pop, pop.plain, pop.firewalled) as clients:
+        pop.route_to(pop.firewalled, pop.plain)
+        pop.behind_nat.reboot()
+        _wait_joined(pop)
+        pop.route_to(*pop.servers)
+        clients.open([pop.behind_nat.name])
+        pop.behind_nat.wait_until(STATUS)
+
+
+def released_unit(pop: Pop, _package: Path) -> None:
+    """With a copy of the unit file of commit b837650, which lacks CAP_SYS_ADMIN, the hosts without
+    NAT keep their connections. The host with DNAT only observes, reports why, and resets none.
+    """
+    with tempfile.NamedTemporaryFile() as unit:
+        show = ["git", "show", f"{NEWEST}:examples/systemd/{UNIT}"]
+        subprocess.run(show, cwd=ROOT, stdout=unit, check=True)
+        pop.on_each(lambda one: one.upload(Path(unit.name), OWN_UNIT))
+    pop.on_each(lambda one: one.run("systemctl daemon-reload"))
+    without_nat, server = (pop.plain, pop.firewalled), pop.behind_nat
+    with pop.clients(*without_nat) as clients:
+        pop.on_each(lambda one: one.run(f"systemctl restart {UNIT}"), without_nat)
+        _wait_joined(pop)
+        pop.change_next_hops(clients, *without_nat)
+    assert not clients.broken, clients.broken
+    # Without the earlier agent's maps, only conntrack knows the connections.
+    server.run(f"systemctl stop {UNIT}; pyxdp-gossip detach --config {CONFIG}")
+    with pop.clients(server) as clients:
+        server.run(f"systemctl start {UNIT}; systemctl reload {UNIT}")
+        status = server.query(f"{STATUS} --json")
+        warnings = [one["text"] for one in _doctor(server) if one["state"] == "warning"]
+        clients.request_all()
+    assert not clients.broken, clients.broken
+    assert {one["forward"] for one in status["services"]} == {"observe"}, status["services"]
+    assert "CAP_SYS_ADMIN" in _problems(status)["conntrack_unavailable"]
+    assert any("CAP_SYS_ADMIN" in text for text in warnings), warnings
+    pop.on_each(
+        lambda one: one.run(f"rm {OWN_UNIT}; systemctl daemon-reload; systemctl restart {UNIT}")
+    )
+    _wait_joined(pop)
+
+
+def late_module(pop: Pop, _package: Path) -> None:
+    """The plain host loads nf_conntrack for a firewall, and its agent runs on. Then its proxy moves
+    behind DNAT, the agent restarts by itself, and the connections are kept.
+    """
+    server, before = pop.plain, _invocation(pop.plain)
+    with _kept(pop):
+        add_firewall(server)
+    assert _invocation(server) == before, "a firewall restarted the agent"
+    move_behind_nat(server)
+    with _kept(pop):
+        server.wait_until(f"! systemctl show -P InvocationID {UNIT} | grep {before}")
+        server.wait_until(STATUS)
+
+
+def no_modules(pop: Pop, _package: Path) -> None:
+    """A host that may load no modules gets a UDP service. Its agent starts without socket
+    diagnostics, and before Linux 6.6 reports the tc modules that this service needs.
+    """
+    server = pop.firewalled
+    with _kept(pop):
+        server.run(
+            "modprobe -r tcp_diag udp_diag; sysctl kernel.modules_disabled=1;"
+            f"cp {CONFIG} .; echo '{UDP_SERVICE}' >> {CONFIG}; systemctl restart {UNIT}"
+        )
+        status, findings = server.query(f"{STATUS} --json"), _doctor(server)
+        server.run(f"cp pop.toml {CONFIG}; systemctl restart {UNIT}")
+        _wait_joined(pop)
+    has_tcx = not server.run("uname -r").startswith("6.1.")
+    observed = [one["service"] for one in status["services"] if one["forward"] == "observe"]
+    assert ("module_missing" in _problems(status)) != has_tcx, status["problems"]
+    assert len(observed) == (0 if has_tcx else 1), observed
+    assert not [one for one in findings if one["state"] == "problem"], findings
+    assert any("modprobe -a tcp_diag" in one["text"] for one in findings), findings
+
+
+def removal(pop: Pop, _package: Path) -> None:
+    """`apt remove` on all hosts leaves no program attached and nothing pinned, and breaks no
+    connection.
+    """
+    with pop.clients() as clients:
+        pop.on_each(lambda one: one.run("apt remove -y pyxdp-gossip"))
+        clients.request_all()
+    assert not clients.broken, clients.broken
+    for server in pop.servers:
+        assert "xdp" not in server.run("ip link"), f"{server}: the XDP program is still attached"
+        assert not server.run("find /sys/fs/bpf -type f -path '*pyxdp*'"), f"{server}: pins remain"
+
+
+def container(pop: Pop, _package: Path) -> None:
+    """The container image runs under Podman, with the capabilities and mounts of the chart's agent.
+    Connections survive going through each host, and a restart of each container.
+    """
+    run = f"podman run --network=host {_chart_options()}"
+    program = "--rootfs /mnt pyxdp-gossip"
+    with _kept(pop):
+        pop.on_each(lambda one: one.run("mount /dev/vdb /mnt; mkdir /etc/pyxdp-gossip"))
+        pop.on_each(lambda one: one.run("mkdir /run/pyxdp-gossip"))
+        pop.plain.run(f"{run} --rm -v /etc/pyxdp-gossip:/etc/pyxdp-gossip {program} init")
+        _type(pop, "scp -rp /etc/pyxdp-gossip HOST:/etc/", "")
+        start = (
+            f"{run} -d --name=agent --stop-signal=HUP --restart=always "
+            f"-v /etc/pyxdp-gossip:/etc/pyxdp-gossip:ro {program} run --config={CONFIG} "
+            f"--ready-file={READY}"
+        )
+        pop.on_each(lambda one: one.run(start))
+        _wait_joined(pop)
+        pop.route_to(*pop.servers[1:], pop.plain)
+        for server in pop.servers:
+            server.run("podman restart --time=60 agent")
+            _wait_joined(pop)
+            _assert_unprivileged(server, "podman inspect -f '{{.State.Pid}}' agent")
+        pop.behind_nat.wait_until(f"podman exec agent {STATUS} --config={CONFIG}")
+
+
+@contextmanager
+def _kept(pop: Pop, *servers: Server) -> Iterator[Clients]:
+    """Yields connections that must survive the block, and then going through each host."""
+    with pop.clients(*servers) as clients:
+        yield clients
+        pop.change_next_hops(clients)
+    assert not clients.broken, f"broken connections: {dict(clients.broken)}"
+
+
+def _readme_commands() -> list[tuple[str, str]]:
+    """Returns each command of "On your hosts", and its comment, which says where to type it."""
+    section = (ROOT / "README.md").read_text().partition("## On your hosts\n")[2]
+    block = section.partition("```sh\n")[2].partition("```")[0]
+    commands = re.findall(r"^(.*?) +# (.*)$", block, re.MULTILINE)
+    assert 0 < len(commands) == len(block.splitlines()), block
+    return commands
+
+
+def _type(pop: Pop, command: str, where: str) -> None:
+    first, *others = pop.servers
+    if "HOST" in command:
+        for other in others:
+            first.run(command.replace("HOST", other.name))
+    elif "on each host" in where:
+        pop.on_each(lambda one: one.run(command))
+    elif "on one host" in where:
+        first.run(command)
+    else:
+        assert "any host" in where, f"the README does not say where to type `{command}`"
+        others[-1].wait_until(command)
+
+
+def _roll(pop: Pop, command: str) -> None:
+    """Runs a command that restarts the agent on one host after the other, with next hops moved."""
+    pop.route_to(*pop.servers[1:], pop.plain)
+    for server in pop.servers:
+        before = _invocation(server)
+        server.run(command)
+        assert _invocation(server) != before, f"{server}: `{command}` did not restart the agent"
+    _wait_joined(pop)
+
+
+def _wait_joined(pop: Pop) -> None:
+    pop.on_each(lambda one: one.wait_until(f"test -e {READY}"))
+
+
+def _invocation(server: Server) -> str:
+    return server.run(f"systemctl show -P InvocationID {UNIT}")
+
+
+def _problems(status: dict[str, Any]) -> dict[str, str]:
+    return {one["code"]: one["text"] for one in status["problems"]}
+
+
+def _doctor(server: Server) -> list[dict[str, str]]:
+    return list(server.query(f"pyxdp-gossip doctor --config {CONFIG} --json -")["findings"])
+
+
+def _assert_unprivileged(server: Server, print_pid: str) -> None:
+    sets = server.run(f"sed -n 's/^CapPrm://p' /proc/$({print_pid})/task/*/status").split()
+    assert sets, f"{server}: no agent runs"
+    assert not any(int(one, 16) >> CAP_SYS_ADMIN & 1 for one in sets), f"{server}: {sets}"
+
+
+def _chart_options() -> str:
+    """Returns the options with which Podman confines a container as the chart does its agent."""
+    objects = yaml.safe_load_all((ROOT / "charts" / "pyxdp-gossip.yaml").read_text())
+    [pod] = [one["spec"]["template"]["spec"] for one in objects if one["kind"] == "DaemonSet"]
+    agent = pod["containers"][0]
+    paths = {one["name"]: one["hostPath"]["path"] for one in pod["volumes"] if "hostPath" in one}
+    options = [
+        "--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges",
+        "--security-opt=seccomp=unconfined", "--security-opt=apparmor=unconfined",
+        *(f"--cap-add={one}" for one in agent["securityContext"]["capabilities"]["add"]),
+        *(f"--env={one['name']}={one['value']}" for one in agent["env"] if "DROP" in one["name"]),
+        *(
+            f"-v {paths[one['name']]}:{one['mountPath']}" + ":ro" * one.get("readOnly", False)
+            for one in agent["volumeMounts"]
+            if one["name"] in paths
+        ),
+    ]  # fmt: skip
+    return " ".join(options)
