@@ -17,9 +17,13 @@
  * This is sufficient because the writer first stores the entry's copy, then increments `moves`, and
  * then clears the old slot, each with a release store. A reader that saw the cleared slot therefore
  * sees the new counter in step 4, and a reader that began with the new counter sees the copy. A
- * reader that runs out of attempts reports the session as absent, which costs only one flooded
- * packet. BPF has no acquire loads before Linux 6.14, so on arm64 a BPF reader may miss a moved
- * entry, at the same cost.
+ * reader that runs out of attempts reports the session as absent. A TCP segment is then flooded,
+ * but a UDP datagram may reach the local server instead of its owner's.
+ *
+ * The argument needs both acquire operations. Without the one in step 2, the probes may be older
+ * than the first counter. Without the one in step 4, the second counter may be older than the
+ * probes. BPF has neither (bpf/lib/ordering.h). There, the buckets' addresses depend on the counter
+ * of step 2, and step 4 begins with order_loads(), so that only a miss pays for a barrier.
  *
  * A bucket's overflow count is incremented before an entry is put into its second bucket, and
  * returns to zero only after the last such entry is cleared. So a reader that finds the count zero

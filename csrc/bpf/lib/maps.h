@@ -8,6 +8,7 @@
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
+#include "bpf/lib/ordering.h"
 #include "packet/header_template.h"
 #include "packet/map_layout.h"
 #include "packet/stats.h"

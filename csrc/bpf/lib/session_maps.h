@@ -270,6 +270,13 @@ static __always_inline __u32 second_bucket(__u64 hash, const struct xg_table_hea
 	return xg_hash_bucket2(hash, header->buckets);
 }
 
+/* Returns whether an entry has moved since `moves` was loaded: step 4 of session_lookup.h. */
+static __always_inline int has_moved(const struct xg_table_header *header, __u64 moves)
+{
+	order_loads();
+	return XG_LOAD64(&header->moves) != moves;
+}
+
 /* Each address family has its own function. If one call served both maps, the map lookup could not
  * be inlined. */
 static __always_inline __u64 lookup4(__u64 hash, __u64 key, const int both)
@@ -282,11 +289,12 @@ static __always_inline __u64 lookup4(__u64 hash, __u64 key, const int both)
 	if (!header)
 		return 0;
 	for (int i = 0; i < XG_LOOKUP_TRIES; i++) {
-		moves = *(volatile __u64 *)&header->moves;
+		moves = XG_LOAD64(&header->moves);
+		hash += zero_after(moves);
 		meta = probe4(xg_hash_bucket1(hash, header->buckets), key, check, &overflows);
 		if (!meta && (both || overflows))
 			meta = probe4(second_bucket(hash, header), key, check, &overflows);
-		if (meta || moves == *(volatile __u64 *)&header->moves)
+		if (meta || !has_moved(header, moves))
 			break;
 	}
 	return meta;
@@ -302,11 +310,12 @@ static __always_inline __u64 lookup6(__u64 hash, const __u64 key[3], const int b
 	if (!header)
 		return 0;
 	for (int i = 0; i < XG_LOOKUP_TRIES; i++) {
-		moves = *(volatile __u64 *)&header->moves;
+		moves = XG_LOAD64(&header->moves);
+		hash += zero_after(moves);
 		meta = probe6(xg_hash_bucket1(hash, header->buckets), key, check, &overflows);
 		if (!meta && (both || overflows))
 			meta = probe6(second_bucket(hash, header), key, check, &overflows);
-		if (meta || moves == *(volatile __u64 *)&header->moves)
+		if (meta || !has_moved(header, moves))
 			break;
 	}
 	return meta;

@@ -7,23 +7,25 @@ frame up to 32 bytes (`check_max_stack_depth()` in kernel/bpf/verifier.c).
 
 from __future__ import annotations
 
-import platform
 import re
 import subprocess
 from pathlib import Path
 
-CSRC = Path(__file__).resolve().parents[3] / "csrc"
+import pytest
+
+from tests.bpf_builds import FLAGS, WEAK_ORDER
+from tests.c_programs import CSRC
+
 STACK_BYTES, FRAME_ALIGNMENT = 512, 32
 FREE_BYTES_MIN = 96
 
 
-def frames_and_calls(folder: Path) -> tuple[dict[str, int], dict[str, set[str]]]:
+def frames_and_calls(folder: Path, *defines: str) -> tuple[dict[str, int], dict[str, set[str]]]:
     """Compiles the program as setup.py does, and returns each function's frame size and callees."""
     assembly = folder / "redirect.s"
     subprocess.run(
         [
-            "clang", "-target", "bpf", "-mcpu=v3", "-std=gnu11", "-O2", "-fstack-usage", "-S",
-            f"-I{CSRC}", "-idirafter", f"/usr/include/{platform.machine()}-linux-gnu", "-g",
+            "clang", *FLAGS, *defines, "-fstack-usage", "-S", f"-I{CSRC}",
             CSRC / "bpf" / "redirect.bpf.c", "-o", assembly,
         ],
         check=True,
@@ -35,8 +37,9 @@ def frames_and_calls(folder: Path) -> tuple[dict[str, int], dict[str, set[str]]]
     return frames, calls
 
 
-def test_deepest_call_chain_leaves_96_bytes_of_stack(tmp_path: Path) -> None:
-    frames, calls = frames_and_calls(tmp_path)
+@pytest.mark.parametrize("defines", [[], [WEAK_ORDER]], ids=["x86-64", "weak order"])
+def test_deepest_call_chain_leaves_96_bytes_of_stack(tmp_path: Path, defines: list[str]) -> None:
+    frames, calls = frames_and_calls(tmp_path, *defines)
 
     def deepest(name: str) -> tuple[int, list[str]]:
         rounded = -(-max(frames[name], 1) // FRAME_ALIGNMENT) * FRAME_ALIGNMENT

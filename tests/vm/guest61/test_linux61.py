@@ -19,6 +19,7 @@ from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
 from pyxdp_gossip.event_records import unpack_records
 from pyxdp_gossip.session import Service
+from tests.bpf_builds import ORDERED, WEAK_FOLDER, substituted
 from tests.formats_world import flavoured_world
 from tests.golden_world import CLIENTS, PORT, VIPS
 from tests.kernel.dataplane_fixture import (
@@ -66,6 +67,20 @@ def test_verifier_accepts_every_program(name: str) -> None:
             assert loaded.program_fd(program) >= 0
 
 
+@pytest.fixture
+def weakly_ordered_objects() -> Iterator[None]:
+    """Makes the loader take the objects that were compiled as for arm64."""
+    with substituted({name: WEAK_FOLDER / f"{name}.bpf.o" for name in ORDERED}):
+        yield
+
+
+@pytest.mark.core
+@pytest.mark.usefixtures("weakly_ordered_objects")
+@pytest.mark.parametrize("name", ORDERED)
+def test_verifier_accepts_the_programs_for_weakly_ordered_cpus(name: str) -> None:
+    test_verifier_accepts_every_program(name)
+
+
 def check(host: HostUnderTest, rows: Sequence[Row]) -> None:
     """Asserts that each golden packet gets its verdict and output through BPF_PROG_TEST_RUN."""
     differences = []
@@ -86,6 +101,11 @@ def test_golden_packets_get_their_verdicts(host_link: Ends) -> None:
         for alive in (True, False):
             host.set_agent(alive)
             check(host, [row for row in rows if row.agent_alive == alive])
+
+
+@pytest.mark.usefixtures("weakly_ordered_objects")
+def test_programs_for_weakly_ordered_cpus_give_the_golden_verdicts(host_link: Ends) -> None:
+    test_golden_packets_get_their_verdicts(host_link)
 
 
 def name_of(flavour: Flavour) -> str:
