@@ -2,7 +2,13 @@
 /*
  * Maps (VIP, port, protocol) to a service's slot, in a hash table with open addressing.
  *
- * The table has one writer and many readers. BPF and user space read it while services change.
+ * The table has one writer and many readers. BPF and user space read it while services change. The
+ * writer fills a bucket, and then publishes its tag (port, protocol and `used`) with one release
+ * store. A reader loads the tag once, and reads the other fields only after that load: by an
+ * acquire load in user space, and by an address dependency in BPF (bpf/lib/ordering.h). So it never
+ * pairs a new tag with the bucket's earlier VIP, slot or flags. A reader that has matched a service
+ * just before its removal may still see the fields of the bucket's next service, for that one
+ * packet.
  *
  * Each VIP also has an entry with port and protocol 0, so that a packet without ports can be
  * matched by its address alone. The table is a BPF array and not a hash map, because every packet
@@ -41,6 +47,31 @@ struct xg_service {
 
 _Static_assert(sizeof(struct xg_service) == 24, "shared with BPF and Python");
 
+/* The fields of struct xg_service that are stored and loaded as one word. */
+union xg_service_tag {
+	struct {
+		__u16 port_be;
+		__u8 protocol;
+		__u8 used;
+	};
+	__u32 word;
+};
+
+_Static_assert(__builtin_offsetof(struct xg_service, used) ==
+	       __builtin_offsetof(struct xg_service, port_be) + 3, "one word: the tag");
+
+/* Loads a bucket's tag. In BPF, the caller must order its later loads. */
+XG_INLINE union xg_service_tag xg_service_tag_of(const struct xg_service *bucket)
+{
+	const __u32 *word = (const void *)&bucket->port_be;
+
+#ifdef __bpf__
+	return (union xg_service_tag){ .word = *(const volatile __u32 *)word };
+#else
+	return (union xg_service_tag){ .word = __atomic_load_n(word, __ATOMIC_ACQUIRE) };
+#endif
+}
+
 /* Returns the hash that selects the first bucket. The hash needs no secret key, because only the
  * operator adds entries, so no client can cause collisions. */
 XG_INLINE __u32 xg_service_hash(const __u32 vip_be[4], __u16 port_be, __u8 protocol)
@@ -51,12 +82,14 @@ XG_INLINE __u32 xg_service_hash(const __u32 vip_be[4], __u16 port_be, __u8 proto
 	return (__u32)((mix * 0x9e3779b97f4a7c15ull) >> 40);
 }
 
-XG_INLINE int xg_service_is(const struct xg_service *service, const __u32 vip_be[4],
-			    __u16 port_be, __u8 protocol)
+XG_INLINE int xg_service_is(const struct xg_service *service, union xg_service_tag tag,
+			    const __u32 vip_be[4], __u16 port_be, __u8 protocol)
 {
-	return service->port_be == port_be && service->vip_be[3] == vip_be[3] &&
-	       service->protocol == protocol && service->vip_be[2] == vip_be[2] &&
-	       service->vip_be[1] == vip_be[1] && service->vip_be[0] == vip_be[0];
+	const union xg_service_tag wanted = { .port_be = port_be, .protocol = protocol, .used = 1 };
+
+	return tag.word == wanted.word && service->vip_be[3] == vip_be[3] &&
+	       service->vip_be[2] == vip_be[2] && service->vip_be[1] == vip_be[1] &&
+	       service->vip_be[0] == vip_be[0];
 }
 
 #ifndef __bpf__
@@ -71,10 +104,11 @@ static inline const struct xg_service *xg_service_find(const struct xg_service *
 
 	for (__u32 i = 0; i < XG_SERVICE_PROBES; i++, index++) {
 		const struct xg_service *service = &buckets[index & mask];
+		const union xg_service_tag tag = xg_service_tag_of(service);
 
-		if (!service->used)
+		if (!tag.used)
 			return 0;
-		if (xg_service_is(service, vip_be, port_be, protocol))
+		if (xg_service_is(service, tag, vip_be, port_be, protocol))
 			return service;
 	}
 	return 0;
@@ -90,8 +124,8 @@ static inline int xg_service_put(struct xg_service *buckets, __u32 mask,
 	for (__u32 i = 0; i < XG_SERVICE_PROBES; i++, index++) {
 		struct xg_service *at = &buckets[index & mask];
 
-		if (at->used &&
-		    xg_service_is(at, service->vip_be, service->port_be, service->protocol))
+		if (xg_service_is(at, xg_service_tag_of(at), service->vip_be, service->port_be,
+				  service->protocol))
 			return -EEXIST;
 		if (at->used)
 			continue;
@@ -129,16 +163,13 @@ static inline int xg_service_is_tombstone(const struct xg_service *bucket)
 	return !bucket->protocol && bucket->port_be == XG_SERVICE_TOMBSTONE_PORT;
 }
 
-/* Sets the port, the protocol and `used` in a single store. Release order makes the other fields
- * visible to a reader that sees these three. */
+/* Stores a bucket's tag, which publishes its other fields. */
 static inline void xg_service_publish(struct xg_service *bucket, __u16 port_be, __u8 protocol,
 				      __u8 used)
 {
-	const struct xg_service next = { .port_be = port_be, .protocol = protocol, .used = used };
-	__u32 word;
+	const union xg_service_tag tag = { .port_be = port_be, .protocol = protocol, .used = used };
 
-	__builtin_memcpy(&word, &next.port_be, sizeof(word));
-	__atomic_store_n((__u32 *)(void *)&bucket->port_be, word, __ATOMIC_RELEASE);
+	__atomic_store_n((__u32 *)(void *)&bucket->port_be, tag.word, __ATOMIC_RELEASE);
 }
 
 /* Adds an entry to a table that readers are using. Returns 0 or -ENOSPC. */

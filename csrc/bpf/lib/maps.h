@@ -69,11 +69,19 @@ static __always_inline struct xg_service *search_service(const __u32 vip_be[4], 
 	*index = xg_service_hash(vip_be, port_be, protocol) & (XG_SERVICE_BUCKETS - 1);
 	for (int i = 0; i < XG_SERVICE_PROBES; i++) {
 		struct xg_service *service = bpf_map_lookup_elem(&services, index);
+		union xg_service_tag tag;
 
-		if (!service || !service->used)
+		if (!service)
 			return NULL;
-		if (xg_service_is(service, vip_be, port_be, protocol))
+		tag = xg_service_tag_of(service);
+		if (!tag.used)
+			return NULL;
+		/* Both results depend on the tag, so that all later loads follow its load. */
+		service = (void *)service + zero_after(tag.word);
+		if (xg_service_is(service, tag, vip_be, port_be, protocol)) {
+			*index += zero_after(tag.word);
 			return service;
+		}
 		*index = (*index + 1) & (XG_SERVICE_BUCKETS - 1);
 	}
 	return NULL;

@@ -35,11 +35,10 @@ struct port_search {
 
 static long has_port(void *map, const void *key, void *value, void *context)
 {
-	const struct xg_service *service = value;
+	const union xg_service_tag tag = xg_service_tag_of(value);
 	struct port_search *search = context;
 
-	search->found = service->used && service->protocol == PROTO_TCP &&
-			service->port_be == search->port_be;
+	search->found = tag.used && tag.protocol == PROTO_TCP && tag.port_be == search->port_be;
 	return search->found;
 }
 

@@ -32,6 +32,13 @@ def test_concurrent_readers_survive_torn_reads_and_displacements() -> None:
     assert readers_beside_the_writer(c_programs.OPTIMIZED, "300000") == "ok\n"
 
 
+@pytest.mark.parametrize("word", ["service"])
+def test_reader_of_a_published_word_sees_the_data_before_it(word: str) -> None:
+    main = c_programs.PROGRAMS / "test_publication.c"
+    program = c_programs.program(main, (), "clang", c_programs.RACING)
+    assert c_programs.run(program, word) == "ok\n"
+
+
 @pytest.mark.parametrize("header", ["packet/siphash.h", "packet/session_lookup.h"])
 def test_the_headers_shared_with_bpf_compile_for_bpf(header: str, tmp_path: Path) -> None:
     source = tmp_path / "shared.bpf.c"
