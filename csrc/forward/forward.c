@@ -104,7 +104,8 @@ int xg_forward_copy(struct xg_forwarder *forwarder, struct xg_frame *frame, stru
 
 	frame->result.copies--;
 	if (list_index < XG_FLOOD_COPIES)
-		rc = write_copy(forwarder, frame, forwarder->flood->to[list_index], to);
+		rc = write_copy(forwarder, frame, xg_flood_load(&forwarder->flood->to[list_index]),
+				to);
 	forwarder->counters[rc ? XG_COUNT_flood_copies_lost : XG_COUNT_flood_copies]++;
 	return rc;
 }

@@ -82,12 +82,31 @@ struct xg_frame {
 
 /* The destinations of a flood: one packet goes to the flood group, and one copy to each host that
  * the group does not reach. The list is updated in place while forwarders read it. During such an
- * update, when a host joins or leaves, a destination may miss one copy or receive it twice. */
+ * update, when a host joins or leaves, a destination may miss one copy or receive it twice.
+ *
+ * Each field is stored with release order and loaded with acquire order. So a template is complete
+ * before its index appears, and `copies` covers only entries that have been written. */
 struct xg_flood {
 	uint16_t group;		/* The group's template index, or XG_NO_TEMPLATE without a group. */
 	uint16_t copies;
 	uint16_t to[XG_FLOOD_COPIES];	/* The template index for each copy. */
 };
+
+/* Replaces the destinations. `copies` is at most XG_FLOOD_COPIES. */
+static inline void xg_flood_publish(struct xg_flood *list, uint16_t group, const uint16_t *to,
+				    uint16_t copies)
+{
+	for (uint32_t i = 0; i < copies; i++)
+		__atomic_store_n(&list->to[i], to[i], __ATOMIC_RELEASE);
+	__atomic_store_n(&list->group, group, __ATOMIC_RELEASE);
+	__atomic_store_n(&list->copies, copies, __ATOMIC_RELEASE);
+}
+
+/* Loads one field of a struct xg_flood. */
+static inline uint16_t xg_flood_load(const uint16_t *field)
+{
+	return __atomic_load_n(field, __ATOMIC_ACQUIRE);
+}
 
 struct xg_receiver;
 struct xg_explanation;
@@ -234,7 +253,8 @@ static inline int xg_forward_can_flood(const struct xg_forwarder *forwarder)
 {
 	const struct xg_flood *list = forwarder->flood;
 
-	return list && (list->group != XG_NO_TEMPLATE || list->copies > 0);
+	return list &&
+	       (xg_flood_load(&list->group) != XG_NO_TEMPLATE || xg_flood_load(&list->copies) > 0);
 }
 
 /* Returns the template at `index`, or NULL if it is out of range, empty or invalid. */

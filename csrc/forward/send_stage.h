@@ -89,7 +89,7 @@ static void trace_flood(const struct xg_forwarder *forwarder)
 {
 	const struct xg_flood *list = forwarder->flood;
 
-	xg_trace_headers(forwarder, list ? list->group : XG_NO_TEMPLATE, 1);
+	xg_trace_headers(forwarder, list ? xg_flood_load(&list->group) : XG_NO_TEMPLATE, 1);
 }
 
 /* Encapsulates the frame for the flood group, and schedules a copy for each host that the group
@@ -103,16 +103,16 @@ static uint32_t flood(const struct xg_forwarder *forwarder, struct xg_frame *fra
 
 	if (!list)
 		return XG_COUNT_miss_no_flood;
-	group = __atomic_load_n(&list->group, __ATOMIC_ACQUIRE);
-	copies = __atomic_load_n(&list->copies, __ATOMIC_ACQUIRE);
+	group = xg_flood_load(&list->group);
+	copies = xg_flood_load(&list->copies);
 	if (copies > XG_FLOOD_COPIES)
 		copies = XG_FLOOD_COPIES;
 	if (group != XG_NO_TEMPLATE)
 		result = encapsulate(forwarder, frame, packet, group, mark, verdict);
 	else
 		while (result != verdict && result != XG_COUNT_fragmented && first < copies)
-			result = encapsulate(forwarder, frame, packet, list->to[first++], mark,
-					     verdict);
+			result = encapsulate(forwarder, frame, packet,
+					     xg_flood_load(&list->to[first++]), mark, verdict);
 	if (result == verdict || result == XG_COUNT_fragmented) {
 		frame->state.next_copy = first;
 		frame->result.copies = copies - first;
@@ -363,7 +363,7 @@ static uint32_t handle_icmp_error(const struct xg_forwarder *forwarder, struct x
 	}
 	is_flood = index == XG_NO_TEMPLATE;
 	if (is_flood && forwarder->flood)
-		index = forwarder->flood->group;
+		index = xg_flood_load(&forwarder->flood->group);
 	xg_trace_headers(forwarder, index, is_flood);
 	if (xg_forward_observes(forwarder, service))
 		return XG_COUNT_observed_icmp;

@@ -51,8 +51,14 @@
 #define XG_LIMIT_TOO_BIG 2
 #define XG_RATE_LIMITS 4		/* A power of two, because the index is masked. */
 
-/* The programs' configuration. The agent writes it, and uses one 64-bit store for each value that
- * changes while packets flow. */
+/*
+ * The programs' configuration. The agent writes it while packets flow, with one release store for
+ * each 64-bit word. So no number is torn, and a template is complete before its index appears. The
+ * programs need no barrier for that, because the template's address depends on the index.
+ *
+ * Different words may belong to different updates. At worst, `relay_count` then covers an entry
+ * that is XG_NO_TEMPLATE, which costs one flood.
+ */
 struct xg_config {
 	/* The time of the agent's last heartbeat (CLOCK_MONOTONIC). The agent counts as stopped
 	 * once this is 1 s old. */
@@ -92,6 +98,21 @@ struct xg_config {
 	 * the AF_XDP loops can send. */
 	__u16 only_loops_send;
 };
+
+#ifndef __bpf__
+/* Overwrites the configuration, except for the heartbeat, which is its first word. */
+static inline void xg_config_publish(struct xg_config *live, const struct xg_config *wanted)
+{
+	for (__u32 i = 1; i < sizeof(*live) / sizeof(__u64); i++)
+		__atomic_store_n((__u64 *)live + i, ((const __u64 *)wanted)[i], __ATOMIC_RELEASE);
+}
+
+/* Publishes the heartbeat, after all claims that the agent has stored (bpf/lib/lost_clients.h). */
+static inline void xg_config_set_heartbeat(struct xg_config *live, __u64 now_ns)
+{
+	__atomic_store_n(&live->heartbeat_ns, now_ns, __ATOMIC_RELEASE);
+}
+#endif
 
 /*
  * The state of one RX queue that the XDP program and the AF_XDP loop share. Each side writes only

@@ -290,6 +290,9 @@ cdef extern from "packet/map_layout.h" nogil:
     struct xg_config:
         u64 heartbeat_ns
 
+    void xg_config_publish(xg_config *live, const xg_config *wanted) noexcept
+    void xg_config_set_heartbeat(xg_config *live, u64 now_ns) noexcept
+
 
 # ---- quic_lb.h ----
 
@@ -323,6 +326,7 @@ cdef extern from "forward/forward.h" nogil:
         u16 group
         u16 copies
         u16 to[1]
+    void xg_flood_publish(xg_flood *list, u16 group, const u16 *to, u16 copies) noexcept
     struct xg_icmp_rate_limit:
         u64 interval_ns
         u64 full_at_ns

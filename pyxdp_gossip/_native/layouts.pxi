@@ -149,8 +149,7 @@ def publish_config(u8[::1] live not None, config not None):
     cdef xg_config wanted
     cdef xg_config *current = <xg_config *>first_of(live, "xg_config", sizeof(xg_config))
     memcpy(&wanted, first_of(octets(config.pack()), "xg_config", sizeof(wanted)), sizeof(wanted))
-    wanted.heartbeat_ns = current.heartbeat_ns
-    current[0] = wanted
+    xg_config_publish(current, &wanted)
 
 
 def set_heartbeat(u8[::1] live not None, u64 now_ns):
@@ -159,4 +158,4 @@ def set_heartbeat(u8[::1] live not None, u64 now_ns):
     Args:
         live: a writable buffer that begins with the `struct xg_config`.
     """
-    (<xg_config *>first_of(live, "xg_config", sizeof(xg_config))).heartbeat_ns = now_ns
+    xg_config_set_heartbeat(<xg_config *>first_of(live, "xg_config", sizeof(xg_config)), now_ns)

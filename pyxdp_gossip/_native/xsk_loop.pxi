@@ -178,14 +178,14 @@ cdef class FloodList:
         self._list.group = XG_NO_TEMPLATE
 
     def set(self, group, copies not None):
+        cdef u16 to[XG_FLOOD_COPIES]
         cdef list indices = [u16_of("template index", index) for index in copies]
         if len(indices) > XG_FLOOD_COPIES:
             raise ValueError(f"{len(indices)} copies of a flood, at most {XG_FLOOD_COPIES}")
-        self._list.copies = 0
         for i, index in enumerate(indices):
-            self._list.to[i] = index
-        self._list.group = XG_NO_TEMPLATE if group is None else u16_of("template index", group)
-        self._list.copies = <u16>len(indices)
+            to[i] = index
+        group = XG_NO_TEMPLATE if group is None else u16_of("template index", group)
+        xg_flood_publish(&self._list, group, to, <u16>len(indices))
 
     @property
     def first(self):

@@ -32,7 +32,7 @@ def test_concurrent_readers_survive_torn_reads_and_displacements() -> None:
     assert readers_beside_the_writer(c_programs.OPTIMIZED, "300000") == "ok\n"
 
 
-@pytest.mark.parametrize("word", ["service"])
+@pytest.mark.parametrize("word", ["service", "config", "heartbeat", "group", "copy", "copies"])
 def test_reader_of_a_published_word_sees_the_data_before_it(word: str) -> None:
     main = c_programs.PROGRAMS / "test_publication.c"
     program = c_programs.program(main, (), "clang", c_programs.RACING)
