@@ -1284,6 +1284,9 @@ def publish_config(live: Buffer, config: ConfigStruct) -> None:
         live: a writable buffer that begins with the struct.
     """
 
+def order_stores() -> None:
+    """Makes this thread's earlier stores visible before its later ones."""
+
 def set_heartbeat(live: Buffer, now_ns: int) -> None:
     """Publishes, in a single store, the CLOCK_MONOTONIC time at which the agent last ran.
 

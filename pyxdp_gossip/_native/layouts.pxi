@@ -159,3 +159,19 @@ def set_heartbeat(u8[::1] live not None, u64 now_ns):
         live: a writable buffer that begins with the `struct xg_config`.
     """
     xg_config_set_heartbeat(<xg_config *>first_of(live, "xg_config", sizeof(xg_config)), now_ns)
+
+
+cdef extern from * nogil:
+    enum:
+        __ATOMIC_RELEASE
+
+    void __atomic_thread_fence(int order) noexcept
+
+
+def order_stores():
+    """Makes this thread's earlier stores visible before its later ones.
+
+    A system call that updates a BPF array is no barrier: it only copies the value
+    (`array_map_update_elem()` in kernel/bpf/arraymap.c).
+    """
+    __atomic_thread_fence(__ATOMIC_RELEASE)

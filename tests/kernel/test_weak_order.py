@@ -74,3 +74,9 @@ def test_service_lookup_has_a_dependency_for_its_pointer_and_its_index(
 ) -> None:
     assert dependencies(functions["xg_redirect"]) >= 1
     assert dependencies(functions["service_index"]) >= 2
+
+
+def test_lookup_before_a_reset_begins_with_a_barrier(functions: dict[str, str]) -> None:
+    before_barrier, barrier, _ = functions["is_still_current"].partition("atomic_xchg")
+    assert barrier
+    assert "map[" not in before_barrier

@@ -69,7 +69,7 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 		return XG_COUNT_miss_over_budget_seen;
 	}
 	if (packet->protocol != XG_PROTO_UDP) {
-		if (should_reset(ctx, packet, hash, service->slot))
+		if (should_reset(ctx, packet, found, service->slot))
 			return XG_COUNT_passed_unowned;
 	} else if (!found->meta || found->lost) {
 		if (is_unclaimed(hash))

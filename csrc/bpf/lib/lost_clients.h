@@ -23,6 +23,12 @@
  * the XDP program waits for nearly half the grace period. Then it passes a retransmission to the
  * stack, which resets the client as it would without this program.
  *
+ * Both the heartbeat and that time vouch for the table: the agent stores the claims first, and the
+ * timestamp after them, with release order. This program reads in the opposite order, since it
+ * looks up the session first. A claim and a newer timestamp may both arrive in between, on any CPU.
+ * So before a reset, and only then, is_still_current() repeats the lookup after the timestamp's
+ * load. If the result has changed, the packet is flooded once more.
+ *
  * A UDP datagram that is in no table is flooded only until a claim would have arrived. After that
  * the local server receives the client's datagrams, because it may have a connection that no map
  * has recorded.
@@ -120,9 +126,10 @@ __noinline int lacks_data(struct xdp_md *ctx, const struct xg_packet *packet)
 				  sizeof(header)) || !has_data(packet, header);
 }
 
-/* Records that the client's segment is passed to the local stack, which resets the client. */
-static __always_inline void pass_for_reset(struct lost_client *client,
-					   const struct xg_packet *packet, __u16 slot)
+/* Records that the client's segment is passed to the local stack, which resets the client. The
+ * function is not inlined, so that its event takes no stack during is_still_current(). */
+static __noinline void pass_for_reset(struct lost_client *client, const struct xg_packet *packet,
+				      __u16 slot)
 {
 	struct xg_event event = { .kind = XG_EVENT_RESET };
 
@@ -140,9 +147,10 @@ static __always_inline void pass_for_reset(struct lost_client *client,
 
 /* Returns whether to pass a segment to the stack, so that the stack resets the client. The
  * segment's session is in no table. */
-__noinline int should_reset(struct xdp_md *ctx, const struct xg_packet *packet, __u64 hash,
-			    __u32 slot)
+__noinline int should_reset(struct xdp_md *ctx, const struct xg_packet *packet,
+			    const struct found *found, __u32 slot)
 {
+	__u64 hash = found ? found->hash : 0;
 	struct lost_client *client = bpf_map_lookup_elem(&lost_clients, &hash);
 	struct xg_config *cfg = the_config();
 	__u32 zero = 0;
@@ -155,7 +163,7 @@ __noinline int should_reset(struct xdp_md *ctx, const struct xg_packet *packet, 
 	    (agent_recently_alive(cfg) || has_remote_agent(cfg) ||
 	     bpf_ktime_get_ns() - client->flooded_ns < NO_AGENT_RESET_NS(cfg)))
 		return 0;
-	if (lacks_data(ctx, packet))
+	if (lacks_data(ctx, packet) || !is_still_current(packet, found, slot))
 		return 0;
 	pass_for_reset(client, packet, slot);
 	return 1;
@@ -287,7 +295,8 @@ __noinline int classify_lost_client(struct xdp_md *ctx, const struct xg_packet *
 	/* Measure the wait up to the agent's last heartbeat and not up to now, because a claim that
 	 * arrived after that heartbeat may not be in the table yet. */
 	if ((__s64)(cfg->heartbeat_ns - client->flooded_ns) < timeout_ns || !is_conclusive ||
-	    (policy == XG_OWNER_GRACE && (flags & XG_OWNER_UNREACHABLE)))
+	    (policy == XG_OWNER_GRACE && (flags & XG_OWNER_UNREACHABLE)) ||
+	    (policy != XG_OWNER_GRACE && !is_still_current(packet, found, slot)))
 		return rate_limit_allows(cfg, XG_LIMIT_SEEN) ? LOST_FLOOD : LOST_RATE_LIMITED;
 	if (policy == XG_OWNER_GRACE)
 		return LOST_HOLD;

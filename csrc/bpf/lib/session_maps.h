@@ -342,6 +342,22 @@ static __always_inline void find_session(const struct xg_packet *packet, __u16 s
 	find_session_in(packet, slot, found, 0);
 }
 
+/* Repeats the lookup that gave `found`, after all earlier loads, and returns whether its result is
+ * still the same. The function is global so that the verifier checks it once. */
+__noinline int is_still_current(const struct xg_packet *packet, const struct found *found,
+				__u32 slot)
+{
+	struct found again = {};
+
+	if (!packet || !found)
+		return 0;
+	again.hash = found->hash;
+	order_loads();
+	find_session_in(packet, (__u16)slot, &again, 1);
+	return again.meta == found->meta && again.owner == found->owner &&
+	       again.lost == found->lost;
+}
+
 #define RECENT_NEW 0	/* The flow was not in the cache, and has been added. */
 #define RECENT_SEEN 1	/* The flow is in the cache, and had no recent event. */
 #define RECENT_HOT 2	/* The flow is in the cache, and had an event within RECENT_HOT_MS. */
