@@ -80,3 +80,9 @@ def test_lookup_before_a_reset_begins_with_a_barrier(functions: dict[str, str]) 
     before_barrier, barrier, _ = functions["is_still_current"].partition("atomic_xchg")
     assert barrier
     assert "map[" not in before_barrier
+
+
+def test_owner_of_a_connection_id_is_loaded_as_one_word(functions: dict[str, str]) -> None:
+    # The kernel inlines the lookup, which ends by setting the result for a missing element.
+    after_lookup = functions["xg_template_by_id"].rpartition("\nr0 = 0\n")[2]
+    assert re.findall(r"= \*\((u\d+) \*\)\(r\d \+[0-7]\)", after_lookup) == ["u64"]

@@ -54,11 +54,11 @@ static __always_inline int return_datagram(struct xdp_md *ctx, const struct xg_c
 					   const struct xg_packet *inner, __u8 mark, int otherwise)
 {
 	struct xg_owner_state *sender = owner_state(tunnel->host);
+	__u16 index = sender ? load_owner(sender).template_index : XG_NO_TEMPLATE;
 
-	if (!sender || sender->template_index == XG_NO_TEMPLATE || !has_marks(cfg) ||
-	    inner->fragment)
+	if (index == XG_NO_TEMPLATE || !has_marks(cfg) || inner->fragment)
 		return otherwise;
-	return encapsulate(ctx, inner, sender->template_index, mark, XG_COUNT_udp_returned);
+	return encapsulate(ctx, inner, index, mark, XG_COUNT_udp_returned);
 }
 
 /* Classifies a datagram that another host sent here by unicast. If the local server has exited, the

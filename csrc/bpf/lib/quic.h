@@ -68,7 +68,7 @@ __noinline int xg_template_by_id(struct xdp_md *ctx, __u32 offset, __u32 transpo
 	slot = owner_state((__u16)named);
 	if (!slot)
 		return ID_NO_OWNER;
-	state = *slot;
+	state = load_owner(slot);
 	if (!(state.flags & XG_OWNER_ACTIVE) || state.template_index == XG_NO_TEMPLATE)
 		return ID_NO_OWNER;
 	return state.template_index + (named & ID_BY_CLIENT);

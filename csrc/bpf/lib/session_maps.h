@@ -146,6 +146,16 @@ static __always_inline struct xg_owner_state *owner_state(__u32 host)
 	return bpf_map_lookup_elem(&owners, &host);
 }
 
+/* Loads an owner's state as one word. A copy of the struct would load each field by itself. */
+static __always_inline struct xg_owner_state load_owner(const struct xg_owner_state *slot)
+{
+	__u64 word = XG_LOAD64(slot);
+	struct xg_owner_state state;
+
+	__builtin_memcpy(&state, &word, sizeof(state));
+	return state;
+}
+
 /* Stores a meta word in `found` if its owner's state shows that the entry is valid. */
 static __always_inline void accept_if_valid(struct found *found, __u64 meta)
 {
@@ -156,7 +166,7 @@ static __always_inline void accept_if_valid(struct found *found, __u64 meta)
 	slot = owner_state(xg_meta_owner(meta));
 	if (!slot)
 		return;
-	*(__u64 *)&state = *(volatile __u64 *)slot;
+	state = load_owner(slot);
 	if (xg_meta_lost(meta, state)) {
 		found->owner = xg_meta_owner(meta);
 		found->lost = state.flags;
