@@ -157,11 +157,8 @@ void xg_loop_publish_credit(struct xg_xsk_loop *loop)
 			  loop->filled - loop->received - loop->rings.driver_frames;
 
 	if (__atomic_load_n(&loop->is_revoked, __ATOMIC_SEQ_CST))
-		return;
+		credit = 0;
 	publish((uint64_t *)&loop->queue->credit, credit);
-	/* Another thread may have revoked the credit between the check and the store above. */
-	if (__atomic_load_n(&loop->is_revoked, __ATOMIC_SEQ_CST))
-		publish((uint64_t *)&loop->queue->credit, 0);
 }
 
 void xg_xsk_loop_refill(struct xg_xsk_loop *loop)

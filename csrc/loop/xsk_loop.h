@@ -95,7 +95,11 @@ uint32_t xg_xsk_loop_iterate(struct xg_xsk_loop *loop);
  * poll(), or -ENODATA if redirected frames repeatedly fail to arrive. */
 int xg_xsk_loop_run(struct xg_xsk_loop *loop);
 
-/* (any thread) Revokes the credit, so that the XDP program forwards all frames itself. */
+/* (any thread) Revokes the credit, so that the XDP program forwards all frames itself.
+ *
+ * If the loop is publishing its credit at that moment, its store may be the later one. Only a full
+ * barrier in each iteration could prevent that. Instead, the loop withdraws the credit again with
+ * the refill after its next burst, or when xg_xsk_loop_run() ends. It still sends that burst. */
 void xg_xsk_loop_revoke_credit(struct xg_xsk_loop *loop);
 
 /* (any thread) Makes xg_xsk_loop_run() drain the rings and return. */

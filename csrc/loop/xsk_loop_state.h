@@ -107,7 +107,7 @@ static inline void put_free(struct xg_xsk_loop *loop, uint64_t address)
 }
 
 /* Publishes the credit. The XDP program may redirect frames until the queue's `redirected` plus
- * `extra` reaches the credit. Does nothing once the credit has been revoked. */
+ * `extra` reaches the credit. Publishes 0 once the credit has been revoked. */
 void xg_loop_publish_credit(struct xg_xsk_loop *loop);
 
 /* Wakes the kernel to transmit the TX ring. If frames remain unsent, sets `kick_pending`. */

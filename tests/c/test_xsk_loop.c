@@ -227,8 +227,12 @@ static void test_a_loop_that_cannot_send_lets_the_credit_end(void)
 	assert(hand_over(k, bytes, len) == 1 && hand_over(k, bytes, len) == 0);
 	assert_frames_add_up(loop);
 	xg_xsk_loop_revoke_credit(loop);
+	assert(k->queue.credit == 0);
+	/* The loop's own store of the credit arrives after a revocation by another thread. */
+	k->queue.credit = k->queue.redirected + RING;
 	transmit(k, RING);
 	xg_xsk_loop_iterate(loop);
+	xg_xsk_loop_refill(loop);
 	assert(k->queue.credit == 0 && hand_over(k, bytes, len) == 0);
 	xg_xsk_loop_destroy(loop);
 
