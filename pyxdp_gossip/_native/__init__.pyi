@@ -1284,6 +1284,9 @@ def publish_config(live: Buffer, config: ConfigStruct) -> None:
         live: a writable buffer that begins with the struct.
     """
 
+def increment(counters: Buffer, index: int) -> None:
+    """Atomically adds 1 to a 64-bit counter that the BPF programs also add to."""
+
 def order_stores() -> None:
     """Makes this thread's earlier stores visible before its later ones."""
 

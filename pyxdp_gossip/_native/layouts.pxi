@@ -163,8 +163,10 @@ def set_heartbeat(u8[::1] live not None, u64 now_ns):
 
 cdef extern from * nogil:
     enum:
+        __ATOMIC_RELAXED
         __ATOMIC_RELEASE
 
+    u64 __atomic_fetch_add(u64 *word, u64 value, int order) noexcept
     void __atomic_thread_fence(int order) noexcept
 
 
@@ -175,3 +177,10 @@ def order_stores():
     (`array_map_update_elem()` in kernel/bpf/arraymap.c).
     """
     __atomic_thread_fence(__ATOMIC_RELEASE)
+
+
+def increment(u64[::1] counters not None, size_t index):
+    """Atomically adds 1 to a 64-bit counter that the BPF programs also add to."""
+    if index >= <size_t>counters.shape[0]:
+        raise IndexError(f"counter {index} of {counters.shape[0]}")
+    __atomic_fetch_add(&counters[index], 1, __ATOMIC_RELAXED)

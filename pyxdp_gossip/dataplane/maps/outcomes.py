@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from itertools import islice
 from typing import Final
 
-from pyxdp_gossip._native import EventStruct
+from pyxdp_gossip._native import EventStruct, increment
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.session import Address, Service
 
@@ -64,7 +64,7 @@ class OutcomeCounter:
 
     def count_agent_reset(self, slot: int) -> None:
         """Counts a reset that the agent itself has sent."""
-        self._counts[3 * slot + AGENT_RESETS] += 1
+        increment(self._counts, 3 * slot + AGENT_RESETS)
 
     def agent_resets(self, slot: int) -> int:
         """Returns how many resets the agent itself has sent for a service's ownerless sessions."""
