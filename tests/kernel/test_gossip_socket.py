@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import mmap
 import select
 import socket
 import struct
@@ -251,3 +252,15 @@ def test_group_is_joined_again_each_time_the_interface_is_recreated(
             make()
             space.run(gossip.rejoin, "d0")
             assert str(group) in space.ip("maddr show dev d0")
+
+
+@pytest.mark.parametrize("page_bytes", [4096, 65536])
+def test_receive_buffer_holds_4096_datagrams_of_a_page_each(
+    netns: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch, page_bytes: int
+) -> None:
+    """The wake-up filter lets an eighth of them wait (csrc/bpf/gossip_wakeup.bpf.c)."""
+    monkeypatch.setattr(mmap, "PAGESIZE", page_bytes)
+    with netns("p").run(GossipSocket, "lo", ip_address("127.0.0.1"), None, PORT) as gossip:
+        (fileno,) = gossip.filenos
+        with socket.fromfd(fileno, socket.AF_INET, socket.SOCK_DGRAM) as same:
+            assert same.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) == 4096 * page_bytes

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import mmap
 import os
 import select
 import socket
@@ -22,9 +23,10 @@ from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.vrf import bind_to_device, bind_to_vrf
 from pyxdp_gossip.session import Address, format_endpoint
 
-# The size of a socket's receive buffer, in bytes. If the agent stalls, the buffer holds one second
-# of snapshots from 64 hosts.
-RECEIVE_BUFFER = 8 << 20
+# The size of a socket's receive buffer, which the kernel doubles. If the agent stalls, the buffer
+# holds one second of snapshots from 64 hosts. The unit is pages, because a driver with an XDP
+# program may charge each datagram a whole page (`get_mergeable_buf_len()` of virtio_net).
+RECEIVE_BUFFER_PAGES = 2048
 # The size of a socket's send buffer, in bytes. It holds a burst of unicast gossip to each of 50
 # hosts.
 SEND_BUFFER = 8 << 20
@@ -119,7 +121,7 @@ class GossipSocket:
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        set_buffers(opened, receive=RECEIVE_BUFFER, send=SEND_BUFFER)
+        set_buffers(opened, receive=RECEIVE_BUFFER_PAGES * mmap.PAGESIZE, send=SEND_BUFFER)
         opened.setsockopt(socket.SOL_SOCKET, SO_RXQ_OVFL, 1)
         bind_to_vrf(opened, self.vrf)
         if _is_link_scoped_group(address):
