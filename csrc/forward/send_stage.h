@@ -313,18 +313,22 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 			     struct xg_packet *packet)
 {
+	const uint8_t *l3, *end = frame->data + frame->len;
 	const struct xg_template *tmpl;
 	struct xg_note note;
 	uint32_t count;
 	int reason;
 
 	memcpy(&note, frame->data, sizeof(note));
-	packet->l3_offset = sizeof(note);
+	if (note.gap > frame->len - sizeof(note))
+		return XG_COUNT_overtaken;
+	packet->l3_offset = (uint16_t)(sizeof(note) + note.gap);
+	l3 = frame->data + packet->l3_offset;
 	packet->beyond = 0;
 	packet->is_error = 0;
 	packet->path = 0;
 	packet->fragment = XG_FRAGMENT_NONE;
-	reason = xg_parse_either(frame->data + sizeof(note), frame->data + frame->len, packet);
+	reason = xg_parse_either(l3, end, packet);
 	if (reason != XG_PARSE_OK && reason != XG_PARSE_FRAGMENT)
 		/* This should not happen, because the XDP program has parsed the same packet. */
 		return XG_COUNT_overtaken;
@@ -333,8 +337,7 @@ static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_fra
 	tmpl = xg_forward_template(forwarder, note.template_index);
 	if (!tmpl)
 		return XG_COUNT_miss_no_flood;
-	count = xg_fragment_count(frame->data + sizeof(note), frame->data + frame->len, packet,
-				  xg_inner_mtu(tmpl));
+	count = xg_fragment_count(l3, end, packet, xg_inner_mtu(tmpl));
 	if (count > 1)
 		return plan_fragments(forwarder, frame, packet, note.template_index, note.mark,
 				      count);

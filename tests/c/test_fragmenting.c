@@ -225,6 +225,23 @@ static void test_a_note_says_where_a_fragment_goes(uint32_t payload, uint32_t fr
 	destroy(&f);
 }
 
+/* A note whose gap points at or beyond the frame's end names no packet. */
+static void test_a_gap_beyond_the_frame_is_refused(uint16_t gap)
+{
+	const struct xg_note note = { .gap = gap, .ethertype_be = XG_BE16(XG_NOTE_ETHERTYPE) };
+	uint8_t bytes[XG_ETH_LEN + 120] = { 0 }, *block;
+	struct xg_forwarder f = make();
+	struct xg_frame frame;
+
+	f.reads_notes = 1;
+	memcpy(bytes, &note, sizeof(note));
+	frame = place(bytes, sizeof(bytes), HEADROOM, &block);
+	assert(xg_forward_burst(&f, &frame, 1) == 0);
+	assert(frame.result.verdict == XG_COUNT_overtaken);
+	free(block);
+	destroy(&f);
+}
+
 /* A note in a frame that comes straight from the router is ignored. */
 static void test_a_note_counts_in_the_loop_only(void)
 {
@@ -261,6 +278,8 @@ int main(void)
 	test_a_note_says_where_a_fragment_goes(MTU - OVERHEAD - 12, 2);
 	test_a_note_says_where_a_fragment_goes(1800, 2);
 	test_a_note_counts_in_the_loop_only();
+	test_a_gap_beyond_the_frame_is_refused(120);
+	test_a_gap_beyond_the_frame_is_refused(UINT16_MAX);
 	puts("ok");
 	return 0;
 }

@@ -4,12 +4,22 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
+from scapy.layers.l2 import Dot1Q
 
-from tests.golden import Golden, plain_rows
+from tests import bpf_builds, c_programs
+from tests.golden import Golden, ethernet, ip, plain_rows, tcp
+from tests.golden_fragmenting import fragmented_rows
+from tests.golden_tunnel import tunnelled
+from tests.golden_world import State, golden_world
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
 from tests.kernel.odd_buffers import META_MAX, run_with_layout
+from tests.kernel.test_fragmenting_loop import client_fragments, receive_later, send, verdict_counts
+from tests.kernel.test_golden_loop import Link, linked
+from tests.model import run
 from tests.unit.dataplane.test_native_mode import rows_of
 from tests.waiting import wait_for
 
@@ -77,3 +87,35 @@ def test_kernel_reserves_forty_bytes_of_a_drivers_headroom(
             run_without_headroom(host, row("stray_forwarded").frame, META_MAX - headroom)[0]
             == action
         )
+
+
+@pytest.fixture(scope="module")
+def gve() -> Iterator[Link]:
+    """Yields a link to a host whose frames start within the bytes that the kernel reserves."""
+    built = bpf_builds.compiled(c_programs.PROGRAMS / "no_headroom.bpf.c")
+    with bpf_builds.substituted({"redirect": built}), linked() as link:
+        link.host.set_flood()
+        yield link
+
+
+@pytest.mark.parametrize("tags", [(), (Dot1Q(vlan=5),)], ids=["untagged", "tagged"])
+def test_client_fragments_are_forwarded_without_headroom(gve: Link, tags: tuple[Dot1Q]) -> None:
+    head = bytes(ethernet(*tags) / ip(4))[:-20]
+    frames = [head + one[14:] for one in client_fragments(2500, 1000, State.OTHER)]
+    world = replace(golden_world(), fragments={})
+    expected = [run(world, frame)[1] for frame in frames]
+    assert verdict_counts(send(gve, *frames)) == {"fragment_forwarded": 3}
+    assert [receive_later(gve) for _ in frames] == expected
+
+
+def test_oversized_packets_are_fragmented_without_headroom(gve: Link) -> None:
+    for one in fragmented_rows():
+        assert verdict_counts(send(gve, one.frame)) == {"fragmented": 1}, one.description
+        assert tuple(receive_later(gve) for _ in one.outputs) == one.outputs, one.description
+
+
+def test_misdirected_packet_gets_its_new_headers_in_place(gve: Link) -> None:
+    frame = tunnelled(ip(4) / tcp(State.ABSENT))
+    verdict = gve.host.run(frame)
+    assert verdict.ending == "misdirected_flooded"
+    assert verdict.frame == run(golden_world(), frame)[1]

@@ -39,7 +39,7 @@ struct first_fragment {
 	__u16 source_port_be;	/* Gives the later fragments the same outer source port. */
 	__u16 destination_port_be;
 	__u8 mark;
-	/* The first fragment was too big and went to the AF_XDP loop, so the later ones do too. */
+	/* The first fragment went to the AF_XDP loop, so the later ones do too. */
 	__u8 by_loop;
 };
 

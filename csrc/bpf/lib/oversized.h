@@ -24,6 +24,7 @@ static __noinline int redirect_with_note(struct xdp_md *ctx, const struct xg_pac
 		.template_index = (__u16)index,
 		.source_port_be = packet->source_port_be,
 		.destination_port_be = packet->destination_port_be,
+		.gap = (__u16)(packet->l3_offset - XG_ETH_LEN),
 		.mark = (__u8)mark,
 		.ethertype_be = XG_BE16(XG_NOTE_ETHERTYPE),
 	};
@@ -32,10 +33,7 @@ static __noinline int redirect_with_note(struct xdp_md *ctx, const struct xg_pac
 	/* The loop does not fragment multi-buffer frames. */
 	if (!cfg || !cfg->has_loops || !fits_one_buffer(ctx, ~0ull) || !try_redirect(ctx, 1))
 		return 0;
-	/* Moving the head and writing the note cannot fail for a parsed frame. If the note were
-	 * missing, the loop would choose the headers itself. */
-	if (bpf_xdp_adjust_head(ctx, (int)packet->l3_offset - XG_ETH_LEN))
-		return 1;
+	/* A parsed frame has an Ethernet header, so the note always fits. */
 	data = (void *)(long)ctx->data;
 	if (data + sizeof(note) <= (void *)(long)ctx->data_end)
 		__builtin_memcpy(data, &note, sizeof(note));

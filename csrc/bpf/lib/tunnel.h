@@ -28,6 +28,17 @@ static __always_inline int transmit_on(struct xdp_md *ctx, __u32 ifindex, int ve
 	return REDIRECTED;
 }
 
+/* Moves the frame's start by `delta` bytes. Returns 0, or nonzero if the kernel refuses.
+ *
+ * bpf_xdp_adjust_head() (net/core/filter.c) refuses any result within the first 40 bytes of the
+ * buffer, which it reserves for a struct xdp_frame. If the driver leaves no headroom, the frame
+ * already starts there. Then even a move by 0 fails, and so does a short move forward, such as the
+ * 20 bytes that decapsulate IP-in-IP over IPv4. */
+static __always_inline long move_head(struct xdp_md *ctx, int delta)
+{
+	return delta ? bpf_xdp_adjust_head(ctx, delta) : 0;
+}
+
 /* Redirects a frame to the AF_XDP loop if the driver left no headroom for the outer headers. The
  * loop's buffers do have headroom. */
 static __always_inline int handle_no_headroom(struct xdp_md *ctx, const struct xg_packet *packet,
@@ -59,21 +70,25 @@ static __always_inline int encapsulate_here(struct xdp_md *ctx, const struct xg_
 		return XG_COUNT_miss_no_flood;
 	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu) {
 		verdict = handle_too_big(ctx, packet, index, mark, xg_inner_mtu(tmpl));
-		if (verdict == REDIRECTED)
-			remember_fragment(packet, index, mark | FRAGMENT_BY_LOOP);
-		return verdict;
+		goto not_sent_here;
 	}
 	if ((tmpl->flags & XG_TEMPLATE_SUM) &&
 	    xg_inner_sum(data + XG_MASKED(packet->l3_offset, 0x7ff), end, packet, &inner_sum))
 		return XG_COUNT_no_checksum;
-	if (bpf_xdp_adjust_head(ctx, (int)packet->l3_offset - (int)tmpl->len))
-		return handle_no_headroom(ctx, packet, index, mark);
+	if (move_head(ctx, (int)packet->l3_offset - (int)tmpl->len)) {
+		verdict = handle_no_headroom(ctx, packet, index, mark);
+		goto not_sent_here;
+	}
 	data = (void *)(long)ctx->data;
 	end = (void *)(long)ctx->data_end;
 	if (!xg_template_apply(data, end, tmpl, packet, mark, inner_sum))
 		return XG_COUNT_no_headroom;
 	remember_fragment(packet, index, mark);
 	return transmit_on(ctx, tmpl->ifindex, verdict);
+not_sent_here:
+	if (verdict == REDIRECTED)
+		remember_fragment(packet, index, mark | FRAGMENT_BY_LOOP);
+	return verdict;
 }
 
 /* The non-inlined version of encapsulate_here(), for floods and other rare paths. The function is
@@ -145,7 +160,7 @@ __noinline int decapsulate(struct xdp_md *ctx, const struct xg_packet *inner, __
 	if (data + XG_L2_MAX > end)
 		return XG_COUNT_tunnel_malformed;
 	__builtin_memcpy(l2, data, XG_L2_MAX);
-	if (bpf_xdp_adjust_head(ctx, (int)inner->l3_offset - (int)l2_len))
+	if (move_head(ctx, (int)inner->l3_offset - (int)l2_len))
 		return XG_COUNT_no_headroom;
 	data = (void *)(long)ctx->data;
 	end = (void *)(long)ctx->data_end;
