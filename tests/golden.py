@@ -46,6 +46,7 @@ from tests.golden_world import (
     State,
 )
 from tests.model import Route, entropy_port, parse
+from tests.model_formats import has_checksum
 
 OVERHEAD = 44  # The outer IPv4 header has 20 bytes, UDP has 8, and GUE has 16.
 NEW_SEGMENTS = ("S", "SEC", "SF", "SPU")
@@ -108,7 +109,7 @@ def udp(state: State, **fields: Any) -> Any:
 
 
 def encapsulated(frame: bytes, route: Route, mark: int = 0) -> bytes:
-    """Returns the expected encapsulated frame. Scapy computes its lengths and checksum."""
+    """Returns the expected encapsulated frame. Scapy computes its lengths and checksums."""
     packet = parse(frame)
     gue = struct.pack("!BBHBBH", 3, 4 if packet.family == 4 else 41, 0, 1, route.mark | mark, 0)
     inner = frame[packet.l3 : packet.l3 + packet.length]
@@ -120,7 +121,8 @@ def encapsulated(frame: bytes, route: Route, mark: int = 0) -> bytes:
         layers
         / IP(src=str(OWN_ADDRESS), dst=str(route.destination), id=0, flags="DF", ttl=64,
              tos=packet.tos)
-        / UDP(sport=entropy_port(packet), dport=TUNNEL_PORT, chksum=0)
+        / UDP(sport=entropy_port(packet), dport=TUNNEL_PORT,
+              chksum=None if has_checksum(inner, packet) else 0)
         / Raw(gue + route.cookie + inner)
     )  # fmt: skip
     return bytes(layers) + padding

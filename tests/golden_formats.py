@@ -40,7 +40,7 @@ from tests.golden_world import (
     underlay,
 )
 from tests.model import Packet, Route, entropy_port, flow_hash, parse, parse_ipv4, parse_ipv6
-from tests.model_formats import CONTROL, FLAVOURS, PROBE, Flavour
+from tests.model_formats import CONTROL, FLAVOURS, PROBE, Flavour, has_checksum
 
 Address = IPv4Address | IPv6Address
 
@@ -83,8 +83,11 @@ def _shim(flavour: Flavour, inner: Any, ends: tuple[Address, Address], mark: int
 
 def outer(flavour: Flavour, payload: Any, ends: tuple[Address, Address], *, tos: int = 0,
           flow: int = 0, port: int = 51515, inner_family: int = 4,
-          with_udp: bool = False) -> Any:  # fmt: skip
-    """Returns the outer IP header, and a UDP header if needed, followed by `payload`."""
+          with_udp: bool = False, is_summed: bool = False) -> Any:  # fmt: skip
+    """Returns the outer IP header, and a UDP header if needed, followed by `payload`.
+
+    Over IPv4 the UDP checksum is 0, as earlier releases send it, unless `is_summed` is set.
+    """
     source, destination = map(str, ends)
     has_udp = with_udp or flavour.name != "ipip"
     protocol = 17 if has_udp else (4 if inner_family == 4 else 41)
@@ -93,7 +96,7 @@ def outer(flavour: Flavour, payload: Any, ends: tuple[Address, Address], *, tos:
     else:
         layers = IPv6(src=source, dst=destination, tc=tos, fl=flow, hlim=64, nh=protocol)
     if has_udp:
-        check = {} if flavour.checksum else {"chksum": 0}
+        check = {} if flavour.checksum or is_summed else {"chksum": 0}
         layers = layers / UDP(sport=port, dport=TUNNEL_PORT, **check)
     # The payload is added as raw bytes, because scapy binds UDP ports to its own layers.
     return layers / Raw(bytes(payload))
@@ -134,6 +137,7 @@ def _encapsulated(flavour: Flavour, frame: bytes, packet: Packet, route: Route, 
     layers = layers / outer(
         flavour, shim, ends, tos=packet.tos, flow=flow_hash(packet) & 0xFFFFF,
         port=entropy_port(packet), inner_family=packet.family,
+        is_summed=flavour.is_summed and has_checksum(inner, packet),
     )  # fmt: skip
     return bytes(layers) + frame[packet.l3 + packet.length :]
 

@@ -56,12 +56,10 @@ class FragmentedRow:
 def _outer(piece: bytes, first: bytes, route: Route) -> bytes:
     """Encapsulates a fragment. A later fragment has no ports, so it uses those of the first."""
     mark = 0x80 if route is FLOOD else 0
-    if piece == first:
-        kind = b"\x08\x00" if piece[0] >> 4 == 4 else b"\x86\xdd"
-        return encapsulated(bytes(12) + kind + piece, route, mark)
-    whole = Ether(_outer(first, first, route)[: -len(first)] + piece)
+    kind = b"\x08\x00" if piece[0] >> 4 == 4 else b"\x86\xdd"
+    whole = Ether(encapsulated(bytes(12) + kind + first, route, mark)[: -len(first)] + piece)
     outer = whole[IP]
-    del outer.len, outer.chksum, outer.payload.len
+    del outer.len, outer.chksum, outer.payload.len, outer.payload.chksum
     return bytes(whole)
 
 

@@ -122,7 +122,7 @@ def sent(frame: bytes, family: int, state: State, route: Route, mark: int = 0,
     return bytes(
         layers
         / IP(src=str(OWN_ADDRESS), dst=str(route.destination), id=0, flags="DF", ttl=64, tos=tos)
-        / UDP(sport=port, dport=TUNNEL_PORT, chksum=0)
+        / UDP(sport=port, dport=TUNNEL_PORT)
         / Raw(gue + route.cookie + frame[at:])
     )
 

@@ -22,6 +22,7 @@ from tests.model_formats import (
     QUERY,
     Flavour,
     Shim,
+    checksum_error,
     has_checksum,
     is_for_tunnel,
     outer_headers,
@@ -276,18 +277,24 @@ def entropy_port(packet: Packet) -> int:
     return 0xC000 | flow_hash(packet) & 0x3FFF
 
 
-def encapsulate(world: World, route: Route, frame: bytes, packet: Packet, mark: int) -> bytes:
+def encapsulate(
+    world: World, route: Route, frame: bytes, packet: Packet, mark: int, error: int | None = None
+) -> bytes:
     """Returns the frame with its Ethernet header replaced by the outer headers of `route`.
 
-    Any Ethernet padding after the IP packet is kept.
+    Any Ethernet padding after the IP packet is kept. `error` is given for a fragment that the loop
+    has made, and is the amount by which its outer checksum is wrong.
     """
     ethernet = route.destination_mac + world.mac
     if route.vlan is not None:
         ethernet += struct.pack("!HH", 0x8100, route.vlan)
     ethernet += b"\x08\x00" if world.flavour.version == 4 else b"\x86\xdd"
     headers = outer_headers(world, route, packet, mark, entropy_port(packet), flow_hash(packet))
-    if world.flavour.checksum:
-        headers = with_checksum(headers, frame[packet.l3 : packet.l3 + packet.length])
+    inner = frame[packet.l3 : packet.l3 + packet.length]
+    if error is None and has_checksum(inner, packet):
+        error = checksum_error(inner, packet)
+    if world.flavour.is_summed and error is not None:
+        headers = with_checksum(headers, inner, error)
     return ethernet + headers + frame[packet.l3 :]
 
 
@@ -300,16 +307,18 @@ def wrap(
     Otherwise it is turned into an ICMP error or, if that is not allowed either, dropped.
     """
     fits = route.mtu - world.flavour.overhead
+    inner = frame[packet.l3 : packet.l3 + packet.length]
     if packet.length > fits and world.sent is not None:
         parts = pieces(packet, frame, fits)
         model_odd.remember(world, frame, packet, route, mark)
-        world.sent += [encapsulate(world, route, part, piece, mark) for piece, part in parts]
+        for number, (piece, part) in enumerate(parts):
+            error = 0 if number else checksum_error(inner, packet)
+            world.sent.append(encapsulate(world, route, part, piece, mark, error))
         if parts:
             return "fragmented", frame
     if packet.length > fits:
         icmp_error = too_big_error(frame, packet, fits)
         return ("too_big", frame) if icmp_error is None else ("too_big_answered", icmp_error)
-    inner = frame[packet.l3 : packet.l3 + packet.length]
     if world.flavour.checksum and not has_checksum(inner, packet):
         return "no_checksum", frame
     model_odd.remember(world, frame, packet, route, mark)

@@ -47,6 +47,11 @@ class Flavour:
         }[self.name]
 
     @property
+    def is_summed(self) -> bool:
+        """Whether the outer UDP header gets a checksum, at least where one can be derived."""
+        return self.checksum or (self.version == 4 and self.name != "ipip")
+
+    @property
     def overhead(self) -> int:
         """The number of bytes that encapsulation adds to an IP packet."""
         return IP_BYTES[self.version] + self.shim_bytes
@@ -86,6 +91,19 @@ def has_checksum(inner: bytes, packet: Any) -> bool:
         length, field = struct.unpack_from("!HH", inner, header + 4)
         return field != 0 and length == packet.length - header
     return True
+
+
+def checksum_error(inner: bytes, packet: Any) -> int:
+    """Returns by how much a packet's sum differs from what its own checksums promise.
+
+    The result is 0 for an intact packet, and for one without a checksum that covers all of it.
+    """
+    if not has_checksum(inner, packet):
+        return 0
+    header, protocol = packet.l4 - packet.l3, inner[9 if packet.family == 4 else 6]
+    addresses = inner[12:20] if packet.family == 4 else inner[8:40]
+    pseudo = b"" if protocol == 1 else addresses + struct.pack("!HH", protocol, len(inner) - header)
+    return -checksum(pseudo + inner[0 if packet.family == 4 else header :]) % 0xFFFF
 
 
 def shim(
@@ -132,12 +150,13 @@ def outer_headers(world: Any, route: Any, packet: Any, mark: int, port: int, flo
     return bytes(ip) + inner
 
 
-def with_checksum(headers: bytes, inner: bytes) -> bytes:
-    """Returns the outer IPv6 and UDP headers with the UDP checksum filled in."""
-    udp = headers[40:] + inner
-    pseudo = headers[8:40] + struct.pack("!II", len(udp), UDP)
-    value = checksum(pseudo + udp) or 0xFFFF
-    return headers[:46] + value.to_bytes(2) + headers[48:]
+def with_checksum(headers: bytes, inner: bytes, error: int) -> bytes:
+    """Returns the outer headers with a UDP checksum that is wrong by `error`."""
+    at = IP_BYTES[headers[0] >> 4]
+    udp = headers[at:] + inner
+    pseudo = headers[12 if at == IP_BYTES[4] else 8 : at] + struct.pack("!II", len(udp), UDP)
+    value = (checksum(pseudo + udp) + error) % 0xFFFF or 0xFFFF
+    return headers[: at + 6] + value.to_bytes(2) + headers[at + 8 :]
 
 
 @dataclass(frozen=True, slots=True)

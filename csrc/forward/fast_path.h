@@ -115,14 +115,14 @@ send_layout(const struct view view, struct xg_frame *frames, struct pipeline *pi
 		const struct xg_template *headers = stray_headers(&view, metas[k]);
 		const struct xg_packet packet = sent_packet(half->matched.heads[first + k], family);
 		struct xg_frame *frame = &frames[run->frame + k];
-		uint32_t inner_sum = 0;
+		uint32_t inner_sum = XG_NO_SUM;
 
 		if (!headers ||
 		    xg_template_layout(headers) != XG_HEADER_LAYOUT(encapsulation, ipv6, l2_len) ||
 		    outer_len - l2_len + packet.ip_len > headers->mtu ||
-		    (ipv6 && (headers->flags & XG_TEMPLATE_SUM) &&
-		     xg_inner_sum(frame->data + XG_ETH_LEN, frame->data + frame->len, &packet,
-				  &inner_sum))) {
+		    (encapsulation != XG_IPIP &&
+		     xg_sum_for(headers, frame->data + XG_ETH_LEN, frame->data + frame->len,
+				&packet, &inner_sum))) {
 			leave_to_slow_path(frames, pipeline, half, run, k);
 			continue;
 		}

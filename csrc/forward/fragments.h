@@ -51,13 +51,26 @@ static inline uint32_t plan_fragments(const struct xg_forwarder *forwarder, stru
 	return XG_COUNT_fragmented;
 }
 
-/* Returns the fragment's contribution to the outer UDP checksum, or 0 if the template needs no
- * checksum. For a whole packet, that sum is derived from the TCP or UDP checksum. A fragment has
- * no checksum that covers just its own bytes, so the bytes are added up. */
-static inline uint32_t sum_of_fragment(const struct xg_template *tmpl, const uint8_t *fragment,
-				       uint32_t len)
+/*
+ * Returns the sum of fragment `number` of the packet at `l3`, for the outer UDP checksum.
+ *
+ * A fragment has no checksum that covers just its own bytes, so the bytes are added up. But if the
+ * owner's NIC finds all outer checksums good, its stack does not check the reassembled packet
+ * (inet_frag_reasm_finish() in net/ipv4/inet_fragment.c). So the first fragment's sum is derived
+ * from the packet's checksum, by subtracting what the fragment does not carry. It is then wrong if
+ * any byte of the packet is.
+ */
+static inline uint32_t sum_of_fragment(const uint8_t *l3, const struct xg_packet *whole,
+				       uint32_t number, const uint8_t *fragment, uint32_t len)
 {
-	return tmpl->flags & XG_TEMPLATE_SUM ? xg_sum_bytes(fragment, len) : 0;
+	uint32_t header_len = whole->l4_offset + (whole->family == 6 ? XG_FRAGMENT_HEADER : 0);
+	uint32_t sum, rest_at = whole->l4_offset + len - header_len;
+
+	if (number || xg_inner_sum(l3, l3 + whole->ip_len, whole, &sum))
+		return xg_sum_bytes(fragment, len);
+	sum += (uint16_t)~xg_sum_bytes(l3, whole->l4_offset);
+	sum += (uint16_t)~xg_sum_bytes(l3 + rest_at, whole->ip_len - rest_at);
+	return sum + xg_sum_bytes(fragment, header_len);
 }
 
 static inline int write_fragment(const struct xg_forwarder *forwarder,
@@ -67,7 +80,7 @@ static inline int write_fragment(const struct xg_forwarder *forwarder,
 	const struct xg_template *tmpl = xg_forward_template(forwarder, state->template_index);
 	const uint8_t *l3 = frame->data + state->outer_len, *end = frame->data + frame->len;
 	struct xg_packet packet = { .l3_offset = 0 };
-	uint32_t mtu, written;
+	uint32_t mtu, len, written, sum = XG_NO_SUM;
 
 	if (!tmpl)
 		return -ENOENT;
@@ -82,10 +95,12 @@ static inline int write_fragment(const struct xg_forwarder *forwarder,
 		return -ENOSPC;
 	packet.source_port_be = state->source_port_be;
 	packet.destination_port_be = state->destination_port_be;
-	packet.ip_len =
-		(uint16_t)xg_write_fragment(to->data, l3, &packet, mtu, state->next_fragment);
-	written = xg_template_apply(to->data - tmpl->len, to->data, tmpl, &packet, state->mark,
-				    sum_of_fragment(tmpl, to->data, packet.ip_len));
+	len = xg_write_fragment(to->data, l3, &packet, mtu, state->next_fragment);
+	if (tmpl->flags & XG_TEMPLATE_SUM)
+		sum = sum_of_fragment(l3, &packet, state->next_fragment, to->data, len);
+	packet.ip_len = (uint16_t)len;
+	written =
+		xg_template_apply(to->data - tmpl->len, to->data, tmpl, &packet, state->mark, sum);
 	if (!written)
 		return -ENOENT;
 	to->data -= written;

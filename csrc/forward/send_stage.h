@@ -69,15 +69,14 @@ static uint32_t encapsulate(const struct xg_forwarder *forwarder, struct xg_fram
 			    uint32_t verdict)
 {
 	const struct xg_template *tmpl = xg_forward_template(forwarder, index);
-	uint32_t inner_sum = 0;
+	uint32_t inner_sum;
 
 	if (!tmpl)
 		return XG_COUNT_miss_no_flood;
 	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu)
 		verdict = handle_oversized(forwarder, frame, packet, index, mark);
-	else if ((tmpl->flags & XG_TEMPLATE_SUM) &&
-		 xg_inner_sum(frame->data + packet->l3_offset, frame->data + frame->len, packet,
-			      &inner_sum))
+	else if (xg_sum_for(tmpl, frame->data + packet->l3_offset, frame->data + frame->len, packet,
+			    &inner_sum))
 		verdict = XG_COUNT_no_checksum;
 	else if (!put_headers(frame, tmpl, packet, mark, inner_sum))
 		verdict = XG_COUNT_no_headroom;

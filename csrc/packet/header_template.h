@@ -5,8 +5,12 @@
  *
  * Python builds the templates (forward/templates.py). BPF and the C forwarder both use this code to
  * write a template in front of a packet. The code reads only the parts of the frame that the parser
- * has read, with one exception: it derives the outer UDP checksum over IPv6 from the inner packet's
- * checksum. Even then, the payload is not read.
+ * has read. The outer UDP checksum is derived from the inner packet's, without reading the payload.
+ *
+ * IPv4 would allow a UDP checksum of 0, but a NIC may report that as a good checksum (see
+ * CHECKSUM_UNNECESSARY in include/linux/skbuff.h). XDP cannot withdraw the NIC's verdict when it
+ * decapsulates, so the owner's stack would not check the inner packet. A derived checksum is wrong
+ * if the inner one is. The NIC then gives no verdict, and the stack drops the packet.
  *
  * encapsulation.h defines the formats. Each runs over IPv4 or IPv6, with or without a VLAN tag.
  */
@@ -18,7 +22,9 @@
 /* The size of the longest outer headers: Ethernet, VLAN, IPv6, UDP, Geneve and inner Ethernet. */
 #define XG_TEMPLATE_BYTES 104
 #define XG_TEMPLATE_IPV6 0x01	/* The outer header is IPv6. */
-#define XG_TEMPLATE_SUM 0x02	/* The outer UDP checksum over IPv6 is computed, not left at 0. */
+#define XG_TEMPLATE_SUM 0x02	/* The outer UDP checksum is computed, not left at 0. */
+/* Stands for the sum of a packet that is sent with an outer UDP checksum of 0. */
+#define XG_NO_SUM 0xffffffffu
 
 /* The length of the outer headers in bytes. Constant arguments give a constant expression. */
 #define XG_SHIM_BYTES(encapsulation) \
@@ -31,7 +37,8 @@
 struct xg_template {
 	__u8 bytes[XG_TEMPLATE_BYTES];
 	__u32 ifindex;	/* The egress device, or 0 for the device that received the packet. */
-	__u32 reserved;
+	/* The precomputed part of the UDP checksum over IPv4, where `sum` serves the IP header. */
+	__u32 udp4_sum;
 	/* The length of the outer headers in bytes, including Ethernet, or 0 if the template is
 	 * unused. */
 	__u16 len;
@@ -193,8 +200,9 @@ XG_INLINE void xg_template_write(__u8 *dst, const struct xg_template *tmpl,
 	udp->source_port_be = XG_BE16(port);
 	udp->len_be = XG_BE16(udp_len);
 	sum = xg_patch_shim(udp + 1, packet, mark, encapsulation);
-	if (ipv6 && (tmpl->flags & XG_TEMPLATE_SUM)) {
-		sum = (__u16)~xg_fold(sum + tmpl->sum + inner_sum + port + 2 * udp_len);
+	if (inner_sum != XG_NO_SUM) {
+		sum += ipv6 ? tmpl->sum : tmpl->udp4_sum;
+		sum = (__u16)~xg_fold(sum + inner_sum + port + 2 * udp_len);
 		/* A checksum of 0 is sent as 0xffff, because 0 means that there is no checksum. */
 		udp->check_be = sum ? XG_BE16(sum) : 0xffff;
 	}
@@ -238,9 +246,8 @@ XG_INLINE __u64 xg_template_layout(const struct xg_template *tmpl)
 	XG_TRY(encapsulation_, ipv6_, XG_ETH_LEN) \
 	XG_TRY(encapsulation_, ipv6_, XG_ETH_LEN + XG_VLAN_LEN)
 
-/* Writes the template to `dst`, without going past `end`. `inner_sum` comes from xg_inner_sum(),
- * and is needed only with XG_TEMPLATE_SUM. Returns the bytes written, or 0 if the template has an
- * unknown layout or does not fit. */
+/* Writes the template to `dst`, without going past `end`. `inner_sum` comes from xg_sum_for().
+ * Returns the bytes written, or 0 if the template has an unknown layout or does not fit. */
 XG_INLINE __u32 xg_template_apply(void *dst, const void *end, const struct xg_template *tmpl,
 				  const struct xg_packet *packet, __u8 mark, __u32 inner_sum)
 {
@@ -283,11 +290,12 @@ XG_INLINE int xg_inner_sum4(const struct xg_ipv4 *ip, const void *l4, const void
 	    ip->protocol == XG_PROTO_ICMPV6 || !xg_has_checksum(l4, end, ip->protocol, l4_len))
 		return -1;
 	/* The ICMP checksum covers no pseudo-header, so the message sums to zero, as the IPv4
-	 * header does. `*sum` therefore stays 0. */
+	 * header does. */
 	if (ip->protocol == XG_PROTO_ICMP)
-		return 0;
-	*sum = (__u16)~xg_fold(xg_sum_of_word(ip->source_be) + l4_len + ip->protocol +
-			       xg_sum_of_word(ip->destination_be));
+		*sum = 0;
+	else
+		*sum = (__u16)~xg_fold(xg_sum_of_word(ip->source_be) + l4_len + ip->protocol +
+				       xg_sum_of_word(ip->destination_be));
 	return 0;
 }
 
@@ -296,10 +304,10 @@ XG_INLINE int xg_inner_sum4(const struct xg_ipv4 *ip, const void *l4, const void
  *
  * An IPv4 header sums to zero, and a TCP, UDP or ICMPv6 message sums to the complement of its
  * pseudo-header. The protocol is read from the IP header, because for an ICMP error `packet` has
- * the protocol of the quoted session. `*sum` must be 0 on entry.
+ * the protocol of the quoted session.
  *
  * Returns 0, or -1 for a fragment, a datagram without a checksum, or a packet with extension
- * headers.
+ * headers. In those cases `*sum` stays unchanged.
  */
 XG_INLINE int xg_inner_sum(const void *l3, const void *end, const struct xg_packet *packet,
 			   __u32 *sum)
@@ -319,6 +327,18 @@ XG_INLINE int xg_inner_sum(const void *l3, const void *end, const struct xg_pack
 	*sum = xg_sum_of_word(ip->version_class_flow_be) +
 	       ((__u32)ip->next_header << 8 | ip->hop_limit) + (__u16)~ip->next_header;
 	return 0;
+}
+
+/* Sets `*sum` to the `inner_sum` with which `tmpl` is written for the packet at `l3`. Returns 0, or
+ * -1 if the packet cannot be sent: if no sum can be derived, only IPv4 may fall back to a checksum
+ * of 0 (RFC 8200 section 8.1). */
+XG_INLINE int xg_sum_for(const struct xg_template *tmpl, const void *l3, const void *end,
+			 const struct xg_packet *packet, __u32 *sum)
+{
+	*sum = XG_NO_SUM;
+	if (!(tmpl->flags & XG_TEMPLATE_SUM) || xg_inner_sum(l3, end, packet, sum) == 0)
+		return 0;
+	return tmpl->flags & XG_TEMPLATE_IPV6 ? -1 : 0;
 }
 
 #endif

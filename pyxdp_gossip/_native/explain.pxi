@@ -19,14 +19,11 @@ cdef extern from "packet/packet_parse.h" nogil:
 
 
 cdef extern from "packet/header_template.h" nogil:
-    enum:
-        XG_TEMPLATE_SUM
-
     u32 xg_outer_ip_len(const xg_template *tmpl, const xg_packet *packet) noexcept
     u32 xg_template_apply(void *dst, const void *end, const xg_template *tmpl,
                           const xg_packet *packet, u8 mark, u32 inner_sum) noexcept
-    int xg_inner_sum(const void *l3, const void *end, const xg_packet *packet,
-                     u32 *sum) noexcept
+    int xg_sum_for(const xg_template *tmpl, const void *l3, const void *end,
+                   const xg_packet *packet, u32 *sum) noexcept
 
 
 cdef extern from "forward/explain.h" nogil:
@@ -161,8 +158,7 @@ def apply_template(template not None, frame not None, u8 mark=0):
     length = xg_outer_ip_len(tmpl, &packet)
     if length > tmpl.mtu:
         raise ValueError(f"the outer packet has {length} bytes, the path takes {tmpl.mtu}")
-    if tmpl.flags & XG_TEMPLATE_SUM and xg_inner_sum(
-            given.content + packet.l3_offset, end, &packet, &inner_sum):
+    if xg_sum_for(tmpl, given.content + packet.l3_offset, end, &packet, &inner_sum):
         raise ValueError("the packet has no checksum to derive the outer one from")
     out = _ExactBuffer(tmpl.len, b"")
     written = xg_template_apply(out.start, out.start + tmpl.len, tmpl, &packet, mark, inner_sum)

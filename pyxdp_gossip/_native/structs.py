@@ -132,6 +132,7 @@ class _Template(NamedTuple):
     sum: int
     generation: int = 0
     ifindex: int = 0
+    udp4_sum: int = 0
 
 
 class TemplateStruct(_Template, Struct):

@@ -105,7 +105,8 @@ class TemplateOffsets:
         checksum: the checksum of the outer IPv4 header (2 bytes).
         source_port: the UDP source port (2 bytes), a hash of the inner flow in 49152..65535.
         udp_length: the UDP length (2 bytes).
-        udp_checksum: the UDP checksum (2 bytes), or None if the checksum is sent as 0.
+        udp_checksum: the UDP checksum over IPv6 (2 bytes), or None if it may stay 0. That includes
+            IPv4, although `apply()` derives a checksum there too, at `udp_length + 2`.
         payload_protocol: the inner packet's protocol. For GUE and IP-in-IP it is 1 byte, 4 for IPv4
             or 41 for IPv6. For Geneve and VXLAN it is the inner EtherType (2 bytes).
         mark: the byte of the private data that holds the flood and hop flags.
@@ -144,7 +145,8 @@ class HeaderTemplate:
             headers from UDP on, as the UDP checksum does.
         encapsulation: "gue", "geneve", "vxlan" or "ipip".
         version: the version of the outer IP header, 4 or 6.
-        udp_checksum: whether the outer UDP header over IPv6 carries a checksum.
+        udp_checksum: whether the outer UDP header over IPv6 carries a checksum. Over IPv4 it
+            always does, and this attribute is False.
         ifindex: the index of the egress interface, on a host with several uplinks. With 0, each
             packet leaves through the interface on which it arrived.
     """
@@ -192,8 +194,8 @@ class HeaderTemplate:
             encapsulation: "gue", "geneve", "vxlan" or "ipip".
             vni: the network identifier of Geneve and VXLAN, 0..2^24-1.
             udp_checksum: whether UDP over IPv6 carries a checksum, which is derived from the inner
-                packet's checksum. Over IPv4 the checksum is always 0, which RFC 8085 section 3.4.1
-                allows for tunnels.
+                packet's checksum. Over IPv4 the checksum is always derived, and is 0 only for a
+                packet that has none to derive it from.
 
         Raises:
             ValueError: an argument has the wrong length or is out of range.
@@ -226,13 +228,17 @@ class HeaderTemplate:
         summed = udp_checksum and has_udp and source.version == 6
         total = ipv4_header_sum(ip) if source.version == 4 else 0
         if summed:
-            total = folded_sum(source.packed + destination.packed + bytes([0, PROTO_UDP]) + shim)
+            total = _udp_sum(source.packed + destination.packed, shim)
         return cls(
             ethernet + ip + shim, len(ethernet), mtu, total, encapsulation, source.version, summed
         )
 
     def __bytes__(self) -> bytes:
         return self.header
+
+    @property
+    def _is_udp4(self) -> bool:
+        return self.version == 4 and ENCAPSULATIONS[self.encapsulation].has_udp
 
     @property
     def offsets(self) -> TemplateOffsets:
@@ -271,7 +277,7 @@ class HeaderTemplate:
 
         Raises:
             ValueError: the frame cannot be parsed, the outer packet would exceed `mtu`, the mark is
-                not in 0..255, or the inner packet has no checksum to derive the outer one from.
+                not in 0..255, or the outer checksum over IPv6 cannot be derived from the packet.
 
         Source: RFC 6040 section 4.1 (TOS); RFC 1071 (checksum).
         """
@@ -283,7 +289,8 @@ class HeaderTemplate:
 
         Args:
             frame: a frame that starts at the outer Ethernet header, as `apply` returned it or as it
-                arrived. Routers may have changed the MAC addresses, the TTL and ECN.
+                arrived. Routers may have changed the MAC addresses, the TTL and ECN. Over IPv4, the
+                UDP checksum may be 0, as earlier releases send it.
 
         Returns:
             The inner packet from its IP header on, including the padding of a short frame.
@@ -300,6 +307,9 @@ class HeaderTemplate:
             sent = self.apply(ethernet + packet, mark=mark)
         except ValueError:
             sent = b""
+        check = at.udp_length + 2 if at.udp_length and self.version == 4 else None
+        if sent and check and not any(frame[check : check + 2]):
+            sent = sent[:check] + bytes(2) + sent[check + 2 :]
         if (
             not sent
             or len(sent) != len(frame)
@@ -336,7 +346,7 @@ class HeaderTemplate:
             sum=found.sum,
             encapsulation=names[found.encapsulation],
             version=6 if found.flags & FLAG_IPV6 else 4,
-            udp_checksum=bool(found.flags & FLAG_SUM),
+            udp_checksum=bool(found.flags & FLAG_SUM and found.flags & FLAG_IPV6),
             ifindex=found.ifindex,
         )
 
@@ -370,16 +380,24 @@ class HeaderTemplate:
             generation: a counter for debugging, 0..2^32-1, which the caller increments whenever the
                 template changes.
         """
+        udp, has_sum = self.l2_len + IPV4_LEN, self.udp_checksum or self._is_udp4
+        addresses = self.header[udp - 8 : udp]  # They end an IPv4 header.
         return _native.TemplateStruct(
             header=self.header,
             l2_len=self.l2_len,
             mtu=min(self.mtu, IP_LEN_MAX),
             encapsulation=ENCAPSULATIONS[self.encapsulation].number,
-            flags=(FLAG_IPV6 if self.version == 6 else 0) | (FLAG_SUM if self.udp_checksum else 0),
+            flags=(FLAG_IPV6 if self.version == 6 else 0) | (FLAG_SUM if has_sum else 0),
             sum=self.sum,
+            udp4_sum=_udp_sum(addresses, self.header[udp:]) if self._is_udp4 else 0,
             generation=generation,
             ifindex=self.ifindex,
         ).pack()
+
+
+def _udp_sum(addresses: bytes, headers: bytes) -> int:
+    """Returns the sum of the pseudo-header, without its length, and the headers from UDP on."""
+    return folded_sum(addresses + bytes([0, PROTO_UDP]) + headers)
 
 
 def _check_mark(mark: int) -> None:

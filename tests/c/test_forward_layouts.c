@@ -18,7 +18,7 @@ static struct xg_template template_of(uint32_t layout)
 	const uint16_t l2_len = layout / FORMATS & 2 ? XG_ETH_LEN + XG_VLAN_LEN : XG_ETH_LEN;
 	struct xg_template tmpl = {
 		.len = (uint16_t)XG_OUTER_BYTES(format, ipv6, l2_len), .l2_len = l2_len, .mtu = MTU,
-		.encapsulation = format, .sum = 0x1234 + layout,
+		.encapsulation = format, .sum = 0x1234 + layout, .udp4_sum = 0x4321 + layout,
 		.flags = (uint8_t)((ipv6 ? XG_TEMPLATE_IPV6 : 0) |
 				   (layout / FORMATS & 4 ? XG_TEMPLATE_SUM : 0)),
 	};

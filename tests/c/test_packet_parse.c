@@ -90,8 +90,7 @@ static int apply_all(void)
 
 		if (!room || xg_parse_frame(frame, frame + len, &packet) != XG_PARSE_OK)
 			abort();
-		if ((tmpl.flags & XG_TEMPLATE_SUM) &&
-		    xg_inner_sum(frame + packet.l3_offset, frame + len, &packet, &sum)) {
+		if (xg_sum_for(&tmpl, frame + packet.l3_offset, frame + len, &packet, &sum)) {
 			printf("none\n");
 			free(room);
 			free(frame);

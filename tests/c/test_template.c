@@ -29,7 +29,8 @@ static void check(const struct xg_template *tmpl, int family, uint32_t inner_len
 	struct xg_packet packet = packet_of(family, inner_len, tos);
 
 	assert(xg_outer_ip_len(tmpl, &packet) == tmpl->len - tmpl->l2_len + inner_len);
-	assert(xg_template_apply(room, room + tmpl->len, tmpl, &packet, mark, 0) == tmpl->len);
+	assert(xg_template_apply(room, room + tmpl->len, tmpl, &packet, mark, XG_NO_SUM) ==
+	       tmpl->len);
 	assert_outer(room, tmpl, inner_len, tos, family, mark);
 }
 

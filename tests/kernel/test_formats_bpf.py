@@ -11,7 +11,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden import Golden
 from tests.golden_formats import Flavour, flavoured_world, format_rows
 from tests.kernel.cases import FLAVOURS, FORMATS, GENEVE_IPV4, GUE_IPV6, only
@@ -19,7 +18,7 @@ from tests.kernel.conftest import connect
 from tests.kernel.dataplane_fixture import HostUnderTest, host_under_test, make_pair, own_namespaces
 from tests.kernel.test_golden_bpf import check_golden
 from tests.kernel.test_golden_loop import HANDED_OVER, linked
-from tests.model import parse, run
+from tests.model import run
 from tests.mutations import fuzzed_frames
 from tests.unit.forward.test_golden_formats import name_of
 
@@ -49,18 +48,6 @@ def test_bpf_program_matches_the_golden_packets_of_each_format(
     check_golden(host, format_rows(flavour))
 
 
-def without_checksum(flavour: Flavour, ending: str, frame: bytes) -> bytes:
-    """Returns the frame with its outer UDP checksum set to zero.
-
-    That checksum is derived from the inner packet's. In a mutated packet both are wrong, by the
-    same amount.
-    """
-    if not flavour.checksum or VERDICTS[ending] != "tx" or ending == "probe_answered":
-        return frame
-    place = parse(frame).l4 + 6
-    return frame[:place] + bytes(2) + frame[place + 2 :]
-
-
 def test_mutated_packets_of_each_format_get_the_models_verdict(
     host: HostUnderTest, flavour: Flavour
 ) -> None:
@@ -70,11 +57,7 @@ def test_mutated_packets_of_each_format_get_the_models_verdict(
     for frame, verdict in zip(frames, host.run_all(frames), strict=True):
         ending, output = run(world, frame)
         assert verdict.ending == ending, frame.hex()
-        if verdict.action != "drop":
-            sent, expected = (
-                without_checksum(flavour, ending, data) for data in (verdict.frame, output)
-            )
-            assert sent == expected, frame.hex()
+        assert verdict.action == "drop" or verdict.frame == output, frame.hex()
 
 
 @pytest.mark.parametrize("flavour", only((GUE_IPV6, GENEVE_IPV4), FLAVOURS), ids=name_of)

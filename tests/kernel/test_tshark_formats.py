@@ -13,7 +13,7 @@ from tests.golden_world import CLIENTS, OWN_MAC, TUNNEL_PORT, VIPS
 from tests.kernel.cases import FLAVOURS, GENEVE_IPV4, VXLAN_IPV6, only
 from tests.kernel.test_tshark import GOOD, NOT_THERE, write_capture
 from tests.model import parse
-from tests.unit.forward.test_golden_formats import name_of
+from tests.unit.forward.test_golden_formats import has_full_checksum, name_of
 
 ILLEGAL = "4"  # This is tshark's status for a zero UDP checksum over IPv6 (RFC 6935).
 # These dissectors are selected by port. Tshark has no dissector for GUE.
@@ -70,7 +70,8 @@ def test_tshark_reads_the_outer_and_inner_packet_in_each_format(
         assert PROTOCOLS.get(flavour.name, "udp" if flavour.name == "gue" else outer) in protocols
         if flavour.name != "ipip":
             without = NOT_THERE if flavour.version == 4 else ILLEGAL
-            status = GOOD if flavour.checksum else without
+            is_summed = flavour.is_summed and has_full_checksum(row.frame)
+            status = GOOD if is_summed else without
             assert read["udp.checksum.status"][0] == status, row.description
         if flavour.name in ("vxlan", "geneve"):
             (vni,) = read[f"{flavour.name}.vni"]

@@ -59,6 +59,8 @@ def test_released_pickles_load_with_equal_values(path: Path) -> None:
     kept, made = pickle.loads(path.read_bytes()), values.make()
     assert kept.keys() == made.keys()
     pickled, current = kept.pop("explanation"), made.pop("explanation")
+    # The releases sent an outer UDP checksum of 0.
+    current = replace(current, output=current.output[:40] + bytes(2) + current.output[42:])
     assert replace(pickled, steps=current.steps) == current  # the texts of the steps may change
     error = made.pop("error")
     assert (type(kept["error"]), kept.pop("error").args) == (type(error), error.args)

@@ -64,7 +64,7 @@ static __always_inline int encapsulate_here(struct xdp_md *ctx, const struct xg_
 	struct xg_template *tmpl = bpf_map_lookup_elem(&templates, &index);
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
-	__u32 inner_sum = 0;
+	__u32 inner_sum;
 
 	if (!tmpl || tmpl->len == 0 || tmpl->len > XG_TEMPLATE_BYTES)
 		return XG_COUNT_miss_no_flood;
@@ -72,8 +72,7 @@ static __always_inline int encapsulate_here(struct xdp_md *ctx, const struct xg_
 		verdict = handle_too_big(ctx, packet, index, mark, xg_inner_mtu(tmpl));
 		goto not_sent_here;
 	}
-	if ((tmpl->flags & XG_TEMPLATE_SUM) &&
-	    xg_inner_sum(data + XG_MASKED(packet->l3_offset, 0x7ff), end, packet, &inner_sum))
+	if (xg_sum_for(tmpl, data + XG_MASKED(packet->l3_offset, 0x7ff), end, packet, &inner_sum))
 		return XG_COUNT_no_checksum;
 	if (move_head(ctx, (int)packet->l3_offset - (int)tmpl->len)) {
 		verdict = handle_no_headroom(ctx, packet, index, mark);

@@ -392,7 +392,9 @@ def test_replay_works_with_a_configuration_and_a_session_list(
     commands.done("replay", "--config", config, "--sessions", sessions, capture, out)
     stray, miss = frames_of(out)
     want = encapsulated(STRAY, ROUTES[PEER])
-    assert (stray[:6], stray[14:50], stray[58:]) == (want[:6], want[14:50], want[58:])
+    # The MAC address and the cookie differ, and with the cookie the UDP checksum.
+    for same in (slice(6), slice(14, 40), slice(42, 50), slice(58, None)):
+        assert stray[same] == want[same]
     assert stray[50:58] != want[50:58], "the cookie is of the configuration's keys"
     assert miss[30:34] == bytes([239, 192, 7, 2])
 

@@ -119,6 +119,8 @@ def test_template_is_patched_only_at_its_offsets(flavour: Flavour) -> None:
         "payload_protocol": 2 if flavour.name in ("geneve", "vxlan") else 1, "mark": 1,
     }  # fmt: skip
     places = {name: getattr(offsets, name) for name in sizes}
+    if is_ipv4 and offsets.udp_length:
+        places["udp_checksum"] = offsets.udp_length + 2
     where = {
         place + at
         for name, place in places.items()
@@ -226,7 +228,7 @@ def test_template_matches_the_model_and_decapsulation_inverts_it(
     assert outer.tos == packet.tos
     if flavour.version == 4:
         assert checksum(sent[outer.l3 : outer.l4]) == 0, "RFC 1071: the whole sums up to nothing"
-    elif flavour.checksum:
+    if flavour.is_summed:
         udp = sent[outer.l4 : outer.l3 + outer.length]
         pseudo = outer.source + outer.destination + struct.pack("!II", len(udp), 17)
         assert checksum(pseudo + udp) == 0

@@ -12,8 +12,8 @@ from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.forward import templates
 from pyxdp_gossip.forward.templates import HeaderTemplate, multicast_mac
-from tests.golden import plain_rows
-from tests.golden_world import OWN_ADDRESS, ROUTES, TUNNEL_PORT, VLAN_PEER
+from tests.golden import ethernet, ip, patched, plain_rows, tcp
+from tests.golden_world import OWN_ADDRESS, ROUTES, TUNNEL_PORT, VLAN_PEER, State
 from tests.model import parse
 from tests.templates_of_routes import template
 
@@ -159,3 +159,18 @@ def test_strip_inverts_apply(encapsulation: str, version: int) -> None:
     other = HeaderTemplate.build(cookie=bytes(range(8)), **{**like, "destination": ends[0]})
     with pytest.raises(ValueError, match="expected this template's headers"):
         other.strip(sent)
+
+
+def test_strip_accepts_the_zero_checksum_of_earlier_releases_but_no_wrong_one() -> None:
+    one, frame = template(ROUTES[PEER]), bytes(ethernet() / ip(4) / tcp(State.OTHER))
+    sent, at = one.apply(frame), 14 + 20 + 6
+    assert any(sent[at : at + 2])
+    assert one.strip(sent) == one.strip(patched(sent, at, bytes(2))) == frame[14:]
+    with pytest.raises(ValueError, match="expected this template's headers"):
+        one.strip(patched(sent, at, bytes([sent[at] ^ 1])))
+
+
+def test_ipv4_template_keeps_its_released_attributes_through_pack() -> None:
+    one = template(ROUTES[PEER])
+    assert (one.udp_checksum, one.sum) == (False, templates.ipv4_header_sum(one.header[14:34]))
+    assert HeaderTemplate.unpack(one.pack()) == one

@@ -62,10 +62,7 @@ def test_mutated_tunnel_packets_get_the_verdict_of_the_model(flavour: Flavour) -
     for frame, (verdict, output) in zip(frames, forwarded(forwarder, frames), strict=True):
         want, sent = run(world, frame)
         assert verdict == want, frame.hex()
-        # The outer checksum is derived from the inner checksum, so a mutation corrupts both by the
-        # same amount.
-        derived = flavour.checksum and VERDICTS[verdict] == "tx" and verdict != "probe_answered"
-        if VERDICTS[verdict] != "drop" and not derived:
+        if VERDICTS[verdict] != "drop":
             assert output == sent, frame.hex()
         assert agrees(xg.explain(frame, forwarder), verdict, output), frame.hex()
 

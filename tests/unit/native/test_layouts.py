@@ -46,9 +46,10 @@ CASES: Final[dict[str, tuple[Any, bytes]]] = {
     ),
     "template": (
         TemplateStruct(
-            header=b"h" * 60, l2_len=14, mtu=1500, encapsulation=1, flags=3, sum=77, generation=5
+            header=b"h" * 60, l2_len=14, mtu=1500, encapsulation=1, flags=3, sum=77, generation=5,
+            udp4_sum=88,
         ),
-        struct.pack("<112sHHHBBII", b"h" * 60, 60, 14, 1500, 1, 3, 77, 5),
+        struct.pack("<108sIHHHBBII", b"h" * 60, 88, 60, 14, 1500, 1, 3, 77, 5),
     ),
     "peer": (PEER, PEER_BYTES),
     "sender": (SenderStruct(key=ADDRESS, peer=PEER), ADDRESS + PEER_BYTES),
