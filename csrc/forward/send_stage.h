@@ -69,15 +69,14 @@ static uint32_t encapsulate(const struct xg_forwarder *forwarder, struct xg_fram
 			    uint32_t verdict)
 {
 	const struct xg_template *tmpl = xg_forward_template(forwarder, index);
-	uint32_t inner_sum = 0;
+	uint32_t inner_sum;
 
 	if (!tmpl)
 		return XG_COUNT_miss_no_flood;
 	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu)
 		verdict = handle_oversized(forwarder, frame, packet, index, mark);
-	else if ((tmpl->flags & XG_TEMPLATE_SUM) &&
-		 xg_inner_sum(frame->data + packet->l3_offset, frame->data + frame->len, packet,
-			      &inner_sum))
+	else if (xg_sum_for(tmpl, frame->data + packet->l3_offset, frame->data + frame->len, packet,
+			    &inner_sum))
 		verdict = XG_COUNT_no_checksum;
 	else if (!put_headers(frame, tmpl, packet, mark, inner_sum))
 		verdict = XG_COUNT_no_headroom;
@@ -89,7 +88,7 @@ static void trace_flood(const struct xg_forwarder *forwarder)
 {
 	const struct xg_flood *list = forwarder->flood;
 
-	xg_trace_headers(forwarder, list ? list->group : XG_NO_TEMPLATE, 1);
+	xg_trace_headers(forwarder, list ? xg_flood_load(&list->group) : XG_NO_TEMPLATE, 1);
 }
 
 /* Encapsulates the frame for the flood group, and schedules a copy for each host that the group
@@ -103,16 +102,16 @@ static uint32_t flood(const struct xg_forwarder *forwarder, struct xg_frame *fra
 
 	if (!list)
 		return XG_COUNT_miss_no_flood;
-	group = __atomic_load_n(&list->group, __ATOMIC_ACQUIRE);
-	copies = __atomic_load_n(&list->copies, __ATOMIC_ACQUIRE);
+	group = xg_flood_load(&list->group);
+	copies = xg_flood_load(&list->copies);
 	if (copies > XG_FLOOD_COPIES)
 		copies = XG_FLOOD_COPIES;
 	if (group != XG_NO_TEMPLATE)
 		result = encapsulate(forwarder, frame, packet, group, mark, verdict);
 	else
 		while (result != verdict && result != XG_COUNT_fragmented && first < copies)
-			result = encapsulate(forwarder, frame, packet, list->to[first++], mark,
-					     verdict);
+			result = encapsulate(forwarder, frame, packet,
+					     xg_flood_load(&list->to[first++]), mark, verdict);
 	if (result == verdict || result == XG_COUNT_fragmented) {
 		frame->state.next_copy = first;
 		frame->result.copies = copies - first;
@@ -313,18 +312,22 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 			     struct xg_packet *packet)
 {
+	const uint8_t *l3, *end = frame->data + frame->len;
 	const struct xg_template *tmpl;
 	struct xg_note note;
 	uint32_t count;
 	int reason;
 
 	memcpy(&note, frame->data, sizeof(note));
-	packet->l3_offset = sizeof(note);
+	if (note.gap > frame->len - sizeof(note))
+		return XG_COUNT_overtaken;
+	packet->l3_offset = (uint16_t)(sizeof(note) + note.gap);
+	l3 = frame->data + packet->l3_offset;
 	packet->beyond = 0;
 	packet->is_error = 0;
 	packet->path = 0;
 	packet->fragment = XG_FRAGMENT_NONE;
-	reason = xg_parse_either(frame->data + sizeof(note), frame->data + frame->len, packet);
+	reason = xg_parse_either(l3, end, packet);
 	if (reason != XG_PARSE_OK && reason != XG_PARSE_FRAGMENT)
 		/* This should not happen, because the XDP program has parsed the same packet. */
 		return XG_COUNT_overtaken;
@@ -333,8 +336,7 @@ static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_fra
 	tmpl = xg_forward_template(forwarder, note.template_index);
 	if (!tmpl)
 		return XG_COUNT_miss_no_flood;
-	count = xg_fragment_count(frame->data + sizeof(note), frame->data + frame->len, packet,
-				  xg_inner_mtu(tmpl));
+	count = xg_fragment_count(l3, end, packet, xg_inner_mtu(tmpl));
 	if (count > 1)
 		return plan_fragments(forwarder, frame, packet, note.template_index, note.mark,
 				      count);
@@ -363,7 +365,7 @@ static uint32_t handle_icmp_error(const struct xg_forwarder *forwarder, struct x
 	}
 	is_flood = index == XG_NO_TEMPLATE;
 	if (is_flood && forwarder->flood)
-		index = forwarder->flood->group;
+		index = xg_flood_load(&forwarder->flood->group);
 	xg_trace_headers(forwarder, index, is_flood);
 	if (xg_forward_observes(forwarder, service))
 		return XG_COUNT_observed_icmp;

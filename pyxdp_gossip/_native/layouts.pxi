@@ -149,8 +149,7 @@ def publish_config(u8[::1] live not None, config not None):
     cdef xg_config wanted
     cdef xg_config *current = <xg_config *>first_of(live, "xg_config", sizeof(xg_config))
     memcpy(&wanted, first_of(octets(config.pack()), "xg_config", sizeof(wanted)), sizeof(wanted))
-    wanted.heartbeat_ns = current.heartbeat_ns
-    current[0] = wanted
+    xg_config_publish(current, &wanted)
 
 
 def set_heartbeat(u8[::1] live not None, u64 now_ns):
@@ -159,4 +158,29 @@ def set_heartbeat(u8[::1] live not None, u64 now_ns):
     Args:
         live: a writable buffer that begins with the `struct xg_config`.
     """
-    (<xg_config *>first_of(live, "xg_config", sizeof(xg_config))).heartbeat_ns = now_ns
+    xg_config_set_heartbeat(<xg_config *>first_of(live, "xg_config", sizeof(xg_config)), now_ns)
+
+
+cdef extern from * nogil:
+    enum:
+        __ATOMIC_RELAXED
+        __ATOMIC_RELEASE
+
+    u64 __atomic_fetch_add(u64 *word, u64 value, int order) noexcept
+    void __atomic_thread_fence(int order) noexcept
+
+
+def order_stores():
+    """Makes this thread's earlier stores visible before its later ones.
+
+    A system call that updates a BPF array is no barrier: it only copies the value
+    (`array_map_update_elem()` in kernel/bpf/arraymap.c).
+    """
+    __atomic_thread_fence(__ATOMIC_RELEASE)
+
+
+def increment(u64[::1] counters not None, size_t index):
+    """Atomically adds 1 to a 64-bit counter that the BPF programs also add to."""
+    if index >= <size_t>counters.shape[0]:
+        raise IndexError(f"counter {index} of {counters.shape[0]}")
+    __atomic_fetch_add(&counters[index], 1, __ATOMIC_RELAXED)

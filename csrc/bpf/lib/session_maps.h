@@ -146,6 +146,16 @@ static __always_inline struct xg_owner_state *owner_state(__u32 host)
 	return bpf_map_lookup_elem(&owners, &host);
 }
 
+/* Loads an owner's state as one word. A copy of the struct would load each field by itself. */
+static __always_inline struct xg_owner_state load_owner(const struct xg_owner_state *slot)
+{
+	__u64 word = XG_LOAD64(slot);
+	struct xg_owner_state state;
+
+	__builtin_memcpy(&state, &word, sizeof(state));
+	return state;
+}
+
 /* Stores a meta word in `found` if its owner's state shows that the entry is valid. */
 static __always_inline void accept_if_valid(struct found *found, __u64 meta)
 {
@@ -156,7 +166,7 @@ static __always_inline void accept_if_valid(struct found *found, __u64 meta)
 	slot = owner_state(xg_meta_owner(meta));
 	if (!slot)
 		return;
-	*(__u64 *)&state = *(volatile __u64 *)slot;
+	state = load_owner(slot);
 	if (xg_meta_lost(meta, state)) {
 		found->owner = xg_meta_owner(meta);
 		found->lost = state.flags;
@@ -270,6 +280,13 @@ static __always_inline __u32 second_bucket(__u64 hash, const struct xg_table_hea
 	return xg_hash_bucket2(hash, header->buckets);
 }
 
+/* Returns whether an entry has moved since `moves` was loaded: step 4 of session_lookup.h. */
+static __always_inline int has_moved(const struct xg_table_header *header, __u64 moves)
+{
+	order_loads();
+	return XG_LOAD64(&header->moves) != moves;
+}
+
 /* Each address family has its own function. If one call served both maps, the map lookup could not
  * be inlined. */
 static __always_inline __u64 lookup4(__u64 hash, __u64 key, const int both)
@@ -282,11 +299,12 @@ static __always_inline __u64 lookup4(__u64 hash, __u64 key, const int both)
 	if (!header)
 		return 0;
 	for (int i = 0; i < XG_LOOKUP_TRIES; i++) {
-		moves = *(volatile __u64 *)&header->moves;
+		moves = XG_LOAD64(&header->moves);
+		hash += zero_after(moves);
 		meta = probe4(xg_hash_bucket1(hash, header->buckets), key, check, &overflows);
 		if (!meta && (both || overflows))
 			meta = probe4(second_bucket(hash, header), key, check, &overflows);
-		if (meta || moves == *(volatile __u64 *)&header->moves)
+		if (meta || !has_moved(header, moves))
 			break;
 	}
 	return meta;
@@ -302,11 +320,12 @@ static __always_inline __u64 lookup6(__u64 hash, const __u64 key[3], const int b
 	if (!header)
 		return 0;
 	for (int i = 0; i < XG_LOOKUP_TRIES; i++) {
-		moves = *(volatile __u64 *)&header->moves;
+		moves = XG_LOAD64(&header->moves);
+		hash += zero_after(moves);
 		meta = probe6(xg_hash_bucket1(hash, header->buckets), key, check, &overflows);
 		if (!meta && (both || overflows))
 			meta = probe6(second_bucket(hash, header), key, check, &overflows);
-		if (meta || moves == *(volatile __u64 *)&header->moves)
+		if (meta || !has_moved(header, moves))
 			break;
 	}
 	return meta;
@@ -331,6 +350,22 @@ static __always_inline void find_session(const struct xg_packet *packet, __u16 s
 					 struct found *found)
 {
 	find_session_in(packet, slot, found, 0);
+}
+
+/* Repeats the lookup that gave `found`, after all earlier loads, and returns whether its result is
+ * still the same. The function is global so that the verifier checks it once. */
+__noinline int is_still_current(const struct xg_packet *packet, const struct found *found,
+				__u32 slot)
+{
+	struct found again = {};
+
+	if (!packet || !found)
+		return 0;
+	again.hash = found->hash;
+	order_loads();
+	find_session_in(packet, (__u16)slot, &again, 1);
+	return again.meta == found->meta && again.owner == found->owner &&
+	       again.lost == found->lost;
 }
 
 #define RECENT_NEW 0	/* The flow was not in the cache, and has been added. */
