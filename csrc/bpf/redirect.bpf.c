@@ -353,7 +353,7 @@ struct {
 
 /* The entry point. The loader gives this program the same multi-buffer setting as the program in
  * `next_program`. */
-SEC(XG_XDP_WITH_CONNTRACK)
+SEC(XG_XDP_WITH_KFUNCS)
 int xg_redirect(struct xdp_md *ctx)
 {
 	int verdict = handle(ctx), action;
@@ -380,7 +380,7 @@ int xg_redirect(struct xdp_md *ctx)
  *
  * For an ICMP error, it returns XDP_PASS if this host has the quoted session, and else XDP_DROP.
  */
-SEC(XG_XDP_WITH_CONNTRACK)
+SEC(XG_XDP_WITH_KFUNCS)
 int xg_question(struct xdp_md *ctx)
 {
 	void *data = (void *)(long)ctx->data;

@@ -53,12 +53,6 @@ enum skb_drop_reason {
 	SKB_DROP_REASON_NO_SOCKET = 3,
 };
 
-/* This type is declared only to detect Linux 6.10 and later, which have it. In those kernels, the
- * tcp_send_reset tracepoint also fires for resets without a socket. */
-struct trace_event_raw_tcp_send_reset {
-	int state;
-} __attribute__((preserve_access_index));
-
 struct endpoint {
 	__u32 address_be[4];
 	__u16 port_be;
@@ -185,8 +179,7 @@ int xg_answered_by_reset(__u64 *ctx)
 	struct endpoint vip = {};
 	int flags;
 
-	if (bpf_core_type_exists(struct trace_event_raw_tcp_send_reset) ||
-	    ctx[2] != bpf_core_enum_value(enum skb_drop_reason, SKB_DROP_REASON_NO_SOCKET) ||
+	if (ctx[2] != bpf_core_enum_value(enum skb_drop_reason, SKB_DROP_REASON_NO_SOCKET) ||
 	    !is_tcp(skb))
 		return 0;
 	flags = destination_of(skb, &vip);

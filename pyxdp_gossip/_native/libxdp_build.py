@@ -88,17 +88,21 @@ ffibuilder.cdef(
     #define XDP_FLAGS_DRV_MODE ...
     #define XDP_FLAGS_SKB_MODE ...
 
-    /* ---- libbpf: the kernel's BTF, and calls of conntrack's kfuncs ---- */
+    /* ---- libbpf: the kernel's BTF, and calls of kfuncs ---- */
     struct btf;
     #define BTF_KIND_FUNC ...
+    #define BTF_KIND_STRUCT ...
+    enum xg_kfunc {
+        XG_KFUNC_bpf_xdp_pull_data, XG_KFUNC_bpf_xdp_ct_lookup, XG_KFUNC_bpf_ct_release, ...
+    };
 
     struct btf *btf__load_vmlinux_btf(void);
     struct btf *btf__load_module_btf(const char *module, struct btf *vmlinux);
     int32_t btf__find_by_name_kind(const struct btf *btf, const char *name, uint32_t kind);
     void btf__free(struct btf *btf);
     int xg_open_module_btf(const char *module);
-    int xg_register_conntrack_linker(void);
-    void xg_use_conntrack(int btf_fd, int32_t lookup_id, int32_t release_id);
+    int xg_register_kfunc_linker(void);
+    void xg_use_kfunc(enum xg_kfunc kfunc, int32_t id, int module_btf);
 
     /* ---- this thread's latest warnings from libbpf and libxdp, for the next error message ---- */
     void xg_capture_messages(void);
@@ -186,7 +190,7 @@ ffibuilder.set_source(
     #include <sys/socket.h>
     #include <sys/syscall.h>
 
-    #include "io/conntrack_linker.h"
+    #include "io/kfunc_linker.h"
 
     #ifndef XDP_USE_SG	/* Linux 6.6 */
     #define XDP_USE_SG (1 << 4)
@@ -576,7 +580,7 @@ ffibuilder.set_source(
     """,
     libraries=["xdp", "bpf"],
     include_dirs=["csrc"],
-    depends=["csrc/io/conntrack_linker.h", "csrc/packet/conntrack_calls.h"],
+    depends=["csrc/io/kfunc_linker.h", "csrc/packet/kfunc_calls.h"],
 )
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ from typing import Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.reload import ServiceChanges
-from pyxdp_gossip.bpf.conntrack import Obstacle
+from pyxdp_gossip.bpf.kfuncs import Obstacle
 from pyxdp_gossip.dataplane.checks.faults import Faults
 from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.errors import HostError, abbreviate_list

@@ -12,7 +12,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from pyxdp_gossip.bpf import conntrack
+from pyxdp_gossip.bpf import kfuncs
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.bpf.messages import last_message, load_failure, messages
 from pyxdp_gossip.errors import HostError, KernelError
@@ -69,8 +69,8 @@ LOAD_HINTS: Final[Mapping[int, str]] = {
     code: HINTS[code] for code in (errno.EPERM, errno.ENOMEM, errno.EMFILE, errno.ENOSYS)
 }
 LOCKDOWN_HINT: Final = "it reads the kernel's memory, which lockdown=confidentiality forbids"
-# The ELF section of the programs that call conntrack's kfuncs (XG_XDP_WITH_CONNTRACK).
-CONNTRACK_SECTION: Final = b"xdp/conntrack"
+# The ELF section of the programs that have placeholders for kfuncs (XG_XDP_WITH_KFUNCS).
+KFUNC_SECTION: Final = b"xdp/kfuncs"
 
 # The kernel returns these errors if another XDP program is attached. A busy driver may return the
 # same errors.
@@ -351,7 +351,7 @@ class BpfObject:
             if for_extension:
                 rc = lib.bpf_program__set_expected_attach_type(self._program(for_extension), 0)
                 checked(f"attach type of {for_extension}", rc)
-            self.conntrack_obstacle = conntrack.link() if self._calls_conntrack() else None
+            self.conntrack_obstacle = kfuncs.link() if self._calls_kfuncs() else None
             if (rc := lib.bpf_object__load(self._object)) < 0:
                 raise _load_error(path.name, -rc)
         except (HostError, AdoptionError):
@@ -359,10 +359,10 @@ class BpfObject:
             raise
         self.maps = {bpf_map.name: bpf_map for bpf_map in self._maps()}
 
-    def _calls_conntrack(self) -> bool:
+    def _calls_kfuncs(self) -> bool:
         program = ffi.NULL
         while program := lib.bpf_object__next_program(self._object, program):
-            if ffi.string(lib.bpf_program__section_name(program)) == CONNTRACK_SECTION:
+            if ffi.string(lib.bpf_program__section_name(program)) == KFUNC_SECTION:
                 return True
         return False
 

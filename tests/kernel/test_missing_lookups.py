@@ -7,6 +7,7 @@ This machine's conntrack may be built in. tests/servers runs kernels in which it
 from __future__ import annotations
 
 import socket
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -22,7 +23,19 @@ from tests.kernel.test_doctor import lines
 from tests.waiting import wait_for
 
 VIP = "198.51.100.1"
-MODULE_HIDDEN = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /sys/module; exec "$@"', "")
+# Runs the command as on a kernel whose nf_conntrack is a module that is not loaded.
+PRELUDE = """
+import runpy, sys
+from pyxdp_gossip.bpf import kfuncs
+use = kfuncs._use
+kfuncs._use = lambda names, btf, *rest: use(names, names != kfuncs.CONNTRACK and btf, *rest)
+sys.argv = sys.argv[sys.argv.index("pyxdp_gossip"):]
+runpy.run_module("pyxdp_gossip", run_name="__main__")
+"""
+MODULE_HIDDEN = (
+    "unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /sys/module; exec "$@"', "",
+    sys.executable, "-c", PRELUDE,
+)  # fmt: skip
 DROP = {"PYXDP_GOSSIP_DROP_SYS_ADMIN": "1"}
 Setup = tuple[AgentHost, Namespace]
 

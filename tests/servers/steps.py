@@ -60,6 +60,7 @@ def privileges(pop: Pop, _package: Path) -> None:
         _assert_unprivileged(server, f"systemctl show -P MainPID {UNIT}")
     for findings in pop.on_each(_doctor):
         assert not [one for one in findings if one["state"] == "problem"], findings
+        assert [one["state"] for one in findings if one["check"] == "BPF programs"] == ["ok"]
     drop_in = f"/run/systemd/system/{UNIT}.d"
     pop.plain.run(
         f"mkdir {drop_in}; printf '[Service]\\nCapabilityBoundingSet=~CAP_PERFMON CAP_SYS_ADMIN\\n'"

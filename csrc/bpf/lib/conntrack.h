@@ -4,10 +4,8 @@
  * published port.
  *
  * These sessions have no socket in this network namespace, but they have a conntrack entry, which
- * two kfuncs of nf_conntrack look up and release. The kfuncs are not declared as kernel symbols.
- * Their calls are placeholders, which the loader links (pyxdp_gossip/bpf/conntrack.py has the
- * reasons). If the kfuncs are unavailable, it replaces each call with the result NULL, and the
- * verifier removes the code behind it.
+ * two kfuncs of nf_conntrack look up and release. If they are unavailable, each lookup's result is
+ * NULL (packet/kfunc_calls.h), and the verifier removes the code behind it.
  */
 #ifndef XG_BPF_CONNTRACK_H
 #define XG_BPF_CONNTRACK_H
@@ -16,8 +14,8 @@
 #include <bpf/bpf_helpers.h>
 
 #include "bpf/lib/maps.h"
-#include "packet/conntrack_calls.h"
 #include "packet/decide.h"
+#include "packet/kfunc_calls.h"
 
 #define XG_STATUS_DST_NAT (1 << 5)	/* IPS_DST_NAT of linux/netfilter/nf_conntrack_common.h */
 /* IP_CT_TCP_FLAG_BE_LIBERAL: conntrack does not track the sequence numbers. */
@@ -64,10 +62,9 @@ struct bpf_ct_opts___12 {
 	__u8 reserved[2];
 };
 
-static struct nf_conn *(*const bpf_xdp_ct_lookup)(struct xdp_md *ctx, struct bpf_sock_tuple *tuple,
-						  __u32 tuple_len, struct bpf_ct_opts___12 *opts,
-						  __u32 opts_len) = (void *)XG_CALL_CT_LOOKUP;
-static void (*const bpf_ct_release)(struct nf_conn *ct) = (void *)XG_CALL_CT_RELEASE;
+XG_KFUNC(struct nf_conn *, bpf_xdp_ct_lookup, struct xdp_md *ctx, struct bpf_sock_tuple *tuple,
+	 __u32 tuple_len, struct bpf_ct_opts___12 *opts, __u32 opts_len);
+XG_KFUNC(void, bpf_ct_release, struct nf_conn *ct);
 
 /* Returns the xg_sock_state of a segment, given its conntrack entry. As in check_established(), the
  * segment's acknowledgement number must lie within the data that the proxy has recently sent. */

@@ -14,15 +14,17 @@
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
+#include "packet/kfunc_calls.h"
 #include "packet/packet_parse.h"
 
 /* The number of bytes that are pulled into the first buffer. It covers the outer and inner headers,
  * including IPv6 extension headers. */
 #define HEADERS_MAX 256u
 
-extern int bpf_xdp_pull_data(struct xdp_md *ctx, __u32 len) __ksym __weak;
+XG_KFUNC(int, bpf_xdp_pull_data, struct xdp_md *ctx, __u32 len);
 
-/* Pulls the headers into the first buffer. Returns whether that buffer has grown. */
+/* Pulls the headers into the first buffer, if the kernel can. Returns whether they extended beyond
+ * that buffer, unless the attempt failed. */
 static __always_inline int pull_headers(struct xdp_md *ctx)
 {
 	__u32 len = (__u32)bpf_xdp_get_buff_len(ctx);
@@ -30,7 +32,7 @@ static __always_inline int pull_headers(struct xdp_md *ctx)
 
 	if (len > HEADERS_MAX)
 		len = HEADERS_MAX;
-	return first < len && bpf_xdp_pull_data && bpf_xdp_pull_data(ctx, len) == 0;
+	return first < len && bpf_xdp_pull_data(ctx, len) == 0;
 }
 
 /* Retries parsing a frame that appeared truncated, taking its further buffers into account. If the

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf.conntrack import Obstacle
+from pyxdp_gossip.bpf.kfuncs import Obstacle
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.doctor.host import missing_capabilities

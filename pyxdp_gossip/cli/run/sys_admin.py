@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.agent.missing_lookups import NO_CONNTRACK
-from pyxdp_gossip.bpf import conntrack, dispatcher
+from pyxdp_gossip.bpf import dispatcher, kfuncs
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.config.text_file import read_toml
 from pyxdp_gossip.errors import ConfigError, HostError
@@ -30,7 +30,7 @@ class LateConntrack:
 
     def check(self, node: Node) -> None:
         """Raises HostError if the agent must restart."""
-        if time.monotonic() < self._due_at or not conntrack.LOADED.exists():
+        if time.monotonic() < self._due_at or not kfuncs.CONNTRACK_LOADED.exists():
             return
         self._due_at = time.monotonic() + INTERVAL_S
         with suppress(OSError, RuntimeError):  # The agent is busy, or has ended.
@@ -47,7 +47,7 @@ def give_up(config: Path | None) -> LateConntrack | None:
     Returns:
         The check that the daemon must run if nf_conntrack is not loaded yet, otherwise None.
     """
-    is_early = conntrack.link() is conntrack.Obstacle.NOT_LOADED
+    is_early = kfuncs.link() is kfuncs.Obstacle.NOT_LOADED
     had_it = _may_use_dispatcher(config) or drop_capabilities([CAP_SYS_ADMIN])
     return LateConntrack() if is_early and had_it else None
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from pyxdp_gossip._native import session_hash
+from pyxdp_gossip._native import order_stores, session_hash
 from pyxdp_gossip.bpf.libbpf import BpfMap
 
 # The bits of an entry that hold the upper part of the session's hash (SYN_TAG in accepted_syns.h).
@@ -54,6 +54,7 @@ class LostClientMaps:
 
     def set_complete(self, as_of: int) -> None:
         """Records that the tables contain every session that opened before `as_of`."""
+        order_stores()  # The claims must be visible before the time that vouches for them.
         self._maps["complete_as_of"].update(FIRST, max(0, as_of).to_bytes(8, "little"))
 
     def needs_follow_up(self, family: int, key: bytes) -> bool:

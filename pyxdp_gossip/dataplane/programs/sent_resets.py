@@ -3,21 +3,22 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
+from pyxdp_gossip.bpf.kfuncs import kernel_has_struct
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
 from pyxdp_gossip.bpf.libxdp import lib
-from pyxdp_gossip.dataplane.drivers.quirks import release
 
 PROGRAMS: Final = {"resets": "xg_sent_reset", "resets_before_6_10": "xg_answered_by_reset"}
 """Maps each pin name to its program.
 
 The second program is for kernels before 6.10. On those kernels, the reset tracepoint does not fire
 for a reset that answers a segment of an unknown connection."""
+# This type came with the newer tracepoint, so it also identifies a backport.
+NEW_TRACEPOINT: Final = "trace_event_raw_tcp_send_reset"
 
 
 def attach(pins: Path, maps: Mapping[str, BpfMap]) -> None:
@@ -29,7 +30,7 @@ def attach(pins: Path, maps: Mapping[str, BpfMap]) -> None:
     detach(pins)
     with closing(BpfObject("sent_resets", shared=maps)) as loaded:
         for name, program in PROGRAMS.items():
-            if name == "resets" or release(os.uname().release) < (6, 10):
+            if name == "resets" or not kernel_has_struct(NEW_TRACEPOINT):
                 fd = loaded.program_fd(program)
                 what = "attach to the tracepoint of resets"
                 PinnedLink.create(pins / name, fd, 0, lib.BPF_TRACE_RAW_TP, 0, what).close()

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
@@ -17,6 +18,7 @@ import pytest
 from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
+from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.event_records import unpack_records
 from pyxdp_gossip.session import Service
 from tests.bpf_builds import ORDERED, WEAK_FOLDER, substituted
@@ -62,9 +64,16 @@ def test_guest_runs_linux_6_1() -> None:
 @pytest.mark.core
 @pytest.mark.parametrize("name", OBJECTS)
 def test_verifier_accepts_every_program(name: str) -> None:
-    with closing(BpfObject(name)) as loaded:
-        for program in PROGRAMS[name]:
-            assert loaded.program_fd(program) >= 0
+    """The programs are loaded without CAP_SYS_ADMIN, which libbpf needs to search the modules."""
+
+    def load() -> None:
+        drop_capabilities([CAP_SYS_ADMIN])
+        with closing(BpfObject(name)) as loaded:
+            for program in PROGRAMS[name]:
+                assert loaded.program_fd(program) >= 0
+
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(load).result()
 
 
 @pytest.fixture
