@@ -20,6 +20,7 @@ such as `link()` and `resolve()`, are exported here.
 from pyxdp_gossip.netlink.conntrack import ConntrackListener, tracked_connections
 from pyxdp_gossip.netlink.interfaces import (
     Link,
+    current_mtu,
     device_of,
     duplicates,
     first_address,
@@ -33,7 +34,10 @@ from pyxdp_gossip.netlink.interfaces import (
     link,
     link_exists,
     lowest_devices,
+    private_flags,
     queues,
+    rx_ring_size,
+    xdp_ports,
 )
 from pyxdp_gossip.netlink.monitor import NetlinkMonitor
 from pyxdp_gossip.netlink.nat_rules import has_dnat_rules
@@ -64,6 +68,7 @@ __all__ = [
     "NetlinkMonitor",
     "NextHop",
     "attach_filter",
+    "current_mtu",
     "detach_filter",
     "device_of",
     "duplicates",
@@ -88,8 +93,11 @@ __all__ = [
     "lowest_devices",
     "netns_cookie",
     "path_mtu",
+    "private_flags",
     "queues",
     "release_neighbour",
     "resolve",
+    "rx_ring_size",
     "tracked_connections",
+    "xdp_ports",
 ]

@@ -138,11 +138,16 @@ def query_netdev(index: int) -> NetdevFeatures | str:
         return NO_FAMILY if error.errno == errno.ENOENT else f"netdev: {error.strerror}"
 
 
-def has_xdp_xmit(index: int) -> bool | None:
-    """Returns whether a device can transmit redirected XDP frames, or None if that is unknown."""
+def offers(index: int, feature: int) -> bool | None:
+    """Returns whether a device has a bit of `enum netdev_xdp_act`, or None if that is unknown."""
     reply = query_netdev(index)
     bits = None if isinstance(reply, str) else reply.xdp
-    return None if bits is None else bool(bits & XDP_NDO_XMIT)
+    return None if bits is None else bool(bits & feature)
+
+
+def has_xdp_xmit(index: int) -> bool | None:
+    """Returns whether a device can transmit redirected XDP frames, or None if that is unknown."""
+    return offers(index, XDP_NDO_XMIT)
 
 
 def query_napi(index: int) -> list[bool | None] | str:

@@ -80,13 +80,24 @@ RTEXT_FILTER_SKIP_STATS = 8
 WITHOUT_STATS = {IFLA_EXT_MASK: u32(RTEXT_FILTER_SKIP_STATS)}
 RT_SCOPE_UNIVERSE = 0
 
+SIOCGIFMTU = 0x8921
 SIOCETHTOOL = 0x8946
 ETHTOOL_GDRVINFO = 0x03
+ETHTOOL_GRINGPARAM = 0x10
 ETHTOOL_GTXCSUM = 0x16
+ETHTOOL_GSTRINGS = 0x1B
 ETHTOOL_GFLAGS = 0x25
+ETHTOOL_GPFLAGS = 0x27
 ETHTOOL_GGRO = 0x2B
 ETHTOOL_GCHANNELS = 0x3C
 ETH_FLAG_RXVLAN = 1 << 8
+ETH_SS_PRIV_FLAGS = 2
+ETH_GSTRING_LEN = 32
+DRVINFO_BYTES = 196  # The size of struct ethtool_drvinfo.
+N_PRIV_FLAGS_AT = 176  # The offset of its field n_priv_flags.
+# These kinds of devices install a native XDP program on the devices below them (bond_xdp_set() and
+# netvsc_vf_setxdp() in Linux 6.12).
+PASSES_XDP_DOWN = frozenset({"bond", "hv_netvsc"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,13 +231,13 @@ def _masters(values: dict[int, bytes], info: dict[int, bytes]) -> tuple[int, int
     return (index, 0) if is_vrf else (0, index)
 
 
-def _ethtool(name: str, command: int, size: int) -> bytes | None:
+def _ethtool(name: str, command: int, size: int, argument: int = 0) -> bytes | None:
     """Returns the `size`-byte result of an ethtool GET ioctl, or None if the driver lacks it.
 
     /sys/class/net is not used, because /sys shows the network namespace in which it was mounted.
     After setns(), the calling thread is in a different namespace.
     """
-    reply = array.array("B", struct.pack("=I", command).ljust(size, b"\0"))
+    reply = array.array("B", struct.pack("=II", command, argument).ljust(size, b"\0"))
     request = struct.pack("16sP", name.encode(), reply.buffer_info()[0]).ljust(40, b"\0")
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
@@ -237,7 +248,7 @@ def _ethtool(name: str, command: int, size: int) -> bytes | None:
 
 
 def _driver(name: str) -> str | None:
-    reply = _ethtool(name, ETHTOOL_GDRVINFO, 196)
+    reply = _ethtool(name, ETHTOOL_GDRVINFO, DRVINFO_BYTES)
     return (reply[4:36].split(b"\0")[0].decode("ascii", "replace") or None) if reply else None
 
 
@@ -264,6 +275,40 @@ def queues(device: Link) -> tuple[int, int] | None:
     return rx_channels or device.rx_queues, tx_channels or device.tx_queues
 
 
+def current_mtu(device: Link) -> int:
+    """Returns a device's MTU faster than `link` does, or `device.mtu` if the query fails."""
+    request = struct.pack("16s24x", device.name.encode())
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
+            reply = fcntl.ioctl(control, SIOCGIFMTU, request)
+    except OSError:
+        return device.mtu
+    return int.from_bytes(reply[16:20], sys.byteorder)
+
+
+def rx_ring_size(name: str) -> int:
+    """Returns the number of descriptors in each RX ring (`ethtool -g`), or 0 if it is unknown."""
+    reply = _ethtool(name, ETHTOOL_GRINGPARAM, 36)
+    return 0 if reply is None else int.from_bytes(reply[20:24], sys.byteorder)  # rx_pending
+
+
+def private_flags(name: str) -> dict[str, bool]:
+    """Returns the driver's private flags, as `ethtool --show-priv-flags` lists them."""
+    info = _ethtool(name, ETHTOOL_GDRVINFO, DRVINFO_BYTES)
+    count = struct.unpack_from("=I", info, N_PRIV_FLAGS_AT)[0] if info else 0
+    header = 12  # The fields of struct ethtool_gstrings in front of the strings.
+    size = header + count * ETH_GSTRING_LEN
+    strings = _ethtool(name, ETHTOOL_GSTRINGS, size, ETH_SS_PRIV_FLAGS) if count else None
+    flags = _ethtool(name, ETHTOOL_GPFLAGS, 8)
+    if strings is None or flags is None:
+        return {}
+    bits = int.from_bytes(flags[4:8], sys.byteorder)
+    return {
+        padded.split(b"\0")[0].decode("ascii", "replace"): bool(bits >> bit & 1)
+        for bit, (padded,) in enumerate(struct.iter_unpack(f"{ETH_GSTRING_LEN}s", strings[header:]))
+    }
+
+
 def has_tx_checksum_offload(name: str) -> bool | None:
     """Returns whether TX checksum offload is enabled, or None if the driver does not report it."""
     reply = _ethtool(name, ETHTOOL_GTXCSUM, 8)
@@ -286,10 +331,16 @@ def lowest_devices(interface_index: int) -> list[str]:
     """Returns the names of the lowest devices below a VLAN device, macvlan, bridge or bond.
 
     The list is empty for a device that receives its frames directly.
+
+    Raises:
+        HostError: The kernel refused the query.
     """
     all_links = build_request(RTM_GETLINK, NLM_F_DUMP, LINK.pack(0, 0, 0, 0, 0), WITHOUT_STATS)
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        links = [read(message, LINK) for message in netlink.dump_all(all_links)]
+        try:
+            links = [read(message, LINK) for message in netlink.dump_all(all_links)]
+        except NetlinkError as error:
+            raise host_error(error, "list the interfaces") from error
     by_index = {index: values for (_, _, index, _, _), values in links}
     names = {index: string(values.get(IFLA_IFNAME)) for index, values in by_index.items()}
     below = _lower_devices(by_index)
@@ -302,6 +353,19 @@ def lowest_devices(interface_index: int) -> list[str]:
             if not below[index]:
                 found.append(names[index])
     return found
+
+
+def xdp_ports(device: Link) -> list[Link]:
+    """Returns the other devices that run a device's native XDP program.
+
+    They are the ports of a bond, or the virtual function below hv_netvsc.
+
+    Raises:
+        HostError: A port has just disappeared.
+    """
+    if device.kind not in PASSES_XDP_DOWN:
+        return []
+    return [link(name) for name in lowest_devices(device.index)]
 
 
 def _lower_devices(links: dict[int, dict[int, bytes]]) -> defaultdict[int, set[int]]:
