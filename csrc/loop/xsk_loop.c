@@ -44,16 +44,23 @@ static uint32_t min_u32(uint32_t a, uint32_t b)
 	return a < b ? a : b;
 }
 
+/* Returns how many frames the kernel may hold for RX. The driver's reserve is never redirected, so
+ * it needs no room on the RX ring. */
+static uint32_t receive_max_of(const struct xg_loop_rings *rings)
+{
+	return min_u32(rings->fill->size, rings->rx->size + rings->driver_frames);
+}
+
 static bool rings_are_valid(const struct xg_loop_rings *rings)
 {
-	uint32_t receive_max = min_u32(rings->fill->size, rings->rx->size);
+	uint32_t receive_max = receive_max_of(rings);
 
 	if (rings->buffers > 1 &&
 	    (rings->buffers > XG_BUFFERS_MAX || rings->buffers >= rings->tx->size))
 		return false;
 	return rings->frame_size && !(rings->frame_size & (rings->frame_size - 1)) &&
 	       rings->frames > receive_max && rings->driver_frames < receive_max &&
-	       rings->burst <= XG_BURST;
+	       *rings->fill->producer <= rings->driver_frames && rings->burst <= XG_BURST;
 }
 
 int xg_xsk_loop_create(struct xg_xsk_loop **out, const struct xg_loop_rings *rings,
@@ -84,8 +91,9 @@ int xg_xsk_loop_create(struct xg_xsk_loop **out, const struct xg_loop_rings *rin
 	loop->forwarder.can_fragment = 1;
 	loop->forwarder.counters = queue->counters;
 	loop->queue = queue;
-	loop->receive_max = min_u32(rings->fill->size, rings->rx->size);
-	for (uint32_t i = rings->frames; i > 0; i--)	/* The lowest frame is used first. */
+	loop->receive_max = receive_max_of(rings);
+	loop->filled = *rings->fill->producer;
+	for (uint32_t i = rings->frames; i > loop->filled; i--)	/* The lowest is used first. */
 		put_free(loop, (rings->first_frame + i - 1) * rings->frame_size);
 	xg_queue_abandon(queue);
 	loop->base = queue->consumed;

@@ -39,7 +39,8 @@ struct xg_loop_rings {
 	uint32_t frame_size;	/* In bytes, and a power of two. */
 	/* The number of fill ring frames that are excluded from the credit. In zero-copy mode, the
 	 * driver also receives the host's ordinary traffic into UMEM frames. This reserve keeps
-	 * that traffic flowing while the loop is stalled. */
+	 * that traffic flowing while the loop is stalled. The caller may already have put up to
+	 * this many frames on the fill ring, which must be the lowest ones. */
 	uint32_t driver_frames;
 	/* The maximum number of buffers per frame. 0 or 1 means a socket without XDP_USE_SG. */
 	uint32_t buffers;
