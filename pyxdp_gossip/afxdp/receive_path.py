@@ -49,6 +49,7 @@ class ReceivePath:
     Attributes:
         xskmap: the map in which the sockets must register.
         is_generic: whether the program runs in generic mode, so that the sockets need mode "skb".
+        takes_all: whether the sockets get all frames, so that none is passed to the host.
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class ReceivePath:
         if bitmaps and xskmap is not None:
             raise ValueError("with xskmap=, your program selects the frames: leave the filter out")
         self._link = link
+        self.takes_all = not bitmaps and xskmap is None
         self._users = 0
         self._in_child: list[Callable[[], None]] = []
         with ExitStack() as self._undo:

@@ -302,13 +302,16 @@ class Umem:
             )
         return registration
 
+    def _release_wait_s(self) -> float:
+        return MEMORY_RELEASE_S
+
     def _create_registration(self, fill_size: int, completion_size: int) -> Registration:
         fill, completion = ffi.new("struct xsk_ring_prod *"), ffi.new("struct xsk_ring_cons *")
         handle = ffi.new("struct xsk_umem **")
         # The pointer must hold the mapping, not a view of it. Python 3.11 crashes when it
         # collects a memoryview that is still exported (memory_clear() in Objects/memoryobject.c).
         pointer = ffi.from_buffer(self._memory().obj)
-        deadline = time.monotonic() + MEMORY_RELEASE_S
+        deadline = time.monotonic() + self._release_wait_s()
         while True:
             lib.xg_clear_message()
             rc = lib.xg_umem_create(

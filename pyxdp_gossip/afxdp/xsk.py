@@ -38,6 +38,7 @@ from pyxdp_gossip.afxdp.multi_buffer import (
     needs_multi_buffer,
     zero_copy_buffers,
 )
+from pyxdp_gossip.afxdp.open_mode import choose_mode, frames_for_host
 from pyxdp_gossip.afxdp.packet_io import PacketIo
 from pyxdp_gossip.afxdp.receive_path import ReceivePath, SocketMap
 from pyxdp_gossip.afxdp.umem import (
@@ -224,11 +225,14 @@ class XskSocket(PacketIo):
             queue: the RX queue, 0..n-1. None selects queue 0, and warns if there are more queues.
             receive: False opens a socket that only sends. No program is attached then, and the host
                 keeps receiving.
-            mode: "auto" selects zero-copy if the driver supports it, and copy mode otherwise.
-                "zero-copy", "copy" or "skb" forces that mode.
+            mode: "auto" selects zero-copy if the socket receives all traffic of its queue and the
+                driver supports it, and copy mode otherwise. "zero-copy", "copy" or "skb" forces
+                that mode. "zero-copy" is refused where it is known to harm the host's traffic.
             frames: the number of packets that the socket's memory holds, 8..65536, at 2 or 4 KiB
                 each. Half of the frames are for receiving; they buffer the packets that arrive
                 while the application is busy. None selects 4096, or fewer to fit `ulimit -l`.
+                In zero-copy mode, unless the socket receives all traffic, half of the frames must
+                fill the device's RX ring. None then selects that many more.
             udp, tcp: a destination port, or several. They match in IPv4 and IPv6, behind up to two
                 VLAN tags, and for any address. IP fragments never match.
             ether_type: an EtherType, or several. They match in front of and behind VLAN tags.
@@ -267,12 +271,15 @@ class XskSocket(PacketIo):
         sockets: int = 1,
     ) -> Self:
         """Opens one socket. `sockets` is how many sockets share the limit on locked memory."""
+        mode, is_default = choose_mode(link, path, mode), frames is None
         whole_kib = mode in ("auto", "zero-copy") and link.kind in WHOLE_KIB_DRIVERS
         frame_size = frame_size_for(link.mtu, whole_kib)
         if frames is None:
             frames = max(FRAMES_MIN, default_frames(frame_size, sockets))
         if not FRAMES_MIN <= frames <= RING_MAX:
             raise ValueError(f"frames is {frames}, expected {FRAMES_MIN}..{RING_MAX}")
+        if mode == "zero-copy" and path and not path.takes_all:
+            frames = frames_for_host(link, frames, is_default=is_default)
         if not link.up:
             what = f"{link.name} is down, or what it is connected to: no packet can come or go"
             warnings.warn(what, RuntimeWarning, 3)
@@ -281,8 +288,7 @@ class XskSocket(PacketIo):
         umem = Umem(frames + spare, frame_size=frame_size)
         size = 1 << (frames - 1).bit_length()  # Each ring can hold all frames.
         socket = cls(
-            umem, link.name, queue,
-            mode="skb" if path and path.is_generic and mode in ("auto", "copy") else mode,
+            umem, link.name, queue, mode=mode,
             rx_size=size, tx_size=size, fill_size=size, completion_size=size,
             any_mtu=True, several_buffers=is_jumbo,
         )  # fmt: skip
@@ -334,8 +340,11 @@ class XskSocket(PacketIo):
         """The index of the socket's interface."""
         return self._queue_id[0]
 
+    def _release_wait_s(self) -> float:
+        return QUEUE_RELEASE_S
+
     def _bind_first_possible(self, mode: str) -> None:
-        deadline = time.monotonic() + QUEUE_RELEASE_S
+        deadline = time.monotonic() + self._release_wait_s()
         for attempt in ("zero-copy", "copy") if mode == "auto" else (mode,):
             for sg_flag in self._bind_flags(attempt):
                 code = self._try_bind(mode, attempt, sg_flag)

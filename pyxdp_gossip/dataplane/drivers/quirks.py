@@ -7,6 +7,7 @@ import os
 from shlex import quote
 from typing import Final
 
+from pyxdp_gossip.bpf.kernel_release import release as release
 from pyxdp_gossip.netlink import Link, has_rx_vlan_offload
 
 RESETS_LINK: Final = frozenset({"i40e", "igb", "ixgbe"})
@@ -30,13 +31,6 @@ LOSES_PROGRAM_ON_RESET: Final = frozenset({"vmxnet3"})
 """Drivers that stop running the XDP program after a device reset, such as after a link flap.
 
 The kernel still shows the program as attached. Tested on Linux 7.3: tests/vm/nics/test_agent.py."""
-
-
-def release(text: str) -> tuple[int, int]:
-    """Parses a kernel release such as "6.18.44-cloud" into (6, 18). Invalid text gives (0, 0)."""
-    major, _, rest = text.partition(".")
-    digits = rest[: len(rest) - len(rest.lstrip("0123456789"))]
-    return (int(major), int(digits)) if major.isdecimal() and digits else (0, 0)
 
 
 def resets_link(device: Link, kernel: str = "") -> str:

@@ -7,12 +7,13 @@ import threading
 from array import array
 from itertools import islice, repeat
 from statistics import median
+from typing import Any
 
 import pytest
 
 from bench import xsk_tasks
 from bench.machine import interleaved_order, paired
-from pyxdp_gossip import XskSocket
+from pyxdp_gossip import HostError, XskSocket
 from tests.kernel.xsk_link import FAR, NEAR, Pair, payload
 
 FRAMES = 1000
@@ -39,6 +40,17 @@ def test_packets_go_there_and_back_in_zero_copy_mode(pair: Pair) -> None:
             assert [bytes(packet) for packet in islice(near.packets(), BURST)] == frames
         for one in (near, far):
             assert one.statistics().lost == 0
+
+
+def test_auto_is_zero_copy_only_if_the_host_needs_no_frames_of_the_socket(pair: Pair) -> None:
+    def mode_of(**how: Any) -> str:
+        with pair.near.run(lambda: XskSocket.open(NEAR, 0, **how)) as socket:
+            return str(socket.mode)
+
+    assert [mode_of(), mode_of(udp=53), mode_of(receive=False)] == ["zero-copy", "copy", "copy"]
+    assert mode_of(udp=53, mode="zero-copy") == "zero-copy"
+    with pytest.raises(HostError, match="fill its RX ring of 256: use frames=512 or more"):
+        mode_of(udp=53, mode="zero-copy", frames=256)
 
 
 @pytest.mark.parametrize("task", ["receive", "send", "send back"])

@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Chooses the mode and the number of frames of a socket that `XskSocket.open` creates."""
+
+from __future__ import annotations
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp import zero_copy
+from pyxdp_gossip.afxdp.receive_path import ReceivePath
+from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf.kernel_release import running_release
+from pyxdp_gossip.errors import HostError
+
+
+def choose_mode(link: netlink.Link, path: ReceivePath | None, mode: str) -> str:
+    """Returns the mode to bind in. "auto" tries zero-copy only if the socket gets all frames.
+
+    Args:
+        path: None if the socket only sends.
+
+    Raises:
+        HostError: `mode` is "zero-copy", and that is known not to work here.
+    """
+    if path and path.is_generic and mode in ("auto", "copy"):
+        return "skb"
+    if path and path.takes_all:
+        return mode
+    if mode == "zero-copy" and (why := _zero_copy_fault(link, is_receiving=path is not None)):
+        raise HostError(f'no zero-copy on {link.name}: {why}: use mode "copy" or "auto"')
+    return "copy" if mode == "auto" else mode
+
+
+def _zero_copy_fault(link: netlink.Link, *, is_receiving: bool) -> str:
+    needs_program = not is_receiving and link.kind in zero_copy.NEEDS_PROGRAM_TO_SEND
+    if needs_program and libbpf.attached_mode(link.index) != "native":
+        return f"{link.kind} sends only while a native XDP program is attached"
+    return zero_copy.harm_to_host(link, running_release())
+
+
+def frames_for_host(link: netlink.Link, frames: int, *, is_default: bool) -> int:
+    """Returns the number of frames for a zero-copy socket whose queue the host shares.
+
+    Half of the frames are for receiving, and that half must fill the device's RX ring. The default
+    number is raised by that much.
+
+    Raises:
+        HostError: the caller chose `frames`, and they are too few.
+    """
+    ring = zero_copy.driver_frames(link.name)
+    if is_default:
+        return frames + 2 * ring
+    if frames < 2 * ring:
+        raise HostError(
+            f"no zero-copy on {link.name} with {frames} frames: the host may stop receiving unless "
+            f'they fill its RX ring of {ring}: use frames={2 * ring} or more, or mode "copy"'
+        )
+    return frames

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Lists what a zero-copy socket must respect if the host's own traffic shares its queue.
+
+In zero-copy mode the driver receives every packet of the queue into the UMEM, and copies those that
+the XDP program passes to the host. The host's traffic then depends on the socket's frames, and on
+driver code that otherwise never runs. In copy mode it depends on neither.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from pyxdp_gossip import netlink
+
+# The assumed size of an RX ring that the driver does not report. It is the default of mlx5.
+USUAL_RX_RING: Final = 1024
+
+ICE_MTU_MAX: Final = 1500
+"""Above this MTU, ice accepts frames of several buffers, even if they exceed the MTU.
+
+If such a frame is passed to the host, the driver mistakes a data address for a page, and so
+corrupts kernel memory.
+
+Source: ice_vsi_cfg_frame_size() and ice_construct_skb_zc() in Linux 6.12."""
+ICE_PASSES_CHAINS_SINCE: Final = (7, 3)
+"""The oldest release in which ice is known to use xdp_build_skb_from_zc() instead."""
+
+NEEDS_PROGRAM_TO_SEND: Final = frozenset({"i40e", "ice", "igc", "ixgbe", "mlx5_core"})
+"""Drivers that accept a zero-copy socket without an XDP program, but cannot send its packets.
+
+Source: i40e_xsk_wakeup(), ice_xsk_wakeup(), igc_xsk_wakeup(), ixgbe_xsk_wakeup() and
+mlx5e_xsk_wakeup() in Linux 6.12."""
+
+
+def driver_frames(interface: str) -> int:
+    """Returns how many frames the driver must always have: one for each descriptor of its RX ring.
+
+    mlx5 reuses the frame of a passed packet only when it refills the same slot, one lap later. With
+    fewer frames the lap never ends, and the queue stops receiving (mlx5e_post_rx_mpwqes() in Linux
+    6.12).
+    """
+    return netlink.rx_ring_size(interface) or USUAL_RX_RING
+
+
+def harm_to_host(device: netlink.Link, kernel: tuple[int, int]) -> str:
+    """Returns how zero-copy mode damages the packets that are passed to the host, or ""."""
+    if device.kind == "ice" and device.mtu > ICE_MTU_MAX and kernel < ICE_PASSES_CHAINS_SINCE:
+        return f"above an MTU of {ICE_MTU_MAX}, ice loses the host's large packets"
+    return ""
