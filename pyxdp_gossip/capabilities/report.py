@@ -15,9 +15,8 @@ from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES
 from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
 from pyxdp_gossip.capabilities.kernel_probes import PROBES, ProbeResult, running_kernel
-from pyxdp_gossip.dataplane.drivers.kernel_support import needed_for
+from pyxdp_gossip.dataplane.drivers.kernel_support import lacks_native, needed_for
 from pyxdp_gossip.dataplane.drivers.native_xdp import obstacles, remedy
-from pyxdp_gossip.dataplane.settings import xsk_mode
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.device import (
     RX_HASH,
@@ -128,7 +127,6 @@ class DeviceFacts:
     bound: ProbeResult | None = None
     obstacles: tuple[str, ...] = ()
     remedy: str = ""
-    mtu: int = 0
 
 
 def features(interface: str | None = None, *, bind: bool = False) -> Features:
@@ -154,7 +152,7 @@ def features(interface: str | None = None, *, bind: bool = False) -> Features:
     if interface is None:
         return Features("", None, kernel, kernel_features(probes))
     link = netlink.link(interface)
-    state = query_state(link.index)
+    state, ports = query_state(link.index), netlink.xdp_ports(link)
     netdev = query_netdev(link.index)
     may_bind = bind and state.attached is None and _bit(netdev, XDP_ZERO_COPY) is not False
     facts = DeviceFacts(
@@ -167,9 +165,8 @@ def features(interface: str | None = None, *, bind: bool = False) -> Features:
         netdev=netdev,
         napi=query_napi(link.index),
         bound=try_zero_copy(link.name) if may_bind else None,
-        obstacles=obstacles(link),
-        remedy=remedy(link),
-        mtu=link.mtu,
+        obstacles=obstacles(link, ports),
+        remedy=remedy(link, ports=ports),
     )
     return features_of(facts, probes)
 
@@ -247,10 +244,16 @@ def _by_bit(facts: DeviceFacts, name: str, bit: int, needs: str, detail: str = "
     return Feature(name, "yes", detail) if found else Feature(name, "no", "", needs)
 
 
+def _lacks_native(facts: DeviceFacts) -> str:
+    return lacks_native(facts.driver, facts.kernel, _bit(facts.netdev, XDP_BASIC))
+
+
 def native_xdp(facts: DeviceFacts) -> Feature:
     """Reports whether the driver runs XDP programs natively."""
     if facts.attached and facts.attached.mode == "native":
         return Feature("native-xdp", "yes", "a program is attached so")
+    if needs := _lacks_native(facts):
+        return Feature("native-xdp", "no", "", needs)
     if facts.obstacles:
         return Feature("native-xdp", "no", "", ", and ".join(facts.obstacles))
     needs = needed_for("native", facts.driver, facts.kernel, facts.remedy)
@@ -364,19 +367,14 @@ DEVICE_FEATURES: Final[tuple[Callable[[DeviceFacts], Feature], ...]] = (
 
 
 def _auto(facts: DeviceFacts, found: tuple[Feature, ...]) -> tuple[str, str]:
-    """Returns the mode that `xsk_mode` selects for `mode = "auto"`, and the reason."""
+    """Returns the mode that `mode = "auto"` selects, and the reason."""
     state = {one.name: one.state for one in found}
-    native, zero = state["native-xdp"], state["af-xdp-zero-copy"]
-    if native == "unknown":
+    if state["native-xdp"] == "unknown":
         return "", "whether the driver has native XDP could not be told"
-    requested = xsk_mode("auto", "native" if native == "yes" else "skb", facts.driver, facts.mtu)
-    if requested == "skb":
-        has = "refuses native XDP as it is set" if facts.remedy else "has no native XDP"
+    if state["native-xdp"] == "no":
+        is_refused = facts.remedy and not _lacks_native(facts)
+        has = "refuses native XDP as it is set" if is_refused else "has no native XDP"
         return "skb", f"the driver {has}"
-    if requested == "copy":
-        return "copy", f"in zero-copy mode {facts.driver} loses packets that the XDP program sends"
-    if zero == "unknown":
-        return "", "zero-copy if the driver has it, which could not be told; else copy"
-    if zero == "yes":
-        return "zero-copy", "the driver has zero-copy"
-    return "copy", "the driver has no zero-copy"
+    if state["af-xdp-zero-copy"] == "no":
+        return "copy", "the driver has no zero-copy"
+    return "copy", f"in zero-copy mode {facts.driver} would copy each of the host's own packets"

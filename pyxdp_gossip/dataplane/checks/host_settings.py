@@ -13,17 +13,25 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
+from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.bpf.mounts import OWN_MOUNTS, is_private
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import small_mtu
+from pyxdp_gossip.dataplane.drivers.native_xdp import (
+    MLX5_HIDES_HEADERS_BEFORE,
+    MLX5_HIDES_HEADERS_FROM,
+    STRIDING,
+    disable_striding,
+)
 from pyxdp_gossip.dataplane.drivers.quirks import (
     KEEP_PROGRAM,
     double_tag_remedy,
     mtu_advice,
     resets_link,
 )
+from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.netlink import has_gro, lowest_devices
+from pyxdp_gossip.netlink import Link, has_gro, lowest_devices, private_flags, xdp_ports
 from pyxdp_gossip.netlink.device import has_xdp_xmit
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of
@@ -85,12 +93,18 @@ class Check:
     is_host_wide: bool = False
 
 
+def _native_devices(setup: Setup) -> list[Link]:
+    """Returns the devices that run the program in native mode, including a bond's ports."""
+    device = setup.uplink.device
+    return [device, *xdp_ports(device)] if setup.mode == "native" else []
+
+
 def mtu(setup: Setup) -> Iterator[SettingFault]:
     """Checks that a client's largest packet still fits the MTU once it is encapsulated."""
     if setup.config is None:
         return
     name, size = setup.uplink.name, setup.uplink.link.mtu
-    advice = mtu_advice(setup.uplink.device, setup.mode)
+    advice = max((mtu_advice(one, setup.mode) for one in _native_devices(setup)), default="")
     if fault := small_mtu(setup.config.dataplane, name, size, size, setup.version, advice):
         yield SettingFault(*fault, {"mtu": size})
 
@@ -153,8 +167,30 @@ def veth_peer(setup: Setup) -> Iterator[SettingFault]:
 def driver(setup: Setup) -> Iterator[SettingFault]:
     """Checks whether the driver resets its link each time the agent starts or stops."""
     is_kept = setup.config is not None and setup.config.host.on_stop == "stay"
-    if setup.mode == "native" and not is_kept and (warning := resets_link(setup.uplink.device)):
-        yield SettingFault(warning, KEEP_PROGRAM)
+    for device in () if is_kept else _native_devices(setup):
+        if warning := resets_link(device):
+            yield SettingFault(warning, KEEP_PROGRAM)
+
+
+def hidden_headers(setup: Setup) -> Iterator[SettingFault]:
+    """Checks for mlx5 with jumbo frames, where the XDP program may not see any packet's headers."""
+    if not MLX5_HIDES_HEADERS_FROM <= running_release() < MLX5_HIDES_HEADERS_BEFORE:
+        return
+    for device in _native_devices(setup):
+        if (command := disable_striding(device)) and private_flags(device.name).get(STRIDING):
+            yield SettingFault(
+                f"at an MTU of {device.mtu}, the XDP program cannot read the packets of "
+                f"{device.name}, so strays are reset",
+                command,
+            )
+
+
+def zero_copy(setup: Setup) -> Iterator[SettingFault]:
+    """Checks whether the agent refuses the configured zero-copy mode on this device."""
+    plane = setup.config.dataplane if setup.config else None
+    is_wanted = plane is not None and (plane.plane, plane.mode) == ("xsk", "zero-copy")
+    if is_wanted and (reason := zero_copy_fault(setup.uplink.device, running_release())):
+        yield SettingFault(reason, USE_COPY_MODE)
 
 
 def hidden_listeners(setup: Setup) -> Iterator[SettingFault]:
@@ -213,6 +249,8 @@ CHECKS: Final = (
     Check("offloads", offloads, "packets lost", ok_text="none loses strays"),
     Check("far end", veth_peer, "packets lost"),
     Check("driver", driver, "link resets"),
+    Check("jumbo frames", hidden_headers, "packets lost", breaks_connections=True),
+    Check("zero-copy", zero_copy, "no AF_XDP"),
     Check("listener", hidden_listeners, "no listener", ("services",), breaks_connections=True),
     Check("rp_filter", reverse_path_filter, "sysctl", ok_text="not strict"),
     Check("tcp_syncookies", syn_cookies, "sysctl", ok_text="on", is_host_wide=True),

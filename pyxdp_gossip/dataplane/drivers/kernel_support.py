@@ -63,6 +63,23 @@ Source: the "Driver support" table of BPF_PROG_TYPE_XDP in the eBPF documentatio
 Linux 6.10. Later entries are from the source of Linux 7.3."""
 
 
+def lacks_native(driver: str | None, kernel: str, is_offered: bool | None) -> str:
+    """Returns what a device needs for native XDP if no setting can enable it, otherwise "".
+
+    Args:
+        is_offered: The driver's feature bit for native XDP, or None if the kernel has none.
+    """
+    known = DRIVERS.get(driver or "")
+    if is_offered or known is None:
+        return ""
+    if release(known.native) > release(kernel):
+        return f"Linux {known.native} for {driver}"
+    # This bit depends on the queue format alone (gve_set_netdev_xdp_features() in Linux 6.12).
+    if driver == "gve" and is_offered is False:
+        return "a machine type with the queue format GQI-QPL, or a newer kernel"
+    return ""
+
+
 def needed_for(feature: str, driver: str | None, kernel: str, remedy: str = "") -> str:
     """Returns the requirement for a missing feature, worded to complete the phrase "needs ...".
 

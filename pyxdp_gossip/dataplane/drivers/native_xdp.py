@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 import errno
+import mmap
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from shlex import quote
 from typing import Final, NamedTuple
 
-from pyxdp_gossip.netlink import Link
-from pyxdp_gossip.netlink.device import native_refusal
+from pyxdp_gossip.dataplane.drivers.kernel_support import lacks_native
+from pyxdp_gossip.netlink import Link, xdp_ports
+from pyxdp_gossip.netlink.device import XDP_BASIC, native_refusal, offers
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of
 
 
@@ -19,7 +21,7 @@ class Limits(NamedTuple):
 
     Attributes:
         source: The file and function in Linux 7.3 that enforce the requirements.
-        mtu: The largest MTU on x86_64, or 0 for no limit.
+        mtu: The largest MTU with pages of 4 KiB, or 0 for no limit.
         half_of_queues: The arguments of `ethtool -L IF` that enable at most half of the queues.
             Some drivers need the other half for XDP transmission. For all other drivers, it is "".
         undetectable: The commands that fix obstacles which this module cannot detect, because it
@@ -69,12 +71,30 @@ LIMITS: Final[Mapping[str, Limits]] = {
 }
 """The key is the driver name. README.md in this folder describes each limit."""
 
+SMALL_PAGE: Final = 4096
+MTU_FOLLOWS_PAGE_SIZE: Final = frozenset({"ena", "hv_netvsc", "mana", "vmxnet3"})
+"""Drivers whose largest MTU is what fits into a page. With larger pages, jumbo frames fit.
+
+Source: ENA_XDP_MAX_MTU, netvsc_xdp_set(), MANA_XDP_MTU_MAX and VMXNET3_XDP_MAX_MTU in Linux
+6.12."""
+
+MLX5_LINEAR_MTU: Final = 3498
+"""Above this MTU, a frame does not fit into one page of 4 KiB.
+
+With striding receive queues, which are the default, mlx5 then refuses the program before Linux 6.4
+(mlx5e_params_validate_xdp()). Later releases give it an empty first buffer
+(mlx5e_skb_from_cqe_mpwrq_nonlinear()), into which it can pull the headers from Linux 6.18 on."""
+MLX5_HIDES_HEADERS_FROM, MLX5_HIDES_HEADERS_BEFORE = (6, 4), (6, 18)
+STRIDING: Final = "rx_striding_rq"
+
 QUEUE_FOR_EACH_CPU: Final[Mapping[str, str]] = {
     "bnxt_en": "ethtool -L {name} combined N, with a smaller N",
     "ice": "ethtool -L {name} combined N, with a smaller N",
     "ixgbe": "",
 }
-"""Drivers that fail with ENOMEM if they have too few TX queues for the machine's CPUs.
+"""Drivers that fail with ENOMEM if they have too few TX queues left for XDP.
+
+bnxt_en needs one for each RX queue, and the others one for each CPU.
 
 The value is the command that frees some queues. ixgbe has no such command, and is limited to 128
 queues.
@@ -82,35 +102,62 @@ queues.
 Source: bnxt_xdp_set(), ice_xdp_setup_prog() and ixgbe_xdp_setup() in Linux 7.3."""
 
 
-def obstacles(link: Link) -> tuple[str, ...]:
-    """Returns the commands that are known to be required before the driver accepts native XDP."""
-    limits = LIMITS.get(link.kind or "")
-    if limits is None:
-        return ()
+def obstacles(link: Link, ports: Sequence[Link] = ()) -> tuple[str, ...]:
+    """Returns the commands that are known to be required before the driver accepts native XDP.
+
+    Args:
+        ports: The result of `xdp_ports`. Their MTU is set through `link`.
+    """
+    devices = (link, *ports)
     found = []
-    if 0 < limits.mtu < link.mtu:
-        found.append(f"ip link set dev {quote(link.name)} mtu {limits.mtu}")
-    half = link.max_queues // 2
-    if limits.half_of_queues and 0 < half < max(link.rx_queues, link.tx_queues):
-        found.append(f"ethtool -L {quote(link.name)} {limits.half_of_queues.format(count=half)}")
+    if mtus := [mtu for one in devices if 0 < (mtu := _largest_mtu(one)) < one.mtu]:
+        found.append(f"ip link set dev {quote(link.name)} mtu {min(mtus)}")
+    for one in devices:
+        limits, half = LIMITS.get(one.kind or ""), one.max_queues // 2
+        if limits and limits.half_of_queues and 0 < half < max(one.rx_queues, one.tx_queues):
+            found.append(f"ethtool -L {quote(one.name)} {limits.half_of_queues.format(count=half)}")
     return tuple(found)
 
 
-def remedy(link: Link, code: int = 0) -> str:
+def _largest_mtu(device: Link) -> int:
+    limits = LIMITS.get(device.kind or "")
+    is_lifted = mmap.PAGESIZE > SMALL_PAGE and device.kind in MTU_FOLLOWS_PAGE_SIZE
+    return 0 if limits is None or is_lifted else limits.mtu
+
+
+def disable_striding(device: Link) -> str:
+    """Returns the command that mlx5 needs above MLX5_LINEAR_MTU, or "" for any other device."""
+    if device.kind != "mlx5_core" or device.mtu <= MLX5_LINEAR_MTU or mmap.PAGESIZE > SMALL_PAGE:
+        return ""
+    return f"ethtool --set-priv-flags {quote(device.name)} {STRIDING} off"
+
+
+def remedy(link: Link, code: int = 0, ports: Sequence[Link] = ()) -> str:
     """Returns the commands that enable native XDP after a refusal, or "" if none are known.
 
     Args:
         code: The errno that the driver returned, or 0 if it is unknown.
+        ports: The result of `xdp_ports`.
     """
-    spares_queues = QUEUE_FOR_EACH_CPU.get(link.kind or "")
-    if code == errno.ENOMEM and spares_queues is not None:
-        return spares_queues.format(name=quote(link.name))
-    if link.kind == "veth":
+    devices = (link, *ports)
+    short = [one for one in devices if code == errno.ENOMEM and one.kind in QUEUE_FOR_EACH_CPU]
+    if short:
+        commands = [
+            QUEUE_FOR_EACH_CPU[one.kind or ""].format(name=quote(one.name)) for one in short
+        ]
+    elif link.kind == "veth":
         peer = veth_peer_of(link)
-        return f"{peer.command}ethtool -L {quote(peer.name)} tx {link.rx_queues}"
-    limits = LIMITS.get(link.kind or "")
-    undetectable = limits.undetectable.format(name=quote(link.name)) if limits else ""
-    return ", and ".join(obstacles(link)) or undetectable
+        commands = [f"{peer.command}ethtool -L {quote(peer.name)} tx {link.rx_queues}"]
+    else:
+        commands = list(obstacles(link, ports)) or [
+            command for one in devices for command in (disable_striding(one), _undetectable(one))
+        ]
+    return ", and ".join(filter(None, commands))
+
+
+def _undetectable(device: Link) -> str:
+    limits = LIMITS.get(device.kind or "")
+    return limits.undetectable.format(name=quote(device.name)) if limits else ""
 
 
 def why_refused(link: Link, program_fd: int, code: int) -> str:
@@ -122,5 +169,7 @@ def why_refused(link: Link, program_fd: int, code: int) -> str:
     """
     reason = native_refusal(link.index, program_fd) or os.strerror(code)
     message = f"{link.kind or 'the driver'} refuses native XDP on {link.name}: {reason}"
-    commands = remedy(link, code)
+    if needs := lacks_native(link.kind, os.uname().release, offers(link.index, XDP_BASIC)):
+        return f"{message}; it needs {needs}"
+    commands = remedy(link, code, xdp_ports(link))
     return f"{message}; to have it: {commands}" if commands else message

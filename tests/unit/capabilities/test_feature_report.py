@@ -13,7 +13,6 @@ from pyxdp_gossip.capabilities.report import DeviceFacts, Features, features_of
 from pyxdp_gossip.cli.doctor.checks import effective_capabilities
 from pyxdp_gossip.dataplane.drivers.kernel_support import needed_for
 from pyxdp_gossip.dataplane.drivers.quirks import release
-from pyxdp_gossip.dataplane.settings import NEEDS_COPY_MODE, drops_xdp_tx
 from pyxdp_gossip.netlink.device import AttachedProgram, NetdevFeatures, parse_netdev_features
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -82,22 +81,33 @@ def test_bind_result_overrides_the_features_that_the_driver_reports(
 ) -> None:
     found = report_for(replace(FACTS, bound=bound))
     assert found["af-xdp-zero-copy"].state == said
-    assert found.auto == ("zero-copy" if said == "yes" else "copy")
 
 
-@pytest.mark.parametrize("driver", sorted(NEEDS_COPY_MODE))
-def test_auto_mode_names_the_driver_that_needs_copy_mode(driver: str) -> None:
+@pytest.mark.parametrize("driver", ["ice", "mlx5_core", "virtio_net"])
+def test_auto_is_copy_mode_although_the_driver_has_zero_copy(driver: str) -> None:
     found = report_for(replace(FACTS, driver=driver))
     assert found["af-xdp-zero-copy"].state == "yes"
     assert found.auto == "copy"
     assert driver in found.auto_because
 
 
-@pytest.mark.parametrize("driver", sorted(NEEDS_COPY_MODE))
-def test_forced_zero_copy_drops_xdp_tx_on_drivers_that_need_copy_mode(driver: str) -> None:
-    assert drops_xdp_tx("zero-copy", driver)
-    assert not drops_xdp_tx("auto", driver)
-    assert not drops_xdp_tx("zero-copy", "ice")
+@pytest.mark.parametrize(
+    ("kernel", "netdev", "needs", "because"),
+    [
+        ("6.1.0", "not told", "Linux 6.4 for gve", "has no native XDP"),
+        ("6.12.0", NetdevFeatures(xdp=0), "queue format GQI-QPL", "has no native XDP"),
+        ("6.12.0", NetdevFeatures(xdp=11), "ethtool -L", "refuses native XDP as it is set"),
+    ],
+)
+def test_gve_is_advised_to_halve_its_queues_only_if_that_helps(
+    kernel: str, netdev: NetdevFeatures | str, needs: str, because: str
+) -> None:
+    """verify_xdp_configuration() refuses every other queue format."""
+    command = "ethtool -L eth0 rx 4 tx 4"
+    facts = replace(FACTS, driver="gve", kernel=kernel, netdev=netdev)
+    found = report_for(replace(facts, obstacles=(command,), remedy=command))
+    assert needs in found["native-xdp"].needs
+    assert (found.auto, found.auto_because) == ("skb", f"the driver {because}")
 
 
 def test_without_native_xdp_auto_is_generic() -> None:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import errno
+import mmap
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -33,6 +34,11 @@ def link(driver: str, *, mtu: int = 1500, queues: int = 4, queues_max: int = 8) 
     return Link(2, "eth0", bytes(6), mtu, True, driver, queues, queues, queues_max)
 
 
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mmap, "PAGESIZE", 4096)
+
+
 @pytest.mark.parametrize(
     ("device", "commands"),
     [
@@ -59,6 +65,38 @@ def test_invisible_settings_are_advised_only_after_a_failed_attach() -> None:
     assert remedy(link("mlx5_core")) == "ethtool -K eth0 lro off rx-gro-hw off"
     assert remedy(link("ena", mtu=9001)) == "ip link set dev eth0 mtu 3498"
     assert remedy(link("ice")) == ""
+
+
+def test_mlx5_with_jumbo_frames_is_advised_to_turn_striding_off() -> None:
+    """mlx5e_params_validate_xdp() refuses the program in Linux 6.1."""
+    command = "ethtool --set-priv-flags eth0 rx_striding_rq off"
+    assert remedy(link("mlx5_core", mtu=3499)).startswith(command)
+    assert command not in remedy(link("mlx5_core", mtu=3498))
+
+
+@pytest.mark.parametrize(
+    ("driver", "is_lifted"),
+    [("ena", True), ("hv_netvsc", True), ("mana", True), ("vmxnet3", True), ("gve", False)],
+)
+def test_large_pages_lift_the_mtu_limits_that_follow_from_the_page_size(
+    monkeypatch: pytest.MonkeyPatch, driver: str, is_lifted: bool
+) -> None:
+    """See ENA_XDP_MAX_MTU, netvsc_xdp_set(), MANA_XDP_MTU_MAX and VMXNET3_XDP_MAX_MTU."""
+    assert obstacles(link(driver, mtu=9000))
+    monkeypatch.setattr(mmap, "PAGESIZE", 65536)
+    assert (obstacles(link(driver, mtu=9000)) == ()) == is_lifted
+
+
+def test_bond_gets_the_remedies_of_its_ports() -> None:
+    """bond_xdp_set() fails with the error of the first port that refuses."""
+    bond = replace(link("bond", mtu=9000), name="bond0")
+
+    def ports(driver: str) -> list[Link]:
+        return [replace(link(driver, mtu=9000), name=name) for name in ("eth0", "eth1")]
+
+    assert remedy(bond, ports=ports("ixgbe")) == "ip link set dev bond0 mtu 3050"
+    assert remedy(bond, errno.ENOMEM, ports("ice")).count("combined N") == 2
+    assert "--set-priv-flags eth1" in remedy(bond, ports=ports("mlx5_core"))
 
 
 @pytest.mark.parametrize("driver", QUEUE_FOR_EACH_CPU)

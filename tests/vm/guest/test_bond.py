@@ -50,3 +50,5 @@ def test_bond_port_is_refused_with_the_name_of_its_bond() -> None:
         expected = ("port0 belongs to the bond bond0", 'set [host] interface = "bond0"')
         assert host.run(objection, "port0") == expected
         assert host.run(objection, "bond0") == ("", "")
+        ports = host.run(lambda: netlink.xdp_ports(netlink.link("bond0")))
+        assert [one.name for one in ports] == ["port0"]

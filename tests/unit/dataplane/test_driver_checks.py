@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests the checks of `doctor` and the agent that depend on the driver, on described devices."""
+
+from __future__ import annotations
+
+import mmap
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.dataplane.checks import host_settings
+from pyxdp_gossip.dataplane.checks.host_settings import CHECKS, SettingFault, Setup
+from pyxdp_gossip.netlink import Link
+from pyxdp_gossip.session import Service
+
+
+def link(driver: str, name: str = "eth0", mtu: int = 1500) -> Link:
+    return Link(2, name, bytes(6), mtu, True, driver, 4, 4)
+
+
+@pytest.fixture
+def host(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """Replaces the queries of the kernel with values that a test may change."""
+    facts = SimpleNamespace(kernel=(6, 12), ports=[], flags={"rx_striding_rq": True})
+    monkeypatch.setattr(host_settings, "running_release", lambda: facts.kernel)
+    monkeypatch.setattr(host_settings, "xdp_ports", lambda _: facts.ports)
+    monkeypatch.setattr(host_settings, "private_flags", lambda _: facts.flags)
+    monkeypatch.setattr(mmap, "PAGESIZE", 4096)
+    return facts
+
+
+def faults(check: str, device: Link, attached: str = "native", **plane: str) -> list[SettingFault]:
+    config = Config.lan(
+        host_id=1, interface=device.name, services=[Service("198.51.100.1", 443, "tcp")],
+        insecure=True, tables={"dataplane": plane},
+    )  # fmt: skip
+    uplink: Any = SimpleNamespace(name=device.name, link=device, device=device)
+    [find] = [one.find for one in CHECKS if one.name == check]
+    return list(find(Setup(uplink, attached, config, 4, ())))
+
+
+@pytest.mark.parametrize(
+    ("kernel", "mtu", "is_striding", "attached", "is_found"),
+    [
+        ((6, 12), 3499, True, "native", True),
+        ((6, 12), 3498, True, "native", False),
+        ((6, 12), 9000, False, "native", False),
+        ((6, 12), 9000, True, "skb", False),
+        ((6, 18), 9000, True, "native", False),
+        ((6, 1), 9000, True, "native", False),  # The driver refuses the program.
+    ],
+)
+def test_mlx5_that_hides_the_headers_is_reported(
+    host: SimpleNamespace,
+    kernel: tuple[int, int],
+    mtu: int,
+    is_striding: bool,
+    attached: str,
+    is_found: bool,
+) -> None:
+    """mlx5e_skb_from_cqe_mpwrq_nonlinear() gives the program an empty first buffer."""
+    host.kernel, host.flags = kernel, {"rx_striding_rq": is_striding}
+    found = faults("jumbo frames", link("mlx5_core", mtu=mtu), attached)
+    command = "ethtool --set-priv-flags eth0 rx_striding_rq off"
+    assert [one.remedy for one in found] == [command] * is_found
+
+
+@pytest.mark.parametrize(
+    ("check", "driver", "mtu", "expected"),
+    [
+        ("driver", "i40e", 1500, "the link of port1 is down"),
+        ("jumbo frames", "mlx5_core", 9000, "--set-priv-flags port1"),
+        ("mtu", "igb", 1500, "while the agent is stopped"),
+    ],
+)
+def test_ports_of_a_bond_are_checked(
+    host: SimpleNamespace, check: str, driver: str, mtu: int, expected: str
+) -> None:
+    """bond_xdp_set() installs the program on each port."""
+    host.ports = [link("veth", "port0", mtu), link(driver, "port1", mtu)]
+    [found] = faults(check, link("bond", "bond0", mtu))
+    assert expected in f"{found.text}; {found.remedy}"
+
+
+@pytest.mark.usefixtures("host")
+def test_refused_zero_copy_is_reported_only_if_it_is_configured() -> None:
+    [found] = faults("zero-copy", link("ixgbe"), mode="zero-copy")
+    assert found.text.startswith("zero-copy mode is refused on eth0")
+    assert faults("zero-copy", link("ixgbe")) == []
+    assert faults("zero-copy", link("i40e"), mode="zero-copy") == []
