@@ -34,7 +34,10 @@ program, the program holds the map, and the map drops a socket when that socket 
     umem.py           allocates and registers a UMEM
     packet_stream.py  iterates over received packets, with or without asyncio
     multi_buffer.py   decides when a socket needs multi-buffer frames
+    open_mode.py      chooses the mode and the frames of `open()`
+    zero_copy.py      lists what zero-copy mode requires if the host shares the queue
     plane.py          runs an agent's loops
+    loop_socket.py    sizes and binds the socket of such a loop
     affinity.py       pins a loop to a CPU, and finds a device's NUMA node
     busy_poll.py      enables busy polling
 """

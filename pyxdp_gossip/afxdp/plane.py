@@ -5,42 +5,22 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
 import threading
+import time
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from pyxdp_gossip.afxdp import affinity
 from pyxdp_gossip.afxdp.busy_poll import prefer_busy_polling
-from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
-from pyxdp_gossip.afxdp.umem import WHOLE_KIB_DRIVERS
-from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
+from pyxdp_gossip.afxdp.loop_socket import LoopSocket, LoopUmem, SocketPlan
+from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
 from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.errors import HostError
 
-# The maximum number of frames in one queue's UMEM, enough to fill both the RX and the TX ring.
-FRAMES_PER_QUEUE: Final = 4096
-# The number of frames that is divided among the queues of an interface, 64 MiB at the usual frame
-# size. With many queues each UMEM is small, but each queue also receives fewer strays. If a loop
-# runs out of frames, the XDP program forwards the strays itself.
-FRAMES_PER_INTERFACE: Final = 32768
-FRAMES_MIN: Final = 256
-# The number of entries in a ring, which is libxdp's default. At 700,000 frames of 64 bytes a
-# second, a ring fills in 3 ms.
-RING_ENTRIES: Final = 2048
-# In zero-copy mode the driver also receives the host's own packets into the UMEM. This many frames
-# are reserved for the driver and never redirected to the loop, so that a frozen agent cannot stall
-# the queue. The value is a common size of an RX ring.
-DRIVER_FRAMES: Final = 1024
 # The longest wait for a loop's thread to end. A loop normally finishes within half a second
 # (XG_LOOP_DRAIN_MS).
 JOIN_TIMEOUT_S: Final = 5.0
-
-
-def frames_per_queue(queues: int, *, is_zero_copy: bool) -> int:
-    """Returns the size of each queue's UMEM in frames, which is a power of two."""
-    share = 1 << (max(1, FRAMES_PER_INTERFACE // max(1, queues)).bit_length() - 1)
-    return min(FRAMES_PER_QUEUE, max(share, 2 * DRIVER_FRAMES if is_zero_copy else FRAMES_MIN))
 
 
 class Loop(Protocol):
@@ -70,10 +50,7 @@ class NoRedirectError(Exception):
     """The driver does not deliver the frames that the XDP program redirects to AF_XDP sockets."""
 
     def __str__(self) -> str:
-        return (
-            "its socket gets no frames, so the XDP program sends them by itself; "
-            'with [dataplane] mode = "skb" it may get them'
-        )
+        return "its socket gets no frames"
 
 
 class _Queue:
@@ -106,7 +83,7 @@ class _Queue:
             if self._cpu is not None:
                 affinity.pin_this_thread(self._cpu)
             self.loop.run()
-        except Exception as error:  # `XskPlane.check` reports the error in the agent's thread.
+        except Exception as error:  # `XskPlane.failures` has the error for the agent's thread.
             gets_no_frames = isinstance(error, OSError) and error.errno == errno.ENODATA
             self.failure = NoRedirectError() if gets_no_frames else error
             self.loop.revoke_credit()
@@ -115,13 +92,13 @@ class _Queue:
 class XskPlane:
     """Owns the sockets and loops of one interface, from `open()` to `close()`.
 
+    The XDP program forwards the frames of each queue that has no running loop.
+
     Args:
         interface: the interface's name. An XDP program that redirects to `xsks` must be attached.
         queues: the number of queues that can both receive and send; queues 0..n-1 get a loop. A
-            queue that cannot send gets no loop, because the loop would lose the frames. The XDP
-            program forwards the frames of such a queue itself.
-        mtu: the interface's MTU in bytes.
-        mode: "auto", "zero-copy" or "copy"; or "skb" if the program is attached in generic mode.
+            queue that cannot send gets no loop, because the loop would lose the frames.
+        plan: the mode and the sizes of all sockets.
         xsks: the XSKMAP.
         make_loop: creates the loop of a queue. Once the loop exists, the XDP program may redirect
             frames to it.
@@ -129,91 +106,93 @@ class XskPlane:
             the loops are not pinned.
         busy_poll: whether the sockets prefer busy polling. `make_loop` must create the loops with
             the same setting.
-        driver: the name of the interface's driver, or None if it is unknown.
+
+    Attributes:
+        interface, plan: the arguments. The caller updates `interface` after a renaming.
+        pending: the numbers of the queues that still need a loop, in the order of `open`.
     """
 
     def __init__(
-        self, interface: str, queues: int, mtu: int, mode: str, xsks: BpfMap, make_loop: MakeLoop,
-        *, cpus: Sequence[int] = (), busy_poll: bool = False, driver: str | None = None,
+        self, interface: str, queues: int, plan: SocketPlan, xsks: BpfMap, make_loop: MakeLoop,
+        *, cpus: Sequence[int] = (), busy_poll: bool = False,
     ) -> None:  # fmt: skip
+        self.interface = interface
+        self.plan = plan
         self._cpus = tuple(cpus)
         self._busy_poll = busy_poll
-        self._interface = interface
-        self._queue_count = queues
-        self._numbers = range(min(queues, xsks.max_entries))
-        may_be_zero_copy = mode in ("auto", "zero-copy")
-        self._frame_size = frame_size_for(mtu, may_be_zero_copy and driver in WHOLE_KIB_DRIVERS)
-        self._mode = mode
+        self._queue_count = min(queues, xsks.max_entries)
+        self.pending = list(range(self._queue_count))
         self._xsks = xsks
         self._make_loop = make_loop
         self._queues: list[_Queue] = []
         self._pid = os.getpid()
-        self.mode = ""
 
-    def open(self) -> str:
-        """Binds the sockets and starts the loops.
+    @property
+    def running(self) -> int:
+        """The number of loops that run."""
+        return sum(queue.failure is None for queue in self._queues)
 
-        Returns:
-            The selected mode: "zero-copy", "copy" or "skb". With "auto", all queues get the same
-            mode.
+    @property
+    def failures(self) -> dict[int, Exception]:
+        """The errors with which loops have ended, by queue number. Such a loop is not restarted."""
+        return {queue.number: queue.failure for queue in self._queues if queue.failure}
+
+    def open(self, budget_s: float = math.inf, wait_s: float = QUEUE_RELEASE_S) -> None:
+        """Binds the sockets of the pending queues, and starts their loops.
+
+        Args:
+            budget_s: after this time no further queue is opened. At least one is tried.
+            wait_s: how long a bind waits for the kernel to release a closed socket's queue.
 
         Raises:
             HostError: a socket could not be created in this mode, or the process may not run on one
-                of the CPUs. Nothing stays open.
+                of the CPUs. The other loops keep running, and the next call tries this queue last.
         """
+        deadline = time.monotonic() + budget_s
         affinity.check_cpus(self._cpus)
-        self._node = affinity.device_numa_node(self._interface)
-        try:
-            for number in self._numbers:
-                self._open_queue(number)
-        except BaseException:
-            self.close()
-            raise
-        return self.mode
+        node = affinity.device_numa_node(self.interface)
+        while self.pending:
+            number = self.pending.pop(0)
+            try:
+                self._open_queue(number, LoopUmem(self.plan, self._queue_count, node, wait_s))
+            except BaseException:
+                self.pending.append(number)
+                raise
+            if time.monotonic() >= deadline:
+                return
 
-    def _open_queue(self, number: int) -> None:
+    def _open_queue(self, number: int, umem: LoopUmem) -> None:
         with contextlib.ExitStack() as stack:
-            mode = self.mode or self._mode  # All queues use the mode of the first queue.
-            frames = frames_per_queue(self._queue_count, is_zero_copy=mode in ("auto", "zero-copy"))
-            entries = min(RING_ENTRIES, frames // 2)
-            umem = stack.enter_context(
-                Umem(frames, frame_size=self._frame_size, numa_node=self._node)
-            )
-            socket = stack.enter_context(
-                XskSocket(
-                    umem, self._interface, number, mode=mode,
-                    rx_size=entries, tx_size=entries, fill_size=entries, completion_size=entries,
-                    any_mtu=True,  # The XDP program does not redirect frames that are too large.
-                    several_buffers="long",
-                )
-            )  # fmt: skip
+            stack.enter_context(umem)
+            socket = stack.enter_context(LoopSocket(umem, self.interface, number))
             if self._busy_poll:
-                prefer_busy_polling(socket.fd, self._interface)
-            zero_copy = socket.mode == "zero-copy"
-            loop = self._make_loop(number, socket, umem, DRIVER_FRAMES if zero_copy else 0)
+                prefer_busy_polling(socket.fd, self.interface)
+            loop = self._make_loop(number, socket, umem, self.plan.driver_frames)
             stack.callback(loop.close)
             cpu = self._cpus[number % len(self._cpus)] if self._cpus else None
-            queue = _Queue(f"xg-{self._interface}-{number}", umem, socket, loop, cpu)
+            queue = _Queue(f"xg-{self.interface}-{number}", umem, socket, loop, cpu)
             queue.thread.start()
             stack.pop_all()
+        try:
+            socket.register(self._xsks)
+        except BaseException:
+            self._stop_queues([queue])
+            raise
         self._queues.append(queue)
-        self.mode = socket.mode
-        socket.register(self._xsks)
 
-    def _match_queues(self, wanted: range) -> None:
-        """Starts a loop for each new queue, and stops the loops of queues that no longer exist.
+    def resize(self, queues: int) -> None:
+        """Makes new queues pending, and stops the loops of queues that no longer exist.
 
         The kernel does not let `ethtool -L` remove a queue that has a socket, but a driver's own
-        reset can remove such a queue. If one new queue fails to open, the remaining queues are not
-        tried, because each bind may block for a second, during which the agent sends no heartbeat.
+        reset can remove such a queue.
         """
-        gone = [queue for queue in self._queues if queue.number not in wanted]
-        self._queues = [queue for queue in self._queues if queue.number in wanted]
+        count = min(queues, self._xsks.max_entries)
+        kept = [number for number in self.pending if number < count]
+        self.pending = [*range(self._queue_count, count), *kept]
+        self._queue_count = count
+        gone = [queue for queue in self._queues if queue.number >= count]
+        self._queues = [queue for queue in self._queues if queue.number < count]
         self._stop_queues(gone)
-        running = {queue.number for queue in self._queues}
-        for number in wanted:
-            if number not in running:
-                self._open_queue(number)
 
     def close(self) -> None:
         """Stops the loops and closes the sockets. It is safe to call more than once.
@@ -224,7 +203,7 @@ class XskPlane:
         Raises:
             OSError: a loop's frame counts do not add up. Everything is closed nevertheless.
         """
-        queues, self._queues, self.mode = self._queues, [], ""
+        queues, self._queues, self.pending = self._queues, [], []
         if os.getpid() != self._pid:
             return  # A forked child has neither the threads nor the rings.
         self._stop_queues(queues)
@@ -242,20 +221,3 @@ class XskPlane:
                 cleanup.callback(queue.socket.unregister)
             for queue in queues:
                 cleanup.callback(queue.loop.revoke_credit)
-
-    def check(self, queues: int | None = None) -> None:
-        """Checks that no loop has failed, after adapting the loops to a changed number of queues.
-
-        Args:
-            queues: the current number of queues, or None to keep the loops as they are.
-
-        Raises:
-            HostError: a new queue got no loop, or a loop ended unexpectedly. The other loops keep
-                running, and the XDP program forwards the frames of the affected queue.
-        """
-        if queues is not None and queues != self._queue_count:
-            self._queue_count = queues
-            self._match_queues(range(min(queues, self._xsks.max_entries)))
-        for queue in self._queues:
-            if queue.failure:
-                raise HostError(f"the loop of {queue.thread.name} ended: {queue.failure}")

@@ -173,13 +173,9 @@ def log_attachment(plane: Dataplane, uplink: Uplink, log: Any) -> None:
     if attached.is_dispatched:
         programs = libbpf.attached_names(device.index)
         log.info("in libxdp's dispatcher", interface=name, programs=programs)
-    has_no_loops = plane.settings.config.dataplane.plane == "xsk" and plane.loops is None
-    if has_no_loops and device.kind == "bond":
-        text = (
-            f"{name} is a bond, and AF_XDP sockets get no frames of a bond: only the XDP program "
-            "forwards"
-        )
-        log.info("no AF_XDP", text=text, interface=name)
+    if missing := plane.loops.missing if plane.loops else None:
+        text = f"only the XDP program forwards: {missing.reason}"
+        (log.info if missing.is_inherent else log.warning)("no AF_XDP", text=text, interface=name)
     if attached.refused_native:
         text = f"the XDP program runs in generic mode, which is slower: {attached.refused_native}"
         log.warning("generic mode", text=text, interface=name)

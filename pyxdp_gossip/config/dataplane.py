@@ -59,8 +59,12 @@ class DataplaneConfig:
     )
     mode: str = key(
         choice("auto", "zero-copy", "copy", "native", "skb"),
-        'XDP mode. "auto": the fastest that the driver supports; "zero-copy", "copy" or "native": '
-        'at least this mode, or the start fails; "skb": generic XDP, with any driver.',
+        'XDP mode. "auto": native XDP with AF_XDP in copy mode, or generic XDP if the driver '
+        'refuses; "copy" or "native": the same, but the start fails without native XDP; '
+        '"zero-copy": native XDP with AF_XDP in zero-copy mode; "skb": generic XDP, with any '
+        "driver. See [network.md](network.md#which-mode).",
+        'With "zero-copy", the driver copies each of the host\'s own packets. "skb" turns GRO off, '
+        "so TCP handles many times as many packets.",
         example='"skb"',
         default="auto",
     )

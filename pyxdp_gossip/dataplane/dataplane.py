@@ -12,9 +12,9 @@ from typing import Self
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import FloodList, release_dead_queues
 from pyxdp_gossip.afxdp.guest import SLOT, Loan
-from pyxdp_gossip.afxdp.plane import XskPlane
 from pyxdp_gossip.bpf import iterator, mounts
 from pyxdp_gossip.dataplane.attachments import Attached, Attachments
+from pyxdp_gossip.dataplane.drivers.zero_copy_faults import DROPS_XDP_TX
 from pyxdp_gossip.dataplane.live_explain import explain_live, kernel_view
 from pyxdp_gossip.dataplane.maps.adoption import open_maps
 from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
@@ -24,14 +24,10 @@ from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.maps.services import assign_slots, read_services, write_services
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.programs import link_pins, next_program, udp_egress
-from pyxdp_gossip.dataplane.settings import (
-    NO_TEMPLATE,
-    DataplaneSettings,
-    config_for_programs,
-    drops_xdp_tx,
-)
+from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings, config_for_programs
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.dataplane.xsk_loops import sockets_get_frames, start_loops
+from pyxdp_gossip.dataplane.xsk_loops import XskLoops
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services, unpack_services
 from pyxdp_gossip.forward.stats import NAMES, Statistics
@@ -58,7 +54,7 @@ class Dataplane:
         adopted: Whether the previous agent's tables were adopted, along with the header templates
             and peer entries of `adopted_hosts`.
         rebuilt_because: The reason why a previous agent's tables could not be adopted, or "".
-        loops: The AF_XDP loops while they run, otherwise None.
+        loops: The AF_XDP loops while they are wanted, otherwise None.
 
     Raises:
         HostError: A privilege, kernel feature, interface or file system is missing.
@@ -81,7 +77,7 @@ class Dataplane:
             self.adopted = adoption.adopted
             self.adopted_hosts = adoption.hosts
             self.rebuilt_because = adoption.rebuilt_because
-            self.loops: XskPlane | None = None
+            self.loops: XskLoops | None = None
             self._loan: Loan | None = None
             self._attachments = Attachments(settings, self.maps)
             self._addresses = {one.host: one.address for one in adoption.hosts}
@@ -129,11 +125,12 @@ class Dataplane:
         """Attaches the sockops program, which reports every socket that opens afterwards."""
         self._attachments.attach_sessions()
 
-    def attach_packets(self, uplink: Uplink | None = None) -> str:
+    def attach_packets(self, uplink: Uplink | None = None, *, is_stepwise: bool = False) -> str:
         """Attaches the XDP program, or replaces the previous agent's, and starts the AF_XDP loops.
 
         Args:
             uplink: The uplink to attach to, or None for all uplinks.
+            is_stepwise: The same as in `start_loops`.
 
         Returns:
             The attach mode of the first uplink, "native" or "skb".
@@ -143,9 +140,7 @@ class Dataplane:
         self._lend(uplink or self.uplinks[0])
         self.attach_program(uplink)
         if self._wants_loops:
-            self.start_loops()
-        else:
-            self._publish_config()  # The programs' configuration depends on the attach mode.
+            self.start_loops(is_stepwise=is_stepwise)
         return self.mode
 
     def attach_program(self, uplink: Uplink | None = None) -> str:
@@ -183,24 +178,35 @@ class Dataplane:
         device, and with several uplinks the route to a host may use another device.
         """
         is_wanted = self.settings.config.dataplane.plane == "xsk" and len(self.uplinks) == 1
-        return is_wanted and not self._loan and sockets_get_frames(self.device, self.mode)
+        return is_wanted and not self._loan
 
-    def start_loops(self) -> None:
+    def start_loops(self, *, is_stepwise: bool = False) -> None:
         """Starts the AF_XDP loops. The XDP program must already be attached.
+
+        Args:
+            is_stepwise: Whether the caller runs `check` several times a second, as the agent does.
+                This call then starts only the first loops of a device with many queues, and a
+                failure is left in `loops.missing` instead of being raised.
 
         Raises:
             HostError: The kernel rejected a socket, or a CPU is not available to this process.
         """
-        vlan = self.attached_on(self.uplinks[0]).reply_vlan
-        self.loops = start_loops(
-            self.settings, self.maps, self._flood, self.device, self.mode, vlan
-        )
+        self.stop_loops()
+        vlan, device = self.attached_on(self.uplinks[0]).reply_vlan, self.device
+        self.loops = loops = XskLoops(self.settings, self.maps, self._flood, self.mode, vlan)
+        loops.follow(device, min(device.rx_queues, device.tx_queues))
+        loops.open(is_stepwise=is_stepwise)
+        if not is_stepwise and (missing := loops.missing) and not missing.is_inherent:
+            self.stop_loops()
+            raise HostError(missing.reason)
+        self._publish_forwarding()
 
     def stop_loops(self) -> None:
         """Stops the AF_XDP loops after they have sent all pending frames. Idempotent."""
         loops, self.loops = self.loops, None
         if loops:
             loops.close()
+            self._publish_forwarding()
 
     def follow_guest(self, uplink: Uplink) -> bool | None:
         """Lends the interface to a program that opens AF_XDP sockets, or takes it back.
@@ -209,9 +215,6 @@ class Dataplane:
 
         Returns:
             True if a loan has begun, False if one has ended, and otherwise None.
-
-        Raises:
-            HostError: The loops cannot be started again.
         """
         if self._loan is None:
             return self._lend(uplink) or None
@@ -221,7 +224,7 @@ class Dataplane:
         self._loan = None
         self.maps.by_name[next_program.NAME].delete(SLOT)
         if not self._lend(uplink) and self._wants_loops:
-            self.start_loops()
+            self.start_loops(is_stepwise=True)
         return False
 
     def _lend(self, uplink: Uplink) -> bool:
@@ -291,7 +294,7 @@ class Dataplane:
     @property
     def forwarding(self) -> str:
         """The mode of the AF_XDP loops ("zero-copy", "copy" or "skb"), or "xdp" without loops."""
-        return self.loops.mode if self.loops else "xdp"
+        return (self.loops.mode if self.loops else "") or "xdp"
 
     # ---- Interfaces ----
 
@@ -322,9 +325,18 @@ class Dataplane:
         self._attachments.release_interface(uplink)
 
     def check(self, queues: int | None = None) -> None:
-        """Adapts the running AF_XDP loops to `queues`, and raises HostError if a loop failed."""
-        if self.loops:
-            self.loops.check(queues)
+        """Starts the next missing AF_XDP loops. `loops.missing` reports a failure.
+
+        Args:
+            queues: The present number of queues, to adapt the loops to it and to the device's other
+                settings first; or None.
+        """
+        if self.loops is None:
+            return
+        if queues is not None:
+            self.loops.follow(self.device, queues)
+        self.loops.open()
+        self._publish_forwarding()
 
     def renew_program(self, uplink: Uplink) -> None:
         """Replaces the XDP program with a copy, so that the driver installs the copy on all queues.
@@ -370,6 +382,7 @@ class Dataplane:
     def _publish_config(self) -> None:
         """Writes the programs' configuration, including the destinations of floods."""
         flood, copies = self.maps.slots.get(FLOOD), self.maps.slots.of_hosts(self._flood_copy_hosts)
+        self._published_forwarding = mode = self.forwarding
         self.maps.publish(
             config_for_programs(
                 self.settings,
@@ -379,16 +392,17 @@ class Dataplane:
                 mac=self._mac if len(self.uplinks) == 1 else bytes(6),
                 copies=copies,
                 mtu=min(uplink.link.mtu for uplink in self.uplinks),
-                has_loops=self._wants_loops,
-                only_loops_send=self._wants_loops and self._must_use_loops(),
+                has_loops=mode != "xdp",
+                only_loops_send=mode == "zero-copy" and self.device.kind in DROPS_XDP_TX,
                 is_tracked=self._is_tracked,
             )
         )
         self._flood.set(flood, copies)
 
-    def _must_use_loops(self) -> bool:
-        mode = self.settings.config.dataplane.mode
-        return any(drops_xdp_tx(mode, one.link.kind) for one in self.uplinks)
+    def _publish_forwarding(self) -> None:
+        """Updates the programs' configuration if the first loop has started or the last ended."""
+        if self.forwarding != self._published_forwarding:
+            self._publish_config()
 
     def set_tracked(self, is_tracked: bool) -> None:
         """Sets whether conntrack tracks any connection on this host.
@@ -544,7 +558,7 @@ class Dataplane:
             pack_services(dict(self._effective_services())),
             self._flood.first,
             quic=maps.quic,
-            can_fragment=config.dataplane.plane == "xsk",
+            can_fragment=self.forwarding != "xdp",
             receiver=receiver_of(maps.config, maps.by_name["peers"]),
         )
 

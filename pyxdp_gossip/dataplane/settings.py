@@ -37,18 +37,6 @@ ATTACH_MODES: Final = {  # Maps [dataplane] mode to the attach mode of the XDP p
     "skb": "skb",
 }
 
-# In zero-copy mode, these drivers drop the packets that the XDP program itself sends. See
-# tests/vm/README.md.
-NEEDS_COPY_MODE: Final = frozenset({"virtio_net"})
-
-ZERO_COPY_MTU_MAX: Final = {"i40e": 3714}
-"""The largest MTU at which a driver sends the XDP program's packets intact in zero-copy mode.
-
-To send a packet, the driver copies only its first buffer into one page. The kernel reserves 360
-bytes of that page, so a larger packet is truncated.
-
-Source: i40e_xmit_xdp_tx_ring() and xdp_convert_zc_to_xdp_frame() in Linux 7.3."""
-
 
 @dataclass(frozen=True, slots=True)
 class DataplaneSettings:
@@ -132,7 +120,7 @@ def config_for_programs(
         copies: The template indexes of the hosts that the flood group does not reach. If there is
             no flood group, these hosts may also serve as relays, which flood a miss for this host.
         mtu: The interface's MTU.
-        has_loops: Whether the AF_XDP loops are running or about to start.
+        has_loops: Whether any AF_XDP loop is running.
         only_loops_send: Whether the driver drops the packets that the XDP program itself sends.
         is_tracked: Whether conntrack tracks any connection. If so, some of those connections may
             be sessions of a proxy behind NAT.
@@ -166,22 +154,16 @@ def config_for_programs(
     )
 
 
-def drops_xdp_tx(mode: str, driver: str | None) -> bool:
-    """Returns whether the driver drops packets that the XDP program sends, in the given mode."""
-    return mode == "zero-copy" and driver in NEEDS_COPY_MODE
+def xsk_mode(mode: str, attached: str) -> str:
+    """Returns the mode of the AF_XDP sockets: "zero-copy", "copy" or "skb".
 
-
-def xsk_mode(mode: str, attached: str, driver: str | None, mtu: int) -> str:
-    """Returns the mode to request for the AF_XDP sockets: "auto", "zero-copy", "copy" or "skb".
+    Zero-copy mode is never chosen automatically. It saves copying the few strays, but makes the
+    driver copy each of the host's own packets (afxdp/zero_copy.py).
 
     Args:
         mode: The value of [dataplane] mode.
         attached: The XDP attach mode, "native" or "skb".
-        mtu: The interface's MTU in bytes.
     """
     if attached == "skb":
         return "skb"
-    if mode not in ("auto", "native"):
-        return mode
-    is_truncated = driver in ZERO_COPY_MTU_MAX and mtu > ZERO_COPY_MTU_MAX[driver]
-    return "copy" if driver in NEEDS_COPY_MODE or is_truncated else "auto"
+    return "zero-copy" if mode == "zero-copy" else "copy"

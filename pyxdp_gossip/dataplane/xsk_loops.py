@@ -1,64 +1,196 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Starts the AF_XDP loops over one host's maps."""
+"""Keeps the AF_XDP loops in step with their device, and explains why a queue has none."""
 
 from __future__ import annotations
 
+import math
+import time
+from dataclasses import dataclass, replace
+from typing import Final
+
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import QUEUE_BYTES, FloodList, XskLoop
-from pyxdp_gossip.afxdp.plane import XskPlane
-from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
+from pyxdp_gossip.afxdp import zero_copy
+from pyxdp_gossip.afxdp.loop_socket import SocketPlan
+from pyxdp_gossip.afxdp.multi_buffer import frame_size_for, needs_multi_buffer
+from pyxdp_gossip.afxdp.plane import NoRedirectError, XskPlane
+from pyxdp_gossip.afxdp.umem import WHOLE_KIB_DRIVERS
+from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
+from pyxdp_gossip.bpf.kernel_release import running_release
+from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.settings import DataplaneSettings, xsk_mode
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.session import packed16
 
+# The agent opens queues for this long at a time. A zero-copy bind restarts the queue, so 128 of
+# them take many seconds, and the other hosts suspect an agent after 0.9 s without a heartbeat.
+STEP_S: Final = 0.1
+# For the same reason, a running agent waits only this long for a closed socket's queue.
+BUSY_WAIT_S: Final = 0.2
+# The pause after a failure doubles between these limits, because a failed bind may reset a queue.
+RETRY_MIN_S, RETRY_MAX_S = 1.0, 300.0
 
-def sockets_get_frames(link: netlink.Link, attached: str) -> bool:
-    """Returns whether a device's AF_XDP sockets receive the frames that its XDP program redirects.
+RETRIES: Final = "remove that cause: the agent tries again within five minutes, or at its start"
+USE_GENERIC_MODE: Final = 'set [dataplane] mode = "skb", and start the agent anew'
 
-    The sockets receive nothing on a bond in native mode. There the program runs on the queues of
-    the bond's ports, and the kernel drops a frame that did not arrive on the socket's own device
-    (xsk_rcv_check() in net/xdp/xsk.c, Linux 7.3).
+
+@dataclass(frozen=True, slots=True)
+class NoLoop:
+    """The reason why at least one queue has no loop, and its remedy.
+
+    Attributes:
+        is_inherent: Whether this kind of device never has loops in native mode.
+    """
+
+    reason: str
+    remedy: str
+    is_inherent: bool = False
+
+
+def plan_for(device: netlink.Link, mode: str) -> SocketPlan | NoLoop:
+    """Returns the sockets that suit a device's present settings, or the reason to have none.
 
     Args:
-        attached: The XDP attach mode: "native", "skb", or "" before attaching.
+        mode: The result of `xsk_mode`.
     """
-    return link.kind != "bond" or attached != "native"
+    if mode != "skb" and not _sockets_get_native_frames(device):
+        reason = f"AF_XDP sockets on {device.name} get no frames of the devices below it"
+        return NoLoop(reason, USE_GENERIC_MODE, is_inherent=True)
+    if mode != "zero-copy":
+        return SocketPlan(mode, frame_size_for(device.mtu))
+    if reason := zero_copy_fault(device, running_release()):
+        return NoLoop(reason, USE_COPY_MODE)
+    size = frame_size_for(device.mtu, device.kind in WHOLE_KIB_DRIVERS)
+    is_multi_buffer = needs_multi_buffer("long", True, device.mtu, size)
+    return SocketPlan(mode, size, zero_copy.driver_frames(device.name), is_multi_buffer)
 
 
-def start_loops(
-    settings: DataplaneSettings,
-    maps: HostMaps,
-    flood: FloodList,
-    link: netlink.Link,
-    attached: str,
-    vlan: int | None = None,
-) -> XskPlane:
-    """Opens a socket and starts a loop for each queue. The caller must close the result.
+def _sockets_get_native_frames(device: netlink.Link) -> bool:
+    """Returns whether a device's AF_XDP sockets receive what its native XDP program redirects.
+
+    A bond runs the program on the queues of its ports, and hv_netvsc on those of its virtual
+    function, if it has one. The kernel drops a frame that did not arrive on the socket's own device
+    (xsk_rcv_check() in net/xdp/xsk.c, Linux 7.3).
+    """
+    if device.kind == "hv_netvsc":
+        return not netlink.lowest_devices(device.index)
+    return device.kind != "bond"
+
+
+class XskLoops:
+    """The AF_XDP loops of one device. Call `follow` and `open` to start them, and `close`.
+
+    A socket that cannot be set up raises no error, because the XDP program forwards without it.
+    `missing` has the reason.
 
     Args:
         flood: The templates with which a flood reaches all hosts.
-        link: The interface to which the XDP program is attached.
         attached: The XDP attach mode, "native" or "skb".
         vlan: The VLAN tag of the services' packets, or None.
 
-    Raises:
-        HostError: No socket could be created, or a CPU is not available to this process. Nothing
-            is left open.
+    Attributes:
+        plane: The sockets and threads, or None if the device can have none.
     """
-    host, plane = settings.config.host.id, settings.config.dataplane
 
-    def make_loop(number: int, socket: XskSocket, umem: Umem, driver_frames: int) -> XskLoop:
+    def __init__(
+        self,
+        settings: DataplaneSettings,
+        maps: HostMaps,
+        flood: FloodList,
+        attached: str,
+        vlan: int | None,
+    ) -> None:
+        self._settings = settings
+        self._maps = maps
+        self._flood = flood
+        self._mode = xsk_mode(settings.config.dataplane.mode, attached)
+        self._vlan = vlan
+        self.plane: XskPlane | None = None
+        self._not_opened: NoLoop | None = None
+        self._retry_at, self._retry_s = 0.0, RETRY_MIN_S
+        # The first bind may have to wait until the kernel has released the previous agent's queue.
+        self._wait_s = QUEUE_RELEASE_S
+
+    @property
+    def mode(self) -> str:
+        """The mode of the running loops, "zero-copy", "copy" or "skb"; or "" if none runs."""
+        return self._mode if self.plane and self.plane.running else ""
+
+    @property
+    def missing(self) -> NoLoop | None:
+        """Why a queue has no loop, or None if each has one or only waits for its turn."""
+        if self.plane is None or not (failures := self.plane.failures):
+            return self._not_opened
+        number, error = min(failures.items())
+        remedy = USE_GENERIC_MODE if isinstance(error, NoRedirectError) else "start the agent anew"
+        return NoLoop(f"the loop of {self.plane.interface}, queue {number} ended: {error}", remedy)
+
+    def follow(self, device: netlink.Link, queues: int) -> None:
+        """Reads the device's MTU and RX ring size, and closes the sockets that no longer suit them.
+
+        All such sockets are closed at once, because in zero-copy mode they can make the device drop
+        the host's own packets. `open` replaces them.
+
+        Args:
+            queues: The number of queues that can both receive and send.
+        """
+        plan = plan_for(replace(device, mtu=netlink.current_mtu(device)), self._mode)
+        if self.plane and self.plane.plan == plan:
+            self.plane.interface = device.name
+            self.plane.resize(queues)
+            if not self.plane.pending:
+                self._not_opened = None
+            return
+        self.close()
+        self._not_opened = plan if isinstance(plan, NoLoop) else None
+        if isinstance(plan, SocketPlan):
+            config, xsks = self._settings.config.dataplane, self._maps.by_name["xsks"]
+            self._retry_at, self._retry_s = 0.0, RETRY_MIN_S
+            self.plane = XskPlane(
+                device.name, queues, plan, xsks, self._make_loop,
+                cpus=config.cpus, busy_poll=config.busy_poll,
+            )  # fmt: skip
+
+    def open(self, *, is_stepwise: bool = True) -> None:
+        """Starts the loops that are still missing, unless a recent attempt has failed.
+
+        Args:
+            is_stepwise: Whether to return after STEP_S, and leave the rest to the next calls.
+        """
+        plane = self.plane
+        if plane is None or not plane.pending or time.monotonic() < self._retry_at:
+            return
+        wait_s, self._wait_s, before = self._wait_s, BUSY_WAIT_S, len(plane.pending)
+        try:
+            plane.open(STEP_S if is_stepwise else math.inf, wait_s)
+        except Exception as error:  # Whatever it is, the host is better off with a running agent.
+            if len(plane.pending) < before:
+                self._retry_s = RETRY_MIN_S
+            self._not_opened = NoLoop(str(error) or type(error).__name__, RETRIES)
+            self._retry_at = time.monotonic() + self._retry_s
+            self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
+        else:
+            self._not_opened, self._retry_s = None, RETRY_MIN_S
+
+    def close(self) -> None:
+        """Stops the loops after they have sent all pending frames. Idempotent."""
+        plane, self.plane = self.plane, None
+        if plane:
+            plane.close()
+
+    def _make_loop(self, number: int, socket: XskSocket, umem: Umem, driver_frames: int) -> XskLoop:
+        settings, maps, plane = self._settings, self._maps, self._settings.config.dataplane
         rings = socket.addresses
         return XskLoop(
-            host=host,
+            host=settings.config.host.id,
             table4=maps.table4,
             table6=maps.table6,
             owners=maps.owners,
             templates=maps.templates,
             services=maps.services,
             quic=maps.quic,
-            flood=flood,
+            flood=self._flood,
             address=packed16(settings.address),
             encapsulation=ENCAPSULATIONS[plane.encapsulation].number,
             tunnel_port=plane.tunnel_port,
@@ -76,20 +208,6 @@ def start_loops(
             fd=socket.fd,
             busy_poll=plane.busy_poll,
             buffers=socket.buffers,
-            vlan=vlan or 0,
+            vlan=self._vlan or 0,
             keep=(socket, umem),
         )
-
-    loops = XskPlane(
-        link.name,
-        min(link.rx_queues, link.tx_queues),
-        link.mtu,
-        xsk_mode(plane.mode, attached, link.kind, link.mtu),
-        maps.by_name["xsks"],
-        make_loop,
-        cpus=plane.cpus,
-        busy_poll=plane.busy_poll,
-        driver=link.kind,
-    )
-    loops.open()
-    return loops

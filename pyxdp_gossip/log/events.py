@@ -44,7 +44,7 @@ EVENTS: Final = {
     "member": "member state changed",
     "member forgotten": "a host that died or left is no longer listed",
     "member list": "a member's name or the members' file cannot be read",
-    "no AF_XDP": "only the XDP program forwards, because the interface is a bond",
+    "no AF_XDP": "only the XDP program forwards, because AF_XDP cannot be used: `text` says why",
     "no control socket": "commands such as status and drain cannot reach the agent",
     "no counters": "the agent does not answer with its counters",
     "no listener": "a service has no listener in the interface's VRF, so its connections break",

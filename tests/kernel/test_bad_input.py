@@ -124,14 +124,9 @@ def test_missing_native_xdp_is_reported_and_auto_uses_generic_xdp(
     assert host.attached() == []
 
 
-def test_forced_mode_is_refused_unless_the_driver_supports_it(
+def test_forced_mode_is_used_if_the_driver_supports_it(
     host: AgentHost,
 ) -> None:
-    host.configure({"dataplane": {"mode": "zero-copy"}})
-    line = host.refusal()
-    assert "the driver has no zero-copy here" in line
-    assert 'use mode "copy" or "auto"' in line
-    assert host.attached() == []
     for mode in ("copy", "skb"):
         host.configure({"dataplane": {"mode": mode}})
         agent = host.start_synced()

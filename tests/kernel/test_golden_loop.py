@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden import Golden, encapsulated, plain_rows
 from tests.golden_quic import quic_rows
@@ -194,13 +193,10 @@ def test_loop_that_never_receives_its_frames_stops_itself() -> None:
             link.host.run_unchecked([stray.frame])
             wait_for(lambda due=number: plane.statistics().loop_lost == due, "its loss")
 
-        def failure() -> str:
-            try:
-                plane.check(None)
-            except HostError as error:
-                return str(error)
-            return ""
-
-        wait_for(failure, "the end of the loop")
-        assert "its socket gets no frames, so the XDP program sends them by itself" in failure()
+        wait_for(lambda: plane.forwarding == "xdp", "the end of the loop")
+        plane.check(None)
+        assert plane.loops
+        assert plane.loops.missing
+        assert plane.loops.missing.reason.endswith("ended: its socket gets no frames")
+        assert not plane.maps.config.has_loops
         assert "handed_over" not in link.check(stray)

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -10,9 +12,10 @@ from typing import Any, Final
 
 import pytest
 
-from pyxdp_gossip import HostError, Node, QueuesChanged
+from pyxdp_gossip import Node, QueuesChanged
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
 from pyxdp_gossip.agent.network.rx_queues import POLL_INTERVAL_NS, RxQueueMonitor
+from pyxdp_gossip.dataplane import xsk_loops
 from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.log.adapter import log_of
 from tests.golden import plain_rows
@@ -61,6 +64,12 @@ def connect(left: Namespace, left_device: str, right: Namespace, right_device: s
     for namespace, device in ((left, left_device), (right, right_device)):
         namespace.exec(f"sysctl -qw net.ipv6.conf.{device}.accept_dad=0")
         namespace.ip(f"link set {device} up")
+
+
+@pytest.fixture(autouse=True)
+def one_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets one check open all new queues, however slow the machine is."""
+    monkeypatch.setattr(xsk_loops, "STEP_S", math.inf)
 
 
 @pytest.fixture
@@ -209,20 +218,25 @@ def test_queue_count_is_reported_without_loops_too(ends: tuple[Namespace, Namesp
 
 
 @pytest.mark.full
-def test_new_queue_that_cannot_get_a_loop_stays_with_xdp(
+def test_new_queue_that_cannot_get_a_loop_stays_with_xdp_until_it_is_free(
     ends: tuple[Namespace, Namespace],
 ) -> None:
     inside = ends[0]
     with monitored(ends, plane="xsk", mode="copy") as (host, far, monitor, _):
         resize(ends)
         with Umem(64) as umem, inside.run(XskSocket, umem, DEVICE, 1):
-            with pytest.raises(HostError, match=r"queue 1 .*has an AF_XDP socket already"):
-                inside.run(monitor.check, POLL_INTERVAL_NS)
-            # The monitor tries only once for each queue count.
-            inside.run(monitor.check, 2 * POLL_INTERVAL_NS)
+            inside.run(monitor.check, POLL_INTERVAL_NS)
+            assert monitor.fault
+            assert re.search(r"queue 1 .*has an AF_XDP socket already", monitor.fault[0])
             assert "loop_behind" in send_stray(host, far, 1)
             assert "handed_over" in send_stray(host, far, 0)
-        assert threads() == [f"xg-{DEVICE}-0"]
+
+        def has_all() -> bool:
+            inside.run(monitor.check, POLL_INTERVAL_NS)
+            return len(threads()) == QUEUES_MAX
+
+        wait_for(has_all, "the next attempt")
+        assert monitor.fault is None
 
 
 def test_node_adds_loops_for_new_queues_and_reports_the_change(

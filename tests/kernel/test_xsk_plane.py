@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that an interface's AF_XDP plane opens all queues or none, and loses nothing on close."""
+"""Tests that an interface's AF_XDP plane opens its queues, and loses nothing on close."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip._native import XskLoop
-from pyxdp_gossip.afxdp import plane as xsk_plane
-from pyxdp_gossip.afxdp.plane import FRAMES_PER_QUEUE, XskPlane
+from pyxdp_gossip.afxdp.loop_socket import FRAMES_PER_QUEUE, SocketPlan
+from pyxdp_gossip.afxdp.plane import XskPlane
 from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.dataplane import xsk_loops
@@ -89,8 +89,8 @@ class Site:
         self.sockets: list[XskSocket] = []
         self.prepare: Callable[[FakeLoop], None] = lambda _: None
 
-    def plane(self, queues: int = QUEUES, mode: str = "auto") -> XskPlane:
-        return XskPlane(NEAR, queues, 1500, mode, self.xsks, self.make_loop)
+    def plane(self, queues: int = QUEUES) -> XskPlane:
+        return XskPlane(NEAR, queues, SocketPlan("copy"), self.xsks, self.make_loop)
 
     def make_loop(self, number: int, socket: XskSocket, umem: Umem, driver: int) -> FakeLoop:
         assert (socket.queue, umem.frames, driver) == (number, FRAMES_PER_QUEUE, 0)
@@ -123,24 +123,16 @@ def site(netns: Callable[[str], Any]) -> Iterator[Site]:
     made.close()
 
 
-def test_all_queues_are_opened_alike(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    modes: list[str] = []
-
-    def make(umem: Umem, interface: str, queue: int, *, mode: str, **others: Any) -> XskSocket:
-        modes.append(mode)
-        return XskSocket(umem, interface, queue, mode=mode, **others)
-
-    monkeypatch.setattr(xsk_plane, "XskSocket", make)
+def test_each_queue_gets_a_thread_and_a_place_in_the_map(site: Site) -> None:
     plane = site.plane()
-    assert site.near.run(plane.open) == plane.mode == "copy"
-    assert modes == ["auto", "copy", "copy"]  # All sockets use the mode of the first.
+    site.near.run(plane.open)
+    assert (plane.running, plane.pending, plane.failures) == (QUEUES, [], {})
     names = sorted(one.name for one in threading.enumerate() if one.name.startswith("xg-"))
     assert names == [f"xg-{NEAR}-{number}" for number in range(QUEUES)]
-    plane.check()
     assert site.registered() == list(range(QUEUES))
     plane.close()
     plane.close()
-    assert plane.mode == ""
+    assert plane.running == 0
     site.assert_nothing_is_left()
 
 
@@ -157,7 +149,7 @@ def test_close_stops_redirects_to_all_queues_before_it_stops_a_loop(site: Site) 
 
 def test_map_with_fewer_slots_than_queues_limits_the_loops(site: Site) -> None:
     small = BpfObject("xsk_all", max_entries={"xsks": 2})
-    plane = XskPlane(NEAR, QUEUES, 1500, "copy", small.maps["xsks"], site.make_loop)
+    plane = XskPlane(NEAR, QUEUES, SocketPlan("copy"), small.maps["xsks"], site.make_loop)
     site.near.run(plane.open)
     assert len(site.loops) == 2
     plane.close()
@@ -165,11 +157,25 @@ def test_map_with_fewer_slots_than_queues_limits_the_loops(site: Site) -> None:
     site.assert_nothing_is_left()
 
 
-def test_busy_queue_leaves_no_other_queue_open(site: Site) -> None:
+def test_busy_queue_does_not_keep_the_others_from_opening(site: Site) -> None:
+    plane = site.plane()
     with Umem(4) as umem, site.near.run(XskSocket, umem, NEAR, 1):
-        with pytest.raises(HostError, match=f"on {NEAR}, queue 1 .*has an AF_XDP socket already"):
-            site.near.run(site.plane().open)
-        assert site.calls[-1] == "close 0"
+        for registered in ([0], [0, 2]):
+            with pytest.raises(HostError, match=f"on {NEAR}, queue 1 .*has an AF_XDP socket"):
+                site.near.run(lambda: plane.open(wait_s=0))
+            assert site.registered() == registered
+    site.near.run(plane.open)
+    assert site.registered() == [0, 2, 1]
+    plane.close()
+    site.assert_nothing_is_left()
+
+
+def test_open_stops_after_one_queue_if_its_time_is_used_up(site: Site) -> None:
+    plane = site.plane()
+    for count in range(1, QUEUES + 1):
+        site.near.run(lambda: plane.open(budget_s=0))
+        assert site.registered() == list(range(count))
+    plane.close()
     site.assert_nothing_is_left()
 
 
@@ -179,8 +185,11 @@ def test_loop_that_cannot_be_made_leaves_nothing(site: Site) -> None:
             raise MemoryError("no loop")
 
     site.prepare = refuse
+    plane = site.plane()
     with pytest.raises(MemoryError, match="no loop"):
-        site.near.run(site.plane().open)
+        site.near.run(plane.open)
+    assert site.sockets[1].fd == -1
+    plane.close()
     assert site.calls[-1] == "close 0"
     site.assert_nothing_is_left()
 
@@ -196,8 +205,10 @@ def test_thread_that_cannot_be_started_leaves_nothing(
         started(thread)
 
     monkeypatch.setattr(threading.Thread, "start", start)
+    plane = site.plane()
     with pytest.raises(RuntimeError, match="can't start new thread"):
-        site.near.run(site.plane().open)
+        site.near.run(plane.open)
+    plane.close()
     assert {"close 0", "close 1"} <= set(site.calls)
     site.assert_nothing_is_left()
 
@@ -211,8 +222,7 @@ def test_failed_loop_loses_its_credit_and_is_reported(site: Site) -> None:
     plane = site.plane()
     site.near.run(plane.open)
     until(lambda: "shut 1" in site.calls)
-    with pytest.raises(HostError, match=f"the loop of xg-{NEAR}-1 ended: .*Input/output error"):
-        plane.check()
+    assert (plane.running, plane.failures) == (QUEUES - 1, {1: site.loops[1].fails_with})
     plane.close()
     site.assert_nothing_is_left()
 

@@ -97,7 +97,7 @@ class InterfaceMonitor:
         if self.state is InterfaceState.GONE or self._dataplane.attached_on(self._uplink).mode:
             return False
         try:
-            self._dataplane.attach_packets(self._uplink)
+            self._dataplane.attach_packets(self._uplink, is_stepwise=True)
         except HostError:
             if self._dataplane.has_interface(self._uplink):
                 raise
@@ -156,9 +156,11 @@ class InterfaceMonitor:
         reattachment does not reset the device.
         """
         device = self._uplink.device
-        if device.kind not in LOSES_PROGRAM_ON_RESET:
+        devices = (device, *netlink.xdp_ports(device))
+        names = [one.name for one in devices if one.kind in LOSES_PROGRAM_ON_RESET]
+        if not names:
             return
-        changes = netlink.link(device.name).carrier_changes
+        changes = sum(netlink.link(name).carrier_changes for name in names)
         if changes != self._carrier_changes:
             self._dataplane.renew_program(self._uplink)
             self._carrier_changes = changes
@@ -210,7 +212,7 @@ class InterfaceMonitor:
         self._gossip.rejoin(self._uplink.name)
         if self._should_attach:
             try:
-                self._dataplane.attach_packets(self._uplink)
+                self._dataplane.attach_packets(self._uplink, is_stepwise=True)
             except HostError:
                 self.fault = (
                     f"the XDP program cannot be attached to {self.name}: this host resets strays",

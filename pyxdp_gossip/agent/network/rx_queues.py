@@ -8,12 +8,14 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.dataplane.checks.faults import Fault, no_af_xdp
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.units import NS_PER_S
 
-# rtnetlink sends no notification when the queue count changes, so the agent polls. It polls rarely,
-# because the query needs the lock that a driver holds while it recreates its queues.
+# rtnetlink sends no notification when the queue count or a ring size changes, so the agent polls.
+# It polls rarely, because the query needs the lock that a driver holds while it recreates its
+# queues.
 POLL_INTERVAL_NS: Final = NS_PER_S
 
 
@@ -56,16 +58,28 @@ class RxQueueMonitor:
         self._queues = self._queues_with_program = uplink.device.rx_queues
         self.changes = 0
 
+    @property
+    def fault(self) -> Fault | None:
+        """The description and the remedy if a queue lacks the AF_XDP loop that it should have."""
+        loops = self._dataplane.loops
+        missing = loops.missing if loops else None
+        has_group = self._dataplane.settings.config.gossip.flood_group is not None
+        if missing is None or (missing.is_inherent and has_group):
+            return None
+        return no_af_xdp(missing.reason, missing.remedy, has_flood_group=has_group)
+
+    def poll_soon(self) -> None:
+        """Makes the next `check` read the device's settings, because they may have changed."""
+        self._polled_at = 0
+
     def check(self, now: int) -> None:
-        """Matches the AF_XDP loops to the RX queues. The queue count is read once a second.
+        """Matches the AF_XDP loops to the RX queues. The device is queried once a second.
 
         Args:
             now: in ns.
 
         Raises:
-            HostError: in two cases. First, a queue has no running loop, because the loop could not
-                start or has stopped. The XDP program then forwards that queue's strays. Second, the
-                kernel refused to replace the XDP program. The next poll retries the replacement.
+            HostError: the kernel refused to replace the XDP program. The next poll retries that.
         """
         due = now >= self._polled_at + POLL_INTERVAL_NS
         self._dataplane.check(self._poll(now) if due else None)

@@ -87,6 +87,8 @@ class Underlay:
         self._refresh_at = end + REFRESH_SHARE * (end - begin)
 
     def _refresh(self) -> None:
+        for queues in self._queues:
+            queues.poll_soon()  # The MTU may have changed.
         any_exists = False
         for interface in self._interfaces:
             if interface.lacks_program:
@@ -132,6 +134,8 @@ class Underlay:
             )
         elif down:
             found["interface_down"] = interfaces_down(down)
+        elif fault := next(filter(None, (one.fault for one in self._queues)), None):
+            found["no_af_xdp"] = fault
         return found
 
     def report(self) -> dict[str, Any]:

@@ -52,6 +52,15 @@ def interfaces_down(names: Collection[str]) -> Fault:
     return text, f"{commands}, and look at the cable or peer"
 
 
+def no_af_xdp(reason: str, remedy: str, *, has_flood_group: bool) -> Fault:
+    """Describes queues without an AF_XDP loop, and what the XDP program cannot do in its place."""
+    floods = "" if has_flood_group else ", and floods only through another host's AF_XDP"
+    return (
+        f"the XDP program forwards without AF_XDP, so it cannot fragment{floods}: {reason}",
+        remedy,
+    )
+
+
 def no_address(address: Address, interface: str) -> Fault:
     """Describes the fault that this host's underlay address is not on any interface."""
     return (

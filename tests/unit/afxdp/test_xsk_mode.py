@@ -1,43 +1,158 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests which bind mode is requested for the AF_XDP sockets."""
+"""Tests the mode and the sizes of AF_XDP sockets, on described devices."""
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+from typing import Any
+
 import pytest
 
+from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp import open_mode
+from pyxdp_gossip.afxdp.loop_socket import SocketPlan
+from pyxdp_gossip.afxdp.open_mode import choose_mode, frames_for_host
+from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.dataplane import xsk_loops
 from pyxdp_gossip.dataplane.settings import xsk_mode
+from pyxdp_gossip.dataplane.xsk_loops import NoLoop, plan_for
+from pyxdp_gossip.errors import HostError
+
+ALL_FRAMES: Any = SimpleNamespace(takes_all=True, is_generic=False)
+FILTERED: Any = SimpleNamespace(takes_all=False, is_generic=False)
+
+
+def device(driver: str, mtu: int = 1500) -> netlink.Link:
+    return netlink.Link(2, "eth0", bytes(6), mtu, True, driver, 4, 4)
+
+
+@pytest.fixture(autouse=True)
+def host(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """Replaces the queries of the kernel with values that a test may change."""
+    facts = SimpleNamespace(kernel=(6, 12), ring=1024, below=[], attached=None)
+    monkeypatch.setattr(netlink, "rx_ring_size", lambda _: facts.ring)
+    monkeypatch.setattr(netlink, "lowest_devices", lambda _: facts.below)
+    monkeypatch.setattr(libbpf, "attached_mode", lambda _: facts.attached)
+    for module in (xsk_loops, open_mode):
+        monkeypatch.setattr(module, "running_release", lambda: facts.kernel)
+    return facts
 
 
 @pytest.mark.parametrize(
-    ("mode", "attached", "driver", "asked"),
+    ("mode", "attached", "asked"),
     [
-        ("auto", "native", "ice", "auto"),
-        ("native", "native", None, "auto"),
-        ("auto", "native", "virtio_net", "copy"),
-        ("native", "native", "virtio_net", "copy"),
-        ("zero-copy", "native", "virtio_net", "zero-copy"),
-        ("copy", "native", "ice", "copy"),
-        ("auto", "skb", "virtio_net", "skb"),
-        ("auto", "native", "i40e", "auto"),
+        ("auto", "native", "copy"),
+        ("native", "native", "copy"),
+        ("copy", "native", "copy"),
+        ("zero-copy", "native", "zero-copy"),
+        ("auto", "skb", "skb"),
     ],
 )
-def test_xsk_mode_depends_on_configuration_attach_mode_and_driver(
-    mode: str, attached: str, driver: str | None, asked: str
+def test_agent_uses_zero_copy_only_if_it_is_configured(
+    mode: str, attached: str, asked: str
 ) -> None:
-    assert xsk_mode(mode, attached, driver, 1500) == asked
+    assert xsk_mode(mode, attached) == asked
+
+
+@pytest.mark.parametrize(("ring", "reserved"), [(512, 512), (4096, 4096), (8192, 8192), (0, 1024)])
+def test_zero_copy_reserves_the_whole_rx_ring(
+    host: SimpleNamespace, ring: int, reserved: int
+) -> None:
+    """mlx5e_post_rx_mpwqes() stops with fewer frames than the ring has entries."""
+    host.ring = ring
+    assert plan_for(device("mlx5_core"), "zero-copy") == SocketPlan(
+        "zero-copy", 2048, reserved, is_multi_buffer=False
+    )
+    assert plan_for(device("mlx5_core"), "copy") == SocketPlan("copy", 2048, 0)
 
 
 @pytest.mark.parametrize(
-    ("mode", "driver", "mtu", "asked"),
+    ("driver", "mtu", "frame_size", "is_multi_buffer"),
+    [("i40e", 1544, 2048, False), ("i40e", 3000, 4096, False), ("ice", 9000, 4096, True),
+     ("igb", 1500, 4096, False)],
+)  # fmt: skip
+def test_zero_copy_frames_suit_the_mtu(
+    host: SimpleNamespace, driver: str, mtu: int, frame_size: int, is_multi_buffer: bool
+) -> None:
+    """i40e_change_mtu() and ice_change_mtu() do not compare the MTU with a bound UMEM."""
+    host.kernel = (7, 3)
+    plan = SocketPlan("zero-copy", frame_size, 1024, is_multi_buffer)
+    assert plan_for(device(driver, mtu), "zero-copy") == plan
+
+
+@pytest.mark.parametrize(
+    ("driver", "kernel", "mtu", "reason"),
     [
-        ("auto", "i40e", 3714, "auto"),
-        ("auto", "i40e", 3715, "copy"),
-        ("auto", "i40e", 9000, "copy"),
-        ("zero-copy", "i40e", 9000, "zero-copy"),
-        ("auto", "ice", 9000, "auto"),  # ice sends all buffers of a multi-buffer frame
+        pytest.param("ice", (6, 12), 1544, "large packets", id="ice_construct_skb_zc"),
+        pytest.param("ice", (6, 1), 1500, "may crash", id="ice_clean_xdp_irq"),
+        pytest.param("ixgbe", (6, 12), 1500, "may hang", id="ixgbe_xmit_zc"),
+        pytest.param("i40e", (7, 3), 3715, "truncates", id="i40e_xmit_xdp_tx_ring"),
+        ("ice", (6, 12), 1500, ""),
+        ("ice", (7, 3), 9000, ""),
+        ("i40e", (6, 1), 3714, ""),
+        ("virtio_net", (7, 3), 1500, ""),
     ],
 )
-def test_xsk_mode_avoids_zero_copy_if_the_driver_truncates_xdp_tx(
-    mode: str, driver: str, mtu: int, asked: str
+def test_zero_copy_is_refused_where_it_does_harm_and_copy_mode_is_not(
+    host: SimpleNamespace, driver: str, kernel: tuple[int, int], mtu: int, reason: str
 ) -> None:
-    assert xsk_mode(mode, "native", driver, mtu) == asked
+    host.kernel = kernel
+    plan = plan_for(device(driver, mtu), "zero-copy")
+    assert isinstance(plan, NoLoop) == bool(reason)
+    if isinstance(plan, NoLoop):
+        assert reason in plan.reason
+        assert 'mode = "auto"' in plan.remedy
+    assert isinstance(plan_for(device(driver, mtu), "copy"), SocketPlan)
+
+
+@pytest.mark.parametrize(
+    ("driver", "below", "mode", "has_loops"),
+    [
+        ("hv_netvsc", ["enP1s1"], "copy", False),
+        ("hv_netvsc", ["enP1s1"], "skb", True),
+        ("hv_netvsc", [], "copy", True),
+        ("bond", ["port0"], "copy", False),
+        ("bond", ["port0"], "skb", True),
+    ],
+)
+def test_no_loop_starts_if_a_lower_device_runs_the_program(
+    host: SimpleNamespace, driver: str, below: list[str], mode: str, has_loops: bool
+) -> None:
+    """xsk_rcv_check() drops the frames of another device."""
+    host.below = below
+    assert isinstance(plan_for(device(driver), mode), SocketPlan) == has_loops
+
+
+@pytest.mark.parametrize(
+    ("path", "chosen"), [(ALL_FRAMES, "auto"), (FILTERED, "copy"), (None, "copy")]
+)
+def test_library_tries_zero_copy_only_if_the_socket_gets_all_frames(path: Any, chosen: str) -> None:
+    assert choose_mode(device("mlx5_core"), path, "auto") == chosen
+
+
+@pytest.mark.parametrize("driver", ["i40e", "ice", "igc", "ixgbe", "mlx5_core"])
+def test_library_refuses_to_only_send_in_zero_copy_mode_without_a_program(
+    host: SimpleNamespace, driver: str
+) -> None:
+    """The drivers' *_xsk_wakeup() fail without an XDP program."""
+    with pytest.raises(HostError, match="sends only while a native XDP program is attached"):
+        choose_mode(device(driver), None, "zero-copy")
+    assert choose_mode(device("virtio_net"), None, "zero-copy") == "zero-copy"
+    host.attached = "native"
+    assert choose_mode(device(driver), None, "zero-copy") == "zero-copy"
+
+
+def test_library_refuses_zero_copy_if_ice_would_pass_long_frames() -> None:
+    """ice_construct_skb_zc() runs only for frames that are passed to the host."""
+    with pytest.raises(HostError, match="ice loses the host's large packets"):
+        choose_mode(device("ice", 9000), FILTERED, "zero-copy")
+    assert choose_mode(device("ice", 9000), ALL_FRAMES, "zero-copy") == "zero-copy"
+
+
+def test_library_needs_frames_for_the_whole_rx_ring_beside_the_host(host: SimpleNamespace) -> None:
+    """mlx5e_post_rx_mpwqes() stops with fewer frames than the ring has entries."""
+    host.ring, link = 8192, device("mlx5_core")
+    assert frames_for_host(link, 4096, is_default=True) == 4096 + 16384
+    assert frames_for_host(link, 16384, is_default=False) == 16384
+    with pytest.raises(HostError, match="use frames=16384 or more"):
+        frames_for_host(link, 16383, is_default=False)

@@ -116,7 +116,8 @@ class Link:
         """The AF_XDP sockets of the loops."""
         loops = self.host.plane.loops
         assert loops
-        return [queue.socket for queue in loops._queues]
+        assert loops.plane
+        return [queue.socket for queue in loops.plane._queues]
 
 
 def plane_of(mode: str) -> dict[str, str]:

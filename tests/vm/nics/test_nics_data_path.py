@@ -26,7 +26,8 @@ SHORTEST: Final = 60  # A NIC pads frames that have fewer bytes.
 LONGEST: Final = 1500  # The most bytes in a client's IP packet.
 ANSWERED: Final = ("probe_answered", "too_big_answered")
 MODES: Final = [  # Each row has the NIC model, the configured mode and the mode that results.
-    ("igb", "auto", "zero-copy"),
+    ("igb", "auto", "copy"),
+    ("igb", "zero-copy", "zero-copy"),
     ("igb", "xdp", "xdp"),
     ("vmxnet3", "auto", "copy"),
     ("e1000e", "auto", "skb"),

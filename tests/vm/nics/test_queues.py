@@ -1,14 +1,19 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that each RX queue's loop forwards the flows that the NIC's RSS assigns to that queue."""
+"""Tests that the loops follow a real driver's number of queues and the size of its RX rings."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.loop_socket import FRAMES_PER_QUEUE
 from tests.golden_world import CLIENTS, OWN_MAC, PEER, PORT, SERVICES, Entry
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.vm.guest.host_link import Ends, first, linked, producer
 from tests.vm.rows import Row
+from tests.waiting import wait_for
 
 FLOWS = 32
 FIRST_PORT = 20_000
@@ -22,7 +27,7 @@ def test_second_igb_queue_gets_a_loop_and_both_forward_their_flows(
     slot = SERVICES[4, "tcp", PORT]
     inside, _ = link_of("igb")
     inside.exec(f"ethtool -L {DEVICE} combined 1")
-    with linked(link_of("igb"), "zero-copy", configured_mode="auto") as link:
+    with linked(link_of("igb"), "zero-copy") as link:
         assert len(link.sockets) == 1
         inside.exec(f"ethtool -L {DEVICE} combined 2")
         inside.run(link.host.plane.check, 2)
@@ -40,3 +45,30 @@ def test_second_igb_queue_gets_a_loop_and_both_forward_their_flows(
     assert len(sent) == 2
     assert sum(sent) == FLOWS
     assert all(sent), sent
+
+
+def test_zero_copy_sockets_follow_the_size_of_the_rx_ring(link_of: Callable[[str], Ends]) -> None:
+    inside, _ = link_of("igb")
+    inside.exec(f"ethtool -L {DEVICE} combined 1")
+    inside.exec(f"ethtool -G {DEVICE} rx 512")
+    with linked(link_of("igb"), "zero-copy") as link:
+
+        def reserved() -> list[int]:
+            inside.run(link.host.plane.check, 1)
+            return [one._umem.frames - FRAMES_PER_QUEUE for one in link.sockets]
+
+        assert reserved() == [512]
+        inside.exec(f"ethtool -G {DEVICE} rx 4096")
+        wait_for(lambda: reserved() == [4096], "a socket for the larger ring")
+        link.wait_for_carrier()
+        assert link.check_verdict(first("stray_forwarded"))["handed_over"] == 1
+    inside.exec(f"ethtool -G {DEVICE} rx 256")
+
+
+@pytest.mark.parametrize("state", ["on", "off"])
+def test_private_flags_are_those_that_ethtool_sets(
+    link_of: Callable[[str], Ends], state: str
+) -> None:
+    inside, _ = link_of("igb")
+    inside.exec(f"ethtool --set-priv-flags {DEVICE} legacy-rx {state}")
+    assert inside.run(netlink.private_flags, DEVICE) == {"legacy-rx": state == "on"}
