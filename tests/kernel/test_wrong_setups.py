@@ -183,5 +183,6 @@ def test_capabilities_of_the_systemd_unit_are_enough(lone_agent: AgentHost, plan
     )
     agent = lone_agent.start_synced(through=drop)
     assert (lone_agent.folder / "control.sock").group() == "adm"
+    assert lone_agent.counters(agent)["mode"] == {"xsk": "copy", "xdp": "xdp"}[plane]
     lone_agent.stop(agent)
     assert lone_agent.attached() == []

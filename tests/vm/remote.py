@@ -171,7 +171,29 @@ def _answer(connection: socket.socket) -> None:
             connection.sendall(digest.digest())
 
 
+@call
+def discard(address: str, port: int) -> None:
+    """Starts a TCP server that reads each connection to its end, at the least possible cost."""
+    listener = socket.create_server((address, port))
+
+    def read_all() -> None:
+        buffer = bytearray(1 << 20)
+        while True:
+            with listener.accept()[0] as connection, contextlib.suppress(OSError):
+                while connection.recv_into(buffer):
+                    pass
+
+    threading.Thread(target=read_all, daemon=True).start()
+
+
 # ---- Kernel statistics ----
+
+
+@call
+def rx_queues() -> int:
+    """Returns the number of the NIC's queues in use."""
+    current = run(["ethtool", "-l", DEVICE]).partition("Current")[2]
+    return int(current.partition("Combined:")[2].split()[0])
 
 
 @call

@@ -38,6 +38,7 @@ def pop(guests: Pair) -> Iterator[Pair]:
         host.ask("ready")
     wait_for(lambda: both_alive(guests), "both agents to know each other", poll_s=POLL_S)
     for host in guests.hosts:
+        host.wait_for_loops()
         assert host.counters()["mode"] == "zero-copy"
     yield guests
     for host in guests.hosts:

@@ -80,8 +80,8 @@ class Host:
         """Runs a command in the guest, and returns its output."""
         return str(self.ask("run", words=words.split()))
 
-    def set_up(self) -> None:
-        """Configures the interface, addresses and routes, and starts the server, but no agent."""
+    def set_up(self, server: str = "serve") -> None:
+        """Configures the interface, addresses and routes, and starts a server of remote.py."""
         self.ask("take_nic", mac=self.mac)
         for words in (
             f"sysctl -qw net.ipv6.conf.{DEVICE}.disable_ipv6=1",
@@ -92,25 +92,33 @@ class Host:
             f"ip route add default via {ROUTER}",
         ):
             self.run(words)
-        self.ask("serve", address=VIP, port=VIP_PORT)
+        self.ask(server, address=VIP, port=VIP_PORT)
 
-    def start(self, others: Sequence[Host]) -> None:
-        """Starts the agent, with its AF_XDP loops forced into zero-copy mode.
+    def start(self, others: Sequence[Host], mode: str = "zero-copy") -> None:
+        """Starts the agent, by default with its AF_XDP loops in zero-copy mode.
 
         The loop sends a copy of each flood to each peer, because this driver drops XDP_TX frames.
         """
+        members = [one.address for one in others]
         tables = {
             "host": {"id": self.number, "interface": DEVICE},
             "gossip": {
-                "members": [one.address for one in others], "port": 7946,
                 "key_file": "/run/gossip.key", "preset": "loopback",
+                **({"members": members, "port": 7946} if members else {"expect": 1}),
             },
-            "dataplane": {"plane": "xsk", "mode": "zero-copy"},
+            "dataplane": {"plane": "xsk", "mode": mode},
             "table": {"sessions_v4": 4096, "sessions_v6": 4096},
             "control": {"socket": "/run/control.sock"},
             "service": [{"vip": VIP, "port": VIP_PORT, "protocol": "tcp"}],
         }  # fmt: skip
         self.ask("start_agent", config=to_toml(tables), key=KEY)
+
+    def wait_for_loops(self) -> list[dict[str, Any]]:
+        """Waits until each RX queue has an AF_XDP socket, and returns the sockets."""
+        queues = self.ask("rx_queues")
+        wait_for(lambda: len(self.ask("xdp_sockets")) == queues, "all loops", poll_s=POLL_S)
+        found: list[dict[str, Any]] = self.ask("xdp_sockets")
+        return found
 
     def counters(self) -> dict[str, Any]:
         """Returns all statistics of the agent."""
@@ -244,12 +252,12 @@ def _network(router: Namespace, client: Namespace) -> None:
     router.exec("sysctl -qw net.ipv4.conf.all.send_redirects=0")
 
 
-def _boot(router: Namespace, number: int, stack: ExitStack) -> Host:
+def _boot(router: Namespace, number: int, stack: ExitStack, queues: int | None = None) -> Host:
     host = Host(number, None)  # type: ignore[arg-type]
     router.ip(f"tuntap add dev {host.tap} mode tap multi_queue")
     router.ip(f"link set {host.tap} master br0 txqueuelen {TAP_LENGTH} up")
     parts = packages.parts()
-    nics = tap_nic(host.tap, host.mac, QUEUES)
+    nics = tap_nic(host.tap, host.mac, queues or QUEUES)
     images = image.build(parts)
     name = f"console-{number}"
     host.machine = stack.enter_context(Machine(parts, images, _job(), nics, router.name, name))
@@ -257,20 +265,37 @@ def _boot(router: Namespace, number: int, stack: ExitStack) -> Host:
 
 
 @contextmanager
-def pair() -> Iterator[Pair]:
-    """Boots and yields two guests without agents. The VIP is routed to both."""
+def _guests(
+    count: int, queues: int, server: str
+) -> Iterator[tuple[Namespace, Namespace, list[Host]]]:
+    """Boots guests without agents, and yields the router, the client and the hosts."""
     if not Path("/dev/net/tun").exists():
-        raise CannotRunError("two guests need /dev/net/tun, and this machine has none")
+        raise CannotRunError("these guests need /dev/net/tun, and this machine has none")
     with own_namespaces() as make, ExitStack() as stack:
         router, client = make("r"), make("c")
         _network(router, client)
-        hosts = (_boot(router, 1, stack), _boot(router, 2, stack))
+        hosts = [_boot(router, number + 1, stack, queues) for number in range(count)]
         for host in hosts:
             messages = host.machine.messages(BOOT_S)
             while (message := next(messages))["kind"] != "ready":
                 if message["kind"] in ("broken", "ended"):
                     raise GuestError(f"{message}: {host.machine.last_lines()}")
-            host.set_up()
-        made = Pair(router, client, hosts)
-        made.route(*hosts)
+            host.set_up(server)
+        yield router, client, hosts
+
+
+@contextmanager
+def pair() -> Iterator[Pair]:
+    """Boots and yields two guests without agents. The VIP is routed to both."""
+    with _guests(2, QUEUES, "serve") as (router, client, (a, b)):
+        made = Pair(router, client, (a, b))
+        made.route(a, b)
         yield made
+
+
+@contextmanager
+def single(queues: int, server: str = "serve") -> Iterator[tuple[Host, Namespace]]:
+    """Boots one guest whose NIC has up to `queues` queues, and yields it and the client."""
+    with _guests(1, queues, server) as (router, client, (host,)):
+        router.ip(f"route add {VIP}/32 via {host.address}")
+        yield host, client

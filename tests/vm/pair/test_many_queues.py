@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests an agent in zero-copy mode on a NIC with as many queues as a large server has."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+
+import pytest
+
+from tests.kernel.namespaces import Namespace
+from tests.vm.pair.world import PATIENCE_S, VIP, VIP_PORT, Host, deliver, single
+from tests.vm.remote import DEVICE
+
+QUEUES_MAX = 128
+FLOWS = 32
+# More than all the frames of a queue, so that the driver must reuse those of passed packets.
+UPLOAD_BYTES = 4 << 20
+
+
+@pytest.fixture(scope="module")
+def guest() -> Iterator[tuple[Host, Namespace]]:
+    with single(QUEUES_MAX) as made:
+        yield made
+
+
+@pytest.fixture(autouse=True)
+def no_kernel_errors(guest: tuple[Host, Namespace]) -> Iterator[None]:
+    """Replaces the folder's fixture, which would boot the two other guests."""
+    guest[0].ask("kernel_complaints")
+    yield
+    assert guest[0].ask("kernel_complaints") == []
+
+
+@pytest.mark.parametrize("queues", [16, QUEUES_MAX])
+def test_each_queue_gets_a_zero_copy_socket_and_the_host_keeps_receiving(
+    guest: tuple[Host, Namespace], queues: int
+) -> None:
+    host, client = guest
+    host.run(f"ethtool -L {DEVICE} combined {queues}")
+    host.start([])
+    host.ask("ready")
+    sockets = host.wait_for_loops()
+    assert len(sockets) >= queues  # virtio-net adds a queue for each CPU if it can.
+    assert all(one["zero_copy"] for one in sockets)
+    # The driver counts each time that it finds the fill ring empty, as it would at the bind.
+    assert [one["fill_empty"] for one in sockets] == [0] * len(sockets)
+    for size in (UPLOAD_BYTES, *[1000] * FLOWS):
+        with client.run(socket.create_connection, (VIP, VIP_PORT), PATIENCE_S) as connection:
+            deliver(connection, bytes(size))
+    assert "no_af_xdp" not in host.ask("agent_log")
+    assert host.ask("stop_agent") == []
