@@ -204,7 +204,8 @@ KEYS: Final = keys_of(
     udp6_zero_checksum=Setting(
         FLAG,
         "Sends strays over IPv6 without an outer UDP checksum.",
-        "Some firewalls drop such packets.",
+        "Some firewalls drop such packets. If a NIC reports them as good, the owner accepts a "
+        "segment that was damaged on its way from the client.",
         example="true",
         default=False,
         after="vni",

@@ -74,11 +74,14 @@ def privileges(pop: Pop, _package: Path) -> None:
 def restart(pop: Pop, _package: Path) -> None:
     """`systemctl restart` on one host after the other, while the connections are forwarded."""
     with _kept(pop):
-        _roll(pop, f"systemctl restart {UNIT}")
+        pop.route_to(*pop.servers[1:], pop.plain)
+        for server in pop.servers:
+            _restart_by(server, f"systemctl restart {UNIT}")
+        _wait_joined(pop)
 
 
 def upgrade(pop: Pop, package: Path) -> None:
-    """The same with `apt install` of the package under a higher version number."""
+    """The same on all hosts at once, by `apt install` of the package under a higher version."""
     with tempfile.TemporaryDirectory() as folder:
         script = (
             'dpkg-deb -R "$0" tree; sed -i "s/^Version: .*/&.1/" tree/DEBIAN/control;'
@@ -87,7 +90,9 @@ def upgrade(pop: Pop, package: Path) -> None:
         subprocess.run(["sh", "-ec", script, package], cwd=folder, capture_output=True, check=True)
         pop.on_each(lambda one: one.upload(Path(folder, "newer.deb"), "newer.deb"))
     with _kept(pop):
-        _roll(pop, "apt install ./newer.deb")
+        pop.route_to(*pop.servers[1:], pop.plain)
+        pop.on_each(lambda one: _restart_by(one, "apt install ./newer.deb"))
+        _wait_joined(pop)
 
 
 def reboot(pop: Pop, _package: Path) -> None:
@@ -241,14 +246,10 @@ def _type(pop: Pop, command: str, where: str) -> None:
         others[-1].wait_until(command)
 
 
-def _roll(pop: Pop, command: str) -> None:
-    """Runs a command that restarts the agent on one host after the other, with next hops moved."""
-    pop.route_to(*pop.servers[1:], pop.plain)
-    for server in pop.servers:
-        before = _invocation(server)
-        server.run(command)
-        assert _invocation(server) != before, f"{server}: `{command}` did not restart the agent"
-    _wait_joined(pop)
+def _restart_by(server: Server, command: str) -> None:
+    before = _invocation(server)
+    server.run(command)
+    assert _invocation(server) != before, f"{server}: `{command}` did not restart the agent"
 
 
 def _wait_joined(pop: Pop) -> None:
