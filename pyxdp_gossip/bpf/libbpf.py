@@ -26,7 +26,7 @@ LRU_BATCH: Final = 128
 # test frame without fragments.
 TEST_RUN_BYTES: Final = 4096
 
-# This section holds the flag that lets the programs read kernel memory (socket_lookup.h).
+# This section holds the flag that lets the programs read kernel memory (lockdown.h).
 LOCKDOWN_SECTION: Final = ".rodata.lockdown"
 MAPS_MAX: Final = 64  # The kernel's limit on the number of maps that one program uses.
 XDP_ACTIONS: Final = ("aborted", "drop", "pass", "tx", "redirect")

@@ -11,8 +11,10 @@
 #define XG_BPF_CONNTRACK_H
 
 #include <linux/bpf.h>
+#include <bpf/bpf_core_read.h>
 #include <bpf/bpf_helpers.h>
 
+#include "bpf/lib/lockdown.h"
 #include "bpf/lib/maps.h"
 #include "packet/decide.h"
 #include "packet/kfunc_calls.h"
@@ -134,6 +136,17 @@ static __always_inline int is_translated(struct xdp_md *ctx, struct bpf_sock_tup
 	return has_nat;
 }
 
+/* Returns whether the byte `seq` is beyond the proxy's receive window, or that cannot be read.
+ *
+ * The verifier checks a direct load from a union against the first member that covers it
+ * (btf_struct_walk() in kernel/bpf/btf.c). With CONFIG_NF_CT_PROTO_DCCP, as in Debian's kernels,
+ * that is struct nf_ct_dccp, which has padding at this field. So the field is copied instead. */
+static __always_inline int is_beyond_window(const struct nf_conn *ct, __u32 seq)
+{
+	return !may_read_kernel ||
+	       (__s32)(BPF_CORE_READ(ct, proto.tcp.seen[XG_ORIGINAL].td_maxend) - seq) <= 1;
+}
+
 /* Returns whether a proxy behind a NAT rule has received the byte `packet->seq`, or has no buffer
  * space for it. This is the conntrack version of has_received(). It uses conntrack's record of the
  * proxy's acknowledgements and announced window. */
@@ -148,7 +161,7 @@ static __always_inline int proxy_received(struct xdp_md *ctx, const struct xg_pa
 		return 0;
 	received = (ct->proto.tcp.seen[XG_REPLY].flags & XG_BE_LIBERAL) ||
 		   (__s32)(ct->proto.tcp.seen[XG_REPLY].td_maxack - packet->seq) > 0 ||
-		   (__s32)(ct->proto.tcp.seen[XG_ORIGINAL].td_maxend - packet->seq) <= 1;
+		   is_beyond_window(ct, packet->seq);
 	bpf_ct_release(ct);
 	return received;
 }

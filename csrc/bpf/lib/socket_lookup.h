@@ -14,6 +14,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "bpf/lib/conntrack.h"
+#include "bpf/lib/lockdown.h"
 #include "packet/decide.h"
 #include "packet/packet_parse.h"
 
@@ -76,12 +77,6 @@ static __always_inline int check_established(void *sk, __u32 state, const struct
 	return state == XG_STATE_LAST_ACK || state == XG_STATE_CLOSING ? XG_SOCK_TRANSIENT :
 									 XG_SOCK_ESTABLISHED;
 }
-
-/* Whether the program may call bpf_probe_read_kernel(). The loader clears this flag if the kernel
- * is locked down to "confidentiality". Such a kernel rejects every program that may call
- * bpf_probe_read_kernel(). The flag is a constant, so when it is clear the verifier removes those
- * calls as dead code. */
-const volatile __u8 may_read_kernel SEC(".rodata.lockdown") = 1;
 
 /* Reads a 32-bit field of a request or TIME_WAIT socket by its offset. The BPF helpers that cast to
  * these types are avoided, because they reject MPTCP and SOCKMAP sockets, which have their own
