@@ -14,13 +14,13 @@ from tests.kernel.namespaces import Namespace
 
 # The limit of a request. It only ends a connection that hangs.
 TIMEOUT_S: Final = 120.0
-PAUSE_S: Final = 1.0
+PAUSE_S: Final = 3.0
 CONNECTIONS: Final = 4
 ATTEMPTS_MAX: Final = 500
 
 
 class Clients:
-    """Connections to both VIPs. Each sends a request every second, until the `with` block ends.
+    """Connections to both VIPs. Each sends a request every few seconds, until the `with` block ends.
 
     Attributes:
         broken: counts the broken connections by their host and the reason.

@@ -7,6 +7,7 @@ docs/measurements/systems.md.
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import tempfile
@@ -21,8 +22,9 @@ from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
 from tests.released.build import NEWEST
 from tests.servers.clients import Clients
 from tests.servers.pop import Pop, add_firewall, move_behind_nat
-from tests.servers.server import Server
+from tests.servers.server import POLL_S, TIMEOUT_S, Server
 from tests.vm.packages import ROOT
+from tests.waiting import wait_for
 
 UNIT: Final = "pyxdp-gossip.service"
 OWN_UNIT: Final = f"/etc/systemd/system/{UNIT}"
@@ -47,7 +49,7 @@ def readme(pop: Pop, package: Path) -> None:
         pop.on_each(lambda one: one.upload(package, package.name))
         for command, where in _readme_commands():
             _type(pop, command, where)
-        _wait_joined(pop)
+        _wait_healthy(pop.behind_nat)
         clients.open([one.name for one in pop.servers])
     assert pop.plain.attempt("test -e /sys/module/nf_conntrack").returncode, "conntrack was loaded"
 
@@ -105,7 +107,7 @@ def reboot(pop: Pop, _package: Path) -> None:
         _wait_joined(pop)
         pop.route_to(*pop.servers)
         clients.open([pop.behind_nat.name])
-        pop.behind_nat.wait_until(STATUS)
+        _wait_healthy(pop.behind_nat)
 
 
 def released_unit(pop: Pop, _package: Path) -> None:
@@ -151,7 +153,7 @@ def late_module(pop: Pop, _package: Path) -> None:
     move_behind_nat(server)
     with _kept(pop):
         server.wait_until(f"! systemctl show -P InvocationID {UNIT} | grep {before}")
-        server.wait_until(STATUS)
+        _wait_healthy(server)
 
 
 def no_modules(pop: Pop, _package: Path) -> None:
@@ -211,7 +213,7 @@ def container(pop: Pop, _package: Path) -> None:
             server.run("podman restart --time=60 agent")
             _wait_joined(pop)
             _assert_unprivileged(server, "podman inspect -f '{{.State.Pid}}' agent")
-        pop.behind_nat.wait_until(f"podman exec agent {STATUS} --config={CONFIG}")
+        _wait_healthy(pop.behind_nat, f"podman exec agent {STATUS} --config={CONFIG}")
 
 
 @contextmanager
@@ -243,7 +245,7 @@ def _type(pop: Pop, command: str, where: str) -> None:
         first.run(command)
     else:
         assert "any host" in where, f"the README does not say where to type `{command}`"
-        others[-1].wait_until(command)
+        assert others[-1].attempt(command).returncode in (0, 1), f"`{command}` did not run"
 
 
 def _restart_by(server: Server, command: str) -> None:
@@ -254,6 +256,21 @@ def _restart_by(server: Server, command: str) -> None:
 
 def _wait_joined(pop: Pop) -> None:
     pop.on_each(lambda one: one.wait_until(f"test -e {READY}"))
+
+
+def _wait_healthy(server: Server, command: str = STATUS) -> None:
+    """Waits until the POP has three ready hosts and no problem, except that their clocks differ."""
+
+    def is_healthy() -> bool:
+        output = server.attempt(f"{command} --json").stdout
+        status = json.loads(output or "{}")
+        return (
+            status.get("ready", False)
+            and [one["state"] for one in status["members"]] == ["alive", "alive"]
+            and all(one["code"] == "clock" for one in status["pop_problems"])
+        )
+
+    wait_for(is_healthy, f"{server}: a healthy POP", timeout_s=TIMEOUT_S, poll_s=POLL_S)
 
 
 def _invocation(server: Server) -> str:

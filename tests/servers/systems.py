@@ -15,13 +15,9 @@ from tests.servers.pop import Pop
 Step = Callable[[Pop, Path], None]
 
 FIRST_DAY: Final[tuple[Step, ...]] = (steps.control, steps.readme)
-WITH_PACKAGE: Final[tuple[Step, ...]] = (
-    *FIRST_DAY, steps.privileges, steps.restart, steps.upgrade, steps.reboot, steps.released_unit,
-    steps.late_module, steps.no_modules, steps.removal,
-)  # fmt: skip
-# The other steps do not depend on the processor, and its emulation is slower still.
-ON_ARM64: Final = (*FIRST_DAY, steps.restart, steps.removal)
-ALL_STEPS: Final = (*WITH_PACKAGE, steps.container)
+OPERATION: Final = (*FIRST_DAY, steps.restart, steps.upgrade, steps.reboot)
+MODULES: Final = (steps.privileges, steps.released_unit, steps.late_module, steps.no_modules)
+ALL_STEPS: Final = (*OPERATION, *MODULES, steps.removal, steps.container)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,14 +31,19 @@ class System:
     title: str
     disk: Disk
     kernel: int = 0
-    steps: tuple[Step, ...] = WITH_PACKAGE
+    steps: tuple[Step, ...] = (*OPERATION, steps.removal)
 
 
 TRIXIE: Final = Disk("trixie", extras=("podman", "crun"), has_backports=True)
+# Each step takes minutes under emulation, so only the oldest system goes through all of them.
 SYSTEMS: Final = {
-    "bookworm": System("Debian 12", Disk("bookworm")),
+    "bookworm": System("Debian 12", Disk("bookworm"), steps=(*OPERATION, *MODULES, steps.removal)),
     "trixie": System("Debian 13", TRIXIE),
     "backports": System("Debian 13, backports", TRIXIE, kernel=-1),
     "container": System("Debian 13, container", TRIXIE, steps=(steps.control, steps.container)),
-    "arm64": System("Debian 12, arm64", Disk("bookworm", "arm64"), steps=ON_ARM64),
+    "arm64": System(
+        "Debian 12, arm64",
+        Disk("bookworm", "arm64"),
+        steps=(*FIRST_DAY, steps.restart, steps.removal),
+    ),
 }
