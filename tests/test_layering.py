@@ -62,7 +62,7 @@ LAYERS = {
     ],
     "agent": [
         {"context", "loop", "startup"}, {"network", "reset"}, {"node_events", "sessions"},
-        {"health", "reload"}, {"agent"}, {"thread"},
+        {"health", "reload"}, {"missing_lookups"}, {"agent"}, {"thread"},
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12

@@ -11,7 +11,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     # The set-up installs Debian's packages. The tests load BPF programs and create namespaces.
     container:
       image: debian:12

@@ -68,8 +68,8 @@ static void detect_silent_loss(struct xg_xsk_loop *loop)
 	uint64_t before = loop->seen_used;
 
 	loop->seen_used = used;
-	/* The test for new redirects compares `used`, the sum of `redirected` and `extra`. Either of
-	 * the XDP program's two additions may become visible first. */
+	/* The test for new redirects compares `used`, the sum of `redirected` and `extra`. Either
+	 * of the XDP program's two additions may become visible first. */
 	if (used != before || xsk_cons_nb_avail(loop->rings.rx, 1))
 		return;
 	abort_incomplete_chain(loop);

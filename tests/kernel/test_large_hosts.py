@@ -13,6 +13,7 @@ import pytest
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from tests.kernel.agent_host import DEVICE, AgentHost
+from tests.waiting import wait_for
 
 RINGBUF = 27  # BPF_MAP_TYPE_RINGBUF
 LARGEST_PAGE = 1 << 16
@@ -25,10 +26,9 @@ def resident_mib(host: AgentHost, queues: int) -> int:
     host.namespace.ip("link set far up")
     host.namespace.ip(f"addr add {host.address}/24 dev {DEVICE}")
     process = host.start_synced()
+    wait_for(lambda: len(os.listdir(f"/proc/{process.pid}/task")) > queues, "a loop for each queue")
     pages = int(Path(f"/proc/{process.pid}/statm").read_text().split()[1])
-    threads = len(os.listdir(f"/proc/{process.pid}/task"))
     host.stop(process)
-    assert threads > queues
     return pages * os.sysconf("SC_PAGESIZE") >> 20
 
 

@@ -232,7 +232,7 @@ def test_start_that_fails_at_the_last_step_detaches_everything(
 ) -> None:
     whole = getattr(Dataplane, step)
 
-    def broken(plane: Dataplane, _: object = None) -> str:
+    def broken(plane: Dataplane, _: object = None, **_options: object) -> str:
         whole(plane)
         raise HostError("the kernel refused")
 

@@ -170,8 +170,10 @@ UNIT_CAPABILITIES = "+bpf,+perfmon,+net_admin,+net_raw,+ipc_lock,+dac_read_searc
 
 @pytest.mark.parametrize("plane", ["xsk", full("xdp")])
 def test_capabilities_of_the_systemd_unit_are_enough(lone_agent: AgentHost, plane: str) -> None:
-    """The privileges are the capabilities in examples/systemd/pyxdp-gossip.service."""
-    (line,) = [row for row in UNIT.read_text().splitlines() if row.startswith("CapabilityBound")]
+    """The privileges are the capabilities that examples/systemd/pyxdp-gossip.service keeps."""
+    rows = [row for row in UNIT.read_text().splitlines() if row.startswith("CapabilityBound")]
+    line, dropped = rows
+    assert dropped == "CapabilityBoundingSet=CAP_SYS_ADMIN"
     named = {name.removeprefix("CAP_").lower() for name in line.partition("=")[2].split()}
     assert named == set(UNIT_CAPABILITIES.replace("+", "").split(","))
     lone_agent.configure({"dataplane": {"plane": plane}, "control": {"group": "adm"}})

@@ -20,7 +20,7 @@ ATTEMPTS_MAX: Final = 500
 
 
 class Clients:
-    """Connections to both VIPs. Each sends a request every few seconds, until the `with` block ends.
+    """Connections to both VIPs. Each sends a request every few seconds inside the `with` block.
 
     Attributes:
         broken: counts the broken connections by their host and the reason.

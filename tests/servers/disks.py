@@ -20,7 +20,13 @@ PACKAGES: Final = (
     "systemd-sysv", "udev", "dbus", "kmod", "zstd", "iproute2", "ethtool", "procps", "nftables",
     "openssh-server", "nginx-light", "python3",
 )  # fmt: skip
-INSTALL_TIMEOUT_S: Final = 3600  # Under user-mode emulation, an installation takes ten minutes.
+INSTALL_TIMEOUT_S: Final = 3600
+# Under user-mode emulation, an initramfs with all drivers takes more than half an hour to build.
+FEW_DRIVERS: Final = (
+    'cd "$1"; mkdir -p etc/initramfs-tools/conf.d usr/share/initramfs-tools/modules.d;'
+    "echo MODULES=list > etc/initramfs-tools/conf.d/few;"
+    "printf '%s\\n' virtio_pci virtio_blk ext4 > usr/share/initramfs-tools/modules.d/few"
+)
 # The ELF header of an arm64 program, its mask, and the emulator (binfmt_misc in the kernel's admin
 # guide). With the flag F, the kernel opens the emulator at once, so it also works in a chroot.
 ARM64_FORMAT: Final = (
@@ -114,6 +120,7 @@ class Disk:
             "--skip=check/qemu", '--aptopt=Acquire::Check-Valid-Until "false"',
             "--dpkgopt=force-unsafe-io",
             f"--include={','.join((kernel, *PACKAGES, *self.extras))}",
+            *[f"--setup-hook={FEW_DRIVERS}"] * (self.architecture == "arm64"),
             *(f"--customize-hook={hook}" for hook in hooks),
             self.suite, str(root), *(f"deb {_mirror()} {suite} main" for suite in suites),
         ]  # fmt: skip

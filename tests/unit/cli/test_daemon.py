@@ -354,5 +354,5 @@ def test_failing_agent_leaves_its_programs_attached(
     monkeypatch.setattr(Daemon, "run", broken)
     monkeypatch.setattr(signal, "pthread_sigmask", lambda *_: None)
     with pytest.raises(MemoryError):
-        run_command.run_command.callback(config, None, None, "info")  # type: ignore[misc]
+        run_command.run_command.callback(config, None, None, "info", False)  # type: ignore[misc]
     assert stops == [True]
