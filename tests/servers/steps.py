@@ -31,7 +31,7 @@ OWN_UNIT: Final = f"/etc/systemd/system/{UNIT}"
 CONFIG: Final = "/etc/pyxdp-gossip/pop.toml"
 STATUS: Final = "pyxdp-gossip status"
 READY: Final = "/run/pyxdp-gossip/ready"
-UDP_SERVICE: Final = '[[service]]\nvip = "198.51.100.1"\nport = 53\nprotocol = "udp"'
+UDP_SERVICE: Final = '[[service]]\nvip = "198.51.100.1"\nport = 443\nprotocol = "udp"'
 
 
 def control(pop: Pop, _package: Path) -> None:
