@@ -64,6 +64,9 @@ def test_clients_of_a_dead_host_are_reset_without_a_query_for_each() -> None:
     broken = [one for one in result.outcomes if one.broken]
     assert len(broken) > CLIENTS // SHARE // 8, "the dead host had hardly any client"
     assert {owner for one in broken for owner, _ in one.resets} <= {4, None}
-    assert max(one.notified_s for one in result.outcomes) < LIMIT_S
+    # The power may fail between a request's ACK and its response. That client sends nothing, and
+    # waits without agents too.
+    assert {one.owner for one in result.outcomes if one.was_silent} <= {4}
+    assert max(one.notified_s for one in result.outcomes if not one.was_silent) < LIMIT_S
     assert sum(queries) < len(broken) // SAMPLE
     assert sum(waiting) > len(broken) // 2

@@ -83,7 +83,7 @@ def start(group: Clients) -> list[subprocess.Popen[str]]:
 def outcomes(name: str, lines: IO[str]) -> Iterator[Outcome]:
     """Parses the measurements that one process prints."""
     for line in lines:
-        served, notified, broken, answers, first_owner, *resets = line.split()
+        served, notified, broken, answers, first_owner, silent, *resets = line.split()
         at = [reset.split("@") for reset in resets]
         yield Outcome(
             name,
@@ -94,6 +94,7 @@ def outcomes(name: str, lines: IO[str]) -> Iterator[Outcome]:
             answers=int(answers),
             owner=int(first_owner),
             gave_up=int(served) / 1000 >= LIMIT_S,
+            was_silent=silent == "1",
         )
 
 

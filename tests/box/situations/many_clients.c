@@ -10,14 +10,16 @@
  * client has had a response, and starts to measure. After a line on standard input, each client
  * sends a final request within LAST_MS, and the process prints one line per client:
  *
- *   SERVED_MS NOTIFIED_MS BROKEN ANSWERS FIRST_OWNER [OWNER@MS ...]
+ *   SERVED_MS NOTIFIED_MS BROKEN ANSWERS FIRST_OWNER WAS_SILENT [OWNER@MS ...]
  *
  * SERVED_MS is the longest wait for a response, and NOTIFIED_MS the longest wait for either a
- * response or an error. Each OWNER@MS is a reset, with its time by CLOCK_MONOTONIC.
+ * response or an error. WAS_SILENT is 1 if the client gave up on a request that TCP had nothing to
+ * retransmit for. Each OWNER@MS is a reset, with its time by CLOCK_MONOTONIC.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <errno.h>
+#include <linux/sockios.h>
 #include <netinet/tcp.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -25,6 +27,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/ioctl.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -49,7 +52,7 @@ struct client {
 	uint32_t served_ms, notified_ms, error_after_ms;
 	uint16_t opened, broken, answers, left;	/* `left` counts the body bytes still expected. */
 	uint8_t state, newlines, resets;
-	bool is_waiting, is_notified, is_done;
+	bool is_waiting, is_notified, is_done, was_silent;
 	int16_t owner, first_owner;
 	struct {
 		int16_t owner;
@@ -183,6 +186,10 @@ static void act(int i)
 		c->wait_start_ms = now;
 	}
 	if (now - c->wait_start_ms >= LIMIT_MS) {
+		int unacknowledged;
+
+		c->was_silent |= c->state == WAITING && !ioctl(c->fd, SIOCOUTQ, &unacknowledged) &&
+				 !unacknowledged;
 		drop(c);
 		finish_wait(i, LIMIT_MS);
 		return;
@@ -334,8 +341,8 @@ int main(int argc, char **argv)
 	for (int i = 0; i < count; i++) {
 		const struct client *c = &clients[i];
 
-		printf("%u %u %u %u %d", c->served_ms, c->notified_ms, c->broken, c->answers,
-		       c->first_owner);
+		printf("%u %u %u %u %d %d", c->served_ms, c->notified_ms, c->broken, c->answers,
+		       c->first_owner, c->was_silent);
 		for (int n = 0; n < c->resets; n++)
 			printf(" %d@%u", c->reset[n].owner, c->reset[n].at_ms);
 		puts("");

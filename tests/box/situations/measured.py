@@ -33,6 +33,8 @@ class Outcome:
         owner: The host of the first connection, if the client keeps its connection open.
         gave_up: The number of waits that timed out.
         has_slow_link: Whether the client is behind the slow link.
+        was_silent: Whether a client of `many.py` gave up on a request that its host had
+            acknowledged, so that it sent nothing while it waited.
     """
 
     group: str
@@ -45,6 +47,7 @@ class Outcome:
     owner: int | None = None
     gave_up: int = 0
     has_slow_link: bool = False
+    was_silent: bool = False
 
     @property
     def has_survived(self) -> bool:
