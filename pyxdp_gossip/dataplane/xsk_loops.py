@@ -32,7 +32,7 @@ BUSY_WAIT_S: Final = 0.2
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 300.0
 
 RETRIES: Final = "remove that cause: the agent tries again within five minutes, or at its start"
-USE_GENERIC_MODE: Final = 'set [dataplane] mode = "skb", and start the agent anew'
+USE_GENERIC_MODE: Final = 'set [dataplane] mode = "skb", and restart the agent'
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +123,7 @@ class XskLoops:
         if self.plane is None or not (failures := self.plane.failures):
             return self._not_opened
         number, error = min(failures.items())
-        remedy = USE_GENERIC_MODE if isinstance(error, NoRedirectError) else "start the agent anew"
+        remedy = USE_GENERIC_MODE if isinstance(error, NoRedirectError) else "restart the agent"
         return NoLoop(f"the loop of {self.plane.interface}, queue {number} ended: {error}", remedy)
 
     def follow(self, device: netlink.Link, queues: int) -> None:

@@ -35,7 +35,7 @@ UNLOCKED_TX_RING: Final = frozenset({"ixgbe"})
 
 Source: ixgbe_run_xdp_zc() and ixgbe_xmit_zc() in Linux 6.1 and 6.12."""
 
-USE_COPY_MODE: Final = 'set [dataplane] mode = "auto", and start the agent anew'
+USE_COPY_MODE: Final = 'set [dataplane] mode = "auto", and restart the agent'
 
 
 def zero_copy_fault(device: Link, kernel: tuple[int, int]) -> str:
