@@ -13,7 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip.bpf.libbpf import BpfObject, checked, lib
+from pyxdp_gossip.bpf.failures import checked
+from pyxdp_gossip.bpf.libbpf import BpfObject, lib
 
 HERE: Final = Path(__file__).resolve().parent
 CSRC: Final = HERE.parent / "csrc"

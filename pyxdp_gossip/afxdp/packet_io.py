@@ -10,7 +10,7 @@ from pyxdp_gossip._native.rings import FramePool
 from pyxdp_gossip.afxdp.packet_stream import PacketStream, WaitableSocket, wait_for_any
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.afxdp.umem import HINTS, Umem
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.errors import HostError
 
 if TYPE_CHECKING:
@@ -136,4 +136,4 @@ class PacketIo(WaitableSocket):
 
     def _send_error(self, error: OSError) -> HostError:
         what = f"send by {self.interface}, queue {self.queue}"
-        return libbpf.system_error(what, error.errno or 0, HINTS)
+        return failures.system_error(what, error.errno or 0, HINTS)

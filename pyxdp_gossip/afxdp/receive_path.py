@@ -17,7 +17,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.guest import Guest
 from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import failures, libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 
 SocketMap = BpfMap | int | str | os.PathLike[str]
@@ -129,7 +129,7 @@ class ReceivePath:
             holder.setsockopt(SOL_PACKET, PACKET_ADD_MEMBERSHIP, request)
         except OSError as error:
             what = f"promiscuous mode of {self._link.name}"
-            raise libbpf.system_error(what, error.errno or errno.EINVAL, HINTS) from None
+            raise failures.system_error(what, error.errno or errno.EINVAL, HINTS) from None
 
     def __enter__(self) -> Self:
         self._users += 1

@@ -18,7 +18,7 @@ from shlex import quote
 from typing import Any, Final, Protocol, Self
 
 from pyxdp_gossip._native.rings import FORKED
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.errors import HostError
 
@@ -50,7 +50,7 @@ NODE_HINTS: Final[Mapping[int, str]] = {
 
 # Maps each errno of the AF_XDP calls to its cause and its remedy.
 HINTS: Final[Mapping[int, str]] = {
-    **libbpf.HINTS,
+    **failures.HINTS,
     errno.EPERM: "needs CAP_NET_RAW, or CAP_IPC_LOCK beyond `ulimit -l`: run as root",
     errno.EACCES: "needs CAP_NET_RAW: run as root",
     errno.EAFNOSUPPORT: "this kernel was built without AF_XDP (CONFIG_XDP_SOCKETS)",
@@ -69,14 +69,14 @@ HINTS: Final[Mapping[int, str]] = {
 }
 
 PROGRAM_HINTS: Final[Mapping[int, str]] = {
-    **libbpf.HINTS,
+    **failures.HINTS,
     errno.EOPNOTSUPP: 'the driver has no native XDP: use mode "skb" or "auto"',
     errno.ERANGE: "the MTU is too large for native XDP: lower it, at a veth the peer's, "
     'or use mode "skb"',
     errno.EINVAL: 'the driver refuses: a smaller MTU, or mode "skb"',
-    errno.ENOMEM: libbpf.ATTACH_HINTS[errno.ENOMEM],
+    errno.ENOMEM: failures.ATTACH_HINTS[errno.ENOMEM],
     **dict.fromkeys(
-        libbpf.OCCUPIED_ERRNOS,
+        failures.OCCUPIED_ERRNOS,
         "another XDP program is attached: detach it, or pass its socket map as xskmap=; beside an "
         "agent, select frames by udp=, tcp= or ether_type=",
     ),
@@ -209,7 +209,7 @@ class Umem:
         self._address = int(ffi.cast("uintptr_t", pointer))
         if numa_node is not None:
             rc = lib.xg_prefer_node(pointer, length, numa_node)
-            libbpf.checked(f"memory on NUMA node {numa_node}", rc, NODE_HINTS)
+            failures.checked(f"memory on NUMA node {numa_node}", rc, NODE_HINTS)
         self._registration: Registration | None = None
         self._pid = os.getpid()
 
@@ -324,7 +324,7 @@ class Umem:
         if rc:
             what = f"register a UMEM of {self.size // 1024} KiB"
             # Some versions of libxdp return a positive errno; see XskSocket._bind().
-            raise libbpf.system_error(what, abs(rc), HINTS)
+            raise failures.system_error(what, abs(rc), HINTS)
         return Registration(handle[0], (fill_size, completion_size), (fill, completion))
 
     def release(self, place: QueueId | None) -> None:

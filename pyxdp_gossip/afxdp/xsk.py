@@ -57,7 +57,7 @@ from pyxdp_gossip.afxdp.umem import (
 )
 from pyxdp_gossip.afxdp.xsk_program import XskProgram
 from pyxdp_gossip.afxdp.xsk_types import RingAddresses, XskStatistics
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.errors import HostError
@@ -333,7 +333,7 @@ class XskSocket(PacketIo):
         rc = lib.xg_socket_kick(self._open_fd(), 0)
         if rc < 0 and -rc not in RETRY_ERRNOS:
             what = f"receive from {self.interface}, queue {self.queue}"
-            raise libbpf.system_error(what, -rc, HINTS)
+            raise failures.system_error(what, -rc, HINTS)
 
     @property
     def index(self) -> int:
@@ -430,13 +430,13 @@ class XskSocket(PacketIo):
         if code == errno.EINVAL and self.queue >= self._link.rx_queues:
             count = self._link.rx_queues
             return HostError(f"{what}: no such queue: there are {count}, 0..{count - 1}")
-        return libbpf.system_error(what, code, HINTS)
+        return failures.system_error(what, code, HINTS)
 
     def _verify_mode(self, wanted: str) -> str:
         zero_copy = lib.xg_socket_is_zero_copy(self.fd)
         if zero_copy < 0:
             what = f"options of the AF_XDP socket on {self.interface}"
-            raise libbpf.system_error(what, -zero_copy, HINTS)
+            raise failures.system_error(what, -zero_copy, HINTS)
         picked = "zero-copy" if zero_copy else "copy"
         if wanted == "skb" and picked == "copy":
             return "skb"
@@ -491,7 +491,7 @@ class XskSocket(PacketIo):
             rc = lib.xg_socket_kick(fd, send) if ring.needs_wakeup else 0
             if rc < 0 and -rc not in RETRY_ERRNOS:
                 what = f"wake {self.interface}, queue {self.queue}"
-                raise libbpf.system_error(what, -rc, HINTS)
+                raise failures.system_error(what, -rc, HINTS)
             done = done and rc == 0
         return done
 
@@ -505,7 +505,7 @@ class XskSocket(PacketIo):
         rc = lib.xg_socket_statistics(self._open_fd(), found)
         if rc < 0:
             what = f"statistics of {self.interface}, queue {self.queue}"
-            raise libbpf.system_error(what, -rc, HINTS)
+            raise failures.system_error(what, -rc, HINTS)
         return XskStatistics(
             rx_dropped=found.rx_dropped,
             rx_invalid_descs=found.rx_invalid_descs,

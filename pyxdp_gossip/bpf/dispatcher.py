@@ -24,15 +24,16 @@ from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 from pyxdp_gossip.bpf import mounts
-from pyxdp_gossip.bpf.libbpf import (
+from pyxdp_gossip.bpf.failures import (
     HINTS,
-    OBJECT_DIR,
     OCCUPIED_ERRNOS,
     checked,
+    load_failure,
+    messages,
     system_error,
 )
+from pyxdp_gossip.bpf.libbpf import OBJECT_DIR
 from pyxdp_gossip.bpf.libxdp import ffi, lib
-from pyxdp_gossip.bpf.messages import load_failure, messages
 from pyxdp_gossip.errors import HostError
 
 SECTION: Final = b"xdp"

@@ -7,7 +7,7 @@ import io
 import os
 from typing import Final
 
-from pyxdp_gossip.bpf.libbpf import checked
+from pyxdp_gossip.bpf.failures import checked
 from pyxdp_gossip.bpf.libxdp import lib
 
 READ_BYTES: Final = 1 << 16

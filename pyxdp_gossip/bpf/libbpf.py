@@ -13,8 +13,16 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from pyxdp_gossip.bpf import kfuncs
+from pyxdp_gossip.bpf.failures import (
+    ATTACH_HINTS,
+    HINTS,
+    OCCUPIED_ERRNOS,
+    SOCKOPS_HINTS,
+    checked,
+    load_error,
+    system_error,
+)
 from pyxdp_gossip.bpf.libxdp import ffi, lib
-from pyxdp_gossip.bpf.messages import last_message, load_failure, messages
 from pyxdp_gossip.errors import HostError, KernelError
 
 OBJECT_DIR: Final = Path(__file__).parent
@@ -28,72 +36,10 @@ TEST_RUN_BYTES: Final = 4096
 
 # This section holds the flag that lets the programs read kernel memory (lockdown.h).
 LOCKDOWN_SECTION: Final = ".rodata.lockdown"
-MAPS_MAX: Final = 64  # The kernel's limit on the number of maps that one program uses.
-XDP_ACTIONS: Final = ("aborted", "drop", "pass", "tx", "redirect")
-
-OTHER_PROGRAM: Final = (
-    "another XDP program is attached: `ip link set dev IF xdp off` (or `xdpgeneric off`, or what "
-    "`bpftool link` shows by `bpftool link detach id ID`), then load it by `xdp-loader` to have it "
-    "beside this one, or name its pin as [dataplane] next_program to have it behind; that of a "
-    "running agent with another [host] id goes once you stop that"
-)
-
-# Maps each errno of the bpf() system call to a hint for the operator.
-HINTS: Final[Mapping[int, str]] = {
-    errno.EPERM: "needs CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON: run as root",
-    errno.EACCES: "the kernel's verifier refused the program",
-    errno.ENOMEM: "out of memory: make the session table smaller ([table] sessions_v4)",
-    errno.E2BIG: "the map is too large: make the session table smaller ([table] sessions_v4)",
-    errno.EBADF: "not a cgroup v2 folder: set [dataplane] cgroup",
-    errno.EOPNOTSUPP: 'the driver has no native XDP: set [dataplane] mode = "skb"',
-    errno.EBUSY: OTHER_PROGRAM,
-    errno.EEXIST: OTHER_PROGRAM,
-    errno.ERANGE: "the driver refuses: the MTU is too large for native XDP, or too few queues",
-    errno.EMFILE: "raise LimitNOFILE= of the service, or `ulimit -n`",
-    errno.ENOSYS: "this kernel was built without BPF (CONFIG_BPF_SYSCALL)",
-}
-# A missing privilege would already have failed the load of a sockops program. EPERM on attach
-# therefore has another cause, and gets its own hint.
-SOCKOPS_HINTS: Final[Mapping[int, str]] = {
-    **HINTS,
-    errno.EPERM: "another tool's sockops program there, or on a cgroup above, admits no other: "
-    "`bpftool cgroup tree` shows it; take it off, or attach it with the flag `multi`",
-}
-
-ATTACH_HINTS: Final[Mapping[int, str]] = {
-    **HINTS,
-    errno.ENOMEM: "out of memory, or the driver has too few queues",
-}
-
-LOAD_HINTS: Final[Mapping[int, str]] = {
-    code: HINTS[code] for code in (errno.EPERM, errno.ENOMEM, errno.EMFILE, errno.ENOSYS)
-}
-LOCKDOWN_HINT: Final = "it reads the kernel's memory, which lockdown=confidentiality forbids"
 # The ELF section of the programs that have placeholders for kfuncs (XG_XDP_WITH_KFUNCS).
 KFUNC_SECTION: Final = b"xdp/kfuncs"
-
-# The kernel returns these errors if another XDP program is attached. A busy driver may return the
-# same errors.
-OCCUPIED_ERRNOS: Final = frozenset((errno.EBUSY, errno.EEXIST))
-
-
-def system_error(what: str, code: int, hints: Mapping[int, str] = HINTS) -> KernelError:
-    """Builds a one-line error with the failed operation, the errno's text and a hint.
-
-    Args:
-        code: A positive errno.
-        hints: Maps an errno to its hint. Callers extend HINTS with hints for their operation.
-    """
-    detail = hints.get(code) or last_message()
-    text = f"{what}: {os.strerror(code)}" + (f" ({detail})" if detail else "")
-    return KernelError(text, code)
-
-
-def checked(what: str, rc: int, hints: Mapping[int, str] = HINTS) -> int:
-    """Returns `rc`, or raises HostError if it is negative (libbpf returns -errno)."""
-    if rc < 0:
-        raise system_error(what, -rc if rc != -1 else ffi.errno, hints)
-    return rc
+MAPS_MAX: Final = 64  # The kernel's limit on the number of maps that one program uses.
+XDP_ACTIONS: Final = ("aborted", "drop", "pass", "tx", "redirect")
 
 
 class AdoptionError(Exception):
@@ -270,16 +216,6 @@ def may_read_kernel() -> bool:
     return int(lib.xg_probe_kernel_read()) != -errno.EINVAL
 
 
-def _load_error(file: str, code: int) -> KernelError:
-    """Builds the error for a failed load, with the verifier's or libbpf's reason and a hint."""
-    reason, hint = load_failure(messages()), LOAD_HINTS.get(code, "")
-    if code == errno.E2BIG and "verifier" not in reason:
-        hint = HINTS[code]
-    elif code == errno.EINVAL and not may_read_kernel():
-        hint = LOCKDOWN_HINT
-    return system_error(f"load {file}", code, {code: "; ".join(filter(None, (reason, hint)))})
-
-
 def lru_size(entries: int, cpus: int) -> int:
     """Returns the `max_entries` that an LRU map needs to hold `entries` without an eviction.
 
@@ -353,7 +289,7 @@ class BpfObject:
                 checked(f"attach type of {for_extension}", rc)
             self.conntrack_obstacle = kfuncs.link() if self._calls_kfuncs() else None
             if (rc := lib.bpf_object__load(self._object)) < 0:
-                raise _load_error(path.name, -rc)
+                raise load_error(path.name, -rc, is_locked_down=not may_read_kernel())
         except (HostError, AdoptionError):
             self.close()
             raise

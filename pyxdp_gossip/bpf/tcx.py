@@ -11,7 +11,8 @@ import errno
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip.bpf.libbpf import PinnedLink, checked
+from pyxdp_gossip.bpf.failures import checked
+from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 
 LINK_TYPE: Final = 11  # BPF_LINK_TYPE_TCX

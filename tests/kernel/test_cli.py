@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip.bpf import mounts
-from pyxdp_gossip.bpf.libbpf import BpfObject, checked
+from pyxdp_gossip.bpf.failures import checked
+from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.config.key_file import parse_keys
 from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost, agent_host

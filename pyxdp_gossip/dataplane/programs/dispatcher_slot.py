@@ -15,7 +15,8 @@ from typing import Final, Self
 
 from pyxdp_gossip.bpf import dispatcher
 from pyxdp_gossip.bpf.dispatcher import Entry
-from pyxdp_gossip.bpf.libbpf import BpfMap, checked
+from pyxdp_gossip.bpf.failures import checked
+from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.errors import HostError
 

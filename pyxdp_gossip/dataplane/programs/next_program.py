@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip.bpf.libbpf import HINTS, BpfMap, checked, open_pin
+from pyxdp_gossip.bpf.failures import HINTS, checked
+from pyxdp_gossip.bpf.libbpf import BpfMap, open_pin
 from pyxdp_gossip.bpf.libxdp import lib
 
 NAME: Final = "next_program"

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from pyxdp_gossip import cli
-from pyxdp_gossip.bpf.libbpf import HINTS, checked, system_error
+from pyxdp_gossip.bpf.failures import HINTS, checked, system_error
 from pyxdp_gossip.cli import control as commands
 from pyxdp_gossip.cli.config import example_lines
 from pyxdp_gossip.config.config import Config
