@@ -32,7 +32,10 @@ BUSY_WAIT_S: Final = 0.2
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 300.0
 
 RETRIES: Final = "remove that cause: the agent tries again within five minutes, or at its start"
-USE_GENERIC_MODE: Final = 'set [dataplane] mode = "skb", and restart the agent'
+# A restart alone keeps the attach mode.
+USE_GENERIC_MODE: Final = (
+    'set [dataplane] mode = "skb", stop the agent, run `pyxdp-gossip detach`, and start the agent'
+)
 
 
 @dataclass(frozen=True, slots=True)
