@@ -27,6 +27,7 @@ CLIENT_TIMEOUT_S: Final = 10.0
 FILE_CHECK_INTERVAL_S: Final = 5.0
 RETRY_INTERVAL_S: Final = 1.0
 REQUEST_MAX: Final = 65536
+TOO_BUSY: Final = "the agent is too busy to answer"
 
 
 class ControlServer:
@@ -190,7 +191,7 @@ class ControlServer:
         except (ValueError, RecursionError):
             return {"error": "no JSON"}
         except (GossipError, RuntimeError, OSError, ReferenceError) as error:
-            return {"error": str(error) or "the agent is too busy to answer"}
+            return {"error": str(error) or TOO_BUSY}
 
 
 _servers: weakref.WeakSet[ControlServer] = weakref.WeakSet()

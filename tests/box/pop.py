@@ -8,7 +8,6 @@ from contextlib import contextmanager
 import pytest
 
 from pyxdp_gossip._native import LINGER
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox import Box, agents
 from pyxdp_gossip.popbox.agents import Settings
 from pyxdp_gossip.popbox.changes import ChangeSource
@@ -16,11 +15,12 @@ from pyxdp_gossip.popbox.crowd import Crowd, Tally
 from pyxdp_gossip.popbox.observer import Observed
 from pyxdp_gossip.popbox.processes import Process, python_command
 from pyxdp_gossip.session import Session
+from tests.box.control import request
 from tests.box.host_maps import HostMaps, session_key
 from tests.box.static_host import attach_static_host
 from tests.box.traffic import Connection
 from tests.released import build
-from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tests.waiting import wait_for
 
 NO_AGENT, AGENTS = "no agent", "agents"
 
@@ -92,8 +92,7 @@ class RunningPop:
 
     def _all_hosts_alive(self) -> bool:
         for host in self.box.host_ids:
-            control = self.box.host_folder(host) / "control.sock"
-            members = send_request(control, "status", timeout_s=WAIT_TIMEOUT_S)["members"]
+            members = request(self.box, host, "status")["members"]
             alive = [one for one in members if one["state"] == "alive"]
             if len(alive) != len(self.box.host_ids) - 1:
                 return False

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.crowd import Crowd
+from tests.box.control import request
 from tests.box.kept import MakeBox
-from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tests.waiting import wait_for
 
 FIRST_PORT = 20000  # This is below the kernel's ephemeral port range.
 
@@ -33,14 +33,8 @@ def counted(box: Box, name: str) -> int:
 
 def wait_for_the_end(box: Box) -> None:
     """Waits until no host owns a session, so that all closed sessions have been counted."""
-    sockets = [box.host_folder(host) / "control.sock" for host in box.live_hosts()]
     wait_for(
-        lambda: (
-            not any(
-                send_request(socket, "status", timeout_s=WAIT_TIMEOUT_S)["sessions"]
-                for socket in sockets
-            )
-        ),
+        lambda: not any(request(box, host, "status")["sessions"] for host in box.live_hosts()),
         "the end of all sessions",
     )
 

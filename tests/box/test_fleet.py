@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.agents import Settings
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.crowd import Crowd
+from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.pop import assert_nothing_broke, change_hops, released_agents
 from tests.released import build
@@ -57,11 +57,6 @@ def start(box: Box, hosts: list[int], services: list[dict[str, Any]] = SERVICES)
         box.agent(host).spawn(shared_file(box, host, services))
     for host in hosts:
         box.agent(host).wait_ready()
-
-
-def request(box: Box, host: int, name: str, **values: Any) -> Any:
-    control = box.host_folder(host) / "control.sock"
-    return send_request(control, name, timeout_s=WAIT_TIMEOUT_S, **values)
 
 
 def command(box: Box, host: int, *words: str) -> subprocess.CompletedProcess[str]:

@@ -9,8 +9,8 @@ import pytest
 
 from pyxdp_gossip.cli.export.collector import HostCollector
 from pyxdp_gossip.cli.status_view import format_status
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.forward.stats import Statistics
+from tests.box.control import request
 from tests.box.situations.measured import LIMIT_S
 from tests.box.situations.of_size import ALL, CLIENTS, SITUATIONS
 from tests.box.situations.situation import Event
@@ -41,7 +41,7 @@ def test_clients_of_a_dead_host_are_reset_without_a_query_for_each() -> None:
 
     def count_waiting(stage: Stage) -> None:
         for host in (1, 2, 3):
-            status = send_request(stage.box.agent(host).config.parent / "control.sock", "status")
+            status = request(stage.box, host, "status")
             (dead,) = [one for one in status["members"] if one["host"] == 4]
             waiting.append(dead["waiting"])
             assert (

@@ -3,14 +3,12 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
-from pathlib import Path
 from typing import Any, Final
 
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox import Box, names
+from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
@@ -61,8 +59,7 @@ def connections(box: Box) -> Iterator[list[Connection]]:
 
 def problems(box: Box, host: int) -> dict[str, Any]:
     """Returns the problems that a host's `status` reports, keyed by code."""
-    config = tomllib.loads(box.agent(host).config.read_text())
-    found = send_request(Path(config["control"]["socket"]), "status")["problems"]
+    found = request(box, host, "status")["problems"]
     return {problem["code"]: problem for problem in found}
 
 

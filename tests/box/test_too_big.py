@@ -7,20 +7,18 @@ import fcntl
 import hashlib
 import sys
 import termios
-import tomllib
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.processes import Process, is_listening
 from tests.box import bulk
 from tests.box.bulk import BULK_BYTES, READY, content, receive
+from tests.box.control import request
 from tests.box.families import ipv4_first, ipv6_first
 from tests.box.kept import KeepPop
 from tests.box.pop import AGENTS, NO_AGENT, RunningPop, nothing_misdelivered
@@ -156,8 +154,7 @@ def test_client_that_blocks_icmp_is_not_reset_and_status_reports_it(
 
 def problem_codes(pop: RunningPop, host: int) -> set[str]:
     """Returns the codes of the problems that a host's `status` reports."""
-    config = tomllib.loads(pop.box.agent(host).config.read_text())
-    found = send_request(Path(config["control"]["socket"]), "status")
+    found = request(pop.box, host, "status")
     return {problem["code"] for problem in found["problems"]}
 
 

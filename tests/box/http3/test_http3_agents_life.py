@@ -8,8 +8,8 @@ from signal import SIGHUP
 
 import pytest
 
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox import Box
+from tests.box.control import request
 from tests.box.http3 import servers
 from tests.box.http3.pop import DETECTION_S, SETTINGS, change_hops, crowd, learn, start_servers
 from tests.box.kept import MakeBox
@@ -23,8 +23,7 @@ HOSTS = 3
 
 def total(box: Box, command: str, key: str) -> int:
     """Sends a control command to every agent, and returns the sum of `key` in the replies."""
-    sockets = [box.host_folder(host) / "control.sock" for host in box.host_ids]
-    return sum(send_request(one, command)[key] for one in sockets)
+    return sum(request(box, host, command)[key] for host in box.host_ids)
 
 
 def test_http3_connections_survive_killed_frozen_and_restarted_agents(make_box: MakeBox) -> None:

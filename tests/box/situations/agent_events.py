@@ -12,10 +12,10 @@ from signal import Signals
 from typing import Any, Final
 
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import write_key_file
+from tests.box.control import request
 from tests.box.situations.situation import Action
 from tests.box.situations.stage import Stage
 
@@ -110,7 +110,7 @@ def host_drained(host: int) -> Action:
 
     def act(stage: Stage) -> None:
         if stage.has_agents:
-            send_request(stage.box.host_folder(host) / "control.sock", "drain")
+            request(stage.box, host, "drain")
 
     return act
 
