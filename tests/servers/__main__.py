@@ -27,10 +27,7 @@ def play(name: str, chosen: Sequence[Step], package: Path) -> tuple[str, dict[St
     images = [_container_disk()] if steps.container in chosen else []
     results = {}
     with booted(system.disk, system.disk.kernels()[system.kernel], logs, images) as pop:
-        kernel = pop.plain.run(
-            "dpkg-query -W -f '${Package} ${Version}' "
-            "$(dpkg -S /boot/vmlinuz-$(uname -r) | cut -d: -f1)"
-        )
+        kernel = pop.plain.run("dpkg-query -W -f '${Package} ${Version}' linux-image-$(uname -r)")
         print(f"{name}: three servers run {kernel}", flush=True)
         for step in chosen:
             results[step] = _passes(name, step, pop, package)
