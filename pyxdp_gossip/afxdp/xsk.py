@@ -57,6 +57,7 @@ from pyxdp_gossip.afxdp.umem import (
 )
 from pyxdp_gossip.afxdp.xsk_program import XskProgram
 from pyxdp_gossip.afxdp.xsk_types import RingAddresses, XskStatistics
+from pyxdp_gossip.afxdp.zero_copy import LOSES_QUEUES_AT_DETACH
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.bpf.libxdp import ffi, lib
@@ -572,8 +573,15 @@ class XskSocket(PacketIo):
             self.unregister()
         finally:
             self._release()
+            if self.mode == "zero-copy" and self._link.kind in LOSES_QUEUES_AT_DETACH:
+                self._wait_for_release()
             if self._path:
                 self._path.__exit__()
+
+    def _wait_for_release(self) -> None:
+        """Waits until the kernel has released the queue, which a bind in copy mode reveals."""
+        with contextlib.suppress(HostError), Umem(FRAMES_MIN) as umem:
+            XskSocket(umem, self.interface, self.queue, mode="copy", any_mtu=True).close()
 
     def _warn_of_drops(self) -> None:
         stats = self.statistics()

@@ -31,6 +31,15 @@ NEEDS_PROGRAM_TO_SEND: Final = frozenset({"i40e", "ice", "igc", "ixgbe", "mlx5_c
 Source: i40e_xsk_wakeup(), ice_xsk_wakeup(), igc_xsk_wakeup(), ixgbe_xsk_wakeup() and
 mlx5e_xsk_wakeup() in Linux 6.12."""
 
+LOSES_QUEUES_AT_DETACH: Final = frozenset({"virtio_net"})
+"""Drivers whose sockets must be released, not only closed, before the XDP program is detached.
+
+The kernel releases a socket's queue some time after close(). virtio_net has extra queues while a
+program is attached, and refuses to release one that no longer exists. It then keeps a freed buffer
+pool, and the kernel crashes when the queue returns.
+
+Source: virtnet_xsk_pool_disable(). The crash was seen with Linux 7.3."""
+
 
 def driver_frames(interface: str) -> int:
     """Returns how many frames the driver must always have: one for each descriptor of its RX ring.

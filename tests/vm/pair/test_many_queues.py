@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -16,6 +17,13 @@ QUEUES_MAX = 128
 FLOWS = 32
 # More than all the frames of a queue, so that the driver must reuse those of passed packets.
 UPLOAD_BYTES = 4 << 20
+USE_EXTRA_QUEUE = f"""
+import pyxdp_gossip as xg
+for _ in range(3):
+    with xg.Umem() as umem, xg.XskProgram("{DEVICE}") as program:
+        program.add(socket := xg.XskSocket(umem, "{DEVICE}", 7, mode="zero-copy"))
+        print(socket.mode)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -50,3 +58,12 @@ def test_each_queue_gets_a_zero_copy_socket_and_the_host_keeps_receiving(
             deliver(connection, bytes(size))
     assert "no_af_xdp" not in host.ask("agent_log")
     assert host.ask("stop_agent") == []
+
+
+def test_queue_that_exists_only_with_the_program_is_released_before_the_detach(
+    guest: tuple[Host, Namespace],
+) -> None:
+    """Otherwise the driver keeps a freed buffer pool, and the next attach crashes the kernel."""
+    guest[0].run(f"ethtool -L {DEVICE} combined 6")
+    modes = guest[0].ask("run", words=[sys.executable, "-c", USE_EXTRA_QUEUE])
+    assert modes.split() == ["zero-copy"] * 3
