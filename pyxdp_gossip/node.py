@@ -20,7 +20,6 @@ from pyxdp_gossip.agent.sessions.confirm import confirm
 from pyxdp_gossip.agent.sessions.history import as_json
 from pyxdp_gossip.agent.sessions.lookup import Found, sessions_of
 from pyxdp_gossip.agent.thread import AgentThread
-from pyxdp_gossip.bpf import iterator
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID
@@ -311,10 +310,10 @@ class Node:
             RuntimeError: the node is not running.
         """
         services, walk = self._call(
-            lambda agent: (dict(agent.services()), agent.dataplane.socket_iterator())
+            lambda agent: (dict(agent.services()), agent.dataplane.read_sockets())
         )
         # A million sockets take a second to read, so this runs outside the agent's thread.
-        records = iterator.finish(walk)
+        records = b"".join(walk)
         behind_nat = self._call(lambda agent: agent.sessions.events.nat_sessions())
         records += b"".join(close_record(one, 0) for one in behind_nat)
         return sessions_of(records, services) + self._call(Agent.udp_sessions)

@@ -31,7 +31,7 @@ OPTIMIZED: Final = (
 # The source files of each component, for the programs that link it.
 TABLE: Final = (
     "table/session_table.c", "table/session_cuckoo.c", "table/session_burst.c",
-    "table/session_write_fast.c",
+    "table/session_write_fast.c", "table/session_growth.c",
 )  # fmt: skip
 COUNTED: Final = PROGRAMS / "forward_counted.c"  # Tests link this instead of forward/forward.c.
 FORWARD: Final = (*TABLE, str(COUNTED), "forward/flow_hashes.c")

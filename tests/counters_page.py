@@ -137,6 +137,7 @@ COUNTER_ADVICE: Final = {
     "CPU time.",
     "stray_forwarded": "Nothing: these packets kept a connection of another host alive.",
     "syn_forwarded": NOTHING,
+    "syn_returned": "Nothing: a client has used its port again, and is served where it arrived.",
     "udp_returned": "Nothing, unless `status` reports `no_listener`.",
     "too_big": MTU,
     "too_big_answered": MTU,

@@ -32,7 +32,8 @@ PYTHON = {
     "gossip": {"_compat", "_native", "config", "errors", "event_records", "session", "units"},
     "announce": {"config", "errors", "netlink", "session"},
     "dataplane": {
-        "_native", "afxdp", "bpf", "config", "errors", "forward", "netlink", "session", "units",
+        "_native", "afxdp", "bpf", "config", "errors", "event_records", "forward", "netlink",
+        "session", "units",
     },
     "history": {"errors", "event_records", "gossip", "session", "units"},
     "capabilities": {"_compat", "afxdp", "bpf", "dataplane", "errors", "netlink"},
@@ -56,9 +57,9 @@ LAYERS = {
         {"core"},
     ],
     "dataplane": [
-        {"drivers", "identity", "live_explain", "settings", "uplink"}, {"programs"},
-        {"checks", "maps"}, {"detach", "live_tables", "xdp_program", "xsk_loops"}, {"attachments"},
-        {"dataplane"},
+        {"drivers", "identity", "settings", "uplink"}, {"programs"}, {"checks", "maps"},
+        {"live_explain", "table_growth"}, {"detach", "live_tables", "xdp_program", "xsk_loops"},
+        {"attachments"}, {"dataplane"},
     ],
     "agent": [
         {"context", "loop", "startup"}, {"network", "reset"}, {"node_events", "sessions"},

@@ -33,10 +33,6 @@
  * of sessions that are in no table would then depend on the loop, so a frozen loop would delay a
  * session's first segment.
  *
- * The cache of accepted SYNs (lib/accepted_syns.h) holds a million connections, so an entry may be
- * overwritten. If the socket lookup cannot find that connection either, its next segment is
- * flooded. The segment is passed to the stack when the client retransmits it.
- *
  * This program shares its maps (lib/maps.h, lib/session_maps.h) with three others:
  *
  *   sessions.bpf.c      sockops: reports the services' sockets as they open and close
@@ -78,8 +74,10 @@ static __always_inline int forward(struct xdp_md *ctx, struct xg_config *cfg,
 		if (retransmit == RETRANSMIT_QUERY && rate_limit_allows(cfg, XG_LIMIT_SEEN))
 			return flood(ctx, cfg, packet, XG_MARK_RETRANSMIT);
 		/* A segment on an alternative path (retransmits.h) is sent from here, because the
-		 * AF_XDP loop always uses a flow's default outer source port. */
-		if (cfg->has_loops && !packet->fragment && !packet->path && redirect_to_xsk(ctx))
+		 * AF_XDP loop always uses a flow's default outer source port. So is a SYN: its
+		 * session is often just closing, and the loop would then have to drop it. */
+		if (cfg->has_loops && !packet->fragment && !packet->path &&
+		    verdict != XG_COUNT_syn_forwarded && redirect_to_xsk(ctx))
 			return REDIRECTED;
 		return encapsulate_here(ctx, packet, found->template_index, 0, verdict);
 	}
@@ -112,12 +110,6 @@ static __always_inline void claim_if_needed(const struct xg_packet *packet, __u1
 		notify_claim(packet, slot, sock_state == XG_SOCK_NAT, 0);
 }
 
-/* Wraps lookup_socket() in a global function, which the verifier checks once. */
-__noinline int lookup_socket_noinline(struct xdp_md *ctx, const struct xg_packet *packet)
-{
-	return packet ? lookup_socket(ctx, packet) : XG_SOCK_NONE;
-}
-
 /*
  * Returns whether another active host owns the session, and a header template for it exists.
  *
@@ -141,11 +133,12 @@ static __always_inline int open_datagram_session(const struct xg_packet *packet,
 }
 
 /* Combines the table's `decision` with the socket lookup. A local socket overrides the table. */
-static __always_inline int classify_by_socket(const struct xg_packet *packet, __u16 slot,
-					      __u64 hash, int decision, int sock_state)
+static __always_inline int classify_by_socket(const struct xg_packet *packet,
+					      const struct xg_service *service, __u64 hash,
+					      int decision, int sock_state)
 {
-	if (sock_state >= XG_SOCK_ESTABLISHED)
-		claim_if_needed(packet, slot, hash, sock_state, decision);
+	if (sock_state >= XG_SOCK_ESTABLISHED && !is_without_vip(service, sock_state))
+		claim_if_needed(packet, service->slot, hash, sock_state, decision);
 	if (sock_state >= XG_SOCK_TRANSIENT)
 		return xg_decide_local(decision);
 	return decision == XG_DECIDE_STRAY ? XG_COUNT_stray_forwarded : XG_DECIDE_MISS;
@@ -182,7 +175,7 @@ static __always_inline int classify_segment(struct xdp_md *ctx, const struct xg_
 	if (sock_state == XG_SOCK_NAT && decision == XG_DECIDE_OWN &&
 	    (xg_meta_flags(found->meta) & XG_META_LINGER))
 		decision = XG_DECIDE_MISS;
-	return classify_by_socket(packet, service->slot, found->hash, decision,
+	return classify_by_socket(packet, service, found->hash, decision,
 				  sock_state & ~XG_SOCK_OPENING);
 }
 
@@ -210,7 +203,7 @@ static __always_inline int classify_by_server(struct xdp_md *ctx, const struct x
 		track_connection_id(ctx, packet, service->slot);
 	if (sock_state == XG_SOCK_NONE)
 		sock_state = lookup_socket_noinline(ctx, packet);
-	return classify_by_socket(packet, service->slot, found->hash, decision, sock_state);
+	return classify_by_socket(packet, service, found->hash, decision, sock_state);
 }
 
 /* Returns the verdict for a UDP datagram, or XG_DECIDE_MISS. If a QUIC-LB connection id names a
@@ -429,6 +422,19 @@ int xg_host_type(struct __sk_buff *skb)
 	if (difference == 0)
 		bpf_skb_change_type(skb, 0);
 	return -1;
+}
+
+/* Delivers a frame to the stack as if an interface had received it, so that the firewall and the
+ * NAT rules treat it like a client's. The agent runs this program through BPF_PROG_TEST_RUN. The
+ * last four bytes of the frame's source MAC address hold the index of the interface. */
+SEC("tc")
+int xg_replay(struct __sk_buff *skb)
+{
+	__u32 ifindex = 0;
+
+	if (bpf_skb_load_bytes(skb, 8, &ifindex, sizeof(ifindex)))
+		return -1;
+	return bpf_clone_redirect(skb, ifindex, BPF_F_INGRESS);
 }
 
 char LICENSE[] SEC("license") = "Dual BSD/GPL";

@@ -85,22 +85,21 @@ static __always_inline int is_from_here(const struct sk_buff *skb)
 	return BPF_CORE_READ(skb, skb_iif) == LOOPBACK;
 }
 
-/* Returns whether the agent sent the segment on behalf of a client whose session no host has. */
-static __always_inline int is_from_agent(const struct sk_buff *skb, const struct endpoint *vip)
+/* Returns whether the agent replayed the segment for a client whose session no host has. */
+static __always_inline int is_from_agent(const struct endpoint *vip)
 {
-	return vip->urgent_be == bpf_htons(XG_URGENT_OF_AGENT) && is_from_here(skb);
+	return vip->urgent_be == bpf_htons(XG_URGENT_OF_AGENT);
 }
 
 /* Counts the reset for a segment without a socket. A segment from this host itself, such as a
- * health check, is ignored unless the agent sent it. */
+ * health check, is ignored. */
 static __always_inline void count_socketless_reset(const struct sk_buff *skb,
 						   const struct endpoint *vip)
 {
 	const struct net_device *dev = BPF_CORE_READ(skb, dev);
-	int by_agent = is_from_agent(skb, vip);
 
-	if (dev && (by_agent || !is_from_here(skb)))
-		count_reset(BPF_CORE_READ(dev, nd_net.net), vip, by_agent);
+	if (dev && !is_from_here(skb))
+		count_reset(BPF_CORE_READ(dev, nd_net.net), vip, is_from_agent(vip));
 }
 
 /* Reads the destination of a received segment into `vip`. Returns its TCP flags, or -1. */
@@ -148,8 +147,7 @@ int xg_sent_reset(__u64 *ctx)
 		return 0;
 	}
 	if (sk)
-		count_reset(BPF_CORE_READ(sk, __sk_common.skc_net.net), &vip,
-			    skb && is_from_agent(skb, &vip));
+		count_reset(BPF_CORE_READ(sk, __sk_common.skc_net.net), &vip, is_from_agent(&vip));
 	else
 		count_socketless_reset(skb, &vip);
 	return 0;

@@ -31,6 +31,7 @@ void xg_explain(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 	traced.counters = counters;
 	if (kernel != XG_KERNEL_NOT_QUERIED)
 		traced.kernel = kernel;
+	follow_tables(&traced);
 	parse_half(&traced, frame, 0, 1, &pipeline, half);
 	plan_half(&traced, half);
 	probe_half(&traced, half);

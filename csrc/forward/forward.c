@@ -38,6 +38,7 @@ int xg_forward_burst(struct xg_forwarder *forwarder, struct xg_frame *frames, ui
 
 	if (count > XG_BURST)
 		return -E2BIG;
+	follow_tables(forwarder);
 	pipeline.count = count;
 	pipeline.pattern = (struct pattern){ .len = NO_PATTERN };
 	for (uint32_t i = 0; i < count && i < PARSE_DISTANCE; i++)

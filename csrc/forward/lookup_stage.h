@@ -13,6 +13,14 @@
 #include <string.h>
 
 #include "forward/pipeline.h"
+#include "table/session_growth.h"
+
+/* Switches to the tables that have replaced the forwarder's by growing. */
+static void follow_tables(struct xg_forwarder *forwarder)
+{
+	forwarder->table4 = xg_session_table_latest(forwarder->table4);
+	forwarder->table6 = xg_session_table_latest(forwarder->table6);
+}
 
 static void plan_lookup(const struct xg_session_table *table, struct lookup *lookup)
 {

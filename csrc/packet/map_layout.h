@@ -23,9 +23,11 @@
 /* The number of slots in the per-connection cache (struct flow_slot in bpf/lib/open_sockets.h). The
  * cache holds one second of handshakes at a million SYNs per second. */
 #define XG_FLOW_SLOTS (1u << 20)
-/* The size of each ring buffer for socket or packet events. A ring holds about 21,000 events, and
- * the agent is woken when a quarter of that, about 5,000, are waiting. */
+/* The size of the ring buffer for packet events, which holds about 21,000. The agent is woken when
+ * a quarter of that, about 5,000 events, are waiting in either ring. */
 #define XG_RING_BYTES (1u << 20)
+/* Holds 87,000 events, so that an agent may be late by 0.8 s at 50,000 connections a second. */
+#define XG_SOCKET_RING_BYTES (1u << 22)
 /* The number of valid cookies per peer and destination: one for the current key, and one for the
  * previous key. */
 #define XG_COOKIES 2
@@ -92,7 +94,7 @@ struct xg_config {
 	 * skipped. */
 	__u16 is_untracked;
 	/* Set if the traffic is replayed from a capture or by a benchmark. Repeated segments are
-	 * then not treated as retransmissions. */
+	 * then not treated as retransmissions, and a forwarded SYN needs no socket. */
 	__u16 is_replay;
 	/* Set if the driver drops the frames that the XDP program sends with XDP_TX, so that only
 	 * the AF_XDP loops can send. */

@@ -35,6 +35,9 @@
 #define XG_SERVICE_DATAGRAMS 0x04
 /* Set with XG_SERVICE_DATAGRAMS if the sessions are QUIC connections (quic_session.h). */
 #define XG_SERVICE_CONNECTIONS 0x08
+/* The VIP is no longer a local address. The stack drops the packets of the service's sockets, so
+ * this host must neither claim them nor accept their strays. */
+#define XG_SERVICE_VIP_GONE 0x10
 
 struct xg_service {
 	__u32 vip_be[4];	/* IPv6, or v4-mapped */

@@ -36,6 +36,7 @@
 	X(syn_forwarded, TX, "A SYN of a session that another host owns, encapsulated to it.") \
 	X(quic_forwarded, TX, "QUIC whose connection id names another host, encapsulated to it.") \
 	X(udp_returned, TX, "UDP sent back: its server has ended, or to confirm a flood.") \
+	X(syn_returned, TX, "A SYN from another host, sent back: its connection here has ended.") \
 	X(miss_flooded, TX, "A miss, encapsulated to the flood group.") \
 	X(miss_over_budget_new, DROP, "A miss of a new client, above the budget for these.") \
 	X(miss_over_budget_seen, DROP, "A miss of a client seen before, above the budget.") \

@@ -131,7 +131,7 @@ struct xg_merge_result xg_merge(const struct xg_tables *tables,
 		merged.outcome = XG_MERGE_STALE;
 	else if (s.kind == XG_STATE_CLOSED)
 		merged.outcome = merge_close(&v, s.owner);
-	else if (loses(&s, &v))
+	else if (!(own && s.kind == XG_STATE_OPEN) && loses(&s, &v))
 		merged.outcome = XG_MERGE_LOST_CONFLICT;
 	else
 		merged.outcome = merge_open_or_linger(&v, &s);

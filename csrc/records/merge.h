@@ -66,7 +66,8 @@ struct xg_merge_result {
 };
 
 /* Merges one statement. Set `own` if the statement is this host's own. Such statements always come
- * in order, so their log position is not checked. */
+ * in order, so their log position is not checked. An own OPEN also beats any entry. That entry
+ * arrived first, although its clock may be later than that of this host's pending batch. */
 struct xg_merge_result xg_merge(const struct xg_tables *tables,
 				const struct xg_statement *statement, bool own);
 

@@ -1,148 +1,161 @@
 // SPDX-License-Identifier: BSD-2-Clause
 /*
  * Compares the kernel's sockets with the sessions that this host has announced.
- *
- * The sockets' keys are sorted once. Each of this host's table entries is then looked up among them
- * by binary search.
  */
 #include "records/reconcile.h"
 
-#include <errno.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "records/record_codec.h"
 
-struct output {
-	struct xg_event *events;
-	size_t count;
-	size_t limit;
+/* A walk over the valid entries of one owner in both tables. */
+struct walk {
+	const struct xg_tables *tables;
+	uint16_t owner;
+	struct xg_session_id session;	/* The current entry, without its hash. */
+	struct xg_session_cold cold;
+	__u64 meta;
+	__u64 cursor;
 };
 
-static int add(struct output *output, const struct xg_event *event)
+static struct walk begin_walk(const struct xg_tables *tables, uint16_t owner)
 {
-	if (output->count == output->limit)
-		return -ENOSPC;
-	output->events[output->count++] = *event;
-	return 0;
+	return (struct walk){ .tables = tables, .owner = owner, .session.family = 4 };
 }
 
-static void event_of_key(const struct xg_reconcile_key *key, uint8_t kind, uint64_t now_ns,
-			 struct xg_event *event)
+static struct xg_session_table *table_of(const struct walk *walk)
 {
-	memset(event, 0, sizeof(*event));
-	event->kind = kind;
-	event->family = key->family;
-	event->at_ns = now_ns;
-	if (key->family == 4) {
+	return xg_table_of(walk->tables, walk->session.family);
+}
+
+/* Advances to the next entry. Returns false after the last one. */
+static bool next_entry(struct walk *walk)
+{
+	while (!xg_session_table_next_of_owner(table_of(walk), &walk->cursor, UINT64_MAX,
+					       walk->owner, walk->session.key, &walk->meta,
+					       &walk->cold)) {
+		if (walk->session.family == 6)
+			return false;
+		walk->session.family = 6;
+		walk->cursor = 0;
+	}
+	return true;
+}
+
+static bool is_open(const struct walk *walk)
+{
+	return !(xg_meta_flags(walk->meta) & XG_META_LINGER);
+}
+
+static void set_mark(const struct walk *walk, bool is_marked)
+{
+	xg_session_table_mark_at(table_of(walk), (__u32)(walk->cursor - 1), is_marked);
+}
+
+static struct xg_event close_event(const struct xg_session_id *session, uint64_t now_ns)
+{
+	struct xg_event event;
+
+	memset(&event, 0, sizeof(event));
+	event.kind = XG_EVENT_CLOSE;
+	event.family = (uint8_t)session->family;
+	event.at_ns = now_ns;
+	if (session->family == 4) {
 		struct xg_key4 key4;
 
-		memcpy(&key4, key->words, sizeof(key4));
-		memcpy(event->address, &key4.address_be, sizeof(key4.address_be));
-		event->port_be = key4.port_be;
-		event->slot = key4.slot;
+		memcpy(&key4, session->key, sizeof(key4));
+		memcpy(event.address, &key4.address_be, sizeof(key4.address_be));
+		event.port_be = key4.port_be;
+		event.slot = key4.slot;
 	} else {
 		struct xg_key6 key6;
 
-		memcpy(&key6, key->words, sizeof(key6));
-		memcpy(event->address, key6.address, sizeof(key6.address));
-		event->port_be = key6.port_be;
-		event->slot = key6.slot;
+		memcpy(&key6, session->key, sizeof(key6));
+		memcpy(event.address, key6.address, sizeof(key6.address));
+		event.port_be = key6.port_be;
+		event.slot = key6.slot;
 	}
+	return event;
 }
 
-static int compare(const void *left, const void *right)
+static bool is_listed(const struct xg_session_id *session, const uint8_t *by_slot, size_t slots)
 {
-	return memcmp(left, right, sizeof(struct xg_reconcile_key));
+	const uint16_t slot = close_event(session, 0).slot;
+
+	return slot < slots && by_slot[slot];
 }
 
-/* Emits a CLOSE for each session that this host has announced as open but that has no socket. */
-static int close_missing(const struct xg_session_table *table, uint16_t own_host,
-			 const struct xg_reconcile_key *sorted, size_t count, uint64_t now_ns,
-			 struct output *output)
+void xg_reconcile_begin(const struct xg_tables *tables, uint16_t own_host,
+			const uint8_t *is_skipped, size_t slots)
 {
-	struct xg_reconcile_key key = { .family = (uint8_t)xg_session_table_family(table) };
-	struct xg_session_cold cold;
-	struct xg_event event;
-	__u64 cursor = 0, meta;
-
-	while (xg_session_table_next_of_owner(table, &cursor, UINT64_MAX, own_host, key.words,
-					      &meta, &cold) == 1) {
-		if (xg_meta_flags(meta) & XG_META_LINGER)
-			continue;
-		if (count && bsearch(&key, sorted, count, sizeof(key), compare))
-			continue;
-		event_of_key(&key, XG_EVENT_CLOSE, now_ns, &event);
-		if (add(output, &event))
-			return -ENOSPC;
-	}
-	return 0;
+	for (struct walk walk = begin_walk(tables, own_host); next_entry(&walk);)
+		if (is_open(&walk))
+			set_mark(&walk, !is_listed(&walk.session, is_skipped, slots));
 }
 
-int64_t xg_reconcile(const struct xg_tables *tables, uint16_t own_host,
-		     const struct xg_event *dump, size_t count,
-		     struct xg_reconcile_key *scratch, struct xg_event *out, size_t limit,
-		     uint64_t now_ns)
+size_t xg_reconcile_sockets(const struct xg_tables *tables, uint16_t own_host,
+			    const struct xg_event *sockets, size_t count, struct xg_event *out)
 {
-	struct output output = { .events = out, .limit = limit };
+	struct xg_session_table *table;
 	struct xg_session_id session;
+	size_t found = 0;
 
 	for (size_t i = 0; i < count; i++) {
-		xg_session_key(session.key, &dump[i]);
-		session.family = dump[i].family;
+		xg_session_key(session.key, &sockets[i]);
+		session.family = sockets[i].family;
 		xg_session_prepare(tables, &session);
-		memset(&scratch[i], 0, sizeof(scratch[i]));
-		scratch[i].family = dump[i].family;
-		memcpy(scratch[i].words, session.key, sizeof(session.key));
-		if (xg_announced_state(tables, &session, own_host) == XG_STATE_OPEN)
+		table = xg_table_of(tables, session.family);
+		if (xg_announced_state(tables, &session, own_host) != XG_STATE_OPEN) {
+			out[found++] = sockets[i];
 			continue;
-		if (add(&output, &dump[i]))
-			return -ENOSPC;
+		}
+		xg_session_table_mark_at(
+			table, xg_session_table_locate(table, session.key, session.hash), false);
 	}
-	if (count)	/* qsort() and bsearch() must not be given NULL, even for an empty array. */
-		qsort(scratch, count, sizeof(*scratch), compare);
-	if (close_missing(tables->v4, own_host, scratch, count, now_ns, &output) ||
-	    close_missing(tables->v6, own_host, scratch, count, now_ns, &output))
-		return -ENOSPC;
-	return (int64_t)output.count;
+	return found;
+}
+
+size_t xg_reconcile_stale(const struct xg_tables *tables, uint16_t own_host, struct xg_event *out,
+			  size_t limit, uint64_t now_ns)
+{
+	size_t found = 0;
+
+	for (struct walk walk = begin_walk(tables, own_host); found < limit && next_entry(&walk);) {
+		if (!is_open(&walk) || !walk.cold.changed_at_ms)
+			continue;
+		set_mark(&walk, false);
+		out[found++] = close_event(&walk.session, now_ns);
+	}
+	return found;
 }
 
 /* Removes another host's entry. The merge also takes the entry out of that host's digest. */
-static void drop_entry(const struct xg_tables *tables, const struct xg_reconcile_key *key,
-		       uint16_t owner)
+static void drop_entry(const struct walk *walk)
 {
-	struct xg_statement closed = { .owner = owner, .kind = XG_STATE_CLOSED };
+	struct xg_statement closed = {
+		.session = walk->session,
+		.owner = xg_meta_owner(walk->meta),
+		.kind = XG_STATE_CLOSED,
+	};
 
-	closed.session.family = key->family;
-	memcpy(closed.session.key, key->words, sizeof(closed.session.key));
-	xg_session_prepare(tables, &closed.session);
-	xg_merge(tables, &closed, true);
-	xg_session_table_remove(xg_table_of(tables, key->family), key->words);
+	xg_session_prepare(walk->tables, &closed.session);
+	xg_merge(walk->tables, &closed, true);
+	xg_session_table_remove(table_of(walk), walk->session.key);
 }
 
 size_t xg_drop_services(const struct xg_tables *tables, uint16_t own_host,
 			const uint8_t *is_removed, size_t slots, struct xg_event *out, size_t limit,
 			uint64_t now_ns)
 {
-	struct output output = { .events = out, .limit = limit };
+	size_t found = 0;
 
-	for (uint8_t family = 4; family <= 6; family += 2) {
-		struct xg_reconcile_key key = { .family = family };
-		struct xg_session_cold cold;
-		struct xg_event event;
-		__u64 cursor = 0, meta;
-
-		while (xg_session_table_next_of_owner(xg_table_of(tables, family), &cursor,
-						      UINT64_MAX, XG_OWNER_ANY, key.words, &meta,
-						      &cold) == 1) {
-			event_of_key(&key, XG_EVENT_CLOSE, now_ns, &event);
-			if (event.slot >= slots || !is_removed[event.slot])
-				continue;
-			if (xg_meta_owner(meta) == own_host)
-				add(&output, &event);
-			else
-				drop_entry(tables, &key, xg_meta_owner(meta));
-		}
+	for (struct walk walk = begin_walk(tables, XG_OWNER_ANY); next_entry(&walk);) {
+		if (!is_listed(&walk.session, is_removed, slots))
+			continue;
+		if (xg_meta_owner(walk.meta) != own_host)
+			drop_entry(&walk);
+		else if (found < limit)
+			out[found++] = close_event(&walk.session, now_ns);
 	}
-	return output.count;
+	return found;
 }

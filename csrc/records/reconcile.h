@@ -5,6 +5,10 @@
  * The comparison runs at startup and after socket events were lost. It produces the missed OPEN and
  * CLOSE events, which the caller passes to xg_batch_absorb() like events from the ring buffer.
  *
+ * It is a mark-and-sweep pass in three steps, between which other events may be absorbed. All
+ * sessions of this host are marked. A socket or an OPEN event clears its session's mark. The
+ * sessions that remain marked have closed.
+ *
  * Only the thread that writes the tables may call these functions.
  */
 #ifndef XG_RECONCILE_H
@@ -15,26 +19,21 @@
 
 #include "records/merge.h"
 
-struct xg_reconcile_key {
-	uint8_t family;
-	uint8_t zero[7];
-	__u64 words[XG_KEY_WORDS_MAX];
-};
+/* Marks this host's open sessions, except in the services for which is_skipped[slot] is set. The
+ * array has `slots` elements. */
+void xg_reconcile_begin(const struct xg_tables *tables, uint16_t own_host,
+			const uint8_t *is_skipped, size_t slots);
 
-/*
- * Writes the events that bring the tables in line with the kernel's sockets.
- *
- * `dump` holds `count` OPEN events, one for each socket that the kernel has. `scratch` needs space
- * for `count` keys, and `out` for `limit` events. The output starts with an OPEN for each socket
- * that is not announced as open. It continues with a CLOSE, stamped `now_ns`, for each open session
- * that has no socket.
- *
- * Returns the number of events, or -ENOSPC if `limit` is too small and `out` is incomplete.
- */
-int64_t xg_reconcile(const struct xg_tables *tables, uint16_t own_host,
-		     const struct xg_event *dump, size_t count,
-		     struct xg_reconcile_key *scratch, struct xg_event *out, size_t limit,
-		     uint64_t now_ns);
+/* Clears the marks of `count` sockets, which are given as OPEN events. Copies the events of those
+ * that are not announced as open to `out`, and returns their number. The caller must absorb these
+ * events before any that the kernel reports later. */
+size_t xg_reconcile_sockets(const struct xg_tables *tables, uint16_t own_host,
+			    const struct xg_event *sockets, size_t count, struct xg_event *out);
+
+/* Writes a CLOSE event, stamped `now_ns`, for up to `limit` marked sessions, and clears their
+ * marks. Returns the number of events. No mark is left if that is below `limit`. */
+size_t xg_reconcile_stale(const struct xg_tables *tables, uint16_t own_host, struct xg_event *out,
+			  size_t limit, uint64_t now_ns);
 
 /*
  * Removes the other hosts' entries of the services for which is_removed[slot] is set. The array has

@@ -1,12 +1,18 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /*
  * Frees a slot in the session table by cuckoo displacement along the shortest path.
+ *
+ * A lingering entry counts as a free slot. It only saves a flood, so it must not make the search
+ * for an open session longer.
  */
 #include "table/session_slots.h"
 
 /* The maximum number of buckets that one search visits, which bounds the time of a put. The search
  * is breadth-first, so few entries move: typically two or three at 80 % load. */
 #define XG_SEARCH_NODES 256
+/* The limit in a table whose open sessions fill more than 15 slots in 16. Most searches fail in
+ * such a table, and a failed search costs its full length. */
+#define XG_SEARCH_NODES_OVERLOADED 10
 #define XG_SEARCH_END XG_SEARCH_NODES	/* The parent index of a root node. */
 
 struct search_node {
@@ -18,9 +24,7 @@ struct search_node {
 struct search {
 	struct search_node nodes[XG_SEARCH_NODES];
 	unsigned int count;
-	__u32 evictable;	/* The slot of the oldest evictable entry, or XG_NO_SLOT. */
-	unsigned int evictable_node;
-	__u32 evictable_age_ms;
+	unsigned int limit;
 };
 
 static __u32 other_bucket(const struct xg_session_table *t, __u32 slot)
@@ -49,6 +53,7 @@ static void move_entry(struct xg_session_table *t, __u32 from, __u32 to)
 	set_meta(t, from, 0);
 	if (is_displaced(meta))
 		decrement_overflow(t, to / XG_BUCKET_ENTRIES);
+	mirror_slot(t, to);	/* The entry may have moved behind the cursor of a growth. */
 }
 
 /* Moves each entry on the path from the root to `node` one step towards the free slot `gap`, which
@@ -67,70 +72,66 @@ static __u32 shift_path(struct xg_session_table *t, const struct search *search,
 	return gap;
 }
 
-static void track_evictable(const struct xg_session_table *t, struct search *search,
-			    unsigned int node, __u32 slot, __u32 now_ms)
+/* Evicts the oldest lingering or unowned entry of a bucket. Returns its slot, or XG_NO_SLOT. */
+static __u32 evict_from(struct xg_session_table *t, __u32 bucket)
 {
-	__u32 age_ms;
+	__u32 slot = bucket * XG_BUCKET_ENTRIES, oldest = XG_NO_SLOT;
 
-	if (!is_evictable(meta_at(t, slot)))
-		return;
-	age_ms = now_ms - t->cold[slot].changed_at_ms;
-	if (search->evictable != XG_NO_SLOT && age_ms <= search->evictable_age_ms)
-		return;
-	search->evictable = slot;
-	search->evictable_node = node;
-	search->evictable_age_ms = age_ms;
+	for (int i = 0; i < XG_BUCKET_ENTRIES; i++, slot++)
+		if (is_evictable(meta_at(t, slot)) &&
+		    (oldest == XG_NO_SLOT ||
+		     (__s32)(t->cold[slot].changed_at_ms - t->cold[oldest].changed_at_ms) < 0))
+			oldest = slot;
+	if (oldest != XG_NO_SLOT) {
+		t->evicted++;
+		clear_slot(t, oldest);
+	}
+	return oldest;
 }
 
-/* Expands one node of the search, whose bucket is full: adds the alternate bucket of each of its
- * entries as a child. If a child has a free slot, moves the entries along the path and returns the
- * slot that this frees in a root bucket. Otherwise returns XG_NO_SLOT. */
-static __u32 expand_node(struct xg_session_table *t, struct search *search, unsigned int node,
-			    __u32 now_ms)
+/* Adds a bucket to the search. Returns a slot of it that is now free, or XG_NO_SLOT. */
+static __u32 visit(struct xg_session_table *t, struct search *search, struct search_node node)
 {
-	__u32 slot = search->nodes[node].bucket * XG_BUCKET_ENTRIES;
+	__u32 gap = free_slot_in(t, node.bucket);
 
-	for (__u8 index = 0; index < XG_BUCKET_ENTRIES; index++, slot++) {
-		struct search_node *child = &search->nodes[search->count];
-		__u32 gap;
+	search->nodes[search->count++] = node;
+	return gap != XG_NO_SLOT ? gap : evict_from(t, node.bucket);
+}
 
-		track_evictable(t, search, node, slot, now_ms);
-		if (search->count == XG_SEARCH_NODES)
-			continue;
-		child->bucket = other_bucket(t, slot);
-		child->parent = (__u16)node;
-		child->index = index;
-		search->count++;
-		gap = free_slot_in(t, child->bucket);
+/* Visits the alternate bucket of each entry in a node's bucket, until one has a free slot. Returns
+ * that slot, or XG_NO_SLOT. */
+static __u32 expand_node(struct xg_session_table *t, struct search *search, __u16 node)
+{
+	const __u32 first = search->nodes[node].bucket * XG_BUCKET_ENTRIES;
+	__u32 gap = XG_NO_SLOT;
+
+	for (__u8 i = 0; i < XG_BUCKET_ENTRIES && search->count < search->limit; i++) {
+		gap = visit(t, search, (struct search_node){ other_bucket(t, first + i), node, i });
 		if (gap != XG_NO_SLOT)
-			return shift_path(t, search, search->count - 1, gap);
+			break;
 	}
-	return XG_NO_SLOT;
+	return gap;
+}
+
+static bool is_overloaded(const struct xg_session_table *t)
+{
+	return xg_session_table_sessions(t) * 16 > (__u64)slots_of(t) * 15;
 }
 
 /* Finds the nearest free slot and shifts entries towards it. The breadth-first search finds the
  * shortest path, so no bucket occurs on the path twice. */
-__u32 xg_session_displace(struct xg_session_table *t, __u64 hash, __u32 now_ms)
+__u32 xg_session_displace(struct xg_session_table *t, __u64 hash)
 {
+	const __u32 roots[] = { xg_hash_bucket1(hash, t->buckets),
+				xg_hash_bucket2(hash, t->buckets) };
 	struct search search;
+	__u32 gap = XG_NO_SLOT;
 
-	search.nodes[0] = (struct search_node){
-		xg_hash_bucket1(hash, t->buckets), XG_SEARCH_END, 0 };
-	search.nodes[1] = (struct search_node){
-		xg_hash_bucket2(hash, t->buckets), XG_SEARCH_END, 0 };
-	search.count = 2;
-	search.evictable = XG_NO_SLOT;
-	search.evictable_node = 0;
-	search.evictable_age_ms = 0;
-	for (unsigned int node = 0; node < search.count; node++) {
-		__u32 slot = expand_node(t, &search, node, now_ms);
-
-		if (slot != XG_NO_SLOT)
-			return slot;
-	}
-	if (search.evictable == XG_NO_SLOT)
-		return XG_NO_SLOT;
-	t->evicted++;
-	clear_slot(t, search.evictable);
-	return shift_path(t, &search, search.evictable_node, search.evictable);
+	search.count = 0;
+	search.limit = is_overloaded(t) ? XG_SEARCH_NODES_OVERLOADED : XG_SEARCH_NODES;
+	for (int i = 0; i < 2 && gap == XG_NO_SLOT; i++)
+		gap = visit(t, &search, (struct search_node){ roots[i], XG_SEARCH_END, 0 });
+	for (__u16 node = 0; gap == XG_NO_SLOT && search.count < search.limit; node++)
+		gap = expand_node(t, &search, node);
+	return gap == XG_NO_SLOT ? gap : shift_path(t, &search, search.count - 1, gap);
 }

@@ -28,8 +28,15 @@ struct xg_session_table {
 	__u32 key_words;	/* 1 for IPv4, 3 for IPv6. */
 	bool own_memory;
 	__u64 used;
+	__u64 evictable;	/* The used slots that hold a lingering or unowned entry. */
 	__u64 refused;
 	__u64 evicted;
+
+	/* session_growth.h describes these fields. */
+	struct xg_session_table *successor;
+	struct xg_session_table *replaced_by;	/* Readers load it. */
+	struct xg_session_table *predecessor;
+	__u32 copy_cursor;
 };
 
 /* USED is the meta word bit that marks an occupied slot. USED_AND_CHECK is the mask for that bit
@@ -65,8 +72,7 @@ static inline void store_meta(struct xg_session_table *t, __u32 slot, __u64 meta
 	__atomic_store_n(entry_at(t, slot) + t->key_words, meta, __ATOMIC_RELEASE);
 }
 
-/* Returns whether the entry may be evicted from a full table. Only lingering and unowned entries
- * may. */
+/* Returns whether a new entry may take this entry's slot, because it is lingering or unowned. */
 static inline bool is_evictable(__u64 meta)
 {
 	return (xg_meta_flags(meta) & XG_META_LINGER) || xg_meta_owner(meta) == XG_HOST_UNOWNED;
@@ -76,8 +82,10 @@ static inline bool is_evictable(__u64 meta)
 static inline void set_meta(struct xg_session_table *t, __u32 slot, __u64 meta)
 {
 	const __u64 overflow = (__u64)XG_META_OVERFLOW_COUNT << XG_META_FLAGS_SHIFT;
+	const __u64 before = meta_at(t, slot);
 
-	store_meta(t, slot, (meta & ~overflow) | (meta_at(t, slot) & overflow));
+	t->evictable += (__u64)is_evictable(meta) - is_evictable(before);
+	store_meta(t, slot, (meta & ~overflow) | (before & overflow));
 }
 
 static inline void set_key(struct xg_session_table *t, __u32 slot, const __u64 *key)
@@ -117,6 +125,12 @@ static inline bool is_lost(const struct xg_session_table *t, __u64 meta)
 static inline bool is_used(__u64 meta)
 {
 	return xg_meta_flags(meta) & XG_META_USED;
+}
+
+/* Returns whether the entry is still needed, because it is valid or belongs to a lost session. */
+static inline bool must_keep(const struct xg_session_table *t, __u64 meta)
+{
+	return is_valid(t, meta) || is_lost(t, meta);
 }
 
 /* The meta word bits that describe where entries are stored. They are internal to the table, and
@@ -162,6 +176,8 @@ static inline void clear_slot(struct xg_session_table *t, __u32 slot)
 
 	if (!is_used(meta))
 		return;
+	if (t->successor)
+		xg_session_table_remove(t->successor, entry_at(t, slot));
 	set_meta(t, slot, 0);
 	t->used--;
 	if (is_displaced(meta))
@@ -200,9 +216,31 @@ static inline __attribute__((always_inline)) void prefetch_bucket(const void *bu
  * function, concurrently with the writer. */
 __u64 xg_session_find_one(const struct xg_session_table *t, const __u64 *key, __u64 hash);
 
-/* Frees a slot in one of the two buckets of `hash`, which are both full of valid entries. The
- * function first tries to move entries to their alternate buckets. If that fails, it evicts the
- * oldest lingering or unowned entry that it has seen. Returns the freed slot, or XG_NO_SLOT. */
-__u32 xg_session_displace(struct xg_session_table *t, __u64 hash, __u32 now_ms);
+/* Frees a slot in one of the two buckets of `hash`, which are both full of valid entries. Returns
+ * the freed slot, or XG_NO_SLOT. */
+__u32 xg_session_displace(struct xg_session_table *t, __u64 hash);
+
+/* Writes an entry into `slot`, or into a new slot if `slot` is XG_NO_SLOT. `meta` has no
+ * PLACEMENT_BITS. Returns 0 or -ENOSPC. */
+int xg_session_store(struct xg_session_table *t, __u32 slot, const __u64 *key, __u64 hash,
+		     __u64 meta, const struct xg_session_cold *cold);
+
+/* Creates an empty table with the family, owners and hash key of `like`. `memory` is NULL or
+ * filled with zeros. Returns the same as xg_session_table_create(). */
+int xg_session_table_create_like(struct xg_session_table **table,
+				 const struct xg_session_table *like, __u32 buckets, void *memory,
+				 size_t len);
+
+/* Frees the pages that the table has allocated. They read as zeros afterwards. */
+void xg_session_table_release_pages(struct xg_session_table *t);
+
+void xg_session_copy_to_successor(struct xg_session_table *t, __u32 slot);
+
+/* Applies a slot's new content to the successor, if the table is growing. */
+static inline void mirror_slot(struct xg_session_table *t, __u32 slot)
+{
+	if (t->successor)
+		xg_session_copy_to_successor(t, slot);
+}
 
 #endif

@@ -48,14 +48,17 @@ static size_t cold_bytes(const struct xg_session_table *t)
 	return xg_session_table_capacity(t) * sizeof(*t->cold);
 }
 
-static void format_memory(struct xg_session_table *t, int family, const __u64 hash_key[2])
+static void clear_entries(struct xg_session_table *t)
+{
+	for (__u32 slot = 0; slot < slots_of(t); slot++)
+		if (meta_at(t, slot))
+			store_meta(t, slot, 0);
+}
+
+static void write_header(struct xg_session_table *t, int family, const __u64 hash_key[2])
 {
 	struct xg_table_header *header = t->header;
 
-	/* New anonymous memory is already zero, so its pages are left untouched. */
-	for (__u32 slot = 0; !t->own_memory && slot < slots_of(t); slot++)
-		if (meta_at(t, slot))
-			store_meta(t, slot, 0);
 	memset(header, 0, sizeof(*header));
 	header->layout = XG_TABLE_LAYOUT;
 	header->family = (__u32)family;
@@ -73,8 +76,10 @@ static int adopt_memory(struct xg_session_table *t, int family)
 	if (t->own_memory || header->magic != XG_TABLE_MAGIC || header->layout != XG_TABLE_LAYOUT ||
 	    header->family != (__u32)family || header->buckets != t->buckets)
 		return -EUCLEAN;
-	for (__u32 slot = 0; slot < slots_of(t); slot++)
+	for (__u32 slot = 0; slot < slots_of(t); slot++) {
 		t->used += is_used(meta_at(t, slot));
+		t->evictable += is_evictable(meta_at(t, slot));
+	}
 	/* Remove the invalid entries now. It is unknown how often the previous writer has
 	 * incremented each 8-bit epoch, so an epoch may soon wrap around and make an old entry
 	 * valid again. */
@@ -82,13 +87,11 @@ static int adopt_memory(struct xg_session_table *t, int family)
 	return 0;
 }
 
-int xg_session_table_create(struct xg_session_table **table, int family, __u32 buckets,
-			    void *memory, size_t len, const struct xg_owner_state *owners,
-			    const __u64 hash_key[2])
+static int allocate(struct xg_session_table **table, int family, __u32 buckets, void *memory,
+		    size_t len, const struct xg_owner_state *owners)
 {
 	size_t needed = xg_session_table_bytes(family, buckets);
 	struct xg_session_table *t;
-	int rc = -ENOMEM;
 
 	if (!needed || !owners || (uintptr_t)memory % sizeof(__u64))
 		return -EINVAL;
@@ -109,26 +112,62 @@ int xg_session_table_create(struct xg_session_table **table, int family, __u32 b
 	t->cold = map_anonymous(cold_bytes(t));
 	if (!t->cold)
 		goto unmap_memory;
-	if (hash_key)
-		format_memory(t, family, hash_key);
-	else if ((rc = adopt_memory(t, family)) < 0)
-		goto unmap_cold;
 	*table = t;
 	return 0;
-unmap_cold:
-	munmap(t->cold, cold_bytes(t));
 unmap_memory:
 	if (t->own_memory)
 		munmap(t->memory, t->memory_len);
 free_table:
 	free(t);
+	return -ENOMEM;
+}
+
+int xg_session_table_create(struct xg_session_table **table, int family, __u32 buckets,
+			    void *memory, size_t len, const struct xg_owner_state *owners,
+			    const __u64 hash_key[2])
+{
+	struct xg_session_table *t;
+	int rc = allocate(&t, family, buckets, memory, len, owners);
+
+	if (rc < 0)
+		return rc;
+	if (hash_key) {
+		if (memory)	/* New anonymous memory is zero, so its pages are left untouched. */
+			clear_entries(t);
+		write_header(t, family, hash_key);
+	} else if ((rc = adopt_memory(t, family)) < 0) {
+		xg_session_table_destroy(t);
+		return rc;
+	}
+	*table = t;
+	return 0;
+}
+
+int xg_session_table_create_like(struct xg_session_table **table,
+				 const struct xg_session_table *like, __u32 buckets, void *memory,
+				 size_t len)
+{
+	const int family = xg_session_table_family(like);
+	int rc = allocate(table, family, buckets, memory, len, like->owners);
+
+	if (rc == 0)
+		write_header(*table, family, like->header->hash_key);
 	return rc;
+}
+
+void xg_session_table_release_pages(struct xg_session_table *t)
+{
+	(void)madvise(t->cold, cold_bytes(t), MADV_DONTNEED);
+	if (t->own_memory)
+		(void)madvise(t->memory, t->memory_len, MADV_DONTNEED);
 }
 
 void xg_session_table_destroy(struct xg_session_table *t)
 {
 	if (!t)
 		return;
+	xg_session_table_destroy(t->successor);
+	xg_session_table_destroy(t->predecessor);
 	munmap(t->cold, cold_bytes(t));
 	if (t->own_memory)
 		munmap(t->memory, t->memory_len);
@@ -232,7 +271,7 @@ int xg_session_table_is_current(const struct xg_session_table *t, __u64 meta)
 
 /* ---- Updates ---- */
 
-static __u32 slot_for(struct xg_session_table *t, __u64 hash, __u32 now_ms)
+static __u32 slot_for(struct xg_session_table *t, __u64 hash)
 {
 	__u32 first = free_slot_in(t, xg_hash_bucket1(hash, t->buckets)), second;
 
@@ -241,7 +280,7 @@ static __u32 slot_for(struct xg_session_table *t, __u64 hash, __u32 now_ms)
 	second = free_slot_in(t, xg_hash_bucket2(hash, t->buckets));
 	if (second != XG_NO_SLOT && (first == XG_NO_SLOT || !is_lost(t, meta_at(t, second))))
 		return second;
-	return first != XG_NO_SLOT ? first : xg_session_displace(t, hash, now_ms);
+	return first != XG_NO_SLOT ? first : xg_session_displace(t, hash);
 }
 
 /* Removes a duplicate of the key from its second bucket. Adopted memory can contain a duplicate if
@@ -271,20 +310,15 @@ int xg_session_table_put(struct xg_session_table *t, const __u64 *key,
 	return xg_session_table_put_at(t, slot_of(t, key, hash), key, hash, claim);
 }
 
-int xg_session_table_put_at(struct xg_session_table *t, __u32 slot, const __u64 *key, __u64 hash,
-			    const struct xg_session_claim *claim)
+int xg_session_store(struct xg_session_table *t, __u32 slot, const __u64 *key, __u64 hash,
+		     __u64 meta, const struct xg_session_cold *cold)
 {
-	__u8 epoch = xg_owner_load(&t->owners[claim->owner]).epoch;
 	__u32 first = xg_hash_bucket1(hash, t->buckets);
-	__u64 meta;
-	__u8 displaced;
 
-	if (claim->flags & ~XG_META_LINGER)
-		return -EINVAL;
 	if (slot != XG_NO_SLOT) {
 		drop_second_copy(t, key, hash, slot);
 	} else {
-		slot = slot_for(t, hash, claim->now_ms);
+		slot = slot_for(t, hash);
 		if (slot == XG_NO_SLOT) {
 			t->refused++;
 			return -ENOSPC;
@@ -295,15 +329,34 @@ int xg_session_table_put_at(struct xg_session_table *t, __u32 slot, const __u64 
 		set_key(t, slot, key);
 		t->used++;
 	}
-	displaced = slot / XG_BUCKET_ENTRIES != first ? XG_META_DISPLACED : 0;
-	meta = xg_meta_make(xg_hash_check(hash), claim->owner, epoch, claim->flags | displaced);
-	t->cold[slot] = (struct xg_session_cold){
+	if (slot / XG_BUCKET_ENTRIES != first)
+		meta |= (__u64)XG_META_DISPLACED << XG_META_FLAGS_SHIFT;
+	t->cold[slot] = *cold;
+	set_meta(t, slot, meta);
+	mirror_slot(t, slot);
+	return 0;
+}
+
+int xg_session_table_put_at(struct xg_session_table *t, __u32 slot, const __u64 *key, __u64 hash,
+			    const struct xg_session_claim *claim)
+{
+	const __u8 epoch = xg_owner_load(&t->owners[claim->owner]).epoch;
+	const __u64 meta = xg_meta_make(xg_hash_check(hash), claim->owner, epoch, claim->flags);
+	const struct xg_session_cold cold = {
 		.opened_at = claim->opened_at,
 		.position = claim->position,
 		.changed_at_ms = is_evictable(meta) ? claim->now_ms : 0,
 	};
-	set_meta(t, slot, meta);
-	return 0;
+
+	if (claim->flags & ~XG_META_LINGER)
+		return -EINVAL;
+	return xg_session_store(t, slot, key, hash, meta, &cold);
+}
+
+void xg_session_table_mark_at(struct xg_session_table *t, __u32 slot, bool is_marked)
+{
+	t->cold[slot].changed_at_ms = is_marked;
+	mirror_slot(t, slot);
 }
 
 int xg_session_table_remove(struct xg_session_table *t, const __u64 *key)
@@ -327,11 +380,6 @@ int xg_session_table_remove_at(struct xg_session_table *t, __u32 slot, const __u
 }
 
 /* ---- Iteration ---- */
-
-static bool must_keep(const struct xg_session_table *t, __u64 meta)
-{
-	return is_valid(t, meta) || is_lost(t, meta);
-}
 
 static bool is_expired(const struct xg_session_table *t, __u32 slot, __u64 meta,
 		       __u32 now_ms, __u32 linger_ms, __u32 unowned_ms)
@@ -390,6 +438,7 @@ void xg_session_table_renew(struct xg_session_table *t, __u32 now_ms)
 		epoch = xg_owner_load(&t->owners[xg_meta_owner(meta)]).epoch;
 		if (!xg_session_table_is_current(t, meta))
 			set_meta(t, slot, (meta & ~epoch_mask) | epoch << XG_META_EPOCH_SHIFT);
+		mirror_slot(t, slot);
 	}
 }
 
@@ -465,6 +514,11 @@ __u64 xg_session_table_hash(const struct xg_session_table *t, const __u64 *key)
 __u64 xg_session_table_used(const struct xg_session_table *t)
 {
 	return t->used;
+}
+
+__u64 xg_session_table_sessions(const struct xg_session_table *t)
+{
+	return t->used - t->evictable;
 }
 
 __u64 xg_session_table_capacity(const struct xg_session_table *t)

@@ -4,7 +4,7 @@
  *
  * Functions marked "(reader)" may run in any thread, concurrently with the writer. All others
  * belong to the single writer thread. Readers in BPF or in other processes use
- * packet/session_lookup.h on the same memory. Only xg_session_table_create() allocates. Errors are
+ * packet/session_lookup.h on the same memory. Only creation and growth allocate. Errors are
  * returned as -errno, and are listed with each function.
  *
  * A key is one 64-bit word (struct xg_key4) or three (struct xg_key6), depending on the table's
@@ -35,7 +35,9 @@ struct xg_session_table;
 struct xg_session_cold {
 	__u64 opened_at;	/* The hybrid logical clock of the OPEN. */
 	__u32 position;	/* The position of the last change in the owner's log. */
-	__u32 changed_at_ms;	/* When the entry became lingering or unowned; 0 while open. */
+	/* When the entry became lingering or unowned. While it is open, the field holds the mark of
+	 * xg_session_table_mark_at(). */
+	__u32 changed_at_ms;
 };
 
 /* The values that a put stores for a session. The epoch is taken from the owner's state. */
@@ -95,7 +97,7 @@ void xg_session_table_destroy(struct xg_session_table *table);
  *
  * Returns 0 or one of these errors:
  *   -EINVAL   The flags are invalid.
- *   -ENOSPC   Live entries fill all buckets that cuckoo displacement can reach.
+ *   -ENOSPC   Open sessions fill all buckets that cuckoo displacement can reach.
  *             xg_session_table_refused() counts these failures. */
 int xg_session_table_put(struct xg_session_table *table, const __u64 *key,
 			 const struct xg_session_claim *claim);
@@ -124,6 +126,9 @@ int xg_session_table_put_at(struct xg_session_table *table, __u32 slot, const __
 			    __u64 hash, const struct xg_session_claim *claim);
 int xg_session_table_remove_at(struct xg_session_table *table, __u32 slot, const __u64 *key,
 			       __u64 hash);
+
+/* Sets or clears the mark of an open session, for a mark-and-sweep pass. A put clears it too. */
+void xg_session_table_mark_at(struct xg_session_table *table, __u32 slot, bool is_marked);
 
 /* Returns whether a valid entry has its owner's current epoch, as opposed to the previous one. */
 int xg_session_table_is_current(const struct xg_session_table *table, __u64 meta);
@@ -189,6 +194,8 @@ int xg_session_table_family(const struct xg_session_table *table);
 __u64 xg_session_table_hash(const struct xg_session_table *table, const __u64 *key);
 /* Returns the number of occupied slots, including those with invalid entries. */
 __u64 xg_session_table_used(const struct xg_session_table *table);
+/* Returns the number of occupied slots without the lingering and unowned entries. */
+__u64 xg_session_table_sessions(const struct xg_session_table *table);
 __u64 xg_session_table_capacity(const struct xg_session_table *table);
 /* Returns the number of puts that failed with -ENOSPC. */
 __u64 xg_session_table_refused(const struct xg_session_table *table);

@@ -132,6 +132,8 @@ XG_INLINE bool end_open(struct xg_session_table *t, const __u64 *key, __u64 hash
 bool xg_session_table_open(struct xg_session_table *t, const __u64 *key, __u64 hash,
 			   const struct xg_session_claim *claim)
 {
+	if (t->successor)
+		return false;
 	return t->key_words == 1 ? open_new(t, key, hash, claim, 1) :
 				   open_new(t, key, hash, claim, 3);
 }
@@ -139,6 +141,8 @@ bool xg_session_table_open(struct xg_session_table *t, const __u64 *key, __u64 h
 bool xg_session_table_end(struct xg_session_table *t, const __u64 *key, __u64 hash,
 			  const struct xg_session_claim *claim)
 {
+	if (t->successor)
+		return false;
 	return t->key_words == 1 ? end_open(t, key, hash, claim, 1) :
 				   end_open(t, key, hash, claim, 3);
 }

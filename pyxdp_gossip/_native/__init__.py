@@ -7,7 +7,8 @@ three extension modules:
 * `core`: `core.pxd` declares the C headers. `core.pyx` checks arguments, turns return codes into
   exceptions, and includes these files:
 
-  * `table.pxi`: the session table and the owner states.
+  * `owners.pxi`: the owner states.
+  * `table.pxi`: the session table.
   * `ownership_log.pxi`: the ownership record codec and the digests.
   * `fast_path.pxi`: the fast path for in-order gossip datagrams.
   * `replay_window.pxi`: the anti-replay window.

@@ -203,7 +203,7 @@ def buckets_for(sessions: int) -> int:
 class SessionTable:
     """Maps each session to its owner, in memory that BPF programs may share.
 
-    The table has a fixed capacity, one writer and any number of readers.
+    The table has one writer and any number of readers, and grows only on request.
     `SessionTable(sessions=1_000_000)` creates an empty table for a million sessions. Build its keys
     with `pyxdp_gossip.session_key()` or `session_keys()`.
 
@@ -287,7 +287,7 @@ class SessionTable:
 
         Raises:
             ValueError: the key's length, the owner or the flags are invalid.
-            OSError: ENOSPC if live sessions fill all slots that the key can reach. `refused`
+            OSError: ENOSPC if open sessions fill all slots that the key can reach. `refused`
                 counts these failures.
         """
 
@@ -426,8 +426,44 @@ class SessionTable:
             now_ms: as in `put`.
         """
 
+    def begin_growth(self, buckets: int, memory: Buffer | None = None) -> None:
+        """Starts to move the table into a larger one. It stays in use meanwhile.
+
+        Call `continue_growth` until it returns True, and then `finish_growth`.
+
+        Args:
+            buckets: an even number, at least a quarter more than the table has.
+            memory: `required_bytes(family, buckets)` writable bytes that are all zero, or None.
+                The table keeps a reference to this memory, and to its present one.
+
+        Raises:
+            ValueError: `buckets` is invalid.
+            OSError: EBUSY if the table is growing already, EINVAL if it would grow too little,
+                ENOSPC if `memory` is too short, or ENOMEM.
+        """
+
+    def continue_growth(self, slots: int) -> bool:
+        """Copies the entries of the next `slots` slots, and returns whether all have been copied.
+
+        From then on, both memories have the same entries, so a BPF program may read either.
+
+        Raises:
+            OSError: EINVAL if the table is not growing.
+        """
+
+    def finish_growth(self) -> None:
+        """Switches to the larger memory. The earlier memory is no longer written.
+
+        Raises:
+            OSError: EINVAL if `continue_growth` has not returned True.
+        """
+
     def __len__(self) -> int:
         """Returns the number of used slots. Invalid entries count until swept or overwritten."""
+
+    @property
+    def open_sessions(self) -> int:
+        """The number of used slots, without the lingering and unowned entries."""
 
     @property
     def capacity(self) -> int:
@@ -435,7 +471,7 @@ class SessionTable:
 
     @property
     def refused(self) -> int:
-        """The number of inserts that failed because live sessions filled all candidate slots."""
+        """The number of inserts that failed because open sessions filled all candidate slots."""
 
     @property
     def evicted(self) -> int:
@@ -444,6 +480,17 @@ class SessionTable:
     @property
     def moves(self) -> int:
         """The number of entries moved to their other bucket by cuckoo displacement."""
+
+def map_over(pages: Buffer, fd: int) -> None:
+    """Replaces the pages of a memory mapping, and keeps its address.
+
+    Args:
+        pages: a whole `mmap.mmap`.
+        fd: the file to map, shared and writable; or -1 for pages that read as zeros.
+
+    Raises:
+        OSError: the kernel refused the mapping.
+    """
 
 class ApplyResult(NamedTuple):
     """The outcome of applying one section.
@@ -738,6 +785,33 @@ class OwnershipLog:
         Raises:
             ValueError: the length of `dump` is not a multiple of the event size.
         """
+
+    def begin_reconcile(self, skipped_slots: Iterable[int]) -> None:
+        """Begins a `reconcile` in steps, between which other events may be absorbed.
+
+        Pass all sockets to `reconcile_sockets`, and then call `reconcile_stale`.
+
+        Args:
+            skipped_slots: the services whose sessions have no sockets, and must stay open.
+        """
+
+    def reconcile_sockets(self, sockets: Buffer) -> bytes:
+        """Returns the OPEN events among `sockets` whose sessions are not announced as open.
+
+        Args:
+            sockets: (n * 40,) bytes, one OPEN event for each socket that was just read.
+
+        Raises:
+            ValueError: the length of `sockets` is not a multiple of the event size.
+        """
+
+    def reconcile_stale(self, limit: int, now: int) -> bytes:
+        """Returns CLOSE events for up to `limit` sessions that have no socket, each only once.
+
+        Args:
+            now: the CLOCK_MONOTONIC time in ns to put in the events.
+        """
+
     def drop_closed(self, owner: int) -> None:
         """Does nothing, and ignores `owner`. It exists for compatibility."""
     def settle(self) -> None:

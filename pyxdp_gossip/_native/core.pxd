@@ -120,11 +120,19 @@ cdef extern from "table/session_table.h" nogil:
     void xg_session_table_renew(xg_session_table *table, u32 now_ms) noexcept
     void xg_session_table_sweep_invalid(xg_session_table *table) noexcept
     u64 xg_session_table_used(const xg_session_table *table) noexcept
+    u64 xg_session_table_sessions(const xg_session_table *table) noexcept
     u64 xg_session_table_capacity(const xg_session_table *table) noexcept
     u64 xg_session_table_refused(const xg_session_table *table) noexcept
     u64 xg_session_table_evicted(const xg_session_table *table) noexcept
     u64 xg_session_table_hash(const xg_session_table *table, const u64 *key) noexcept
     u64 xg_session_table_moves(const xg_session_table *table) noexcept
+
+
+cdef extern from "table/session_growth.h" nogil:
+    int xg_session_table_begin_growth(xg_session_table *table, u32 buckets, void *memory,
+                                      size_t length) noexcept
+    int xg_session_table_continue_growth(xg_session_table *table, u32 slots) noexcept
+    int xg_session_table_finish_growth(xg_session_table **table) noexcept
 
 
 # ---- merge.h, record_codec.h ----
@@ -375,11 +383,12 @@ cdef extern from "forward/receive.h" nogil:
 
 
 cdef extern from "records/reconcile.h" nogil:
-    struct xg_reconcile_key:
-        u8 family
-    long long xg_reconcile(const xg_tables *tables, u16 own_host, const xg_event *dump,
-                           size_t count, xg_reconcile_key *scratch, xg_event *out, size_t limit,
-                           u64 now_ns) noexcept
+    void xg_reconcile_begin(const xg_tables *tables, u16 own_host, const u8 *is_skipped,
+                            size_t slots) noexcept
+    size_t xg_reconcile_sockets(const xg_tables *tables, u16 own_host, const xg_event *sockets,
+                                size_t count, xg_event *out) noexcept
+    size_t xg_reconcile_stale(const xg_tables *tables, u16 own_host, xg_event *out, size_t limit,
+                              u64 now_ns) noexcept
     size_t xg_drop_services(const xg_tables *tables, u16 own_host, const u8 *is_removed,
                             size_t slots, xg_event *out, size_t limit, u64 now_ns) noexcept
 

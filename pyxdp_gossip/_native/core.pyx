@@ -16,10 +16,12 @@ from typing import NamedTuple
 
 cimport cython
 from cpython.bytes cimport PyBytes_AsString, PyBytes_FromStringAndSize
-from libc.errno cimport EBADMSG, EINVAL
+from libc.errno cimport EBADMSG, EINVAL, errno
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset, strncmp
+from posix.mman cimport (MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, MAP_SHARED, PROT_READ,
+                         PROT_WRITE, mmap)
 
 cdef enum:
     # The lookup result for a session that has no valid entry. The value lies above every host id
@@ -217,6 +219,7 @@ def session_hash(hash_key not None, key not None):
     return xg_hash6(secret_words, words)
 
 
+include "owners.pxi"
 include "table.pxi"
 
 

@@ -41,6 +41,14 @@ cdef object apply_result(const xg_apply_result *result, const xg_event *rivals):
                        result.rivals_dropped)
 
 
+cdef bytearray flags_by_slot(object slots):
+    """Returns one byte for each possible service slot, which is 1 for those in `slots`."""
+    cdef bytearray flags = bytearray(1 << 16)
+    for slot in slots:
+        flags[slot] = 1
+    return flags
+
+
 cdef class OwnershipLog:
     """Converts between ownership records and the two session tables.
 
@@ -485,22 +493,57 @@ cdef class OwnershipLog:
         Raises:
             ValueError: the length of `dump` is not a multiple of the event size.
         """
-        cdef const u8[::1] view = octets(dump)
+        self.begin_reconcile(())
+        missing = self.reconcile_sockets(dump)
+        return missing + self.reconcile_stale(len(self._table4) + len(self._table6), now)
+
+    def begin_reconcile(self, skipped_slots not None):
+        """Begins a `reconcile` in steps, between which other events may be absorbed.
+
+        Pass all sockets to `reconcile_sockets`, and then call `reconcile_stale`.
+
+        Args:
+            skipped_slots: the services whose sessions have no sockets, and must stay open.
+        """
+        cdef bytearray is_skipped = flags_by_slot(skipped_slots)
         cdef xg_tables tables = self._tables()
-        cdef size_t count = view.shape[0] // sizeof(xg_event)
-        cdef size_t limit = count + len(self._table4) + len(self._table6)
-        cdef bytearray scratch = bytearray(max(<size_t>1, count) * sizeof(xg_reconcile_key))
-        cdef bytearray out = bytearray(max(<size_t>1, limit) * sizeof(xg_event))
-        cdef u8 *keys = scratch
-        cdef u8 *events = out
-        cdef long long found
+        self._check_not_busy()
+        xg_reconcile_begin(&tables, self._host, is_skipped, len(is_skipped))
+
+    def reconcile_sockets(self, sockets not None):
+        """Returns the OPEN events among `sockets` whose sessions are not announced as open.
+
+        Args:
+            sockets: (n * 40,) bytes, one OPEN event for each socket that was just read.
+
+        Raises:
+            ValueError: the length of `sockets` is not a multiple of the event size.
+        """
+        cdef const u8[::1] view = octets(sockets)
+        cdef xg_tables tables = self._tables()
+        cdef bytes out = PyBytes_FromStringAndSize(NULL, view.shape[0])
+        cdef size_t found
         if view.shape[0] % EVENT_BYTES:
             raise ValueError(f"dump is {view.shape[0]} bytes, expected a multiple of {EVENT_BYTES}")
-        found = xg_reconcile(&tables, self._host, <const xg_event *>start(view), count,
-                             <xg_reconcile_key *>keys, <xg_event *>events, limit, now)
-        if found < 0:
-            check(<int>found)
-        return bytes(out[:found * sizeof(xg_event)])
+        self._check_not_busy()
+        found = xg_reconcile_sockets(&tables, self._host, <const xg_event *>start(view),
+                                     view.shape[0] // sizeof(xg_event),
+                                     <xg_event *>PyBytes_AsString(out))
+        return out[:found * sizeof(xg_event)]
+
+    def reconcile_stale(self, u32 limit, u64 now):
+        """Returns CLOSE events for up to `limit` sessions that have no socket, each only once.
+
+        Args:
+            now: the CLOCK_MONOTONIC time in ns to put in the events.
+        """
+        cdef xg_tables tables = self._tables()
+        cdef bytes out = PyBytes_FromStringAndSize(NULL, limit * sizeof(xg_event))
+        cdef size_t found
+        self._check_not_busy()
+        found = xg_reconcile_stale(&tables, self._host, <xg_event *>PyBytes_AsString(out), limit,
+                                   now)
+        return out[:found * sizeof(xg_event)]
 
     def drop_services(self, slots not None, u64 now):
         """Removes the other hosts' entries of some services, and lists this host's entries.
@@ -512,9 +555,7 @@ cdef class OwnershipLog:
         Returns:
             (n * 40,) bytes of CLOSE events for this host's own sessions, to pass to `absorb`.
         """
-        cdef bytearray is_removed = bytearray(1 << 16)
-        for slot in slots:
-            is_removed[slot] = 1
+        cdef bytearray is_removed = flags_by_slot(slots)
         cdef xg_tables tables = self._tables()
         cdef size_t limit = len(self._table4) + len(self._table6)
         cdef xg_event *events = <xg_event *>malloc(max(<size_t>1, limit) * sizeof(xg_event))

@@ -1,180 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-# Wraps the session table and the owner states. core.pyx includes this file.
-
-
-# ---- OwnerStates ----
-
-# The reset policies, which decide whether the clients of a failed host are reset.
-# OwnerStates.set_fate selects a policy for a host.
-HOLD = XG_OWNER_GRACE
-RESET = XG_OWNER_RESET
-RESET_ON_RETRANSMIT = XG_OWNER_RESET_ON_RETRANSMIT
-WAITS, OVER, DOUBT = HOLD, RESET, RESET_ON_RETRANSMIT  # Earlier releases use these names.
-
-cdef enum:
-    POLICY_FLAGS = XG_OWNER_RESET_ON_RETRANSMIT | XG_OWNER_UNREACHABLE
-
-cdef class OwnerStates:
-    """The state of all 65536 owners, which determines whether a table entry is valid.
-
-    Each change is one aligned 64-bit store, so a reader always sees a consistent epoch, active
-    flag and template. Every method raises ValueError if `host` is not in 0..65000.
-
-    Args:
-        memory: (524288,) writable bytes, such as an mmapped BPF array, or None to allocate them.
-            The contents are preserved, so a restarted agent finds the owners as it left them.
-            Owners that were never written are initialised to "no template".
-
-    Raises:
-        ValueError: `memory` has the wrong length or is not aligned to 8 bytes.
-    """
-
-    cdef u8[::1] _memory
-    cdef xg_owner_state *_states
-    cdef bytearray _changes  # Each owner's number of epoch changes since the last full sweep.
-    cdef object _tables
-    cdef object __weakref__
-
-    def __cinit__(self, memory=None):
-        cdef xg_owner_state state
-        if memory is None:
-            memory = bytearray(OWNER_STATES_BYTES)
-        self._memory = memoryview(memory).cast("B")
-        need("owner states", self._memory.shape[0], OWNER_STATES_BYTES)
-        self._states = <xg_owner_state *>&self._memory[0]
-        if <size_t>self._states % sizeof(xg_owner_state):
-            raise ValueError("owner states must lie at a multiple of 8 bytes")
-        self._changes = bytearray(XG_OWNERS)
-        self._tables = weakref.WeakSet()
-        for host in range(XG_OWNERS):
-            state = xg_owner_load(&self._states[host])
-            if state.epoch == 0 and state.flags == 0 and state.template_index == 0:
-                state.template_index = XG_NO_TEMPLATE
-                xg_owner_store(&self._states[host], state)
-
-    cdef int _store(self, u16 host, int epoch_step, u8 set_flags, u8 clear_flags) except -1:
-        cdef xg_owner_state state = xg_owner_load(&self._states[host])
-        if epoch_step and self._changes[host] >= EPOCHS_BETWEEN_SWEEPS:
-            self._sweep_tables()
-        state.epoch = <u8>(state.epoch + epoch_step)
-        state.flags = (state.flags & ~clear_flags) | set_flags
-        xg_owner_store(&self._states[host], state)
-        self._changes[host] += epoch_step
-        return 0
-
-    cdef int _sweep_tables(self) except -1:
-        for table in self._tables:
-            (<SessionTable>table)._sweep_invalid()
-        self._changes = bytearray(XG_OWNERS)
-        return 0
-
-    def activate(self, host):
-        """Allows `host` to own sessions and to receive strays."""
-        self._store(host_of(host), 0, XG_OWNER_ACTIVE, 0)
-
-    def deactivate(self, host):
-        """Invalidates the entries of `host` until the host is activated again.
-
-        A sweep during that time removes the entries for good.
-        """
-        self._store(host_of(host), 0, 0, XG_OWNER_ACTIVE)
-
-    def void(self, host):
-        """Invalidates all entries of `host` in O(1), by incrementing its epoch.
-
-        The epoch has 8 bits, so a stale entry could become valid again when the epoch wraps around.
-        To prevent that, all tables are swept after every EPOCHS_BETWEEN_SWEEPS changes of one
-        host's epoch.
-        """
-        self._store(host_of(host), 1, 0, XG_OWNER_PREVIOUS)
-
-    def new_epoch(self, host):
-        """Increments the epoch of `host`.
-
-        The entries of the previous epoch stay valid until `drop_previous` is called.
-        """
-        self._store(host_of(host), 1, XG_OWNER_PREVIOUS, 0)
-
-    def drop_previous(self, host):
-        """Invalidates the entries of the previous epoch of `host`."""
-        self._store(host_of(host), 0, 0, XG_OWNER_PREVIOUS)
-
-    def lose(self, host):
-        """Marks all sessions of `host` as lost, after it has died or left.
-
-        `set_fate` sets the reset policy for their clients, and `regain` restores the sessions.
-        """
-        self._store(host_of(host), 1, 0, XG_OWNER_ACTIVE | XG_OWNER_PREVIOUS | POLICY_FLAGS)
-
-    def regain(self, host):
-        """Reactivates `host` after `lose`.
-
-        The host's lost sessions become valid again, until `drop_previous` is called.
-        """
-        self._store(host_of(host), 0, XG_OWNER_ACTIVE | XG_OWNER_PREVIOUS, POLICY_FLAGS)
-
-    def set_fate(self, host, fate, *, is_cut_off=False):
-        """Sets the reset policy for all clients of the lost sessions of `host`, in O(1).
-
-        Args:
-            host: 0..65000.
-            fate: the reset policy, which is `HOLD`, `RESET` or `RESET_ON_RETRANSMIT`. With 0, the
-                lost sessions are forgotten.
-            is_cut_off: whether the host is unreachable. If so, the sessions of its current epoch
-                count as lost too.
-
-        Raises:
-            ValueError: `fate` is not a reset policy.
-        """
-        cdef u16 number = host_of(host)
-        cdef xg_owner_state state = xg_owner_load(&self._states[number])
-        if fate & ~XG_OWNER_RESET_ON_RETRANSMIT:
-            raise ValueError(f"fate is {fate}, expected 0, HOLD, RESET or RESET_ON_RETRANSMIT")
-        if not state.flags & POLICY_FLAGS:
-            state.waiting = 0
-            loss = (state.flags + XG_OWNER_LOSS_ONE) & XG_OWNER_LOSS
-            state.flags = (state.flags & ~XG_OWNER_LOSS) | <u8>loss
-        if not fate:
-            state.waiting = 0
-        state.flags = (state.flags & ~POLICY_FLAGS) | <u8>fate
-        state.flags |= (XG_OWNER_UNREACHABLE if is_cut_off else 0)
-        xg_owner_store(&self._states[number], state)
-
-    def waiting(self, host):
-        """Returns the approximate number of waiting clients among the lost sessions of `host`.
-
-        A client is waiting if it has sent a packet and has not been reset yet.
-        """
-        return max(0, <int>xg_owner_load(&self._states[host_of(host)]).waiting)
-
-    def set_template(self, host, index):
-        """Selects the header template for packets to a host.
-
-        Args:
-            host: 0..65000.
-            index: the template's index, 0..65534, or None if the host has no template.
-
-        Raises:
-            ValueError: an argument is out of range.
-        """
-        cdef u16 number = host_of(host)
-        cdef xg_owner_state state = xg_owner_load(&self._states[number])
-        if index is not None and not 0 <= index < XG_NO_TEMPLATE:
-            raise ValueError(f"template index is {index}, expected 0..{XG_NO_TEMPLATE - 1}")
-        state.template_index = XG_NO_TEMPLATE if index is None else index
-        xg_owner_store(&self._states[number], state)
-
-    def is_active(self, host):
-        """Returns whether `host` may own sessions and receive strays."""
-        return bool(xg_owner_load(&self._states[host_of(host)]).flags & XG_OWNER_ACTIVE)
-
-    def state(self, host):
-        """Returns the epoch, the XG_OWNER_* flags and the template index (or 65535) of `host`."""
-        cdef xg_owner_state state = xg_owner_load(&self._states[host_of(host)])
-        return state.epoch, state.flags, state.template_index
-
-
-# ---- SessionTable ----
+# Wraps the session table. core.pyx includes this file.
 
 cdef double LOAD_FACTOR_MAX = 0.8  # The highest share of used slots at which inserts do not fail.
 # The smallest number of buckets that `buckets_for` returns. With fewer buckets, an insert may fail
@@ -204,7 +29,7 @@ class Entry:
 cdef class SessionTable:
     """Maps each session to its owner, in memory that BPF programs may share.
 
-    The table has a fixed capacity, one writer and any number of readers.
+    The table has one writer and any number of readers, and grows only on request.
     `SessionTable(sessions=1_000_000)` creates an empty table for a million sessions. Build its keys
     with `pyxdp_gossip.session_key()` or `session_keys()`.
 
@@ -232,6 +57,7 @@ cdef class SessionTable:
     cdef xg_session_table *_table
     cdef OwnerStates _owners
     cdef u8[::1] _memory
+    cdef list _other_memories  # The memory of each table that replaces or was replaced.
     cdef int _family
     cdef size_t _memory_bytes
     cdef Py_ssize_t _key_len
@@ -257,6 +83,7 @@ cdef class SessionTable:
         self._family = family
         self._key_len = 8 if family == 4 else 24
         self._owners = owners
+        self._other_memories = []
         if adopt and (memory is None or hash_key is not None):
             raise ValueError("adopt=True needs memory= and takes the hash key that lies there")
         if memory is not None:
@@ -331,7 +158,7 @@ cdef class SessionTable:
 
         Raises:
             ValueError: the key's length, the owner or the flags are invalid.
-            OSError: ENOSPC if live sessions fill all slots that the key can reach. `refused`
+            OSError: ENOSPC if open sessions fill all slots that the key can reach. `refused`
                 counts these failures.
         """
         cdef u64 words[XG_KEY_WORDS_MAX]
@@ -562,6 +389,51 @@ cdef class SessionTable:
         self._check_not_busy()
         xg_session_table_renew(self._table, low32(now_ms))
 
+    def begin_growth(self, buckets, memory=None):
+        """Starts to move the table into a larger one. It stays in use meanwhile.
+
+        Call `continue_growth` until it returns True, and then `finish_growth`.
+
+        Args:
+            buckets: an even number, at least a quarter more than the table has.
+            memory: `required_bytes(family, buckets)` writable bytes that are all zero, or None.
+                The table keeps a reference to this memory, and to its present one.
+
+        Raises:
+            ValueError: `buckets` is invalid.
+            OSError: EBUSY if the table is growing already, EINVAL if it would grow too little,
+                ENOSPC if `memory` is too short, or ENOMEM.
+        """
+        cdef u8[::1] view = None if memory is None else memoryview(memory).cast("B")
+        self._check_not_busy()
+        SessionTable.required_bytes(self._family, buckets)
+        check(xg_session_table_begin_growth(self._table, buckets,
+                                            NULL if view is None else &view[0],
+                                            0 if view is None else view.shape[0]))
+        self._other_memories.append(view)
+
+    def continue_growth(self, u32 slots):
+        """Copies the entries of the next `slots` slots, and returns whether all have been copied.
+
+        From then on, both memories have the same entries, so a BPF program may read either.
+
+        Raises:
+            OSError: EINVAL if the table is not growing.
+        """
+        self._check_not_busy()
+        return bool(check(xg_session_table_continue_growth(self._table, slots)))
+
+    def finish_growth(self):
+        """Switches to the larger memory. The earlier memory is no longer written.
+
+        Raises:
+            OSError: EINVAL if `continue_growth` has not returned True.
+        """
+        self._check_not_busy()
+        check(xg_session_table_finish_growth(&self._table))
+        self._memory_bytes = xg_session_table_bytes(
+            self._family, <u32>(xg_session_table_capacity(self._table) // 4))
+
     @property
     def family(self):
         """The clients' address family, 4 or 6."""
@@ -582,13 +454,18 @@ cdef class SessionTable:
         return xg_session_table_used(self._table)
 
     @property
+    def open_sessions(self):
+        """The number of used slots, without the lingering and unowned entries."""
+        return xg_session_table_sessions(self._table)
+
+    @property
     def capacity(self):
         """The number of slots, which is four per bucket."""
         return xg_session_table_capacity(self._table)
 
     @property
     def refused(self):
-        """The number of inserts that failed because live sessions filled all candidate slots."""
+        """The number of inserts that failed because open sessions filled all candidate slots."""
         return xg_session_table_refused(self._table)
 
     @property
@@ -600,3 +477,22 @@ cdef class SessionTable:
     def moves(self):
         """The number of entries moved to their other bucket by cuckoo displacement."""
         return xg_session_table_moves(self._table)
+
+
+def map_over(u8[::1] pages not None, int fd):
+    """Replaces the pages of a memory mapping, and keeps its address.
+
+    Args:
+        pages: a whole `mmap.mmap`.
+        fd: the file to map, shared and writable; or -1 for pages that read as zeros.
+
+    Raises:
+        OSError: the kernel refused the mapping.
+    """
+    cdef int protection = PROT_READ | (PROT_WRITE if fd >= 0 else 0)
+    cdef int flags = MAP_FIXED | (MAP_SHARED if fd >= 0 else MAP_PRIVATE | MAP_ANONYMOUS)
+    cdef void *address = &pages[0]
+    cdef int rc
+    with nogil:
+        rc = -errno if mmap(address, pages.shape[0], protection, flags, fd, 0) == MAP_FAILED else 0
+    check(rc)

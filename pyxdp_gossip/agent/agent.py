@@ -21,7 +21,6 @@ from pyxdp_gossip.agent import startup
 from pyxdp_gossip.agent.context import AgentContext, slots_of
 from pyxdp_gossip.agent.health.health import Health
 from pyxdp_gossip.agent.health.monitor import HealthCheck
-from pyxdp_gossip.agent.health.pop_checks import misjudged_services
 from pyxdp_gossip.agent.health.status import status_of
 from pyxdp_gossip.agent.loop import EventLoop
 from pyxdp_gossip.agent.missing_lookups import MissingLookups
@@ -121,16 +120,13 @@ class Agent:
             ownership = OwnershipLog(plane.table4, plane.table6, config.host.id)
             self.core = core = startup.make_core(config, plane, ownership, services)
             now = time.monotonic_ns()
-            self._resets = resets = enter(closing(Resets(context, network.gossip.vrf, now)))
+            self._resets = resets = enter(closing(Resets(context, network.gossip.vrf)))
             self.sessions = sessions = enter(
                 closing(Sessions(context, core, ownership, network, resets.tickles, now))
             )
             self._reload = ServiceChanges(context, sessions)
             self._lookups = MissingLookups(context, self._reload, sessions.events.behind_nat)
-            checks: list[HealthCheck] = [
-                lambda _: misjudged_services(self._reload.misjudged),
-                lambda _: self._lookups.problems(),
-            ]
+            checks: list[HealthCheck] = [lambda _: self._lookups.problems()]
             self.health = enter(
                 closing(Health(context, core, network, sessions.events, checks, now))
             )
@@ -309,12 +305,10 @@ class Agent:
         Raises:
             ConfigError: there are too many services, or a service's connections bypass the sockets
                 of this network namespace; nothing was changed.
-            HostError: the kernel refused a request. If that request was the dump of the existing
-                sockets, the agent retries it soon.
+            HostError: the kernel refused a request.
         """
         unlisted = self._reload.apply(services, remove=remove)
         self._lookups.check()
-        self._resets.breaker.clear()
         self._check_addresses(time.monotonic_ns())
         self.health.announcing.change_services(services)
         return unlisted
@@ -377,10 +371,10 @@ class Agent:
     # ---- callbacks of the event loop ----
 
     def _read_events(self, now: int) -> bool:
-        self.sessions.read(now)
+        has_backlog = self.sessions.read(now)
         datagrams = self.network.receive_gossip(DATAGRAMS_PER_ITERATION)
         self.core.receive_datagrams(datagrams, now)
-        return len(datagrams) == DATAGRAMS_PER_ITERATION
+        return has_backlog or len(datagrams) == DATAGRAMS_PER_ITERATION
 
     def _read_probes(self, now: int) -> None:
         confirmer = self.sessions.confirmer
@@ -408,10 +402,9 @@ class Agent:
     def _housekeeping(self, now: int) -> None:
         underlay = self.network.underlay
         self.network.poll_discovery()
-        for slot in self._resets.breaker.tripped(now):
-            self._reload.only_observe(slot)
         self._lookups.check_if_due(now)
         self.health.housekeeping(now)
+        self.sessions.set_gone_vips(self.health.unusable_vips(now), now)
         self.sessions.housekeeping(now)
         if underlay.needs_refresh and underlay.may_refresh(now):
             self._refresh_underlay(now)

@@ -13,15 +13,13 @@ from pyxdp_gossip.agent.startup import check_services
 from pyxdp_gossip.config.config import SERVICES_MAX
 from pyxdp_gossip.config.summary import summarize
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import Forward, Service
+from pyxdp_gossip.session import Service
 
 
 class ServiceChanges:
     """Applies service changes to the BPF programs, the gossip core and the history.
 
     Attributes:
-        misjudged: maps each service whose circuit breaker has tripped to its previous `forward`
-            setting. The strays of these services are not forwarded until the next `apply`.
         held: maps each service that `hold` keeps observed to the code of its problem.
     """
 
@@ -32,7 +30,6 @@ class ServiceChanges:
         self._plane = context.plane
         self._log = context.log
         self._sessions = sessions
-        self.misjudged: dict[Service, Forward] = {}
         self.held: dict[Service, str] = {}
 
     def hold(self, services: Sequence[Service], code: str) -> None:
@@ -43,19 +40,6 @@ class ServiceChanges:
         """
         self._change_forwarding([replace(one, forward="observe") for one in services])
         self.held |= dict.fromkeys(services, code)
-
-    def only_observe(self, slot: int) -> None:
-        """Stops forwarding a service's strays, because its live sessions were mistaken for dead.
-
-        The service's packets go to the local stack, as if there were no other hosts.
-
-        Raises:
-            HostError: the kernel refused the change; nothing was changed.
-        """
-        service = self._services.get(slot)
-        if service and service.forward != "observe":
-            self._change_forwarding([replace(service, forward="observe")])
-            self.misjudged[service] = service.forward or "on"
 
     def apply(self, services: Sequence[Service], *, remove: bool) -> list[Service]:
         """Adds the services that are new, and updates the `forward` setting of the others.
@@ -69,8 +53,7 @@ class ServiceChanges:
         Raises:
             ConfigError: there are too many services, or a service's connections bypass the sockets
                 of this network namespace; nothing was changed.
-            HostError: the kernel refused a request. If that request was the dump of the existing
-                sockets, the agent retries it soon.
+            HostError: the kernel refused a request.
         """
         wanted = dict.fromkeys(services)
         added = [service for service in wanted if service not in self._slots]
@@ -80,13 +63,8 @@ class ServiceChanges:
         if added:
             check_services(self._config, added)
         self._change_forwarding(
-            [
-                replace(service, forward=service.forward or self.misjudged.get(service))
-                for service in wanted
-                if service in self._slots and service not in self.held
-            ]
+            [service for service in wanted if service in self._slots and service not in self.held]
         )
-        self.misjudged.clear()
         if remove and unlisted:
             self._remove(unlisted)
         if added:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import io
 import os
+from collections.abc import Iterator
 from typing import Final
 
 from pyxdp_gossip.bpf.failures import checked
@@ -14,7 +15,7 @@ READ_BYTES: Final = 1 << 16
 
 
 def begin(program_fd: int, what: str) -> io.FileIO:
-    """Creates an iterator without running it. Pass the result to `finish()`.
+    """Creates an iterator without running it. Pass the result to `each_part()`.
 
     A socket iterator covers the network namespace of the thread that calls this function.
 
@@ -33,21 +34,10 @@ def begin(program_fd: int, what: str) -> io.FileIO:
         os.close(link)
 
 
-def finish(reader: io.FileIO) -> bytes:
-    """Runs and closes the iterator, and returns its program's output. Works in any thread."""
+def each_part(reader: io.FileIO) -> Iterator[bytes]:
+    """Runs and closes the iterator, and yields its program's output. Works in any thread."""
     with reader:
-        return _read_to_the_end(reader.fileno())
-
-
-def _read_to_the_end(reader: int) -> bytes:
-    parts: list[bytes] = []
-    while True:
-        try:
-            part = os.read(reader, READ_BYTES)
-        except BlockingIOError:
-            # The kernel ends a read with EAGAIN after it has visited a million sockets. The next
-            # read continues from there.
-            continue
-        if not part:
-            return b"".join(parts)
-        parts.append(part)
+        # The kernel ends a read with EAGAIN after it has visited a million objects without output.
+        # `read` then returns None, and the next read continues from there.
+        while (part := reader.read(READ_BYTES)) != b"":
+            yield part or b""

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -41,6 +41,7 @@ CLIENTS_MAX = 16_777_216
 # The upper limit of `[table] sessions_v4` and `sessions_v6`. It is the rated capacity of the
 # largest session table, which has 4 GiB of 16-byte entries.
 SESSIONS_MAX = 214_748_364
+INITIAL_SESSIONS: Final = {4: 1_048_576, 6: 262_144}
 
 
 @pickle_by_name()
@@ -50,12 +51,17 @@ class TableConfig:
 
     sessions_v4: int = key(
         integer(1, SESSIONS_MAX),
-        "Sessions over IPv4, of all hosts together.",
+        "The most sessions over IPv4, of all hosts together. Without this key, the table grows.",
         "40 bytes of memory each. If the table is full, strays of further sessions are flooded.",
-        default=1_048_576,
+        default=INITIAL_SESSIONS[4],
+        default_is=f"{INITIAL_SESSIONS[4]}, and more as needed",
     )
     sessions_v6: int = key(
-        integer(1, SESSIONS_MAX), "Sessions over IPv6, of all hosts together.", default=262_144
+        integer(1, SESSIONS_MAX),
+        "The most sessions over IPv6, of all hosts together. Without this key, the table grows.",
+        "60 bytes of memory each.",
+        default=INITIAL_SESSIONS[6],
+        default_is=f"{INITIAL_SESSIONS[6]}, and more as needed",
     )
     clients_udp: int = key(
         integer(1, CLIENTS_MAX),
@@ -64,6 +70,16 @@ class TableConfig:
         "for longest are forgotten.",
         default=262_144,
     )
+    written: frozenset[int] = field(default=frozenset(), compare=False, repr=False)
+    """The address families whose size the file names."""
+
+    def sessions(self, family: int) -> int:
+        """Returns the number of sessions that the table of an address family starts with."""
+        return self.sessions_v4 if family == 4 else self.sessions_v6
+
+    def grows(self, family: int) -> bool:
+        """Returns whether a table grows with the sessions, because nobody has chosen its size."""
+        return family not in self.written and self.sessions(family) == INITIAL_SESSIONS[family]
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +107,8 @@ TABLES: Final = {
     ),
     "dataplane": Table("How packets are received and forwarded.", config_dataplane.KEYS),
     "table": Table(
-        "Size of the session table, which has the sessions of all hosts.",
+        "Limits of the session tables, which have the sessions of all hosts. Without limits, the "
+        "tables grow to an eighth of the machine's memory, or a quarter of the cgroup's limit.",
         keys_of(TableConfig),
     ),
     "control": Table(
@@ -375,12 +392,14 @@ class Config:
             name: top.table(name, optional=True).values(TABLES[name].keys)
             for name in ("table", "control", "metrics")
         }
+        sizes = top.table("table", optional=True)
+        sized = (family for family in INITIAL_SESSIONS if sizes.has(f"sessions_v{family}"))
         return cls(
             host=host,
             gossip=gossip,
             services=services,
             dataplane=dataplane,
-            table=TableConfig(**simple["table"]),
+            table=TableConfig(**simple["table"], written=frozenset(sized)),
             metrics_listen=simple["metrics"]["listen"],
             control_socket=simple["control"]["socket"]
             or Path(f"/run/pyxdp-gossip/{host.name}.sock"),

@@ -183,10 +183,10 @@ class Timing:
 
     A timestamp that is further ahead is counted, and does not advance this host's clock.
     """
-    linger_s: int = 60
+    linger_s: int = 5
     """How many seconds an entry lingers after its socket closed from FIN_WAIT or CLOSING.
 
-    The default equals TIME_WAIT in Linux.
+    Most clients send their last packets within a round trip. A later one is flooded if it strays.
     """
     unowned_ms: int = 1000
     """This setting has no effect."""

@@ -176,6 +176,17 @@ class Attachments:
         if link := self.for_uplink(uplink).xdp:
             self._program.renew(link)
 
+    def replace_programs(self) -> None:
+        """Replaces the attached programs that read the session tables with the loaded ones.
+
+        A program that another tool has detached is left to `reattach` and the `InterfaceMonitor`.
+        """
+        if self._sockops:
+            self._sockops.replace(self._maps.sessions.program_fd("xg_sessions"))
+        for attached in self._attached.values():
+            if attached.xdp:
+                self._program.replace(attached.xdp)
+
     def reattach(self) -> list[str]:
         """Restores the programs and pins that other tools removed.
 

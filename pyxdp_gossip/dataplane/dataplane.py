@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Self
@@ -12,24 +11,31 @@ from typing import Self
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import FloodList, release_dead_queues
 from pyxdp_gossip.afxdp.guest import SLOT, Loan
-from pyxdp_gossip.bpf import iterator, mounts
+from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.dataplane.attachments import Attached, Attachments
 from pyxdp_gossip.dataplane.drivers.zero_copy_faults import DROPS_XDP_TX
-from pyxdp_gossip.dataplane.live_explain import explain_live, kernel_view
+from pyxdp_gossip.dataplane.live_explain import explain_live, kernel_view, live_forwarder
 from pyxdp_gossip.dataplane.maps.adoption import open_maps
 from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes, read_outcomes
-from pyxdp_gossip.dataplane.maps.pins import MapPins, remove_folder, stamp_of
-from pyxdp_gossip.dataplane.maps.receiver import receiver_of
-from pyxdp_gossip.dataplane.maps.services import assign_slots, read_services, write_services
+from pyxdp_gossip.dataplane.maps.pins import MapPins, remove_folder, stamp_of, with_grown_tables
+from pyxdp_gossip.dataplane.maps.services import (
+    assign_slots,
+    gone_vips,
+    read_services,
+    write_services,
+)
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.programs import link_pins, next_program, udp_egress
+from pyxdp_gossip.dataplane.programs.replay import replay
+from pyxdp_gossip.dataplane.programs.socket_reader import read_sockets
 from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings, config_for_programs
+from pyxdp_gossip.dataplane.table_growth import TableGrowth
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.dataplane.xsk_loops import XskLoops
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.explanation import Explanation
-from pyxdp_gossip.forward.forwarder import Forwarder, pack_services, unpack_services
+from pyxdp_gossip.forward.forwarder import Forwarder, unpack_services
 from pyxdp_gossip.forward.stats import NAMES, Statistics
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies, peer_struct
@@ -55,13 +61,15 @@ class Dataplane:
             and peer entries of `adopted_hosts`.
         rebuilt_because: The reason why a previous agent's tables could not be adopted, or "".
         loops: The AF_XDP loops while they are wanted, otherwise None.
+        growth: The growth of a session table that is in progress, or None.
+        gone_vips: The VIPs whose sessions this host does not claim, because they are not local.
 
     Raises:
         HostError: A privilege, kernel feature, interface or file system is missing.
     """
 
     def __init__(self, settings: DataplaneSettings) -> None:
-        self.settings = settings
+        self.settings = settings = with_grown_tables(settings)
         self.uplinks: Sequence[Uplink] = [Uplink(name) for name in settings.config.host.uplinks]
         mounts.ensure_bpffs(settings.pins)
         self._pins = MapPins(settings.pins, stamp_of(settings))
@@ -78,6 +86,8 @@ class Dataplane:
             self.adopted_hosts = adoption.hosts
             self.rebuilt_because = adoption.rebuilt_because
             self.loops: XskLoops | None = None
+            self.growth: TableGrowth | None = None
+            self.gone_vips = gone_vips(self.maps.services)
             self._loan: Loan | None = None
             self._attachments = Attachments(settings, self.maps)
             self._addresses = {one.host: one.address for one in adoption.hosts}
@@ -117,6 +127,8 @@ class Dataplane:
         self.abandon()
         if self._loan:
             self._loan.close()
+        if self.growth:
+            self.growth.close()
         self.maps.close()
 
     # ---- Attaching and detaching ----
@@ -367,12 +379,45 @@ class Dataplane:
         added = [slot for service, slot in slots.items() if service not in before]
         self._last_slot = added[-1] if added else self._last_slot
         self.maps.clear_counters(added)
-        write_services(self.maps.services, settings.by_slot)
+        write_services(self.maps.services, settings.by_slot, self.gone_vips)
         self.maps.outcomes.drop_marks({before[one] for one in before if one not in slots})
-        self.settings = settings
+        self.settings = replace(self.settings, services=slots)
+
+    def set_gone_vips(self, vips: frozenset[Address]) -> None:
+        """Sets the VIPs that are no longer local, so that their strays are refused."""
+        self.gone_vips = vips
+        write_services(self.maps.services, self.settings.by_slot, vips)
+
+    def begin_growth(self, family: int, buckets: int) -> None:
+        """Starts to enlarge a session table. Call `continue_growth` until it returns True."""
+
+        def replace_programs() -> None:
+            self.settings = replace(self.settings, grown={**self.settings.grown, family: buckets})
+            self._attachments.replace_programs()
+            self._pins.resize(stamp_of(self.settings), self.maps.by_name)
+
+        self.growth = TableGrowth(self.maps, family, buckets, replace_programs)
+
+    def continue_growth(self) -> bool:
+        """Does one step of the growth, and returns whether none is in progress any more.
+
+        Raises:
+            HostError: The kernel refused the memory or a program. The tables remain usable.
+        """
+        try:
+            if self.growth and self.growth.step():
+                self.growth = None
+        except HostError:
+            if self.growth and not self.growth.has_begun_copying:
+                self.growth.close()
+                self.growth = None
+            raise
+        return self.growth is None
 
     def _enable_udp(self, settings: DataplaneSettings) -> None:
         """Replaces the XDP program with one that has large UDP maps, and adds the tc program."""
+        while not self.continue_growth():
+            pass  # The programs that a growth has loaded use the present UDP maps.
         self.maps.enable_udp(settings)
         self._pins.pin(udp_egress.NAMES, self.maps.by_name)
         for uplink in self.uplinks:
@@ -502,27 +547,9 @@ class Dataplane:
         services = read_service_counts(self.maps.by_name["service_counts"], self.settings.by_slot)
         return Statistics.from_per_cpu([(value,) for value in self._counters()], services)
 
-    def read_sockets(self) -> bytes:
-        """Returns an OPEN record (`struct xg_event`) for each connection of the services.
-
-        The scan covers the calling thread's network namespace. A record's `host` field is 1 if the
-        sockops program will not report the close of that socket.
-
-        A socket that opens or closes during the scan may or may not be included. The caller must
-        therefore start reading the socket events before the scan, and apply them to the result.
-
-        Raises:
-            HostError: The kernel rejected the iterator.
-        """
-        return iterator.finish(self.socket_iterator())
-
-    def socket_iterator(self) -> io.FileIO:
-        """Creates the iterator of `read_sockets`, which another thread can then run.
-
-        That thread passes the result to `iterator.finish()`.
-        """
-        program = self.maps.sessions.program_fd("xg_read_sockets")
-        return iterator.begin(program, "read the TCP sockets (BPF iterator)")
+    def read_sockets(self) -> Iterator[bytes]:
+        """Reads the services' connections, as `socket_reader.read_sockets` describes."""
+        return read_sockets(self.maps.sessions)
 
     @property
     def is_limited_to_cgroup(self) -> bool:
@@ -530,10 +557,9 @@ class Dataplane:
         return self.settings.config.dataplane.cgroup is not None
 
     def unmark_closed(self, records: bytes) -> None:
-        """Removes closed sessions from the map `strayed`, if the BPF programs do not see the close.
+        """Removes sessions from the map `strayed`, if the BPF programs do not see their close.
 
-        That map marks the local sessions whose packets other hosts have forwarded. `records` lists
-        the closed sessions, as an array of `struct xg_event`.
+        That map marks the local sessions that had strays. `records` has `struct xg_event` items.
         """
         self.maps.outcomes.unmark_closed(records)
 
@@ -547,36 +573,18 @@ class Dataplane:
         return self._attachments.uncounted_resets
 
     def forwarder(self) -> Forwarder:
-        """Returns a C forwarder over the live tables and templates. It does no socket lookups."""
-        maps, config = self.maps, self.settings.config
-        return Forwarder(
-            config.host.id,
-            maps.table4,
-            maps.table6,
-            maps.owners,
-            maps.templates,
-            pack_services(dict(self._effective_services())),
-            self._flood.first,
-            quic=maps.quic,
-            can_fragment=self.forwarding != "xdp",
-            receiver=receiver_of(maps.config, maps.by_name["peers"]),
+        """Returns a C forwarder over the live tables and templates."""
+        return live_forwarder(
+            self.maps, self.settings, self._flood, can_fragment=self.forwarding != "xdp"
         )
-
-    def _effective_services(self) -> Iterator[tuple[int, Service]]:
-        """Yields the slot and the effective settings of each service.
-
-        A QUIC service is treated as `sessions = "datagrams"` until its server has replied to a
-        handshake. Before that reply, the service has no connections that could cause a miss.
-        """
-        for slot, service in self.settings.by_slot.items():
-            is_new = service.sessions == "quic" and not udp_egress.speaks_quic(
-                self.maps.by_name, slot
-            )
-            yield slot, replace(service, sessions="datagrams") if is_new else service
 
     def kernel_view(self, frame: bytes) -> KernelView:
         """Queries whether a local socket has the frame's session and would accept the segment."""
         return kernel_view(self.program_fd("xg_question"), frame, self.link.index)
+
+    def replay(self, packet: bytes) -> None:
+        """Delivers an IP packet to the local stack, as `programs.replay.replay` describes."""
+        replay(self.program_fd("xg_replay"), packet, self.uplinks)
 
     def explain(self, frame: bytes) -> Explanation:
         """Explains this host's verdict for a frame, without counting, sending or reporting it.

@@ -3,11 +3,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
+from pyxdp_gossip._native import FloodList
 from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
+from pyxdp_gossip.dataplane.maps.receiver import receiver_of
+from pyxdp_gossip.dataplane.programs import udp_egress
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.forward.explanation import Explanation, explain
-from pyxdp_gossip.forward.forwarder import Forwarder
+from pyxdp_gossip.forward.forwarder import Forwarder, pack_services
 from pyxdp_gossip.session import KernelView
 
 VIEWS: Final = {  # Maps the XDP action that xg_question returns to its meaning.
@@ -15,6 +21,32 @@ VIEWS: Final = {  # Maps the XDP action that xg_question returns to its meaning.
     "tx": KernelView.TRANSIENT,
     "drop": KernelView.ABSENT,
 }
+
+
+def live_forwarder(
+    maps: HostMaps, settings: DataplaneSettings, flood: FloodList, *, can_fragment: bool
+) -> Forwarder:
+    """Returns a C forwarder over the live tables and templates. It does no socket lookups.
+
+    A QUIC service is treated as `sessions = "datagrams"` until its server has replied to a
+    handshake. Before that reply, the service has no connections that could cause a miss.
+    """
+    services = dict(settings.by_slot)
+    for slot, service in services.items():
+        if service.sessions == "quic" and not udp_egress.speaks_quic(maps.by_name, slot):
+            services[slot] = replace(service, sessions="datagrams")
+    return Forwarder(
+        settings.config.host.id,
+        maps.table4,
+        maps.table6,
+        maps.owners,
+        maps.templates,
+        pack_services(services),
+        flood.first,
+        quic=maps.quic,
+        can_fragment=can_fragment,
+        receiver=receiver_of(maps.config, maps.by_name["peers"]),
+    )
 
 
 def kernel_view(query_fd: int, frame: bytes, ifindex: int) -> KernelView:

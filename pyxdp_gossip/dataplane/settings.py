@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from operator import itemgetter
 from pathlib import Path
 from typing import Final, Literal
@@ -19,7 +19,9 @@ NO_TEMPLATE: Final = 0xFFFF
 # The most hosts that can be listed as relays for this host's floods (XG_RELAYS).
 RELAYS: Final = 511
 ENTRIES_PER_BUCKET: Final = 4
+SESSIONS_PER_BUCKET: Final = 3.2  # A table is sized for a load of four fifths.
 RING_BYTES: Final = 1 << 20  # XG_RING_BYTES
+SOCKET_RING_BYTES: Final = 1 << 22  # XG_SOCKET_RING_BYTES
 ANOMALY_RING_BYTES: Final = 1 << 19  # The size must match csrc/bpf/lib/stray_maps.h.
 # The most events that one read takes from a ring. The limit bounds the duration of one iteration of
 # the agent's loop.
@@ -49,6 +51,7 @@ class DataplaneSettings:
         flood_burst_s: The burst size of the rate limits, in seconds of traffic at their rate.
         is_replay: Whether the packets come from a benchmark or a capture. If so, the XDP program
             does not treat a duplicate segment as a sign that the client gets no replies.
+        grown: The number of buckets of each session table that has grown, by address family.
     """
 
     config: Config
@@ -56,6 +59,7 @@ class DataplaneSettings:
     services: Mapping[Service, int]
     flood_burst_s: float = FLOOD_BURST_S
     is_replay: bool = False
+    grown: Mapping[int, int] = field(default_factory=dict)
 
     @property
     def pins(self) -> Path:
@@ -71,8 +75,14 @@ class DataplaneSettings:
     @property
     def buckets(self) -> dict[int, int]:
         """The number of buckets in the session table of each address family."""
-        table = self.config.table
-        return {4: buckets_for(table.sessions_v4), 6: buckets_for(table.sessions_v6)}
+        initial = {family: buckets_for(self.config.table.sessions(family)) for family in (4, 6)}
+        return {**initial, **self.grown}
+
+    @property
+    def sessions_max(self) -> dict[int, int]:
+        """The number of sessions that the table of each address family is sized for."""
+        initial = {family: self.config.table.sessions(family) for family in (4, 6)}
+        return initial | {family: int(n * SESSIONS_PER_BUCKET) for family, n in self.grown.items()}
 
 
 def announced_mss(mss: int | Literal["auto"] | None, mtu: int, overhead: int) -> tuple[int, int]:

@@ -14,6 +14,7 @@ class Uplink:
         link: The interface, as of its last lookup.
         device: The device that receives the frames and to which the programs are attached. If
             `link` is a VLAN interface, `device` is its parent. Otherwise the two are the same.
+        latest: The interface with its present state and MAC address, if an agent follows them.
 
     Raises:
         HostError: No interface has this name.
@@ -29,5 +30,5 @@ class Uplink:
         Raises:
             HostError: No interface has this name.
         """
-        self.link = netlink.link(self.name)
+        self.link = self.latest = netlink.link(self.name)
         self.device = netlink.device_of(self.link)

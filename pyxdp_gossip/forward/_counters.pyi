@@ -120,6 +120,10 @@ class CounterAttributes:
         """UDP sent back: its server has ended, or to confirm a flood. The frame is sent."""
 
     @property
+    def syn_returned(self) -> int:
+        """A SYN from another host, sent back: its connection here has ended. The frame is sent."""
+
+    @property
     def miss_flooded(self) -> int:
         """A miss, encapsulated to the flood group. The frame is sent."""
 

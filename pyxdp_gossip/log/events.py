@@ -71,6 +71,7 @@ EVENTS: Final = {
     "synced": "the session table is complete",
     "synced partly": "synced partly: the sessions of some members did not arrive in time",
     "sysctl": "a setting of the kernel may drop clients' packets: `text` has the command",
+    "table grown": "a session table was enlarged",
     "tunnel differs": "another host has a different [dataplane] encapsulation",
     "tunnel port closed": "packets to another host's tunnel port do not arrive there",
     "withdrawn": "a VIP is no longer announced",

@@ -70,6 +70,7 @@ IPV4_TUPLE_HEADERS: Final = (
 SO_ATTACH_FILTER: Final = 26
 # The size of the socket's receive buffer in bytes, enough for 10,000 events between two reads.
 RECEIVE_BUFFER: Final = 16 << 20
+ENTRIES_PER_PART: Final = 512  # Parsing this many entries takes a few milliseconds.
 COUNT_PATH: Final = "/proc/sys/net/netfilter/nf_conntrack_count"
 NUMBER_BYTES: Final = 32
 
@@ -182,23 +183,23 @@ class ConntrackListener:
             for kind, message in self._netlink.notifications((UPDATED, DESTROYED))
         )
 
-    def dump(self, now: int) -> bytes:
-        """Returns an OPEN record for each open connection of the services.
+    def dump(self, now: int) -> Iterator[bytes]:
+        """Yields an OPEN record for each open connection of the services, a few at a time.
 
         Raises:
             HostError: The kernel rejected the query.
         """
         if self._netlink is None or not self._slots:
-            return b""
-        try:
-            return b"".join(
-                record
-                for message in _dnat_entries()
-                if (record := self._record_of(message, EVENT_OPEN, now))
-                and _tcp_state(message) in OPEN_STATES
-            )
-        except NoModuleError:  # The XDP program then reports each session at its next packet.
-            return b""
+            return
+        records = (
+            record if record and _tcp_state(message) in OPEN_STATES else b""
+            for message in _dnat_entries()
+            for record in [self._record_of(message, EVENT_OPEN, now)]
+        )
+        # Without the module, the XDP program reports each session at its next packet.
+        with suppress(NoModuleError):
+            while part := list(islice(records, ENTRIES_PER_PART)):
+                yield b"".join(part)
 
     def _event(self, message: memoryview, kind: int, now: int) -> bytes:
         """Returns an event's record, or b"" unless the connection goes to a service via DNAT."""

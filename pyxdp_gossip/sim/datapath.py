@@ -126,16 +126,15 @@ class Datapath:
         ):
             return None
         first_miss_at = host.first_miss_at.setdefault(client, now)
-        is_unreachable = self._owner(host, client)[0] in host.unreachable
         timeout_ns = self.grace_period_ns // 2 if policy == RESET_ON_RETRANSMIT else CLAIM_DELAY_NS
-        if host.heartbeat_at - first_miss_at < timeout_ns or (policy == HOLD and is_unreachable):
+        if host.heartbeat_at - first_miss_at < timeout_ns or policy == HOLD:
             return self._flood(host, client, "flood")
         is_lost = now - self.network.unblocked_at < RECOVERY_NS or any(
             other.has_socket(client) and not self.network.is_reachable(host.id, other.id)
             for other in self._others(host)
         )
-        if policy == HOLD or is_lost:
-            return Outcome(None, "waits", lost=is_lost)
+        if is_lost:
+            return Outcome(None, "waits", lost=True)
         del host.first_miss_at[client]
         return Outcome(host.id, "over")
 
@@ -154,9 +153,12 @@ class Datapath:
             return Outcome(None, "table", lost=True)
         if not target.accepts(source.id):
             return Outcome(None, "table", lost=True, refused=True)
-        if syn or target.has_socket(client):
+        if target.has_socket(client):
             return Outcome(owner, "table")
         self.notify(target, EventKind.MISDIRECTED, client, source.id)
+        if syn:  # The SYN is sent back.
+            is_back = self.network.is_reachable(owner, source.id) and source.accepts(owner)
+            return Outcome(source.id if is_back else None, "table", lost=not is_back)
         return self._flood(target, client, "table")
 
     def _flood(self, source: Host, client: int, path: str) -> Outcome:

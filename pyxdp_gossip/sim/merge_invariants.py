@@ -14,7 +14,7 @@ from pyxdp_gossip._native import (
     OwnershipLog,
     SessionTable,
 )
-from pyxdp_gossip.event_records import NO_SLOT, RECORD_BYTES, session_key, unpack_records
+from pyxdp_gossip.event_records import NO_SLOT, RECORD_BYTES, EventKind, session_key, unpack_records
 from pyxdp_gossip.gossip.replication.service_map import slot_of
 from pyxdp_gossip.gossip.wire.codec import RECORD_KINDS, SectionKind, split_sections
 
@@ -89,6 +89,9 @@ class CheckedLog:
         """Enters the events of this host's own sockets."""
         rows = unpack_records(events)
         before = self._entries_of(row.key for row in rows)
+        for row in rows:
+            if row.kind in (EventKind.OPEN, EventKind.CLAIM):  # These replace any entry.
+                before.pop(row.key, None)
         consumed = self._log.absorb(events, **rest)
         self._check_others(self._host, before)
         return consumed

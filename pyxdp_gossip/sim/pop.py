@@ -487,7 +487,15 @@ class Simulation(VirtualAgents):
 
         The limit is the time that an agent needs to detect a dead host, if a recent stall has
         stretched the agent's timeouts.
+
+        A delayed OPEN from a clock that is ahead can beat a later connection from the same port.
+        That connection has no entry until its next packet (docs/limits.md), so it sends one.
         """
+        running = [host for host in self.hosts.values() if host.runs]
+        if any(host.wall_skew for host in self.hosts.values()):
+            for client, owner in sorted(self.live.items()):
+                if self.hosts[owner].runs and self.hosts[owner].entry(client) is None:
+                    self.packet(client, max(running, key=lambda host: host.id != owner))
         limit = self.now + STALLED_TIMEOUT_FACTOR * self.timing.death_ms * MS
         while self.now < limit and not self.violations and self.differences():
             self.counts["settled_late"] = 1

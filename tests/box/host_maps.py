@@ -109,13 +109,15 @@ class HostMaps:
                     words[index] = new
             words.release()
 
-    def forget_syn(self, session: Session) -> None:
-        """Clears the session's slot in `flow_slots`, as if the program had missed its SYN."""
+    def overwrite_syn(self, session: Session) -> None:
+        """Gives the session's slot in `flow_slots` to another session, as a SYN flood does."""
         header = self._bytes(f"sessions{session.family}", 32)
         index = (
             session_hash(header[16:32], session_key(session)) % self._maps["flow_slots"].max_entries
         )
-        self._maps["flow_slots"].update(index.to_bytes(4, "little"), bytes(16))
+        self._maps["flow_slots"].update(
+            index.to_bytes(4, "little"), b"\x55" * 4 + b"\x50" * 4 + bytes(8)
+        )
 
     def add_unreachable_owner(self, host: int) -> None:
         """Marks a nonexistent host as an active owner, to which there is no path."""

@@ -4,22 +4,26 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
 
 from pyxdp_gossip.popbox import Box, names
-from pyxdp_gossip.popbox.bgp import TABLE, Bgp
+from pyxdp_gossip.popbox.bgp import TABLE, Bgp, host_config
+from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.test_operators_hands import command
+from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples" / "bgp"
 ANNOUNCE = {"announce": {"table": TABLE, "hold_down_s": 1}}
+LOCAL_ROUTE = "dev lo metric 2048"  # docs/bgp.md has the same.
 VIPS = (names.VIP4, names.VIP6)
 
 
@@ -140,3 +144,30 @@ def test_health_check_that_fails_on_all_hosts_withdraws_none(make_box: MakeBox) 
     box.agent(1).configure()
     assert command(box, 1, "reload").stdout.startswith("reloaded")
     assert metrics(box, 1) == [], "without [announce] nothing is announced"
+
+
+def test_local_routes_keep_connections_when_bird_withdraws_removed_addresses(
+    make_box: MakeBox,
+) -> None:
+    """tests/box/test_open_internet.py has the same without these routes."""
+    box = make_box(hosts=2)
+    bgp = Bgp(box)
+    direct = 'protocol direct { interface "lo"; ipv4 { table vips4; }; ipv6 { table vips6; }; }'
+    config = re.sub("protocol static .*", "", host_config(with_agent=False)) + direct
+    for host in box.host_ids:
+        for vip in VIPS:
+            box.run_in(box.host_namespace(host), f"ip route add local {vip} {LOCAL_ROUTE}".split())
+        bgp.start_host(host, config)
+    box.start_agents(settings={"dataplane": {"silence_s": 1}})
+    wait_hops(bgp, 1, 2)
+    with ExitStack() as stack:
+        made = [stack.enter_context(closing(Connection(box, family))) for family in (4, 6) * 20]
+        owners = [one.connect().ask() for one in made]
+        assert 1 in owners[::2]
+        assert 1 in owners[1::2]
+        for vip in (f"{names.VIP4}/32", f"{names.VIP6}/128"):
+            box.run_in(box.host_namespace(1), f"ip address del {vip} dev lo".split())
+        wait_hops(bgp, 2)
+        time.sleep(1)  # Without the routes, the agent would have given up the sessions by now.
+        assert [one.ask() for one in made] == owners
+    assert "vip_gone" not in [one["code"] for one in request(box, 1, "status")["problems"]]

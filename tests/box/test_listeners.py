@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import errno
 import itertools
-import json
 import socket
 import sys
 import threading
@@ -18,7 +17,6 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip.popbox import Box, names
-from pyxdp_gossip.popbox.processes import python_command
 from tests.box.kept import KEEPER
 from tests.box.listener import TCP_ULP, response_of, serve
 from tests.box.pop import AGENTS, RunningPop
@@ -277,33 +275,19 @@ def test_each_kind_of_listener_is_served_while_no_agent_runs(pop: RunningPop, st
             (pop.box.start_agent if state == "killed" else pop.box.thaw_agent)(host)
 
 
-def test_undetectable_listener_trips_the_circuit_breaker_and_is_served(pop: RunningPop) -> None:
-    """With no record of the SYN and no visible socket, no host seems to own a connection."""
+@pytest.mark.parametrize("kind", ["zone", "synproxy", full("transparent"), full("routed")])
+def test_connections_survive_a_syn_flood_that_overwrites_their_syns(
+    pop: RunningPop, kind: str
+) -> None:
     box = pop.box
     box.set_next_hops([1])
-    with listening(box, "zone"), ExitStack() as stack:
+    with listening(box, kind), ExitStack() as stack:
         connections = [stack.enter_context(Connected(box)) for _ in range(NEW_CONNECTIONS)]
         assert [one.ask() for one in connections] == [1] * NEW_CONNECTIONS
-        for one in connections:
-            pop.maps(1).forget_syn(session_of(one.port))
-        assert [one.ask() for one in connections] == [1] * NEW_CONNECTIONS
-        wait_for(lambda: "service_misjudged" in problems(box), "the fuse")
-        with Connected(box) as new:
-            pop.maps(1).forget_syn(session_of(new.port))
-            assert new.ask() == 1
-        run_command(box, "reload")
-        wait_for(lambda: "service_misjudged" not in problems(box), "its end")
-        services = json.loads(run_command(box, "status"))["services"]
-        assert {one["forward"] for one in services} == {"on"}
-
-
-def run_command(box: Box, command: str) -> str:
-    """Runs a `pyxdp-gossip` command on host 1, and returns its JSON output."""
-    config = str(box.agent(1).config)
-    argv = python_command("pyxdp_gossip", command, "--config", config, "--json")
-    return box.run_in(box.host_namespace(1), ["sh", "-c", '"$@" ||:', "sh", *argv])
-
-
-def problems(box: Box) -> set[str]:
-    """Returns the codes of the problems that `status` reports on host 1."""
-    return {one["code"] for one in json.loads(run_command(box, "status"))["problems"]}
+        flooded = pop.count(1, "miss_flooded")
+        for _ in range(2):
+            for one in connections:
+                pop.maps(1).overwrite_syn(session_of(one.port))
+            assert [one.ask() for one in connections] == [1] * NEW_CONNECTIONS
+        if kind in ("synproxy", "transparent"):  # These have a conntrack entry or a socket.
+            assert pop.count(1, "miss_flooded") == flooded

@@ -208,7 +208,7 @@ class RawClient:
         self.send_again("A")
         self.ack = present
 
-    def receive(self, what: str, wanted: Callable[[Any], bool]) -> Any:
+    def receive(self, what: str, wanted: Callable[[Any], bool], *, may_reset: bool = False) -> Any:
         """Returns this connection's next segment that satisfies `wanted`. A reset is a failure."""
         deadline = time.monotonic() + WAIT_TIMEOUT_S
         while (left := deadline - time.monotonic()) > 0:
@@ -220,7 +220,7 @@ class RawClient:
             tcp = frame.getlayer(TCP)
             if tcp is None or tcp.dport != self.port or tcp.sport != names.VIP_PORT:
                 continue
-            assert "R" not in tcp.flags, f"a reset in place of {what}"
+            assert may_reset or "R" not in tcp.flags, f"a reset in place of {what}"
             if wanted(tcp):
                 return tcp
         raise AssertionError(f"waited in vain: {what}")
@@ -262,6 +262,12 @@ class RawClient:
             self.receive("a FIN", lambda tcp: "F" in tcp.flags and tcp.seq == self.ack)
             self.ack = self.ack + 1 & MASK32
             self.send("A")
+
+    def expect_reset(self) -> None:
+        """Waits for a reset that a client would accept, because it has the last ACK's number."""
+        self.receive(
+            "a reset", lambda tcp: tcp.flags == "R" and tcp.seq == self.ack, may_reset=True
+        )
 
     def expect_ack(self) -> None:
         """Waits for an ACK of everything sent so far."""

@@ -2,12 +2,11 @@
 /*
  * Tests which sessions are opened, closed or kept when the tables are reconciled with the sockets.
  *
- * The dump, scratch and output arrays are allocated with their exact size, so that
+ * The dump and output arrays are allocated with their exact size, so that
  * AddressSanitizer detects an overrun by one element.
  */
 #undef NDEBUG
 #include <assert.h>
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -86,20 +85,25 @@ static void add_entry(struct world *w, int family, uint32_t number, uint16_t own
 	assert(!xg_session_table_put(xg_table_of(&w->tables, family), words, &claim));
 }
 
+/* Runs all steps, and asks for at most `limit` closes at a time. */
 static int64_t reconcile_into(struct world *w, size_t limit)
 {
 	struct xg_event *dump = malloc(w->sockets * sizeof(*dump));
-	struct xg_reconcile_key *scratch = malloc(w->sockets * sizeof(*scratch));
-	struct xg_event *out = malloc(limit * sizeof(*out));
+	struct xg_event *opens = malloc(w->sockets * sizeof(*opens));
+	struct xg_event *closes = malloc(limit * sizeof(*closes));
+	size_t found;
 
 	memcpy(dump, w->dump, w->sockets * sizeof(*dump));
-	w->found = xg_reconcile(&w->tables, OWN, dump, w->sockets, scratch, out, limit, NOW);
-	if (w->found > 0)
-		memcpy(w->out, out, (size_t)w->found * sizeof(*out));
-	assert(memcmp(dump, w->dump, w->sockets * sizeof(*dump)) == 0);
+	xg_reconcile_begin(&w->tables, OWN, NULL, 0);
+	w->found = (int64_t)xg_reconcile_sockets(&w->tables, OWN, dump, w->sockets, opens);
+	memcpy(w->out, opens, (size_t)w->found * sizeof(*opens));
+	while ((found = xg_reconcile_stale(&w->tables, OWN, closes, limit, NOW))) {
+		memcpy(w->out + w->found, closes, found * sizeof(*closes));
+		w->found += (int64_t)found;
+	}
 	free(dump);
-	free(scratch);
-	free(out);
+	free(opens);
+	free(closes);
 	return w->found;
 }
 
@@ -121,17 +125,14 @@ static int times_out(const struct world *w, uint8_t kind, int family, uint32_t n
 	return times;
 }
 
-/* The dump is empty, so there is no list to sort or to search. */
 static void test_without_any_socket_own_entries_are_closed(void)
 {
 	struct world w = make();
 
 	assert(reconcile(&w) == 0);
-	assert(reconcile_into(&w, 0) == 0);
-	assert(xg_reconcile(&w.tables, OWN, NULL, 0, NULL, NULL, 0, NOW) == 0);
 	add_entry(&w, 4, 1, OWN, 0);
 	add_entry(&w, 6, 1, OWN, 0);
-	assert(xg_reconcile(&w.tables, OWN, NULL, 0, NULL, w.out, 2, NOW) == 2);
+	assert(reconcile(&w) == 2);
 	destroy(&w);
 }
 
@@ -164,7 +165,7 @@ static void test_duplicates_in_the_dump_close_nothing(int family)
 	destroy(&w);
 }
 
-static void test_a_limit_that_is_too_small_is_told_wherever_it_is_reached(void)
+static void test_each_close_is_reported_once_whatever_the_limit(void)
 {
 	struct world w = make();
 
@@ -173,9 +174,8 @@ static void test_a_limit_that_is_too_small_is_told_wherever_it_is_reached(void)
 		add_entry(&w, 4, i, OWN, 0);
 		add_entry(&w, 6, i, OWN, 0);
 	}
-	for (size_t limit = 0; limit < 12; limit++)
-		assert(reconcile_into(&w, limit) == -ENOSPC);
-	assert(reconcile_into(&w, 12) == 12);
+	for (size_t limit = 1; limit < 12; limit++)
+		assert(reconcile_into(&w, limit) == 12);
 	destroy(&w);
 }
 
@@ -232,7 +232,7 @@ static void test_random_tables_and_dumps_give_what_a_plain_look_gives(void)
 				add_socket(&w, family, i / 2 * 7);
 			expected += (d.owner == OWN && !d.lingers) != d.has_socket;
 		}
-		assert(reconcile_into(&w, (size_t)expected) == expected);
+		assert(reconcile(&w) == expected);
 		for (uint32_t i = 0; i < sessions; i++)
 			assert_draw(&w, &draws[i], i % 2 ? 6 : 4, i / 2 * 7);
 		assert_order(&w);
@@ -247,7 +247,7 @@ int main(void)
 		test_void_own_entries_are_neither_believed_nor_closed(family);
 		test_duplicates_in_the_dump_close_nothing(family);
 	}
-	test_a_limit_that_is_too_small_is_told_wherever_it_is_reached();
+	test_each_close_is_reported_once_whatever_the_limit();
 	test_random_tables_and_dumps_give_what_a_plain_look_gives();
 	puts("ok");
 	return 0;

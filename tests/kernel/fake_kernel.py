@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable
 from pyxdp_gossip.errors import HostError
@@ -66,13 +66,14 @@ class FakeKernel:
     def socket_events_lost(self) -> int:
         return self.lost
 
-    def read_sockets(self) -> bytes:
+    def read_sockets(self) -> Iterator[bytes]:
         if self.refuses:
             raise HostError("cannot read the TCP sockets")
         self.reads += 1
-        self.clock += self.read_ns
         self.while_read()
-        return b"".join(self.sockets)
+        for socket in self.sockets or [b""]:
+            self.clock += self.read_ns
+            yield socket
 
     def monotonic_ns(self) -> int:
         return self.clock

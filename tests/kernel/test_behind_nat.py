@@ -134,11 +134,11 @@ def test_close_of_a_nat_connection_is_reported(
             port = connection.getsockname()[1]
             assert send_request(connection) == ANSWER
             assert ends.read(7) == b""
-            opened = unpacked(host.namespace.run(ends.dump, 7))
+            opened = unpacked(host.namespace.run(lambda: b"".join(ends.dump(7))))
             assert opened == [Event("OPEN", 4, 3, CLIENTS[4], port, 0, 0, 0)]
         closed = unpacked(wait_for(lambda: ends.read(7), "TIME_WAIT"))
         assert closed == [Event("CLOSE_LINGER", 4, 3, CLIENTS[4], port, 0, 0, 0)]
-        assert host.namespace.run(ends.dump, 7) == b""
+        assert host.namespace.run(lambda: b"".join(ends.dump(7))) == b""
         with outside.run(socket.create_connection, (str(VIPS[4]), PORT), WAIT_TIMEOUT_S) as other:
             port = other.getsockname()[1]
             assert send_request(other) == ANSWER

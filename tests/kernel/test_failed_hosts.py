@@ -75,13 +75,18 @@ def heartbeat(host: HostUnderTest, after_ns: int = 0) -> None:
     host.plane.heartbeat(time.monotonic_ns() + after_ns)
 
 
-def test_client_is_flooded_for_the_claim_delay_and_then_waits(
+def test_client_is_flooded_during_the_grace_period_if_the_limit_for_new_flows_allows(
     host: HostUnderTest, send: Send
 ) -> None:
     fail_peer(host, HOLD)
     assert [send(), send()] == ["miss_flooded"] * 2
     heartbeat(host, CLAIM_DELAY_NS)
-    assert send() == "miss_waits"
+    assert send() == "miss_flooded"
+    config = host.plane.maps.config
+    once_a_second = (10**9, *config.rate_interval_ns[1:])
+    host.plane.maps.publish(config._replace(rate_interval_ns=once_a_second, rate_burst_ns=0))
+    assert "miss_waits" in (send(), send(), send())
+    host.plane.maps.by_name["rate_limits"].update(bytes(4), bytes(8))
     assert [(event.kind, event.host) for event in host.packet_events()] == [("LOST_CLIENT", PEER)]
 
 
@@ -280,8 +285,8 @@ def test_follow_up_is_needed_unless_the_client_will_retransmit_soon(
 @pytest.mark.parametrize(
     ("fate", "data", "ending", "is_quiet"),
     [
-        (HOLD, b"", "miss_waits", True),
-        (HOLD, b"data", "miss_waits", False),
+        (HOLD, b"", "miss_flooded", True),
+        (HOLD, b"data", "miss_flooded", False),
         (RESET, b"", "passed_lost", False),
     ],
     ids=["acknowledges", "sends data", "is reset"],

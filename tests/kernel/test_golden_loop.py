@@ -25,7 +25,7 @@ from tests.waiting import wait_for
 
 ALL_ROWS = plain_rows() + too_big_rows() + tunnel_rows() + quic_rows()
 ROWS = [row for row in ALL_ROWS if row.flood]
-HANDED_OVER = ("stray_forwarded", "syn_forwarded", "quic_forwarded")
+HANDED_OVER = ("stray_forwarded", "quic_forwarded")
 FLOODED = ("miss_flooded", "misdirected_flooded")
 MARK_AT = 13  # The offset of the mark from the start of the outer UDP header.
 UDP_AND_GUE = 8 + 16

@@ -16,14 +16,10 @@ import pytest
 
 from pyxdp_gossip._native import LINGER, OwnershipLog
 from pyxdp_gossip.agent.reset.follow_ups import FollowUps
-from pyxdp_gossip.agent.sessions import event_reader
+from pyxdp_gossip.agent.sessions import resync as resync_module
 from pyxdp_gossip.agent.sessions.close_poller import BATCHES_MAX, POLL_BATCH
-from pyxdp_gossip.agent.sessions.event_reader import (
-    EVENTS_PER_READ,
-    READS_MAX,
-    RESYNC_INTERVAL_NS,
-    EventReader,
-)
+from pyxdp_gossip.agent.sessions.event_reader import EVENTS_PER_READ, READS_MAX, EventReader
+from pyxdp_gossip.agent.sessions.resync import INTERVAL_NS, STEP_NS
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
 from pyxdp_gossip.bpf.libbpf import possible_cpus
 from pyxdp_gossip.errors import HostError
@@ -63,7 +59,7 @@ def kinds_and_ports(events: list[IncomingEvent]) -> list[tuple[str, int]]:
 @pytest.fixture
 def kernel(monkeypatch: pytest.MonkeyPatch) -> FakeKernel:
     fake = FakeKernel()
-    monkeypatch.setattr(event_reader.time, "monotonic_ns", fake.monotonic_ns)
+    monkeypatch.setattr(resync_module.time, "monotonic_ns", fake.monotonic_ns)
     return fake
 
 
@@ -83,7 +79,9 @@ def read(events: EventReader) -> list[IncomingEvent]:
 def resync(events: EventReader, kernel: FakeKernel) -> list[tuple[str, int]] | None:
     """Runs a resync and returns its events, or returns None if no resync was due."""
     reads = kernel.reads
-    found = list(events.resync_if_due(kernel.clock))
+    found = list(events.resync_if_due(kernel.clock)) + read(events)
+    while events.has_backlog:
+        found += read(events)
     return None if kernel.reads == reads else kinds_and_ports(found)
 
 
@@ -220,7 +218,7 @@ def test_failed_initial_read_is_repeated_by_the_resync(
     kernel.own(1)
     kernel.sockets = [record(EventKind.OPEN, 1), record(EventKind.OPEN, 2)]
     kernel.refuses = True
-    for call in (lambda: events.initial_sockets(NOW), lambda: list(events.resync_if_due(NOW))):
+    for call in (lambda: events.initial_sockets(NOW), lambda: resync(events, kernel)):
         with pytest.raises(HostError):
             call()
     kernel.refuses = False
@@ -230,9 +228,9 @@ def test_failed_initial_read_is_repeated_by_the_resync(
 def test_lost_events_cause_one_resync(events: EventReader, kernel: FakeKernel) -> None:
     for _ in range(2):
         kernel.lost += 3
-        kernel.clock += RESYNC_INTERVAL_NS
+        kernel.clock += INTERVAL_NS
         assert resync(events, kernel) == []
-        kernel.clock += RESYNC_INTERVAL_NS
+        kernel.clock += INTERVAL_NS
         assert resync(events, kernel) is None
 
 
@@ -250,6 +248,28 @@ def test_resync_reports_missing_and_stale_sessions(events: EventReader, kernel: 
     kernel.sockets = [record(EventKind.OPEN, port) for port in (2, 3, 5)]
     kernel.lost = 1
     assert resync(events, kernel) == [("OPEN", 3), ("OPEN", 5), ("CLOSE", 1)]
+
+
+def test_resync_pauses_for_events_and_respects_them(
+    events: EventReader, kernel: FakeKernel
+) -> None:
+    """Session 4 opens after the resync has passed its place, and must not be closed."""
+
+    def iteration() -> list[tuple[str, int]]:
+        found = read(events)
+        for one in found:
+            kernel.log.absorb(one.records, clock=1, position=1, now_ms=0)
+        return kinds_and_ports(found)
+
+    for port in (1, 2, 3):
+        kernel.own(port)
+    kernel.sockets = [record(EventKind.OPEN, port) for port in (2, 5)]
+    kernel.lost, kernel.read_ns = 1, STEP_NS
+    assert list(events.resync_if_due(NOW)) == []
+    assert (iteration(), events.has_backlog) == ([], True)
+    kernel.socket_events.waiting = [record(EventKind.OPEN, 4), record(EventKind.OPEN, 3)]
+    assert iteration() == [("OPEN", 4), ("OPEN", 3), ("OPEN", 5)]
+    assert (iteration(), events.has_backlog) == ([("CLOSE", 1)], False)
 
 
 def test_resync_leaves_udp_sessions_alone(events: EventReader, kernel: FakeKernel) -> None:
@@ -302,7 +322,9 @@ def test_events_lost_while_a_service_is_added_cause_a_resync(
     kernel.while_read = lose
     add_service(events)
     kernel.while_read = lambda: None
+    kernel.clock += INTERVAL_NS
     assert resync(events, kernel) == []
+    kernel.clock += INTERVAL_NS
     assert resync(events, kernel) is None
 
 
@@ -323,7 +345,7 @@ def test_resyncs_are_a_second_apart_and_cover_losses_in_between(
     kernel.lost = 1
     assert resync(events, kernel) == []
     kernel.lost = 2
-    kernel.clock += RESYNC_INTERVAL_NS - 1
+    kernel.clock += INTERVAL_NS - 1
     assert resync(events, kernel) is None
     kernel.clock += 1
     assert resync(events, kernel) == []
@@ -338,7 +360,7 @@ def test_long_resyncs_take_at_most_a_tenth_of_the_time(
     kernel.lost = 1
     assert resync(events, kernel) == []
     kernel.lost = 2
-    kernel.clock = began + 10 * kernel.read_ns - 1
+    kernel.clock = began + 11 * kernel.read_ns - 1
     assert resync(events, kernel) is None
     kernel.clock += 1
     assert resync(events, kernel) == []
@@ -435,5 +457,4 @@ def test_session_whose_event_was_lost_is_found_by_the_resync(pair: Pair, family:
     ):
         wait_for(lambda: bool(host.socket_events()), "the event")  # Reading the event discards it.
         count_as_lost(host)
-        found = host.namespace.run(lambda: list(events.resync_if_due(time.monotonic_ns())))
-        assert ("OPEN", port) in kinds_and_ports(found)
+        expect_events(host, events, [("OPEN", port)])

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 import socket
+import struct
 from collections.abc import Iterator
 from contextlib import ExitStack
 from ipaddress import ip_address
@@ -54,7 +55,7 @@ class Connections:
         return client, self._open.enter_context(listener.accept()[0])
 
     def read(self) -> list[Found]:
-        records = self.host.namespace.run(self.host.plane.read_sockets)
+        records = b"".join(self.host.namespace.run(self.host.plane.read_sockets))
         return sorted((one.slot, str(one.client), one.port) for one in unpacked(records))
 
     def shown_by_ss(self) -> list[Found]:
@@ -141,3 +142,16 @@ def test_read_sockets_returns_more_sessions_than_fit_in_one_read(connections: Co
     web = connections.listen(4)
     wanted = expected(0, *(connections.connect(web, 4) for _ in range(4000)))
     assert connections.read() == sorted(wanted)
+
+
+def test_sockets_are_read_in_parts_as_the_iteration_proceeds(connections: Connections) -> None:
+    web, host = connections.listen(4), connections.host
+    pairs = [connections.connect(web, 4) for _ in range(4000)]
+    parts = host.namespace.run(host.plane.read_sockets)
+    first = unpacked(next(parts))
+    assert 0 < len(first) < len(pairs) // 4
+    for client, accepted in pairs:
+        accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        accepted.close()
+        client.close()
+    assert b"".join(parts) == b""

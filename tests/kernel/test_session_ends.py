@@ -13,8 +13,7 @@ from contextlib import contextmanager
 import pytest
 from scapy.layers.inet import TCP
 
-from pyxdp_gossip.agent.reset.packets import ClientPackets, ResetMethod
-from pyxdp_gossip.event_records import EventKind, EventRecord
+from pyxdp_gossip.agent.reset.packets import replayed_segment
 from pyxdp_gossip.session import Service
 from tests.golden import ip
 from tests.golden_tunnel import flooded, tunnelled
@@ -273,16 +272,14 @@ def test_reset_caused_by_the_agent_is_counted_separately(
     host: HostUnderTest, pair: Pair, family: int, is_served: bool
 ) -> None:
     slot, agent_resets = TCP_SLOTS[family], host.plane.maps.outcomes.agent_resets
-    missed = EventRecord(
-        EventKind.MISS, family, slot, next(_ports), 0, 7, 9, packed(CLIENTS[family]), 0
+    segment = replayed_segment(
+        host.plane.settings.by_slot[slot], CLIENTS[family], next(_ports), 7, 9
     )
     before = agent_resets(slot)
     with contextlib.ExitStack() as stack:
         if is_served:
             stack.enter_context(contextlib.closing(pair[0].run(listen, family)))
-        packets = stack.enter_context(pair[0].run(ClientPackets))
-        ended = pair[0].run(packets.reset_via_stack, missed.pack(), host.plane.settings.by_slot)
-        assert ended is ResetMethod.VIA_STACK
+        pair[0].run(host.plane.replay, segment)
         wait_for(lambda: agent_resets(slot) == before + 1, "a reset")
 
 

@@ -195,7 +195,7 @@ def test_firewall_drops_a_single_tickle_only_within_a_window_of_the_boundary(
             wait_for(lambda: ports_of(sniffed), "the answer")
 
 
-@pytest.mark.parametrize("method", ["tickle_all", "tickle_known", "tickle", "revert_backoff"])
+@pytest.mark.parametrize("method", ["tickle_all", "tickle_known", "revert_backoff"])
 def test_every_tickle_has_an_open_window(
     spaces: tuple[Namespace, Namespace, Namespace], family: int, method: str
 ) -> None:

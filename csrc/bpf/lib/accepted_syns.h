@@ -5,6 +5,11 @@
  * The local kernel serves these connections, even if a rule or route leads them to a socket that
  * the socket lookup cannot find. So when the lookup finds nothing for a segment, this cache decides
  * whether the segment's connection is local.
+ *
+ * A SYN flood overwrites the whole cache within a second, so no connection depends on its entry. A
+ * handshake is also recognised by its socket or its SYN cookie, and an open connection by its
+ * socket or its conntrack entry. A connection with none of these goes to the stack as soon as all
+ * other hosts have denied it (agent/reset/resetter.py).
  */
 #ifndef XG_BPF_ACCEPTED_SYNS_H
 #define XG_BPF_ACCEPTED_SYNS_H
@@ -139,8 +144,13 @@ static __always_inline int matches_accepted_syn(struct xdp_md *ctx, const struct
 	if (!at)
 		return 0;
 	entry = *(volatile __u64 *)at;
-	if ((entry ^ hash) & SYN_TAG)
-		return 0;
+	if ((entry ^ hash) & SYN_TAG) {
+		/* Another session has overwritten the entry. A SYN cookie still proves the SYN. */
+		if (!entry || !is_valid_syncookie_ack(ctx, packet))
+			return 0;
+		record_syn(packet, hash);
+		return 1;
+	}
 	if ((entry & SYN_NAT) == SYN_PASS_FOR_RESET)
 		return or_passed_for_reset && is_passed_for_reset(packet, entry);
 	if ((entry & SYN_NAT) == SYN_NAT &&

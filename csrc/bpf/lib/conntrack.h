@@ -20,6 +20,7 @@
 #include "packet/kfunc_calls.h"
 
 #define XG_STATUS_DST_NAT (1 << 5)	/* IPS_DST_NAT of linux/netfilter/nf_conntrack_common.h */
+#define XG_STATUS_SEQ_ADJUST (1 << 6)	/* IPS_SEQ_ADJUST: a synproxy rewrites the numbers. */
 /* IP_CT_TCP_FLAG_BE_LIBERAL: conntrack does not track the sequence numbers. */
 #define XG_BE_LIBERAL 0x08
 #define XG_CT_ESTABLISHED 3		/* TCP_CONNTRACK_ESTABLISHED */
@@ -77,18 +78,23 @@ static __always_inline int check_conntrack(const struct nf_conn *ct, const struc
 	/* The client's largest window, which limits how far the data that the proxy has sent can be
 	 * ahead of the client's acknowledgement. */
 	__u32 window = ct->proto.tcp.seen[XG_ORIGINAL].td_maxwin;
+	int is_open = state >= XG_CT_ESTABLISHED && state <= XG_CT_CLOSE_WAIT;
+	int is_nat = ct->status & XG_STATUS_DST_NAT;
 
-	if (!(ct->status & XG_STATUS_DST_NAT) || state >= XG_CT_CLOSE)
+	/* Behind a synproxy, the client's numbers match neither the socket's nor conntrack's. */
+	if ((ct->status & XG_STATUS_SEQ_ADJUST) && is_open)
+		return is_nat ? XG_SOCK_NAT : XG_SOCK_TRANSIENT;
+	if (!is_nat || state >= XG_CT_CLOSE || (xg_is_syn(packet) && state != XG_CT_ESTABLISHED))
 		return XG_SOCK_NONE;
-	if (!(packet->tcp_flags & XG_TCP_ACK) || state < XG_CT_ESTABLISHED ||
-	    state > XG_CT_CLOSE_WAIT)
+	if (!(packet->tcp_flags & XG_TCP_ACK))
 		return XG_SOCK_TRANSIENT;
 	if (window < XG_CT_WINDOW_MIN)
 		window = XG_CT_WINDOW_MIN;
+	/* A closed connection's entry stays for minutes, in which the client may reuse its port. */
 	if (!(flags & XG_BE_LIBERAL) && ((__s32)(packet->ack - (sent - window)) < 0 ||
 					 (__s32)(sent - packet->ack) < 0))
 		return XG_SOCK_OUT_OF_WINDOW;
-	return XG_SOCK_NAT;
+	return is_open ? XG_SOCK_NAT : XG_SOCK_TRANSIENT;
 }
 
 /* Returns the conntrack entry for `tuple`, or NULL. The tuple has `tuple_len` bytes and the same

@@ -76,7 +76,7 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 			return XG_COUNT_passed_unowned;
 		mark = XG_MARK_CONFIRM;
 	}
-	seen = dedup_event(hash, DEDUP_MISS);
+	seen = dedup_miss(packet, hash);
 	/* A flow with more misses than a live client could cause is charged to the rate limit for
 	 * new flows, so that it cannot use up the limit for live clients. */
 	is_new = seen == RECENT_NEW || seen == RECENT_FLOODING;

@@ -15,6 +15,14 @@ static __always_inline struct xg_service *find_service(const struct xg_packet *p
 	return service_at(packet->destination_be, packet->destination_port_be, packet->protocol);
 }
 
+/* Notifies the agent that another host's table wrongly names this host as the session's owner. */
+static __always_inline void notify_misdirected(const struct xg_tunnel *tunnel,
+					       const struct xg_packet *inner, __u16 slot)
+{
+	if (dedup_event(session_hash(inner, slot), DEDUP_MISDIRECTED) <= RECENT_SEEN)
+		notify_agent(inner, XG_EVENT_MISDIRECTED, slot, tunnel->host, 1);
+}
+
 /*
  * Handles a unicast tunnel packet whose session is not local, by flooding it at most once.
  *
@@ -27,11 +35,8 @@ static __always_inline int handle_misdirected(struct xdp_md *ctx, struct xg_conf
 					      const struct xg_packet *inner, __u16 slot,
 					      int sock_state)
 {
-	__u64 hash = session_hash(inner, slot);
-
-	if (!tunnel->is_search && sock_state == XG_SOCK_NONE &&
-	    dedup_event(hash, DEDUP_MISDIRECTED) <= RECENT_SEEN)
-		notify_agent(inner, XG_EVENT_MISDIRECTED, slot, tunnel->host, 1);
+	if (!tunnel->is_search && sock_state == XG_SOCK_NONE)
+		notify_misdirected(tunnel, inner, slot);
 	if ((tunnel->shim.mark & XG_MARK_HOP) ||
 	    (cfg->flood_template == XG_NO_TEMPLATE && !cfg->flood_copies) ||
 	    !rate_limit_allows(cfg, XG_LIMIT_SEEN))
@@ -48,41 +53,68 @@ static __always_inline int handle_misdirected(struct xdp_md *ctx, struct xg_conf
 	return relay(ctx, cfg, inner, 0);
 }
 
-/* Sends a datagram back to the host that forwarded it. Returns `otherwise` if that fails. */
-static __always_inline int return_datagram(struct xdp_md *ctx, const struct xg_config *cfg,
-					   const struct xg_tunnel *tunnel,
-					   const struct xg_packet *inner, __u8 mark, int otherwise)
+/* Sends a SYN or a datagram back to the host that forwarded it. Returns `otherwise` if that is not
+ * possible. */
+static __always_inline int send_back(struct xdp_md *ctx, const struct xg_config *cfg,
+				     const struct xg_tunnel *tunnel, const struct xg_packet *inner,
+				     __u8 mark, int otherwise)
 {
 	struct xg_owner_state *sender = owner_state(tunnel->host);
 	__u16 index = sender ? load_owner(sender).template_index : XG_NO_TEMPLATE;
 
 	if (index == XG_NO_TEMPLATE || !has_marks(cfg) || inner->fragment)
 		return otherwise;
-	return encapsulate(ctx, inner, index, mark, XG_COUNT_udp_returned);
+	return encapsulate(ctx, inner, index, mark,
+			   inner->protocol == XG_PROTO_UDP ? XG_COUNT_udp_returned :
+							     XG_COUNT_syn_returned);
 }
 
-/* Classifies a datagram that another host sent here by unicast. If the local server has exited, the
- * datagram is sent back, so that the server on the sending host gets it. XG_MARK_HOP keeps that
- * host from forwarding it again. */
+/*
+ * Classifies a SYN that another host sent here by unicast, because its table names this host.
+ *
+ * The SYN is delivered only if the proxy still has the client's earlier connection. Otherwise it is
+ * sent back and accepted where it arrived, as it would be without this program. A listener is not
+ * enough, because a proxy that stops may close its connections first. If the SYN cannot be sent
+ * back, it is dropped, and the sender accepts the client's retransmission.
+ */
+static __always_inline int classify_inner_syn(struct xdp_md *ctx, const struct xg_config *cfg,
+					      const struct xg_tunnel *tunnel,
+					      const struct xg_packet *inner,
+					      const struct xg_service *service)
+{
+	if ((tunnel->shim.mark & XG_MARK_HOP) || cfg->is_replay ||
+	    (!(service->flags & XG_SERVICE_VIP_GONE) &&
+	     (lookup_socket_noinline(ctx, inner) & ~XG_SOCK_OPENING) >= XG_SOCK_TRANSIENT)) {
+		record_syn(inner, session_hash(inner, service->slot));
+		return XG_COUNT_delivered_syn;
+	}
+	notify_misdirected(tunnel, inner, service->slot);
+	return send_back(ctx, cfg, tunnel, inner, XG_MARK_HOP, XG_COUNT_misdirected_dropped);
+}
+
+/* Classifies a datagram that another host sent here by unicast. If the local server or the VIP is
+ * gone, the datagram is sent back, so that the server on the sending host gets it. XG_MARK_HOP
+ * keeps that host from forwarding it again. */
 static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const struct xg_config *cfg,
 						   const struct xg_tunnel *tunnel,
-						   const struct xg_packet *inner, __u16 slot)
+						   const struct xg_packet *inner,
+						   const struct xg_service *service)
 {
+	__u16 slot = service->slot;
+
 	if (tunnel->shim.mark & XG_MARK_HOP)
 		return XG_COUNT_delivered_udp;
 	if (tunnel->shim.mark & XG_MARK_CONFIRM) {
-		int verdict = return_datagram(ctx, cfg, tunnel, inner, 0,
-					      XG_COUNT_misdirected_dropped);
+		int verdict = send_back(ctx, cfg, tunnel, inner, 0, XG_COUNT_misdirected_dropped);
 
 		if (verdict != XG_COUNT_misdirected_dropped)
 			forget_miss(session_hash(inner, slot));
 		return verdict;
 	}
-	if (end_if_server_is_gone(ctx, inner, slot)) {
-		if (dedup_event(session_hash(inner, slot), DEDUP_MISDIRECTED) <= RECENT_SEEN)
-			notify_agent(inner, XG_EVENT_MISDIRECTED, slot, tunnel->host, 1);
-		return return_datagram(ctx, cfg, tunnel, inner, XG_MARK_HOP,
-				       XG_COUNT_misdirected_dropped);
+	if ((service->flags & XG_SERVICE_VIP_GONE) || end_if_server_is_gone(ctx, inner, slot)) {
+		notify_misdirected(tunnel, inner, slot);
+		return send_back(ctx, cfg, tunnel, inner, XG_MARK_HOP,
+				 XG_COUNT_misdirected_dropped);
 	}
 	record_stray(inner, slot, XG_SOCK_ESTABLISHED, tunnel->host, 0);
 	track_connection_id(ctx, inner, slot);
@@ -103,18 +135,20 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 	slot = service->slot;
 	verdict = xg_classify_inner(inner, tunnel->is_search);
 	if (verdict == XG_COUNT_delivered_syn)
-		record_syn(inner, session_hash(inner, slot));
+		return classify_inner_syn(ctx, cfg, tunnel, inner, service);
 	if (verdict == XG_COUNT_delivered_udp)
-		return classify_inner_datagram(ctx, cfg, tunnel, inner, slot);
+		return classify_inner_datagram(ctx, cfg, tunnel, inner, service);
 	if (verdict != XG_TUNNEL_NEEDS_SOCKET)
 		return verdict;
 	if (!tunnel->is_search && is_marked_stray(inner, slot, tunnel->host))
 		return XG_COUNT_delivered_stray;
 	sock_state = find_local_session(ctx, inner);
+	if (is_without_vip(service, sock_state))
+		sock_state = XG_SOCK_NONE;
 	if (sock_state < XG_SOCK_TRANSIENT) {
 		if ((tunnel->shim.mark & XG_MARK_RETRANSMIT) ||
 		    ((tunnel->shim.mark & XG_MARK_NO_AGENT) &&
-		     dedup_event(session_hash(inner, slot), DEDUP_MISS) == RECENT_NEW))
+		     dedup_miss(inner, session_hash(inner, slot)) == RECENT_NEW))
 			notify_retransmit(ctx, inner, slot, tunnel->is_flood ? tunnel->host : 0);
 		return tunnel->is_flood ?
 			       XG_COUNT_flood_unknown :
@@ -139,8 +173,8 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 	 * claim by gossip may arrive too late, after that host has begun to pass the client's
 	 * datagrams to its own server. */
 	if (inner->protocol == XG_PROTO_UDP && (tunnel->shim.mark & XG_MARK_CONFIRM))
-		return return_datagram(ctx, cfg, tunnel, inner, XG_MARK_CONFIRM,
-				       XG_COUNT_delivered_flood);
+		return send_back(ctx, cfg, tunnel, inner, XG_MARK_CONFIRM,
+				 XG_COUNT_delivered_flood);
 	return XG_COUNT_delivered_flood;
 }
 
@@ -149,14 +183,18 @@ static __noinline int reply_to_socket_query(struct xdp_md *ctx, const struct xg_
 					    const struct xg_tunnel *tunnel)
 {
 	struct xg_packet segment = {};
+	struct xg_service *service;
 	int sock_state, verdict = xg_parse_query((void *)(long)ctx->data,
 						 (void *)(long)ctx->data_end, tunnel, &segment);
 
 	if (verdict != XG_TUNNEL_CONTINUE)
 		return verdict;
-	if (!find_service(&segment))
+	service = find_service(&segment);
+	if (!service)
 		return XG_COUNT_tunnel_no_service;
 	sock_state = find_local_session(ctx, &segment);
+	if (is_without_vip(service, sock_state))
+		sock_state = XG_SOCK_NONE;
 	if (sock_state >= XG_SOCK_ESTABLISHED)
 		sock_state = (segment.tcp_flags & XG_TCP_PSH) &&
 					     !has_received(ctx, &segment, sock_state) ?

@@ -45,6 +45,7 @@ struct sock_common {
 
 struct bpf_iter_meta {
 	struct seq_file *seq;
+	__u64 seq_num;
 } __attribute__((preserve_access_index));
 
 struct bpf_iter__tcp {

@@ -8,9 +8,9 @@
  *
  * A client may have reused its port for a session with a live host, which the table does not show
  * yet. So a lost session's packets are first flooded, for as long as the live host's claim could
- * take to arrive. Then they are dropped until the failed host's grace period ends, and after that
- * the local stack resets the client. The stack can only send that reset in reply to another packet,
- * so the agent prompts the client to send one (agent/reset/follow_ups.py).
+ * take to arrive. Until the failed host's grace period ends, they are flooded only at a low rate,
+ * and otherwise dropped. After that the local stack resets the client. The stack can only do that
+ * in reply to another packet, so the agent prompts the client (agent/reset/follow_ups.py).
  *
  * Sometimes the loss is unconfirmed. No claims arrive from a host whose agent is down, and an
  * unreachable host may still receive floods and serve its clients. In these cases only a client
@@ -298,8 +298,10 @@ __noinline int classify_lost_client(struct xdp_md *ctx, const struct xg_packet *
 	    (policy == XG_OWNER_GRACE && (flags & XG_OWNER_UNREACHABLE)) ||
 	    (policy != XG_OWNER_GRACE && !is_still_current(packet, found, slot)))
 		return rate_limit_allows(cfg, XG_LIMIT_SEEN) ? LOST_FLOOD : LOST_RATE_LIMITED;
+	/* The owner may be back before its agent is heard. But most failed hosts stay away, so
+	 * these floods must not use up the rate limit for live clients. */
 	if (policy == XG_OWNER_GRACE)
-		return LOST_HOLD;
+		return rate_limit_allows(cfg, XG_LIMIT_NEW) ? LOST_FLOOD : LOST_HOLD;
 	pass_for_reset(client, packet, slot);
 	return LOST_RESET;
 }

@@ -41,7 +41,7 @@ struct {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);
-	__uint(max_entries, XG_RING_BYTES);
+	__uint(max_entries, XG_SOCKET_RING_BYTES);
 } socket_events SEC(".maps");
 
 /* Hides a value's range from the compiler. Otherwise the compiler may specialize the following code

@@ -62,6 +62,10 @@ struct event_dedup {
 	__u32 tag;	/* The upper half of the flow's keyed hash. */
 	__u32 at_ms;	/* The time of the last event. */
 	__u32 packets;	/* The number of packets since that event. */
+	/* The numbers of the flow's last miss, which the agent replays into the local stack
+	 * (dataplane/maps/lost_clients.py). The event has those of an earlier packet. */
+	__u32 seq;
+	__u32 ack;
 };
 
 struct {
@@ -379,6 +383,13 @@ __noinline int is_still_current(const struct xg_packet *packet, const struct fou
 #define DEDUP_MISDIRECTED 0x5555555555555555ull
 #define DEDUP_QUIC_ID 0xaaaaaaaaaaaaaaaaull
 
+static __always_inline struct event_dedup *dedup_entry(__u64 hash)
+{
+	__u32 index = (__u32)hash & (2 * XG_RECENT - 1);
+
+	return bpf_map_lookup_elem(&event_dedup, &index);
+}
+
 /* Records a flow in a small cache, and returns a RECENT_* value. Newer flows overwrite older ones,
  * which is harmless: a wrong result costs only one token of a rate limit. The cache is separate
  * from the one in retransmits.h, because a storm of random packets would evict the entries that
@@ -386,9 +397,8 @@ __noinline int is_still_current(const struct xg_packet *packet, const struct fou
 static __always_inline int dedup_event(__u64 hash, __u64 kind)
 {
 	__u32 now_ms = (__u32)(bpf_ktime_get_ns() / 1000000);
-	__u32 index = (__u32)(hash ^ kind) & (2 * XG_RECENT - 1);
 	__u32 tag = (__u32)((hash ^ kind) >> 32);
-	struct event_dedup *last = bpf_map_lookup_elem(&event_dedup, &index);
+	struct event_dedup *last = dedup_entry(hash ^ kind);
 	int seen;
 
 	if (!last)
@@ -400,6 +410,18 @@ static __always_inline int dedup_event(__u64 hash, __u64 kind)
 	last->at_ms = now_ms;
 	last->packets = 0;
 	return seen ? RECENT_SEEN : RECENT_NEW;
+}
+
+/* Records a miss and its numbers, and returns a RECENT_* value. */
+static __always_inline int dedup_miss(const struct xg_packet *packet, __u64 hash)
+{
+	struct event_dedup *last = dedup_entry(hash ^ DEDUP_MISS);
+
+	if (last) {
+		last->seq = packet->seq;
+		last->ack = packet->ack;
+	}
+	return dedup_event(hash, DEDUP_MISS);
 }
 
 /* Returns whether a rate limit allows one more packet. It uses the generic cell rate algorithm

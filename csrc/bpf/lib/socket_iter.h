@@ -59,6 +59,20 @@ static __always_inline void client_of(const struct sock_common *sk, struct xg_ev
 	__builtin_memcpy(event->address, address_be, 16);
 }
 
+/* A read of the iterator returns only when its buffer of 32 KiB is full (bpf_seq_read() in
+ * kernel/bpf/bpf_iter.c). So an empty record is written for one in this many other sockets, which
+ * limits a read to 13,000 sockets. */
+#define SOCKETS_PER_FILLER 16
+
+static __always_inline int skip_socket(struct bpf_iter__tcp *ctx)
+{
+	struct xg_event filler = {};
+
+	if (ctx->meta->seq_num % SOCKETS_PER_FILLER == 0)
+		bpf_seq_write(ctx->meta->seq, &filler, sizeof(filler));
+	return 0;
+}
+
 /* Writes a struct xg_event for each connection. Runs after the sockops program is attached. */
 SEC("iter/tcp")
 int xg_read_sockets(struct bpf_iter__tcp *ctx)
@@ -69,12 +83,14 @@ int xg_read_sockets(struct bpf_iter__tcp *ctx)
 	__u32 address_be[4];
 	void *tcp;
 
-	if (!sk || !(1 << sk->skc_state & LIVE_STATES))
+	if (!sk)
 		return 0;
+	if (!(1 << sk->skc_state & LIVE_STATES))
+		return skip_socket(ctx);
 	local_address_of(sk, address_be);
 	service = service_at(address_be, bpf_htons(sk->skc_num), PROTO_TCP);
-	if (!service)
-		return 0;
+	if (!service || (service->flags & XG_SERVICE_VIP_GONE))
+		return skip_socket(ctx);
 	event.slot = service->slot;
 	event.at_ns = bpf_ktime_get_ns();
 	client_of(sk, &event);

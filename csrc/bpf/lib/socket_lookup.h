@@ -47,6 +47,7 @@ struct tcp_request_sock {
 #define XG_STATE_SYN_SENT 2
 #define XG_STATE_SYN_RECV 3
 #define XG_STATE_TIME_WAIT 6
+#define XG_STATE_CLOSE_WAIT 8
 #define XG_STATE_LAST_ACK 9
 #define XG_STATE_CLOSING 11
 #define XG_STATE_LISTEN 10
@@ -158,6 +159,11 @@ static __always_inline void fill_tuple(const struct xg_packet *packet, struct bp
 
 static __always_inline int check_socket(struct bpf_sock *sk, const struct xg_packet *packet)
 {
+	/* Only a connection that the proxy has not closed may keep its port. */
+	if (xg_is_syn(packet))
+		return sk->state == XG_STATE_ESTABLISHED || sk->state == XG_STATE_CLOSE_WAIT ?
+			       XG_SOCK_TRANSIENT :
+			       XG_SOCK_NONE;
 	switch (sk->state) {
 	case XG_STATE_LISTEN:
 		return XG_SOCK_NONE;	/* A listener matches any client, so it proves nothing. */
@@ -231,7 +237,7 @@ __noinline int has_received(struct xdp_md *ctx, const struct xg_packet *packet, 
 static __always_inline int lookup_socket(struct xdp_md *ctx, const struct xg_packet *packet)
 {
 	struct bpf_sock_tuple tuple = {};
-	int sock_state, opening = 0;
+	int sock_state = XG_SOCK_NONE, tracked, opening = 0;
 	struct bpf_sock *sk;
 
 	fill_tuple(packet, &tuple);
@@ -251,12 +257,24 @@ static __always_inline int lookup_socket(struct xdp_md *ctx, const struct xg_pac
 		    (sk->state == XG_STATE_NEW_SYN_RECV && sock_state != XG_SOCK_NONE))
 			opening = XG_SOCK_OPENING;
 		bpf_sk_release(sk);
-		if (sock_state != XG_SOCK_NONE)
+		if (sock_state >= XG_SOCK_TRANSIENT)
 			return sock_state | opening;
 	}
-	return opening | (packet->family == 4 ?
-				  lookup_conntrack(ctx, packet, &tuple, sizeof(tuple.ipv4)) :
-				  lookup_conntrack(ctx, packet, &tuple, sizeof(tuple.ipv6)));
+	tracked = packet->family == 4 ? lookup_conntrack(ctx, packet, &tuple, sizeof(tuple.ipv4)) :
+					lookup_conntrack(ctx, packet, &tuple, sizeof(tuple.ipv6));
+	return opening | (tracked > sock_state ? tracked : sock_state);
+}
+
+/* Wraps lookup_socket() in a global function, which the verifier checks once. */
+__noinline int lookup_socket_noinline(struct xdp_md *ctx, const struct xg_packet *packet)
+{
+	return packet ? lookup_socket(ctx, packet) : XG_SOCK_NONE;
+}
+
+/* Returns whether the stack drops the packets of a session that has this xg_sock_state. */
+static __always_inline int is_without_vip(const struct xg_service *service, int sock_state)
+{
+	return (service->flags & XG_SERVICE_VIP_GONE) && sock_state != XG_SOCK_NAT;
 }
 
 #endif

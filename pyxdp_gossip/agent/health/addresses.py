@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from pyxdp_gossip import netlink
@@ -30,14 +30,17 @@ class AddressCheck:
         host: the [host] section of the configuration.
         address: this host's underlay address.
         vrf: index of the VRF device through which packets arrive, or 0.
+        were_local: the VIPs that the previous agent has seen disappear.
     """
 
-    def __init__(self, host: HostConfig, address: Address, vrf: int) -> None:
+    def __init__(
+        self, host: HostConfig, address: Address, vrf: int, were_local: Collection[Address] = ()
+    ) -> None:
         self._host = host
         self._address = address
         self._vrf = vrf
-        self._ever_local: set[Address] = set()
-        self._gone: set[Address] = set()
+        self._ever_local = set(were_local)
+        self._gone_since = dict.fromkeys(were_local, 0)
         self._duplicates: set[Address] = set()
         self._lost_at: int | None = None  # when the underlay address was first found missing
 
@@ -59,7 +62,8 @@ class AddressCheck:
         except (HostError, OSError):
             return  # A failed query is no reason to stop the agent.
         self._ever_local = (self._ever_local | local) & wanted
-        self._gone = self._ever_local - local - {self._address} - self._duplicates
+        gone = self._ever_local - local - {self._address} - self._duplicates
+        self._gone_since = {vip: self._gone_since.get(vip, now) for vip in gone}
         if self._address in local:
             self._lost_at = None
             return
@@ -67,6 +71,10 @@ class AddressCheck:
             self._lost_at = now
         if self.missing(now) and self._host.address is None:
             self._raise_if_replaced(vips)
+
+    def gone_before(self, time: int) -> frozenset[Address]:
+        """Returns the VIPs that have not been local since `time`, in ns, but were before."""
+        return frozenset(vip for vip, since in self._gone_since.items() if since <= time)
 
     @property
     def is_address_missing(self) -> bool:
@@ -106,11 +114,12 @@ class AddressCheck:
             found["address_gone"] = no_address(self._address, self._host.interface)
         if self._duplicates:
             found["address_duplicate"] = duplicate(sorted(self._duplicates, key=int))
-        if gone := sorted((vip for vip in self._gone if not is_translated(vip)), key=int):
+        if gone := sorted((vip for vip in self._gone_since if not is_translated(vip)), key=int):
             named = " and ".join(map(str, gone))
             found["vip_gone"] = (
-                f"{named} {'are' if len(gone) > 1 else 'is'} no longer local: the stack "
-                "drops what comes for its connections",
-                "withdraw the route, not the address, and `pyxdp-gossip drain` before",
+                f"{named} {'are' if len(gone) > 1 else 'is'} no longer local: this host "
+                "cannot serve its connections, and other hosts reset them",
+                "keep a route for each VIP that outlives the address: `ip route add local VIP dev "
+                "lo metric 2048` (docs/bgp.md)",
             )
         return found

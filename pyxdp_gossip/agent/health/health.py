@@ -6,6 +6,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import filterfalse
 from typing import Final
 
 from pyxdp_gossip.agent.context import AgentContext
@@ -31,6 +32,7 @@ from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import DatagramRefused, MemberState, ReportUpdated
 from pyxdp_gossip.gossip.wire.messages import Problem
+from pyxdp_gossip.session import Address
 from pyxdp_gossip.units import NS_PER_S
 
 CHECK_INTERVAL_NS: Final = 5 * NS_PER_S
@@ -64,7 +66,10 @@ class Health:
         self._core = core
         self._network = network
         self.settings_check = HostSettingsCheck(plane, context.log)
-        self.addresses = AddressCheck(config.host, plane.settings.address, vrf)
+        self.addresses = AddressCheck(config.host, plane.settings.address, vrf, plane.gone_vips)
+        self._listeners = ListenerCheck(events.behind_nat, plane.maps.outcomes.kernel_resets)
+        self._gone: frozenset[Address] = frozenset()
+        self._unusable = self._gone
         self._lost_replies = LostRepliesCheck(plane.maps.outcomes, context.services)
         self._monitor = HealthMonitor(config.host.id, [*self._checks(events), *checks], context.log)
         self._sampler = LoadSampler(plane.statistics().as_dict(), now)
@@ -83,7 +88,7 @@ class Health:
 
     def _checks(self, events: EventReader) -> list[HealthCheck]:
         context, plane, network = self._context, self._context.plane, self._network
-        listeners = ListenerCheck(events.behind_nat, plane.maps.outcomes.kernel_resets)
+        listeners = self._listeners
         ingress = IngressCheck(
             plane, lambda: events.last_sockets, context.services, network.gossip.vrf
         )
@@ -156,6 +161,18 @@ class Health:
         if self._lost_replies.check(now):
             self._monitor.raise_transient("answers_lost", *LOST_REPLIES, now, time.time())
 
+    def unusable_vips(self, now: int) -> frozenset[Address]:
+        """Returns the VIPs whose sessions this host can no longer serve, as they are not local.
+
+        A VIP may be missing for half of the grace period, because a network manager that restarts
+        removes the addresses for a moment. The other half is left for resetting the clients.
+        """
+        gone = self.addresses.gone_before(now - self._config.dataplane.silence_s * NS_PER_S // 2)
+        if gone != self._gone:
+            is_translated = self._listeners.translated_vips(self._context.slots)
+            self._gone, self._unusable = gone, frozenset(filterfalse(is_translated, gone))
+        return self._unusable
+
     def update(self, now: int) -> None:
         """Updates the readiness. If a report is due, also runs the checks and sends the report.
 
@@ -183,6 +200,7 @@ class Health:
     def run_checks(self, now: int) -> tuple[HostView, Sequence[Problem]]:
         """Runs the checks, and returns the `HostView` they examined and the current problems."""
         config, plane = self._config, self._context.plane
+        sessions_max = plane.settings.sessions_max
         view = HostView(
             now=now,
             config=config,
@@ -191,8 +209,8 @@ class Health:
             keys=self._keys,
             load=self._load,
             table_use=(
-                min(1000, 1000 * len(plane.table4) // config.table.sessions_v4),
-                min(1000, 1000 * len(plane.table6) // config.table.sessions_v6),
+                min(1000, 1000 * plane.table4.open_sessions // sessions_max[4]),
+                min(1000, 1000 * plane.table6.open_sessions // sessions_max[6]),
             ),
             synced_at=self._synced_at,
         )

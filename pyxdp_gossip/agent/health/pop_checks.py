@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
 from typing import Final
 
 from pyxdp_gossip.agent.health.monitor import HealthCheck, HostView
@@ -14,7 +13,6 @@ from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.sealing import fingerprint
 from pyxdp_gossip.gossip.state.member import AGENT_RUNNING
-from pyxdp_gossip.session import Service
 
 CLOCK_SKEW_MAX_MS: Final = 500
 """The largest clock difference between hosts that is not reported as a problem.
@@ -202,16 +200,6 @@ def missing_services(view: HostView) -> Faults:
         "if they are another POP's, give each POP its own [gossip] group"
     )
     return {"service_missing": (f"this host does not serve {abbreviate_list(missing)}", remedy)}
-
-
-def misjudged_services(services: Collection[Service]) -> Faults:
-    """Describes the services whose live sessions were mistaken for dead (see `CircuitBreaker`)."""
-    if not services:
-        return {}
-    named = abbreviate_list(list(services))
-    text = f"no owner was found for live sessions of {named}: strays are no longer forwarded"
-    remedy = "report what kind of listener it has; `pyxdp-gossip reload` resumes forwarding"
-    return {"service_misjudged": (text, remedy)}
 
 
 CHECKS: Final[tuple[HealthCheck, ...]] = (

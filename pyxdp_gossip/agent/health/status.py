@@ -64,7 +64,7 @@ def status_of(
         "draining": readiness.is_draining,
         "strays_per_s": view.load.strays_per_s,
         "table": {"v4": view.table_use[0] / 1000, "v6": view.table_use[1] / 1000},
-        "sessions_max": {"v4": config.table.sessions_v4, "v6": config.table.sessions_v6},
+        "sessions_max": {f"v{family}": n for family, n in plane.settings.sessions_max.items()},
         "budget": _flood_limit_use(view) / 1000,
         "key": view.keys[0].id if view.keys else 0,
         "keys": [key.id for key in view.keys],

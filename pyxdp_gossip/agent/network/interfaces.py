@@ -129,7 +129,7 @@ class InterfaceMonitor:
         if self.state is InterfaceState.GONE:
             self._on_recreated()
         self._follow_name()
-        link = netlink.link(self._uplink.name)
+        link = self._uplink.latest = netlink.link(self._uplink.name)
         self.fault = self._find_fault(link)
         up = link.up
         if up:

@@ -4,11 +4,10 @@
 The gossip core decides which clients get these packets (`pyxdp_gossip/gossip/reset/`). `Resets`
 (`resets.py`) is the entry class, and carries out those decisions:
 
-* `resetter.py` resets a client whose session exists on no host. It replays the client's last
-  segment into the local stack, which sends a reset only if the segment matches no socket. A circuit
-  breaker stops forwarding a service whose supposedly dead sessions turn out to be alive.
+* `resetter.py` hands a client whose session no other host has to the local stack. It replays the
+  client's last segment, and the stack resets the client unless the segment matches a socket.
 * `scheduler.py` sends tickles to the clients of a failed host. A client answers a tickle, and the
   XDP program passes that answer to the stack, which resets the client. `follow_ups.py` computes
   when each held client is prompted to send again, and `pacer.py` limits the rate.
-* `packets.py` builds all these packets, and sends them from raw sockets.
+* `packets.py` builds all these packets, and sends those for clients from raw sockets.
 """

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Builds resets, tickles and ICMP errors, and sends them to clients or to the local stack."""
+"""Sends resets, tickles and ICMP errors to clients, and rebuilds a client's segment."""
 
 from __future__ import annotations
 
-import enum
 import errno
 import socket
 import struct
@@ -19,7 +18,7 @@ from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
 from pyxdp_gossip.session import Address, Service
 
-RST, ACK = 0x04, 0x10
+ACK: Final = 0x10
 IPV4_BYTES: Final = 20
 TTL: Final = 64
 # The urgent pointer value that marks the segments which the agent replays into the local stack
@@ -33,7 +32,6 @@ The buffer holds the packets for thousands of clients at once. A queued packet u
 """
 IP_FREEBIND: Final = 15  # linux/in.h: the VIP need not be an address of this host
 IPV6_FREEBIND: Final = 78  # linux/in6.h; Linux 4.15 and later
-IP_PKTINFO: Final = 8  # linux/in.h; Python has it from 3.12
 NO_SERVICE: Final = bytes(24)
 BACKOFF_STEPS: Final = 7
 """How many doublings of a single client's retransmission timeout (RTO) are reverted.
@@ -48,14 +46,6 @@ retransmits at once, and would otherwise wait 11 s more.
 """
 
 
-class ResetMethod(enum.Enum):
-    """The method by which a client was reset after no host was found to have its session."""
-
-    VIA_STACK = "the stack here was given its last segment"
-    DIRECT = "it was sent a reset"
-    FAILED = "the kernel sent neither"
-
-
 class ClientPackets:
     """Raw sockets that send whole IP packets, so that the source can be a service's VIP.
 
@@ -68,45 +58,13 @@ class ClientPackets:
 
     def __init__(self, vrf: int = 0) -> None:
         self._sockets: dict[int, socket.socket] = {}
-        self._local: dict[int, socket.socket] = {}  # These sockets never send through a router.
         try:
-            for sockets in (self._sockets, self._local):
-                for version, family in families().items():
-                    sockets[version] = _raw_socket(family)
-                    bind_to_vrf(sockets[version], vrf)
-            for one in self._local.values():
-                one.setsockopt(socket.SOL_SOCKET, socket.SO_DONTROUTE, 1)
+            for version, family in families().items():
+                self._sockets[version] = _raw_socket(family)
+                bind_to_vrf(self._sockets[version], vrf)
         except OSError as error:
             self.close()
             raise HostError(f"raw socket: {error.strerror}; run it as root") from None
-
-    def reset_via_stack(self, record: bytes, services: Mapping[int, Service]) -> ResetMethod:
-        """Resets one client, through the local stack if possible, and directly otherwise.
-
-        The client's last segment is replayed into the local stack, which requires that the VIP is
-        local. This is safer than a direct reset, because the stack resets the client only if it
-        has no socket for the session.
-
-        Args:
-            record: the struct xg_event of the session's last packet.
-            services: maps each slot to its service.
-        """
-        last = EventRecord.unpack(record)
-        client, port, service = last.client, last.client_port, services[last.slot]
-        replay = replayed_segment(service, client, port, last.seq, last.ack)
-        if self._send(self._local, service.vip, client, replay):
-            return ResetMethod.VIA_STACK
-        packet = reset(service, client, port, last.ack)
-        was_sent = self._send(self._sockets, client, service.vip, packet)
-        return ResetMethod.DIRECT if was_sent else ResetMethod.FAILED
-
-    def tickle(self, record: bytes, services: Mapping[int, Service]) -> None:
-        """Tickles one client after `reset_via_stack`, to elicit its current ACK number.
-
-        The reset's sequence number comes from an acknowledgement of the client. If that
-        acknowledgement was outdated, the client silently drops the reset (RFC 5961 section 3.2).
-        """
-        self.tickle_known(*_with_single_row(record, services))
 
     def tickle_all(
         self, family: int, keys: bytes | bytearray, services: bytes, share: int = 0, shares: int = 1
@@ -168,21 +126,9 @@ class ClientPackets:
         for family, sender in self._sockets.items():
             revert_client_backoff(sender.fileno(), family, services, records, steps)
 
-    def _send(
-        self, sockets: Mapping[int, socket.socket], to: Address, source: Address, packet: bytes
-    ) -> bool:
-        if to.version not in sockets:
-            return False
-        # Pass the source address, so that the kernel picks the route that the proxy's packets take.
-        try:
-            sockets[to.version].sendmsg([packet], [_source(source)], 0, (str(to), 0))
-        except OSError:  # A client can have any address, so there may be no usable route to it.
-            return False
-        return True
-
     def close(self) -> None:
         """Closes the sockets."""
-        for opened in (*self._sockets.values(), *self._local.values()):
+        for opened in self._sockets.values():
             opened.close()
 
     def __enter__(self) -> Self:
@@ -240,24 +186,6 @@ def _raw_socket(family: socket.AddressFamily) -> socket.socket:
     return raw
 
 
-def _source(address: Address) -> tuple[int, int, bytes]:
-    """Returns the control message that sets the source address: in_pktinfo or in6_pktinfo."""
-    if address.version == 4:
-        return socket.IPPROTO_IP, IP_PKTINFO, bytes(4) + address.packed + bytes(4)
-    return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, address.packed + bytes(4)
-
-
-def reset(service: Service, client: Address, client_port: int, ack: int) -> bytes:
-    """Builds an IP packet with a TCP reset from the service to the client.
-
-    Args:
-        ack: the acknowledgement number of the client's last segment. It is the only sequence
-            number at which the client accepts a reset without a challenge ACK. Source: RFC 9293
-            section 3.5.2 and RFC 5961 section 3.2.
-    """
-    return _segment(_endpoints(service, client, client_port), ack, 0, RST)
-
-
 def replayed_segment(
     service: Service, client: Address, client_port: int, seq: int, ack: int
 ) -> bytes:
@@ -267,38 +195,15 @@ def replayed_segment(
     flag. csrc/bpf/sent_resets.bpf.c uses this mark to recognize the resets that the kernel sends in
     reply to replayed segments.
     """
-    endpoints = _endpoints(service, client, client_port)
-    return _segment(endpoints[::-1], seq, ack, ACK, urgent=URGENT_OF_AGENT)
-
-
-Endpoint = tuple[Address, int]  # address and port
-
-
-def _endpoints(service: Service, client: Address, client_port: int) -> tuple[Endpoint, Endpoint]:
-    return (service.vip, service.port), (client, client_port)
-
-
-def _segment(
-    endpoints: tuple[Endpoint, ...], seq: int, ack: int, flags: int, urgent: int = 0
-) -> bytes:
-    """Builds an IP packet with a TCP segment from the first endpoint to the second."""
-    (source, source_port), (destination, port) = endpoints
-    addresses = source.packed + destination.packed
-    tcp = struct.pack("!HHIIBBHHH", source_port, port, seq, ack, 0x50, flags, 0, 0, urgent)
+    addresses = client.packed + service.vip.packed
+    fields = client_port, service.port, seq, ack, 0x50, ACK, 0, 0, URGENT_OF_AGENT
+    tcp = struct.pack("!HHIIBBHHH", *fields)
     pseudo = addresses + struct.pack("!II", len(tcp), socket.IPPROTO_TCP)
     tcp = tcp[:16] + _checksum(pseudo + tcp) + tcp[18:]
-    return _ip(source, destination, socket.IPPROTO_TCP, tcp)
-
-
-def _ip(source: Address, destination: Address, protocol: int, payload: bytes) -> bytes:
-    """Builds an IP packet. For IPv4, the kernel fills in the header checksum and identification."""
-    addresses = source.packed + destination.packed
-    if source.version == 4:
-        size = IPV4_BYTES + len(payload)
-        header = struct.pack("!BBHHHBBH", 0x45, 0, size, 0, 0x4000, TTL, protocol, 0)
-    else:
-        header = struct.pack("!IHBB", 6 << 28, len(payload), protocol, TTL)
-    return header + addresses + payload
+    if client.version == 6:
+        return struct.pack("!IHBB", 6 << 28, len(tcp), socket.IPPROTO_TCP, TTL) + addresses + tcp
+    ip = struct.pack("!BBHHHBB", 0x45, 0, IPV4_BYTES + len(tcp), 0, 0x4000, TTL, socket.IPPROTO_TCP)
+    return ip + _checksum(ip + addresses) + addresses + tcp
 
 
 def _checksum(data: bytes) -> bytes:

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Ties together the resetter, the circuit breaker and the tickle scheduler."""
+"""Ties together the resetter and the tickle scheduler."""
 
 from __future__ import annotations
 
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.reset.packets import ClientPackets
-from pyxdp_gossip.agent.reset.resetter import CircuitBreaker, ClientResetter
+from pyxdp_gossip.agent.reset.resetter import ClientResetter
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
 from pyxdp_gossip.event_records import slot_in
 from pyxdp_gossip.gossip.events import OwnerFound, ResetWanted
@@ -16,23 +16,20 @@ class Resets:
 
     Args:
         vrf: index of the VRF device through which clients are reached, or 0.
-        now: the current time. All times in this class are in ns of CLOCK_MONOTONIC.
 
     Attributes:
         tickles: schedules the tickles and the requests to retransmit.
-        breaker: finds the services whose live sessions were mistaken for dead.
 
     Raises:
         HostError: the kernel refuses a raw socket.
     """
 
-    def __init__(self, context: AgentContext, vrf: int, now: int) -> None:
+    def __init__(self, context: AgentContext, vrf: int) -> None:
         plane = context.plane
         self._services = context.services
         self._packets = ClientPackets(vrf)
         self.tickles = TickleScheduler(context.config, plane.maps, self._services, self._packets)
-        self.breaker = CircuitBreaker(plane.maps.outcomes.agent_resets, now)
-        self._resetter = ClientResetter(plane, self._packets, self.breaker)
+        self._resetter = ClientResetter(plane, self._packets)
         self._batch: list[bytes] = []
         self._done: list[bytes] = []
 
@@ -53,7 +50,7 @@ class Resets:
             return
         if event.is_lost:
             self._batch.append(event.record)
-        elif self._resetter.reset(event.record, self._services, now):
+        elif self._resetter.pass_to_stack(event.record, service, now):
             self._done.append(event.record)
 
     def on_owner_found(self, event: OwnerFound) -> None:

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
@@ -11,6 +10,7 @@ from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
 from pyxdp_gossip.agent.sessions.close_poller import ClosePoller
 from pyxdp_gossip.agent.sessions.nat import NatSessions
+from pyxdp_gossip.agent.sessions.resync import Resync
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.settings import EVENTS_PER_READ
@@ -32,19 +32,13 @@ from pyxdp_gossip.gossip.events import (
     SocketEvents,
 )
 from pyxdp_gossip.session import KernelView, Service
-from pyxdp_gossip.units import NS_PER_S
 
 RECORD: Final = EVENT.size
 RECENT_SOCKETS: Final = 32
 # The most reads of the packet event ring in one iteration of the event loop. They are enough to
 # empty a full ring of 21,800 records.
 READS_MAX: Final = 8
-# The minimum time between two resyncs, each of which dumps all sockets after events were lost.
-# Without this limit, a storm of TCP resets that overflows the ring would cause a storm of dumps.
-RESYNC_INTERVAL_NS: Final = NS_PER_S
-# The interval between two resyncs is at least this many times the duration of the first one, so
-# resyncs use at most a tenth of the agent's time.
-RESYNC_SHARE: Final = 10
+CLOSES_PER_STEP: Final = 32_768  # Announcing this many closes takes a few milliseconds.
 # The offset in struct xg_event of the byte that marks a socket whose close must be polled for.
 NEEDS_POLLING_AT: Final = 6
 
@@ -62,6 +56,7 @@ class EventReader:
         behind_nat: the slots of the services that have had sessions known only from conntrack.
         nat_sessions: returns the open sessions that are known only from conntrack.
         last_sockets: the records of the last RECENT_SOCKETS sockets that opened or closed.
+        has_backlog: whether `read` has left work for its next call.
     """
 
     def __init__(
@@ -87,8 +82,8 @@ class EventReader:
         # For the first two kinds, the program gets no events at all; only their packets are seen.
         self._close_poller = ClosePoller(self._without_socket)
         self.last_sockets = b""
-        self._lost_seen = dataplane.socket_events_lost()
-        self._resync_at = 0
+        self.has_backlog = False
+        self._resync = Resync(self._resync_steps, dataplane.socket_events_lost)
 
     def close(self) -> None:
         """Ends the conntrack subscription. The rings stay open, as the data path owns them."""
@@ -103,15 +98,21 @@ class EventReader:
 
         The closes from conntrack are read before the rings, but yielded after the rings' events.
         Otherwise, a claim that was still in a ring could reopen a session that has since closed.
+
+        Raises:
+            HostError: the kernel refused a query of a resync; `resync_if_due` retries it.
         """
         nat_closes = self._nat.read(now)
         yield from self._rings(now)
         if nat_closes:
             self._dataplane.unmark_closed(nat_closes)
             yield SocketEvents(nat_closes)
+        yield from map(SocketEvents, self._resync.advance())
+        self.has_backlog |= self._resync.is_running
 
     def _rings(self, now: int) -> Iterator[IncomingEvent]:
         sockets = self._dataplane.socket_events.read(EVENTS_PER_READ)
+        self.has_backlog = len(sockets) == EVENTS_PER_READ * RECORD
         by_kind = self._packets()
         if sockets:
             self.last_sockets = (self.last_sockets + sockets[-RECENT_SOCKETS * RECORD :])[
@@ -172,13 +173,16 @@ class EventReader:
             return b""
 
     def initial_sockets(self, now: int) -> SocketEvents:
-        """Reads all existing sockets. Call it after the sockops program is attached.
+        """Reads all existing sockets at once. Call it after the sockops program is attached.
 
         Raises:
             HostError: the kernel refused the dump; `resync_if_due` retries it.
         """
-        self.resync_soon()  # If the read below fails, `resync_if_due` retries it.
-        return self._read_sockets(now)
+        self._resync.start(now)
+        parts: list[bytes] = []
+        while self._resync.is_running:
+            parts += self._resync.advance()
+        return SocketEvents(b"".join(parts))
 
     def initial_udp_sessions(self, now: int) -> SocketEvents:
         """Returns the existing UDP sessions, as learned from this host's replies."""
@@ -199,29 +203,30 @@ class EventReader:
 
     def resync_soon(self) -> None:
         """Makes `resync_if_due` read the sockets again, even if no event was lost."""
-        self._lost_seen = -1
+        self._resync.request()
+
+    def resync_now(self, now: int) -> None:
+        """Makes the next calls of `read` read the sockets again."""
+        self._resync.start(now)
 
     def resync_if_due(self, now: int) -> Iterator[IncomingEvent]:
-        """Yields the closes that polling finds. If events were lost, also rereads all sockets."""
+        """Yields the closes that polling finds. If events were lost, also starts a resync."""
+        self._resync.start_if_due(now)
         for poller in (self._nat, self._close_poller, self._udp):
             if ended := poller.poll(now):
                 self._dataplane.unmark_closed(ended)
                 yield SocketEvents(ended)
-        if self._dataplane.socket_events_lost() == self._lost_seen or now < self._resync_at:
-            return
-        yield self._read_sockets(now)
-        elapsed = time.monotonic_ns() - now
-        self._resync_at = now + max(RESYNC_INTERVAL_NS, RESYNC_SHARE * elapsed)
 
-    def _read_sockets(self, now: int) -> SocketEvents:
-        """Dumps the sockets and conntrack, and returns events that make the tables match them."""
-        lost = self._dataplane.socket_events_lost()
-        records, behind_nat = self._dataplane.read_sockets(), self._nat.read_all(now)
-        self._lost_seen = lost
-        if self._dataplane.is_limited_to_cgroup:
-            self._close_poller.add(each_record(records))
-        elif any(records[NEEDS_POLLING_AT::RECORD]):
-            self._close_poller.add(one for one in each_record(records) if needs_polling_in(one))
-        udp, missed = self._udp_slots, self._ownership.reconcile(records + behind_nat, now)
-        # A UDP session has no socket in the dump, so `reconcile` would wrongly close it.
-        return SocketEvents(b"".join(one for one in each_record(missed) if slot_in(one) not in udp))
+    def _resync_steps(self, now: int) -> Iterator[bytes]:
+        """Reads the sockets and conntrack, and yields events that make the tables match them."""
+        ownership = self._ownership
+        ownership.begin_reconcile(self._udp_slots)
+        for records in self._dataplane.read_sockets():
+            if self._dataplane.is_limited_to_cgroup:
+                self._close_poller.add(each_record(records))
+            elif any(records[NEEDS_POLLING_AT::RECORD]):
+                self._close_poller.add(one for one in each_record(records) if needs_polling_in(one))
+            yield ownership.reconcile_sockets(records)
+        yield from map(ownership.reconcile_sockets, self._nat.read_all(now))
+        while closes := ownership.reconcile_stale(CLOSES_PER_STEP, now):
+            yield closes

@@ -6,7 +6,7 @@ Such a session has no socket here, and is visible only in conntrack.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final
 
 from pyxdp_gossip import netlink
@@ -51,16 +51,16 @@ class NatSessions:
         self._close_poller.add([record])
         self.slots.add(slot_in(record))
 
-    def read_all(self, now: int) -> bytes:
-        """Returns an OPEN record for each open NAT session, and starts following these sessions.
+    def read_all(self, now: int) -> Iterator[bytes]:
+        """Yields OPEN records for the open NAT sessions, and starts following these sessions.
 
         Raises:
             HostError: the kernel refused the query.
         """
-        records = self._listener.dump(now)
-        for record in each_record(records):
-            self.add(record)
-        return records
+        for records in self._listener.dump(now):
+            for record in each_record(records):
+                self.add(record)
+            yield records
 
     def drop_slots(self, slots: Collection[int]) -> None:
         """Stops following the sessions of removed services."""

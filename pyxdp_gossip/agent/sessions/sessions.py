@@ -17,11 +17,13 @@ from pyxdp_gossip.agent.sessions.event_reader import EventReader
 from pyxdp_gossip.agent.sessions.history import HistoryRecorder
 from pyxdp_gossip.agent.sessions.lookup import SessionLookup
 from pyxdp_gossip.agent.sessions.nat import ConntrackMonitor
+from pyxdp_gossip.agent.sessions.table_sizes import TableSizes
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
 from pyxdp_gossip.dataplane.settings import ENTRIES_PER_BUCKET
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import IncomingEvent, ServicesChanged
+from pyxdp_gossip.session import Address
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 SWEEPS: Final = 100
@@ -29,6 +31,8 @@ SWEEPS: Final = 100
 
 A full sweep takes half a minute.
 """
+BUSY_SWEEPS: Final = 10
+"""The same for a table in which more than a sixteenth of the slots hold lingering entries."""
 
 
 class Sessions:
@@ -62,7 +66,9 @@ class Sessions:
         self._context = context
         self._core = core
         self._ownership = ownership
-        self._tables = {4: plane.table4, 6: plane.table6}
+        self._tables = plane.maps.tables
+        self._sizes = TableSizes(context, self._announced)
+        self._refused = 0
         self._conntrack = ConntrackMonitor(plane.set_tracked, now)
         self.udp = UdpSessions(lambda: plane.maps.by_name["answered_clients"], services, idle_s)
         self.lookup = SessionLookup(config.host.id, context.slots, self._tables, core, claims)
@@ -86,6 +92,9 @@ class Sessions:
         """The number of sessions that this host owns."""
         return self._ownership.digest(self._context.config.host.id)[1]
 
+    def _announced(self) -> int:
+        return self.count + sum(one.sessions for one in self._core.members() if one.state.active)
+
     def attach(self, now: int) -> None:
         """Attaches the sockops program, and then reads the existing sockets.
 
@@ -103,21 +112,25 @@ class Sessions:
             # Housekeeping retries the read. Until then, other hosts reach these sessions by floods.
             self._context.errors.log_once(error)
 
-    def read(self, now: int) -> None:
-        """Passes the kernel's waiting events to the core."""
+    def read(self, now: int) -> bool:
+        """Passes the kernel's waiting events to the core. Returns whether more work is waiting."""
         self._report(self.events.read(now), now)
+        return self._sizes.advance(now) or self.events.has_backlog
 
     def on_services_added(self, now: int) -> None:
-        """Announces the current services to the POP, and then their existing sessions.
-
-        Raises:
-            HostError: the sockets cannot be read; housekeeping retries.
-        """
+        """Announces the current services to the POP, and begins to announce their sessions."""
         services = self._context.services
         self.history.change_services(services)
         self._core.handle_event(ServicesChanged(dict(services)), now)
         self.events.change_services(services)
-        self._core.handle_event(self.events.initial_sockets(now), now)
+        self.events.resync_now(now)
+        self.read(now)
+
+    def set_gone_vips(self, vips: frozenset[Address], now: int) -> None:
+        """Stops claiming the sessions of these VIPs, and claims those of all other VIPs again."""
+        if vips != self._context.plane.gone_vips:
+            self._context.plane.set_gone_vips(vips)
+            self.events.resync_now(now)
 
     def on_services_removed(self, slots: Collection[int], now: int) -> None:
         """Drops the sessions of the services that had these slots. Their sockets stay open."""
@@ -128,18 +141,37 @@ class Sessions:
 
     def housekeeping(self, now: int) -> None:
         """Expires old entries and idle sessions, and finds the closes that nothing reported."""
-        linger_ms = self._context.config.gossip.timing.linger_s * 1000
-        for table in self._tables.values():
-            buckets = -(-(table.capacity // ENTRIES_PER_BUCKET) // SWEEPS)
-            table.sweep(buckets, now // NS_PER_MS & 0xFFFFFFFF, linger_ms=linger_ms, unowned_ms=0)
+        self._sweep(now)
+        self._sizes.check(now)
+        self._resync_refused()
         self._conntrack.check(now)
         self.lookup.release_idle(now)
         self.history.write(now)
-        try:
-            self._report(self.events.resync_if_due(now), now)
-        except HostError as error:  # The next housekeeping run retries the resync.
-            self._context.errors.log_once(error)
+        self._report(self.events.resync_if_due(now), now)
+
+    def _sweep(self, now: int) -> None:
+        linger_ms = self._context.config.gossip.timing.linger_s * 1000
+        for table in self._tables.values():
+            is_busy = 16 * (len(table) - table.open_sessions) > table.capacity
+            sweeps = BUSY_SWEEPS if is_busy else SWEEPS
+            buckets = -(-table.capacity // ENTRIES_PER_BUCKET // sweeps)
+            table.sweep(buckets, now // NS_PER_MS & 0xFFFFFFFF, linger_ms=linger_ms, unowned_ms=0)
+
+    def _resync_refused(self) -> None:
+        """Enters this host's sessions that a full table has refused, once there is room again.
+
+        The digests repair the other hosts' sessions.
+        """
+        if self._ownership.refused == self._refused:
+            return
+        limits = self._context.plane.settings.sessions_max
+        if all(table.open_sessions < limits[family] for family, table in self._tables.items()):
+            self._refused = self._ownership.refused
+            self.events.resync_soon()
 
     def _report(self, events: Iterable[IncomingEvent], now: int) -> None:
-        for event in events:
-            self._core.handle_event(event, now)
+        try:
+            for event in events:
+                self._core.handle_event(event, now)
+        except HostError as error:  # The query is retried later.
+            self._context.errors.log_once(error)

@@ -4,6 +4,7 @@
 The entry point is `adoption.open_maps()`, which returns a `HostMaps`.
 
 * `host_maps.py` loads the BPF objects and opens their maps.
+* `table_memory.py` maps a session table into the process, and limits its growth.
 * `pins.py` pins the maps, checks their stamp and locks the pin folder.
 * `adoption.py` takes over the previous agent's maps.
 * `services.py` writes the arrays of services and of QUIC-LB layouts.

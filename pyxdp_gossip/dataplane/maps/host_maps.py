@@ -5,8 +5,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final
 
@@ -25,14 +27,35 @@ from pyxdp_gossip.dataplane.maps.counters import clear_service_counts
 from pyxdp_gossip.dataplane.maps.lost_clients import LostClientMaps
 from pyxdp_gossip.dataplane.maps.outcomes import OutcomeCounter
 from pyxdp_gossip.dataplane.maps.services import ARRAY_BYTES, write_layouts
+from pyxdp_gossip.dataplane.maps.table_memory import TableMemory
 from pyxdp_gossip.dataplane.maps.template_slots import TemplateSlots
 from pyxdp_gossip.dataplane.programs import next_program, udp_egress
-from pyxdp_gossip.dataplane.settings import ANOMALY_RING_BYTES, RING_BYTES, DataplaneSettings
+from pyxdp_gossip.dataplane.settings import (
+    ANOMALY_RING_BYTES,
+    RING_BYTES,
+    SOCKET_RING_BYTES,
+    DataplaneSettings,
+)
 
 PROGRAM: Final = "xg_redirect"
 """The name of the main XDP program."""
 
 NO_MAPS: Final[Mapping[str, BpfMap]] = MappingProxyType({})
+
+
+@dataclass(frozen=True, slots=True)
+class LargerTable:
+    """An empty, larger map for a session table, and the programs that use it."""
+
+    family: int
+    memory: TableMemory
+    redirect: BpfObject
+    sessions: BpfObject
+
+    def close(self) -> None:
+        """Frees the programs, and with them the map."""
+        self.sessions.close()
+        self.redirect.close()
 
 
 class HostMaps:
@@ -51,8 +74,10 @@ class HostMaps:
         is_multi_buffer: Whether the XDP program accepts multi-buffer frames, such as jumbo frames.
         sessions: The BPF object with the sockops program.
         udp_egress: The BPF object with the tc egress program, if a UDP service tracks sessions.
-        by_name: The maps that these objects share, by name.
+        by_name: The maps that these objects share, by name. A map's descriptor stays valid when
+            the objects or the map are replaced.
         owners, table4, table6: The owner states, and the session tables for IPv4 and IPv6.
+        tables: The same tables, by address family.
         templates: (1024 * 128,) bytes, an array of `struct xg_template` that `slots` manages.
         services: (ARRAY_BYTES,) bytes, an array of `struct xg_service`.
         quic: An array of `struct xg_quic_lb`.
@@ -70,32 +95,34 @@ class HostMaps:
     def __init__(self, settings: DataplaneSettings, pinned: Mapping[str, BpfMap] = NO_MAPS) -> None:
         self._capacities = udp_egress.capacities(settings)
         self._capacities |= {f"sessions{family}": n + 1 for family, n in settings.buckets.items()}
-        self._buckets = settings.buckets
+        self._memories: dict[int, TableMemory] = {}
+        self.by_name: dict[str, BpfMap] = {}
+        self.udp_egress: BpfObject | None = None
         with contextlib.ExitStack() as opened:
             with (
                 next_program.chain_to(settings.config.dataplane.next_program) as chain,
                 udp_egress.adopted(settings) as udp_maps,
             ):
                 self.is_multi_buffer = chain.is_multi_buffer
-                redirect = self._load_redirect(pinned, {**chain.maps, **udp_maps})
-            self.redirect = opened.enter_context(contextlib.closing(redirect))
-            self.by_name: Mapping[str, BpfMap] = self.redirect.maps
-            self.sessions = opened.enter_context(
-                contextlib.closing(BpfObject("sessions", shared=self.by_name))
-            )
-            self.udp_egress: BpfObject | None = None
+                self.redirect = self._load_redirect(pinned, {**chain.maps, **udp_maps})
+            opened.callback(self._close_objects)
+            self._keep_maps(self.redirect.maps.values())
+            self.sessions = BpfObject("sessions", shared=self.by_name)
+            opened.callback(lambda: self.sessions.close())  # A growth replaces the object.
             if udp_egress.is_needed(settings):
-                egress = BpfObject("udp_egress", shared=self.by_name)
-                self.udp_egress = opened.enter_context(contextlib.closing(egress))
+                self.udp_egress = self._load_udp_egress(self.by_name)
             self.owners = OwnerStates(memory=self.by_name["owners"].memory())
-            self.table4 = self._open_table(4, adopt=bool(pinned))
-            self.table6 = self._open_table(6, adopt=bool(pinned))
+            self.tables = {
+                family: self._open_table(family, buckets, adopt=bool(pinned))
+                for family, buckets in settings.buckets.items()
+            }
+            self.table4, self.table6 = self.tables[4], self.tables[6]
             self.templates = memoryview(self.by_name["templates"].memory())
             self.slots = TemplateSlots(self.templates)
             self.services = memoryview(self.by_name["services"].memory())[:ARRAY_BYTES]
             self.quic = write_layouts(self.by_name["quic_lb"].memory(), settings.config.quic)
             self.queues = memoryview(self.by_name["queues"].memory())[: QUEUES * QUEUE_BYTES]
-            self.socket_events = EventRing(self.by_name["socket_events"].fd, RING_BYTES)
+            self.socket_events = EventRing(self.by_name["socket_events"].fd, SOCKET_RING_BYTES)
             self.packet_events = EventRing(self.by_name["packet_events"].fd, RING_BYTES)
             self.anomalies = EventRing(self.by_name["anomalies"].fd, ANOMALY_RING_BYTES)
             self.outcomes = OutcomeCounter(self.by_name["outcomes"], self.by_name["strayed"])
@@ -109,23 +136,44 @@ class HostMaps:
         shared: Mapping[str, BpfMap] = NO_MAPS,
         *,
         for_dispatcher: bool = False,
+        sizes: Mapping[str, int] | None = None,
     ) -> BpfObject:
         is_multi_buffer = self.is_multi_buffer and not for_dispatcher
         return BpfObject(
             "redirect",
-            max_entries=self._capacities,
+            max_entries={**self._capacities, **(sizes or {})},
             adopted=adopted,
             shared=shared,
             multi_buffer=PROGRAM if is_multi_buffer else "",
             for_extension=PROGRAM if for_dispatcher else "",
         )
 
-    def _open_table(self, family: int, *, adopt: bool) -> SessionTable:
-        memory = self.by_name[f"sessions{family}"].memory()
-        try:
-            return SessionTable(
-                family, self._buckets[family], self.owners, memory=memory, adopt=adopt
+    @staticmethod
+    def _load_udp_egress(maps: Mapping[str, BpfMap]) -> BpfObject:
+        # The program reads no session table, so it gets none that it would keep alive.
+        shared = {name: one for name, one in maps.items() if not name.startswith("sessions")}
+        return BpfObject("udp_egress", shared=shared)
+
+    def _keep_maps(self, maps: Iterable[BpfMap]) -> None:
+        """Enters maps into `by_name`, with descriptors that do not depend on their BPF object."""
+        for one in maps:
+            if old := self.by_name.get(one.name):
+                os.dup2(one.fd, old.fd, inheritable=False)
+            fd = old.fd if old else os.dup(one.fd)
+            self.by_name[one.name] = BpfMap(
+                one.name, fd, one.max_entries, one.value_size, one.key_size
             )
+
+    def _close_objects(self) -> None:
+        for one in self.by_name.values():
+            os.close(one.fd)
+        for loaded in filter(None, (self.udp_egress, self.redirect)):
+            loaded.close()
+
+    def _open_table(self, family: int, buckets: int, *, adopt: bool) -> SessionTable:
+        memory = self._memories[family] = TableMemory(self.by_name[f"sessions{family}"])
+        try:
+            return SessionTable(family, buckets, self.owners, memory=memory.pages, adopt=adopt)
         except OSError as error:
             if error.errno == errno.EUCLEAN:
                 raise AdoptionError(f"the pinned map sessions{family} is damaged") from None
@@ -143,11 +191,44 @@ class HostMaps:
         """
         self._capacities |= udp_egress.capacities(settings)
         kept = {name: one for name, one in self.by_name.items() if name not in udp_egress.NAMES}
-        redirect = self._load_redirect(NO_MAPS, kept)
-        self._opened.enter_context(contextlib.closing(redirect))
-        egress = BpfObject("udp_egress", shared=redirect.maps)
-        self.udp_egress = self._opened.enter_context(contextlib.closing(egress))
-        self.redirect, self.by_name = redirect, redirect.maps
+        with contextlib.ExitStack() as unused:
+            redirect = self._load_redirect(NO_MAPS, kept)
+            unused.callback(redirect.close)
+            self.udp_egress = self._load_udp_egress(redirect.maps)
+            unused.pop_all()
+        self.redirect.close()
+        self.redirect = redirect
+        self._keep_maps(redirect.maps[name] for name in udp_egress.NAMES)
+
+    def load_larger(self, family: int, buckets: int) -> LargerTable:
+        """Creates a larger map for a session table, and loads programs for it.
+
+        Another thread may call this method, as long as no map is replaced meanwhile.
+        """
+        name = f"sessions{family}"
+        kept = {one.name: one for one in self.by_name.values() if one.name != name}
+        with contextlib.ExitStack() as unused:
+            redirect = self._load_redirect(NO_MAPS, kept, sizes={name: buckets + 1})
+            unused.callback(redirect.close)
+            memory = TableMemory(redirect.maps[name])
+            sessions = BpfObject("sessions", shared=redirect.maps)
+            unused.pop_all()
+        return LargerTable(family, memory, redirect, sessions)
+
+    def use(self, larger: LargerTable) -> None:
+        """Replaces the programs and the table's map with the larger ones. It attaches nothing."""
+        array = larger.redirect.maps[f"sessions{larger.family}"]
+        self._keep_maps([array])
+        self._capacities[array.name] = array.max_entries
+        self.sessions.close()
+        self.redirect.close()
+        self.redirect, self.sessions = larger.redirect, larger.sessions
+
+    def finish_growth(self, larger: LargerTable) -> None:
+        """Stops writing a table's old map, which no attached program may read any more."""
+        self.tables[larger.family].finish_growth()
+        self._memories[larger.family].release()
+        self._memories[larger.family] = larger.memory
 
     def clear_counters(self, slots: Collection[int]) -> None:
         """Resets what the programs have recorded for the services that had these slots before."""

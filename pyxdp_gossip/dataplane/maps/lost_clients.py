@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Mapping
 from typing import Final
 
@@ -18,6 +19,7 @@ PASSED_SEQ: Final = 0xFFFF_0000
 HASH_KEY: Final = slice(16, 32)  # The position of the hash key in struct xg_table_header.
 FLAGS_AT: Final = 15  # The offset of the flag bits in struct lost_client.
 IS_DONE, IS_RESET, HAS_DATA = 1, 2, 4
+LAST_MISS: Final = struct.Struct("=I8xII")  # The tag, seq and ack of struct event_dedup.
 FIRST: Final = bytes(4)  # The key of an array's first element.
 
 
@@ -31,6 +33,14 @@ class LostClientMaps:
     def __init__(self, maps: Mapping[str, BpfMap]) -> None:
         self._maps = maps
         self._hash_keys = {family: hash_key(maps, family) for family in (4, 6)}
+
+    def last_numbers(self, family: int, key: bytes) -> tuple[int, int] | None:
+        """Returns the seq and ack of a session's last miss, unless others have overwritten them."""
+        misses, hashed = self._maps["event_dedup"], session_hash(self._hash_keys[family], key)
+        entry = misses.lookup((hashed % misses.max_entries).to_bytes(4, "little"))
+        assert entry is not None  # An array lookup succeeds for every index.
+        tag, seq, ack = LAST_MISS.unpack(entry)
+        return (seq, ack) if tag == hashed >> 32 else None
 
     def pass_to_stack(self, family: int, key: bytes, seq: int, now: int) -> None:
         """Passes an unowned session's packets to the local stack for one to two seconds.

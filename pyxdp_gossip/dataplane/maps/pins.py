@@ -12,12 +12,14 @@ import fcntl
 import os
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip._native import LAYOUT_DIGEST, StampStruct
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, MapShape
+from pyxdp_gossip.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
 from pyxdp_gossip.dataplane.programs import link_pins, udp_egress
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.errors import RunningError
@@ -71,6 +73,27 @@ def pinned_map(pins: Path, name: str) -> Iterator[BpfMap]:
         yield found
     finally:
         os.close(found.fd)
+
+
+def with_grown_tables(settings: DataplaneSettings) -> DataplaneSettings:
+    """Returns the settings with the sizes to which the previous agent's tables have grown.
+
+    All releases write these sizes alike, so they also apply if the maps must be rebuilt.
+    """
+    try:
+        with pinned_map(settings.pins, "stamp") as pinned:
+            stamp = read_stamp(pinned)
+    except AdoptionError:
+        return settings
+    table, initial, limit = settings.config.table, settings.buckets, memory_limit()
+    grown = {
+        family: buckets
+        for family, buckets in ((4, stamp.buckets4), (6, stamp.buckets6))
+        if table.grows(family)
+        and buckets % 2 == 0
+        and initial[family] < buckets <= limit // BUCKET_BYTES[family]
+    }
+    return replace(settings, grown=grown)
 
 
 def read_stamp(stamp: BpfMap) -> StampStruct:
@@ -144,6 +167,13 @@ class MapPins:
         if not self.in_use:
             maps["stamp"].update(bytes(4), self._stamp.pack())
             self.in_use = True
+
+    def resize(self, stamp: StampStruct, maps: Mapping[str, BpfMap]) -> None:
+        """Pins the session tables again after one has grown, and records their sizes."""
+        self._stamp = stamp
+        self.pin(("sessions4", "sessions6"), maps)
+        if self.in_use:
+            maps["stamp"].update(bytes(4), stamp.pack())
 
     def remove(self) -> None:
         """Removes the pins. The kernel frees the maps once no program uses them any more."""

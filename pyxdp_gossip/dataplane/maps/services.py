@@ -13,10 +13,11 @@ from pyxdp_gossip._native import SERVICE_TABLE_ENTRIES, ServiceStruct, sync_serv
 from pyxdp_gossip.config.service import SERVICES_MAX
 from pyxdp_gossip.forward.forwarder import pack_layouts, pack_services
 from pyxdp_gossip.forward.quic_lb import QuicLb
-from pyxdp_gossip.session import Service
+from pyxdp_gossip.session import Address, Service, unpacked16
 
 SERVICE_BYTES: Final = ServiceStruct.size
 ARRAY_BYTES: Final = SERVICE_TABLE_ENTRIES * SERVICE_BYTES
+FLAG_VIP_GONE: Final = 0x10  # XG_SERVICE_VIP_GONE
 PROTOCOL_AT: Final = 18
 """The offset of the protocol byte in a row.
 
@@ -36,14 +37,28 @@ def write_layouts(memory: bytearray | mmap, layouts: Iterable[QuicLb]) -> memory
     return array
 
 
-def write_services(array: memoryview, services: Mapping[int, Service]) -> None:
+def write_services(
+    array: memoryview, services: Mapping[int, Service], gone: Collection[Address] = ()
+) -> None:
     """Makes the shared array hold exactly these services. Unchanged services are never disturbed.
 
     Args:
         array: (ARRAY_BYTES,) bytes, shared with the programs.
         services: Maps each slot to its service.
+        gone: The VIPs that are no longer local addresses.
     """
-    sync_service_table(array, pack_services(dict(sorted(services.items()))))
+    rows = ServiceStruct.iter_unpack(pack_services(dict(sorted(services.items()))))
+    flagged = (
+        row._replace(flags=row.flags | FLAG_VIP_GONE) if services[row.slot].vip in gone else row
+        for row in rows
+    )
+    sync_service_table(array, b"".join(row.pack() for row in flagged))
+
+
+def gone_vips(array: memoryview) -> frozenset[Address]:
+    """Returns the VIPs that a shared array lists as no longer local."""
+    rows = ServiceStruct.iter_unpack(read_services(array))
+    return frozenset(unpacked16(row.vip_be) for row in rows if row.flags & FLAG_VIP_GONE)
 
 
 def read_services(array: bytearray | memoryview) -> bytes:

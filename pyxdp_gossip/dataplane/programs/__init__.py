@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Attaches and pins individual BPF programs, mainly on behalf of `Attachments`.
+"""Attaches, pins and runs individual BPF programs, mainly on behalf of `Attachments`.
 
 * `link_pins.py` names and finds the pins of the XDP programs.
 * `dispatcher_slot.py` manages the XDP program's slot in libxdp's dispatcher.
@@ -7,5 +7,7 @@
 * `udp_egress.py` attaches the tc program that learns UDP sessions from replies.
 * `sent_resets.py` attaches the tracepoint programs that count resets.
 * `mss_clamp.py` clamps the MSS of listeners that already exist.
+* `socket_reader.py` reads the services' connections from the kernel.
+* `replay.py` hands a client's packet to the local stack.
 * `repin.py` pins programs again after a second BPF file system has hidden their pins.
 """

@@ -22,4 +22,5 @@ def clamp_listeners(sessions: BpfObject, mss: int | Literal["auto"] | None) -> N
     if mss is not None:
         program = sessions.program_fd("xg_clamp_listeners")
         reader = iterator.begin(program, "attach the iterator of listeners ([dataplane] mss)")
-        iterator.finish(reader)
+        for _ in iterator.each_part(reader):
+            pass  # The program has no output.

@@ -20,8 +20,8 @@ a live owner      forwarding   queries the owner. There is no reset     owner_ch
                   host         unless the owner denies the session.
                                In that case the first row applies.
 
-sends, and its    the failure  XDP floods the first packet, and drops   failed_hosts.py
-owner failed      detector or  later ones. After the grace period it    lib/lost_clients.h
+sends, and its    the failure  XDP floods its packets during the        failed_hosts.py
+owner failed      detector or  grace period. After that period it       lib/lost_clients.h
                   path probes  passes a packet to the stack, which
                                resets the client.
 

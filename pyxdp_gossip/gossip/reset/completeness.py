@@ -44,6 +44,7 @@ class Completeness:
         self._comparer = comparer
         self._tables = tables
         self._disproved_until = 0
+        self._refused = 0
 
     def disprove(self, now: int) -> None:
         """Marks the tables as incomplete for one grace period.
@@ -61,15 +62,25 @@ class Completeness:
 
         Returns None if no such time is known, because even an old session may be missing.
         """
+        self._follow_refusals(now)
         members = [member for member in self._members if member.state.active]
         if (
             not self._join.synced
             or now < max(self._members.settled_at, self._disproved_until)
-            or any(table.refused for table in self._tables.values())
             or not all(map(self._is_synced, members))
         ):
             return None
         return min((member.position_at for member in members), default=now) - self._lag_ns
+
+    def _follow_refusals(self, now: int) -> None:
+        """Marks the tables as incomplete after a full one has refused an entry.
+
+        The mark lasts until the digests have had time to show whether the entry is still missing.
+        """
+        refused = sum(table.refused for table in self._tables.values())
+        if refused != self._refused:
+            self._refused = refused
+            self.disprove(now)
 
     def _is_synced(self, member: Member) -> bool:
         is_behind = member.batches.missing or member.batches.behind or member.is_catching_up

@@ -288,10 +288,12 @@ class OwnerChecker:
         """Drops the checks for a failed host's clients.
 
         The XDP program handles these clients. If one of them still needs a query, the program
-        reports a new miss.
+        reports a new miss. A check stays if its client was making progress, because such a client
+        may send nothing more.
         """
         for key in list(self._unowned):
-            if self._tables[self._checks[key].packet.family].fate_of(key):
+            check = self._checks[key]
+            if not check.is_served and self._tables[check.packet.family].fate_of(key):
                 self._drop(key)
 
     def resume_after_stall(self, now: int) -> None:
@@ -337,7 +339,9 @@ class OwnerChecker:
     def _query_all(self, check: OwnerCheck, now: int) -> None:
         """Queries all hosts that may have the session, if the rate limit allows it."""
         others, known = self._others(), frozenset(self._members.active())
-        limit = self._query_limits[check.packet.needs_agent]
+        # A check is retried while the POP is unsettled, when the XDP program cannot take it over.
+        is_retry = check.retry_ns > RETRY_FIRST_NS
+        limit = self._query_limits[bool(check.packet.needs_agent) or is_retry]
         if not others or self._owner(check.packet):
             self._evaluate(SocketQuery(check.packet, known, now, {}), now)
         elif limit.consume(now, _cost(others)) and self._queries.start(

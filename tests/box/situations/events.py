@@ -180,6 +180,7 @@ def vips_are(verb: Literal["add", "del"], host: int) -> Action:
     """
 
     def act(stage: Stage) -> None:
+        stage.excuse(host)
         lines = f"addr {verb} {names.VIP4}/32 dev lo\naddr {verb} {names.VIP6}/128 dev lo\n"
         stage.box.run_in(stage.box.host_namespace(host), ["ip", "-batch", "-"], lines)
 

@@ -192,7 +192,6 @@ SITUATIONS: Final = (
         "host removes its VIPs",
         "A host takes the VIPs off its loopback; the router withdraws it 0.3 s later.",
         (Event(1, vips_are("del", 4)), Event(1.3, next_hops(1, 2, 3))),
-        may_wait=MIX,
     ),
     Situation(
         "host's address changes",

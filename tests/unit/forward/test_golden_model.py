@@ -28,6 +28,7 @@ NEED_A_KERNEL = {
     "miss_waits",
     "passed_known",
     "udp_returned",
+    "syn_returned",
     "fragment_forwarded",
     "fragment_over_budget",
     "delivered_fragment",

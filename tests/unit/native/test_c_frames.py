@@ -23,6 +23,7 @@ PROGRAMS = {
     "test_reconcile": (*CODEC, "records/reconcile.c"),
     "test_event_ring": ("io/event_ring.c",),
     "test_table": TABLE,
+    "test_table_growth": TABLE,
     "test_codec": CODEC,
 }
 

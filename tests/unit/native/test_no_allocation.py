@@ -15,17 +15,18 @@ from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable, bucket
 from pyxdp_gossip.event_records import EventKind, EventRecord
 from tests import c_programs
 
-# These functions run once per agent, peer or reload, or to list all sockets.
+# These functions run once per agent, peer, reload or growth of a table.
 MAY_ALLOCATE = {
     "xg_batch_create", "xg_datagram_reader_create", "xg_digest_begin", "xg_digests_create",
-    "xg_digests_set_services", "xg_event_ring_open", "xg_reconcile", "xg_session_table_create",
+    "xg_digests_set_services", "xg_event_ring_open", "xg_session_table_create",
+    "xg_session_table_create_like", "xg_session_table_begin_growth", "allocate",
     "xg_xsk_loop_create",
 }  # fmt: skip
 # The C library symbols that all other functions may use, because they do not allocate.
 HARMLESS = {
     "memcpy", "memmove", "memset", "memcmp", "free", "munmap", "close", "recvfrom", "recvmmsg",
     "sendto", "sendmmsg", "poll", "read", "eventfd_write", "clock_gettime", "nanosleep",
-    "getsockopt",
+    "getsockopt", "madvise",
     "__errno_location", "__stack_chk_fail", "__cpu_model", "_GLOBAL_OFFSET_TABLE_",
 }  # fmt: skip
 SOURCES = sorted(

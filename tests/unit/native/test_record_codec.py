@@ -174,8 +174,14 @@ def test_a_close_removes_only_an_own_entry(session: Session) -> None:
     assert host.owner(session) == 4
     host.absorb((CLOSE_LINGER, session))
     assert host.entry(session).flags == 0
-    host.absorb((OPEN, session), (CLOSE, session))
-    assert host.owner(session) == 4  # host 4 claimed it earlier, and never closed it
+
+
+@BOTH
+def test_own_new_socket_beats_a_claim_from_a_clock_that_is_ahead(session: Session) -> None:
+    host = Host(3)
+    host.receive(4, (OPEN, session), clock=9)
+    host.absorb((OPEN, session), clock=5)
+    assert host.owner(session) == 3
 
 
 def test_a_lingering_session_is_not_revived_by_a_claim_but_by_an_open() -> None:

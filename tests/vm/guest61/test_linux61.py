@@ -159,7 +159,7 @@ def test_existing_connections_are_tracked_only_if_opened_under_sockops() -> None
                 client = outside.run(socket.create_connection, service, WAIT_S, source)
                 ports.append(open_sockets.enter_context(client).getsockname()[1])
                 open_sockets.enter_context(listener.accept()[0])
-            found = unpack_records(inside.run(host.plane.read_sockets))
+            found = unpack_records(b"".join(inside.run(host.plane.read_sockets)))
     assert {one.client_port: one.host for one in found} == dict(zip(ports, (1, 0), strict=True))
 
 

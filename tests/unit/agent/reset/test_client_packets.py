@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Uses scapy to check the packets that the agent builds to reset a client."""
+"""Uses scapy to check the segment that the agent replays into the local stack."""
 
 from __future__ import annotations
 
@@ -9,25 +9,11 @@ import pytest
 from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
 
-from pyxdp_gossip.agent.reset.packets import URGENT_OF_AGENT, replayed_segment, reset
+from pyxdp_gossip.agent.reset.packets import URGENT_OF_AGENT, replayed_segment
 from pyxdp_gossip.session import Service
 
 VIPS = {4: ip_address("198.51.100.1"), 6: ip_address("2001:db8::1")}
 CLIENTS = {4: ip_address("203.0.113.9"), 6: ip_address("2001:db8:9::9")}
-
-
-@pytest.mark.parametrize("family", [4, 6])
-def test_reset_has_the_sequence_number_that_the_client_expects(family: int) -> None:
-    service = Service(VIPS[family], 443, "tcp")
-    packet = reset(service, CLIENTS[family], 0xC000, 0xFEDCBA98)
-    layer = IP if family == 4 else IPv6
-    found = layer(packet)
-    assert (found.src, found.dst) == (str(VIPS[family]), str(CLIENTS[family]))
-    assert (found[TCP].sport, found[TCP].dport) == (443, 0xC000)
-    assert (found[TCP].seq, found[TCP].flags) == (0xFEDCBA98, "R")
-    sent = found[TCP].chksum
-    del found[TCP].chksum
-    assert layer(bytes(found))[TCP].chksum == sent
 
 
 @pytest.mark.parametrize("family", [4, 6])

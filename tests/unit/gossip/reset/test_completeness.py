@@ -83,6 +83,20 @@ def test_a_full_table_is_not_complete(are_own: bool) -> None:
     assert not storm(pop, first)
 
 
+def test_table_that_refused_an_entry_is_complete_again_once_it_has_room() -> None:
+    pop, (first, second) = settled(1, 2)
+    for kind in (EventKind.OPEN, EventKind.CLOSE):
+        for start in range(0, first.table.capacity + 1, 1000):
+            pop.happens(second, *(event(kind, start + one) for one in range(1000)))
+            pop.run(10)
+        pop.run(1000)
+    assert first.table.refused
+    for _ in range(20):
+        if storm(pop, first):
+            return
+    pytest.fail("the table stayed incomplete")
+
+
 def test_tables_are_incomplete_if_a_query_finds_an_unlisted_session() -> None:
     """This happens, for example, if a proxy's accept queue is full."""
     pop, (first, second) = settled(1, 2)

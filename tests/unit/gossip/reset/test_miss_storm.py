@@ -72,6 +72,20 @@ def test_query_limit_for_data_is_higher_while_tables_are_incomplete(
     assert resets == (DATA_QUERIES_BURST // 2 if are_complete else clients)
 
 
+def test_retries_do_not_use_up_the_query_limit_for_data() -> None:
+    """The tables look complete when these clients miss, but a host has just crashed."""
+    pop = ScriptedPop()
+    first, second, third = pop.start_all(1, 2, 3)
+    for host in (first, second, third):
+        host.kernel = {}
+    pop.run(3000)
+    third.runs = third.up = False
+    clients = DATA_QUERIES_BURST // 2
+    first.core.handle_event(Misses(b"".join(map(miss, range(1, clients + 1)))), pop.now)
+    pop.run(pop.timing.silence_ms + 1000)
+    assert sum(isinstance(one, ResetWanted) for one in first.events) == clients
+
+
 def miss(port: int, host: int = 0) -> bytes:
     row: EventRecord = event(EventKind.MISS, 5)
     return row._replace(client_port=port, host=host).pack()

@@ -180,16 +180,13 @@ def test_dropping_repeated_claims_keeps_the_other_events() -> None:
     assert first.core.counters.claims_repeated == 2
 
 
-def test_host_started_after_another_left_resets_no_client_at_once() -> None:
-    pop, (first, _second, third) = settled(1, 2, 3)
-    third.core.handle_event(Leave(), pop.now)
-    pop.run(100)
-    third.runs = third.up = False
+def test_host_that_has_joined_a_running_pop_resets_without_a_grace_period() -> None:
+    pop, _hosts = settled(1, 2, 3)
     first = pop.start(1)
     pop.run(2000)
     miss(pop, first, 5)
     pop.run(AT_ONCE_MS)
-    assert (first.owner(5), reset_count(first)) == (None, 0)
+    assert (first.owner(5), reset_count(first)) == (None, 1)
 
 
 def test_no_client_is_reset_at_once_after_a_host_left() -> None:

@@ -1,0 +1,65 @@
+/* SPDX-License-Identifier: BSD-2-Clause */
+/*
+ * Moves a session table into a larger one, in steps, while readers and the writer keep using it.
+ */
+#include "table/session_growth.h"
+#include "table/session_slots.h"
+
+#include <errno.h>
+
+int xg_session_table_begin_growth(struct xg_session_table *t, __u32 buckets, void *memory,
+				  size_t len)
+{
+	if (t->successor)
+		return -EBUSY;
+	/* A full table then fills at most four fifths of its successor, so no copy is refused. */
+	if ((__u64)buckets * 4 < (__u64)t->buckets * 5)
+		return -EINVAL;
+	t->copy_cursor = 0;
+	return xg_session_table_create_like(&t->successor, t, buckets, memory, len);
+}
+
+void xg_session_copy_to_successor(struct xg_session_table *t, __u32 slot)
+{
+	const __u64 *key = entry_at(t, slot);
+	const __u64 hash = hash_of(t, key);
+
+	(void)xg_session_store(t->successor, xg_session_table_locate(t->successor, key, hash), key,
+			       hash, meta_at(t, slot) & ~PLACEMENT_BITS, &t->cold[slot]);
+}
+
+int xg_session_table_continue_growth(struct xg_session_table *t, __u32 slots)
+{
+	if (!t->successor)
+		return -EINVAL;
+	for (; slots && t->copy_cursor < slots_of(t); slots--, t->copy_cursor++)
+		if (must_keep(t, meta_at(t, t->copy_cursor)))
+			xg_session_copy_to_successor(t, t->copy_cursor);
+	return t->copy_cursor == slots_of(t);
+}
+
+int xg_session_table_finish_growth(struct xg_session_table **table)
+{
+	struct xg_session_table *old = *table, *new = old->successor;
+
+	if (!new || old->copy_cursor != slots_of(old))
+		return -EINVAL;
+	new->refused += old->refused;
+	new->evicted += old->evicted;
+	new->predecessor = old;
+	old->successor = NULL;
+	/* With the release store, a reader that follows the pointer finds all entries. */
+	__atomic_store_n(&old->replaced_by, new, __ATOMIC_RELEASE);
+	xg_session_table_release_pages(old);
+	*table = new;
+	return 0;
+}
+
+const struct xg_session_table *xg_session_table_latest(const struct xg_session_table *t)
+{
+	const struct xg_session_table *next;
+
+	while (t && (next = __atomic_load_n(&t->replaced_by, __ATOMIC_ACQUIRE)))
+		t = next;
+	return t;
+}

@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Decides when a session table grows, and to which size."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from pyxdp_gossip._native import buckets_for
+from pyxdp_gossip.agent.context import AgentContext
+from pyxdp_gossip.config.config import SESSIONS_MAX
+from pyxdp_gossip.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
+from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.units import NS_PER_S
+
+GROW_AT: Final = 0.8
+"""A table grows when the open sessions exceed this share of the number that it is sized for.
+
+It can take 45 % more sessions than that before it refuses any, which leaves time for the growth.
+"""
+HEADROOM: Final = 2  # The new table is sized for this multiple of the open sessions.
+STEP_MIN: Final = 1.25  # The smallest growth that `SessionTable.begin_growth` accepts.
+RETRY_NS: Final = 30 * NS_PER_S
+
+
+def larger_size(family: int, sessions: int, buckets: Mapping[int, int], limit: int) -> int | None:
+    """Returns the buckets to which a table should grow, or None if the limit forbids a growth.
+
+    Args:
+        sessions: the open sessions that the table should hold.
+        buckets: the present size of each table, by address family.
+        limit: the bytes that all tables together may use.
+    """
+    others = sum(count * BUCKET_BYTES[one] for one, count in buckets.items() if one != family)
+    allowed = (limit - others) // BUCKET_BYTES[family] & ~1
+    size = min(buckets_for(min(HEADROOM * sessions, SESSIONS_MAX)), allowed)
+    return size if size >= STEP_MIN * buckets[family] else None
+
+
+class TableSizes:
+    """Grows the tables whose size the configuration leaves open. Times are in ns.
+
+    Args:
+        announced: returns the number of sessions that all hosts together have announced.
+    """
+
+    def __init__(self, context: AgentContext, announced: Callable[[], int]) -> None:
+        self._context = context
+        self._plane = context.plane
+        self._announced = announced
+        self._refused = dict.fromkeys(context.plane.maps.tables, 0)
+        self._paused_until = 0
+        self._family = 0
+
+    def check(self, now: int) -> None:
+        """Starts a growth if a table needs one, and none is in progress."""
+        plane = self._plane
+        if plane.growth or now < self._paused_until:
+            return
+        for family in filter(self._context.config.table.grows, plane.maps.tables):
+            sessions = self._demand(family)
+            if sessions > GROW_AT * plane.settings.sessions_max[family] and (
+                size := larger_size(family, sessions, plane.settings.buckets, memory_limit())
+            ):
+                self._family = family
+                plane.begin_growth(family, size)
+                return
+
+    def _demand(self, family: int) -> int:
+        """Returns a table's open sessions, including those that it has refused.
+
+        A host that joins a large POP fills its table faster than the table can grow. Heartbeats do
+        not count sessions by address family, so all missing ones are taken for this table's.
+        """
+        tables = self._plane.maps.tables
+        table = tables[family]
+        self._refused[family], before = table.refused, self._refused[family]
+        if table.refused == before:
+            return table.open_sessions
+        missing = self._announced() - sum(one.open_sessions for one in tables.values())
+        return table.open_sessions + max(0, missing)
+
+    def advance(self, now: int) -> bool:
+        """Does one step of a growth in progress, and returns whether the next one is ready."""
+        plane = self._plane
+        if plane.growth is None or plane.growth.is_loading or now < self._paused_until:
+            return False
+        try:
+            if not plane.continue_growth():
+                return True
+        except HostError as error:
+            self._paused_until = now + RETRY_NS
+            self._context.errors.log_once(f"the session table cannot grow: {error}")
+            return False
+        sessions = plane.settings.sessions_max[self._family]
+        self._context.log.info("table grown", family=self._family, sessions_max=sessions)
+        return False

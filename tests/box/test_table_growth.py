@@ -1,0 +1,120 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that the session tables grow under load, and that a table that was full recovers."""
+
+import json
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+
+import pytest
+
+from pyxdp_gossip.popbox import Box, agents
+from pyxdp_gossip.popbox.commands import run
+from pyxdp_gossip.popbox.crowd import Crowd
+from tests.box.control import request
+from tests.box.host_maps import program_id
+from tests.box.kept import MakeBox
+from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke, change_hops
+from tests.box.traffic import Connection, session_of
+from tests.kernel.cases import full
+from tests.waiting import wait_for
+
+SESSIONS = 64
+SMALL = {"table": {"sessions_v4": SESSIONS, "sessions_v6": SESSIONS}}
+# A table without a configured size starts with a million sessions, which a test cannot open.
+GROWING_AGENT = """
+import runpy
+from pyxdp_gossip.config.config import TableConfig
+TableConfig.grows = lambda table, family: True
+runpy.run_module("pyxdp_gossip", run_name="__main__")
+"""
+
+
+@pytest.fixture
+def growing_agents(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes the configured sizes the initial ones."""
+    monkeypatch.setattr(
+        agents, "python_command", lambda _, *words: [sys.executable, "-c", GROWING_AGENT, *words]
+    )
+
+
+@pytest.fixture
+def opened() -> Iterator[ExitStack]:
+    with ExitStack() as stack:
+        yield stack
+
+
+def connect(box: Box, stack: ExitStack, count: int, family: int = 4) -> dict[Connection, int]:
+    """Opens connections, and maps each to its host."""
+    made = [stack.enter_context(closing(Connection(box, family))).connect() for _ in range(count)]
+    return {one: one.ask() for one in made}
+
+
+def bpftool(*words: str):
+    return json.loads(run("reading BPF objects", ["bpftool", "-j", *words]))
+
+
+def table_ids(box: Box, host: int) -> set[int]:
+    """Returns the ids of the session tables that a host's XDP program reads."""
+    used = bpftool("prog", "show", "id", str(program_id(box, host)))["map_ids"]
+    return {one["id"] for one in bpftool("map", "show") if one["id"] in used and
+            one.get("name", "").startswith("sessions")}  # fmt: skip
+
+
+@pytest.mark.usefixtures("growing_agents")
+@pytest.mark.parametrize("plane", ["xsk", full("xdp")])
+def test_tables_grow_while_connections_move(
+    make_box: MakeBox, opened: ExitStack, plane: str
+) -> None:
+    box, settings = make_box(hosts=2), {**SMALL, "dataplane": {"plane": plane, "silence_s": 30}}
+    pop = opened.enter_context(closing(RunningPop(box, AGENTS, settings)))
+    first_tables = table_ids(box, 1)
+    with Crowd(box, connections=40, seed=1) as crowd:
+        crowd.wait_ready()
+        owners = connect(box, opened, 300) | connect(box, opened, 300, 6)
+
+        def have_grown() -> bool:
+            change_hops(box, 1, 1, crowd)
+            sizes = [request(box, host, "status")["sessions_max"] for host in box.host_ids]
+            return all(size > 300 for each in sizes for size in each.values())
+
+        wait_for(have_grown, "all tables have grown")
+        assert_nothing_broke(crowd.finish())
+    pop.close()  # The test's own descriptors would keep the first tables alive.
+    wait_for(
+        lambda: not first_tables & {one["id"] for one in bpftool("map", "show")},
+        "the first tables are freed",
+    )
+
+    sizes = request(box, 1, "status")["sessions_max"]
+    box.agent(1).stop(signal.SIGHUP)
+    box.start_agent(1, settings)
+    assert "maps adopted" in box.agent(1).log.read_text()
+    assert request(box, 1, "status")["sessions_max"] == sizes
+
+    def are_forwarded_by_the_tables(host: int) -> bool:
+        box.set_next_hops([host])
+        before = box.agent_stats(host)["dataplane"]
+        assert {one: one.ask() for one in owners} == owners
+        after = box.agent_stats(host)["dataplane"]
+        assert after["stray_forwarded"] > before["stray_forwarded"]
+        return after["miss_flooded"] == before["miss_flooded"]
+
+    for host in box.host_ids:
+        wait_for(lambda host=host: are_forwarded_by_the_tables(host), f"host {host} floods nothing")
+
+
+def test_table_of_configured_size_stays_and_becomes_complete_again(
+    make_box: MakeBox, opened: ExitStack
+) -> None:
+    box = make_box(hosts=2)
+    pop = opened.enter_context(closing(RunningPop(box, AGENTS, SMALL)))
+    box.set_next_hops([1])
+    with ExitStack() as filling:
+        connect(box, filling, 3 * SESSIONS)
+        wait_for(lambda: box.agent_stats(2)["gossip"]["records_refused"], "a full table")
+        idle = connect(box, opened, SESSIONS // 2)
+        assert request(box, 1, "status")["sessions_max"]["v4"] == SESSIONS
+    for connection in idle:
+        pop.wait_owner(session_of(connection.port), 1)

@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests to which size a session table grows, and which limits apply."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from pyxdp_gossip._native import buckets_for
+from pyxdp_gossip.agent.sessions.table_sizes import larger_size
+from pyxdp_gossip.config.config import INITIAL_SESSIONS, Config
+from pyxdp_gossip.dataplane.maps.table_memory import memory_limit
+
+MIB = 1 << 20
+BUCKETS = {family: buckets_for(sessions) for family, sessions in INITIAL_SESSIONS.items()}
+
+
+def test_table_grows_to_twice_its_open_sessions() -> None:
+    assert larger_size(4, 900_000, BUCKETS, 1024 * MIB) == buckets_for(1_800_000)
+
+
+def test_both_tables_share_the_memory_limit() -> None:
+    size = larger_size(4, 5_000_000, BUCKETS, 100 * MIB)
+    assert size is not None
+    assert 100 * MIB - 256 < size * 128 + BUCKETS[6] * 192 <= 100 * MIB
+
+
+def test_table_stays_if_the_limit_leaves_less_than_a_quarter_more() -> None:
+    assert larger_size(4, 5_000_000, BUCKETS, 60 * MIB) is None
+
+
+@pytest.mark.parametrize(
+    ("listing", "file"),
+    [
+        ("0::/pods/agent\n", "pods/memory.max"),
+        ("0::/\n", "memory.max"),
+        ("5:cpu:/\n4:memory:/pods/agent\n0::/\n", "memory/pods/agent/memory.limit_in_bytes"),
+    ],
+)
+def test_limit_is_a_quarter_of_the_cgroups(tmp_path: Path, listing: str, file: str) -> None:
+    (tmp_path / "own").write_text(listing)
+    (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / file).write_text("max\n")
+    assert memory_limit(tmp_path, tmp_path / "own") > 16 * MIB
+    (tmp_path / file).write_text(f"{64 * MIB}\n")
+    assert memory_limit(tmp_path, tmp_path / "own") == 16 * MIB
+
+
+def test_only_a_table_without_a_configured_size_grows() -> None:
+    def table(**sizes: int):
+        tables = {"table": sizes}
+        return Config.lan(interface="eth0", services=[], insecure=True, tables=tables).table
+
+    assert [table().grows(family) for family in (4, 6)] == [True, True]
+    as_default = table(sessions_v4=INITIAL_SESSIONS[4])
+    assert [as_default.grows(family) for family in (4, 6)] == [False, True]
+    assert not replace(table(), sessions_v6=1000).grows(6)
