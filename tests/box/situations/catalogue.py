@@ -8,6 +8,7 @@ from typing import Final
 from tests.box.situations import (
     of_agents,
     of_hosts,
+    of_internet,
     of_network,
     of_outages,
     of_size,
@@ -21,6 +22,7 @@ GROUPS: Final = {
     "Agents": of_agents.SITUATIONS,
     "The network between the hosts": of_network.SITUATIONS,
     "Clients and services": of_traffic.SITUATIONS,
+    "On the open Internet": of_internet.SITUATIONS,
     "UDP and QUIC": of_udp.SITUATIONS,
     "With 100,000 connections": of_size.SITUATIONS,
 }

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Lists the situations with background traffic: short connections, scans and a SYN flood."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from pyxdp_gossip.popbox.processes import python_command
+from tests.box.situations import background
+from tests.box.situations.agent_events import excuse_all_hosts
+from tests.box.situations.events import next_hops, port_published, power_fails, stateful_firewall
+from tests.box.situations.situation import Clients, Event, Situation
+from tests.box.situations.stage import Stage
+
+SHORT: Final = Clients("short connections", "opens", 10, pause_s=0.05)
+
+
+def scans_and_floods(stage: Stage) -> None:
+    """Starts the traffic of `background.py`, which lasts until the end of the play."""
+    box = stage.box
+    box.run_in(box.router_namespace(), ["ip", "route", "add", "blackhole", background.SOURCES])
+    box.start_on_client(1, "background", python_command(background.__name__))
+
+
+def sent_syn_cookies(stage: Stage) -> None:
+    """Asserts that the flood was strong enough."""
+    counters = stage.box.run_in(stage.box.host_namespace(1), ["nstat", "-as", "TcpExtSyncookies*"])
+    assert "SyncookiesSent" in counters, "host 1 has sent no SYN cookie"
+
+
+BEGINS: Final = Event(0, scans_and_floods)
+CHANGES: Final = (BEGINS, Event(6, next_hops(1, 2, 3)), Event(8, next_hops(2, 3, 4)))
+KILLED: Final = (BEGINS, Event(6, power_fails(4)), Event(6.3, next_hops(1, 2, 3)))
+PLAIN: Final = Situation(
+    "scans and a SYN flood",
+    "10,000 SYNs a second, scans with SYNs and ACKs, and short connections arrive all the time; "
+    "after 6 s the next hops change twice.",
+    CHANGES,
+    clients=(SHORT,),
+    after=(sent_syn_cookies,),
+    is_busy=True,
+)
+
+SITUATIONS: Final = (
+    PLAIN,
+    replace(
+        PLAIN,
+        name="scans and a SYN flood, stateful firewall",
+        sentence="The same, and hosts drop packets that belong to none of their connections.",
+        before=(stateful_firewall,),
+    ),
+    replace(
+        PLAIN,
+        name="scans and a SYN flood, DNAT",
+        sentence="The same, and hosts translate the VIP to the proxy's own address.",
+        events=(Event(0, excuse_all_hosts), *CHANGES),
+        before=(port_published,),
+        box={"proxy": "haproxy"},
+    ),
+    replace(
+        PLAIN,
+        name="scans and a SYN flood, host killed",
+        sentence="The same traffic; a host loses its power, and is withdrawn 0.3 s later.",
+        events=KILLED,
+    ),
+)
