@@ -158,11 +158,11 @@ bench: bench-setup
 	done
 	$(BIN)/python -m pytest -q bench/micro --benchmark-json=bench/results/micro.json
 
-# What a host pays in a POP of any size; writes docs/measurements/scaling.md. Takes five minutes,
-# most of them to simulate 200 hosts. Needs no privileges.
+# What a host pays in a POP of any size; writes docs/measurements/scaling.md. Takes twenty minutes.
 SIMULATE ?= 20,50,100,200
 scaling: setup
 	$(BIN)/python -m bench scaling --simulate $(SIMULATE) --json bench/results/scaling.json
+	$(SUDO) $(BIN)/python -m bench busy --json bench/results/busy.json
 	$(BIN)/python -m bench report
 
 # Writes docs/measurements/benchmarks.md and its plots from bench/results/; measures nothing.

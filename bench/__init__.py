@@ -18,6 +18,7 @@ Benchmarks:
 * `python`: AF_XDP from Python. It uses `xsk_tasks`.
 * `gossip`: the gossip protocol. It uses the `gossip_*` modules, `conntrackd` and
   `conntrack_states`.
+* `busy`: real agents in the steady state of a busy POP. It uses `event_feed`.
 * `scaling`: the cost per host by POP size. It uses the `scaling_*` modules.
 * `micro/`: single calls, measured by pytest-benchmark.
 

@@ -18,6 +18,7 @@ from rich.console import Console
 from rich.table import Table
 
 from bench import (
+    busy,
     compare,
     formats,
     forward,
@@ -39,6 +40,7 @@ from bench.report_sections import COLUMNS, HEADLINES, PARTS, SECTIONS, cells, na
 from bench.result_file import Result, ResultError, Row, distinguishing_keys
 
 BENCHMARKS: Final[dict[str, Callable[..., list[dict[str, Any]]]]] = {
+    "busy": busy.run,
     "formats": formats.run,
     "forward": forward.run,
     "gossip": lambda seed, **more: run_gossip(seed, **more),
@@ -53,6 +55,7 @@ BENCHMARKS: Final[dict[str, Callable[..., list[dict[str, Any]]]]] = {
     "xdp": xdp.run,
 }
 HELP: Final = {
+    "busy": "Real agents for five minutes under many short connections, with default tables.",
     "formats": "Frames a second by each tunnel format, beside IP-in-IP.",
     "forward": "Frames a second on a veth, beside testpmd, a plain AF_XDP loop and XDP alone.",
     "gossip": "Records, datagrams, delays, losses, deaths, joins and rest.",

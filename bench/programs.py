@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.bpf.failures import checked
-from pyxdp_gossip.bpf.libbpf import BpfObject, lib
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, lib
 
 HERE: Final = Path(__file__).resolve().parent
 CSRC: Final = HERE.parent / "csrc"
@@ -22,8 +22,9 @@ BUILD: Final = HERE / "build"
 
 # These flags match how setup.py compiles the package's own C code.
 C: Final = ("cc", "-O2", "-std=gnu11", "-Wall", "-Wextra", "-fno-strict-aliasing", f"-I{CSRC}")
-TABLE: Final = ("table/session_table", "table/session_cuckoo", "table/session_burst")
+TABLE: Final = tuple(f"table/session_{name}" for name in ("table", "cuckoo", "burst", "growth"))
 
+CHURN_OPEN_MAX: Final = 9000  # OPEN_MAX of csrc/churn.c
 RTE_LIBRARIES: Final = ("-lrte_hash", "-lrte_eal")
 
 BPF_SYSCALL: Final = {"x86_64": 321, "aarch64": 280}
@@ -60,8 +61,12 @@ def _compile(target: Path, source: Path, argv: list[str], *libraries: str | Path
     new.replace(target)
 
 
-def load(name: str, max_entries: Mapping[str, int] | None = None) -> BpfObject:
-    """Compiles bench/bpf/NAME.bpf.c if needed, and loads it with the given map sizes."""
+def load(
+    name: str,
+    max_entries: Mapping[str, int] | None = None,
+    shared: Mapping[str, BpfMap] | None = None,
+) -> BpfObject:
+    """Compiles bench/bpf/NAME.bpf.c if needed, and loads it as `BpfObject` does."""
     argv = [
         "clang", "-target", "bpf", "-mcpu=v3", "-std=gnu11", "-O2", "-g",
         "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter",
@@ -70,7 +75,7 @@ def load(name: str, max_entries: Mapping[str, int] | None = None) -> BpfObject:
     ]  # fmt: skip
     _compile(BUILD / f"{name}.bpf.o", HERE / "bpf" / f"{name}.bpf.c", argv)
     # With an absolute path, BpfObject does not search the package's folder.
-    return BpfObject(str(BUILD / name), max_entries=max_entries)
+    return BpfObject(str(BUILD / name), max_entries=max_entries, shared=shared)
 
 
 def forwarder() -> Path:
@@ -102,6 +107,13 @@ def opener() -> Path:
     target = BUILD / "opener"
     argv = ["cc", "-O2", "-std=gnu11", "-Wall", "-Wextra", "-Werror"]
     _compile(target, HERE / "csrc" / "opener.c", argv)
+    return target
+
+
+def churn() -> Path:
+    """Compiles the program that opens connections at full speed if needed, and returns its path."""
+    target = BUILD / "churn"
+    _compile(target, HERE / "csrc" / "churn.c", [*C, "-Werror"])
     return target
 
 

@@ -204,7 +204,7 @@ def write(results: Path, docs: Path) -> Path:
         ResultError: A file is not a valid result, or two files in a folder are for one benchmark.
     """
     found = read_all(results)
-    scaling = found.pop(scaling_page.NAME, None)
+    scaling, busy = found.pop(scaling_page.NAME, None), found.pop("busy", None)
     pictures = docs / PICTURES
     pictures.mkdir(parents=True, exist_ok=True)
     for old in pictures.glob("*.svg"):
@@ -215,5 +215,5 @@ def write(results: Path, docs: Path) -> Path:
     target = docs / PAGE
     target.write_text(page(found))
     if scaling is not None:
-        (docs / scaling_page.PAGE).write_text(scaling_page.page(scaling, describe_machine))
+        (docs / scaling_page.PAGE).write_text(scaling_page.page(scaling, describe_machine, busy))
     return target

@@ -26,6 +26,7 @@ session records.
 
 The figures are computed: unit costs that were measured, times what the formulas of
 `bench/scaling_formulas.py` count. `make scaling` measures, computes and writes this page.
+The formulas count open sessions only, because closed ones linger only in spare slots of the table.
 {simulated}
 """
 LARGE_TESTS: Final = """\
@@ -57,6 +58,21 @@ SIMULATED: Final = """\
 In simulated POPs of {sizes} hosts that run the real gossip code, the datagrams and bytes
 differed from the formulas by at most {percent:g} %. A new session reached every host within
 {window:g} ms."""
+BUSY_TEXT: Final = """\
+## A busy POP, measured
+
+Real agents with the default `[table]` run for five minutes. Half of the connections use IPv6, and
+the server closes first. One core opens real sockets as fast as it can. For a larger POP, the events
+are written into the agents' rings, and the open sessions first rise by up to 8 % a second, at 40 % of
+the rate, so that the tables grow. The baseline is 15 s at the same rate with almost empty tables. Time and memory are
+those of one agent; the counts are those of all, from their start. This is one run of `{command}`
+on two cores ({processor})."""
+BUSY: Final[Columns] = {
+    "load": "what", "hosts": "hosts", "opens a second": "opens_a_s", "open": "open_sessions",
+    "us for each": "ours", "baseline": "theirs", "ratio": "ratio", "events lost": "events_lost",
+    "entries refused": "records_refused", "stalls": "stalls", "MiB": "resident_mib",
+    "MiB at rest": "base_mib", "MiB of open sessions": "needed_mib",
+}  # fmt: skip
 COST: Final[Columns] = {
     "hosts": "hosts", "datagrams in a second": "datagrams_a_s", "Mbit/s in": "mbit",
     "% of a core": "value",
@@ -137,11 +153,16 @@ def simulated(rows: Sequence[Row]) -> str:
     )
 
 
-def page(result: Result, describe_machine: Callable[[dict[str, Any]], Iterator[str]]) -> str:
+def page(
+    result: Result,
+    describe_machine: Callable[[dict[str, Any]], Iterator[str]],
+    busy: Result | None = None,
+) -> str:
     """Returns the whole page.
 
     Args:
         describe_machine: Yields the Markdown lines that describe a machine.
+        busy: The result of the benchmark `busy`.
     """
     rows: dict[str, list[Row]] = defaultdict(list)
     for row in result.rows:
@@ -156,6 +177,9 @@ def page(result: Result, describe_machine: Callable[[dict[str, Any]], Iterator[s
     )
     lines = [introduction.rstrip("\n"), "", f"The command: `{result.command}`.", ""]
     lines += [row["note"] for row in rows["measured"]]
+    if busy:
+        text = BUSY_TEXT.format(command=busy.command, processor=busy.machine["cpu"])
+        lines += ["", text, "", *table(busy.rows, BUSY)]
     lines += ["", LARGE_TESTS]
     for what, title, text, columns in SECTIONS:
         lines += ["", f"## {title}", "", text.format(**load), "", *table(rows[what], columns)]
