@@ -63,10 +63,10 @@ BUSY_TEXT: Final = """\
 
 Real agents with the default `[table]` run for five minutes. Half of the connections use IPv6, and
 the server closes first. One core opens real sockets as fast as it can. For a larger POP, the events
-are written into the agents' rings, and the open sessions first rise by up to 8 % a second, at 40 % of
-the rate, so that the tables grow. The baseline is 15 s at the same rate with almost empty tables. Time and memory are
-those of one agent; the counts are those of all, from their start. This is one run of `{command}`
-on two cores ({processor})."""
+are written into the agents' rings. The open sessions first rise by up to 8 % a second, at 40 % of
+the rate, so that the tables grow. The baseline is 15 s at the same rate with almost empty tables.
+Time and memory are those of one agent; the counts are those of all, from their start. This is one
+run of `{command}` on two cores ({processor})."""
 BUSY: Final[Columns] = {
     "load": "what", "hosts": "hosts", "opens a second": "opens_a_s", "open": "open_sessions",
     "us for each": "ours", "baseline": "theirs", "ratio": "ratio", "events lost": "events_lost",
