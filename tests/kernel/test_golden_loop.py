@@ -101,7 +101,7 @@ def test_xdp_and_loop_match_the_golden_packets(link: Link, alive: bool) -> None:
 def is_big_stray(row: Golden) -> bool:
     """Returns whether the row is a stray that turns out too big when it is encapsulated."""
     is_big = row.ending == "too_big" or gets_icmp_error(row)
-    return is_big and "flood" not in row.description.lower()
+    return is_big and "flood" not in row.description.lower() and "SYN" not in row.description
 
 
 def gets_icmp_error(row: Golden) -> bool:

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from pyxdp_gossip.dataplane.settings import SOCKET_RING_BYTES
 from tests.golden_world import CLIENTS, PORT, TCP_ONLY_PORT, VIPS
 from tests.kernel.dataplane_fixture import (
     TCP_SLOTS,
@@ -26,7 +27,7 @@ from tests.waiting import wait_for
 LINGER_ZERO = struct.pack("ii", 1, 0)
 
 # The ring has 1 MiB, and each record has 40 bytes and an 8-byte header.
-RING_RECORDS = (1 << 20) // 48
+RING_RECORDS = SOCKET_RING_BYTES // 48
 
 _ports = itertools.count(42000)
 
