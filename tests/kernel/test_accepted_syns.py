@@ -78,3 +78,29 @@ def test_syn_accepted_on_one_cpu_is_seen_at_once_on_another(host: HostUnderTest)
     risen = host.plane.statistics().since(before)
     assert risen["passed_syn"] == len(ports)
     assert risen["passed_stale_entry"] == lingering > 400
+
+
+def test_returned_syn_ends_the_record_of_the_earlier_connection(host: HostUnderTest) -> None:
+    """The client reuses its port at once, so both connections have similar sequence numbers."""
+
+    def segment(flags: str, seq: int):
+        packet = tcp(State.ABSENT, flags, sport=49_998)
+        packet.seq = seq
+        return ip(4) / packet
+
+    fd, ifindex = host.plane.program_fd("xg_redirect"), host.plane.link.index
+
+    def is_counted(frame: bytes, verdict: str) -> bool:
+        before = host.plane.statistics()
+        host.namespace.run(lambda: run_program(fd, frame, ifindex=ifindex))
+        return host.plane.statistics().since(before)[verdict] == 1
+
+    config = host.plane.maps.config
+    host.plane.maps.publish(config._replace(is_replay=0))
+    try:
+        assert is_counted(bytes(ethernet() / segment("S", 1000)), "passed_syn")
+        assert is_counted(tunnelled(segment("A", 1001)), "delivered_stray")
+        assert is_counted(tunnelled(segment("S", 9000)), "syn_returned")
+        assert not is_counted(tunnelled(segment("A", 9001)), "delivered_stray")
+    finally:
+        host.plane.maps.publish(config)

@@ -57,6 +57,16 @@ static __always_inline void record_syn(const struct xg_packet *packet, __u64 has
 					(xg_is_syn(packet) ? 0 : SYN_ESTABLISHED);
 }
 
+/* Forgets a session whose client has opened a new one on another host. If it does so within a
+ * quarter of a second, the new session's segments would otherwise match the entry. */
+static __always_inline void forget_syn(__u64 hash)
+{
+	__u64 *at = accepted_syn_slot(hash);
+
+	if (at && !((*(volatile __u64 *)at ^ hash) & SYN_TAG))
+		*(volatile __u64 *)at = 0;
+}
+
 static __always_inline void mark_nat(const struct xg_packet *packet, __u64 hash)
 {
 	__u64 *at = accepted_syn_slot(hash);

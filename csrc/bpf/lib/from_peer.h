@@ -88,6 +88,7 @@ static __always_inline int classify_inner_syn(struct xdp_md *ctx, const struct x
 		record_syn(inner, session_hash(inner, service->slot));
 		return XG_COUNT_delivered_syn;
 	}
+	forget_syn(session_hash(inner, service->slot));
 	notify_misdirected(tunnel, inner, service->slot);
 	return send_back(ctx, cfg, tunnel, inner, XG_MARK_HOP, XG_COUNT_misdirected_dropped);
 }
