@@ -122,7 +122,8 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
         stored = {"id": ids[2], "address": names.host_address(clone).ipv4}
         (box.host_folder(clone) / "host-id").write_text(json.dumps(stored))
         start(box, [clone])
-        assert "id taken" in box.agent(clone).log.read_text()
+        wait_for(lambda: "id taken" in box.agent(clone).log.read_text(), "the clone's refusal")
+        wait_for(lambda: id_of(box, clone) != ids[2], "the clone's new id")
         picked = id_of(box, clone)
         assert picked not in ids.values()
         start(box, [2])

@@ -46,8 +46,9 @@ class Join:
         self._settle_ns = timing.settle_ms * NS_PER_MS
         # The time of the next HELLO to the group, or None if no more are needed.
         self._hello_at: int | None = now
-        self._first_hello_at: int | None = None
-        self._started_at = now
+        # The time from which the join's timeouts count. Each HELLO that is late postpones it by as
+        # much, because an agent that is loading its programs or gets no CPU cannot be replied to.
+        self._begun_at = now
         self._has_unreadable_peer = False
         self._backoff_ns = timing.services_ms * NS_PER_MS
         self._backoff_max_ns = timing.services_most_ms * NS_PER_MS
@@ -81,8 +82,7 @@ class Join:
     def handle_timer(self, now: int) -> None:
         """Sends the HELLOs and snapshot requests that are due, and ends the join when it can."""
         if self._hello_at is not None and now >= self._hello_at:
-            if self._first_hello_at is None:
-                self._first_hello_at = now
+            self._begun_at += now - self._hello_at
             self._hello_at = now + self._hello_interval_ns
             self._hellos.send_request(None, self._hellos.next_request(), now, pull=False)
         if self._members_at is not None and now >= self._members_at:
@@ -139,18 +139,10 @@ class Join:
             return 0
         if self._snapshot_client.first_at is not None:
             return self._snapshot_client.first_at + self._settle_ns
-        return self._begun_at() + self._alone_ns
+        return self._begun_at + self._alone_ns
 
     def _gives_up_at(self) -> int:
-        return self._begun_at() + self._timeout_ns
-
-    def _begun_at(self) -> int:
-        """Returns the time of the first HELLO, from which the join's timeouts count.
-
-        The agent's start time is not suitable, because loading and attaching the programs may have
-        taken a long time. A host cannot conclude that it is alone before it has sent a HELLO.
-        """
-        return self._started_at if self._first_hello_at is None else self._first_hello_at
+        return self._begun_at + self._timeout_ns
 
 
 def _is_pending(member: Member) -> bool:

@@ -29,3 +29,19 @@ def test_lone_host_with_a_slow_start_syncs_after_the_usual_wait() -> None:
     assert late.synced() == []
     pop.run(20)
     assert late.synced() == [False]
+
+
+def test_stall_after_the_first_hello_does_not_count_as_waiting() -> None:
+    pop = ScriptedPop()
+    pop.start_all(1, 2)
+    late = pop.start(3)
+    late.core.handle_timer(pop.now)  # the first HELLO is queued, and not sent yet
+    late.runs = False
+    pop.run(2 * pop.timing.alone_ms)
+    late.inbox.clear()
+    late.runs = True
+    pop.run(0)
+    assert late.synced() == [], "no host could reply yet"
+    pop.run(1000)
+    assert late.synced() == [False]
+    assert late.active() == {1, 2, 3}
