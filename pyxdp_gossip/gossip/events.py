@@ -87,6 +87,14 @@ class ReachabilityChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class OffersChanged:
+    """A host now takes the new connections of the services in these local slots, and no others."""
+
+    host: int
+    slots: frozenset[int]
+
+
+@dataclass(frozen=True, slots=True)
 class SessionsLost:
     """A host has lost sessions: it died, left, is unreachable, or restarted without them.
 
@@ -308,6 +316,7 @@ OutgoingEvent = (
     MemberChanged
     | MemberForgotten
     | ReachabilityChanged
+    | OffersChanged
     | SessionsLost
     | PathProbesWanted
     | PathMtuChanged
@@ -411,6 +420,13 @@ class ServicesChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class OffersUpdated:
+    """Announces that this host takes the new connections of the services in these slots."""
+
+    slots: frozenset[int]
+
+
+@dataclass(frozen=True, slots=True)
 class KeysChanged:
     """A reload has changed this host's keys.
 
@@ -483,6 +499,7 @@ IncomingEvent = (
     | SocketQueryAnswered
     | KernelAnswer
     | ServicesChanged
+    | OffersUpdated
     | KeysChanged
     | PathChanged
     | Drain

@@ -81,6 +81,7 @@ class HelloResponder:
         for report in self._reports.own(now):  # The report shares the last datagram if it fits.
             self._outbox.put(endpoint, DatagramType.MEMBERSHIP, beat, report)
         self._services.announce(endpoint)
+        self._services.offers.announce(endpoint)
         return True
 
     def _is_list_sender(self, requester: int, request: int) -> bool:

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
+from pyxdp_gossip.gossip.replication.offers import OfferExchange
 from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
@@ -40,6 +41,7 @@ class ServiceExchange:
         self._interval_ns = self._interval_min_ns
         self._next_at = now
         self.service_map = ServiceMap(context.local.services)
+        self.offers = OfferExchange(context, self.service_map)
         self._log.set_services(self.service_map.ids())
 
     def announce(self, destination: Destination) -> None:
@@ -73,6 +75,7 @@ class ServiceExchange:
         self._interval_ns = self._interval_min_ns
         self._next_at = now
         self.handle_timer(now)  # The announcement must precede any record of a new service.
+        self.offers.on_services_changed(removed, now)
         for member in self._members:
             self._translate(member)
             # The member's records for a service were skipped as long as this host did not have that
@@ -99,4 +102,5 @@ class ServiceExchange:
         before = member.translation
         member.translation = self.service_map.translate(member.services)
         member.all_services_known = self.service_map.has_all(member.services)
+        self.offers.translate(member)
         return member.translation != before

@@ -43,17 +43,18 @@ class ServiceMap:
 
     Attributes:
         services: maps each slot to its service.
+        generation: counts the changes of `services`.
     """
 
     def __init__(self, services: Mapping[int, Service]) -> None:
-        self._generation = 0
+        self.generation = 0
         self.change(services)
 
     def change(self, services: Mapping[int, Service]) -> None:
         """Replaces the services after a reload, and starts a new generation."""
         self.services = dict(services)
         self._slots = {service: slot for slot, service in services.items()}
-        self._generation += 1
+        self.generation += 1
 
     def ids(self) -> bytes:
         """Returns each slot's `service_id`, as an array of native u64 for the codec's digests."""
@@ -70,7 +71,7 @@ class ServiceMap:
         """
         rows = tuple(self.services.items())
         return [
-            Services(self._generation, rows[start : start + max_services])
+            Services(self.generation, rows[start : start + max_services])
             for start in range(0, max(len(rows), 1), max_services)
         ]
 

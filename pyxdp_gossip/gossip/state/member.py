@@ -9,7 +9,7 @@ from enum import Enum, auto
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.state.batch_window import BatchWindow
 from pyxdp_gossip.gossip.state.outbox import Endpoint
-from pyxdp_gossip.gossip.wire.messages import CONTROL
+from pyxdp_gossip.gossip.wire.messages import CONTROL, Offers
 from pyxdp_gossip.session import Address, Service
 
 
@@ -96,6 +96,8 @@ class Member:
     generation: int | None = None  # The generation of the peer's service list, or None if unknown.
     services: dict[int, Service] = field(default_factory=dict)
     translation: bytes = b""
+    offers: Offers | None = None
+    offered_slots: frozenset[int] = frozenset()  # The local slots of the services in `offers`.
     all_services_known: bool = True  # Whether this host has all of the peer's services.
     misses_services: bool = False  # Whether records were skipped because of an unknown service.
     batches: BatchWindow = field(default_factory=BatchWindow)
@@ -156,3 +158,4 @@ class Member:
         self.forget_log()
         self.generation = None
         self.services = {}
+        self.offers = None

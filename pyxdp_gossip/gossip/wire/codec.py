@@ -37,6 +37,7 @@ from pyxdp_gossip.gossip.wire.messages import (
     Members,
     Message,
     Nack,
+    Offers,
     PathLoss,
     Problem,
     PullBuckets,
@@ -55,6 +56,8 @@ DATAGRAM_MIN = 1200
 # The number of decoded service lists that are cached. Caching saves work because each host resends
 # the same list periodically. Each list has at most 1.3 KB.
 SERVICE_LISTS_CACHED = 1024
+OFFERS_BYTES_MAX = 512  # One bit for each of the 4,096 slots.
+OFFERS_CACHED = 64  # Hosts with the same services mostly send the same bytes.
 # The maximum number of sections that a received datagram may have. This version sends fewer than
 # ten.
 SECTIONS_MAX = 64
@@ -71,6 +74,7 @@ _PAUSE_UNIT_MS, _PAUSE_MAX = 10, 255
 HEARTBEAT_NUMBERS = struct.Struct("!QQQ")
 _GENERATION = struct.Struct("!I4x")
 _SERVICE = struct.Struct("!HHB3x16s")
+_OFFERS = struct.Struct("!II")
 _HELLO = struct.Struct("!IB3x")
 _WELCOME = struct.Struct("!IHHQ")
 _MEMBER = struct.Struct("!HHIQ16s")
@@ -176,6 +180,7 @@ class SectionKind(IntEnum):
     ASK_HISTORY = 0x26
     HISTORY = 0x27
     FORGET = 0x28
+    OFFERS = 0x29
 
 
 def encode_section(kind: int, body: bytes) -> bytes:
@@ -307,6 +312,21 @@ def _decode_services(body: bytes) -> Services:
         if port and protocol in PROTOCOLS:
             entries.append((index, Service(unpacked16(vip), port, PROTOCOLS[protocol])))
     return Services(generation, tuple(entries))
+
+
+def _encode_offers(offers: Offers) -> bytes:
+    bits = sum(1 << index for index in offers.indexes)
+    bitmap = bits.to_bytes(-(-bits.bit_length() // 8), "little")
+    return _OFFERS.pack(offers.generation, offers.serial) + bitmap
+
+
+@lru_cache(maxsize=OFFERS_CACHED)
+def _decode_offers(body: bytes) -> Offers:
+    generation, serial = _fixed(_OFFERS, body)
+    if len(body) > _OFFERS.size + OFFERS_BYTES_MAX:
+        raise PeerError("malformed_body")
+    bits = reversed(f"{int.from_bytes(body[_OFFERS.size :], 'little'):b}")
+    return Offers(generation, serial, frozenset(n for n, bit in enumerate(bits) if bit == "1"))
 
 
 def _decode_hello(body: bytes) -> Hello:
@@ -504,6 +524,7 @@ _DECODERS: dict[int, Callable[[bytes], Message]] = {
     SectionKind.BATCH: _decode_batch,
     SectionKind.HEARTBEAT: _decode_heartbeat,
     SectionKind.SERVICES: _decode_services,
+    SectionKind.OFFERS: _decode_offers,
     SectionKind.HELLO: _decode_hello,
     SectionKind.WELCOME: _decode_welcome,
     SectionKind.MEMBERS: _decode_members,
@@ -527,6 +548,7 @@ _ENCODERS: dict[type, tuple[SectionKind, Callable[[Any], bytes]]] = {
     Batch: (SectionKind.BATCH, lambda m: BATCH.pack(m.number, m.clock)),
     Heartbeat: (SectionKind.HEARTBEAT, _encode_heartbeat),
     Services: (SectionKind.SERVICES, _encode_services),
+    Offers: (SectionKind.OFFERS, _encode_offers),
     Hello: (SectionKind.HELLO, lambda m: _HELLO.pack(m.request, m.pull | m.members << 1)),
     Welcome: (SectionKind.WELCOME, lambda m: _WELCOME.pack(m.request, m.host, 0, m.incarnation)),
     Members: (SectionKind.MEMBERS, _encode_members),

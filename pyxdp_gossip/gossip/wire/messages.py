@@ -141,6 +141,20 @@ class Services:
 
 
 @dataclass(frozen=True, slots=True)
+class Offers:
+    """The services whose new connections the sender takes from other hosts.
+
+    Attributes:
+        generation: the generation of the service list that the indexes refer to.
+        serial: counts the changes of the offers, within one incarnation.
+    """
+
+    generation: int
+    serial: int
+    indexes: frozenset[int]
+
+
+@dataclass(frozen=True, slots=True)
 class Hello:
     """Requests the receiver's state.
 
@@ -356,6 +370,7 @@ Message = (
     Batch
     | Heartbeat
     | Services
+    | Offers
     | Hello
     | Welcome
     | Members

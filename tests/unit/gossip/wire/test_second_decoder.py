@@ -53,6 +53,13 @@ def attributes(*names: str) -> Callable[[Any], dict[str, Any]]:
     return lambda message: rows_of([message], *names)[0]
 
 
+def offers_fields(offers: m.Offers) -> dict[str, Any]:
+    bitmap = bytearray(max(offers.indexes, default=-1) // 8 + 1)
+    for index in offers.indexes:
+        bitmap[index // 8] |= 1 << index % 8
+    return attributes("generation", "serial")(offers) | {"rows": [{"bits": one} for one in bitmap]}
+
+
 PLAIN: dict[type, tuple[str, Callable[[Any], dict[str, Any]]]] = {
     m.Batch: ("BATCH", attributes("number", "clock")),
     m.Heartbeat: (
@@ -86,6 +93,7 @@ PLAIN: dict[type, tuple[str, Callable[[Any], dict[str, Any]]]] = {
     m.SnapshotPart: ("SHARD", attributes("request", "number", "position")),
     m.SnapshotEnd: ("SHARD_END", attributes("request", "count", "position")),
     m.Forget: ("FORGET", attributes("host")),
+    m.Offers: ("OFFERS", offers_fields),
     m.Leaving: ("LEAVE", attributes()),
     m.Duplicate: ("DUPLICATE", attributes("host", "incarnation")),
     m.Nack: ("NACK", lambda s: {"rows": [{"first": a, "count": n} for a, n in s.ranges]}),

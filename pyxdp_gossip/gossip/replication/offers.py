@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Announces the services whose new connections this host takes, and tracks the members' offers."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from pyxdp_gossip.event_records import NO_SLOT
+from pyxdp_gossip.gossip.events import OffersChanged
+from pyxdp_gossip.gossip.replication.service_map import ServiceMap
+from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
+from pyxdp_gossip.gossip.state.member import Member
+from pyxdp_gossip.gossip.state.outbox import Destination
+from pyxdp_gossip.gossip.wire.header import DatagramType
+from pyxdp_gossip.gossip.wire.messages import Offers
+from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
+
+INTERVAL_MAX_NS: Final = 5 * NS_PER_S
+
+
+class OfferExchange:
+    """Exchanges the offers. A host that has never offered a service sends nothing.
+
+    Offers are repeated with exponential backoff, and are not acknowledged. A stale offer does no
+    harm, because its host returns the connections that it cannot serve.
+    """
+
+    def __init__(self, context: Context, service_map: ServiceMap) -> None:
+        self._outbox = context.outbox
+        self._emit = context.emit
+        self._clock = context.clock
+        self._service_map = service_map
+        self._interval_min_ns = context.timing.heartbeat_ms * NS_PER_MS
+        self._interval_ns = self._interval_min_ns
+        self._next_at: int | None = None
+        self._own = Offers(0, 0, frozenset())
+
+    def change(self, slots: frozenset[int], now: int) -> None:
+        """Offers the services in these slots, and no others."""
+        services = self._service_map
+        own = Offers(services.generation, self._own.serial + 1, slots & services.services.keys())
+        if own.indexes or self._own.serial:
+            self._own, self._interval_ns = own, self._interval_min_ns
+            self._schedule(now)
+            self.announce(None)
+
+    def on_services_changed(self, removed: list[int], now: int) -> None:
+        """Repeats the offers for the new service list, without those of the `removed` slots."""
+        self.change(self._own.indexes.difference(removed), now)
+
+    def announce(self, destination: Destination) -> None:
+        """Sends this host's offers to one host, or to the group if `destination` is None."""
+        if self._own.serial:
+            self._outbox.put(destination, DatagramType.MEMBERSHIP, self._own)
+
+    def next_timer(self) -> int | None:
+        """Returns when the offers are next repeated, in ns."""
+        return self._next_at
+
+    def handle_timer(self, now: int) -> None:
+        """Repeats the offers, in case a datagram was lost."""
+        if self._next_at is not None and now >= self._next_at:
+            self._schedule(now)
+            # As a LOG, it shares the heartbeat's datagram, and wakes no agent.
+            self._outbox.put(None, DatagramType.LOG, self._own)
+
+    def _schedule(self, now: int) -> None:
+        self._next_at = self._clock.beat_in(self._interval_ns, now)
+        self._interval_ns = min(2 * self._interval_ns, INTERVAL_MAX_NS)
+
+    def on_offers(self, delivery: MemberDatagram, offers: Offers) -> None:
+        """Stores a member's offers, unless later ones have overtaken them."""
+        member = delivery.member
+        if member.offers is None or offers.serial > member.offers.serial:
+            member.offers = offers
+            self.translate(member)
+
+    def translate(self, member: Member) -> None:
+        """Maps a member's offers to local slots, and emits `OffersChanged` if they differ now."""
+        offers, slots = member.offers, frozenset[int]()
+        if offers and offers.generation == member.generation:
+            row = memoryview(member.translation).cast("H")
+            slots = frozenset(row[one] for one in offers.indexes if one < len(row)) - {NO_SLOT}
+        if slots != member.offered_slots:
+            member.offered_slots = slots
+            self._emit(OffersChanged(member.host, slots))
