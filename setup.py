@@ -106,7 +106,7 @@ def layout_digest() -> int:
     """
     shared = (
         "xg_types.h", "map_layout.h", "stats.h", "services.h", "session_lookup.h", "siphash.h",
-        "header_template.h", "encapsulation.h", "quic_lb.h",
+        "header_template.h", "encapsulation.h", "quic_lb.h", "hand_off.h",
     )  # fmt: skip
     digest = hashlib.sha256()
     for path in (

@@ -53,6 +53,7 @@ class EventKind(IntEnum):
     RETRANSMIT = 16
     RETRANSMIT_REMOTE = 17
     LOST_CLIENT = 20
+    HANDED_OFF = 21
 
 
 class CloseReason(IntEnum):

@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import wait
 from contextlib import suppress
 from dataclasses import replace
+from ipaddress import ip_network
 from pathlib import Path
 from time import monotonic_ns
 from typing import Any, Self, TypeVar
@@ -35,6 +36,7 @@ from pyxdp_gossip.session import (
     SESSION_TEXT,
     Address,
     Endpoint,
+    Prefix,
     Service,
     Session,
     parse_client,
@@ -558,6 +560,21 @@ class Node:
         """
         announced = [service_of(one) for one in service_list(services)]
         self._call(lambda agent: agent.change_announce(config, announced))
+
+    def change_hand_off(self, is_on: bool, exempt: Iterable[Prefix | str] = ()) -> None:
+        """Changes `[dataplane] hand_off` and `hand_off_exempt`.
+
+        Args:
+            is_on: whether new connections that this host cannot serve go to other hosts.
+            exempt: the prefixes of the clients that are never handed off.
+
+        Raises:
+            ConfigError: the tunnel format has no hand-off, or there are too many prefixes.
+            ValueError: a text is not a prefix.
+            RuntimeError: the node is not running.
+        """
+        prefixes = [ip_network(one) for one in ([exempt] if isinstance(exempt, str) else exempt)]
+        self._call(lambda agent: agent.hand_off.change(is_on, prefixes))
 
     def events(self) -> EventStream:
         """Returns the node's events, oldest first: MemberChanged, Synced, DuplicateHost and others.

@@ -178,7 +178,7 @@ def unpacked16(data: bytes) -> Address:
 class Service:
     """A (VIP, port, protocol) that the POP serves: `Service.tcp("198.51.100.1:443")`.
 
-    Only these three values identify a service. Comparisons ignore `quic`, `forward` and `sessions`.
+    Only these three values identify a service. Comparisons ignore the other attributes.
 
     Attributes:
         vip: an `ipaddress` object, or its text. An IPv4-mapped address becomes the IPv4 address.
@@ -190,6 +190,8 @@ class Service:
             `[dataplane] forward`, and an existing service keeps its setting.
         sessions: for UDP, the type of sessions that a host detects from its own replies: "quic",
             "datagrams" or "none". None selects the default for the port.
+        check: the proxy's health check, as in `[[service]] check`. None selects that of
+            `[announce]`, or no check without that table.
 
     Raises:
         ValueError: the address, the port or the protocol is invalid.
@@ -201,6 +203,8 @@ class Service:
     quic: bool = field(default=False, compare=False)
     forward: Forward | None = field(default=None, compare=False)
     sessions: Sessions | None = field(default=None, compare=False)
+    # A URL's query may contain a secret.
+    check: str | None = field(default=None, compare=False, repr=False)
 
     def __init__(
         self,
@@ -210,6 +214,7 @@ class Service:
         quic: bool = False,
         forward: Forward | None = None,
         sessions: Sessions | None = None,
+        check: str | None = None,
     ) -> None:
         put = object.__setattr__  # The dataclass is frozen.
         put(self, "vip", address_of(vip))
@@ -218,6 +223,7 @@ class Service:
         put(self, "quic", quic)
         put(self, "forward", forward)
         put(self, "sessions", sessions)
+        put(self, "check", check)
 
     @classmethod
     def tcp(cls, endpoint: Endpoint | Address, port: int | None = None) -> Service:

@@ -162,8 +162,8 @@ CHANGES: Final = (
     Change(
         "no end of the agent withdraws a VIP",
         "pyxdp_gossip/agent/health/announcing.py",
-        "self._announcer.close(withdraw=False)",
-        "self._announcer.close(withdraw=True)",
+        "self._checker.stop()",
+        "self._checker.close(withdraw=True)",
         "tests/kernel/test_announced_routes.py",
     ),
     Change(

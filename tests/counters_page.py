@@ -137,7 +137,12 @@ COUNTER_ADVICE: Final = {
     "CPU time.",
     "stray_forwarded": "Nothing: these packets kept a connection of another host alive.",
     "syn_forwarded": NOTHING,
-    "syn_returned": "Nothing: a client has used its port again, and is served where it arrived.",
+    "syn_returned": "Nothing: a client has used its port again, or this host could not take a "
+    "hand-off. The host at which it arrived places it.",
+    "handed_off": "If it lasts, look at this host's proxy; `status` names the reason.",
+    "passed_no_taker": "Set `hand_off` on all hosts, and look at their proxies: "
+    "[hand-off.md](hand-off.md).",
+    "passed_exempt": NOTHING,
     "udp_returned": "Nothing, unless `status` reports `no_listener`.",
     "too_big": MTU,
     "too_big_answered": MTU,
@@ -163,6 +168,8 @@ METRIC_ADVICE: Final = {
     "clients_waiting": "Start the host that died, or repair the path to it.",
     "clock_offset_seconds": "Beyond 0.5 in either direction: repair the host's time service.",
     "config_stale": "1: run `pyxdp-gossip reload`, which names what needs a restart.",
+    "connections_handed_off": "If it lasts, look at this host's proxy; `status` names the reason.",
+    "connections_taken": NOTHING,
     "connections_kept": "Nothing: without pyxdp-gossip, these connections would have been reset.",
     "draining": "1: run `pyxdp-gossip undrain` when the host may serve new clients again.",
     "events": "See the counters above without a *frame*, by the label `event`.",

@@ -63,7 +63,7 @@ LAYERS = {
     ],
     "agent": [
         {"context", "loop", "startup"}, {"network", "reset"}, {"node_events", "sessions"},
-        {"health", "reload"}, {"missing_lookups"}, {"agent"}, {"thread"},
+        {"health", "reload"}, {"hand_off", "missing_lookups"}, {"agent"}, {"thread"},
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12

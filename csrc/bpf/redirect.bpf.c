@@ -12,7 +12,7 @@
  * 2. handle_from_router() finds the service, and passes the packet if there is none. For a QUIC
  *    service it also decodes the host id in the connection id (lib/quic.h).
  * 3. handle_session() looks up the session table, from which xg_decide() (packet/decide.h) makes
- *    a preliminary decision.
+ *    a preliminary decision. A new connection may be handed to another host (lib/hand_off.h).
  * 4. classify_segment() for TCP, or classify_datagram() and classify_by_server() for UDP, check
  *    that decision against the local sockets and replies. In classify_by_socket(), a local session
  *    overrides the table and is claimed. The packet is then passed, or is a stray or a miss. Most
@@ -50,6 +50,7 @@
 #include "bpf/lib/accepted_syns.h"
 #include "bpf/lib/flood.h"
 #include "bpf/lib/from_peer.h"
+#include "bpf/lib/hand_off.h"
 #include "bpf/lib/multi_buffer.h"
 #include "bpf/lib/portless.h"
 #include "bpf/lib/quic.h"
@@ -231,10 +232,36 @@ static __always_inline int classify_datagram(struct xdp_md *ctx, const struct xg
 	return classify_by_server(ctx, packet, service, found, decision);
 }
 
+/* Applies the hand-off to a packet that may open a connection, as place_connection() does. For QUIC
+ * that is every datagram that neither the table nor its connection id assigns to a host. */
+static __always_inline int hand_off_if_new(struct xdp_md *ctx, const struct xg_packet *packet,
+					   const struct xg_service *service, struct found *found,
+					   int decision, int by_id)
+{
+	if (!xg_may_hand_off(packet, service, decision) || by_id != ID_NO_OWNER || !hands_off())
+		return NOT_HANDED_OFF;
+	if (packet->protocol == XG_PROTO_UDP) {
+		if (follows_hand_off(ctx, packet, service->slot, found))
+			return XG_COUNT_handed_off;
+		if (!opens_quic(ctx, packet))
+			return NOT_HANDED_OFF;
+	}
+	return place_connection(ctx, packet, service->slot, found, XG_HOST_UNOWNED);
+}
+
+/* Returns whether a TCP segment is neither local nor in the table as open on another host. */
+static __always_inline int has_no_owner(const struct xg_packet *packet, const struct found *found,
+					int verdict)
+{
+	return packet->protocol == XG_PROTO_TCP &&
+	       (verdict == XG_DECIDE_MISS || (verdict == XG_COUNT_stray_forwarded &&
+					      (xg_meta_flags(found->meta) & XG_META_LINGER)));
+}
+
 /* Looks up the session of a service's packet into `found`, and passes or forwards the packet.
- * Returns XG_DECIDE_MISS if the packet must be flooded. `by_id` is the result of
- * xg_template_by_id(). The function is not inlined, so that its stack frame is released before the
- * caller makes its deeper calls. */
+ * The caller must still send it if the result is XG_DECIDE_MISS or XG_COUNT_handed_off. `by_id` is
+ * the result of xg_template_by_id(). The function is not inlined, so that its stack frame is
+ * released before the caller makes its deeper calls. */
 static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packet,
 				     const struct xg_service *service, struct found *found,
 				     int by_id)
@@ -253,11 +280,17 @@ static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packe
 
 	/* Make a preliminary decision from the table, and check it against the local sockets. */
 	decision = xg_decide(packet, found->meta, cfg->host);
+	verdict = hand_off_if_new(ctx, packet, service, found, decision, by_id);
+	if (verdict != NOT_HANDED_OFF)
+		return verdict;
 	if (packet->protocol == XG_PROTO_TCP)
 		verdict = classify_segment(ctx, packet, service, found, decision);
 	else
 		verdict = classify_datagram(ctx, packet, service, found, decision, by_id);
 
+	if (has_no_owner(packet, found, verdict) && hands_off() &&
+	    follows_hand_off(ctx, packet, service->slot, found))
+		return XG_COUNT_handed_off;
 	if (verdict == XG_COUNT_stray_forwarded || verdict == XG_COUNT_syn_forwarded ||
 	    verdict == XG_COUNT_quic_forwarded)
 		return forward(ctx, cfg, packet, found, service, verdict);
@@ -280,6 +313,8 @@ static __always_inline int handle_from_router(struct xdp_md *ctx, struct xg_conf
 	if (service->flags & XG_SERVICE_QUIC)
 		by_id = xg_template_by_id(ctx, packet->l4_offset, xg_transport_len(packet));
 	verdict = handle_session(ctx, packet, service, &found, by_id);
+	if (verdict == XG_COUNT_handed_off)
+		return send_to_taker(ctx, packet, &found);
 	return verdict == XG_DECIDE_MISS ? flood_miss(ctx, cfg, packet, service, &found) : verdict;
 }
 

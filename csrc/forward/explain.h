@@ -43,6 +43,8 @@
 	X(flooded)		/* The packet is a flood; value: the sending host */ \
 	X(relayed)		/* The packet is a relayed miss; value: the sending host */ \
 	X(sent_here)		/* The packet is a forwarded stray; value: the sending host */ \
+	X(handed_here)		/* The connection was handed off; value: the sending host */ \
+	X(returned_here)	/* The packet was returned; value: the sending host */ \
 	/* Parsing of the inner packet. */ \
 	X(inner_unread)		/* The inner packet cannot be parsed; final step */ \
 	X(inner_fragment)	/* The inner packet is a non-first fragment; final step */ \
@@ -83,6 +85,17 @@
 				 * as the owner; final step */ \
 	X(kernel_knows)		/* The kernel has the session; final step */ \
 	X(kernel_unknown)	/* The kernel does not have the session. */ \
+	/* The hand-off of a new connection. */ \
+	X(wanted)		/* This host serves new connections; final step */ \
+	X(refused_off)		/* The hand-off is off on this host. */ \
+	X(refused_draining)	/* This host is draining. */ \
+	X(refused_check)	/* The service's health check fails. */ \
+	X(refused_no_vip)	/* The VIP is no longer local. */ \
+	X(refused_no_listener)	/* The listener is gone. */ \
+	X(refused_busy)		/* The listener's accept queue is long. */ \
+	X(exempt)		/* The client is never handed off; final step */ \
+	X(no_taker)		/* No other host takes the connection; final step */ \
+	X(taker)		/* Another host gets the connection; value: that host */ \
 	/* Loop prevention for a misdirected tunnel packet. */ \
 	X(hop_before)		/* The packet was already misdirected once; final step */ \
 	X(first_hop)		/* The packet is misdirected for the first time. */ \

@@ -108,6 +108,7 @@ static inline uint16_t xg_flood_load(const uint16_t *field)
 	return __atomic_load_n(field, __ATOMIC_ACQUIRE);
 }
 
+struct xg_hand_off;
 struct xg_receiver;
 struct xg_explanation;
 
@@ -151,6 +152,8 @@ struct xg_forwarder {
 	/* The configuration for validating and decapsulating tunnel packets (receive.h), or NULL if
 	 * the XDP program has already validated them. */
 	const struct xg_receiver *receiver;
+	/* The rules of the hand-off, or NULL if the XDP program has already applied them. */
+	const struct xg_hand_off *hand_off;
 	struct xg_explanation *explanation;	/* The output of a trace, or NULL. */
 	__u64 *counters;			/* XG_COUNTERS counters that this thread writes. */
 	struct xg_icmp_rate_limit icmp_limit;	/* The rate limit for ICMP too-big errors. */

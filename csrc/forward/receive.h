@@ -18,6 +18,8 @@
 
 /* Returned instead of a verdict if the packet came to the wrong host and must be flooded once. */
 #define XG_RECEIVE_MISDIRECTED (-5)
+/* Returned instead of a verdict if a connection that was handed to this host must be sent back. */
+#define XG_RECEIVE_REFUSED (-6)
 
 /* An active host, from which this host accepts tunnel packets. */
 struct xg_sender {
@@ -95,8 +97,30 @@ static inline int xg_receive_is_local(const struct xg_forwarder *forwarder,
 	return xg_traced_socket_lookup(forwarder, meta);
 }
 
-/* Classifies an inner packet that has ports. Returns a verdict or XG_RECEIVE_MISDIRECTED. */
+/* Returns whether a packet is a SYN or may open a QUIC connection. */
+static inline int xg_frame_opens(const struct xg_frame *frame, const struct xg_packet *packet)
+{
+	return packet->protocol == XG_PROTO_TCP ?
+		       xg_is_syn(packet) :
+		       xg_quic_opens((const void *)(frame->data + packet->l4_offset),
+				     frame->data + frame->len, xg_transport_len(packet));
+}
+
+/* Classifies a handed-off packet, whose `verdict` is a delivery if it is a SYN or UDP. */
+static inline int xg_receive_handed_off(const struct xg_forwarder *forwarder,
+					const struct xg_frame *frame, const struct xg_packet *inner,
+					uint16_t slot, int verdict)
+{
+	if (!xg_frame_opens(frame, inner))
+		return XG_TUNNEL_NEEDS_SOCKET;
+	if (!forwarder->hand_off || !forwarder->hand_off->is_on)
+		return xg_traced(forwarder, XG_STEP_refused_off, XG_RECEIVE_REFUSED);
+	return xg_traced_refusal(forwarder, slot) ? XG_RECEIVE_REFUSED : verdict;
+}
+
+/* Classifies an inner packet that has ports. Returns a verdict or an XG_RECEIVE_* value. */
 static inline int xg_receive_classify(const struct xg_forwarder *forwarder,
+				      const struct xg_frame *frame,
 				      const struct xg_tunnel *tunnel, const struct xg_packet *inner)
 {
 	const struct xg_service *service = xg_forward_service_of(forwarder, inner);
@@ -110,6 +134,9 @@ static inline int xg_receive_classify(const struct xg_forwarder *forwarder,
 	if (verdict == XG_COUNT_flood_syn)
 		return xg_traced(forwarder, XG_STEP_flooded_syn, verdict);
 	xg_trace_kind(forwarder, inner);
+	if (!tunnel->is_search &&
+	    (tunnel->shim.mark & (XG_MARK_HANDED_OFF | XG_MARK_HOP)) == XG_MARK_HANDED_OFF)
+		verdict = xg_receive_handed_off(forwarder, frame, inner, service->slot, verdict);
 	if (verdict != XG_TUNNEL_NEEDS_SOCKET)
 		return verdict;
 	if (xg_receive_is_local(forwarder, inner, service->slot))
@@ -204,7 +231,7 @@ static inline int xg_receive_control(const struct xg_forwarder *forwarder, struc
 	return xg_reply_to_probe(frame->data, end, outer, tunnel);
 }
 
-/* Handles a tunnel packet for this host. Returns a verdict or XG_RECEIVE_MISDIRECTED. */
+/* Handles a tunnel packet for this host. Returns a verdict or an XG_RECEIVE_* value. */
 static inline int xg_receive(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 			     const struct xg_packet *outer)
 {
@@ -225,7 +252,7 @@ static inline int xg_receive(const struct xg_forwarder *forwarder, struct xg_fra
 	if (verdict == XG_TUNNEL_PORTLESS)
 		verdict = xg_receive_portless(forwarder, frame, tunnel.is_search, &inner);
 	else if (verdict == XG_TUNNEL_CONTINUE)
-		verdict = xg_receive_classify(forwarder, &tunnel, &inner);
+		verdict = xg_receive_classify(forwarder, frame, &tunnel, &inner);
 	else
 		xg_trace(forwarder, XG_STEP_inner_unread, 0, 0);
 	if (!xg_is_delivery(verdict) && verdict != XG_COUNT_delivered_icmp)

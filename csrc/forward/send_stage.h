@@ -119,26 +119,44 @@ static uint32_t flood(const struct xg_forwarder *forwarder, struct xg_frame *fra
 	return result;
 }
 
+/* Returns the template index of `host` if it is an active remote host, else XG_NO_TEMPLATE. */
+static uint16_t template_of_host(const struct xg_forwarder *forwarder, int host)
+{
+	struct xg_owner_state state;
+
+	if (host < 0 || host == forwarder->host || host == XG_HOST_UNOWNED)
+		return XG_NO_TEMPLATE;
+	state = xg_owner_load(&forwarder->owners[host]);
+	return state.flags & XG_OWNER_ACTIVE ? state.template_index : XG_NO_TEMPLATE;
+}
+
+/* Sends a new connection back to the host that has handed it off. */
+static uint32_t return_to_sender(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+				 const struct xg_packet *outer, const struct xg_packet *inner)
+{
+	uint16_t index = template_of_host(forwarder, xg_receive_sender(forwarder, outer)->host);
+
+	if (index == XG_NO_TEMPLATE)
+		return (uint32_t)xg_receive_decapsulate(forwarder, frame, outer, inner,
+							xg_classify_inner(inner, 0));
+	xg_trace_headers(forwarder, index, 0);
+	return encapsulate(forwarder, frame, inner, index, XG_MARK_HANDED_OFF | XG_MARK_HOP,
+			   xg_is_syn(inner) ? XG_COUNT_syn_returned : XG_COUNT_udp_returned);
+}
+
 /* Floods the inner packet of a misdirected tunnel packet, and sets XG_MARK_HOP on the flood. A
  * packet that already has XG_MARK_HOP is dropped instead, which prevents forwarding loops. */
 static uint32_t flood_misdirected(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				  const struct xg_packet *outer)
+				  const struct xg_packet *inner, uint8_t mark)
 {
-	const uint8_t *end = frame->data + frame->len;
-	struct xg_shim shim = { 0 };
-	struct xg_packet inner = { .beyond = frame->beyond };
-
-	if (xg_read_shim(frame->data, end, outer, forwarder->encapsulation, &shim) ||
-	    xg_parse_inner(frame->data, end, &shim, &inner) != XG_PARSE_OK)
-		return XG_COUNT_tunnel_malformed;
-	if (shim.mark & XG_MARK_HOP)
+	if (mark & XG_MARK_HOP)
 		return (uint32_t)xg_traced(forwarder, XG_STEP_hop_before,
 					   XG_COUNT_misdirected_dropped);
 	xg_trace(forwarder, XG_STEP_first_hop, 0, 0);
 	trace_flood(forwarder);
 	if (forwarder->receiver && !xg_forward_can_flood(forwarder))
 		return XG_COUNT_misdirected_dropped;
-	return flood(forwarder, frame, &inner, XG_MARK_FLOOD | XG_MARK_HOP,
+	return flood(forwarder, frame, inner, XG_MARK_FLOOD | XG_MARK_HOP,
 		     XG_COUNT_misdirected_flooded);
 }
 
@@ -148,13 +166,21 @@ static uint32_t flood_misdirected(const struct xg_forwarder *forwarder, struct x
 static uint32_t handle_tunnel(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 			      const struct xg_packet *outer)
 {
+	const uint8_t *end = frame->data + frame->len;
+	struct xg_packet inner = { .beyond = frame->beyond };
 	int verdict = XG_RECEIVE_MISDIRECTED;
+	struct xg_shim shim = { 0 };
 
 	if (forwarder->receiver)
 		verdict = xg_receive(forwarder, frame, outer);
-	if (verdict != XG_RECEIVE_MISDIRECTED)
+	if (verdict >= 0)
 		return (uint32_t)verdict;
-	return flood_misdirected(forwarder, frame, outer);
+	if (xg_read_shim(frame->data, end, outer, forwarder->encapsulation, &shim) ||
+	    xg_parse_inner(frame->data, end, &shim, &inner) != XG_PARSE_OK)
+		return XG_COUNT_tunnel_malformed;
+	if (verdict == XG_RECEIVE_REFUSED)
+		return return_to_sender(forwarder, frame, outer, &inner);
+	return flood_misdirected(forwarder, frame, &inner, shim.mark);
 }
 
 static uint32_t flood_miss(const struct xg_forwarder *forwarder, struct xg_frame *frame,
@@ -218,17 +244,6 @@ static int quic_owner(const struct xg_forwarder *forwarder, const struct xg_fram
 			     by_server);
 }
 
-/* Returns the template index of `owner` if it is an active remote host, else XG_NO_TEMPLATE. */
-static uint16_t quic_template(const struct xg_forwarder *forwarder, int owner)
-{
-	struct xg_owner_state state;
-
-	if (owner < 0 || owner == forwarder->host)
-		return XG_NO_TEMPLATE;
-	state = xg_owner_load(&forwarder->owners[owner]);
-	return state.flags & XG_OWNER_ACTIVE ? state.template_index : XG_NO_TEMPLATE;
-}
-
 static uint32_t send_to_owner(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 			      const struct xg_packet *packet, const struct xg_service *service,
 			      uint16_t index, uint32_t verdict)
@@ -247,7 +262,7 @@ static uint32_t route_by_quic_id(const struct xg_forwarder *forwarder, struct xg
 {
 	int claimed_by = xg_claimed_by(decision, meta);
 	int id_host = quic_owner(forwarder, frame, packet, claimed_by >= 0);
-	uint16_t index = quic_template(forwarder, id_host);
+	uint16_t index = template_of_host(forwarder, id_host);
 
 	xg_trace_id(forwarder, id_host, index);
 	if (decision == XG_DECIDE_STRAY && id_host == forwarder->host)
@@ -269,6 +284,29 @@ static int is_quic_miss(const struct xg_frame *frame, const struct xg_packet *pa
 				 frame->data + frame->len, xg_transport_len(packet), 0);
 }
 
+/* Applies the hand-off to a new connection, as the XDP program does at its first attempt. Returns
+ * XG_COUNTERS, which is not a verdict, if this host wants the connection. */
+static uint32_t hand_off(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+			 const struct xg_packet *packet, uint16_t slot)
+{
+	const struct xg_hand_off *table = forwarder->hand_off;
+	uint16_t taker, index;
+
+	if (!table->is_on || packet->fragment || !xg_frame_opens(frame, packet) ||
+	    !xg_traced_refusal(forwarder, slot))
+		return XG_COUNTERS;
+	if (xg_is_exempt(table, packet))
+		return (uint32_t)xg_traced(forwarder, XG_STEP_exempt, XG_COUNT_passed_exempt);
+	taker = xg_taker(&table->rules[slot % XG_SERVICES], packet, 0);
+	index = template_of_host(forwarder, taker);
+	if (index == XG_NO_TEMPLATE)
+		return (uint32_t)xg_traced(forwarder, XG_STEP_no_taker, XG_COUNT_passed_no_taker);
+	xg_trace(forwarder, XG_STEP_taker, taker, 0);
+	xg_trace_headers(forwarder, index, 0);
+	return encapsulate(forwarder, frame, packet, index, XG_MARK_HANDED_OFF,
+			   XG_COUNT_handed_off);
+}
+
 static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 				      const struct xg_packet *packet,
 				      const struct xg_service *service, __u64 meta)
@@ -286,6 +324,12 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 
 		if (by_id != XG_COUNTERS)
 			return by_id;
+	}
+	if (forwarder->hand_off && xg_may_hand_off(packet, service, decision)) {
+		uint32_t placed = hand_off(forwarder, frame, packet, service->slot);
+
+		if (placed != XG_COUNTERS)
+			return placed;
 	}
 	if (is_miss)
 		decision = XG_DECIDE_MISS;
@@ -308,7 +352,7 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 }
 
 /* Sends a frame that starts with a note (loop_note.h), in which the XDP program has named the
- * template to use. The frame is either a fragment or a packet that must be fragmented. */
+ * template to use. The frame is a fragment, a packet that must be fragmented, or a hand-off. */
 static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 			     struct xg_packet *packet)
 {
@@ -340,9 +384,10 @@ static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_fra
 	if (count > 1)
 		return plan_fragments(forwarder, frame, packet, note.template_index, note.mark,
 				      count);
-	return count ? encapsulate(forwarder, frame, packet, note.template_index, note.mark,
-				   XG_COUNT_fragment_forwarded) :
-		       XG_COUNT_too_big;
+	if (!count)
+		return XG_COUNT_too_big;
+	return encapsulate(forwarder, frame, packet, note.template_index, note.mark,
+			   packet->fragment ? XG_COUNT_fragment_forwarded : XG_COUNT_handed_off);
 }
 
 /* Forwards an ICMP error to the owner of the session that the quoted packet belongs to. The error

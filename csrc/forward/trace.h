@@ -11,6 +11,7 @@
 #include "packet/decide.h"
 #include "packet/portless.h"
 #include "packet/decap.h"
+#include "packet/hand_off.h"
 
 /* explain.c defines XG_TRACING as 1 and compiles the pipeline stages a second time. */
 #ifndef XG_TRACING
@@ -138,6 +139,23 @@ static inline int xg_traced_socket_lookup(const struct xg_forwarder *forwarder, 
 	return has_session;
 }
 
+/* Records and returns the enum xg_refusal for the new connections of the service in `slot`. */
+static inline int xg_traced_refusal(const struct xg_forwarder *forwarder, uint16_t slot)
+{
+	static const enum xg_step_code codes[] = {
+		[XG_REFUSAL_NONE] = XG_STEP_wanted,
+		[XG_REFUSAL_DRAINING] = XG_STEP_refused_draining,
+		[XG_REFUSAL_CHECK_FAILED] = XG_STEP_refused_check,
+		[XG_REFUSAL_NO_VIP] = XG_STEP_refused_no_vip,
+		[XG_REFUSAL_NO_LISTENER] = XG_STEP_refused_no_listener,
+		[XG_REFUSAL_BUSY] = XG_STEP_refused_busy,
+	};
+	int refusal = xg_refusal_of(&forwarder->hand_off->rules[slot % XG_SERVICES]);
+
+	xg_trace(forwarder, codes[refusal <= XG_REFUSAL_BUSY ? refusal : 0], 0, 0);
+	return refusal;
+}
+
 /* Records the host that a QUIC connection id names. `index` is that host's template index. */
 static inline void xg_trace_id(const struct xg_forwarder *forwarder, int id_host, uint16_t index)
 {
@@ -231,7 +249,11 @@ static inline void xg_trace_purpose(const struct xg_forwarder *forwarder,
 {
 	enum xg_step_code code = tunnel->is_flood ? XG_STEP_flooded : XG_STEP_relayed;
 
-	xg_trace(forwarder, tunnel->is_search ? code : XG_STEP_sent_here, tunnel->host, 0);
+	if (!tunnel->is_search)
+		code = tunnel->shim.mark & XG_MARK_HOP ? XG_STEP_returned_here :
+		       tunnel->shim.mark & XG_MARK_HANDED_OFF ? XG_STEP_handed_here :
+								XG_STEP_sent_here;
+	xg_trace(forwarder, code, tunnel->host, 0);
 }
 
 /* Records the inner packet's new ECN field. A negative `ecn` means that the packet is dropped. */

@@ -59,6 +59,9 @@ enum xg_encapsulation {
 /* The packet is a miss, and the sender's agent is down. The receiver's agent therefore queries the
  * hosts for the session on the sender's behalf. */
 #define XG_MARK_NO_AGENT 0x08
+/* The sender has handed the packet's connection to the receiver (bpf/lib/hand_off.h). Together with
+ * XG_MARK_HOP, the mark means that the taker returns it. */
+#define XG_MARK_HANDED_OFF 0x10
 
 #define XG_GENEVE_FIRST 0x04	/* The first octet: version 0, four words of options. */
 #define XG_GENEVE_CLASS 0xff58	/* An option class from the experimental range (RFC 8926 7). */

@@ -40,7 +40,7 @@
 #define XG_QUEUES 128
 /* The number of counters in struct xg_queue. It is XG_COUNTERS or more, rounded up so that the
  * struct fills whole cache lines. */
-#define XG_QUEUE_COUNTERS 80
+#define XG_QUEUE_COUNTERS 88
 
 /* The capacity of the list of hosts that can relay floods for this host. Further hosts may be left
  * out, because each flood needs only one relay. */
@@ -166,6 +166,8 @@ struct xg_outcomes {
 	__u64 kept;
 	__u64 resets;	/* Resets that the kernel sent from the service's address and port. */
 	__u64 told;	/* Resets that the agent triggered for sessions that no host has. */
+	__u64 handed_off;	/* New connections that this host has sent to a taker. */
+	__u64 taken;	/* Local sessions that other hosts have handed to this host. */
 };
 
 /* Counts one service's packets that belong to no local session, regardless of their verdict. */
@@ -212,8 +214,8 @@ struct xg_stamp {
 
 _Static_assert(sizeof(struct xg_stamp) == 40, "shared with the loader");
 _Static_assert(sizeof(struct xg_config) == 1144, "shared with the loader");
-_Static_assert(sizeof(struct xg_queue) == 768, "shared with the loop; whole cache lines");
-_Static_assert(sizeof(struct xg_outcomes) == 24, "shared with the loader");
+_Static_assert(sizeof(struct xg_queue) == 832, "shared with the loop; whole cache lines");
+_Static_assert(sizeof(struct xg_outcomes) == 40, "shared with the loader");
 _Static_assert(XG_COUNTERS <= XG_QUEUE_COUNTERS, "each has its place");
 _Static_assert(sizeof(struct xg_peer) == 48, "shared with the loader");
 _Static_assert(sizeof(struct xg_service_row) <= 32768, "the most that a CPU's value may take");

@@ -31,12 +31,15 @@
 	X(passed_known, PASS, "The table lacks the session, but this kernel has it.") \
 	X(passed_stale_entry, PASS, "The table names another host, but this kernel has it.") \
 	X(passed_udp_new, PASS, "UDP to a service that belongs to no known session.") \
+	X(passed_no_taker, PASS, "A new connection to hand off, which no other host takes.") \
+	X(passed_exempt, PASS, "A new connection to hand off, but its client is exempt.") \
 	X(dropped_no_flags, DROP, "TCP with none of SYN, ACK and RST.") \
 	X(stray_forwarded, TX, "A stray, encapsulated to the owner.") \
 	X(syn_forwarded, TX, "A SYN of a session that another host owns, encapsulated to it.") \
 	X(quic_forwarded, TX, "QUIC whose connection id names another host, encapsulated to it.") \
-	X(udp_returned, TX, "UDP sent back: its server has ended, or to confirm a flood.") \
-	X(syn_returned, TX, "A SYN from another host, sent back: its connection here has ended.") \
+	X(handed_off, TX, "A packet of a new connection, sent to a host that serves it instead.") \
+	X(udp_returned, TX, "UDP sent back: no server here wants it, or to confirm a flood.") \
+	X(syn_returned, TX, "A SYN from another host, sent back: this host does not serve it.") \
 	X(miss_flooded, TX, "A miss, encapsulated to the flood group.") \
 	X(miss_over_budget_new, DROP, "A miss of a new client, above the budget for these.") \
 	X(miss_over_budget_seen, DROP, "A miss of a client seen before, above the budget.") \

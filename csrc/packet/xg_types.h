@@ -150,6 +150,7 @@ enum xg_event_kind {
 
 	/* These events are written to the history, and their time is CLOCK_TAI. */
 	XG_EVENT_STRAYED = 8,		/* `host` forwarded the session's first stray. */
+	XG_EVENT_HANDED_OFF = 21,	/* `host` handed the new session to this host. */
 	XG_EVENT_MOVED = 9,		/* A different `host` now forwards the session's strays. */
 	/* The session closed. `host` forwarded the session's last stray, or is XG_HOST_UNOWNED if
 	 * there were no strays. */

@@ -885,6 +885,7 @@ class Forwarder:
             AF_XDP loop does. Otherwise its sender gets an ICMP error, as from the XDP program.
         receiver: a `TunnelReceiver` that decapsulates tunnel packets for this host. With None,
             tunnel packets are treated like any other packet.
+        hand_off: the memory of a `HandOffRules`, or None to hand nothing off. It is not copied.
     """
 
     def __init__(
@@ -900,6 +901,7 @@ class Forwarder:
         quic: Buffer | None = None,
         can_fragment: bool = True,
         receiver: _TunnelEnd | None = None,
+        hand_off: Buffer | None = None,
     ) -> None: ...
     def forward(self, frames: list[bytes]) -> list[tuple[str, bytes]]:
         """Processes a burst of at most 64 frames.

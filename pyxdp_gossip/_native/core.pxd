@@ -316,6 +316,11 @@ cdef extern from "packet/quic_lb.h" nogil:
                       int by_server) noexcept
 
 
+cdef extern from "packet/hand_off.h" nogil:
+    struct xg_hand_off:
+        pass
+
+
 cdef extern from "forward/forward.h" nogil:
     enum:
         XG_FLOOD_COPIES
@@ -365,6 +370,7 @@ cdef extern from "forward/forward.h" nogil:
         u32 spare_frames
         u32 kernel
         const xg_receiver *receiver
+        const xg_hand_off *hand_off
         u64 *counters
         xg_icmp_rate_limit icmp_limit
         u16 vlan

@@ -169,6 +169,7 @@ cdef class Forwarder:
             AF_XDP loop does. Otherwise its sender gets an ICMP error, as from the XDP program.
         receiver: a `TunnelReceiver` that decapsulates tunnel packets for this host. With None,
             tunnel packets are treated like any other packet.
+        hand_off: the memory of a `HandOffRules`, or None to hand nothing off. It is not copied.
     """
 
     cdef xg_forwarder _forwarder
@@ -185,7 +186,7 @@ cdef class Forwarder:
                   OwnerStates owners not None, const u8[::1] templates not None,
                   const u8[::1] services not None, flood_template=None,
                   bint own_is_known=False, const u8[::1] quic=None, bint can_fragment=True,
-                  receiver=None):
+                  receiver=None, const u8[::1] hand_off=None):
         if (table4._family, table6._family) != (4, 6):
             raise ValueError("expected a table for IPv4, and then one for IPv6")
         if templates.shape[0] % sizeof(xg_template):
@@ -193,7 +194,10 @@ cdef class Forwarder:
         if quic is not None:
             need("quic", quic.shape[0], XG_QUIC_LAYOUTS * sizeof(xg_quic_lb))
             self._forwarder.quic = <const xg_quic_lb *>&quic[0]
-        self._keep = (table4, table6, owners)
+        if hand_off is not None:
+            need("hand_off", hand_off.shape[0], sizeof(xg_hand_off))
+            self._forwarder.hand_off = <const xg_hand_off *>&hand_off[0]
+        self._keep = (table4, table6, owners, hand_off)
         self._templates, self._quic = templates, quic
         self._services = build_service_table(services)
         self._forwarder.host = host

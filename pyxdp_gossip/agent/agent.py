@@ -19,6 +19,7 @@ from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.afxdp import busy_poll
 from pyxdp_gossip.agent import startup
 from pyxdp_gossip.agent.context import AgentContext, slots_of
+from pyxdp_gossip.agent.hand_off.hand_off import HandOff
 from pyxdp_gossip.agent.health.health import Health
 from pyxdp_gossip.agent.health.monitor import HealthCheck
 from pyxdp_gossip.agent.health.status import status_of
@@ -29,7 +30,7 @@ from pyxdp_gossip.agent.reload import ServiceChanges
 from pyxdp_gossip.agent.reset.resets import Resets
 from pyxdp_gossip.agent.sessions.history import HistoryRecorder, PendingHistoryQuery
 from pyxdp_gossip.agent.sessions.sessions import Sessions
-from pyxdp_gossip.config.announce import AnnounceConfig
+from pyxdp_gossip.config.announce import AnnounceConfig, validate_checks
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -51,6 +52,7 @@ from pyxdp_gossip.gossip.events import (
     MemberChanged,
     MemberForgotten,
     MemberState,
+    OffersChanged,
     OwnerFound,
     PathChanged,
     PathMtuChanged,
@@ -126,10 +128,14 @@ class Agent:
             )
             self._reload = ServiceChanges(context, sessions)
             self._lookups = MissingLookups(context, self._reload, sessions.events.behind_nat)
-            checks: list[HealthCheck] = [lambda _: self._lookups.problems()]
+            checks: list[HealthCheck] = [
+                lambda _: self._lookups.problems(),
+                lambda view: self.hand_off.problems(view.now),
+            ]
             self.health = enter(
                 closing(Health(context, core, network, sessions.events, checks, now))
             )
+            self.hand_off = HandOff(context, core, network, self.health, sessions.events.behind_nat)
             self._loop = enter(closing(self._make_loop()))
             self._start(time.monotonic_ns())
             self._stack = stack.pop_all()
@@ -237,6 +243,7 @@ class Agent:
         self.sessions.udp.set_draining(is_draining, now)
         self.core.handle_event(Drain() if is_draining else Undrain(), now)
         self.health.update(now)
+        self.hand_off.housekeeping(now)
 
     def announce(self) -> None:
         """Stops waiting for other hosts, because the operator confirms that this host is alone."""
@@ -265,8 +272,11 @@ class Agent:
         now = time.monotonic_ns()
         view, problems = self.health.run_checks(now)
         states = self.network.peers.states
+        status = status_of(view, problems, self.health.readiness, self.dataplane, states)
+        for service, keys in zip(view.services, status["services"], strict=True):
+            keys |= self.hand_off.status_of(service)
         return {
-            **status_of(view, problems, self.health.readiness, self.dataplane, states),
+            **status,
             "sessions": self.sessions.count,
             "clients_udp": len(self.sessions.udp),
             "interfaces": self.network.underlay.report()["interfaces"],
@@ -307,10 +317,12 @@ class Agent:
                 of this network namespace; nothing was changed.
             HostError: the kernel refused a request.
         """
+        validate_checks(services)
         unlisted = self._reload.apply(services, remove=remove)
         self._lookups.check()
         self._check_addresses(time.monotonic_ns())
-        self.health.announcing.change_services(services)
+        self.health.announcing.change_services(services, () if remove else set(unlisted))
+        self.hand_off.housekeeping(time.monotonic_ns())
         return unlisted
 
     def udp_sessions(self) -> list[Session]:
@@ -406,6 +418,7 @@ class Agent:
         self.health.housekeeping(now)
         self.sessions.set_gone_vips(self.health.unusable_vips(now), now)
         self.sessions.housekeeping(now)
+        self.hand_off.housekeeping(now)
         if underlay.needs_refresh and underlay.may_refresh(now):
             self._refresh_underlay(now)
         elif self.health.addresses.is_address_missing:
@@ -446,6 +459,7 @@ class Agent:
         while (event := self.core.next_event()) is not None:
             HANDLERS[type(event)](self, event, now)
             self._context.publish(event)
+        self.hand_off.flush()
         if records := self._resets.flush():
             self.sessions.history.record_resets(records)
 
@@ -466,9 +480,15 @@ class Agent:
             self.dataplane.maps.set_draining(event.host, event.state is MemberState.DRAINING)
         self.network.peers.on_member_changed(event)
         self.sessions.history.on_member_changed(event)
+        self.hand_off.on_peers_changed()
+
+    def _on_member_forgotten(self, event: MemberForgotten, _now: int) -> None:
+        self.network.peers.on_member_forgotten(event.host)
+        self.hand_off.on_member_forgotten(event.host)
 
     def _on_reachability_changed(self, event: ReachabilityChanged, now: int) -> None:
         self.network.peers.on_reachability_changed(event)
+        self.hand_off.on_peers_changed()
         if event.closed is None:
             self._resets.tickles.on_host_returned(event.host)
 
@@ -511,7 +531,8 @@ class Agent:
 
 HANDLERS: Final[dict[type, Callable[[Agent, Any, int], object]]] = {
     MemberChanged: Agent._on_member_changed,
-    MemberForgotten: lambda agent, event, _: agent.network.peers.on_member_forgotten(event.host),
+    MemberForgotten: Agent._on_member_forgotten,
+    OffersChanged: lambda agent, event, _: agent.hand_off.on_offers_changed(event),
     ReachabilityChanged: Agent._on_reachability_changed,
     SessionsLost: lambda agent, event, now: agent._resets.tickles.on_sessions_lost(event, now),
     PathProbesWanted: lambda agent, event, _: agent.network.probes.send_path_probes(event.hosts),

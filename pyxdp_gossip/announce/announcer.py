@@ -1,57 +1,28 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the health checks and maintains a route for each announced VIP, in a separate thread.
+"""Maintains a route for each announced VIP, in the thread of the health checks.
 
-The agent's thread passes in the host's state with `update()` and reads the result from `view`.
-Neither thread waits for the other. An unresponsive proxy therefore does not delay the gossip, and
-the VIP of a dead proxy is withdrawn even while the agent is busy.
+The VIP of a dead proxy is therefore withdrawn even while the agent is busy.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import threading
-import time
 from collections.abc import Iterable, Sequence
-from copy import copy
-from itertools import chain
-from typing import Any, Final
+from typing import Any
 
-from pyxdp_gossip.announce.health_check import run_check
-from pyxdp_gossip.announce.policy import (
-    AnnounceInputs,
-    Announcement,
-    AnnouncerView,
-    Stage,
-    announcement,
-)
-from pyxdp_gossip.announce.rise_fall import RiseFall
+from pyxdp_gossip.announce.checker import Checker
+from pyxdp_gossip.announce.policy import Announcement, AnnouncerView, announcement
 from pyxdp_gossip.announce.routes import reconcile, sorted_routes, withdraw_all
-from pyxdp_gossip.announce.shared_checks import SharedChecks
 from pyxdp_gossip.config.announce import AnnounceConfig, Target
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.session import Address, Service
 
-# The interval at which the kernel table is checked, to restore routes that another program flushed.
-REPAIR_INTERVAL_S: Final = 1.0
-# The interval at which the listeners and addresses are read again, to decide which targets can
-# share a health check.
-PLAN_INTERVAL_S: Final = 5.0
-# The interval between a target's first checks, as long as they pass. It is short, so that a healthy
-# proxy is announced soon after the start.
-INITIAL_INTERVAL_S: Final = 0.1
-# How long `close()` waits for the thread. The thread should end at once, because it blocks only on
-# sockets and `close()` wakes it.
-JOIN_TIMEOUT_S: Final = 5.0
 
-
-class Announcer:
+class Announcer(Checker):
     """Checks the health of the services and maintains the routes of their VIPs until `close()`.
 
     Args:
         services: The services whose VIPs are announced.
-        vrf: The index of the VRF device that has the VIPs, or 0 without a VRF.
-        log: The agent's logger, from `log_of()`.
+        vrf, log, previous: The same as for `Checker`.
         before: The announcements of the previous announcer of this agent, if there was one.
 
     Attributes:
@@ -68,49 +39,19 @@ class Announcer:
         vrf: int,
         log: Any,
         before: Iterable[Announcement] = (),
+        previous: Checker | None = None,
     ) -> None:
-        self.config = config
-        self._vrf = vrf
-        self._log = log
-        self._inputs = AnnounceInputs()
         existing: dict[Address, int | None] = {
             one.address: one.metric for one in reversed(sorted_routes(config.table))
         }
         existing.update((one.vip, one.metric) for one in before)
-        self._endpoints = {(service.vip, service.port) for service in services}
         self._targets: dict[Address, list[Target]] = {service.vip: [] for service in services}
         for service in services:
             if target := config.target(service):
                 self._targets[service.vip].append(target)
         self._announcements = {vip: Announcement(vip, existing.get(vip)) for vip in self._targets}
-        # Targets that share a check also share one `RiseFall`.
-        self._target_health = {
-            target: RiseFall(config.rise, config.fall, config.hold_down_s)
-            for target in chain(*self._targets.values())
-        }
-        self._shared = SharedChecks(list(self._target_health), vrf)
-        self._plan: dict[Target, Target] = {}
         self.view = AnnouncerView(tuple(self._announcements.values()))
-        self._loop = asyncio.new_event_loop()
-        self._changed = asyncio.Event()
-        self._is_closed = False
-        self._thread = threading.Thread(target=self._run, name="pyxdp-gossip-announce", daemon=True)
-        self._thread.start()
-
-    # ---- called by the agent's thread ----
-
-    def update(self, inputs: AnnounceInputs) -> None:
-        """Passes the current state of this host to the announcer's thread.
-
-        Raises:
-            RuntimeError: The announcer's thread has failed. The agent then exits, and its next
-                start takes over the routes.
-        """
-        if not self._thread.is_alive():
-            raise RuntimeError("the thread that announces the VIPs has ended")
-        if inputs != self._inputs:
-            self._inputs = inputs
-            self._wake()
+        super().__init__(config, services, vrf, log, previous)
 
     def close(self, *, withdraw: bool) -> bool:
         """Stops the health checks. It is safe to call this more than once.
@@ -121,92 +62,13 @@ class Announcer:
         Returns:
             Whether any route was removed.
         """
-        if not self._is_closed:
-            self._is_closed = True
-            with contextlib.suppress(RuntimeError):
-                self._wake()
-            self._thread.join(JOIN_TIMEOUT_S)
+        self.stop()
         return withdraw and withdraw_all(self.config.table)
 
-    def _wake(self) -> None:
-        self._loop.call_soon_threadsafe(self._changed.set)
-
-    # ---- run by the announcer's thread ----
-
-    def _run(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            while not self._is_closed:
-                try:
-                    runner.run(self._maintain_routes())
-                except Exception as error:  # The routes stay, and the agent keeps running.
-                    self._log.error("announcing failed, and begins again", reason=repr(error))
-                    time.sleep(REPAIR_INTERVAL_S)
-
-    async def _maintain_routes(self) -> None:
-        checks: dict[Target, asyncio.Task[None]] = {}
-        plan_at = 0.0
-        async with asyncio.TaskGroup() as group:
-            while not self._is_closed:
-                self._changed.clear()
-                if time.monotonic() >= plan_at:
-                    plan_at = time.monotonic() + PLAN_INTERVAL_S
-                    self._update_checks(group, checks)
-                self._evaluate()
-                self._apply()
-                try:
-                    async with asyncio.timeout(REPAIR_INTERVAL_S):
-                        await self._changed.wait()
-                except TimeoutError:
-                    continue
-            for check in checks.values():
-                check.cancel()
-
-    def _update_checks(
-        self, group: asyncio.TaskGroup, checks: dict[Target, asyncio.Task[None]]
-    ) -> None:
-        """Starts and stops checks, so that `checks` has a task for each target to be checked."""
-        try:
-            self._plan = self._shared.plan()
-        except HostError:  # The kernel has no inet_diag, or is short of memory.
-            self._plan = self._plan or {target: target for target in self._target_health}
-        wanted = dict.fromkeys(self._plan.values())
-        for target in [one for one in checks if one not in wanted]:
-            checks.pop(target).cancel()
-        stagger_s = min(self.config.interval_s / max(1, len(wanted)), INITIAL_INTERVAL_S)
-        for number, target in enumerate([one for one in wanted if one not in checks]):
-            # A target that has shared a check so far continues from that check's result.
-            health = self._target_health[target] = copy(self._target_health[target])
-            monitor = self._monitor_target(target, health, number * stagger_s)
-            checks[target] = group.create_task(monitor)
-        self._target_health = {one: self._target_health[by] for one, by in self._plan.items()}
-
-    async def _monitor_target(self, target: Target, health: RiseFall, delay_s: float) -> None:
-        """Checks one target periodically.
-
-        If the target is a service's own VIP and port, each check opens a session. Such checks pause
-        during a drain, because the operator is waiting for the last session to end.
-        """
-        is_session = (target.address, target.port) in self._endpoints
-        await asyncio.sleep(delay_s)
-        while True:
-            if is_session and self._inputs.stage is Stage.DRAINING:
-                health.reset()
-                await asyncio.sleep(INITIAL_INTERVAL_S)
-                continue
-            started_at = time.monotonic()
-            await self._check_target(target, health)
-            is_first = health.is_up is None and not health.failure
-            remaining_s = started_at + self.config.interval_s - time.monotonic()
-            await asyncio.sleep(INITIAL_INTERVAL_S if is_first else remaining_s)
-
-    async def _check_target(self, target: Target, health: RiseFall) -> None:
-        failure = await run_check(target, self.config.interval_s, self._vrf)
-        if failure is None:
-            return
-        before = health.is_up, bool(health.failure)
-        health.record(failure, time.monotonic())
-        if (health.is_up, bool(failure)) != before:
-            self._changed.set()
+    def _act(self) -> None:
+        """Updates the routes. This also restores routes that another program has flushed."""
+        self._evaluate()
+        self._apply()
 
     def _evaluate(self) -> None:
         inputs = self._inputs

@@ -48,6 +48,21 @@ class AnnounceInputs:
 
 
 @dataclass(frozen=True, slots=True)
+class CheckResult:
+    """The state of a service's health check.
+
+    Attributes:
+        has_passed: Whether the last check passed, or None before the first one.
+        is_down: Whether enough checks have failed for the service to count as down.
+        failure: Why the service is not up, or "".
+    """
+
+    has_passed: bool | None = None
+    is_down: bool = False
+    failure: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Announcement:
     """How one VIP is announced.
 

@@ -50,7 +50,7 @@ COMMANDS: Final = {
     "demo": ("cli.demo", "Shows a POP in network namespaces, without and with pyxdp-gossip."),
     "detach": ("cli.detach", "Removes what a killed agent left attached to this host."),
     "doctor": ("cli.doctor.command", "Examines this host, and says what to do about it."),
-    "drain": ("cli.control", "Takes this host out of service, as before a reboot."),
+    "drain": ("cli.drain", "Takes this host out of service, as before a reboot."),
     "dump": (
         "cli.replay.commands",
         "Writes a running agent's state to a file for explain and replay.",

@@ -17,14 +17,12 @@ import click
 
 from pyxdp_gossip.cli.status_view import format_status, problems_of
 from pyxdp_gossip.control.client import find_socket, parse_client, send_request
-from pyxdp_gossip.errors import HostError, abbreviate_list, format_count, printable
+from pyxdp_gossip.errors import HostError, abbreviate_list, printable
 
 # The type of a file option. Click's readability check is disabled, because the error from opening
 # the file is more helpful.
 FILE: Final = click.Path(readable=False, path_type=Path)
 REFRESH_S: Final = 2.0
-POLL_S: Final = 1.0
-PROGRESS_INTERVAL_S: Final = 10.0
 CLEAR: Final = "\033[H\033[J"  # This escape sequence clears the terminal.
 
 Command = Callable[..., None]
@@ -130,76 +128,11 @@ def sessions_command(
     )
 
 
-@click.command()
-@agent_options
-@as_json
-@click.option("--check", is_flag=True, help="Only check whether other hosts take new sessions.")
-@click.option("--wait", is_flag=True, help="Wait until this host has no session left.")
-@click.option(
-    "--deadline", type=click.FloatRange(0), help="Longest wait in seconds; then status 1."
-)
-@click.option("--force", is_flag=True, help="Drain even if no other host takes new sessions.")
-def drain_command(
-    config: Path | None,
-    socket: Path | None,
-    as_json: bool,
-    check: bool,
-    wait: bool,
-    deadline: float | None,
-    force: bool,
-) -> None:
-    """The host's ready file is removed, so that the host is no longer announced. With [announce],
-    the host is still announced, but as the last choice. Its sessions continue until they end.
-    `undrain` reverses this.
-    Exit status 1: no other host accepts new sessions, so nothing was changed.
-    """
-    path = find_socket(socket, config)
-    status = send_request(path, "status")
-    others = _accepting_hosts(status)
-    message = (
-        f"this host has {format_count(status['sessions'], 'session')}; new ones are accepted by "
-        f"{format_count(len(others), 'other host')}"
-    )
-    found = {"sessions": status["sessions"], "takers": [one["host"] for one in others]}
-    if check:
-        show(found, message, as_json)
-        sys.exit(0 if others else 1)
-    if not others and not force and not status["draining"]:
-        if as_json:
-            show(found, "", as_json)
-        click.echo(f"{message}, so clients would reach no host; --force drains it anyway", err=True)
-        sys.exit(1)
-    send_request(path, "drain")
-    if not as_json:
-        click.echo(f"this host takes no new sessions; {message}")
-    if wait:
-        _wait_empty(path, None if deadline is None else time.monotonic() + deadline, as_json)
-    elif as_json:
-        show(found, "", as_json)
-
-
-def _accepting_hosts(status: dict[str, Any]) -> list[dict[str, Any]]:
+def accepting_hosts(status: dict[str, Any]) -> list[dict[str, Any]]:
     """Returns the other hosts that accept new sessions."""
     return [
         one for one in status["members"] if one["state"] == "alive" and one["ready"] is not False
     ]
-
-
-def _wait_empty(path: Path, deadline: float | None, is_json: bool) -> None:
-    """Polls until this host has no session left, or exits with status 1 at the deadline."""
-    printed_at, status = 0.0, send_request(path, "status")
-    while status["sessions"]:
-        if deadline is not None and time.monotonic() >= deadline:
-            if is_json:
-                show({"sessions": status["sessions"]}, "", is_json)
-            click.echo(f"{status['sessions']} sessions are left", err=True)
-            sys.exit(1)
-        if not is_json and time.monotonic() - printed_at >= PROGRESS_INTERVAL_S:
-            printed_at = time.monotonic()
-            click.echo(f"{status['sessions']} sessions")
-        time.sleep(POLL_S)
-        status = send_request(path, "status")
-    show({"sessions": 0}, "no session is left here: the host may go", is_json)
 
 
 def _simple_request(name: str, done: str) -> click.Command:
@@ -230,7 +163,7 @@ def leave_command(
     disable --now` first if systemd would start the agent again.
     """
     path = find_socket(socket, config)
-    if withdraw and not force and not _accepting_hosts(send_request(path, "status")):
+    if withdraw and not force and not accepting_hosts(send_request(path, "status")):
         raise HostError("no other host is ready, so clients would reach none: use --force")
     send_request(path, "leave", withdraw=withdraw)
     show({"done": "leave"}, "the agent has stopped, and nothing of it is attached", as_json)
@@ -240,7 +173,7 @@ def leave_command(
 @agent_options
 @as_json
 def reload_command(config: Path | None, socket: Path | None, as_json: bool) -> None:
-    """The agent applies keys, services, `forward`, `expect` and [announce].
+    """The agent applies keys, services, `forward`, `hand_off`, `expect` and [announce].
 
     Exit status 1: the configuration has a mistake, so nothing was changed.
     """

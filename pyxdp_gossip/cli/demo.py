@@ -36,12 +36,15 @@ def _on_terminate(number: int, frame: FrameType | None) -> NoReturn:
 def _measures(phase: PhaseResult) -> dict[str, int | None]:
     """Returns the table's rows for one phase. None marks a measure that does not apply to it."""
     clients, observed, http3 = phase.clients, phase.observed, phase.http3
+    restarts = phase.restarts
     has_kill, has_agents = phase.victim is not None, bool(phase.mode)
     return {
         "connections": clients.connections,
         "broken by the changes": clients.broken,
         "a host is killed: its own broken": clients.broken_owner_died if has_kill else None,
         "a host is killed: others broken": phase.broken_by_withdrawal if has_kill else None,
+        "proxies restart: new connections": restarts.opened if restarts else None,
+        "proxies restart: failed": restarts.failed if restarts else None,
         "HTTP/3 connections": http3.connections if http3 else None,
         "HTTP/3, broken by the changes": http3.broken if http3 else None,
         "HTTP/3, a host is killed: its own broken": http3.broken_owner_died if http3 else None,
@@ -93,7 +96,8 @@ def verdict(result: DemoResult) -> str:
     return (
         f"FAILED: with pyxdp-gossip {gossip.clients.broken + gossip.broken_by_withdrawal} "
         f"connections broke {gossip.clients.reasons}{over_http3}, {gossip.observed.misdelivered} "
-        f"packets were misdelivered, {gossip.clients.wrong_bytes} connections got wrong bytes."
+        f"packets were misdelivered, {gossip.clients.wrong_bytes} connections got wrong bytes, "
+        f"{gossip.restarts.refused if gossip.restarts else 0} new ones were refused."
     )
 
 
@@ -161,8 +165,9 @@ def demo_command(
     bgp: bool,
     json_path: Path | None,
 ) -> None:
-    """Run it as root. The router's next hops change while clients hold connections. Then a host
-    is killed, while new connections are open. The same steps run without and with pyxdp-gossip.
+    """Run it as root. Each proxy is stopped and started in turn, while clients connect. Then the
+    router's next hops change while clients hold connections, and last a host is killed. The same
+    steps run without and with pyxdp-gossip.
 
     Exit status 0: nothing broke with pyxdp-gossip, or the demo was interrupted. 1: something broke.
     2: the demo could not run.

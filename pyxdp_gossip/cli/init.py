@@ -21,7 +21,7 @@ from pyxdp_gossip.config.service import SERVICES_MAX
 from pyxdp_gossip.config.summary import format_prefix, summarize
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.forward.templates import CLIENT_MTU
-from pyxdp_gossip.netlink.listeners import listener_endpoints
+from pyxdp_gossip.netlink.listeners import listener_devices
 from pyxdp_gossip.netlink.routes import default_interface
 from pyxdp_gossip.netlink.table_routes import loopback_prefixes
 from pyxdp_gossip.session import Address, Prefix, format_endpoint
@@ -66,7 +66,7 @@ def init_command(folder: Path) -> None:
         raise ConfigError(f"{path} exists, and is left as it is: edit it, or name another --folder")
     version = 6 if default_interface(6) and not default_interface(4) else 4
     interface = default_interface(version)
-    listeners = [(name, *one) for name in ("tcp", "udp") for one in listener_endpoints(name)]
+    listeners = [(name, *one) for name in ("tcp", "udp") for one in listener_devices(name)]
     notes: list[str] = []
     lines = [
         "# This file suits every host of the POP. `pyxdp-gossip config example` shows all keys.",
@@ -99,6 +99,13 @@ def _network_lines(interface: str | None, version: int, notes: list[str]) -> Ite
     yield from ("", "[gossip]", f'key_file = "{KEY_NAME}"')
     if version == 6:
         yield f'group = "{format_endpoint(DEFAULT_GROUPS[6], DEFAULT_PORT)}"'
+    yield from (
+        "",
+        "[dataplane]",
+        "# Other hosts serve new connections while the proxy here cannot. If a load balancer",
+        "# checks the VIP, list its addresses in `hand_off_exempt`.",
+        "hand_off = true",
+    )
     if interface is None:
         notes.append("This host has no default route, so set [host] interface.")
         return
@@ -108,11 +115,7 @@ def _network_lines(interface: str | None, version: int, notes: list[str]) -> Ite
         CLIENT_MTU + defaults.dataplane.tunnel.overhead(version),
     )
     if mtu < needed:
-        yield from (
-            "",
-            "[dataplane]",
-            f"# Not needed if the MTU between the hosts is {needed} or more.",
-        )
+        yield f"# Not needed if the MTU between the hosts is {needed} or more."
         yield 'mss = "auto"'
         notes.append(f"{interface} has an MTU of {mtu}, so TCP clients are given a smaller MSS.")
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from pyxdp_gossip.cli.text_table import aligned
 from pyxdp_gossip.config.summary import summarize
-from pyxdp_gossip.errors import abbreviate_list
+from pyxdp_gossip.errors import abbreviate_list, format_count
 from pyxdp_gossip.session import Service
 
 COLUMNS: Final = (
@@ -20,6 +20,13 @@ COLUMNS: Final = (
 )  # fmt: skip
 SERVICE_COLUMNS: Final = (" service", " forward", " strays", " misses", " kept", " resets")
 SERVICE_COUNTS: Final = ("strays", "misses", "connections_kept", "vip_resets")
+REFUSALS: Final = {
+    "draining": "this host is draining",
+    "check_failed": "its health check fails",
+    "no_vip": "its VIP is not local",
+    "no_listener": "it has no listener",
+    "busy": "its accept queue is long",
+}
 SERVICES_SHOWN: Final = 20
 WIDTH_MAX: Final = 100
 UNKNOWN: Final = "-"
@@ -49,6 +56,7 @@ def format_status(status: Mapping[str, Any]) -> str:
         lines = aligned(hosts, gap=" ")
     lines += _waiting(status["members"])
     lines += _service_table(status["services"])
+    lines += _hand_off(status["services"])
     if not status["ready"]:
         lines += ["", f"Not ready: waits for {status['waits_for']}."]
     lines += _lacking(status["services"])
@@ -149,6 +157,27 @@ def _service_table(services: Sequence[Mapping[str, Any]]) -> list[str]:
     shown = [cells for _, cells in sorted(rows)[:SERVICES_SHOWN]]
     more = [f"and {len(rows) - SERVICES_SHOWN} more"] if len(rows) > SERVICES_SHOWN else []
     return ["", *aligned([SERVICE_COLUMNS, *shown]), *more]
+
+
+def _hand_off(services: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Says which services' new connections this host hands off now, and how many it has so far."""
+    lines = []
+    refused = [
+        {**one, "state": (one["refusal"], len(one["takers"]))}
+        for one in services
+        if one.get("refusal")
+    ]
+    for name, (one, *_) in _summarized(refused, "state")[:SERVICES_SHOWN]:
+        reason, takers = REFUSALS.get(one["refusal"], one["refusal"]), len(one["takers"])
+        fate = f"go to {format_count(takers, 'other host')}" if takers else "have no other host"
+        lines.append(f"{name}: {reason}; new connections {fate}")
+    sent, taken = (
+        sum(one.get(f"connections_{name}", 0) for one in services)
+        for name in ("handed_off", "taken")
+    )
+    if sent or taken:
+        lines.append(f"New connections: {sent:,} handed off, {taken:,} taken from other hosts")
+    return ["", *lines] if lines else []
 
 
 def _own_row(status: Mapping[str, Any]) -> Sequence[str]:

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Final
@@ -14,6 +14,7 @@ from pyxdp_gossip.config.member_list import is_name
 from pyxdp_gossip.config.schema import key, key_table, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import TEXT, choice, integer
+from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Address, Service, format_endpoint
 
 TABLE_MAX: Final = 0xFFFFFFFF  # The highest id of a routing table, which has 32 bits in RTA_TABLE.
@@ -122,7 +123,7 @@ class AnnounceConfig:
 
     def target(self, service: Service) -> Target | None:
         """Returns the target of a service's health check, or None if the service is not checked."""
-        check = self.checks.get(service, self.check)
+        check = self.checks.get(service, service.check or self.check)
         if check == "none" or (check == "tcp" and service.protocol != "tcp"):
             return None
         if check == "tcp":
@@ -131,6 +132,8 @@ class AnnounceConfig:
 
 
 KEYS: Final = keys_of(AnnounceConfig)
+CHECKS_ONLY: Final = AnnounceConfig(table=0, check="none")
+"""The settings of the services' own health checks, if there is no [announce] table."""
 
 
 def parse_url(text: str, vip: Address = ANY) -> Target | None:
@@ -171,29 +174,34 @@ def read(
     Raises:
         ConfigError: a value is wrong.
     """
+    checks = {service: service.check for service in rows if service.check}
+    for service, check in checks.items():
+        has_tcp = rows.get(Service(service.vip, service.port, "tcp")) is rows[service]
+        _validate_check(rows[service], check, None if has_tcp else service)
     if not is_present:
-        for row in rows.values():
-            if row.has("check"):
-                raise row.error(
-                    "check", row.get("check", TEXT), "a table [announce] beside it, or none"
-                )
         return None
     values = table.values(KEYS)
     if values["table"] in RESERVED_TABLES:
         what = "a table of its own, like 7946: this one is the host's"
         raise table.error("table", values["table"], what)
     _validate_check(table, values["check"])
-    pairs = [(one, row) for one, row in rows.items() if row.has("check")]
-    checks = {service: row.get("check", TEXT) for service, row in pairs}
-    for service, row in pairs:
-        has_tcp = rows.get(Service(service.vip, service.port, "tcp")) is row
-        _validate_check(row, checks[service], None if has_tcp else service)
     return AnnounceConfig(**values, checks=checks)
+
+
+def validate_checks(services: Iterable[Service]) -> None:
+    """Raises ConfigError if a service that a program has built has an invalid `check`."""
+    for service in services:
+        if service.check and not _is_check(service.check):
+            raise ConfigError(f"{service}: check is {service.check!r}, expected {CHECKS}")
+
+
+def _is_check(text: str) -> bool:
+    return text in ("tcp", "none") or parse_url(text) is not None
 
 
 def _validate_check(table: TableReader, check: str, service: Service | None = None) -> None:
     """Raises ConfigError if the check is invalid or does not suit the service's protocol."""
-    if check not in ("tcp", "none") and parse_url(check) is None:
+    if not _is_check(check):
         raise table.error("check", check, CHECKS)
     if check == "tcp" and service and service.protocol != "tcp":
         raise table.error("check", check, 'a URL or "none" beside `protocol = "udp"`')

@@ -342,6 +342,7 @@ class Config:
                 | ({"quic": True} if one.quic else {})
                 | ({"forward": one.forward} if one.forward else {})
                 | ({"sessions": one.sessions} if one.sessions else {})
+                | ({"check": one.check} if one.check else {})
                 for one in map(service_of, service_list(services))
             ],
         }

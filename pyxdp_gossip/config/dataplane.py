@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sized
 from pathlib import Path
 from typing import Final, Literal
 
@@ -13,14 +14,17 @@ from pyxdp_gossip.config.value_types import (
     FLAG,
     PATH,
     PORT,
+    PREFIXES,
     choice,
     integer,
     integer_or_auto,
     integers,
 )
+from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS, VNI_MAX
+from pyxdp_gossip.forward.hand_off import EXEMPT_MAX
 from pyxdp_gossip.forward.tunnel import Tunnel
-from pyxdp_gossip.session import Forward
+from pyxdp_gossip.session import Forward, Prefix
 
 # The range of `[dataplane] mss`. Every TCP must accept an MSS of 536 (RFC 9293), and the upper
 # limit is the kernel's MAX_TCP_WINDOW.
@@ -192,6 +196,27 @@ class DataplaneConfig:
         default_is="idle clients are left alone",
         after="silence_s",
     )
+    hand_off: bool = key(
+        FLAG,
+        "Hands new connections to another host while the proxy here is stopped, fails its health "
+        "check, is overloaded or drains: [hand-off.md](hand-off.md). Set it on all hosts.",
+        "A health check that probes the VIP from outside no longer sees a dead proxy, unless its "
+        "source is in `hand_off_exempt`.",
+        example="true",
+        default=False,
+        after="forward",
+        is_live=True,
+    )
+    hand_off_exempt: tuple[Prefix, ...] = key(
+        PREFIXES,
+        f"Up to {EXEMPT_MAX} addresses or prefixes of clients that are never handed off, such as a "
+        "load balancer's health checkers.",
+        example='["192.0.2.0/24"]',
+        default=(),
+        default_is="none",
+        after="hand_off",
+        is_live=True,
+    )
 
     @property
     def tunnel(self) -> Tunnel:
@@ -226,7 +251,29 @@ def read(table: TableReader, host_name: str) -> DataplaneConfig:
     if values["next_program"] and values["run_priority"]:
         what = "none where `run_priority` is set: load it with libxdp too"
         raise table.error("next_program", str(values["next_program"]), what)
+    if mistake := _hand_off_mistake(
+        values["encapsulation"], values["hand_off"], values["hand_off_exempt"]
+    ):
+        raise table.error(*mistake)
     values["tunnel_port"] = values["tunnel_port"] or ENCAPSULATIONS[values["encapsulation"]].port
     values["pins"] = values["pins"] or Path(f"{DEFAULT_PINS}/{host_name}")
     values["udp_checksum"] = not values.pop("udp6_zero_checksum")
     return DataplaneConfig(**values)
+
+
+def check_hand_off(encapsulation: str, is_on: bool, exempt: Sized) -> None:
+    """Raises ConfigError if a running agent cannot apply these settings."""
+    if mistake := _hand_off_mistake(encapsulation, is_on, exempt):
+        raise ConfigError("[dataplane] {} is {!r}, expected {}".format(*mistake))
+
+
+def _hand_off_mistake(
+    encapsulation: str, is_on: bool, exempt: Sized
+) -> tuple[str, object, str] | None:
+    """Returns the wrong key, its value and what was expected, or None."""
+    if is_on and not ENCAPSULATIONS[encapsulation].is_marked:
+        what = '"gue" or "geneve" where `hand_off` is set: a hand-off needs a mark in the header'
+        return "encapsulation", encapsulation, what
+    if len(exempt) > EXEMPT_MAX:
+        return "hand_off_exempt", f"{len(exempt)} prefixes", f"at most {EXEMPT_MAX}"
+    return None

@@ -6,7 +6,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from ipaddress import ip_network
 from itertools import chain, product
 from typing import Final
 
@@ -14,9 +13,9 @@ from pyxdp_gossip.config.dataplane import FORWARD
 from pyxdp_gossip.config.schema import Setting
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import (
-    ADDRESS,
     FLAG,
     PORT,
+    PREFIXES,
     TEXT,
     ValueType,
     choice,
@@ -24,18 +23,12 @@ from pyxdp_gossip.config.value_types import (
     require,
 )
 from pyxdp_gossip.errors import abbreviate_list
-from pyxdp_gossip.session import PORT_MAX, Forward, Prefix, Service
+from pyxdp_gossip.session import PORT_MAX, Forward, Service
 
 SERVICES_MAX: Final = (
     4096  # The maximum number of services per host. Each host sends its whole list to every peer.
 )
 PORT_RANGE: Final = re.compile(r"([0-9]{1,5})-([0-9]{1,5})")
-
-
-def _prefix(value: object) -> Prefix:
-    if isinstance(value, str) and "/" in value and "%" not in value:
-        return ip_network(value)
-    return ip_network(ADDRESS.read(value))
 
 
 def _ports(value: object) -> range:
@@ -45,15 +38,12 @@ def _ports(value: object) -> range:
     return range(first, last + 1)
 
 
-VIPS: Final = one_or_list(
-    ValueType('an IPv4 or IPv6 address, a prefix like "198.51.100.0/24"', _prefix)
-)
 PORTS: Final = one_or_list(ValueType(f'{PORT.allowed}, a range like "8000-8100"', _ports))
 PROTOCOLS: Final = one_or_list(choice("tcp", "udp"))
 SESSIONS: Final = choice("quic", "datagrams", "none")
 KEYS: Final = {
     "vip": Setting(
-        VIPS,
+        PREFIXES,
         'Virtual IP address, a prefix like "198.51.100.0/24", or a list of them.',
         example='"198.51.100.1"',
     ),
@@ -69,9 +59,10 @@ KEYS: Final = {
     ),
     "check": Setting(
         TEXT,
-        "Health check of this service; overrides `[announce] check`.",
+        "Health check of this service, in the form of `[announce] check`, which it overrides. It "
+        "also works without that table. While it fails, `hand_off` applies.",
         example='"http://127.0.0.1:8080/health"',
-        default_is="that of `[announce]`",
+        default_is="that of `[announce]`, or none",
         is_live=True,
     ),
     "forward": Setting(
@@ -131,7 +122,9 @@ def _expand(table: TableReader, forward: Forward, limit: int) -> Iterator[Servic
     for vip, port, protocol in product(chain(*prefixes), chain(*ports), protocols):
         if vip.is_multicast or vip.is_unspecified:
             raise table.error("vip", str(vip), "a unicast address")
-        service = Service(vip, port, protocol, forward=values["forward"] or forward)
+        service = Service(
+            vip, port, protocol, forward=values["forward"] or forward, check=values["check"]
+        )
         if protocol == "udp":
             service = replace(service, quic=values["quic"])
             service = replace(service, sessions=values["sessions"] or service.usual_sessions)

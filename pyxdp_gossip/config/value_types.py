@@ -6,11 +6,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final, Generic, Literal, TypeVar
 
 from pyxdp_gossip.forward.encapsulation import mac_of
-from pyxdp_gossip.session import PORT_MAX, Address, address_of, parse_endpoint
+from pyxdp_gossip.session import PORT_MAX, Address, Prefix, address_of, parse_endpoint
 
 Value = TypeVar("Value", covariant=True)
 # Matches an interface name. The length limit is ALTIFNAMSIZ - 1, so that an interface's alternative
@@ -129,6 +130,12 @@ def _address(value: str) -> Address:
     return address_of(value)
 
 
+def _prefix(value: object) -> Prefix:
+    if isinstance(value, str) and "/" in value and "%" not in value:
+        return ip_network(value)
+    return ip_network(ADDRESS.read(value))
+
+
 def _endpoint(value: str) -> tuple[Address, int]:
     require(isinstance(value, str))
     return parse_endpoint(value)
@@ -148,5 +155,8 @@ INTERFACES: Final = ValueType(
     'a list of network devices, like ["eth0", "eth1"], each once', _interfaces
 )
 ADDRESS: Final = ValueType("an IPv4 or IPv6 address", _address)
+PREFIXES: Final = one_or_list(
+    ValueType('an IPv4 or IPv6 address, a prefix like "198.51.100.0/24"', _prefix)
+)
 ENDPOINT: Final = ValueType("ADDRESS:PORT, an IPv6 address in [brackets], port 1..65535", _endpoint)
 MAC: Final = ValueType("a MAC address like 02:00:00:00:00:01", _mac)

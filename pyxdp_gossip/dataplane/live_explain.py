@@ -46,6 +46,7 @@ def live_forwarder(
         quic=maps.quic,
         can_fragment=can_fragment,
         receiver=receiver_of(maps.config, maps.by_name["peers"]),
+        hand_off=maps.hand_off.memory,
     )
 
 

@@ -37,6 +37,7 @@ from pyxdp_gossip.dataplane.settings import NO_TEMPLATE
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.forwarder import Forwarder, unpack_layouts, unpack_services
+from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.forward.quic_lb import QuicLb
 from pyxdp_gossip.forward.stats import Statistics
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
@@ -56,6 +57,7 @@ class LiveTables:
         tables: Maps each address family to its session table.
         peers: The address and cookies of each host whose tunnel packets are accepted.
         quic: The QUIC-LB layouts, which define how a connection id encodes its host.
+        hand_off: The rules by which new connections are handed to other hosts.
     """
 
     host: int
@@ -68,6 +70,7 @@ class LiveTables:
     tables: Mapping[int, SessionTable]
     peers: Mapping[int, tuple[Address, PeerCookies]]
     quic: tuple[QuicLb, ...]
+    hand_off: HandOffRules
     _query_fd: int
     _ifindex: int
 
@@ -177,6 +180,7 @@ def _read(
     }
     quic = bytes(_copy(maps["quic_lb"])[: QUIC_LAYOUTS * QUIC_LAYOUT_BYTES])
     templates, services = bytes(_copy(maps["templates"])), read_services(_copy(maps["services"]))
+    hand_off = HandOffRules(_copy(maps["hand_off"]))
     return LiveTables(
         host=stamp.host,
         config=config,
@@ -191,6 +195,7 @@ def _read(
             quic=quic,
             can_fragment=config.has_loops,
             receiver=receiver,
+            hand_off=hand_off.memory,
         ),
         services=services,
         owners=owners,
@@ -199,6 +204,7 @@ def _read(
         tables=tables,
         peers=receiver.peers(),
         quic=unpack_layouts(quic),
+        hand_off=hand_off,
         _query_fd=program.program_fd("xg_question"),
         _ifindex=link.ifindex,
     )

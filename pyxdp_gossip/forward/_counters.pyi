@@ -100,6 +100,20 @@ class CounterAttributes:
         """UDP to a service that belongs to no known session. The frame is passed to the stack."""
 
     @property
+    def passed_no_taker(self) -> int:
+        """A new connection to hand off, which no other host takes.
+
+        The frame is passed to the stack.
+        """
+
+    @property
+    def passed_exempt(self) -> int:
+        """A new connection to hand off, but its client is exempt.
+
+        The frame is passed to the stack.
+        """
+
+    @property
     def dropped_no_flags(self) -> int:
         """TCP with none of SYN, ACK and RST. The frame is dropped."""
 
@@ -116,12 +130,19 @@ class CounterAttributes:
         """QUIC whose connection id names another host, encapsulated to it. The frame is sent."""
 
     @property
+    def handed_off(self) -> int:
+        """A packet of a new connection, sent to a host that serves it instead.
+
+        The frame is sent.
+        """
+
+    @property
     def udp_returned(self) -> int:
-        """UDP sent back: its server has ended, or to confirm a flood. The frame is sent."""
+        """UDP sent back: no server here wants it, or to confirm a flood. The frame is sent."""
 
     @property
     def syn_returned(self) -> int:
-        """A SYN from another host, sent back: its connection here has ended. The frame is sent."""
+        """A SYN from another host, sent back: this host does not serve it. The frame is sent."""
 
     @property
     def miss_flooded(self) -> int:

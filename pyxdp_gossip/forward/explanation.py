@@ -49,7 +49,10 @@ HEADERS: Final = "Which headers lead to the owner?"
 FLOOD: Final = "Which headers lead to all hosts?"
 SIZE: Final = "Does it fit with the outer headers?"
 HOP: Final = "Was it sent to a wrong host before?"
+WANTED: Final = "Does this host serve new connections?"
+TAKER: Final = "Which other host gets the connection?"
 ECN: Final = "What becomes of the ECN mark?"
+ELSEWHERE: Final = "Another host should serve the connection."
 
 WORDINGS: Final[Mapping[str, Wording]] = {
     "tunnel": Wording(
@@ -107,6 +110,16 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     ),
     "sent_here": Wording(
         PURPOSE, "By host {value} it is this host's.", "The sender's table may be wrong."
+    ),
+    "handed_here": Wording(
+        PURPOSE,
+        "Host {value} has handed its connection to this host.",
+        "If this host cannot serve a new connection, it returns the packet.",
+    ),
+    "returned_here": Wording(
+        PURPOSE,
+        "Host {value} has returned it.",
+        "It goes to the local stack, unless a running host has another taker to try.",
     ),
     "inner_unread": Wording(INNER, "No.", "A host of the POP would not send it."),
     "inner_fragment": Wording(
@@ -223,6 +236,24 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     ),
     "id_nobody": Wording(
         ID, "It names no host.", "A new connection, or another layout: the table's word holds."
+    ),
+    "wanted": Wording(WANTED, "Yes.", "The local stack gets the connection."),
+    "refused_off": Wording(
+        WANTED, "Not those of other hosts: `hand_off` is off.", "The packet is returned."
+    ),
+    "refused_draining": Wording(WANTED, "No, it is draining.", ELSEWHERE),
+    "refused_check": Wording(WANTED, "No, the service's health check fails.", ELSEWHERE),
+    "refused_no_vip": Wording(WANTED, "No, the VIP is not local.", ELSEWHERE),
+    "refused_no_listener": Wording(WANTED, "No, the service has no listener.", ELSEWHERE),
+    "refused_busy": Wording(WANTED, "No, the listener's accept queue is long.", ELSEWHERE),
+    "exempt": Wording(
+        TAKER, "None: the client is exempt.", "A health checker must see this host's own state."
+    ),
+    "no_taker": Wording(
+        TAKER, "None offers the service.", "The local stack gets it, as without pyxdp-gossip."
+    ),
+    "taker": Wording(
+        TAKER, "Host {value}.", "The flow's hash chooses among the hosts that offer the service."
     ),
     "owner_headers": Wording(
         HEADERS, "Template {value}.", "The owner's kernel decides what becomes of it."

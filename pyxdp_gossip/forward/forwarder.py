@@ -11,6 +11,7 @@ from pyxdp_gossip import _native
 from pyxdp_gossip._native import OwnerStates, ServiceStruct, SessionTable
 from pyxdp_gossip.forward import explanation
 from pyxdp_gossip.forward.explanation import Explanation
+from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.forward.quic_lb import HOST_MAX, QuicLb
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import TunnelReceiver
@@ -121,6 +122,7 @@ class Forwarder(_native.Forwarder):
             connection id is decoded.
         receiver: the settings for decapsulating tunnel packets to this host. With None, tunnel
             packets are treated like any other packet.
+        hand_off: the memory of a `HandOffRules`, or None to hand nothing off.
 
     Raises:
         ValueError: a buffer's length is not a multiple of its struct's size.
@@ -145,6 +147,7 @@ class Forwarder(_native.Forwarder):
         own_is_known: bool = False,
         quic: Iterable[QuicLb] = (),
         receiver: TunnelReceiver | None = None,
+        hand_off: HandOffRules | None = None,
     ) -> Self:
         """Creates a forwarder, and records the index of each host's template in `owners`.
 
@@ -161,6 +164,7 @@ class Forwarder(_native.Forwarder):
             quic: the connection id layouts for the services that have `quic` set.
             receiver: the settings for decapsulating tunnel packets to this host. With None, tunnel
                 packets are treated like any other packet.
+            hand_off: the rules by which new connections go to other hosts, or None.
 
         Raises:
             ValueError: a host id, slot or template is out of range.
@@ -176,6 +180,7 @@ class Forwarder(_native.Forwarder):
         return cls(
             host, table4, table6, owners, packed, pack_services(services), flood_index,
             own_is_known, pack_layouts(quic), receiver=receiver,
+            hand_off=hand_off.memory if hand_off else None,
         )  # fmt: skip
 
     def explain(self, frame: bytes, *, kernel_knows: bool | None = None) -> Explanation:

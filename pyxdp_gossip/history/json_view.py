@@ -12,6 +12,7 @@ from pyxdp_gossip.session import PROTOCOL_NUMBERS, format_endpoint
 NO_HOST: Final = 0xFFFF
 NAMES: Final = {
     EventKind.STRAYED: "strayed",
+    EventKind.HANDED_OFF: "handed_off",
     EventKind.MOVED: "moved",
     EventKind.ENDED: "ended",
     EventKind.RESET: "told",

@@ -94,6 +94,8 @@ def _line(event: Event) -> str:
         case "strayed":
             why = ", which asked all for its owner" if event["searched"] else ""
             return f"its packets begin to come by host {by}{why}; host {host} has it"
+        case "handed_off":
+            return f"host {by} handed the new connection to host {host}"
         case "moved":
             return f"they come by host {by} now"
         case "ended":
@@ -120,10 +122,10 @@ def verdict(own: Sequence[Event], common: Sequence[Event]) -> str:
             if (host := _reset_by(own)) is not None:
                 return f"Host {host} reset the client, though host {last['host']} had the session."
             how = str(CLOSE_REASON_TEXTS.get(last["how"], last["how"]))
-            return f"{how[0].upper()}{how[1:]}.{_kept(last)}"
+            return f"{how[0].upper()}{how[1:]}.{_kept(own)}"
         case "told":
             return _explain_missing_owner(last["at"], common)
-        case "strayed" | "moved":
+        case "strayed" | "handed_off" | "moved":
             host, by = last["host"], last["by"]
             return f"Nothing says that it ended: host {host} has it, by way of host {by}."
     return "What became of it only a later release can say."
@@ -140,7 +142,10 @@ def _reset_by(own: Sequence[Event]) -> int | None:
     return resets[-1]["host"] if resets else None
 
 
-def _kept(end: Event) -> str:
+def _kept(own: Sequence[Event]) -> str:
+    end = own[-1]
+    if len(own) > 1 and own[-2]["event"] == "handed_off":
+        return ""
     if "by" not in end or end["how"] in ("client_silent", "lost_by_client"):
         return ""
     return f" It had been kept for {end['strayed_s']:,.0f} s by forwarding."

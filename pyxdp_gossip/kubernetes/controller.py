@@ -205,7 +205,7 @@ class Controller:
             return
         if self._secret.objects is None or self._is_leaving:
             return
-        wanted = desired.services_of(services.values(), keep_all=self._keep_all)
+        wanted = desired.services_of(services.values(), files.address, keep_all=self._keep_all)
         files.services = desired.within_limit(wanted, set(files.services))
         files.members = desired.members_of(slices.values(), self._pod.address)
         self._needs_reload |= files.write()

@@ -12,17 +12,20 @@ from lightkube.resources import core_v1
 from lightkube.resources.discovery_v1 import EndpointSlice
 
 from pyxdp_gossip.config.service import SERVICES_MAX
-from pyxdp_gossip.session import Address, Protocol, Service
+from pyxdp_gossip.session import Address, Protocol, Service, format_endpoint
 
 KEEP: Final = "pyxdp-gossip/keep"
 """The annotation that selects a Service with "true", or excludes it with "false"."""
 PROTOCOLS: Final[dict[str, Protocol]] = {"TCP": "tcp", "UDP": "udp"}
 
 
-def services_of(objects: Iterable[core_v1.Service], *, keep_all: bool) -> set[Service]:
+def services_of(
+    objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool
+) -> set[Service]:
     """Returns a service for each external address and port of the selected Services.
 
     Args:
+        node: this node's address. There kube-proxy reports whether a Service has a ready local pod.
         keep_all: whether to select the LoadBalancer Services that have no annotation.
     """
     found = set()
@@ -32,10 +35,13 @@ def services_of(objects: Iterable[core_v1.Service], *, keep_all: bool) -> set[Se
         default = "true" if keep_all and one.spec.type == "LoadBalancer" else "false"
         if (one.metadata.annotations or {}).get(KEEP, default) != "true":
             continue
+        check = None
+        if one.spec.healthCheckNodePort:
+            check = f"http://{format_endpoint(node, one.spec.healthCheckNodePort)}/healthz"
         for vip in _unicast(_external_addresses(one)):
             for port in one.spec.ports or ():
                 if protocol := PROTOCOLS.get(port.protocol or "TCP"):
-                    found.add(Service(vip, port.port, protocol))
+                    found.add(Service(vip, port.port, protocol, check=check))
     return found
 
 

@@ -33,6 +33,7 @@ class AgentFiles:
         interface: the interface that has this address, or None to use the default route's.
 
     Attributes:
+        address: the node's address.
         services, members, key: what `write` writes. The key is "" until it is known.
 
     Raises:
@@ -47,15 +48,19 @@ class AgentFiles:
         host = {"address": str(address), "on_stop": "stay", "id_file": str(folder / "host-id")}
         if interface and "interfaces" not in _table(settings, "host"):
             host["interface"] = interface
-        defaults = {
+        defaults: dict[str, dict[str, Any]] = {
             "host": host,
             "gossip": {"members_file": self._members_file.name, "key_file": self._key_file.name},
+            "dataplane": {"hand_off": True},
             "metrics": {"listen": format_endpoint(address, METRICS_PORT)},
         }
         _check_settings(settings)
         self._tables = {**settings} | {
             n: keys | _table(settings, n) for n, keys in defaults.items()
         }
+        # With [announce], a Service's check would also withdraw its VIP, which nobody asked for.
+        self._uses_checks = self._tables["dataplane"]["hand_off"] and "announce" not in settings
+        self.address = address
         self.services: Sequence[Service] = ()
         self.members: Sequence[Address] = ()
         self.key = ""
@@ -75,6 +80,7 @@ class AgentFiles:
             "gossip": self._tables["gossip"] | ({} if self.members else {"expect": 1}),
             "service": [
                 {"vip": str(one.vip), "port": one.port, "protocol": one.protocol}
+                | ({"check": one.check} if one.check and self._uses_checks else {})
                 for one in self.services
             ],
         }

@@ -79,12 +79,13 @@ def listening_sockets(protocol: str) -> set[tuple[int, bytes, bytes]]:
     }
 
 
-def listener_endpoints(protocol: str) -> set[tuple[Address, int]]:
-    """Returns the address and the port of each listening socket of a protocol."""
-    return {
-        (ip_address(raw[:4]) if family == socket.AF_INET else unpacked16(raw), int.from_bytes(port))
-        for family, _, port, raw in _dump(protocol)
-    }
+def listener_devices(protocol: str) -> dict[tuple[Address, int], int]:
+    """Maps each listener's address and port to the index of the device it is bound to, or 0."""
+    found = {}
+    for family, device, port, raw in _dump(protocol):
+        address = ip_address(raw[:4]) if family == socket.AF_INET else unpacked16(raw)
+        found[address, int.from_bytes(port)] = device
+    return found
 
 
 def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes]]:

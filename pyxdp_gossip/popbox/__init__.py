@@ -10,8 +10,8 @@ The entry point is the context manager `Box`, in `box.py`.
 * Processes: `commands.py` runs short commands, and `processes.py` runs long-lived processes in the
   cgroups of `cgroups.py`. `agents.py` and `proxy.py` configure the agents and the proxies, and
   `certificate.py` writes a TLS certificate.
-* Clients: `client.py` is the HTTP/1.1 client process, which `crowd.py` controls. `http3/` has the
-  clients and servers for HTTP/3.
+* Clients: `client.py` is the HTTP/1.1 client process, which `crowd.py` controls. `stream.py` opens
+  new connections at a steady rate. `http3/` has the clients and servers for HTTP/3.
 * Demo: `comparison.py` runs one phase without agents and one with agents. `phase.py` applies the
   ECMP changes from `changes.py`. With `--bgp`, `reboots.py` reboots the hosts instead.
 * Failures: `failures.py` defines the exception, and `leftovers.py` removes a box, even after a

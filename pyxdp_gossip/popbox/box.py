@@ -41,6 +41,7 @@ class Box:
             configured with the addresses of the other hosts.
         mtu: The MTU of the links inside the POP. The links to the clients have an MTU of 1500.
         workers: The number of nginx workers on each host. Each allows 8,192 connections.
+        listen: Further parameters of nginx's `listen`, such as "reuseport".
 
     Raises:
         BoxError: `__enter__` could not build the box, and has removed all its parts. The message
@@ -58,6 +59,7 @@ class Box:
         multicast: bool = True,
         mtu: int = names.POP_MTU,
         workers: int = 1,
+        listen: str = "",
     ) -> None:
         if not 1 <= hosts <= names.HOSTS_MAX:
             raise BoxError(f"{hosts} hosts: use 1 to {names.HOSTS_MAX}")
@@ -77,6 +79,7 @@ class Box:
         self._multicast = multicast
         self._mtu = mtu
         self._workers = workers
+        self._listen = listen
         self._pid = os.getpid()
         self._lock: int | None = None
         self._processes: dict[str, list[Process]] = {}
@@ -185,14 +188,17 @@ class Box:
     def _peer_addresses(self, host: int) -> list[str]:
         return [names.host_address(other).ipv4 for other in self.host_ids if other != host]
 
+    def _proxy_commands(self, host: int) -> list[tuple[str, list[str], int]]:
+        content = self.folder / "content"
+        return proxy.proxy_commands(
+            self._proxy, self.host_folder(host), content, host, self._workers, self._listen
+        )
+
     def _start_proxies(self, hosts: Iterable[int]) -> None:
         waiting: list[tuple[Process, int]] = []
         for host in hosts:
-            folder = self.host_folder(host)
             self._proxies[host] = []
-            for name, argv, port in proxy.proxy_commands(
-                self._proxy, folder, self.folder / "content", host, self._workers
-            ):
+            for name, argv, port in self._proxy_commands(host):
                 process = self.start_on_host(host, name, argv)
                 self._proxies[host].append(process)
                 waiting.append((process, port))
@@ -305,6 +311,17 @@ class Box:
         self._require_host(host)
         script = network.set_sysctls([("ipv4/tcp_syncookies", value)])
         self.run_in(self.host_namespace(host), ["sh", "-e", "-s"], script)
+
+    def stop_proxy(self, host: int) -> None:
+        """Stops the proxy that listens on a host's VIPs. It completes the running requests."""
+        self._require_host(host)
+        self._proxies[host].pop().stop(proxy.GRACEFUL_STOP[self._proxy])
+
+    def start_proxy(self, host: int) -> None:
+        """Starts a proxy again after `stop_proxy`, and waits until it listens."""
+        name, argv, port = self._proxy_commands(host)[-1]
+        self._proxies[host].append(process := self.start_on_host(host, name, argv))
+        process.wait_until(partial(is_listening, process.pid, port), f"port {port} open")
 
     def kill_host(self, host: int) -> None:
         """Simulates a power failure of a host.

@@ -26,13 +26,18 @@ class DemoResult:
 
     @property
     def good(self) -> bool:
-        """Whether the phase with agents had no broken connection, misdelivery or wrong byte."""
+        """Whether the phase with agents had no broken connection, misdelivery or wrong byte.
+
+        A proxy that stops resets the connections that it has not accepted yet, and it may stop just
+        after the lookup for one more SYN. Only further refusals count.
+        """
         gossip = self.gossip
         return not (
             gossip.clients.broken
             or gossip.broken_by_withdrawal
             or gossip.observed.misdelivered
             or gossip.clients.wrong_bytes
+            or (gossip.restarts and gossip.restarts.refused > self.options.hosts)
             or (gossip.http3 and (gossip.http3.broken or gossip.http3.broken_by_withdrawal))
         )
 
@@ -69,7 +74,7 @@ def run_demo(options: DemoOptions, progress: Progress) -> DemoResult:
     options.check()
     begin = time.monotonic()
     phase = RebootPhase if options.bgp else Phase
-    total = 2 * (options.steps + STEPS_BESIDE_CHANGES + phase.kills_a_host)
+    total = 2 * (options.steps + STEPS_BESIDE_CHANGES + phase.kills_a_host + phase.restarts_proxies)
     done = 0
 
     def step(text: str) -> None:

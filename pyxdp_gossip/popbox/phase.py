@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Runs one phase of the demo: the POP without agents, or with them.
 
-Both phases run the same two steps. First the next hops change, and then a host is killed. Each step
-opens new connections, because without agents hardly any connection survives the first step.
+Both phases run the same three steps: the proxies are restarted, the next hops change, and a host is
+killed. Each step opens new connections, because without agents hardly any survives the changes.
 """
 
 import time
@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox import names, stream
 from pyxdp_gossip.popbox.agents import Settings
 from pyxdp_gossip.popbox.box import Box
 from pyxdp_gossip.popbox.changes import ChangeSource
@@ -42,6 +42,8 @@ the request five times, and a user would have given up."""
 WITHDRAW_AFTER_S = 0.3
 """How long the router keeps sending to a dead host. The delay models the time that BGP with BFD
 takes to withdraw the host's route."""
+CONNECTIONS_WHILE_STOPPED = 100
+"""The number of new connections that clients attempt during each stop of a proxy: half a second."""
 FIRST_PORT = 20_000
 """The first source port of the clients in the step that kills a host.
 
@@ -100,6 +102,7 @@ class PhaseResult:
         http3: The counts for HTTP/3, or None if HTTP/3 was not tested.
         broken_by_withdrawal: The other hosts' connections that broke when the router withdrew the
             killed host.
+        restarts: The new connections while each proxy was stopped and started in turn, or None.
     """
 
     clients: Tally
@@ -111,6 +114,7 @@ class PhaseResult:
     kept: int = 0
     http3: Http3Tally | None = None
     broken_by_withdrawal: int = 0
+    restarts: stream.Counts | None = None
 
     def as_json(self) -> dict[str, Any]:
         result: dict[str, Any] = {
@@ -133,6 +137,12 @@ class PhaseResult:
             result["connections_kept"] = self.kept
         if self.http3:
             result["http3"] = asdict(self.http3)
+        if self.restarts:
+            result["proxy_restarts"] = {
+                "connections": self.restarts.opened,
+                "failed": self.restarts.failed,
+                "reasons": self.restarts.failures,
+            }
         return result
 
 
@@ -163,6 +173,7 @@ class Phase:
     """The number of requests after which a connection is replaced, or 0 to never replace it."""
     tries_http3 = True
     kills_a_host = True
+    restarts_proxies = True
 
     def __init__(
         self, options: DemoOptions, with_gossip: bool, step: Callable[[str], None]
@@ -182,6 +193,8 @@ class Phase:
             if self._has_http3:
                 http3.start_servers(box)
             self._step(f"{self._name}: {options.hosts} hosts up")
+            restarts = self._play_restarts(box) if self.restarts_proxies else None
+            before = box.observed()
             result = self._play_changes(box)
             if self.kills_a_host:
                 result = self._play_kill(box, result)
@@ -191,6 +204,8 @@ class Phase:
         counters = self._counters
         return replace(
             result,
+            observed=result.observed - before,
+            restarts=restarts,
             strays_forwarded=counters.strays,
             flooded=counters.flooded,
             mode=", ".join(sorted(counters.modes)),
@@ -260,12 +275,24 @@ class Phase:
             broken_by_withdrawal=counts.broken,
         )
 
+    def _play_restarts(self, box: Box) -> stream.Counts:
+        """Stops and starts each proxy in turn, while clients keep opening connections."""
+        with stream.Stream(box, stream.Plan(box.vip, box.port)) as clients:
+            for host in box.live_hosts():
+                box.stop_proxy(host)
+                clients.wait_opened(CONNECTIONS_WHILE_STOPPED)
+                box.start_proxy(host)
+                clients.wait_opened(CONNECTIONS_WHILE_STOPPED)
+            counts = clients.finish()
+        self._step(f"{self._name}: proxies restarted, {counts.failed} new connections failed")
+        return counts
+
     @property
     def _settings(self) -> Settings:
         """The agents' configuration overrides."""
         services = [(names.VIP_PORT, "tcp")] + [(http3.PORT, "udp")] * self._has_http3
         return {
-            "dataplane": {"plane": self._options.plane},
+            "dataplane": {"plane": self._options.plane, "hand_off": True},
             "service": [
                 {"vip": vip, "port": port, "protocol": protocol}
                 for port, protocol in services

@@ -3,6 +3,7 @@
 
 import hashlib
 import random
+import signal
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -10,6 +11,8 @@ from typing import Literal
 from pyxdp_gossip.popbox import names
 
 ProxyKind = Literal["nginx", "haproxy", "none"]
+
+GRACEFUL_STOP = {"nginx": signal.SIGQUIT, "haproxy": signal.SIGUSR1}
 
 SMALL_BYTES = 200
 LONG_BYTES = 640 * 1024
@@ -43,11 +46,11 @@ def _vip_endpoints() -> tuple[str, str]:
 
 
 def nginx_config(
-    folder: Path, content: Path, host: int, behind_haproxy: bool, workers: int = 1
+    folder: Path, content: Path, host: int, behind_haproxy: bool, workers: int = 1, listen: str = ""
 ) -> str:
     """Returns an nginx configuration that writes nothing outside `folder`."""
     endpoints = [f"127.0.0.1:{names.BACKEND_PORT}"] if behind_haproxy else [*_vip_endpoints()]
-    listens = "\n".join(f"    listen {endpoint} backlog=4096;" for endpoint in endpoints)
+    listens = "\n".join(f"    listen {endpoint} backlog=4096 {listen};" for endpoint in endpoints)
     temporary = "\n".join(
         f"  {kind}_temp_path {folder}/{kind};"
         for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -97,7 +100,7 @@ backend local
 
 
 def proxy_commands(
-    kind: ProxyKind, folder: Path, content: Path, host: int, workers: int = 1
+    kind: ProxyKind, folder: Path, content: Path, host: int, workers: int = 1, listen: str = ""
 ) -> list[tuple[str, list[str], int]]:
     """Writes the proxy configuration files of one host.
 
@@ -107,7 +110,7 @@ def proxy_commands(
     if kind == "none":
         return []
     nginx = folder / "nginx.conf"
-    nginx.write_text(nginx_config(folder, content, host, kind == "haproxy", workers))
+    nginx.write_text(nginx_config(folder, content, host, kind == "haproxy", workers, listen))
     argv = ["nginx", "-p", str(folder), "-c", str(nginx), "-e", f"{folder}/nginx-error.log"]
     port = names.BACKEND_PORT if kind == "haproxy" else names.VIP_PORT
     commands = [("nginx", argv, port)]

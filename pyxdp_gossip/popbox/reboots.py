@@ -20,6 +20,7 @@ class RebootPhase(Phase):
     # would take a long time.
     tries_http3 = False
     kills_a_host = False
+    restarts_proxies = False
 
     @property
     def _settings(self) -> Settings:

@@ -81,7 +81,7 @@ def test_rolling_reboot_breaks_no_connection(make_box: MakeBox) -> None:
     with clients(box) as result, announcer(box):
         time.sleep(2)
         for host in box.host_ids:
-            assert "the host may go" in done(box, host, "drain", "--wait")
+            assert "no session is left" in done(box, host, "drain", "--wait")
             box.kill_host(host)
             box.boot_host(host)
             box.agent(host).spawn()

@@ -198,7 +198,8 @@ static void test_frames_changed_at_random_are_read_within_their_bounds(void)
 	/* The mutations are small enough that every verdict occurs. */
 	for (uint32_t i = XG_COUNT_passed_not_ip; i <= XG_COUNT_no_headroom; i++)
 		assert(f.counters[i] > 0 || i == XG_COUNT_udp_returned ||
-		       i == XG_COUNT_syn_returned ||
+		       i == XG_COUNT_syn_returned || i == XG_COUNT_handed_off ||
+		       i == XG_COUNT_passed_no_taker || i == XG_COUNT_passed_exempt ||
 		       i == XG_COUNT_passed_known || i == XG_COUNT_passed_other_host ||
 		       i == XG_COUNT_passed_lost || i == XG_COUNT_miss_waits ||
 		       i == XG_COUNT_passed_stale_entry || i == XG_COUNT_miss_over_budget_new ||

@@ -61,7 +61,7 @@ def tunnel_seeds() -> Iterator[bytes]:
     """Yields the seeds for tunnel.c: seven bytes of options, then the packet to encapsulate."""
     packets = list(to_services())
     for family, form in product((0, 1), range(4)):
-        for packet, to_group, mark in product(packets, (0, 4), (0, 1, 2, 0x80)):
+        for packet, to_group, mark in product(packets, (0, 4), (0, 1, 2, 0x10, 0x80)):
             yield bytes([family | 2, form | to_group, mark, 6, 0, 0, 0]) + packet
         # `number` is first the offset of a byte to clear, then a count of bytes to cut off.
         for number in range(100):

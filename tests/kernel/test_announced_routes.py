@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.announce import announcer as announcer_module
+from pyxdp_gossip.announce import checker
 from pyxdp_gossip.announce.announcer import Announcer
 from pyxdp_gossip.announce.health_check import run_check
 from pyxdp_gossip.announce.policy import AnnounceInputs, Stage
@@ -236,7 +236,7 @@ def test_draining_host_runs_no_checks(host: Namespace, monkeypatch: pytest.Monke
         finally:
             under_way.remove(check)
 
-    monkeypatch.setattr(announcer_module, "run_check", tracked_check)
+    monkeypatch.setattr(checker, "run_check", tracked_check)
     services = [Service(VIPS[0], 80, "tcp")]
     with listener(host, VIPS[0]):
         announcer = host.run(lambda: Announcer(AnnounceConfig(TABLE), services, 0, Log()))
@@ -264,7 +264,7 @@ def test_announcer_survives_an_unexpected_error(
             raise error
         return ""
 
-    monkeypatch.setattr(announcer_module, "run_check", fake_check)
+    monkeypatch.setattr(checker, "run_check", fake_check)
     log = Log()
     announcer = host.run(
         lambda: Announcer(AnnounceConfig(TABLE), [Service(VIPS[0], 80, "tcp")], 0, log)
@@ -284,7 +284,7 @@ def test_vips_of_a_wildcard_listener_share_one_check(
         checked.add(target.address)
         return await run_check(target, timeout_s, vrf)
 
-    monkeypatch.setattr(announcer_module, "run_check", tracked_check)
+    monkeypatch.setattr(checker, "run_check", tracked_check)
     host.ip("route add local 203.0.113.0/24 dev lo")
     shared, missing = [ip_address("203.0.113.0") + n for n in range(256)], ip_address("192.0.2.1")
     services = [Service(vip, 80, "tcp") for vip in (*shared, missing)]

@@ -47,7 +47,8 @@ def test_each_command_answers_in_json(hosts: nodes.Pair) -> None:
     assert (member["host"], member["address"], member["state"]) == (2, two.address, "alive")
     taken = (0, {"sessions": 0, "takers": [2]})
     wait_for(lambda: answer(one, "drain", "--check") == taken, "the other host to be ready")
-    assert answer(one, "drain", "--wait") == (0, {"sessions": 0})
+    may_stop = {"sessions": 0, "proxy_may_stop": True, "machine_may_stop": True}
+    assert answer(one, "drain", "--wait") == (0, may_stop)
     assert answer(one, "status")[1]["draining"]
     assert answer(one, "undrain") == (0, {"done": "undrain"})
     reloaded = (0, {"added": [], "removed": [], "waits": [], "keys": [1]})

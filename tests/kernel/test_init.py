@@ -32,7 +32,7 @@ def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> 
     written = tomllib.loads((folder / "pop.toml").read_text())
     assert written == {
         "gossip": {"key_file": "gossip.key"},
-        "dataplane": {"mss": "auto"},
+        "dataplane": {"hand_off": True, "mss": "auto"},
         "service": [{"vip": ["198.51.100.1", "203.0.113.16/28"], "port": 443, "protocol": "tcp"}],
     }
     assert (folder / "gossip.key").stat().st_mode & 0o777 == 0o600

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from pyxdp_gossip.dataplane.maps.outcomes import AGENT_RESETS, FIELDS
 from tests.kernel.dataplane_fixture import HostUnderTest
 
 SLOT = 1
@@ -25,7 +26,8 @@ for _ in range(counts):
 
 def test_no_reset_is_lost_beside_another_writer(host: HostUnderTest) -> None:
     outcomes, fd = host.plane.maps.outcomes, host.plane.maps.by_name["outcomes"].fd
-    command = [sys.executable, "-c", OTHER_WRITER, str(fd), str(3 * SLOT + 2), str(COUNTS)]
+    index = FIELDS * SLOT + AGENT_RESETS
+    command = [sys.executable, "-c", OTHER_WRITER, str(fd), str(index), str(COUNTS)]
     with subprocess.Popen(command, pass_fds=[fd], stdout=subprocess.PIPE) as other:
         assert other.stdout
         other.stdout.readline()

@@ -97,6 +97,15 @@ static __always_inline void mark_maybe_local(const struct xg_packet *packet, __u
 		*(volatile __u64 *)at = (hash & SYN_TAG) | (packet->seq ^ 0x80000000u);
 }
 
+/* Records a SYN or a QUIC Initial that is passed to the local kernel. */
+static __always_inline void record_opening(const struct xg_packet *packet, __u64 hash)
+{
+	if (packet->protocol == XG_PROTO_TCP)
+		record_syn(packet, hash);
+	else
+		mark_maybe_local(packet, hash);
+}
+
 /* Converts a time to the timestamp of a SYN_PASS_FOR_RESET entry, whose unit is 1.07 s. */
 #define PASSED_TIME(ns) ((__u16)((ns) >> 30))
 #define PASSED_SEQ 0xffff0000u

@@ -7,6 +7,7 @@
 
 #include "bpf/lib/accepted_syns.h"
 #include "bpf/lib/flood.h"
+#include "bpf/lib/hand_off.h"
 #include "bpf/lib/portless.h"
 #include "bpf/lib/stray_tracking.h"
 
@@ -69,6 +70,10 @@ static __always_inline int send_back(struct xdp_md *ctx, const struct xg_config 
 							     XG_COUNT_syn_returned);
 }
 
+/* Returned instead of a verdict for a packet that handle_new_connection() must get. The caller
+ * calls it, because a deeper call would exceed the stack. */
+#define NEW_CONNECTION (-7)
+
 /*
  * Classifies a SYN that another host sent here by unicast, because its table names this host.
  *
@@ -82,7 +87,9 @@ static __always_inline int classify_inner_syn(struct xdp_md *ctx, const struct x
 					      const struct xg_packet *inner,
 					      const struct xg_service *service)
 {
-	if ((tunnel->shim.mark & XG_MARK_HOP) || cfg->is_replay ||
+	if (tunnel->shim.mark & (XG_MARK_HOP | XG_MARK_HANDED_OFF))
+		return NEW_CONNECTION;
+	if (cfg->is_replay ||
 	    (!(service->flags & XG_SERVICE_VIP_GONE) &&
 	     (lookup_socket_noinline(ctx, inner) & ~XG_SOCK_OPENING) >= XG_SOCK_TRANSIENT)) {
 		record_syn(inner, session_hash(inner, service->slot));
@@ -122,6 +129,15 @@ static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const str
 	return XG_COUNT_delivered_udp;
 }
 
+/* Claims a session that is established here, at most once in RECENT_HOT_MS. */
+static __always_inline void claim_once(const struct xg_packet *inner, __u16 slot, int sock_state,
+				       int is_urgent)
+{
+	if (sock_state >= XG_SOCK_ESTABLISHED &&
+	    dedup_event(session_hash(inner, slot), DEDUP_CLAIM) <= RECENT_SEEN)
+		notify_claim(inner, slot, sock_state == XG_SOCK_NAT, is_urgent);
+}
+
 /* Classifies the inner packet by the local sockets. Returns a delivered_* verdict if the caller
  * should decapsulate the packet, and otherwise another verdict or REDIRECTED. */
 static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *cfg,
@@ -137,10 +153,15 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 	verdict = xg_classify_inner(inner, tunnel->is_search);
 	if (verdict == XG_COUNT_delivered_syn)
 		return classify_inner_syn(ctx, cfg, tunnel, inner, service);
-	if (verdict == XG_COUNT_delivered_udp)
-		return classify_inner_datagram(ctx, cfg, tunnel, inner, service);
-	if (verdict != XG_TUNNEL_NEEDS_SOCKET)
+	if (verdict == XG_COUNT_delivered_udp) {
+		if (!(tunnel->shim.mark & XG_MARK_HANDED_OFF))
+			return classify_inner_datagram(ctx, cfg, tunnel, inner, service);
+		if (opens_quic(ctx, inner))
+			return NEW_CONNECTION;
+		/* The client may continue with another host that has replied to it. */
+	} else if (verdict != XG_TUNNEL_NEEDS_SOCKET) {
 		return verdict;
+	}
 	if (!tunnel->is_search && is_marked_stray(inner, slot, tunnel->host))
 		return XG_COUNT_delivered_stray;
 	sock_state = find_local_session(ctx, inner);
@@ -157,8 +178,11 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 	}
 	record_stray(inner, slot, sock_state, tunnel->host, tunnel->is_search);
 	if (!tunnel->is_search) {
-		if (sock_state == XG_SOCK_ESTABLISHED)
+		if (sock_state == XG_SOCK_ESTABLISHED && inner->protocol == XG_PROTO_TCP)
 			mark_open(session_hash(inner, slot), inner->ack, tunnel->host, 0);
+		else if (tunnel->shim.mark & XG_MARK_HANDED_OFF)
+			/* The sockops program reports neither QUIC nor connections behind NAT. */
+			claim_once(inner, slot, sock_state, 0);
 		return XG_COUNT_delivered_stray;
 	}
 	if (sock_state == XG_SOCK_NAT)
@@ -167,9 +191,7 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 		/* Make the next packet from the router get a socket lookup. Otherwise it would be
 		 * forwarded to the wrong owner in the table, and return only as a flood. */
 		mark_maybe_local(inner, session_hash(inner, slot));
-	if (sock_state >= XG_SOCK_ESTABLISHED &&
-	    dedup_event(session_hash(inner, slot), DEDUP_CLAIM) <= RECENT_SEEN)
-		notify_claim(inner, slot, sock_state == XG_SOCK_NAT, 1);
+	claim_once(inner, slot, sock_state, 1);
 	/* Send the datagram back, to confirm to the flooding host that the session has an owner. A
 	 * claim by gossip may arrive too late, after that host has begun to pass the client's
 	 * datagrams to its own server. */
@@ -232,36 +254,59 @@ static __always_inline int report_path_probe(struct xdp_md *ctx, const struct xg
 	return XG_COUNT_path_probed;
 }
 
-/* Delivers, floods or drops the client's packet inside a tunnel packet. `packet` describes the
+/* Classifies, floods or drops the client's packet inside a tunnel packet. `packet` describes the
  * outer headers on entry, and is reused for the inner ones to save stack. */
 static __noinline int handle_encapsulated(struct xdp_md *ctx, struct xg_config *cfg,
 					  const struct xg_tunnel *tunnel, struct xg_packet *packet)
 {
-	__u16 l2_len = packet->l3_offset;
-	__u8 outer_tos = packet->tos;
 	int verdict;
 
 	*packet = (struct xg_packet){ .beyond = packet->beyond };
 	verdict = parse_inner(ctx, tunnel, packet);
-	if (verdict == XG_TUNNEL_PORTLESS) {
-		verdict = classify_inner_portless(ctx, tunnel->is_search, packet);
-		if (verdict != XG_COUNT_delivered_fragment && verdict != XG_COUNT_delivered_icmp)
-			return verdict;
-	} else if (verdict == XG_TUNNEL_CONTINUE) {
-		verdict = classify_inner(ctx, cfg, tunnel, packet);
-		if (!xg_is_delivery(verdict))
-			return verdict;
-		remember_fragment(packet, XG_NO_TEMPLATE, 0);
-	} else {
-		return verdict;
-	}
-	return decapsulate(ctx, packet, l2_len, outer_tos, verdict);
+	if (verdict == XG_TUNNEL_PORTLESS)
+		return classify_inner_portless(ctx, tunnel->is_search, packet);
+	return verdict == XG_TUNNEL_CONTINUE ? classify_inner(ctx, cfg, tunnel, packet) : verdict;
+}
+
+/*
+ * Handles a SYN or a QUIC Initial that another host has handed off, or has returned.
+ *
+ * A handed-off one is returned if this host refuses it too: the sender may not know yet that the
+ * proxy here has stopped. A returned one goes to a taker if this host still refuses it.
+ */
+static __noinline int handle_new_connection(struct xdp_md *ctx, const struct xg_tunnel *tunnel,
+					    const struct xg_packet *inner, struct found *found)
+{
+	const int delivered = xg_classify_inner(inner, 0);
+	const __u8 mark = tunnel->shim.mark;
+	struct xg_service *service = find_service(inner);
+	struct xg_config *cfg = the_config();
+	__u32 returned_by = XG_HOST_UNOWNED;
+
+	if (!cfg || !service)
+		return delivered;
+	if (!(mark & XG_MARK_HOP))
+		return takes_connection(ctx, inner, service->slot) ?
+			       delivered :
+			       send_back(ctx, cfg, tunnel, inner, mark | XG_MARK_HOP, delivered);
+	found->hash = session_hash(inner, service->slot);
+	/* A taker whose program has been downgraded returns a SYN without the mark. */
+	if ((mark & XG_MARK_HANDED_OFF) || was_sent_to(found->hash, inner->seq, tunnel->host))
+		returned_by = tunnel->host;
+	if (hands_off() && !(service->flags & XG_SERVICE_OBSERVE) &&
+	    place_connection(ctx, inner, service->slot, found, returned_by) == XG_COUNT_handed_off)
+		return encapsulate(ctx, inner, found->template_index, XG_MARK_HANDED_OFF,
+				   XG_COUNT_handed_off);
+	record_opening(inner, found->hash);
+	return delivered;
 }
 
 /* Authenticates a tunnel packet, and dispatches it by its type. */
 static __always_inline int handle_from_peer(struct xdp_md *ctx, struct xg_config *cfg,
 					    struct xg_packet *packet)
 {
+	const __u16 l2_len = packet->l3_offset;
+	const __u8 outer_tos = packet->tos;
 	struct xg_tunnel tunnel = {};
 	int verdict = validate_tunnel(ctx, cfg, packet, &tunnel);
 
@@ -275,7 +320,17 @@ static __always_inline int handle_from_peer(struct xdp_md *ctx, struct xg_config
 		record_probe(tunnel.host);
 		return reply_to_probe(ctx, packet, &tunnel);
 	}
-	return handle_encapsulated(ctx, cfg, &tunnel, packet);
+	verdict = handle_encapsulated(ctx, cfg, &tunnel, packet);
+	if (verdict == NEW_CONNECTION) {
+		struct found found = {};
+
+		verdict = handle_new_connection(ctx, &tunnel, packet, &found);
+	}
+	if (xg_is_delivery(verdict))
+		remember_fragment(packet, XG_NO_TEMPLATE, 0);
+	else if (verdict != XG_COUNT_delivered_fragment && verdict != XG_COUNT_delivered_icmp)
+		return verdict;
+	return decapsulate(ctx, packet, l2_len, outer_tos, verdict);
 }
 
 #endif

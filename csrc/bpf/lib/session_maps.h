@@ -396,7 +396,7 @@ static __always_inline struct event_dedup *dedup_entry(__u64 hash)
  * track retransmissions. */
 static __always_inline int dedup_event(__u64 hash, __u64 kind)
 {
-	__u32 now_ms = (__u32)(bpf_ktime_get_ns() / 1000000);
+	__u32 at_ms = (__u32)(bpf_ktime_get_ns() / 1000000);
 	__u32 tag = (__u32)((hash ^ kind) >> 32);
 	struct event_dedup *last = dedup_entry(hash ^ kind);
 	int seen;
@@ -404,10 +404,10 @@ static __always_inline int dedup_event(__u64 hash, __u64 kind)
 	if (!last)
 		return RECENT_HOT;
 	seen = last->tag == tag && last->at_ms != 0;
-	if (seen && now_ms - last->at_ms < RECENT_HOT_MS)
+	if (seen && at_ms - last->at_ms < RECENT_HOT_MS)
 		return last->packets++ < RECENT_PACKETS_MAX ? RECENT_HOT : RECENT_FLOODING;
 	last->tag = tag;
-	last->at_ms = now_ms;
+	last->at_ms = at_ms;
 	last->packets = 0;
 	return seen ? RECENT_SEEN : RECENT_NEW;
 }

@@ -157,13 +157,19 @@ static __always_inline void fill_tuple(const struct xg_packet *packet, struct bp
 	tuple->ipv6.dport = packet->destination_port_be;
 }
 
+/* Returns whether a socket's connection is open, and the proxy has not closed it. With Fast Open,
+ * the proxy gets the socket in SYN_RECV. */
+static __always_inline int is_open_for_proxy(__u32 state)
+{
+	return state == XG_STATE_ESTABLISHED || state == XG_STATE_CLOSE_WAIT ||
+	       state == XG_STATE_SYN_RECV;
+}
+
 static __always_inline int check_socket(struct bpf_sock *sk, const struct xg_packet *packet)
 {
 	/* Only a connection that the proxy has not closed may keep its port. */
 	if (xg_is_syn(packet))
-		return sk->state == XG_STATE_ESTABLISHED || sk->state == XG_STATE_CLOSE_WAIT ?
-			       XG_SOCK_TRANSIENT :
-			       XG_SOCK_NONE;
+		return is_open_for_proxy(sk->state) ? XG_SOCK_TRANSIENT : XG_SOCK_NONE;
 	switch (sk->state) {
 	case XG_STATE_LISTEN:
 		return XG_SOCK_NONE;	/* A listener matches any client, so it proves nothing. */
@@ -229,7 +235,8 @@ __noinline int has_received(struct xdp_md *ctx, const struct xg_packet *packet, 
 	return received;
 }
 
-/* A flag added to an xg_sock_state if the lookup found a listener or a half-open socket. */
+/* A flag added to an xg_sock_state if the lookup found a listener or a half-open socket, or a
+ * conntrack entry that the segment does not fit: it may acknowledge another host's SYN-ACK. */
 #define XG_SOCK_OPENING 0x100
 
 /* Looks up the packet's socket. Returns an xg_sock_state, possibly with XG_SOCK_OPENING. The IP and
@@ -262,6 +269,8 @@ static __always_inline int lookup_socket(struct xdp_md *ctx, const struct xg_pac
 	}
 	tracked = packet->family == 4 ? lookup_conntrack(ctx, packet, &tuple, sizeof(tuple.ipv4)) :
 					lookup_conntrack(ctx, packet, &tuple, sizeof(tuple.ipv6));
+	if (tracked == XG_SOCK_OUT_OF_WINDOW)
+		opening = XG_SOCK_OPENING;
 	return opening | (tracked > sock_state ? tracked : sock_state);
 }
 

@@ -64,6 +64,15 @@ struct {
 	__type(value, struct xg_outcomes);
 } outcomes SEC(".maps");
 
+/* Increments a field of a service's struct xg_outcomes. */
+#define COUNT_OUTCOME(slot, field)                                                      \
+	({                                                                              \
+		__u32 slot_ = (slot);                                                   \
+		struct xg_outcomes *counts_ = bpf_map_lookup_elem(&outcomes, &slot_);   \
+		if (counts_)                                                            \
+			__sync_fetch_and_add(&counts_->field, 1);                       \
+	})
+
 /* The events that the agent writes to its history, as struct xg_event with CLOCK_TAI times. */
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);

@@ -5,6 +5,7 @@
 #ifndef XG_BPF_STRAY_TRACKING_H
 #define XG_BPF_STRAY_TRACKING_H
 
+#include "bpf/lib/hand_off_maps.h"
 #include "bpf/lib/udp_sessions.h"
 #include "bpf/lib/stray_maps.h"
 #include "packet/decide.h"
@@ -43,21 +44,15 @@ static __always_inline int is_close_reported(const struct xg_packet *packet)
 	return bpf_map_lookup_elem(&answered_clients, &client) != NULL;
 }
 
-static __always_inline void count_kept(__u32 slot)
-{
-	struct xg_outcomes *counts = bpf_map_lookup_elem(&outcomes, &slot);
+/* The bits of track_stray()'s `how`. */
+#define STRAY_FLOODED 0x01	/* The sender found no owner in its table. */
+#define STRAY_TAKEN 0x02	/* The session was handed to this host, and is not "kept". */
 
-	if (counts)
-		__sync_fetch_and_add(&counts->kept, 1);
-}
-
-/* Records a stray of a local session. `sock_state` is the result of the socket lookup, and `from`
- * is the host that sent the packet. `is_search` means that this sender found no owner in its table
- * and flooded the packet. The function is global so that the verifier checks it once. */
-__noinline int record_stray(const struct xg_packet *packet, __u32 slot, __u32 sock_state,
-			    __u32 from, __u32 is_search)
+/* Does the work of record_stray(). The function is global so that the verifier checks it once. */
+__noinline int track_stray(const struct xg_packet *packet, __u32 slot, __u32 sock_state, __u32 from,
+			   __u32 how)
 {
-	struct xg_event event = { .kind = XG_EVENT_STRAYED };
+	struct xg_event event = {};
 	struct strayed_key key;
 	struct strayed *seen;
 
@@ -65,7 +60,7 @@ __noinline int record_stray(const struct xg_packet *packet, __u32 slot, __u32 so
 		return 0;
 	fill_anomaly(packet, slot, &event);
 	event.host = (__u16)from;
-	event.was_flooded = is_search;
+	event.was_flooded = how & STRAY_FLOODED;
 	key_of(&event, &key);
 	seen = bpf_map_lookup_elem(&strayed, &key);
 	if (seen && is_reset_without_ack(packet))
@@ -92,10 +87,26 @@ __noinline int record_stray(const struct xg_packet *packet, __u32 slot, __u32 so
 			return 0;
 		}
 		count_mark(&key, 1);
-		count_kept(slot);
+		event.kind = how & STRAY_TAKEN ? XG_EVENT_HANDED_OFF : XG_EVENT_STRAYED;
+		if (how & STRAY_TAKEN)
+			COUNT_OUTCOME(slot, taken);
+		else
+			COUNT_OUTCOME(slot, kept);
 	}
 	record_anomaly(&event);
 	return 0;
+}
+
+/* Records a stray of a local session. `sock_state` is the result of the socket lookup, and `from`
+ * is the host that sent the packet. `is_search` means that this sender flooded the packet. */
+static __always_inline void record_stray(const struct xg_packet *packet, __u32 slot,
+					 __u32 sock_state, __u32 from, int is_search)
+{
+	__u32 how = is_search ? STRAY_FLOODED : 0;
+
+	if (hands_off() && was_taken(session_hash(packet, slot)))
+		how |= STRAY_TAKEN;
+	track_stray(packet, slot, sock_state, from, how);
 }
 
 #endif

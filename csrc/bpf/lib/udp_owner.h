@@ -80,18 +80,22 @@ __noinline int end_if_server_is_gone(struct xdp_md *ctx, const struct xg_packet 
 	return !bpf_map_delete_elem(&answered_clients, &key) || service->server == XG_SERVER_SOCKET;
 }
 
-/* Returns whether a datagram opens a QUIC connection while its session's owner is draining. The
- * function is global so that the verifier checks it once. */
-__noinline int opens_at_draining_host(struct xdp_md *ctx, const struct xg_packet *packet,
-				      __u32 owner)
+/* Returns whether a datagram may open a QUIC connection. The function is global so that the
+ * verifier checks it once. */
+__noinline int opens_quic(struct xdp_md *ctx, const struct xg_packet *packet)
 {
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
 
-	return packet &&
-	       xg_quic_opens(data + XG_MASKED(packet->l4_offset, 0x1ff), end,
-			     xg_transport_len(packet)) &&
-	       bpf_map_lookup_elem(&draining_hosts, &owner);
+	return packet && xg_quic_opens(data + XG_MASKED(packet->l4_offset, 0x1ff), end,
+				       xg_transport_len(packet));
+}
+
+/* Returns whether a datagram opens a QUIC connection while its session's owner is draining. */
+static __always_inline int opens_at_draining_host(struct xdp_md *ctx,
+						  const struct xg_packet *packet, __u32 owner)
+{
+	return opens_quic(ctx, packet) && bpf_map_lookup_elem(&draining_hosts, &owner);
 }
 
 #endif

@@ -31,6 +31,9 @@ class AddressCheck:
         address: this host's underlay address.
         vrf: index of the VRF device through which packets arrive, or 0.
         were_local: the VIPs that the previous agent has seen disappear.
+
+    Attributes:
+        local: the addresses that were local at the last check.
     """
 
     def __init__(
@@ -39,6 +42,7 @@ class AddressCheck:
         self._host = host
         self._address = address
         self._vrf = vrf
+        self.local: Collection[Address] = ()
         self._ever_local = set(were_local)
         self._gone_since = dict.fromkeys(were_local, 0)
         self._duplicates: set[Address] = set()
@@ -61,6 +65,7 @@ class AddressCheck:
             self._duplicates = netlink.duplicates(wanted - local)
         except (HostError, OSError):
             return  # A failed query is no reason to stop the agent.
+        self.local = local
         self._ever_local = (self._ever_local | local) & wanted
         gone = self._ever_local - local - {self._address} - self._duplicates
         self._gone_since = {vip: self._gone_since.get(vip, now) for vip in gone}
@@ -71,6 +76,10 @@ class AddressCheck:
             self._lost_at = now
         if self.missing(now) and self._host.address is None:
             self._raise_if_replaced(vips)
+
+    def is_local(self, vip: Address) -> bool | None:
+        """Returns whether a VIP is local, or None if it never was."""
+        return vip in self.local if vip in self._ever_local else None
 
     def gone_before(self, time: int) -> frozenset[Address]:
         """Returns the VIPs that have not been local since `time`, in ns, but were before."""

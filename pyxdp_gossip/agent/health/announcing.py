@@ -1,15 +1,21 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Passes this host's readiness to the announcer, and reports which VIPs are announced."""
+"""Runs the health checks and the announcer, and reports their results."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from pyxdp_gossip.agent.health.readiness import Readiness
-from pyxdp_gossip.announce.policy import LAST_RESORT, AnnounceInputs, AnnouncerView, Stage
+from pyxdp_gossip.announce.policy import (
+    LAST_RESORT,
+    AnnounceInputs,
+    AnnouncerView,
+    CheckResult,
+    Stage,
+)
 from pyxdp_gossip.announce.stale_routes import record_table, withdraw_replaced
-from pyxdp_gossip.config.announce import AnnounceConfig
+from pyxdp_gossip.config.announce import CHECKS_ONLY, AnnounceConfig
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import OWN_TABLE, Faults, foreign_routes
 from pyxdp_gossip.errors import abbreviate_list
@@ -19,12 +25,13 @@ from pyxdp_gossip.session import Service
 
 if TYPE_CHECKING:
     from pyxdp_gossip.announce.announcer import Announcer
+    from pyxdp_gossip.announce.checker import Checker
 
 EMPTY_VIEW: Final = AnnouncerView()
 
 
 class Announcing:
-    """Owns the announcer, and does nothing if the configuration has no [announce] section.
+    """Owns the announcer. Without an [announce] section, it only runs the services' own checks.
 
     Args:
         vrf: index of the VRF device that has the VIPs, or 0.
@@ -39,7 +46,9 @@ class Announcing:
         self._vrf = vrf
         self._log = log
         self._announcer: Announcer | None = None
-        self._services: tuple[Service, ...] = ()
+        self._checker: Checker | None = None  # With [announce], this is the announcer.
+        self._settings: object = None
+        self._served: Sequence[Service] = config.services
         if old := withdraw_replaced(config):
             text = "withdrawn: [announce] has another table now"
             log.warning("announce table changed", text=text, table=old)
@@ -49,6 +58,11 @@ class Announcing:
     def view(self) -> AnnouncerView:
         """The current state of the announcements."""
         return self._announcer.view if self._announcer else EMPTY_VIEW
+
+    @property
+    def results(self) -> Mapping[Service, CheckResult]:
+        """The state of each service that has a health check."""
+        return self._checker.results if self._checker else {}
 
     @property
     def is_enabled(self) -> bool:
@@ -78,18 +92,30 @@ class Announcing:
         Raises:
             HostError: the routing table cannot be read; nothing was changed.
         """
-        wanted, before = tuple(services), self._announcer
-        if before and before.config == config and self._services == wanted:
+        wanted = tuple(services if config else self._served)
+        before, previous = self._announcer, self._checker
+        settings = config, wanted, [one.check for one in wanted]
+        if settings == self._settings:
             return
-        after = None
+        # The imports are deferred because they load the asyncio and ssl modules.
         if config:
-            # The import is deferred because the announcer loads the asyncio and ssl modules.
             from pyxdp_gossip.announce.announcer import Announcer
 
             record_table(self._config, config.table)
-            after = Announcer(config, wanted, self._vrf, self._log, self.view.announcements)
+            self._checker = self._announcer = Announcer(
+                config, wanted, self._vrf, self._log, self.view.announcements, previous
+            )
             self._warn_of_foreign_routes(config.table)
-        self._announcer, self._services = after, wanted
+        elif any(map(CHECKS_ONLY.target, wanted)):
+            from pyxdp_gossip.announce.checker import Checker
+
+            self._checker = Checker(CHECKS_ONLY, wanted, self._vrf, self._log, previous)
+            self._announcer = None
+        else:
+            self._checker = self._announcer = None
+        self._settings = settings
+        if previous:
+            previous.stop()
         if before:
             before.close(withdraw=not (config and config.table == before.config.table))
         if before and not config:
@@ -100,15 +126,19 @@ class Announcing:
             text = "; ".join(foreign_routes(len(foreign), table))
             self._log.warning("foreign routes", text=text, table=table)
 
-    def change_services(self, services: Sequence[Service]) -> None:
-        """Announces the VIPs of these services, if [announce] is configured."""
-        if self._announcer:
-            self.change(self._announcer.config, services)
+    def change_services(self, services: Sequence[Service], kept: Container[Service]) -> None:
+        """Checks these services, and announces their VIPs if [announce] is configured.
+
+        Args:
+            kept: the other services that stay. Without [announce], their checks continue.
+        """
+        self._served = [*services, *(one for one in self._served if one in kept)]
+        self.change(self._announcer.config if self._announcer else None, services)
 
     def close(self) -> None:
         """Stops the health checks. The routes stay, even if no agent starts again."""
-        if self._announcer:
-            self._announcer.close(withdraw=False)
+        if self._checker:
+            self._checker.stop()
 
     # ---- inputs and reports ----
 
@@ -121,11 +151,11 @@ class Announcing:
             members: the other hosts. Their readiness matters only while a health check of this
                 host's proxy fails.
         """
-        if self._announcer is None:
+        if self._checker is None:
             return
         others = any(one.state.active and one.report and one.report.is_ready for one in members)
         stage = _stage(readiness, is_synced)
-        self._announcer.update(AnnounceInputs(stage, others, readiness.waits_for))
+        self._checker.update(AnnounceInputs(stage, others, readiness.waits_for))
 
     def problems(self) -> Faults:
         """Returns the current faults, by problem code."""

@@ -76,7 +76,7 @@ class UdpReplyCheck:
 
 CLIENT_PACKET_COUNTERS: Final = (
     "passed_syn", "passed_own", "passed_known", "passed_unowned", "passed_stale_entry",
-    "delivered_syn", "delivered_stray", "delivered_flood",
+    "delivered_syn", "delivered_stray", "delivered_flood", "passed_no_taker", "passed_exempt",
 )  # fmt: skip
 """The counters that rise when the XDP program sees a packet of one of this host's sessions."""
 # `IngressCheck` reports a fault only if at least this many sessions opened without the XDP program

@@ -11,10 +11,23 @@ from pyxdp_gossip.units import NS_PER_S
 
 FORWARDED: Final = (
     "stray_forwarded", "syn_forwarded", "quic_forwarded", "fragment_forwarded", "icmp_forwarded",
+    "handed_off",
 )  # fmt: skip
 FLOODED: Final = ("miss_flooded", "miss_relayed", "misdirected_flooded", "icmp_flooded")
 OBSERVED: Final = ("observed_stray", "observed_miss", "observed_icmp")
 RATE_LIMITED: Final = ("miss_over_budget_new", "miss_over_budget_seen", "fragment_over_budget")
+OPENING: Final = ("passed_syn", "passed_no_taker", "passed_udp_new", "delivered_syn")
+
+
+def arrivals(counters: Mapping[str, int]) -> dict[str, int]:
+    """Sums up the packets that the router has sent here, apart from those of local sessions.
+
+    "new" counts the packets that may open a session here, and "forwarded" those for other hosts.
+    """
+    return {
+        "new": sum(counters[name] for name in OPENING),
+        "forwarded": sum(counters[name] for name in (*FORWARDED, *FLOODED)),
+    }
 
 
 @dataclass(frozen=True, slots=True)

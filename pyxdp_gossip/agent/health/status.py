@@ -8,9 +8,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Any, Final
 
+from pyxdp_gossip.agent.health.load import arrivals
 from pyxdp_gossip.agent.health.monitor import HostView
 from pyxdp_gossip.agent.health.readiness import Readiness
 from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.forward.stats import Statistics
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.sealing import fingerprint
@@ -53,7 +55,7 @@ def status_of(
     Args:
         states: the peers' states as the agent has applied them, by host id.
     """
-    config = view.config
+    config, statistics = view.config, plane.statistics()
     return {
         "host": config.host.id,
         "address": str(plane.settings.address),
@@ -68,6 +70,8 @@ def status_of(
         "budget": _flood_limit_use(view) / 1000,
         "key": view.keys[0].id if view.keys else 0,
         "keys": [key.id for key in view.keys],
+        "hand_off": plane.maps.hand_off.is_on,
+        "arrivals": arrivals(statistics.as_dict()),
         "attached": plane.mode,
         "forwarding": plane.forwarding,
         "pins": str(config.dataplane.pins),
@@ -75,7 +79,7 @@ def status_of(
             {**_member(one, states), "waiting": plane.owners.waiting(one.host)}
             for one in view.members
         ],
-        "services": _services(view, plane),
+        "services": _services(view, plane, statistics),
         "problems": [asdict(one) for one in problems],
         "pop_problems": [
             asdict(one) for one in pop_problems(config.host.id, problems, view.members)
@@ -90,10 +94,10 @@ def _flood_limit_use(view: HostView) -> int:
     return min(1000, 1000 * view.load.floods_per_s // view.config.dataplane.flood_rate_pps)
 
 
-def _services(view: HostView, plane: Dataplane) -> list[dict[str, Any]]:
+def _services(view: HostView, plane: Dataplane, statistics: Statistics) -> list[dict[str, Any]]:
     served = [frozenset(member.services) for member in view.active]
     outcomes = plane.outcomes()
-    counts = plane.statistics().services
+    counts = statistics.services
     return [
         {
             "service": str(service),

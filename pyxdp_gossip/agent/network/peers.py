@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from enum import IntEnum
 from typing import Any
 
 from pyxdp_gossip.agent.network.routing import Routing
@@ -21,6 +22,15 @@ from pyxdp_gossip.gossip.events import (
     UnreachableReason,
 )
 from pyxdp_gossip.session import Address
+
+
+class Fit(IntEnum):
+    """Whether a path between the hosts carries the largest packets that clients send."""
+
+    NO = 0
+    CLAMPED = 1
+    """Only if `[dataplane] mss` applies, which it does not behind NAT."""
+    ALWAYS = 2
 
 
 class Peers:
@@ -122,7 +132,7 @@ class Peers:
         self._routing.set_path_mtu(event.host, event.mtu)
         path = self._routing.path(event.host)
         mtu = event.mtu or (path.mtu if path else 0)
-        if event.mtu is None or self._fits_client_packets(event.mtu):
+        if event.mtu is None or self._fit(event.mtu):
             self._log.info("path", peer=event.host, mtu=mtu)
         else:
             text = (
@@ -131,10 +141,17 @@ class Peers:
             )
             self._log.warning("path too small", text=text, peer=event.host, mtu=mtu)
 
-    def _fits_client_packets(self, mtu: int) -> bool:
-        """Returns whether a path with this MTU carries the largest packet that a client sends."""
+    def _fit(self, mtu: int) -> Fit:
         added = self._plane.tunnel.overhead(self._address.version)
-        return mtu >= CLIENT_MTU + added or mss_fits(self._plane.mss, self._routing.mtu, mtu, added)
+        if mtu >= CLIENT_MTU + added:
+            return Fit.ALWAYS
+        return Fit.CLAMPED if mss_fits(self._plane.mss, self._routing.mtu, mtu, added) else Fit.NO
+
+    def live_paths(self) -> dict[int, Fit]:
+        """Maps each live host that has a path to how clients' largest packets fit into it."""
+        alive = (host for host, state in self.states.items() if state is MemberState.ALIVE)
+        mtus = {host: self._routing.path_mtu(host) for host in alive}
+        return {host: self._fit(mtu) for host, mtu in mtus.items() if mtu}
 
     def configure(self, addresses: Sequence[Address]) -> None:
         """Replaces the configured members. Gossip still goes to hosts that are already known."""

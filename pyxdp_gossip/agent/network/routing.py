@@ -113,6 +113,11 @@ class Routing:
         peer = self._peers.get(host)
         return PeerPath(peer.address, peer.tunnel_port, peer.cookie, peer.mtu) if peer else None
 
+    def path_mtu(self, host: int) -> int | None:
+        """Returns the MTU of a host's header template, or None if it has no template."""
+        peer = self._peers.get(host)
+        return peer.template.mtu if peer and peer.template else None
+
     def change_secrets(self, secrets: list[bytes]) -> None:
         """Derives the cookies of sent and accepted packets from new gossip keys."""
         self._secrets = secrets

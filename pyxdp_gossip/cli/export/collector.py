@@ -120,11 +120,22 @@ def _outcome_metrics(outcomes: Mapping[Service, Outcomes]) -> Iterator[Metric]:
     resets = CounterMetricFamily(
         f"{PREFIX}_vip_resets", "TCP resets that this host sent to clients.", labels=["service"]
     )
+    handed_off = CounterMetricFamily(
+        f"{PREFIX}_connections_handed_off",
+        "New connections that this host has sent to another host.",
+        labels=["service"],
+    )
+    taken = CounterMetricFamily(
+        f"{PREFIX}_connections_taken",
+        "Connections that other hosts have handed to this host, and that opened.",
+        labels=["service"],
+    )
     for service, found in outcomes.items():
         kept.add_metric([str(service)], found.connections_kept)
         resets.add_metric([str(service)], found.vip_resets)
-    yield kept
-    yield resets
+        handed_off.add_metric([str(service)], found.connections_handed_off)
+        taken.add_metric([str(service)], found.connections_taken)
+    yield from (kept, resets, handed_off, taken)
 
 
 def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:

@@ -14,6 +14,7 @@ from pyxdp_gossip.dataplane.settings import NO_TEMPLATE
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.explanation import FORMATS
 from pyxdp_gossip.forward.forwarder import unpack_services
+from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
 from pyxdp_gossip.session import Service, unpacked16
@@ -46,14 +47,15 @@ def state_of(live: LiveTables, sessions_max: int) -> dict[str, Any]:
         mac = flood.header[6:12]
     own = str(unpacked16(config.address_be))
     return {
-        "host": {"id": live.host, "address": own, "mac": mac.hex(":")},
+        "host": {"id": live.host, "address": own, "mac": mac.hex(":")} | _hand_off(live.hand_off),
         "tunnel": tunnel,
         "service": [
             {"vip": str(one.vip), "port": one.port, "protocol": one.protocol}
             | ({"quic": True} if one.quic else {})
             | ({"forward": "observe"} if one.forward == "observe" else {})
             | ({"sessions": one.sessions} if one.sessions else {})
-            for one in services.values()
+            | _rule(live.hand_off, slot)
+            for slot, one in services.items()
         ],
         "quic": [
             {
@@ -67,6 +69,19 @@ def state_of(live: LiveTables, sessions_max: int) -> dict[str, Any]:
         "peer": peers,
         "session": list(_sessions(live, services, sessions_max)),
     }
+
+
+def _hand_off(rules: HandOffRules) -> dict[str, Any]:
+    """Returns the [host] keys of the hand-off."""
+    keys = {"hand_off": True, "hand_off_exempt": [str(one) for one in rules.exempt]}
+    return {key: value for key, value in keys.items() if value and rules.is_on}
+
+
+def _rule(rules: HandOffRules, slot: int) -> dict[str, Any]:
+    """Returns the [[service]] keys of the hand-off."""
+    refusal = rules.refusal(slot)
+    keys = {"refusal": refusal and refusal.name.lower(), "takers": rules.takers(slot)}
+    return {key: value for key, value in keys.items() if value and rules.is_on}
 
 
 def _headers(live: LiveTables, index: int) -> HeaderTemplate | None:

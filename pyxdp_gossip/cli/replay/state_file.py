@@ -25,10 +25,22 @@ from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.config.quic import LAYOUTS_MAX
 from pyxdp_gossip.config.service import SESSIONS
 from pyxdp_gossip.config.table_reader import TableReader
-from pyxdp_gossip.config.value_types import ADDRESS, FLAG, MAC, PORT, TEXT, choice, integer, texts
+from pyxdp_gossip.config.value_types import (
+    ADDRESS,
+    FLAG,
+    MAC,
+    PORT,
+    PREFIXES,
+    TEXT,
+    choice,
+    integer,
+    integers,
+    texts,
+)
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS, VNI_MAX
 from pyxdp_gossip.forward.forwarder import Forwarder
+from pyxdp_gossip.forward.hand_off import EXEMPT_MAX, TAKERS_MAX, HandOffRules, Refusal
 from pyxdp_gossip.forward.quic_lb import PLAINTEXT_MAX, QuicLb
 from pyxdp_gossip.forward.templates import CLIENT_MTU, IP_LEN_MAX, HeaderTemplate
 from pyxdp_gossip.forward.tunnel import Tunnel
@@ -44,7 +56,7 @@ Each list has the cookie of the current gossip key and, optionally, that of the 
 """
 KNOWN_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     "": ("host", "tunnel", "service", "quic", "peer", "session"),
-    "host": ("id", "address", "mac"),
+    "host": ("id", "address", "mac", "hand_off", "hand_off_exempt"),
     "tunnel": (
         "port",
         "flood_group",
@@ -54,7 +66,7 @@ KNOWN_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
         "vni",
         "udp_checksum",
     ),
-    "service": ("vip", "port", "protocol", "quic", "forward", "sessions"),
+    "service": ("vip", "port", "protocol", "quic", "forward", "sessions", "refusal", "takers"),
     "quic": ("config_id", "server_id_length", "nonce_length", "key"),
     "peer": (
         "id",
@@ -103,6 +115,7 @@ class PopState:
         flood: The header template for the flood group. Without a group it is None, and each peer
             gets its own copy of a miss.
         quic: The QUIC-LB layouts, which define how a connection id encodes its host.
+        hand_off: The rules by which new connections go to other hosts, or None.
     """
 
     host: int
@@ -114,6 +127,7 @@ class PopState:
     flood_group: Address | None
     flood: HeaderTemplate | None
     quic: tuple[QuicLb, ...] = ()
+    hand_off: HandOffRules | None = None
 
     @property
     def receiver(self) -> TunnelReceiver:
@@ -185,6 +199,7 @@ class PopState:
             own_is_known=sockets,
             quic=self.quic,
             receiver=self.receiver,
+            hand_off=self.hand_off,
         )
 
 
@@ -253,6 +268,7 @@ def state_of_dict(data: Mapping[str, Any], label: str) -> PopState:
         flood_group=group,
         flood=flood,
         quic=tuple(_layout(table) for table in top.tables("quic", LAYOUTS_MAX)),
+        hand_off=_hand_off(host, top.tables("service", SERVICES_MAX)),
     )
 
 
@@ -368,6 +384,20 @@ def _service(table: TableReader) -> Service:
         table.get("forward", FORWARD, "on"),
         table.get("sessions", SESSIONS, None),
     )
+
+
+def _hand_off(host: TableReader, services: Iterable[TableReader]) -> HandOffRules | None:
+    rules = HandOffRules()
+    rules.switch(host.get("hand_off", FLAG, False))
+    exempt = host.get("hand_off_exempt", PREFIXES, ())
+    if len(exempt) > EXEMPT_MAX:
+        raise host.error("hand_off_exempt", f"{len(exempt)} prefixes", f"at most {EXEMPT_MAX}")
+    rules.set_exempt(exempt)
+    refusals = choice(*(one.name.lower() for one in Refusal))
+    for slot, table in enumerate(services):
+        rules.set_refusal(slot, Refusal[table.get("refusal", refusals, "none").upper()])
+        rules.set_takers(slot, table.get("takers", integers(0, HOST_ID_MAX, TAKERS_MAX), ()))
+    return rules if rules.is_on else None
 
 
 def _layout(table: TableReader) -> QuicLb:

@@ -187,6 +187,7 @@ class Daemon:
                 self._change_keys(config.gossip.keys)
             removed = node.change_services(config.services, remove=True)
             node.change_announce(config.announce, config.services)
+            node.change_hand_off(config.dataplane.hand_off, config.dataplane.hand_off_exempt)
             node.change_expect(config.gossip.expect)
         except (GossipError, RuntimeError, MemoryError, OSError) as error:
             reason = str(error) or "no memory, or the agent is too busy"

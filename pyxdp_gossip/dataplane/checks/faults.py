@@ -99,6 +99,6 @@ def foreign_routes(count: int, table: int) -> Fault:
 def no_listener(services: Collection[Service | str]) -> Fault:
     """Describes services that have no listening socket."""
     return (
-        f"nobody listens on {abbreviate_list(list(services))}: clients are refused",
+        f"nobody listens on {abbreviate_list(list(services))}: this host cannot serve clients",
         "start the proxy, or remove the service and reload",
     )

@@ -36,6 +36,7 @@ from pyxdp_gossip.dataplane.settings import (
     SOCKET_RING_BYTES,
     DataplaneSettings,
 )
+from pyxdp_gossip.forward.hand_off import HandOffRules
 
 PROGRAM: Final = "xg_redirect"
 """The name of the main XDP program."""
@@ -86,6 +87,7 @@ class HostMaps:
         anomalies: The ring buffer that carries anomalies for the history.
         outcomes: The per-service counts of kept connections and sent resets.
         lost_clients: The state of clients whose sessions no live host claims.
+        hand_off: The rules by which new connections are handed to other hosts.
 
     Raises:
         AdoptionError: The pinned maps are incompatible or damaged.
@@ -127,6 +129,7 @@ class HostMaps:
             self.anomalies = EventRing(self.by_name["anomalies"].fd, ANOMALY_RING_BYTES)
             self.outcomes = OutcomeCounter(self.by_name["outcomes"], self.by_name["strayed"])
             self.lost_clients = LostClientMaps(self.by_name)
+            self.hand_off = HandOffRules(self.by_name["hand_off"].memory())
             self._config = memoryview(self.by_name["config"].memory())
             self._opened = opened.pop_all()
 

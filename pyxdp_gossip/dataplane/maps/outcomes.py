@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Counts the connections that were kept and the resets that were sent, for each service."""
+"""Counts the connections that were kept or handed off, and the resets, for each service."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from pyxdp_gossip._native import EventStruct, increment
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.session import Address, Service
 
-_ROW: Final = struct.Struct("=3Q")  # struct xg_outcomes
-KEPT, RESETS, AGENT_RESETS = range(3)
+_ROW: Final = struct.Struct("=5Q")  # struct xg_outcomes
+KEPT, RESETS, AGENT_RESETS, HANDED_OFF, TAKEN, FIELDS = range(6)
 _KEY: Final = struct.Struct("=16s2sHI")  # struct strayed_key
 
 
@@ -26,10 +26,14 @@ class Outcomes:
     Attributes:
         connections_kept: Connections of this host whose packets other hosts have forwarded.
         vip_resets: TCP resets that the kernel or the agent sent with the service as their source.
+        connections_handed_off: New connections that this host has sent to another host.
+        connections_taken: Connections that other hosts have handed to this host, and that opened.
     """
 
     connections_kept: int
     vip_resets: int
+    connections_handed_off: int = 0
+    connections_taken: int = 0
 
 
 def read_outcomes(rows: memoryview, slots: Mapping[int, Service]) -> dict[Service, Outcomes]:
@@ -41,8 +45,8 @@ def read_outcomes(rows: memoryview, slots: Mapping[int, Service]) -> dict[Servic
     """
     found = {}
     for slot, service in slots.items():
-        kept, resets, agent_resets = _ROW.unpack_from(rows, slot * _ROW.size)
-        found[service] = Outcomes(kept, resets + agent_resets)
+        kept, resets, agent_resets, *hand_offs = _ROW.unpack_from(rows, slot * _ROW.size)
+        found[service] = Outcomes(kept, resets + agent_resets, *hand_offs)
     return found
 
 
@@ -60,19 +64,23 @@ class OutcomeCounter:
 
     def kernel_resets(self, slot: int) -> int:
         """Returns the number of resets that this host's kernel has sent for a service."""
-        return self._counts[3 * slot + RESETS]
+        return self._counts[FIELDS * slot + RESETS]
 
     def count_agent_reset(self, slot: int) -> None:
         """Counts a reset that the agent itself has sent."""
-        increment(self._counts, 3 * slot + AGENT_RESETS)
+        increment(self._counts, FIELDS * slot + AGENT_RESETS)
 
     def agent_resets(self, slot: int) -> int:
         """Returns how many resets the agent itself has sent for a service's ownerless sessions."""
-        return self._counts[3 * slot + AGENT_RESETS]
+        return self._counts[FIELDS * slot + AGENT_RESETS]
+
+    def handed_off(self, slot: int) -> int:
+        """Returns how many of a service's new connections this host has sent to other hosts."""
+        return self._counts[FIELDS * slot + HANDED_OFF]
 
     def clear(self, slot: int) -> None:
         """Sets a slot's counts to zero."""
-        _ROW.pack_into(self.rows, slot * _ROW.size, 0, 0, 0)
+        _ROW.pack_into(self.rows, slot * _ROW.size, *[0] * FIELDS)
 
     def drop_marks(self, slots: Collection[int]) -> None:
         """Removes the sessions of removed services from the map `strayed`.

@@ -27,7 +27,7 @@ from pyxdp_gossip.errors import RunningError
 MAPS: Final = (
     "sessions4", "sessions6", "owners", "templates", "peers", "services", "config", "counters",
     "quic_lb", "rate_limits", "event_dedup", "flow_slots", "queues", "xsks",
-    "strayed", "strayed_ports", "outcomes", "service_counts", "udp_services", "stamp",
+    "strayed", "strayed_ports", "outcomes", "service_counts", "udp_services", "hand_off", "stamp",
 )  # fmt: skip
 """The maps that are pinned for the next agent.
 

@@ -154,7 +154,7 @@ def test_service_check_overrides_the_default_check(
             {"check": "tcp", "protocol": "udp"},
             r'\[service\] check .* a URL or "none"',
         ),
-        (None, {"check": "tcp"}, r"\[service\] check is 'tcp', expected a table \[announce\]"),
+        (None, {"check": "ping"}, r"\[service\] check is 'ping', expected .* a URL"),
     ],
 )
 def test_invalid_announce_value_gives_one_line_with_the_allowed_values(

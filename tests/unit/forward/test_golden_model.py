@@ -21,8 +21,11 @@ ROOT = Path(__file__).parents[3]
 
 # The verdicts that no golden packet can produce. They need a local socket, an earlier fragment, an
 # exhausted rate limit, a frame without headroom, a failed host, a retransmitting client, another
-# host's MAC address, a POP without a flood group, or a fault in an AF_XDP loop.
+# host's MAC address, a POP without a flood group, a hand-off, or a fault in an AF_XDP loop.
 NEED_A_KERNEL = {
+    "handed_off",
+    "passed_no_taker",
+    "passed_exempt",
     "passed_other_host",
     "passed_lost",
     "miss_waits",

@@ -260,7 +260,8 @@ def test_timeline_tolerates_events_of_a_later_release() -> None:
 
 
 def test_every_event_kind_and_close_reason_has_a_text() -> None:
-    assert set(NAMES) == {kind for kind in EventKind if EventKind.STRAYED <= kind <= EventKind.GAP}
+    anomalies = {kind for kind in EventKind if EventKind.STRAYED <= kind <= EventKind.GAP}
+    assert set(NAMES) == anomalies | {EventKind.HANDED_OFF}
     assert set(CLOSE_REASON_NAMES) == set(CloseReason)
     assert set(CLOSE_REASON_TEXTS) == set(CLOSE_REASON_NAMES.values())
 

@@ -106,7 +106,9 @@ def has_label(api: FakeApi) -> bool:
 
 
 def texts(*objects: dict[str, Any], keep_all: bool = False) -> set[str]:
-    return set(map(str, services_of(map(core_v1.Service.from_dict, objects), keep_all=keep_all)))
+    return set(
+        map(str, services_of(map(core_v1.Service.from_dict, objects), OWN, keep_all=keep_all))
+    )
 
 
 @pytest.mark.parametrize(
@@ -125,6 +127,26 @@ def test_services_are_the_usable_addresses_and_ports() -> None:
     ingress = [{"hostname": "lb.example"}, {"ip": "192.0.2.9", "ipMode": "Proxy"}]
     one["status"]["loadBalancer"]["ingress"] += ingress
     assert texts(one, one) == {"udp [2001:db8::1]:53", "udp 192.0.2.1:53"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "hand_off", "check"),
+    [
+        ({}, True, "http://10.8.0.11:32000/healthz"),
+        ({"dataplane": {"hand_off": False}}, False, None),
+        ({"announce": {"table": 7}}, True, None),
+    ],
+)
+def test_hand_off_checks_the_health_port_of_kube_proxy(settings, hand_off, check, tmp_path) -> None:
+    files = AgentFiles(tmp_path, settings, OWN, "eth0")
+    service = core_v1.Service.from_dict(balancer("198.51.100.1", healthCheckNodePort=32000))
+    files.services = list(services_of([service], OWN, keep_all=False))
+    files.write()
+    config = Config.load(files.config, with_keys=False)
+    assert (config.dataplane.hand_off, {one.check for one in config.services}) == (
+        hand_off,
+        {check},
+    )
 
 
 def test_present_services_stay_when_there_are_too_many() -> None:

@@ -22,7 +22,7 @@ from pyxdp_gossip._native import (
 
 ADDRESS, GROUP = bytes(range(16)), bytes(range(16, 32))
 COOKIES: Final = [bytes([number]) * 8 for number in range(1, 6)]
-COUNTERS: Final = 80  # XG_QUEUE_COUNTERS
+COUNTERS: Final = 88  # XG_QUEUE_COUNTERS
 
 PEER = PeerStruct(
     host=5,
@@ -72,7 +72,7 @@ CASES: Final[dict[str, tuple[Any, bytes]]] = {
     ),
     "queue": (
         QueueStruct(redirected=7, credit=100, consumed=4, counters=tuple(range(COUNTERS))),
-        struct.pack("<8QQQ6Q80Q", 7, *[0] * 7, 100, 4, *[0] * 6, *range(COUNTERS)),
+        struct.pack("<8QQQ6Q88Q", 7, *[0] * 7, 100, 4, *[0] * 6, *range(COUNTERS)),
     ),
 }  # fmt: skip
 

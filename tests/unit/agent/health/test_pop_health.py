@@ -61,7 +61,8 @@ def test_every_problem_code_is_in_the_troubleshooting_page() -> None:
     sources = "".join(path.read_text() for path in (root / "pyxdp_gossip/agent").rglob("*.py"))
     found = re.findall(r'(?:found\[|return \{)\s*f?"([a-z]+(?:_[a-z]+)+|[a-z]{5,})', sources)
     assert {"flood_group_differs", "agent_down", "clock"} <= set(found)
-    assert [code for code in {*found, *REFUSALS} if f"`{code}" not in page] == []
+    keys_of_status = {"refusal"}
+    assert [code for code in {*found, *REFUSALS} - keys_of_status if f"`{code}" not in page] == []
 
 
 def test_a_dead_host_is_a_problem_until_no_more_hosts_are_expected() -> None:

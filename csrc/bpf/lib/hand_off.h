@@ -1,0 +1,347 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
+/*
+ * Hands a new connection to another host, the taker, if this host cannot or should not serve it.
+ *
+ * A connection is new if its packet is a SYN, or a QUIC Initial of a client that is in no table.
+ * The taker announces the session only after the handshake. So this host records its choice, and
+ * sends the connection's next packets there too. Once the session is in the table, its packets are
+ * ordinary strays. No connection depends on its record: without it, the packets are flooded.
+ *
+ * A taker that would not serve the connection either returns the packet, and never passes it on.
+ * Only this host tries further takers, and its record counts them, so no packet can circle. When no
+ * taker is left, the local stack gets the packet, as it would without a hand-off.
+ *
+ * A taker may also accept the packet and never reply, for example because of a firewall. The
+ * client's first retransmission therefore goes to the next taker, and its second one stays here.
+ * The agent suspends a taker whose clients only retransmit (agent/hand_off/suspension.py).
+ */
+#ifndef XG_BPF_HAND_OFF_H
+#define XG_BPF_HAND_OFF_H
+
+#include "bpf/lib/accepted_syns.h"
+#include "bpf/lib/foreign_mac.h"
+#include "bpf/lib/hand_off_maps.h"
+#include "bpf/lib/stray_maps.h"
+#include "bpf/lib/tunnel.h"
+
+/* A proxy with more connections than this in its accept queue hangs, or is overloaded. */
+#define ACCEPT_QUEUE_MAX 32
+#define TRIES_MAX 3	/* The most takers that may return one connection. */
+/* A client's first retransmission comes after a second (RFC 6298 2.1, RFC 9002 6.2.2). An earlier
+ * repetition is a duplicate, or another part of a QUIC ClientHello. */
+#define RETRANSMIT_AFTER_MS 900
+/* How long a TCP connection's segments follow its SYN. After that they are misses, so that their
+ * client is reset if no host has the connection. */
+#define FOLLOW_TCP_MS 1500
+/* The same for QUIC. It covers a slow handshake, because an Initial is never flooded. */
+#define FOLLOW_QUIC_MS 10000
+#define NOT_HANDED_OFF (-1)	/* The packet takes the path that it would take without hand-off. */
+
+/* This type declares only the fields that are read through CO-RE. */
+struct sock {
+	__u32 sk_ack_backlog;
+	__u32 sk_max_ack_backlog;
+} __attribute__((preserve_access_index));
+
+/* Returns whether a listener has a long accept queue, or drops SYNs because it is full
+ * (sk_acceptq_is_full() in include/net/sock.h). */
+static __always_inline int is_busy(struct bpf_sock *sk)
+{
+	struct sock *listener = (struct sock *)bpf_skc_to_tcp_sock(sk);
+
+	return listener && (listener->sk_ack_backlog > ACCEPT_QUEUE_MAX ||
+			    listener->sk_ack_backlog > listener->sk_max_ack_backlog);
+}
+
+#define HAS_CONNECTION (-1)	/* A socket of the connection itself exists. */
+
+/*
+ * Looks up the socket that would get a new connection. Returns XG_REFUSAL_NONE, _NO_LISTENER, _BUSY
+ * or HAS_CONNECTION. The function is global so that the verifier checks it once.
+ *
+ * With SO_REUSEPORT, the lookup picks the same listener as the stack, unless a BPF program selects
+ * it (reuseport_select_sock() in net/core/sock_reuseport.c).
+ */
+__noinline int inspect_listener(struct xdp_md *ctx, const struct xg_packet *packet)
+{
+	struct bpf_sock_tuple tuple = {};
+	struct bpf_sock *sk;
+	int found;
+
+	if (!packet)
+		return XG_REFUSAL_NONE;
+	fill_tuple(packet, &tuple);
+	if (packet->protocol == XG_PROTO_UDP) {
+		sk = udp_socket_of(ctx, packet, &tuple);
+		if (!sk)
+			return XG_REFUSAL_NO_LISTENER;
+		bpf_sk_release(sk);
+		return XG_REFUSAL_NONE;
+	}
+	sk = tcp_socket_of(ctx, packet, &tuple);
+	if (sk && sk->state != XG_STATE_LISTEN) {
+		found = sk->state == XG_STATE_NEW_SYN_RECV || is_open_for_proxy(sk->state);
+		bpf_sk_release(sk);
+		if (found)
+			return HAS_CONNECTION;
+		/* An earlier connection hides the listener. None has the client port 0. */
+		if (packet->family == 4)
+			tuple.ipv4.sport = 0;
+		else
+			tuple.ipv6.sport = 0;
+		sk = tcp_socket_of(ctx, packet, &tuple);
+	}
+	if (!sk)
+		return XG_REFUSAL_NO_LISTENER;
+	found = is_busy(sk) ? XG_REFUSAL_BUSY : XG_REFUSAL_NONE;
+	bpf_sk_release(sk);
+	return found;
+}
+
+/* Returns the result of inspect_listener() as far as it counts for the service, and notes it in the
+ * rule for `status` and `explain`. All CPUs read the rule, so only changes are written. */
+static __always_inline int watch_listener(struct xdp_md *ctx, const struct xg_packet *packet,
+					  struct xg_hand_off_rule *rule)
+{
+	int found;
+
+	if (rule->listener == XG_LISTENER_IGNORED)
+		return XG_REFUSAL_NONE;
+	found = inspect_listener(ctx, packet);
+	if (found == HAS_CONNECTION)
+		return found;
+	if (rule->listener == XG_LISTENER_UNSEEN) {
+		if (found == XG_REFUSAL_NO_LISTENER)
+			return XG_REFUSAL_NONE;
+		rule->listener = XG_LISTENER_EXPECTED;
+	}
+	if (rule->listener_refusal != found)
+		rule->listener_refusal = (__u8)found;
+	return found;
+}
+
+/* Returns whether a local server has replied to a UDP client. The function is global so that its
+ * stack frame is not part of its caller's. */
+__noinline int has_replied_to(const struct xg_packet *packet)
+{
+	struct xg_client_key key = {};
+
+	if (!packet)
+		return 0;
+	client_key_of(packet, &key);
+	return bpf_map_lookup_elem(&first_answers, &key) ||
+	       bpf_map_lookup_elem(&answered_clients, &key);
+}
+
+/* Returns the enum xg_refusal for a new connection. A handshake that has begun here is not refused.
+ * The function is global so that the verifier checks it once. */
+__noinline int find_refusal(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
+			    __u64 hash)
+{
+	struct xg_hand_off_rule *rule = hand_off_rule(slot);
+	int found;
+
+	if (!packet || !rule)
+		return XG_REFUSAL_NONE;
+	found = watch_listener(ctx, packet, rule);
+	if (found == HAS_CONNECTION)
+		return XG_REFUSAL_NONE;
+	if (!rule->refusal || found == XG_REFUSAL_NO_LISTENER)
+		return found;
+	if (packet->protocol == XG_PROTO_UDP && (is_maybe_local(hash) || has_replied_to(packet)))
+		return XG_REFUSAL_NONE;
+	return rule->refusal;
+}
+
+/* Returns what a client's first packet has in common with its retransmissions: the SYN's sequence
+ * number, or the Initial's destination id. A QUIC client changes that id once a server has replied
+ * (RFC 9000 7.2). */
+static __always_inline __u32 attempt_of(struct xdp_md *ctx, const struct xg_packet *packet)
+{
+	return packet->protocol == XG_PROTO_TCP ?
+		       packet->seq :
+		       read_connection_id(ctx, packet->l4_offset + XG_UDP_LEN, 0) >> 32;
+}
+
+/* Stores the template of an active host in `found`, and returns whether there is one. */
+static __always_inline int address_to(__u32 host, struct found *found)
+{
+	struct xg_owner_state *slot = owner_state(host), state;
+
+	if (!slot || host == XG_HOST_UNOWNED)
+		return 0;
+	state = load_owner(slot);
+	if (!(state.flags & XG_OWNER_ACTIVE) || state.template_index == XG_NO_TEMPLATE)
+		return 0;
+	found->template_index = state.template_index;
+	return 1;
+}
+
+/* Returns whether the packet continues a connection that this host has just handed off, and then
+ * stores its taker's template in `found`. The function is global so that the verifier checks it
+ * once. */
+__noinline int follows_hand_off(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
+				struct found *found)
+{
+	struct hand_off_record *record;
+	int has_reply;
+
+	if (!packet || !found)
+		return 0;
+	record = sent_record(found->hash, packet->protocol == XG_PROTO_TCP ? FOLLOW_TCP_MS :
+									     FOLLOW_QUIC_MS);
+	if (!record)
+		return 0;
+	if (packet->protocol == XG_PROTO_TCP)
+		has_reply = !(packet->tcp_flags & XG_TCP_RST);
+	else if (!opens_quic(ctx, packet) || attempt_of(ctx, packet) != record->attempt)
+		has_reply = 1;
+	else if ((record->flags & RECORD_REPLIED) || age_ms(record) < RETRANSMIT_AFTER_MS)
+		has_reply = 0;
+	else
+		return 0;
+	if (has_reply && !(record->flags & RECORD_REPLIED)) {
+		record->flags |= RECORD_REPLIED;
+		clear_failures(slot, record->host);
+	}
+	return address_to(record->host, found);
+}
+
+/* Advances a record to its next attempt, after a return from the host `returned_by` or else a
+ * retransmission. Returns false if the connection has had all its attempts. */
+static __always_inline int try_again(struct hand_off_record *record, __u32 slot, __u32 takers,
+				     __u32 returned_by, int refusal)
+{
+	record->tries++;
+	/* Busy hosts try only one taker, or an overloaded POP would multiply its SYNs. */
+	if (returned_by != XG_HOST_UNOWNED)
+		return refusal != XG_REFUSAL_BUSY && record->tries < TRIES_MAX &&
+		       record->tries < takers;
+	count_failure(slot, record->host);
+	if (record->flags & RECORD_RETRANSMITTED)
+		return 0;
+	record->flags |= RECORD_RETRANSMITTED;
+	return 1;
+}
+
+/* Chooses the taker of a connection that this host refuses, and stores its template in `found`.
+ * Returns XG_COUNT_handed_off, or the verdict with which the packet stays. The function is global
+ * so that the verifier checks it once. */
+__noinline int choose_taker(const struct xg_packet *packet, struct found *found, __u32 attempt,
+			    __u32 slot, __u32 refusal_and_returned_by)
+{
+	const __u32 returned_by = refusal_and_returned_by >> 16;
+	struct xg_hand_off_rule *rule = hand_off_rule(slot);
+	struct hand_off_record *record;
+	int is_first;
+
+	if (!packet || !found || !rule)
+		return XG_COUNT_passed_no_taker;
+	record = sent_record(found->hash, RECORD_LIFETIME_MS);
+	is_first = !record || record->attempt != attempt;
+	if (is_first) {
+		if (returned_by != XG_HOST_UNOWNED || !rule->count)
+			return XG_COUNT_passed_no_taker;
+		record = new_record(found->hash, attempt, 0);
+		if (!record)
+			return XG_COUNT_passed_no_taker;
+	} else if (returned_by == XG_HOST_UNOWNED ? age_ms(record) < RETRANSMIT_AFTER_MS :
+						    returned_by != record->host) {
+		/* This is a duplicate, or a further Initial that an earlier taker has returned. */
+		return address_to(record->host, found) ? XG_COUNT_handed_off :
+							 XG_COUNT_passed_no_taker;
+	} else if (!try_again(record, slot, rule->count, returned_by,
+			      (__u16)refusal_and_returned_by)) {
+		return XG_COUNT_passed_no_taker;
+	}
+	record->host = xg_taker(rule, packet, record->tries);
+	record->at_ms = now_ms();
+	if (!address_to(record->host, found))
+		return XG_COUNT_passed_no_taker;
+	if (is_first)
+		COUNT_OUTCOME(slot, handed_off);
+	return XG_COUNT_handed_off;
+}
+
+/* Returns whether the client is in `[dataplane] hand_off_exempt`. The function is global so that
+ * the verifier checks its loop once. */
+__noinline int is_exempt(const struct xg_packet *packet)
+{
+	struct xg_hand_off *table = hand_off_table();
+
+	return packet && table && xg_is_exempt(table, packet);
+}
+
+/*
+ * Decides who serves a new connection. `returned_by` is the taker that has returned the packet, or
+ * XG_HOST_UNOWNED. The function is global so that the verifier checks it once. It returns:
+ *
+ *   XG_COUNT_handed_off   The caller must call send_to_taker().
+ *   NOT_HANDED_OFF        This host wants the connection.
+ *   another verdict       The local stack gets the packet nevertheless.
+ */
+__noinline int place_connection(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
+				struct found *found, __u32 returned_by)
+{
+	struct xg_config *cfg = the_config();
+	int verdict, refusal;
+
+	if (!cfg || !packet || !found || packet->fragment)
+		return NOT_HANDED_OFF;
+	refusal = find_refusal(ctx, packet, slot, found->hash);
+	if (!refusal) {
+		/* Only QUIC follows a record before the local sessions are looked up. */
+		if (packet->protocol == XG_PROTO_UDP)
+			forget_record(found->hash);
+		return NOT_HANDED_OFF;
+	}
+	if (is_for_other_mac(ctx, cfg))
+		return NOT_HANDED_OFF;
+	if (is_exempt(packet))
+		verdict = XG_COUNT_passed_exempt;
+	else if (!agent_alive(cfg))	/* The list of takers may be out of date. */
+		verdict = XG_COUNT_passed_no_taker;
+	else
+		verdict = choose_taker(packet, found, attempt_of(ctx, packet), slot,
+				       returned_by << 16 | refusal);
+	if (verdict == XG_COUNT_handed_off) {
+		forget_syn(found->hash);
+		return verdict;
+	}
+	forget_record(found->hash);
+	record_opening(packet, found->hash);
+	return verdict;
+}
+
+/* Sends a packet to the taker in `found`. A new connection that cannot be sent stays here. */
+static __always_inline int send_to_taker(struct xdp_md *ctx, const struct xg_packet *packet,
+					 const struct found *found)
+{
+	int verdict = encapsulate(ctx, packet, found->template_index, XG_MARK_HANDED_OFF,
+				  XG_COUNT_handed_off);
+
+	if ((verdict != XG_COUNT_no_headroom && verdict != XG_COUNT_no_checksum) ||
+	    !(xg_is_syn(packet) || packet->protocol == XG_PROTO_UDP))
+		return verdict;
+	return XG_COUNT_passed_no_taker;
+}
+
+/* Returns whether this host serves a connection that another host has handed off. The function is
+ * global so that the verifier checks it once. */
+__noinline int takes_connection(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot)
+{
+	struct xg_config *cfg = the_config();
+	__u64 hash;
+
+	/* Without an agent, the session would not be announced. */
+	if (!cfg || !packet || !hands_off() || !agent_alive(cfg))
+		return 0;
+	hash = session_hash(packet, slot);
+	if (find_refusal(ctx, packet, slot, hash))
+		return 0;
+	new_record(hash, 0, RECORD_TAKEN);
+	record_opening(packet, hash);
+	return 1;
+}
+
+#endif

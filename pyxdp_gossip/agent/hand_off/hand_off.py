@@ -1,0 +1,308 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Writes the hand-off rules of this host's services, and gossips which of them it offers."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any, Final
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.agent.context import AgentContext
+from pyxdp_gossip.agent.hand_off.evidence import Evidence, Server
+from pyxdp_gossip.agent.hand_off.suspension import Suspensions
+from pyxdp_gossip.agent.hand_off.taker_failures import clear_failures, read_failures
+from pyxdp_gossip.agent.hand_off.takers import Takers
+from pyxdp_gossip.agent.health.health import Health
+from pyxdp_gossip.agent.network.network import Network
+from pyxdp_gossip.config.dataplane import check_hand_off
+from pyxdp_gossip.dataplane.checks.faults import Faults
+from pyxdp_gossip.errors import HostError, abbreviate_list
+from pyxdp_gossip.forward.hand_off import Refusal
+from pyxdp_gossip.gossip import GossipCore
+from pyxdp_gossip.gossip.events import OffersChanged, OffersUpdated
+from pyxdp_gossip.netlink.listeners import listener_devices
+from pyxdp_gossip.session import Address, Prefix, Service
+from pyxdp_gossip.units import NS_PER_S
+
+ANY4, ANY6 = IPv4Address(0), IPv6Address(0)
+# Reading the listeners takes at most one part in this many of the agent's time. The kernel walks
+# all UDP sockets for it, of which a proxy may have very many.
+POLL_SHARE: Final = 100
+NAT_RULES_INTERVAL_NS: Final = 5 * NS_PER_S
+RECENT_NS: Final = 60 * NS_PER_S
+
+Listeners = Mapping[tuple[str, Address, int], int]
+"""Maps a listener's protocol, address and port to the index of the device it is bound to, or 0."""
+
+
+class HandOff:
+    """Keeps the XDP program's rules up to date. It does no work while the hand-off is off.
+
+    The XDP program looks for the listener itself, at each new connection. So only the offers and
+    the health checks are as old as the last housekeeping. Times are in ns of CLOCK_MONOTONIC.
+
+    Args:
+        behind_nat: the slots of the services whose connections DNAT redirects.
+    """
+
+    def __init__(
+        self,
+        context: AgentContext,
+        core: GossipCore,
+        network: Network,
+        health: Health,
+        behind_nat: set[int],
+    ) -> None:
+        self._context = context
+        self._core = core
+        self._network = network
+        self._health = health
+        self._behind_nat = behind_nat
+        self._rules = context.plane.maps.hand_off
+        self._failures = context.plane.maps.by_name["taker_failures"]
+        self._takers = Takers(context.config.host.id)
+        self._suspensions = Suspensions()
+        self._services: dict[int, Service] = {}  # Those whose connections can be handed off.
+        self._followed: object = None
+        self._ports: set[tuple[str, int]] = set()
+        self._evidence: dict[int, Evidence] = {}
+        self._had_listener: set[Service] = set()
+        self._listeners: Listeners = {}
+        self._has_nat_rules = self._can_send = False
+        self._inputs: object = None
+        self._offered: frozenset[int] | None = None
+        self._poll_at = self._nat_rules_at = 0
+        self._handed_off: dict[int, tuple[int, int]] = {}  # By slot: a count, and when it rose.
+        self._rules.clear()  # The previous agent's takers may be gone.
+        self.change(context.config.dataplane.hand_off, context.config.dataplane.hand_off_exempt)
+
+    # ---- configuration ----
+
+    def change(self, is_on: bool, exempt: Sequence[Prefix]) -> None:
+        """Applies `[dataplane] hand_off` and `hand_off_exempt`.
+
+        Raises:
+            ConfigError: the tunnel format has no hand-off, or there are too many prefixes.
+        """
+        check_hand_off(self._context.config.dataplane.encapsulation, is_on, exempt)
+        self._rules.set_exempt(exempt)
+        self._rules.switch(is_on)
+        self._follow_services()
+        self.housekeeping(time.monotonic_ns())
+
+    def _follow_services(self) -> None:
+        """Selects the services that have connections, and that are not only observed."""
+        self._followed = self._context.plane.settings.services
+        before, services = self._services, self._context.services
+        self._services = {
+            slot: one
+            for slot, one in (services.items() if self._rules.is_on else ())
+            if one.forward != "observe" and (one.protocol == "tcp" or one.sessions == "quic")
+        }
+        self._ports = {(one.protocol, one.port) for one in self._services.values()}
+        self._had_listener &= set(self._services.values())
+        self._evidence = {
+            slot: one
+            for slot, one in self._evidence.items()
+            if self._services.get(slot) == before[slot]
+        }
+        self._takers.changed.update(before, self._services)
+        # The gossip has dropped the offers of removed services, whose slots may be in use again.
+        self._inputs, self._offered, self._poll_at = None, None, 0
+
+    # ---- events ----
+
+    def on_offers_changed(self, event: OffersChanged) -> None:
+        """Notes another host's offers. `flush` applies them."""
+        self._takers.set_offers(event.host, event.slots)
+
+    def on_member_forgotten(self, host: int) -> None:
+        """Drops a host's offers."""
+        self._takers.set_offers(host, frozenset())
+
+    def on_peers_changed(self) -> None:
+        """Notes which hosts can take connections now. `flush` applies that."""
+        if self._services:
+            self._takers.set_usable(self._network.peers.live_paths() if self._can_send else {})
+
+    def flush(self) -> None:
+        """Writes the takers of the services for which they may have changed."""
+        while self._takers.changed:
+            slot, takers = self._takers.changed.pop(), []
+            if evidence := self._evidence.get(slot):
+                takers = self._takers.choose(slot, evidence, self._suspensions.current)
+            if takers != self._rules.takers(slot):
+                self._rules.set_takers(slot, takers)
+
+    # ---- periodic work ----
+
+    def housekeeping(self, now: int) -> None:
+        """Gathers the evidence, and updates the rules and the offers if it has changed."""
+        readiness, plane = self._health.readiness, self._context.plane
+        if plane.settings.services is not self._followed:  # Each change replaces the mapping.
+            self._follow_services()
+        if not self._services:
+            self._offer(frozenset(), now)
+            return
+        # Hand-offs and their returns are sent by XDP_TX, which some drivers drop.
+        self._can_send = not plane.maps.config.only_loops_send
+        self._poll(now)
+        self.on_peers_changed()
+        self._suspend(now)
+        may_offer = readiness.may_announce and self._can_send
+        inputs = (
+            self._listeners, self._has_nat_rules, len(self._behind_nat), may_offer,
+            readiness.is_draining, self._health.addresses.local, self._health.announcing.results,
+        )  # fmt: skip
+        if inputs != self._inputs:
+            self._inputs = inputs
+            self._write_rules()
+            working = (slot for slot, one in self._evidence.items() if one.is_working)
+            self._offer(frozenset(working if may_offer else ()), now)
+        self.flush()
+
+    def _poll(self, now: int) -> None:
+        if now < self._poll_at:
+            return
+        began = time.thread_time_ns()
+        try:
+            self._listeners = {
+                (protocol, address, port): device
+                for protocol in {protocol for protocol, _ in self._ports}
+                for (address, port), device in listener_devices(protocol).items()
+                if (protocol, port) in self._ports
+            }
+            if now >= self._nat_rules_at and len(self._had_listener) < len(self._services):
+                self._nat_rules_at = now + NAT_RULES_INTERVAL_NS
+                self._has_nat_rules = netlink.has_dnat_rules()
+        except HostError as error:  # The last result stays, and XDP still checks each connection.
+            self._context.errors.log_once(error)
+        self._poll_at = now + POLL_SHARE * (time.thread_time_ns() - began)
+
+    def _server_of(self, slot: int, service: Service, has_vip: bool | None) -> Server:
+        if slot in self._behind_nat:
+            return Server.NAT
+        if has_vip is None and self._has_nat_rules:
+            return Server.MAYBE_NAT  # A wildcard listener on this port is another program's.
+        # A socket on `::` usually accepts IPv4 too.
+        for address in (service.vip, ANY4 if service.vip.version == 4 else ANY6, ANY6):
+            device = self._listeners.get((service.protocol, address, service.port))
+            if device is not None:
+                self._had_listener.add(service)
+                is_hidden = device or self._network.gossip.vrf
+                return Server.HIDDEN_LISTENER if is_hidden else Server.LISTENER
+        if self._has_nat_rules and service not in self._had_listener:
+            return Server.MAYBE_NAT
+        return Server.NOTHING
+
+    def _write_rules(self) -> None:
+        results, is_draining = self._health.announcing.results, self._health.readiness.is_draining
+        for slot, service in self._services.items():
+            result, before = results.get(service), self._evidence.get(slot)
+            has_vip = self._health.addresses.is_local(service.vip)
+            self._evidence[slot] = evidence = Evidence(
+                self._server_of(slot, service, has_vip),
+                passes_check=result.has_passed if result else None,
+                has_check=result is not None,
+                has_vip=has_vip,
+            )
+            if before is None or before.server != evidence.server:
+                is_gone = evidence.server is Server.NOTHING
+                self._rules.set_listener(slot, evidence.lookup, is_gone=is_gone)
+            if before != evidence:
+                self._takers.changed.add(slot)
+            self._rules.set_refusal(slot, Refusal.DRAINING if is_draining else evidence.refusal)
+
+    def _offer(self, slots: frozenset[int], now: int) -> None:
+        if slots != self._offered:
+            self._offered = slots
+            self._core.handle_event(OffersUpdated(slots), now)
+
+    def _suspend(self, now: int) -> None:
+        for slot, host in self._suspensions.update(read_failures(self._failures), now):
+            # Earlier clients must not count against the taker when its suspension ends.
+            clear_failures(self._failures, slot, host)
+            self._takers.changed.add(slot)
+
+    # ---- reports ----
+
+    def status_of(self, service: Service) -> dict[str, Any]:
+        """Returns a service's keys for `status`; none if its connections are never handed off."""
+        slot = self._context.slots[service]
+        if slot not in self._evidence:
+            return {}
+        refusal = self._rules.refusal(slot)
+        reason = refusal.name.lower() if refusal else None
+        takers = self._rules.takers(slot)
+        return {"refusal": reason, "takers": takers, "offered": slot in (self._offered or ())}
+
+    def problems(self, now: int) -> Faults:
+        """Returns the current faults, by problem code."""
+        return self._failing_checks(now) | self._failing_takers() | self._small_paths()
+
+    def _failing_checks(self, now: int) -> Faults:
+        """Reports the failing health checks of a host without [announce].
+
+        A failing check is no problem on a host that gets no clients, such as a Kubernetes node
+        without a pod, as long as other hosts have the service.
+        """
+        announcing, slots = self._health.announcing, self._context.slots
+        failing = {
+            service: result.failure
+            for service, result in announcing.results.items()
+            if result.is_down and service in slots and not announcing.is_enabled
+        }
+        self._handed_off = {
+            slot: self._last_hand_off(slot, now) for slot in map(slots.__getitem__, failing)
+        }
+        down = [
+            service
+            for service in failing
+            if now < self._handed_off[slots[service]][1] + RECENT_NS
+            or not (
+                slots[service] in self._services and list(self._takers.offering(slots[service]))
+            )
+        ]
+        if not down:
+            return {}
+        text = f"the health check of {abbreviate_list(down)} fails: {failing[down[0]]}"
+        return {"proxy_down": (text, "look at the proxy and its log; if it works, at `check`")}
+
+    def _last_hand_off(self, slot: int, now: int) -> tuple[int, int]:
+        count = self._context.plane.maps.outcomes.handed_off(slot)
+        before = self._handed_off.get(slot, (count, now - RECENT_NS))
+        return before if before[0] == count else (count, now)
+
+    def _failing_takers(self) -> Faults:
+        suspended = [one for one in self._suspensions.current if one[0] in self._services]
+        if not suspended:
+            return {}
+        hosts = abbreviate_list(sorted({f"host {host}" for _, host in suspended}))
+        services = abbreviate_list(sorted({str(self._services[slot]) for slot, _ in suspended}))
+        text = f"clients of {services} that were handed to {hosts} got no reply"
+        remedy = "check the firewall there, and that the VIP's replies can reach the clients"
+        return {"taker_failing": (text, remedy)}
+
+    def _small_paths(self) -> Faults:
+        """Reports that a draining host keeps its connections only because of the MTU."""
+        stuck = [
+            self._services[slot]
+            for slot, evidence in self._evidence.items()
+            if self._health.readiness.is_draining
+            and not self._rules.takers(slot)
+            and self._takers.are_all_narrow(slot, evidence)
+        ]
+        if not stuck:
+            return {}
+        text = (
+            f"new connections to {abbreviate_list(stuck)} are not handed off, because full-sized "
+            "packets do not fit into the tunnel"
+        )
+        return {
+            "hand_off_mtu": (
+                text,
+                'raise the MTU between the hosts; without NAT, mss = "auto" also helps',
+            )
+        }

@@ -1,0 +1,167 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Implements `drain`, and works out when the proxy and when the machine may stop."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from pyxdp_gossip.cli.control import accepting_hosts, agent_options, as_json, show
+from pyxdp_gossip.control.client import find_socket, send_request
+from pyxdp_gossip.errors import abbreviate_list, format_count
+
+POLL_S: Final = 1.0
+PROGRESS_INTERVAL_S: Final = 10.0
+QUIET_S: Final = 3.0
+"""The agent cannot see the router's table. This long without a packet suggests a withdrawal."""
+
+Status = Mapping[str, Any]
+
+
+@click.command()
+@agent_options
+@as_json
+@click.option("--check", is_flag=True, help="Only check whether other hosts take new sessions.")
+@click.option("--wait", is_flag=True, help="Wait until this host has no session left.")
+@click.option(
+    "--wait-router", is_flag=True, help="Also wait until the router sends no more packets here."
+)
+@click.option(
+    "--deadline", type=click.FloatRange(0), help="Longest wait in seconds; then status 1."
+)
+@click.option("--force", is_flag=True, help="Drain even if no other host takes new sessions.")
+def drain_command(
+    config: Path | None,
+    socket: Path | None,
+    as_json: bool,
+    check: bool,
+    wait: bool,
+    wait_router: bool,
+    deadline: float | None,
+    force: bool,
+) -> None:
+    """The host's ready file is removed, so that the host is no longer announced. With [announce],
+    the host is still announced, but as the last choice. With `hand_off`, new connections that
+    still arrive go to other hosts. Open sessions continue until they end. `undrain` reverses this.
+
+    Use --wait before you stop the proxy, and --wait-router before you stop the machine.
+
+    Exit status 1: no other host accepts new sessions, so nothing was changed.
+    """
+    path = find_socket(socket, config)
+    status = send_request(path, "status")
+    others = accepting_hosts(status)
+    message = (
+        f"this host has {format_count(status['sessions'], 'session')}; new ones are accepted by "
+        f"{format_count(len(others), 'other host')}"
+    )
+    found = {"sessions": status["sessions"], "takers": [one["host"] for one in others]}
+    if check:
+        show(found, message, as_json)
+        sys.exit(0 if others else 1)
+    if not others and not force and not status["draining"]:
+        if as_json:
+            show(found, "", as_json)
+        click.echo(f"{message}, so clients would reach no host; --force drains it anyway", err=True)
+        sys.exit(1)
+    send_request(path, "drain")
+    if not as_json:
+        click.echo(f"draining: {message}\n{fate_of_new_connections(status)}")
+    if wait or wait_router:
+        ends_at = None if deadline is None else time.monotonic() + deadline
+        _wait(path, ends_at, as_json, for_router=wait_router)
+    elif as_json:
+        show(found, "", as_json)
+
+
+def fate_of_new_connections(status: Status) -> str:
+    """Says where the new connections of a draining host go."""
+    staying = [one["service"] for one in status["services"] if not one.get("takers")]
+    until = "until it chooses other hosts" if status.get("announced") else "until you withdraw it"
+    served = f"are still served here while the router uses this host's route, {until}"
+    if not status.get("hand_off"):
+        return f"new connections {served}; `hand_off = true` would send them to other hosts"
+    if staying:
+        return f"no other host takes those of {abbreviate_list(staying)}, which {served}"
+    return "new connections that still arrive here are handed to other hosts"
+
+
+@dataclass(slots=True)
+class Arrivals:
+    """Watches the packets that the router sends here. Times are in seconds.
+
+    Attributes:
+        counts: the last `arrivals` of the status, or None if the agent's release has none.
+        began_at: when the watch began.
+        new_at, forwarded_at: when that count last rose.
+    """
+
+    counts: Mapping[str, int] | None
+    began_at: float
+    new_at: float = float("-inf")
+    forwarded_at: float = float("-inf")
+
+    def update(self, counts: Mapping[str, int] | None, now: float) -> None:
+        """Takes the counts of a new status."""
+        if counts and self.counts:
+            self.new_at = now if counts["new"] > self.counts["new"] else self.new_at
+            if counts["forwarded"] > self.counts["forwarded"]:
+                self.forwarded_at = now
+        self.counts = counts
+
+    def verdict(self, now: float) -> tuple[bool, bool] | None:
+        """Returns whether the proxy and whether the machine may stop, or None if unknown."""
+        if self.counts is None:
+            return None
+        if now - self.new_at < QUIET_S:
+            return False, False
+        if now - self.began_at < QUIET_S:
+            return None
+        return True, now - self.forwarded_at >= QUIET_S
+
+
+VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
+    None: "stop the proxy and the machine only once the router has no route to this host",
+    (False, False): "new ones still arrive: withdraw this host's route before you stop the proxy",
+    (True, False): "the proxy may stop, but not the machine: it still forwards other hosts' "
+    "connections, until you withdraw its route",
+    (True, True): f"the proxy may stop; no packet has arrived for {QUIET_S:g} s, so the machine "
+    "may stop too if the router has no route to it",
+}
+
+
+def _wait(path: Path, ends_at: float | None, is_json: bool, *, for_router: bool) -> None:
+    """Polls until this host has no session left, or exits with status 1 at the deadline."""
+    printed_at, status = 0.0, send_request(path, "status")
+    arrivals = Arrivals(status.get("arrivals"), time.monotonic())
+    if for_router and arrivals.counts is None:
+        raise click.UsageError("--wait-router needs an agent of this release: upgrade it first")
+    while True:
+        now, sessions = time.monotonic(), status["sessions"]
+        arrivals.update(status.get("arrivals"), now)
+        verdict = arrivals.verdict(now)
+        is_done = not sessions and (verdict == (True, True) or not for_router)
+        is_late = ends_at is not None and now >= ends_at
+        if is_late or (is_done and (verdict is not None or arrivals.counts is None)):
+            break
+        if not is_json and not is_done and now - printed_at >= PROGRESS_INTERVAL_S:
+            printed_at = now
+            click.echo(f"{sessions} sessions" if sessions else "waiting for the router")
+        time.sleep(POLL_S)
+        status = send_request(path, "status")
+    proxy, machine = (verdict or (None, None)) if not sessions else (False, False)
+    found = {"sessions": sessions, "proxy_may_stop": proxy, "machine_may_stop": machine}
+    text = (
+        f"{sessions} sessions are left" if sessions else f"no session is left; {VERDICTS[verdict]}"
+    )
+    if is_done or is_json:
+        show(found, text, is_json)
+    if not is_done:
+        click.echo(text, err=True)
+        sys.exit(1)

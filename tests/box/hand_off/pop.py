@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs a POP whose agents hand off new connections, and lets a scene disturb its proxies."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from pyxdp_gossip.popbox import Box
+from pyxdp_gossip.popbox.commands import in_namespace
+from pyxdp_gossip.popbox.processes import python_command
+from pyxdp_gossip.popbox.stream import Counts, Plan, Stream
+from tests.box.control import request
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+FAST_OPEN_KEY = "00000001-00000002-00000003-00000004"
+
+
+@dataclass(frozen=True)
+class Variant:
+    """The proxies, the network and the TCP options of a POP. `box` has arguments of `Box`."""
+
+    name: str
+    box: dict[str, Any] = field(default_factory=dict)
+    fast_open: bool = False
+
+
+class Pop:
+    """A box whose hosts have no agents until `start_agents`."""
+
+    def __init__(self, box: Box, *, fast_open: bool = False) -> None:
+        self.box = box
+        self.has_agents = False
+        self._fast_open = fast_open
+        if fast_open:
+            for host in box.host_ids:
+                self.shell(host, "echo 3 > /proc/sys/net/ipv4/tcp_fastopen")
+                self.shell(host, f"echo {FAST_OPEN_KEY} > /proc/sys/net/ipv4/tcp_fastopen_key")
+
+    def start_agents(self, hosts: Iterable[int] | None = None, **tables: Any) -> None:
+        dataplane = {"hand_off": True, **tables.pop("dataplane", {})}
+        self.box.start_agents(hosts, {"dataplane": dataplane, **tables})
+        self.has_agents = True
+
+    def shell(self, host: int, script: str) -> str:
+        return self.box.run_in(self.box.host_namespace(host), ["sh", "-e", "-s"], script)
+
+    def command(self, host: int, *words: str) -> subprocess.CompletedProcess[str]:
+        """Runs `pyxdp-gossip WORDS` on a host."""
+        argv = python_command("pyxdp_gossip", *words, "--config", str(self.box.agent(host).config))
+        return subprocess.run(
+            [*in_namespace(self.box.host_namespace(host)), *argv],
+            capture_output=True,
+            text=True,
+            timeout=WAIT_TIMEOUT_S,
+            check=False,
+        )
+
+    def status(self, host: int) -> dict[str, Any]:
+        return request(self.box, host, "status")
+
+    def problems(self, host: int) -> set[str]:
+        return {one["code"] for one in self.status(host)["problems"]}
+
+    def service(self, host: int) -> dict[str, Any]:
+        """Returns the status of the first service that has the box's VIP."""
+        return next(one for one in self.status(host)["services"] if self.box.vip in one["service"])
+
+    def wait_takers(self, host: int, takers: Iterable[int]) -> None:
+        wanted = set(takers) - {host}
+        wait_for(lambda: set(self.service(host)["takers"]) == wanted, f"{host} has takers {wanted}")
+
+    def wait_all_offer(self) -> None:
+        for host in self.box.live_hosts() if self.has_agents else ():
+            self.wait_takers(host, self.box.live_hosts())
+
+    def drain(self, host: int) -> None:
+        if self.has_agents:
+            request(self.box, host, "drain")
+
+    def undrain(self, host: int) -> None:
+        if self.has_agents:
+            request(self.box, host, "undrain")
+
+    def total(self, counter: str) -> int:
+        """Returns the sum of a counter of the data path over all live hosts."""
+        hosts = self.box.live_hosts()
+        return sum(self.box.agent_stats(host)["dataplane"][counter] for host in hosts)
+
+    @contextmanager
+    def hanging(self, host: int) -> Iterator[None]:
+        """Stops the processes of a host's proxy, which keeps its listeners."""
+        running = [one for one in self.box.processes_on(host) if one.popen.poll() is None]
+        pid = next(one.pid for one in reversed(running) if one.name.startswith(("ng", "haproxy")))
+        children = Path(f"/proc/{pid}/task/{pid}/children")
+        is_nginx = Path(f"/proc/{pid}/comm").read_text() == "nginx\n"
+        workers = wait_for(lambda: children.read_text().split(), "workers") if is_nginx else [pid]
+        for worker in workers:
+            os.kill(int(worker), signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            for worker in workers:
+                os.kill(int(worker), signal.SIGCONT)
+
+    def stream(self, **plan: Any) -> Stream:
+        """Returns a stream whose clients never give up on a slow machine."""
+        defaults = {"timeout_s": WAIT_TIMEOUT_S, "fast_open": self._fast_open}
+        return Stream(self.box, Plan(self.box.vip, self.box.port, **defaults | plan))
+
+    def connect(self, count: int = 200, **plan: Any) -> Counts:
+        """Opens at least `count` connections, and returns their outcomes."""
+        with self.stream(**plan) as clients:
+            clients.wait_opened(count)
+            return clients.finish()

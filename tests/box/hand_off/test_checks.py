@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that a health check decides for each port, without [announce], and also behind NAT."""
+
+import json
+import sys
+from functools import partial
+
+import pytest
+
+from pyxdp_gossip.popbox import names
+from tests.box.hand_off.pop import Pop
+from tests.waiting import wait_for
+
+CHECK_PORT = 10256
+# These are kube-proxy's rules for `externalTrafficPolicy: Local`, with and without a local pod.
+RULES = """nft -f - <<END
+flush ruleset
+table ip proxy {{
+    chain translate {{ type nat hook prerouting priority dstnat; tcp dport 9 redirect; {nat}
+    }}
+    chain refuse {{ type filter hook input priority 0; ct state invalid drop; {drop}
+    }}
+}}
+END"""
+
+
+def start_health_page(pop, host):
+    """Serves a page that passes while the returned file exists."""
+    page = pop.box.host_folder(host) / "healthz"
+    page.touch()
+    argv = [sys.executable, "-m", "http.server", "-d", str(page.parent), str(CHECK_PORT)]
+    pop.box.start_on_host(host, "health", argv)
+    return page
+
+
+def service(port, **keys):
+    return {"vip": names.VIP4, "port": port, "protocol": "tcp", **keys}
+
+
+def test_a_failing_check_moves_only_its_own_port(make_box):
+    pop = Pop(make_box(hosts=2))
+    pages = {host: start_health_page(pop, host) for host in pop.box.host_ids}
+    check = f"http://127.0.0.1:{CHECK_PORT}/healthz"
+    pop.start_agents(service=[service(80, check=check), service(CHECK_PORT)])
+    pop.wait_all_offer()
+    pop.box.set_next_hops([1])
+    assert set(pop.connect(20).served_by) == {"1"}
+
+    pages[1].unlink()
+    pop.wait_takers(2, [])
+    assert set(pop.connect(20).served_by) == {"2"}
+    assert [one["refusal"] for one in pop.status(1)["services"]] == ["check_failed", None]
+
+    pages[2].unlink()
+    pop.wait_takers(1, [])
+    assert set(pop.connect(20).served_by) == {"1"}, "a wrong check must not end the service"
+    wait_for(lambda: "proxy_down" in pop.problems(1), "the problem", poll_s=0.1)
+    assert pop.status(1)["ready"]
+
+
+def test_a_node_without_a_pod_gets_nothing_and_hands_off_its_own(make_box):
+    pop, port = Pop(make_box(hosts=3)), 8000
+    pages = {host: start_health_page(pop, host) for host in pop.box.host_ids}
+    match = f"ip daddr {names.VIP4} tcp dport {port}"
+    pop.shell(1, RULES.format(nat="", drop=f"{match} ct state new drop"))
+    pop.shell(2, RULES.format(nat="", drop=f"{match} ct state new drop"))
+    pop.shell(3, RULES.format(nat=f"{match} dnat to {names.VIP4}:80", drop=""))
+    pages[1].unlink()
+    pages[2].unlink()
+    pop.box.port = port
+    pop.box.set_next_hops([1])
+    without = pop.connect(20, timeout_s=1)
+    assert without.failures == {"timed out": without.opened}
+
+    pop.start_agents(service=[service(port, check=f"http://127.0.0.1:{CHECK_PORT}/healthz")])
+    pop.wait_takers(1, [3])
+    wait_for(lambda: pop.service(1)["refusal"] == "check_failed", "the first check")
+    counts = pop.connect(60, hold_s=2)
+    assert counts.served_by == {"3": counts.opened}
+    pop.wait_takers(2, [3])
+    assert pop.problems(2) == set(), "it is normal that a node without clients has no pod"
+
+
+@pytest.mark.parametrize("port", [80, 8000], ids=["listener", "behind NAT"])
+def test_a_late_syn_ack_of_the_first_taker_still_opens_the_connection(make_box, port):
+    """The client retransmits its SYN to the second taker, and then acknowledges the first one."""
+    pop = Pop(make_box(hosts=3))
+    for host in pop.box.host_ids:
+        start_health_page(pop, host)
+        pop.shell(host, RULES.format(nat=f"tcp dport 8000 dnat to {names.VIP4}:80", drop=""))
+    pop.box.port = port
+    pop.start_agents(service=[service(port, check=f"http://127.0.0.1:{CHECK_PORT}/healthz")])
+    pop.wait_all_offer()
+    pop.box.set_next_hops([1])
+    pop.drain(1)
+    in_router = partial(pop.box.run_in, pop.box.router_namespace())
+    route = in_router(["ip", "-j", "route", "get", names.client_address(1).ipv4])
+    queue = f"tc qdisc replace dev {json.loads(route)[0]['dev']} root tbf limit 1m"
+    pop.connect(20)  # This resolves the neighbours.
+    in_router(f"{queue} burst 2k rate 8bit".split())
+
+    def have_retransmitted():
+        packets = pop.total("handed_off") - before
+        return packets > 1.1 * (pop.service(1)["connections_handed_off"] - opened) + 100
+
+    before, opened = pop.total("handed_off"), pop.service(1)["connections_handed_off"]
+    with pop.stream() as clients:
+        wait_for(have_retransmitted, "retransmitted SYNs", poll_s=0.1)
+        in_router(f"{queue} burst 1m rate 1gbit".split())
+        counts = clients.finish()
+    assert counts.delayed
+    assert not counts.failed

@@ -1,0 +1,188 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests the cases in which a hand-off could make things worse than leaving the SYN where it is."""
+
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from pyxdp_gossip.popbox import names
+from tests.box.control import request
+from tests.box.hand_off.pop import Pop
+from tests.box.pop import released_agents
+from tests.released import build
+from tests.waiting import wait_for
+
+SETTINGS = {"dataplane": {"hand_off": True}}
+DROP_REPLIES = """nft 'add table ip t; add chain ip t o { type filter hook output priority 0; }
+    add rule ip t o tcp sport 80 drop'"""
+REUSE_PORT = """
+import socket, struct, sys
+for _ in range(int(sys.argv[2])):
+    with socket.socket() as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        sock.bind(("", 20000))
+        sock.connect((sys.argv[1], 80))
+        sock.sendall(b"HEAD /small HTTP/1.1\\r\\nHost: vip\\r\\n\\r\\n")
+        print(sock.recv(4096).split(b"X-Host: ")[1][:1].decode())
+"""
+
+
+@pytest.fixture
+def pop(keep_pop):
+    """Yields three hosts that offer their services. Host 1 is the only next hop."""
+    pop = Pop(keep_pop(settings=SETTINGS).box)
+    pop.has_agents = True
+    pop.wait_all_offer()
+    pop.box.set_next_hops([1])
+    yield pop
+    for host in pop.box.live_hosts():
+        if pop.box.agent(host).process:
+            pop.undrain(host)
+
+
+def test_hand_offs_need_no_flood_and_are_not_counted_as_kept(pop):
+    def totals():
+        rows = [pop.service(host) for host in pop.box.host_ids]
+        names = ("connections_handed_off", "connections_taken", "connections_kept")
+        return [*(sum(row[name] for row in rows) for name in names), pop.total("miss_flooded")]
+
+    before = totals()
+    pop.drain(1)
+    counts = pop.connect(hold_s=2)
+    assert (counts.failed, set(counts.served_by)) == (0, {"2", "3"})
+    sent, taken, kept, floods = (now - then for now, then in zip(totals(), before, strict=True))
+    assert (sent, taken, kept) == (counts.opened, counts.opened, 0)
+    assert floods < counts.opened / 4  # It is 0, unless an agent waits seconds for a CPU.
+    assert "this host is draining; new connections go to 2 other hosts" in (
+        pop.command(1, "status").stdout
+    )
+    history = pop.command(1, "history", names.client_address(1).ipv4).stdout
+    assert "host 1 handed the new connection to host 2" in history
+    assert "kept" not in history
+
+
+def test_a_draining_host_serves_if_no_other_host_offers(pop):
+    for host in pop.box.host_ids:
+        pop.drain(host)
+    pop.wait_takers(1, [])
+    counts = pop.connect(40)
+    assert counts.served_by == {"1": counts.opened}
+
+
+def test_clients_are_refused_at_once_if_all_proxies_stop(pop):
+    """The offers are stale at first, so the takers must return the SYNs."""
+    pop.box.stop_proxy(1)
+    with ExitStack() as restart:
+        restart.callback(pop.box.start_proxy, 1)
+        for host in (2, 3):
+            pop.box.stop_proxy(host)
+            restart.callback(pop.box.start_proxy, host)
+        counts = pop.connect(100)
+    assert counts.failures == {"refused": counts.opened}
+    assert counts.delayed < counts.opened / 2
+
+
+def test_overload_does_not_spread(pop):
+    """Takers with long queues return SYNs, which then wait where they would have waited anyway."""
+    before = pop.total("syn_returned")
+    with ExitStack() as hangs:
+        for host in pop.box.host_ids:
+            hangs.enter_context(pop.hanging(host))
+        with pop.stream() as clients:
+            clients.wait_opened(300)
+            counts = clients.finish(before_waiting=hangs.close)
+    assert not counts.failed
+    assert all(0 < counts.served_by[host] <= 35 for host in "23"), counts
+    returned = pop.total("syn_returned") - before
+    assert 0 < returned <= counts.served_by["1"], "a busy host tries only one taker"
+
+
+def test_a_client_that_reuses_its_port_is_handed_off_each_time(pop):
+    pop.drain(1)
+    argv = [sys.executable, "-c", REUSE_PORT, pop.box.vip, "600"]
+    hosts = pop.box.run_in(pop.box.client_namespace(1), argv).split()
+    assert len(hosts) == 600
+    assert "1" not in hosts
+
+
+def test_a_taker_whose_replies_are_dropped_is_suspended(make_box):
+    pop = Pop(make_box(hosts=3))
+    pop.start_agents()
+    pop.wait_all_offer()
+    pop.box.set_next_hops([1])
+    pop.shell(3, DROP_REPLIES)
+    pop.drain(1)
+    with pop.stream() as clients:
+        wait_for(lambda: "taker_failing" in pop.problems(1), "the suspension", poll_s=0.1)
+        assert pop.service(1)["takers"] == [2]
+        counts = clients.finish()
+    assert counts.delayed
+    assert not counts.failed
+    assert "3" not in counts.served_by
+    pop.shell(3, "nft flush ruleset")
+    pop.wait_takers(1, [2, 3])
+    assert set(pop.connect(60).served_by) == {"2", "3"}
+
+
+def test_nothing_is_handed_to_a_dead_host_or_by_a_host_without_an_agent(pop):
+    pop.drain(1)
+    pop.box.kill_host(3)
+    counts = pop.connect(60)
+    assert not counts.failed
+    pop.wait_takers(1, [2])
+    pop.box.kill_agent(1)
+    wait_for(lambda: set(pop.connect(20).served_by) == {"1"}, "host 1 serves its clients")
+
+
+def test_exempt_clients_see_the_dead_proxy_and_a_reload_switches_the_hand_off(pop):
+    def refused_with(**dataplane):
+        pop.box.agent(1).configure({"dataplane": dataplane})
+        assert request(pop.box, 1, "reload")["waits"] == []
+        counts = pop.connect(20)
+        return counts.refused / counts.opened
+
+    client = names.client_address(1).ipv4
+    pop.box.stop_proxy(1)
+    try:
+        assert refused_with() == 1
+        assert refused_with(hand_off=True, hand_off_exempt=["2001:db8::/32", client]) == 1
+        assert refused_with(hand_off=True, hand_off_exempt="192.0.2.0/24") == 0
+        assert refused_with(hand_off=True) == 0
+    finally:
+        pop.box.start_proxy(1)
+
+
+def test_earlier_releases_and_hosts_without_the_key_get_nothing(make_box):
+    pop = Pop(make_box(hosts=4))
+    with released_agents(build.NEWEST):
+        pop.box.start_agent(3)
+    pop.box.start_agent(4)
+    pop.start_agents([1, 2])
+    pop.wait_takers(1, [2])
+    pop.box.set_next_hops([1])
+    pop.box.stop_proxy(1)
+    with pop.stream(hold_s=1) as clients:
+        clients.wait_opened(100)
+        pop.box.set_next_hops([3, 1, 4])
+        clients.wait_opened(100)
+        counts = clients.finish()
+    assert not counts.failed
+    assert set(counts.served_by) == {"2", "3", "4"}
+    assert pop.status(3)["problems"] == []
+
+
+@pytest.mark.parametrize("mss", [None, pytest.param("auto", marks=pytest.mark.full)])
+def test_connections_stay_if_their_packets_would_not_fit_into_the_tunnel(make_box, mss):
+    pop = Pop(make_box(hosts=2, mtu=1500))
+    pop.start_agents(dataplane={"mss": mss})
+    pop.box.set_next_hops([1])
+    pop.drain(1)
+    if mss:
+        pop.wait_takers(1, [2])
+    else:
+        wait_for(lambda: "hand_off_mtu" in pop.problems(1), "the problem", poll_s=0.1)
+    assert set(pop.connect(20).served_by) == {"2" if mss else "1"}
+    pop.box.stop_proxy(1)
+    pop.wait_takers(1, [2])
+    assert set(pop.connect(20).served_by) == {"2"}, "a narrow path is better than a refusal"

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that `explain` and `replay` apply the hand-off rules of a state file."""
+
+from ipaddress import ip_network
+
+import pytest
+from scapy.layers.inet import IP, TCP
+from scapy.layers.l2 import Ether
+
+from pyxdp_gossip.cli.replay.replay import destination_of
+from pyxdp_gossip.cli.replay.state_file import state_of_dict
+from pyxdp_gossip.forward.hand_off import HandOffRules
+
+VIP, CLIENT = "198.51.100.1", "203.0.113.9"
+
+
+def forwarder(host, keys=(), **service):
+    hosts = {
+        one: {"id": one, "address": f"10.8.0.{one}", "mac": f"02:00:00:00:00:0{one}"}
+        for one in (1, 2, 3)
+    }
+    tables = {
+        "host": hosts.pop(host) | {"hand_off": True} | dict(keys),
+        "service": [{"vip": VIP, "port": 443, "protocol": "tcp", **service}],
+        "peer": list(hosts.values()),
+    }
+    return state_of_dict(tables, "state").forwarder([])
+
+
+def segment(flags="S", port=51000):
+    link = Ether(src="02:00:00:00:00:fe", dst="02:00:00:00:00:01")
+    return bytes(link / IP(src=CLIENT, dst=VIP) / TCP(sport=port, dport=443, flags=flags))
+
+
+def steps(found):
+    return [step.name for step in found.steps]
+
+
+@pytest.mark.parametrize(
+    ("keys", "service", "verdict", "step"),
+    [
+        ({}, {"takers": [2]}, "passed_syn", "wanted"),
+        ({}, {"refusal": "draining"}, "passed_no_taker", "no_taker"),
+        ({}, {"refusal": "busy", "takers": [2]}, "handed_off", "refused_busy"),
+        ({}, {"refusal": "check_failed", "takers": [2]}, "handed_off", "refused_check"),
+        ({}, {"refusal": "no_vip", "takers": [2]}, "handed_off", "refused_no_vip"),
+        ({"hand_off": False}, {"refusal": "busy", "takers": [2]}, "passed_syn", "absent"),
+        (
+            {"hand_off_exempt": "203.0.113.0/24"},
+            {"refusal": "no_listener", "takers": [2]},
+            "passed_exempt",
+            "exempt",
+        ),
+    ],
+)
+def test_a_syn_from_the_router(keys, service, verdict, step):
+    found = forwarder(1, keys, **service).explain(segment())
+    assert found.ending == verdict
+    assert step in steps(found)
+
+
+def test_the_flows_are_spread_over_the_takers_and_only_syns_are_handed_off():
+    first = forwarder(1, refusal="draining", takers=[2, 3])
+    sent = first.forward([segment(port=port) for port in range(1000, 1064)])
+    assert {str(destination_of(frame)) for _, frame in sent} == {"10.8.0.2", "10.8.0.3"}
+    assert first.explain(segment("A")).ending == "miss_flooded"
+
+
+def test_a_taker_that_refuses_returns_the_syn_and_it_goes_no_further():
+    first = forwarder(1, refusal="draining", takers=[2])
+    [(_, handed)] = first.forward([segment()])
+    assert forwarder(2).forward([handed])[0][0] == "delivered_syn"
+    assert {"handed_here", "wanted"} <= set(steps(forwarder(2).explain(handed)))
+    for second in (forwarder(2, refusal="busy", takers=[3]), forwarder(2, {"hand_off": False})):
+        [(verdict, returned)] = second.forward([handed])
+        assert (verdict, str(destination_of(returned))) == ("syn_returned", "10.8.0.1")
+        found = first.explain(returned)
+        assert found.ending == "delivered_syn"
+        assert "returned_here" in steps(found)
+
+
+def test_exempt_prefixes_are_read_back():
+    rules, prefixes = HandOffRules(), ["0.0.0.0/0", "192.0.2.7/32", "2001:db8::/33", "::/0"]
+    rules.set_exempt([ip_network(one) for one in prefixes])
+    assert list(map(str, rules.exempt)) == prefixes
