@@ -9,7 +9,7 @@ models. The entry point is `run.simulate`, which the `sim` command calls once fo
 * `agents.py` runs the gossip cores on the virtual clock.
 * `core.py` extends the gossip core with hooks for the simulator.
 * `host.py` models one host and its sockets.
-* `datapath.py` models the XDP program.
+* `datapath.py` models the XDP program, and `hand_off.py` its hand-off of new connections.
 * `network.py` models delay, loss, duplication, reordering and partitions.
 * `nemesis.py` injects the faults.
 * `merge_invariants.py` checks the merge rules each time that a record is applied.

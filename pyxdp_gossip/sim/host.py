@@ -137,6 +137,10 @@ class Host:
     frozen: bool = False
     up: bool = True
     draining: bool = False
+    has_listener: bool = True
+    is_offered: bool = False  # The agent offers to take other hosts' new connections.
+    offering: set[int] = field(default_factory=set)  # The peers whose offer the agent has.
+    alive: set[int] = field(default_factory=set)  # The peers that are ALIVE for the agent.
     gone: bool = False  # The host has left, or has crashed and will not return.
     announced: bool = True  # The router sends packets to this host.
     peers: set[int] = field(default_factory=set)  # The agent's destinations without multicast.
@@ -176,6 +180,16 @@ class Host:
     def runs(self) -> bool:
         """Whether the host's agent is running."""
         return self.up and self.core is not None and not self.frozen
+
+    @property
+    def wants_connections(self) -> bool:
+        """Whether the host serves new connections, and does not try to hand them off."""
+        return self.has_listener and not self.draining
+
+    @property
+    def takers(self) -> set[int]:
+        """The peers to which the XDP program hands new connections."""
+        return (self.offering & self.alive) - self.unreachable
 
     def has_socket(self, client: int) -> bool:
         """Returns whether the kernel has a socket for the client, regardless of the agent."""
@@ -233,7 +247,8 @@ class Host:
             adopted=members,
             has_group=has_group,
         )
-        self.frozen = False
+        self.frozen = self.is_offered = False
+        self.offering, self.alive = set(), set()
         self.unreachable.clear()
         self.runs_since = self.timer_at = now
         self.inbox.clear()

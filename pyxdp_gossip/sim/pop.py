@@ -33,11 +33,13 @@ from pyxdp_gossip.gossip.events import (
     Synced,
     TablesComplete,
 )
+from pyxdp_gossip.gossip.replication.offers import INTERVAL_MAX_NS
 from pyxdp_gossip.gossip.wire.header import is_urgent
 from pyxdp_gossip.session import KernelView
 from pyxdp_gossip.sim.agents import GOSSIP_PORT, ITERATION_NS, VirtualAgents
 from pyxdp_gossip.sim.core import SimulatedCore
 from pyxdp_gossip.sim.datapath import Datapath, Outcome
+from pyxdp_gossip.sim.hand_off import HandOff
 from pyxdp_gossip.sim.host import (
     WALL_OFFSET_NS,
     Host,
@@ -105,8 +107,12 @@ class Simulation(VirtualAgents):
             self.timing.silence_ms * MS,
         )
         self.reset_deadline = ResetDeadline(self, self.hosts, self._deliver_retransmit)
+        self.hand_off: HandOff | None = None
         self._datagram_cache = DatagramCache()
         self._opened: Counter[int] = Counter()  # The number of sessions that each client opened.
+        self._last_open: dict[int, tuple[int, int]] = {}  # Each client's last host and time.
+        # The clients whose previous OPEN, on another host, may still have been in its batch.
+        self._reopened_quickly: set[int] = set()
         self._served: Counter[int] = Counter()  # The number of replies that each client received.
         # The (host id, client, initial sequence number) of each stray that arrived at a host.
         self._strays: set[tuple[int, int, int]] = set()
@@ -164,6 +170,8 @@ class Simulation(VirtualAgents):
         self.wake(host, self.now + ITERATION_NS)
 
     def on_event(self, host: Host, core: SimulatedCore, event: OutgoingEvent) -> None:
+        if self.hand_off:
+            self.hand_off.on_event(host, event)
         if isinstance(event, MemberChanged):
             self.update_peers(host, event)
         elif isinstance(event, ReachabilityChanged):
@@ -389,11 +397,14 @@ class Simulation(VirtualAgents):
     def begin(self, client: int, host: Host) -> None:
         """Delivers a client's SYN to a host, which creates a half-open socket."""
         outcome = self.datapath.arrive(host, client, syn=True)
-        if outcome.host is not None:
+        owner = None if outcome.host is None else self.hosts[outcome.host]
+        if self.hand_off and owner is host:
+            owner = self.hand_off.place(host)
+        if owner is not None:
             self._opened[client] += 1
             self.datapath.forget(client)
-            self.hosts[outcome.host].half_open.add(client)
-            self.live[client] = outcome.host
+            owner.half_open.add(client)
+            self.live[client] = owner.id
 
     def acknowledge(self, client: int, host: Host) -> None:
         """Delivers the handshake's final ACK to `host`. The SYN may have gone to another host."""
@@ -413,6 +424,11 @@ class Simulation(VirtualAgents):
         owner = self.hosts[self.live[client]]
         owner.half_open.discard(client)
         owner.sockets.add(client)
+        host, opened_at = self._last_open.get(client, (owner.id, 0))
+        batch_ns = (self.timing.calm_interval_ms + self.timing.turn_ms) * MS
+        is_quick = host != owner.id and self.now - opened_at < batch_ns
+        (self._reopened_quickly.add if is_quick else self._reopened_quickly.discard)(client)
+        self._last_open[client] = owner.id, self.now
         self.counts["opens"] += 1
         self.socket_event(owner, EventKind.OPEN, client)
 
@@ -488,15 +504,19 @@ class Simulation(VirtualAgents):
         The limit is the time that an agent needs to detect a dead host, if a recent stall has
         stretched the agent's timeouts.
 
-        A delayed OPEN from a clock that is ahead can beat a later connection from the same port.
-        That connection has no entry until its next packet (docs/limits.md), so it sends one.
+        The OPEN of a connection can beat that of a later one from the same port on another host, if
+        its clock is ahead or its batch is stamped later. The later connection then has no open
+        entry until its next packet (docs/limits.md), so it sends one.
         """
         running = [host for host in self.hosts.values() if host.runs]
-        if any(host.wall_skew for host in self.hosts.values()):
-            for client, owner in sorted(self.live.items()):
-                if self.hosts[owner].runs and self.hosts[owner].entry(client) is None:
-                    self.packet(client, max(running, key=lambda host: host.id != owner))
+        is_skewed = any(host.wall_skew for host in self.hosts.values())
+        for client, owner in sorted(self.live.items()):
+            may_lose = is_skewed or client in self._reopened_quickly
+            entry = self.hosts[owner].entry(client) if self.hosts[owner].runs else (owner, False)
+            if may_lose and (entry is None or entry[1]):
+                self.packet(client, max(running, key=lambda host: host.id != owner))
         limit = self.now + STALLED_TIMEOUT_FACTOR * self.timing.death_ms * MS
+        limit += INTERVAL_MAX_NS if self.hand_off else 0  # An offer may have been lost.
         while self.now < limit and not self.violations and self.differences():
             self.counts["settled_late"] = 1
             self.run_until(self.now + SETTLE_STEP_NS)
@@ -508,7 +528,7 @@ class Simulation(VirtualAgents):
 
     def differences(self) -> list[str]:
         """Describes each difference between a running host's table and the kernels' sockets."""
-        found = []
+        found = self.hand_off.differences() if self.hand_off else []
         clients = sorted(set(self.live) | set(self.free_at))
         for host in self.hosts.values():
             for client in clients if host.runs else ():

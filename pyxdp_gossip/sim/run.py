@@ -11,6 +11,7 @@ from typing import Any
 
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.timing import Timing
+from pyxdp_gossip.sim.hand_off import HandOff
 from pyxdp_gossip.sim.host import Host
 from pyxdp_gossip.sim.nemesis import Nemesis
 from pyxdp_gossip.sim.network import MS
@@ -34,6 +35,9 @@ SLOW_SHARE = 0.1  # This share of the immediately opened sessions has a slow lin
 # The agents' grace period. It is longer than any single fault, so a host that is cut off returns
 # before its clients are reset.
 GRACE_PERIOD_MS = 2000
+# With each seed that is a multiple of this, `hand_off` is on, proxies stop, and the router keeps
+# sending new connections to draining hosts.
+HAND_OFF_EVERY = 3
 HEARTBEATS_MS = (100, 200, 300)
 # The batching delays from which each run picks one. With a delay below 100 ms, each session is
 # announced without waiting for the agent's next periodic iteration.
@@ -103,7 +107,7 @@ class Clients:
             if random.random() < 0.1:
                 pop.packet(client, host)  # This packet belongs to a session that has ended.
             elif client not in pop.reset_deadline and pop.now >= pop.free_at.get(client, 0):
-                self._open(client, [one for one in up if not one.draining])
+                self._open(client, [one for one in up if pop.hand_off or not one.draining])
         elif random.random() < 0.2:
             pop.close(client, linger=random.random() < 0.5)
         else:
@@ -111,7 +115,7 @@ class Clients:
                 pop.packet(client, random.choice(up))
 
     def _open(self, client: int, candidates: list[Host]) -> None:
-        """Opens a session on a random host that is not draining, even if its agent is down."""
+        """Sends a SYN to one of the router's next hops, even if its agent is down."""
         pop, random = self._pop, self._random
         if not candidates:
             return
@@ -175,6 +179,9 @@ def simulate(
     if not calm:
         for _ in range(random.randint(1, FAULTS_MAX)):
             pop.at(random.randint(START_MS, faults_end // MS - 100) * MS, nemesis.strike)
+    if not calm and seed % HAND_OFF_EVERY == 0:
+        pop.hand_off = HandOff(pop, pop.hosts, pop.network, random)
+        pop.hand_off.stop_proxies(START_MS * MS, faults_end)
     pop.at(faults_end, nemesis.heal)
     for time in (*range(MS, end, MS), end):
         pop.run_until(time)

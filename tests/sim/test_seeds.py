@@ -65,6 +65,7 @@ def test_a_few_seeds_of_twenty_hosts_break_no_invariant() -> None:
         assert result.faults
         counts.update(result.counts)
     assert counts["packets_table"] > 0
+    assert counts["handed_off"] > 0
     assert counts["misdelivered"] == 0
 
 
