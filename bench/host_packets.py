@@ -56,7 +56,8 @@ OWN_SEGMENT: Final = Kind("segment of an own session", OWN, "passed_own", "pass"
 RECEIVED: Final = Kind("received stray", OWN, "delivered_stray", "pass")
 FORWARDED: Final = Kind("forwarded stray", FOREIGN, "stray_forwarded", "tx")
 NEW_SYN: Final = Kind("SYN of a new session", NEW, "passed_syn", "pass")
-KINDS: Final = (OWN_SEGMENT, RECEIVED, FORWARDED, NEW_SYN)
+CHECKED_SYN: Final = Kind("SYN of a new session, with hand_off", NEW, "passed_syn", "pass")
+KINDS: Final = (OWN_SEGMENT, RECEIVED, FORWARDED, NEW_SYN, CHECKED_SYN)
 
 
 class Scene:
@@ -70,6 +71,7 @@ class Scene:
     def time(self, name: str, kind: Kind, frame: bytes) -> float:
         """Sends one segment of each session to a program, and returns its ns per segment."""
         ip_offset = ETH_LEN + OUTER_LEN * (kind is RECEIVED)
+        self._plane.maps.hand_off.switch(kind is CHECKED_SYN)
         self._round += name == OURS
         values = ip_offset, kind.group * self._count, self.names.index(name), self._round, 0
         self._feeder.maps["feed"].update(bytes(4), FEED.pack(frame, *values))
@@ -125,7 +127,7 @@ def measure(
         source=OTHER_ADDRESS, destination=plane.settings.address, source_mac=bytes(6),
         destination_mac=bytes(6), mtu=1500, cookie=bytes(8), tunnel_port=6080,
     )  # fmt: skip
-    frames = (segment, to_this_host.apply(segment), segment, syn)
+    frames = (segment, to_this_host.apply(segment), segment, syn, syn)
     with scene_of(plane, count, seed) as scene:
         return [
             {"what": kind.what, "entries": count, **row_of(scene, kind, frame, rounds)}

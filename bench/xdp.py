@@ -127,7 +127,11 @@ def measure(pins: Path, seed: int, effort: Effort) -> list[dict[str, Any]]:
         of_udp = answers.measure(plane, (VIP, PORT), CLIENT, effort.repeats, effort.runs)
         frames = {stray.SYN: frame(PORT, SYN), stray.SEGMENT: frame(PORT, ACK)}
         rows = passed(plane, effort) + of_udp + strays(plane, frames, 0, seed, effort)
-    with Dataplane(settings(pins)) as plane, own_sockets.opened(VIP, PORT, effort.own):
+    with (
+        Dataplane(settings(pins)) as plane,
+        socket.create_server((str(VIP), PORT)),
+        own_sockets.opened(VIP, PORT, effort.own),
+    ):
         plane.owners.activate(1)
         plane.heartbeat(1 << 62)
         plane.set_tracked(False)
