@@ -52,6 +52,8 @@ def test_demo_keeps_every_connection(flags: list[str], mode: str, tmp_path: Path
     assert len(changes) == 8
     assert changes[:4] == changes[4:]
     assert gossip["mode"] == mode
+    assert baseline["proxy_restarts"]["reasons"]["refused"] > 20
+    assert gossip["proxy_restarts"]["reasons"].get("refused", 0) <= 1
     without, with_gossip = baseline["http3"], gossip["http3"]
     assert without["broken"] > without["connections"] / 4
     assert with_gossip["broken"] == 0

@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from typing import Final, Self
 
@@ -15,6 +18,7 @@ from tests.kernel.namespaces import Namespace
 # The limit of a request. It only ends a connection that hangs.
 TIMEOUT_S: Final = 120.0
 PAUSE_S: Final = 3.0
+NEW_PAUSE_S: Final = 0.02
 CONNECTIONS: Final = 4
 ATTEMPTS_MAX: Final = 500
 
@@ -81,6 +85,23 @@ class Clients:
     def _keep_busy(self) -> None:
         while not self._stop.wait(PAUSE_S):
             self.request_all()
+
+
+def refused_during(namespace: Namespace, action: Callable[[], object]) -> int:
+    """Opens one connection after the other while `action` runs, and counts the refused ones."""
+    refused = 0
+    with ThreadPoolExecutor(1) as thread:
+        done = thread.submit(action)
+        for vip in itertools.cycle((names.VIP4, names.VIP6)):
+            if wait([done], NEW_PAUSE_S).done:
+                break
+            with closing(HTTPConnection(vip, names.VIP_PORT, timeout=TIMEOUT_S)) as connection:
+                try:
+                    namespace.run(connection.connect)
+                except ConnectionRefusedError:
+                    refused += 1
+        done.result()
+    return refused
 
 
 def _request(connection: HTTPConnection) -> str:

@@ -20,7 +20,7 @@ import yaml
 
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
 from tests.released.build import NEWEST
-from tests.servers.clients import Clients
+from tests.servers.clients import Clients, refused_during
 from tests.servers.pop import Pop, add_firewall, move_behind_nat
 from tests.servers.server import POLL_S, TIMEOUT_S, Server
 from tests.vm.packages import ROOT
@@ -80,6 +80,27 @@ def restart(pop: Pop, _package: Path) -> None:
         for server in pop.servers:
             _restart_by(server, f"systemctl restart {UNIT}")
         _wait_joined(pop)
+
+
+def proxy_restart(pop: Pop, _package: Path) -> None:
+    """`systemctl restart nginx` on each host without NAT, while it is the only next hop, refuses no
+    new connection. With `hand_off = false`, it does.
+    """
+    servers = pop.plain, pop.firewalled
+
+    def refused_in_restart(server: Server) -> int:
+        pop.route_to(server)
+        return refused_during(pop.client, lambda: server.run("systemctl restart nginx"))
+
+    for server in servers:
+        server.wait_until(f"test $({STATUS} --json | grep -c '\"takers\": \\[$') -ge 2")
+        # The proxy may close its listener just after the lookup for one more SYN.
+        assert refused_in_restart(server) <= 1, f"{server} refused connections"
+    switch = f"sed -i 's/^hand_off = .*/hand_off = %s/' {CONFIG}; pyxdp-gossip reload"
+    pop.plain.run(switch % "false")
+    refused = refused_in_restart(pop.plain)
+    pop.plain.run(switch % "true")
+    assert refused > 1, "the control refused nothing"
 
 
 def upgrade(pop: Pop, package: Path) -> None:

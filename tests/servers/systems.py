@@ -17,7 +17,7 @@ Step = Callable[[Pop, Path], None]
 FIRST_DAY: Final[tuple[Step, ...]] = (steps.control, steps.readme)
 OPERATION: Final = (*FIRST_DAY, steps.restart, steps.upgrade, steps.reboot)
 MODULES: Final = (steps.privileges, steps.released_unit, steps.late_module, steps.no_modules)
-ALL_STEPS: Final = (*OPERATION, *MODULES, steps.removal, steps.container)
+ALL_STEPS: Final = (*OPERATION, *MODULES, steps.removal, steps.container, steps.proxy_restart)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,11 @@ class System:
 TRIXIE: Final = Disk("trixie", extras=("podman", "crun"), has_backports=True)
 # Each step takes minutes under emulation, so only the oldest system goes through all of them.
 SYSTEMS: Final = {
-    "bookworm": System("Debian 12", Disk("bookworm"), steps=(*OPERATION, *MODULES, steps.removal)),
+    "bookworm": System(
+        "Debian 12",
+        Disk("bookworm"),
+        steps=(*OPERATION, steps.proxy_restart, *MODULES, steps.removal),
+    ),
     "trixie": System("Debian 13", TRIXIE),
     "backports": System("Debian 13, backports", TRIXIE, kernel=-1),
     "container": System("Debian 13, container", TRIXIE, steps=(steps.control, steps.container)),

@@ -14,10 +14,11 @@ from tests.box.chaos.witness import Incident
 
 GRACE_PERIOD_S: Final = 3.0
 """The grace period (`[dataplane] silence_s`), after which an unreachable host counts as failed."""
-OUTAGE_MIN_S: Final = GRACE_PERIOD_S - 0.3
+OUTAGE_MIN_S: Final = GRACE_PERIOD_S - 0.5
 """The shortest outage that excuses a reset.
 
-The grace period starts at a host's last heartbeat, which may precede the failure by 0.3 s.
+The grace period starts at a host's last sign of life. That may precede the failure by 0.3 s, or by
+0.5 s if its agent is down and it only replies to probes (`silent_probe_interval_ms`).
 """
 LOOK_BACK_S: Final = 2 * GRACE_PERIOD_S
 """The window in which a host's outages are added up.
