@@ -40,7 +40,7 @@ from pyxdp_gossip.netlink.interfaces import (
     xdp_ports,
 )
 from pyxdp_gossip.netlink.monitor import NetlinkMonitor
-from pyxdp_gossip.netlink.nat_rules import has_dnat_rules
+from pyxdp_gossip.netlink.nat_rules import has_dnat_rules, ruleset_version
 from pyxdp_gossip.netlink.routes import (
     Neighbour,
     NextHop,
@@ -97,6 +97,7 @@ __all__ = [
     "queues",
     "release_neighbour",
     "resolve",
+    "ruleset_version",
     "rx_ring_size",
     "tracked_connections",
     "xdp_ports",

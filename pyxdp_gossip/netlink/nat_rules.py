@@ -11,7 +11,9 @@ from pyxdp_gossip.netlink.messages import build_request, nested, string, values_
 from pyxdp_gossip.netlink.socket import NLM_F_DUMP, NetlinkError, NetlinkSocket, NoFamilyError
 
 GETCHAIN: Final = 10 << 8 | 4  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETCHAIN
+GETGEN: Final = 10 << 8 | 16  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN
 # linux/netfilter/nf_tables.h
+GEN_ID: Final = 1
 CHAIN_HOOK, CHAIN_USE, CHAIN_TYPE = 4, 6, 7
 HOOK_NUMBER: Final = 1
 PREROUTING: Final = bytes(4)  # NF_INET_PRE_ROUTING, in network order
@@ -28,6 +30,22 @@ def has_dnat_rules() -> bool:
     if not Path(COUNT_PATH).exists():
         return False
     return _has_legacy_table() or any(_is_dnat_chain(one) for one in _chains())
+
+
+def ruleset_version() -> object:
+    """Returns a value that changes with each change of the nftables ruleset.
+
+    For iptables-legacy, it changes only when the nat table is first used.
+    """
+    if not Path(COUNT_PATH).exists():
+        return None
+    try:
+        with NetlinkSocket(NETLINK_NETFILTER) as netlink:
+            reply = netlink.reply(build_request(GETGEN, 0, FAMILY.pack(0)))
+            generation = bytes(values_of(reply, HEADERS)[GEN_ID])
+    except (NoFamilyError, NetlinkError):
+        generation = b""
+    return generation, _has_legacy_table()
 
 
 def _has_legacy_table() -> bool:

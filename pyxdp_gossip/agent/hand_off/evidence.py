@@ -23,7 +23,7 @@ class Server(Enum):
     NAT = auto()
     """A NAT rule, which has redirected a connection."""
     MAYBE_NAT = auto()
-    """The host has NAT rules, and the service never had a listener or a local VIP."""
+    """The host has NAT rules, and the service has no local VIP, or had no listener under them."""
     NOTHING = auto()
 
 

@@ -68,7 +68,8 @@ class HandOff:
         self._followed: object = None
         self._ports: set[tuple[str, int]] = set()
         self._evidence: dict[int, Evidence] = {}
-        self._had_listener: set[Service] = set()
+        self._had_listener: set[Service] = set()  # These had one under the current ruleset.
+        self._ruleset: object = None
         self._listeners: Listeners = {}
         self._has_nat_rules = self._can_send = False
         self._inputs: object = None
@@ -153,7 +154,7 @@ class HandOff:
         self._suspend(now)
         may_offer = readiness.may_announce and self._can_send
         inputs = (
-            self._listeners, self._has_nat_rules, len(self._behind_nat), may_offer,
+            self._listeners, self._ruleset, self._has_nat_rules, len(self._behind_nat), may_offer,
             readiness.is_draining, self._health.addresses.local, self._health.announcing.results,
         )  # fmt: skip
         if inputs != self._inputs:
@@ -168,6 +169,9 @@ class HandOff:
             return
         began = time.thread_time_ns()
         try:
+            if (ruleset := netlink.ruleset_version()) != self._ruleset:
+                self._ruleset, self._nat_rules_at = ruleset, 0
+                self._had_listener.clear()  # A new rule may lead to the proxy's successor.
             self._listeners = {
                 (protocol, address, port): device
                 for protocol in {protocol for protocol, _ in self._ports}

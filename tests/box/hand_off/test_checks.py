@@ -3,12 +3,15 @@
 
 import json
 import sys
+from contextlib import closing
 from functools import partial
+from http.client import HTTPConnection
 
 import pytest
 
 from pyxdp_gossip.popbox import names
 from tests.box.hand_off.pop import Pop
+from tests.box.traffic import inside
 from tests.waiting import wait_for
 
 CHECK_PORT = 10256
@@ -79,6 +82,27 @@ def test_a_node_without_a_pod_gets_nothing_and_hands_off_its_own(make_box):
     assert counts.served_by == {"3": counts.opened}
     pop.wait_takers(2, [3])
     assert pop.problems(2) == set(), "it is normal that a node without clients has no pod"
+
+
+def test_a_proxy_that_moves_behind_nat_gets_its_connections_again(make_box):
+    pop = Pop(make_box(hosts=2))
+    pop.shell(1, RULES.format(nat="", drop=""))
+    start_health_page(pop, 1)
+    pop.start_agents()
+    pop.wait_all_offer()
+    pop.box.set_next_hops([1])
+    pop.box.stop_proxy(1)
+    pop.wait_takers(2, [])
+    assert set(pop.connect(20).served_by) == {"2"}
+
+    pop.shell(1, RULES.format(nat=f"tcp dport 80 dnat to {names.VIP4}:{CHECK_PORT}", drop=""))
+
+    def server():
+        with inside(pop.box.client_namespace(1)), closing(HTTPConnection(names.VIP4)) as client:
+            client.request("HEAD", "/healthz")
+            return client.getresponse().getheader("Server", "")
+
+    wait_for(lambda: "SimpleHTTP" in server(), "a reply from host 1", poll_s=0.1)
 
 
 @pytest.mark.parametrize("port", [80, 8000], ids=["listener", "behind NAT"])
