@@ -19,13 +19,30 @@ Protocol = Literal["tcp", "udp"]
 PROTOCOLS: Mapping[int, Protocol] = {6: "tcp", 17: "udp"}  # IANA protocol numbers
 PROTOCOL_NUMBERS = {name: number for number, name in PROTOCOLS.items()}
 Forward = Literal["on", "observe"]
-Sessions = Literal["quic", "datagrams", "none"]
-DEFAULT_UDP_SESSIONS: Mapping[int, Sessions] = {53: "none", 443: "quic", 853: "quic"}
-"""The default session type of the UDP ports of DNS, HTTP/3 and DNS over QUIC.
+Sessions = Literal["auto", "quic", "datagrams", "none"]
+QUIC_PORTS = frozenset({443, 853})  # HTTP/3 and DNS over QUIC
+SESSIONLESS_PORTS: Mapping[int, str] = {
+    53: "DNS",
+    67: "DHCP",
+    69: "TFTP",
+    123: "NTP",
+    500: "IKE",
+    514: "syslog",
+    547: "DHCPv6",
+    1645: "RADIUS",
+    1646: "RADIUS",
+    1812: "RADIUS",
+    1813: "RADIUS",
+    4500: "IKE",
+    5060: "SIP",
+    5061: "SIP",
+}
+"""Maps the UDP ports that default to `sessions = "none"` to their protocols.
 
-All other ports default to "datagrams".
+Each protocol either has no state, or uses several ports. Keeping one of those ports on its old host
+would separate it from the others.
 """
-REPLY_TRACKED_SESSIONS: frozenset[Sessions | None] = frozenset({"quic", "datagrams"})
+REPLY_TRACKED_SESSIONS: frozenset[Sessions | None] = frozenset({"auto", "quic", "datagrams"})
 """The session types of UDP services whose sessions are detected from this host's replies."""
 Endpoint = str | tuple[str, int] | tuple[str, int, int, int]
 """A text of the form ADDRESS:PORT, or an address tuple of Python's `socket` module."""
@@ -188,8 +205,8 @@ class Service:
         forward: "on" forwards the packets of other hosts' sessions. "observe" only counts these
             packets, and passes them as if there were no other hosts. With None, a new service uses
             `[dataplane] forward`, and an existing service keeps its setting.
-        sessions: for UDP, the type of sessions that a host detects from its own replies: "quic",
-            "datagrams" or "none". None selects the default for the port.
+        sessions: for UDP, the type of sessions that a host detects from its own replies: "auto",
+            "quic", "datagrams" or "none". None selects the default for the port.
         check: the proxy's health check, as in `[[service]] check`. None selects that of
             `[announce]`, or no check without that table.
 
@@ -276,7 +293,9 @@ class Service:
         """The default of `sessions`. It is None for TCP, where the sockets are the sessions."""
         if self.protocol == "tcp":
             return None
-        return "quic" if self.quic else DEFAULT_UDP_SESSIONS.get(self.port, "datagrams")
+        if self.quic or self.port in QUIC_PORTS:
+            return "quic"
+        return "none" if self.port in SESSIONLESS_PORTS else "auto"
 
     def __str__(self) -> str:
         return f"{self.protocol} {format_endpoint(self.vip, self.port)}"

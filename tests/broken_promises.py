@@ -183,8 +183,8 @@ CHANGES: Final = (
     Change(
         "a datagram that no host claims goes to the local server",
         "csrc/bpf/lib/lost_clients.h",
-        "return first.flooded_ns - client->flooded_ns >= CLAIM_DELAY_NS;",
-        "return 0;",
+        "if (first.flooded_ns - client->flooded_ns < CLAIM_DELAY_NS)",
+        "if (first.flooded_ns)",
         "tests/kernel/test_udp_owner.py",
         rebuild=True,
     ),

@@ -180,44 +180,55 @@ static __always_inline int classify_segment(struct xdp_md *ctx, const struct xg_
 				  sock_state & ~XG_SOCK_OPENING);
 }
 
+/* Returned instead of a verdict for a datagram that must be sent with XG_MARK_UNKNOWN_ID, to the
+ * host in `found`. */
+#define ASK_PREVIOUS_OWNER (-8)
+
 /* Classifies a datagram that the table assigns to another host or to no host. */
 static __always_inline int classify_by_server(struct xdp_md *ctx, const struct xg_packet *packet,
 					      const struct xg_service *service,
 					      const struct found *found, int decision)
 {
+	const int is_owned = decision == XG_DECIDE_STRAY;
 	int sock_state;
 
-	if (decision == XG_DECIDE_STRAY && (service->flags & XG_SERVICE_CONNECTIONS) &&
+	if (is_owned && (service->flags & XG_SERVICE_MAY_BE_QUIC) &&
 	    opens_at_draining_host(ctx, packet, xg_meta_owner(found->meta)))
 		return open_datagram_session(packet, service, found->hash);
-	/* Forward without the local lookups, unless the session is marked as possibly local. This
-	 * shortcut applies only to a service that tracks UDP sessions. Other services never set the
-	 * mark, so its absence would prove nothing. */
+	/* Forward without the other local lookups, unless the session is marked as possibly local.
+	 * This shortcut applies only to a service that tracks UDP sessions. Other services never
+	 * set the mark, so its absence would prove nothing. */
 	if (is_reachable_elsewhere(decision, found) && (service->flags & XG_SERVICE_DATAGRAMS) &&
-	    !is_maybe_local(found->hash))
+	    !is_maybe_local(found->hash) && !has_local_id(ctx, packet, service->slot))
 		return XG_COUNT_stray_forwarded;
-	sock_state = find_udp_session(ctx, packet, service->slot, decision == XG_DECIDE_STRAY);
-	if (decision == XG_DECIDE_MISS && sock_state < XG_SOCK_TRANSIENT &&
+	sock_state =
+		find_udp_session(ctx, packet, service->slot, is_owned ? UDP_OWNED : UDP_UNOWNED);
+	if (!is_owned && sock_state < XG_SOCK_TRANSIENT &&
 	    !may_continue_elsewhere(ctx, packet, service->slot))
 		return open_datagram_session(packet, service, found->hash);
-	if (sock_state == XG_SOCK_ESTABLISHED)
+	if (sock_state == XG_SOCK_ESTABLISHED && is_owned)
+		record_previous_owner(found->hash, xg_meta_owner(found->meta));
+	else if (sock_state == XG_SOCK_ESTABLISHED)
 		track_connection_id(ctx, packet, service->slot);
+	else if (is_reachable_elsewhere(decision, found) &&
+		 is_shared_with_owner(packet, found->hash, xg_meta_owner(found->meta)))
+		return ASK_PREVIOUS_OWNER;
 	if (sock_state == XG_SOCK_NONE)
 		sock_state = lookup_socket_noinline(ctx, packet);
 	return classify_by_socket(packet, service, found->hash, decision, sock_state);
 }
 
-/* Returns the verdict for a UDP datagram, or XG_DECIDE_MISS. If a QUIC-LB connection id names a
- * different host than the table, `found` receives that host's template. */
+/* Returns the verdict for a UDP datagram, XG_DECIDE_MISS or ASK_PREVIOUS_OWNER. If the connection
+ * id leads to a different host than the table, `found` receives that host's template. */
 static __always_inline int classify_datagram(struct xdp_md *ctx, const struct xg_packet *packet,
 					     const struct xg_service *service, struct found *found,
 					     int decision, int by_id)
 {
-	if (service->flags & XG_SERVICE_DATAGRAMS) {
+	const int has_sessions = service->flags & XG_SERVICE_DATAGRAMS;
+
+	if (has_sessions) {
 		record_server(ctx, packet, service->slot);
-		if (decision == XG_COUNT_passed_own)
-			track_connection_id(ctx, packet, service->slot);
-		else if (decision == XG_COUNT_passed_udp_new && by_id != ID_IS_LOCAL)
+		if (decision == XG_COUNT_passed_udp_new && by_id != ID_IS_LOCAL)
 			decision = XG_DECIDE_MISS; /* The table may not have the session yet. */
 	}
 	XG_BARRIER_VAR(decision);
@@ -226,6 +237,10 @@ static __always_inline int classify_datagram(struct xdp_md *ctx, const struct xg
 	if (is_routed_by_id(by_id, decision, found->template_index)) {
 		found->template_index = (__u16)by_id;
 		return XG_COUNT_quic_forwarded;
+	}
+	if (decision == XG_COUNT_passed_own && has_sessions) {
+		found->template_index = route_own_datagram(ctx, packet, service->slot);
+		return found->template_index == XG_NO_TEMPLATE ? decision : ASK_PREVIOUS_OWNER;
 	}
 	if (decision < XG_COUNTERS)
 		return decision;
@@ -259,9 +274,9 @@ static __always_inline int has_no_owner(const struct xg_packet *packet, const st
 }
 
 /* Looks up the session of a service's packet into `found`, and passes or forwards the packet.
- * The caller must still send it if the result is XG_DECIDE_MISS or XG_COUNT_handed_off. `by_id` is
- * the result of xg_template_by_id(). The function is not inlined, so that its stack frame is
- * released before the caller makes its deeper calls. */
+ * The caller must still send it if the result is XG_DECIDE_MISS, XG_COUNT_handed_off or
+ * ASK_PREVIOUS_OWNER. `by_id` is the result of xg_template_by_id(). The function is not inlined, so
+ * that its stack frame is released before the caller makes its deeper calls. */
 static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packet,
 				     const struct xg_service *service, struct found *found,
 				     int by_id)
@@ -315,6 +330,13 @@ static __always_inline int handle_from_router(struct xdp_md *ctx, struct xg_conf
 	verdict = handle_session(ctx, packet, service, &found, by_id);
 	if (verdict == XG_COUNT_handed_off)
 		return send_to_taker(ctx, packet, &found);
+	if (verdict == ASK_PREVIOUS_OWNER) {
+		if ((service->flags & XG_SERVICE_OBSERVE) || is_for_other_mac(ctx, cfg))
+			return XG_COUNT_passed_own;
+		count_stray(service);
+		return encapsulate(ctx, packet, found.template_index, XG_MARK_UNKNOWN_ID,
+				   XG_COUNT_quic_forwarded);
+	}
 	return verdict == XG_DECIDE_MISS ? flood_miss(ctx, cfg, packet, service, &found) : verdict;
 }
 

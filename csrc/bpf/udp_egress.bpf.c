@@ -16,7 +16,7 @@
 /* The longest gap between two replies that still confirms a session. Replies that are further apart
  * belong to separate exchanges, such as those of an NTP client, which sends one request per
  * minute. */
-#define REPLY_GAP_MAX_NS 60000000000ull
+#define REPLY_GAP_MAX_MS 60000
 
 /* Parses a reply and swaps its endpoints, so that the client is the source and the service is the
  * destination. Returns 0 if the frame is not UDP. */
@@ -111,7 +111,7 @@ static __always_inline void record_handshake(const struct xg_client_key *key, __
 					     int is_known, __u64 now)
 {
 	struct xg_first_answer *first = bpf_map_lookup_elem(&first_answers, key);
-	struct xg_first_answer reply = { .since_ns = now, .id = id };
+	struct xg_first_answer reply = { .id = id };
 
 	if (is_known)	/* A confirmed client opens another connection from the same port. */
 		bpf_map_update_elem(&answered_ids, &id, &now, BPF_ANY);
@@ -119,26 +119,45 @@ static __always_inline void record_handshake(const struct xg_client_key *key, __
 		bpf_map_update_elem(&first_answers, key, &reply, BPF_ANY);
 }
 
-/* Records a reply that is not part of a QUIC handshake. A second reply to the same client confirms
- * the client's session. */
-static __always_inline void record_reply(const struct xg_packet *packet,
-					 const struct xg_client_key *key, __u16 slot, __u64 now)
+/* Returns the `destination` of an xg_first_answer for the payload at `offset`. Three octets are
+ * read, because Firefox's connection ids have no more. */
+static __always_inline __u32 destination_of(struct __sk_buff *skb, __u32 offset)
+{
+	__u8 head[4];
+
+	if (bpf_skb_load_bytes(skb, offset, head, sizeof(head)) ||
+	    (head[0] & (XG_QUIC_LONG | XG_QUIC_FIXED)) != XG_QUIC_FIXED)
+		return 0;
+	return 1u << 24 | head[1] << 16 | head[2] << 8 | head[3];
+}
+
+/*
+ * Records a reply that is not part of a QUIC handshake, and returns whether it confirms the client.
+ *
+ * A stateless reset looks like a packet with a short header, but has random bytes in place of the
+ * connection id (RFC 9000 section 10.3). So such a packet counts only if it repeats the id of the
+ * one before. That is how a connection is found whose handshake this program did not see.
+ */
+static __always_inline int record_reply(const struct xg_client_key *key, __u32 destination)
 {
 	struct xg_first_answer *first = bpf_map_lookup_elem(&first_answers, key);
-	struct xg_first_answer reply = { .since_ns = now };
-	__u64 gap_ns;
+	struct xg_first_answer reply = { .since_ms = coarse_ms(), .destination = destination };
 
 	if (first && first->id)
-		return;	/* A QUIC client is confirmed by its connection id instead. */
-	gap_ns = first ? now - first->since_ns : REPLY_GAP_MAX_NS;
-	if (gap_ns < RECORD_INTERVAL_NS)
-		return;
-	if (gap_ns >= REPLY_GAP_MAX_NS) {
+		return 0;	/* A QUIC client is confirmed by its connection id instead. */
+	if (!first || reply.since_ms - first->since_ms >= REPLY_GAP_MAX_MS) {
 		bpf_map_update_elem(&first_answers, key, &reply, BPF_ANY);
-		return;
+		return 0;
 	}
-	confirm_client(key, 0, now);
-	notify_agent(packet, XG_EVENT_CLAIM, slot, 0, 0);
+	if (first->destination != destination) {
+		first->destination = destination;
+		if (destination)
+			return 0;
+	}
+	if (!first->has_request)
+		return 0;
+	first->has_request = 0;
+	return 1;
 }
 
 SEC("tc")
@@ -170,12 +189,14 @@ int xg_answers(struct __sk_buff *skb)
 	at = bpf_map_lookup_elem(&answered_clients, &key);
 	if (at && now - *at >= RECORD_INTERVAL_NS)
 		*at = now;
-	if ((service->flags & XG_SERVICE_CONNECTIONS) && has_long_header(skb, payload))
+	if ((service->flags & XG_SERVICE_MAY_BE_QUIC) && has_long_header(skb, payload))
 		id = read_server_id(skb, payload, state);
-	if (id)
+	if (id) {
 		record_handshake(&key, id, at != NULL, now);
-	else if (!at)
-		record_reply(&packet, &key, service->slot, now);
+	} else if (!at && record_reply(&key, state->id_len ? destination_of(skb, payload) : 0)) {
+		confirm_client(&key, 0, now);
+		notify_agent(&packet, XG_EVENT_CLAIM, service->slot, 0, 0);
+	}
 	return TC_CONTINUE;
 }
 

@@ -275,11 +275,15 @@ static uint32_t route_by_quic_id(const struct xg_forwarder *forwarder, struct xg
 }
 
 /* Returns whether the datagram is a QUIC miss: it has no table entry, but it continues an existing
- * connection, so some host must own it. */
-static int is_quic_miss(const struct xg_frame *frame, const struct xg_packet *packet,
-			const struct xg_service *service, int decision)
+ * connection, so some host must own it. Only the XDP program knows whether it has detected QUIC on
+ * a service. If it has not, it redirects no such datagram to a loop. */
+static int is_quic_miss(const struct xg_forwarder *forwarder, const struct xg_frame *frame,
+			const struct xg_packet *packet, const struct xg_service *service,
+			int decision)
 {
-	return decision == XG_COUNT_passed_udp_new && (service->flags & XG_SERVICE_CONNECTIONS) &&
+	int quic = forwarder->cannot_pass ? XG_SERVICE_MAY_BE_QUIC : XG_SERVICE_CONNECTIONS;
+
+	return decision == XG_COUNT_passed_udp_new && (service->flags & quic) &&
 	       xg_quic_continues((const void *)(frame->data + packet->l4_offset),
 				 frame->data + frame->len, xg_transport_len(packet), 0);
 }
@@ -312,7 +316,7 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 				      const struct xg_service *service, __u64 meta)
 {
 	int decision = xg_decide(packet, meta, forwarder->host);
-	int is_miss = is_quic_miss(frame, packet, service, decision);
+	int is_miss = is_quic_miss(forwarder, frame, packet, service, decision);
 	uint32_t verdict = decision == XG_DECIDE_FORWARD_SYN ? XG_COUNT_syn_forwarded :
 							      XG_COUNT_stray_forwarded;
 	uint16_t index;
@@ -352,7 +356,7 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 }
 
 /* Sends a frame that starts with a note (loop_note.h), in which the XDP program has named the
- * template to use. The frame is a fragment, a packet that must be fragmented, or a hand-off. */
+ * template to use. The frame is a fragment, must be fragmented, or bypasses the table. */
 static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 			     struct xg_packet *packet)
 {
@@ -387,7 +391,9 @@ static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_fra
 	if (!count)
 		return XG_COUNT_too_big;
 	return encapsulate(forwarder, frame, packet, note.template_index, note.mark,
-			   packet->fragment ? XG_COUNT_fragment_forwarded : XG_COUNT_handed_off);
+			   packet->fragment			? XG_COUNT_fragment_forwarded :
+			   (note.mark & XG_MARK_UNKNOWN_ID)	? XG_COUNT_quic_forwarded :
+								  XG_COUNT_handed_off);
 }
 
 /* Forwards an ICMP error to the owner of the session that the quoted packet belongs to. The error

@@ -62,6 +62,9 @@ enum xg_encapsulation {
 /* The sender has handed the packet's connection to the receiver (bpf/lib/hand_off.h). Together with
  * XG_MARK_HOP, the mark means that the taker returns it. */
 #define XG_MARK_HANDED_OFF 0x10
+/* The sender does not know this QUIC packet's connection id (bpf/lib/udp_owner.h). The receiver
+ * delivers the packet if it knows the id, and otherwise returns it with XG_MARK_HOP added. */
+#define XG_MARK_UNKNOWN_ID 0x20
 
 #define XG_GENEVE_FIRST 0x04	/* The first octet: version 0, four words of options. */
 #define XG_GENEVE_CLASS 0xff58	/* An option class from the experimental range (RFC 8926 7). */

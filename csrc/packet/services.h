@@ -38,6 +38,12 @@
 /* The VIP is no longer a local address. The stack drops the packets of the service's sockets, so
  * this host must neither claim them nor accept their strays. */
 #define XG_SERVICE_VIP_GONE 0x10
+/* Set with XG_SERVICE_DATAGRAMS if the sessions become QUIC connections once the server has replied
+ * to a handshake. Unlike with XG_SERVICE_CONNECTIONS, no connection is handed off. */
+#define XG_SERVICE_DETECTS_QUIC 0x20
+#define XG_SERVICE_CHECK_FAILS 0x40	/* The health check of this UDP service fails. */
+
+#define XG_SERVICE_MAY_BE_QUIC (XG_SERVICE_CONNECTIONS | XG_SERVICE_DETECTS_QUIC)
 
 struct xg_service {
 	__u32 vip_be[4];	/* IPv6, or v4-mapped */

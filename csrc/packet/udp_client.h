@@ -24,7 +24,14 @@ struct xg_client_key {
 };
 
 struct xg_first_answer {
-	__u64 since_ns;		/* The time of the first reply (CLOCK_MONOTONIC, coarse). */
+	__u32 since_ms;		/* The time of the first reply (CLOCK_MONOTONIC, coarse). */
+	/* If the last reply had a QUIC short header: the start of its destination connection id,
+	 * plus 2^24. Otherwise 0. */
+	__u32 destination : 25;
+	/* A datagram of the client has arrived at least a second after the first reply, and no
+	 * other host owned the client then. */
+	__u32 has_request : 1;
+	__u32 reserved : 6;
 	/* The map key (xg_quic_id_key()) of the connection id that the server chose in its reply,
 	 * or 0 if there is none. The client is confirmed once it uses that id. */
 	__u64 id;

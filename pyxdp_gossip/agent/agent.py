@@ -416,7 +416,7 @@ class Agent:
         self.network.poll_discovery()
         self._lookups.check_if_due(now)
         self.health.housekeeping(now)
-        self.sessions.set_gone_vips(self.health.unusable_vips(now), now)
+        self.sessions.set_unusable(self.health.unusable_vips(now), self.health.failing_udp(), now)
         self.sessions.housekeeping(now)
         self.hand_off.housekeeping(now)
         if underlay.needs_refresh and underlay.may_refresh(now):

@@ -8,7 +8,8 @@ import os
 import re
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +23,8 @@ from pyxdp_gossip.config.schema import ABSENT, Setting, toml_of
 from pyxdp_gossip.config.summary import summarize
 from pyxdp_gossip.config.text_file import read_text, read_toml
 from pyxdp_gossip.config.validate import find_errors
-from pyxdp_gossip.errors import ConfigError, HostError, format_count, printable
+from pyxdp_gossip.errors import ConfigError, HostError, abbreviate_list, format_count, printable
+from pyxdp_gossip.session import SESSIONLESS_PORTS, Service
 
 FILE: Final = click.Path(path_type=Path)
 EXAMPLE_ACTIVE_KEYS: Final = ("host.id", "host.interface", "gossip.group", "gossip.key_file")
@@ -76,8 +78,23 @@ def check(path: Path, path_later: Path | None, as_json: bool) -> None:
     if not as_json:
         for warning in warnings:
             click.echo(f"warning: {printable(warning)}")
+        for note in _notes(config.services):
+            click.echo(f"note: {note}")
         host = "any host" if config.host.id == AUTO_ID else f"host {config.host.id}"
         click.echo(f"{path}: {host}, {format_count(len(config.services), 'service')}")
+
+
+def _notes(services: Iterable[Service]) -> Iterator[str]:
+    """Names the UDP services whose clients are not kept, as is the default for their port."""
+    by_protocol = defaultdict(list)
+    for service in services:
+        if service.sessions == "none" and service.port in SESSIONLESS_PORTS:
+            by_protocol[SESSIONLESS_PORTS[service.port]].append(service)
+    for protocol, group in by_protocol.items():
+        yield (
+            f'clients of {abbreviate_list(group)} are not kept on their host: `sessions = "none"` '
+            f"is the default for {protocol} (docs/quic.md)"
+        )
 
 
 def _members_error(path: Path) -> str:

@@ -143,7 +143,8 @@ def _wait(path: Path, ends_at: float | None, is_json: bool, *, for_router: bool)
     if for_router and arrivals.counts is None:
         raise click.UsageError("--wait-router needs an agent of this release: upgrade it first")
     while True:
-        now, sessions = time.monotonic(), status["sessions"]
+        # A QUIC client that also has a connection on another host counts as that host's session.
+        now, sessions = time.monotonic(), max(status["sessions"], status.get("clients_udp", 0))
         arrivals.update(status.get("arrivals"), now)
         verdict = arrivals.verdict(now)
         is_done = not sessions and (verdict == (True, True) or not for_router)

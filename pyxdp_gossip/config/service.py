@@ -40,7 +40,7 @@ def _ports(value: object) -> range:
 
 PORTS: Final = one_or_list(ValueType(f'{PORT.allowed}, a range like "8000-8100"', _ports))
 PROTOCOLS: Final = one_or_list(choice("tcp", "udp"))
-SESSIONS: Final = choice("quic", "datagrams", "none")
+SESSIONS: Final = choice("auto", "quic", "datagrams", "none")
 KEYS: Final = {
     "vip": Setting(
         PREFIXES,
@@ -74,11 +74,12 @@ KEYS: Final = {
     ),
     "sessions": Setting(
         SESSIONS,
-        'UDP only: "quic", "datagrams" or "none", how a client\'s session is recognised by this '
-        "host's answers: [quic.md](quic.md).",
+        'UDP only: "auto", "quic", "datagrams" or "none", how a client\'s session is recognised by '
+        "this host's replies: [quic.md](quic.md).",
         example='"quic"',
         default=None,
-        default_is='by port: `"quic"` for 443 and 853, `"none"` for 53, else `"datagrams"`',
+        default_is='by port: `"quic"` for 443 and 853, `"none"` for DNS, SIP, IKE and others, else '
+        '`"auto"`',
         after="quic",
     ),
 }

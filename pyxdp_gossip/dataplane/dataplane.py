@@ -63,6 +63,7 @@ class Dataplane:
         loops: The AF_XDP loops while they are wanted, otherwise None.
         growth: The growth of a session table that is in progress, or None.
         gone_vips: The VIPs whose sessions this host does not claim, because they are not local.
+        failing: The UDP services whose clients this host releases, because their check fails.
 
     Raises:
         HostError: A privilege, kernel feature, interface or file system is missing.
@@ -88,6 +89,7 @@ class Dataplane:
             self.loops: XskLoops | None = None
             self.growth: TableGrowth | None = None
             self.gone_vips = gone_vips(self.maps.services)
+            self.failing: frozenset[Service] = frozenset()
             self._loan: Loan | None = None
             self._attachments = Attachments(settings, self.maps)
             self._addresses = {one.host: one.address for one in adoption.hosts}
@@ -379,14 +381,14 @@ class Dataplane:
         added = [slot for service, slot in slots.items() if service not in before]
         self._last_slot = added[-1] if added else self._last_slot
         self.maps.clear_counters(added)
-        write_services(self.maps.services, settings.by_slot, self.gone_vips)
+        write_services(self.maps.services, settings.by_slot, self.gone_vips, self.failing)
         self.maps.outcomes.drop_marks({before[one] for one in before if one not in slots})
         self.settings = replace(self.settings, services=slots)
 
-    def set_gone_vips(self, vips: frozenset[Address]) -> None:
-        """Sets the VIPs that are no longer local, so that their strays are refused."""
-        self.gone_vips = vips
-        write_services(self.maps.services, self.settings.by_slot, vips)
+    def set_unusable(self, gone_vips: frozenset[Address], failing: frozenset[Service]) -> None:
+        """Sets the attributes of these names, so that the services' strays are refused."""
+        self.gone_vips, self.failing = gone_vips, failing
+        write_services(self.maps.services, self.settings.by_slot, gone_vips, failing)
 
     def begin_growth(self, family: int, buckets: int) -> None:
         """Starts to enlarge a session table. Call `continue_growth` until it returns True."""

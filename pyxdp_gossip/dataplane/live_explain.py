@@ -33,8 +33,9 @@ def live_forwarder(
     """
     services = dict(settings.by_slot)
     for slot, service in services.items():
-        if service.sessions == "quic" and not udp_egress.speaks_quic(maps.by_name, slot):
-            services[slot] = replace(service, sessions="datagrams")
+        if service.sessions in ("auto", "quic"):
+            is_quic = udp_egress.speaks_quic(maps.by_name, slot)
+            services[slot] = replace(service, sessions="quic" if is_quic else "datagrams")
     return Forwarder(
         settings.config.host.id,
         maps.table4,

@@ -33,10 +33,11 @@ from pyxdp_gossip.dataplane.maps.pins import MapPins, check_stamp, pinned_map, r
 from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.dataplane.programs import link_pins
+from pyxdp_gossip.dataplane.programs.udp_egress import resolve_auto
 from pyxdp_gossip.dataplane.settings import NO_TEMPLATE
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.explanation import Explanation
-from pyxdp_gossip.forward.forwarder import Forwarder, unpack_layouts, unpack_services
+from pyxdp_gossip.forward.forwarder import Forwarder, pack_services, unpack_layouts, unpack_services
 from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.forward.quic_lb import QuicLb
 from pyxdp_gossip.forward.stats import Statistics
@@ -179,7 +180,9 @@ def _read(
         for family, buckets in ((4, stamp.buckets4), (6, stamp.buckets6))
     }
     quic = bytes(_copy(maps["quic_lb"])[: QUIC_LAYOUTS * QUIC_LAYOUT_BYTES])
-    templates, services = bytes(_copy(maps["templates"])), read_services(_copy(maps["services"]))
+    templates = bytes(_copy(maps["templates"]))
+    slots = unpack_services(read_services(_copy(maps["services"])))
+    services = pack_services({slot: resolve_auto(maps, slot, one) for slot, one in slots.items()})
     hand_off = HandOffRules(_copy(maps["hand_off"]))
     return LiveTables(
         host=stamp.host,

@@ -36,6 +36,7 @@ FLAGS_OF_SESSIONS: Final[Mapping[Sessions | None, int]] = {
     "none": 0,
     "datagrams": 0x04,  # XG_SERVICE_DATAGRAMS
     "quic": 0x0C,  # XG_SERVICE_DATAGRAMS | XG_SERVICE_CONNECTIONS
+    "auto": 0x24,  # XG_SERVICE_DATAGRAMS | XG_SERVICE_DETECTS_QUIC
 }
 
 
@@ -221,7 +222,7 @@ def unpack_services(packed: bytes) -> dict[int, Service]:
 def _sessions_of(packed: ServiceStruct) -> Sessions | None:
     if PROTOCOLS[packed.protocol] == "tcp":
         return None
-    flags = packed.flags & FLAGS_OF_SESSIONS["quic"]
+    flags = packed.flags & (FLAGS_OF_SESSIONS["quic"] | FLAGS_OF_SESSIONS["auto"])
     return next(
         name for name, session_flags in FLAGS_OF_SESSIONS.items() if name and session_flags == flags
     )

@@ -7,7 +7,7 @@ import itertools
 import random
 import struct
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from ipaddress import IPv4Address, ip_address
 from typing import Any, Final
@@ -18,18 +18,21 @@ from scapy.packet import Raw
 
 from pyxdp_gossip.bpf.libbpf import run_program
 from pyxdp_gossip.dataplane.programs import udp_egress
-from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.session import KernelView, Service, Sessions
 from tests.golden import ethernet, ip
 from tests.golden_quic import HANDSHAKE, INITIAL, RETRY, V1, V2, ZERO_RTT, long
 from tests.golden_tunnel import FLOOD_MARK, tunnelled
-from tests.golden_world import CLIENTS, PORT, SERVICES, VIPS, State
-from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
+from tests.golden_world import CLIENTS, PEER, PORT, SERVICES, VIPS, State
+from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test, make_pair
+from tests.kernel.namespaces import Namespace, connect
+from tests.model import Entry
 
 CLIENT_ID, SERVER_ID = b"client-1", bytes.fromhex("5ce7000102030405060708090a0b0c0d0e0f1011")
 SLOT: Final = SERVICES[4, "udp", PORT]  # The slot of the QUIC service.
 ID_INTERVAL_S: Final = 0.11  # RECENT_HOT_MS of csrc/bpf/lib/session_maps.h
+CONFIRM_AFTER_S: Final = 1.1  # CONFIRM_AFTER_MS of csrc/bpf/lib/udp_sessions.h
 OWN: Final = State.OWN.client_port
-KINDS: Final = {4: "quic", 6: "datagrams"}
+KINDS: Final[Mapping[int, Sessions]] = {4: "quic", 6: "datagrams"}
 """Maps each address family to the `sessions` setting of its UDP service."""
 
 
@@ -70,12 +73,13 @@ class Answering(HostUnderTest):
 
     def reset(self, id_len: int = len(SERVER_ID)) -> None:
         """Clears all clients, and sets the server's connection id length (0 if not learned)."""
-        for name in (*udp_egress.NAMES, "lost_clients", "draining_hosts"):
+        for name in (*udp_egress.NAMES, "lost_clients", "draining_hosts", "previous_owners"):
             self._empty(name)
         services = self.plane.maps.by_name["udp_services"]
         for slot in self.plane.settings.by_slot:
             learned = bytes([id_len if slot == SLOT else 0]) + bytes(11)
             services.update(slot.to_bytes(4, "little"), learned)
+        self.plane.set_unusable(frozenset(), frozenset())
         self.set_agent(True)
         self.packet_events()
 
@@ -86,16 +90,23 @@ class Answering(HostUnderTest):
         assert self.arrives(long(V1, HANDSHAKE, cid), port) == "passed_known"
         return port
 
+    def converse(self, port: int) -> None:
+        """Makes a client of the plain service a session, by a second exchange a second later."""
+        self.answer(b"an answer", port, 6)
+        time.sleep(CONFIRM_AFTER_S)
+        self.arrives(b"a question", port, 6)
+        self.answer(b"an answer", port, 6)
+
     def has_id(self, cid: bytes) -> bool:
         """Returns whether a datagram with this id is recognized when it comes from a new port."""
         return self.arrives(short(cid), self.new_client()) == "passed_known"
 
 
 @contextmanager
-def answering_host(namespace: Any) -> Iterator[Answering]:
-    """Yields a data path with a QUIC service over IPv4 and a plain UDP service over IPv6."""
+def answering_host(namespace: Any, kinds: Mapping[int, Sessions] = KINDS) -> Iterator[Answering]:
+    """Yields a data path with a UDP service of each family, by default QUIC over IPv4."""
     services = {
-        Service(VIPS[family], port, protocol, sessions=KINDS[family]): slot  # type: ignore
+        Service(VIPS[family], port, protocol, sessions=kinds[family]): slot
         for (family, protocol, port), slot in SERVICES.items()
         if protocol == "udp" and port == PORT
     }
@@ -322,14 +333,65 @@ def test_handshake_without_the_fixed_bit_makes_a_session(answering: Answering) -
     assert answering.claims() == [port]
 
 
-def test_plain_udp_session_needs_a_second_reply_a_second_later(answering: Answering) -> None:
-    port, other = answering.new_client(), answering.new_client()
+def test_replies_that_no_later_datagram_asked_for_make_no_session(answering: Answering) -> None:
+    port = answering.new_client()
     for _ in range(3):
         answering.answer(b"an answer", port, 6)
-    answering.answer(b"another one", other, 6)
+        answering.arrives(b"a question", port, 6)
+    time.sleep(CONFIRM_AFTER_S)
+    answering.answer(b"an incoming call", port, 6)
     assert answering.claims() == []
-    time.sleep(1.1)
-    answering.answer(b"an answer", port, 6)
+    assert answering.count("answered_clients") == 0
+
+
+def test_replies_take_no_client_from_a_live_owner(answering: Answering) -> None:
+    port = answering.new_client()
+    answering.put(CLIENTS[6], port, SERVICES[6, "udp", PORT], Entry(PEER))
+    answering.converse(port)
+    assert answering.arrives(b"a question", port, 6) == "stray_forwarded"
+    assert answering.claims() == []
+
+
+@pytest.mark.parametrize("is_reset", [True, False], ids=["stateless resets", "an old connection"])
+def test_short_replies_make_a_session_only_if_they_repeat_an_id(
+    answering: Answering, is_reset: bool
+) -> None:
+    port, source = answering.new_client(), random.Random(9000)
+    for pause_s in (CONFIRM_AFTER_S, 0, 0, 0):
+        answering.answer(short(source.randbytes(8) if is_reset else CLIENT_ID), port)
+        time.sleep(pause_s)
+        answering.arrives(short(SERVER_ID), port)
+    assert set(answering.claims()) == (set() if is_reset else {port})
+
+
+@pytest.mark.parametrize("sessions", ["auto", "datagrams"])
+def test_auto_detects_quic_by_the_servers_handshake(
+    netns: Callable[[str], Namespace], sessions: Sessions
+) -> None:
+    with answering_host(make_pair(netns, connect)[0], {4: sessions, 6: sessions}) as host:
+        host.reset(id_len=0)
+        maps, service = host.plane.maps.by_name, host.plane.settings.by_slot[SLOT]
+        assert udp_egress.resolve_auto(maps, SLOT, service).sessions == "datagrams"
+        assert host.arrives(short(SERVER_ID), host.new_client()) == "passed_udp_new"
+        port = host.new_client()
+        host.answer(from_server(SERVER_ID), port)
+        host.arrives(long(V1, HANDSHAKE, SERVER_ID), port)
+        found = (
+            udp_egress.resolve_auto(maps, SLOT, service).sessions,
+            host.claims(),
+            host.has_id(SERVER_ID),
+            host.arrives(short(SERVER_ID[::-1]), host.new_client()),
+        )
+    if sessions == "auto":
+        assert found == ("quic", [port], True, "miss_flooded")
+    else:
+        assert found == ("datagrams", [], False, "passed_udp_new")
+
+
+def test_plain_udp_session_needs_a_second_exchange_a_second_later(answering: Answering) -> None:
+    port = answering.new_client()
+    answering.answer(b"another one", answering.new_client(), 6)
+    answering.converse(port)
     assert answering.claims() == [port]
     assert answering.arrives(b"a question", port, 6) == "passed_known"
     assert answering.arrives(b"a question", answering.new_client(), 6) == "passed_udp_new"

@@ -21,16 +21,18 @@ from tests.golden_tunnel import (
     FLOOD_MARK,
     HOP_MARK,
     NO_AGENT_MARK,
+    UNKNOWN_ID_MARK,
     flooded,
     tunnelled,
 )
-from tests.golden_world import CLIENTS, FLOOD, PEER, PORT, ROUTES, VIPS, State
+from tests.golden_world import CLIENTS, FLOOD, OWN_HOST, PEER, PORT, ROUTES, VIPS, State
 from tests.kernel import test_udp_clients
 from tests.kernel.dataplane_fixture import Pair, make_pair
 from tests.kernel.namespaces import Namespace, connect
 from tests.kernel.test_behind_nat import flush_conntrack
 from tests.kernel.test_udp_clients import (
     CLIENT_ID,
+    ID_INTERVAL_S,
     SERVER_ID,
     SLOT,
     Answering,
@@ -92,6 +94,19 @@ def test_unclaimed_client_is_flooded_and_then_passed(
         lambda: short(source.randbytes(20)) if varies else DATAGRAM,
     )
     assert answering.arrives(DATAGRAM, answering.new_client()) == "miss_flooded"
+
+
+def test_unclaimed_client_is_flooded_again_but_never_twice_in_a_row(answering: Answering) -> None:
+    port, endings = answering.new_client(), []
+    check_fails_open(answering, port, lambda: DATAGRAM)
+    began = time.monotonic()
+    while endings.count("miss_flooded") < 2:
+        assert time.monotonic() - began < PATIENCE_S
+        endings.append(answering.arrives(DATAGRAM, port))
+        time.sleep(CLAIM_DELAY_S / 8)
+    assert set(endings) == {"miss_flooded", "passed_unowned"}
+    assert endings[-2] == "passed_unowned"
+    assert time.monotonic() - began > 2 * CLAIM_DELAY_S, "the pauses double"
 
 
 def test_client_of_a_failed_owner_is_passed_with_reset_on_retransmit(answering: Answering) -> None:
@@ -176,9 +191,8 @@ def orphan(answering: Answering, request: pytest.FixtureRequest) -> Any:
     with bound(answering.namespace, VIPS[family], PORT):
         assert answering.arrives(long(V1, INITIAL, CLIENT_ID), port, family) == "passed_udp_new"
         answering.answer(from_server(SERVER_ID), port, family)
-        if family == 6:  # A plain UDP session needs a second reply.
-            time.sleep(1.1)
-            answering.answer(b"an answer", port, family)
+        if family == 6:
+            answering.converse(port)
         frame = answering.frame(DATAGRAM, port, family)
         check_served(answering, frame)
     return frame
@@ -258,6 +272,36 @@ def test_udp_server_is_reported_missing_only_if_it_had_a_socket(pair: Pair) -> N
     assert f"nobody listens on udp {VIPS[4]}:{PORT}" in check()
 
 
+# ---- the health check fails ----
+
+
+def fail_checks(host: Answering) -> None:
+    host.plane.set_unusable(frozenset(), frozenset(host.plane.settings.services))
+
+
+def test_plain_client_is_released_while_the_check_fails(answering: Answering) -> None:
+    port = answering.new_client()
+    answering.converse(port)
+    frame = answering.frame(b"a question", port, 6)
+    check_served(answering, frame)
+    fail_checks(answering)
+    check_returned(answering, frame)
+    assert answering.run(flooded(frame.payload)).ending == "flood_unknown"
+    assert answering.view(bytes(frame)) is KernelView.ABSENT
+    assert answering.run(bytes(frame)).action == "pass", "the router's choice is respected"
+
+
+def test_quic_connection_stays_while_the_check_fails_but_a_new_one_does_not(
+    answering: Answering,
+) -> None:
+    port = answering.connect(SERVER_ID)
+    fail_checks(answering)
+    check_served(answering, answering.frame(DATAGRAM, port))
+    late = answering.frame(long(V1, INITIAL, SERVER_ID), port)
+    assert answering.run(tunnelled(late.payload)).ending == "delivered_udp"
+    check_returned(answering, answering.frame(long(V1, INITIAL, CLIENT_ID), port))
+
+
 # ---- the owner is draining ----
 
 
@@ -288,3 +332,41 @@ def test_id_of_a_new_connection_wins_over_the_draining_owners_entry(
     assert answering.arrives(long(V1, HANDSHAKE, SERVER_ID), port) == "passed_stale_entry"
     assert answering.claims() == [port]
     assert answering.arrives(DATAGRAM, port) == "passed_stale_entry"
+
+
+# ---- one socket has connections on two hosts ----
+
+
+def test_local_id_wins_over_the_owner_of_the_address(answering: Answering) -> None:
+    answering.connect(SERVER_ID)
+    port = owned_by_peer(answering)
+    assert answering.arrives(DATAGRAM, port) == "passed_stale_entry"
+
+
+@pytest.mark.parametrize("owner", [PEER, OWN_HOST], ids=["before the claim", "after the claim"])
+def test_unknown_id_goes_to_the_previous_owner_first(answering: Answering, owner: int) -> None:
+    port, other = owned_by_peer(answering), SERVER_ID[::-1]
+    refused = answering.frame(long(V1, INITIAL, CLIENT_ID), port)
+    assert answering.run(tunnelled(refused.payload, mark=HOP_MARK)).ending == "delivered_udp"
+    answering.answer(from_server(SERVER_ID), port)
+    assert answering.arrives(long(V1, HANDSHAKE, SERVER_ID), port) == "passed_stale_entry"
+    answering.put(CLIENTS[4], port, SLOT, Entry(owner))
+    frame = answering.frame(short(other), port)
+    assert answering.run(bytes(frame)).frame == encapsulated(
+        bytes(frame), ROUTES[PEER], UNKNOWN_ID_MARK
+    )
+    assert answering.run(bytes(answering.frame(DATAGRAM, port))).action == "pass"
+
+    time.sleep(ID_INTERVAL_S)
+    returned = tunnelled(frame.payload, mark=UNKNOWN_ID_MARK | HOP_MARK)
+    assert answering.run(returned).ending == "delivered_udp"
+    assert answering.run(bytes(frame)).action == "pass", "it is a new id of the connection here"
+
+
+def test_previous_owner_takes_only_an_id_that_it_knows(answering: Answering) -> None:
+    port = answering.connect(SERVER_ID)
+    known, unknown = (answering.frame(short(one), port) for one in (SERVER_ID, SERVER_ID[::-1]))
+    assert answering.run(tunnelled(known.payload, mark=UNKNOWN_ID_MARK)).ending == "delivered_udp"
+    verdict = answering.run(tunnelled(unknown.payload, mark=UNKNOWN_ID_MARK))
+    assert verdict.frame == encapsulated(bytes(unknown), ROUTES[PEER], UNKNOWN_ID_MARK | HOP_MARK)
+    assert not answering.has_id(SERVER_ID[::-1])

@@ -223,9 +223,10 @@ __noinline int find_server_session(struct xdp_md *ctx, const struct xg_packet *p
 	if (!packet)
 		return XG_SOCK_NONE;
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_UDP);
-	if (!service || end_if_server_is_gone(ctx, packet, service->slot))
+	if (!service || is_released(ctx, packet, service) ||
+	    end_if_server_is_gone(ctx, packet, service->slot))
 		return XG_SOCK_NONE;
-	return find_udp_session(ctx, packet, service->slot, 0);
+	return find_udp_session(ctx, packet, service->slot, UDP_FROM_PEER);
 }
 
 /* Returns the xg_sock_state of a TCP or UDP session. For UDP, it checks the recorded replies first

@@ -101,17 +101,27 @@ static __always_inline int classify_inner_syn(struct xdp_md *ctx, const struct x
 }
 
 /* Classifies a datagram that another host sent here by unicast. If the local server or the VIP is
- * gone, the datagram is sent back, so that the server on the sending host gets it. XG_MARK_HOP
- * keeps that host from forwarding it again. */
+ * gone, or the health check fails, the datagram is sent back, so that the server on the sending
+ * host gets it. XG_MARK_HOP keeps that host from forwarding it again. */
 static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const struct xg_config *cfg,
 						   const struct xg_tunnel *tunnel,
 						   const struct xg_packet *inner,
 						   const struct xg_service *service)
 {
-	__u16 slot = service->slot;
+	__u16 index, slot = service->slot;
 
-	if (tunnel->shim.mark & XG_MARK_HOP)
+	if (tunnel->shim.mark & XG_MARK_HOP) {
+		if (tunnel->shim.mark & XG_MARK_UNKNOWN_ID)
+			track_connection_id(ctx, inner, slot);
+		else	/* The owner has refused it, so it may open a session here. */
+			mark_maybe_local(inner, session_hash(inner, slot));
 		return XG_COUNT_delivered_udp;
+	}
+	if (tunnel->shim.mark & XG_MARK_UNKNOWN_ID)
+		return has_local_id(ctx, inner, slot) ?
+			       XG_COUNT_delivered_udp :
+			       send_back(ctx, cfg, tunnel, inner, XG_MARK_UNKNOWN_ID | XG_MARK_HOP,
+					 XG_COUNT_misdirected_dropped);
 	if (tunnel->shim.mark & XG_MARK_CONFIRM) {
 		int verdict = send_back(ctx, cfg, tunnel, inner, 0, XG_COUNT_misdirected_dropped);
 
@@ -119,14 +129,17 @@ static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const str
 			forget_miss(session_hash(inner, slot));
 		return verdict;
 	}
-	if ((service->flags & XG_SERVICE_VIP_GONE) || end_if_server_is_gone(ctx, inner, slot)) {
+	if ((service->flags & XG_SERVICE_VIP_GONE) || is_released(ctx, inner, service) ||
+	    end_if_server_is_gone(ctx, inner, slot)) {
 		notify_misdirected(tunnel, inner, slot);
 		return send_back(ctx, cfg, tunnel, inner, XG_MARK_HOP,
 				 XG_COUNT_misdirected_dropped);
 	}
 	record_stray(inner, slot, XG_SOCK_ESTABLISHED, tunnel->host, 0);
-	track_connection_id(ctx, inner, slot);
-	return XG_COUNT_delivered_udp;
+	index = route_own_datagram(ctx, inner, slot);
+	return index == XG_NO_TEMPLATE ? XG_COUNT_delivered_udp :
+					 encapsulate(ctx, inner, index, XG_MARK_UNKNOWN_ID,
+						     XG_COUNT_quic_forwarded);
 }
 
 /* Claims a session that is established here, at most once in RECENT_HOT_MS. */

@@ -166,14 +166,11 @@ static __always_inline __u32 attempt_of(struct xdp_md *ctx, const struct xg_pack
 /* Stores the template of an active host in `found`, and returns whether there is one. */
 static __always_inline int address_to(__u32 host, struct found *found)
 {
-	struct xg_owner_state *slot = owner_state(host), state;
+	__u16 index = template_of_active(host);
 
-	if (!slot || host == XG_HOST_UNOWNED)
+	if (index == XG_NO_TEMPLATE)
 		return 0;
-	state = load_owner(slot);
-	if (!(state.flags & XG_OWNER_ACTIVE) || state.template_index == XG_NO_TEMPLATE)
-		return 0;
-	found->template_index = state.template_index;
+	found->template_index = index;
 	return 1;
 }
 

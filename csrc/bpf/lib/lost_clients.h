@@ -31,7 +31,7 @@
  *
  * A UDP datagram that is in no table is flooded only until a claim would have arrived. After that
  * the local server receives the client's datagrams, because it may have a connection that no map
- * has recorded.
+ * has recorded. The floods may also have been lost, so one datagram is flooded now and then.
  */
 #ifndef XG_BPF_LOST_CLIENTS_H
 #define XG_BPF_LOST_CLIENTS_H
@@ -47,10 +47,16 @@
 #define CLAIM_DELAY_NS 400000000ull
 /* A client that retransmits within this time has a short RTO, and will soon retransmit again. */
 #define SHORT_RTO_NS 1000000000ull
+#define REFLOOD_MAX_MS 60000u	/* The longest pause between two floods for an unclaimed client. */
 
 struct lost_client {
 	__u64 flooded_ns;	/* The time when `seq` was first flooded. */
-	__u32 seq;
+	union {
+		__u32 seq;
+		/* For UDP: when to flood again, counted from `flooded_ns`. It is 0 until a
+		 * datagram has been passed since the last flood. */
+		__u32 flood_at_ms;
+	};
 	__u16 owner;	/* The failed host, or XG_HOST_UNOWNED. */
 	__u8 loss;	/* The owner's XG_OWNER_LOSS bits, which identify the failure. */
 	/* The client was reset while its RTO was short. If the reset is lost, the client soon
@@ -188,15 +194,27 @@ static __always_inline void record_miss(struct xdp_md *ctx, const struct xg_pack
 }
 
 /* Returns whether a UDP client's datagrams have been flooded for so long that an owner would have
- * claimed the session. The function is global so that the verifier checks it once. */
+ * claimed the session. After that, the result is false for one datagram at doubling intervals. A
+ * flooded datagram does not reach the local server, so the next one always does. The function is
+ * global so that the verifier checks it once. */
 __noinline int is_unclaimed(__u64 hash)
 {
 	struct lost_client *client = bpf_map_lookup_elem(&lost_clients, &hash);
 	struct lost_client first = { .flooded_ns = bpf_ktime_get_ns(), .owner = XG_HOST_UNOWNED };
+	__u32 age_ms;
 
-	if (client && client->owner == XG_HOST_UNOWNED)
-		return first.flooded_ns - client->flooded_ns >= CLAIM_DELAY_NS;
-	bpf_map_update_elem(&lost_clients, &hash, &first, BPF_ANY);
+	if (!client || client->owner != XG_HOST_UNOWNED) {
+		bpf_map_update_elem(&lost_clients, &hash, &first, BPF_ANY);
+		return 0;
+	}
+	if (first.flooded_ns - client->flooded_ns < CLAIM_DELAY_NS)
+		return 0;
+	age_ms = (first.flooded_ns - client->flooded_ns) / 1000000;
+	if (!client->flood_at_ms)
+		client->flood_at_ms = age_ms + (age_ms < REFLOOD_MAX_MS ? age_ms : REFLOOD_MAX_MS);
+	if ((__s32)(age_ms - client->flood_at_ms) < 0)
+		return 1;
+	client->flood_at_ms = 0;
 	return 0;
 }
 

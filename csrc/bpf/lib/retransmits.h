@@ -140,11 +140,6 @@ static __always_inline void record_probe(__u16 host)
 		bpf_map_update_elem(&probed, &zero, &now, BPF_ANY);
 }
 
-static __always_inline int has_marks(const struct xg_config *cfg)
-{
-	return cfg->encapsulation == XG_GUE || cfg->encapsulation == XG_GENEVE;
-}
-
 /* Returns whether another host's agent handles this host's retransmissions. That needs a recent
  * probe, and a tunnel format that can carry the mark. */
 static __always_inline int has_remote_agent(const struct xg_config *cfg)

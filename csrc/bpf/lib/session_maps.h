@@ -7,6 +7,7 @@
 #define XG_BPF_SESSION_MAPS_H
 
 #include "bpf/lib/maps.h"
+#include "packet/encapsulation.h"
 #include "packet/session_lookup.h"
 
 #define RECENT_HOT_MS 100	/* The shortest interval between two events for one flow. */
@@ -158,6 +159,23 @@ static __always_inline struct xg_owner_state load_owner(const struct xg_owner_st
 
 	__builtin_memcpy(&state, &word, sizeof(state));
 	return state;
+}
+
+/* Returns the header template of an active host, or else XG_NO_TEMPLATE. */
+static __always_inline __u16 template_of_active(__u32 host)
+{
+	struct xg_owner_state *slot = owner_state(host), state;
+
+	if (!slot || host == XG_HOST_UNOWNED)
+		return XG_NO_TEMPLATE;
+	state = load_owner(slot);
+	return state.flags & XG_OWNER_ACTIVE ? state.template_index : XG_NO_TEMPLATE;
+}
+
+/* Returns whether the tunnel's format carries the XG_MARK_* flags. */
+static __always_inline int has_marks(const struct xg_config *cfg)
+{
+	return cfg->encapsulation == XG_GUE || cfg->encapsulation == XG_GENEVE;
 }
 
 /* Stores a meta word in `found` if its owner's state shows that the entry is valid. */

@@ -2,8 +2,14 @@
 /*
  * Detects when a UDP client's datagrams should no longer go to the session's recorded owner.
  *
- * This happens when the owner's server has exited, or when the owner is draining and the client
- * opens a new connection from the same port.
+ * This happens when the owner's server has exited or fails its health check, or when the owner is
+ * draining and the client opens a new QUIC connection from the same port.
+ *
+ * Such a client then has connections on two hosts, but the table names one owner for its address
+ * and port. A host that gets one of its own connection ids from the router takes the entry, and
+ * remembers the previous owner. It sends each id that it does not know to that host first
+ * (XG_MARK_UNKNOWN_ID). If neither knows the id, the packet comes back, and counts as a new id of
+ * the connection here.
  */
 #ifndef XG_BPF_UDP_OWNER_H
 #define XG_BPF_UDP_OWNER_H
@@ -18,6 +24,14 @@ struct {
 	__type(key, __u32);
 	__type(value, __u8);
 } draining_hosts SEC(".maps");
+
+/* Maps a session's keyed hash to the host from which this host has taken it. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 16384);
+	__type(key, __u64);
+	__type(value, __u32);
+} previous_owners SEC(".maps");
 
 /* Returns how a datagram would reach its local server, as an xg_udp_server. The function is global
  * so that the verifier checks it once. */
@@ -91,11 +105,76 @@ __noinline int opens_quic(struct xdp_md *ctx, const struct xg_packet *packet)
 				       xg_transport_len(packet));
 }
 
-/* Returns whether a datagram opens a QUIC connection while its session's owner is draining. */
+/* Returns whether this host refuses a stray because the service's health check fails. An open QUIC
+ * connection stays, as a TCP connection does, because no other host could continue it. */
+static __always_inline int is_released(struct xdp_md *ctx, const struct xg_packet *packet,
+				       const struct xg_service *service)
+{
+	struct xg_udp_service *state;
+
+	if (!(service->flags & XG_SERVICE_CHECK_FAILS) || !(state = udp_service(service->slot)))
+		return 0;
+	return !state->id_len ||
+	       (opens_quic(ctx, packet) && !has_local_id(ctx, packet, service->slot));
+}
+
+/* Returns whether a client may have connections on two hosts. That needs a tunnel format with
+ * marks, and a driver that sends what the XDP program returns. */
+static __always_inline int can_share_clients(void)
+{
+	struct xg_config *cfg = the_config();
+
+	return cfg && has_marks(cfg) && !cfg->only_loops_send;
+}
+
+/* Returns whether a datagram opens a QUIC connection that should bypass its draining owner. */
 static __always_inline int opens_at_draining_host(struct xdp_md *ctx,
 						  const struct xg_packet *packet, __u32 owner)
 {
-	return opens_quic(ctx, packet) && bpf_map_lookup_elem(&draining_hosts, &owner);
+	return opens_quic(ctx, packet) && bpf_map_lookup_elem(&draining_hosts, &owner) &&
+	       can_share_clients();
+}
+
+/* Records that this host takes a session from a live owner, which may still have a connection of
+ * the client. The function is global so that the verifier checks it once. */
+__noinline int record_previous_owner(__u64 hash, __u32 owner)
+{
+	if (can_share_clients())
+		bpf_map_update_elem(&previous_owners, &hash, &owner, BPF_ANY);
+	return 0;
+}
+
+/* Returns whether this host has a connection of a client that the table assigns to the previous
+ * owner. That is so until this host's claim takes effect, and after that host has claimed it back.
+ * The function is global so that the verifier checks it once. */
+__noinline int is_shared_with_owner(const struct xg_packet *packet, __u64 hash, __u32 owner)
+{
+	__u32 *previous = bpf_map_lookup_elem(&previous_owners, &hash);
+	struct xg_client_key key = {};
+
+	if (!packet || packet->fragment || !previous || *previous != owner)
+		return 0;
+	client_key_of(packet, &key);
+	return bpf_map_lookup_elem(&answered_clients, &key) != NULL;
+}
+
+/* Checks the connection id of a datagram whose session this host owns. If the id is unknown,
+ * returns the previous owner's template, or else records the id. Returns XG_NO_TEMPLATE if the
+ * datagram stays here. The function is global so that the verifier checks it once. */
+__noinline int route_own_datagram(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot)
+{
+	__u64 hash, packet_id;
+	__u32 *previous;
+	__u16 index;
+
+	if (!packet || !(packet_id = unknown_id_of(ctx, packet, slot)))
+		return XG_NO_TEMPLATE;
+	hash = session_hash(packet, slot);
+	previous = bpf_map_lookup_elem(&previous_owners, &hash);
+	index = previous && !packet->fragment ? template_of_active(*previous) : XG_NO_TEMPLATE;
+	if (index == XG_NO_TEMPLATE)
+		record_id(packet_id, hash);
+	return index;
 }
 
 #endif

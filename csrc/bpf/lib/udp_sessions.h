@@ -5,8 +5,8 @@
  * The kernel's sockets identify TCP sessions, but an unconnected UDP socket has no sessions. So
  * udp_egress.bpf.c records the clients that a service replies to. One reply proves nothing, because
  * the source of a datagram can be forged. A QUIC client is confirmed once it has used the
- * connection id from the reply. Any other client is confirmed by a second reply, at least a second
- * later.
+ * connection id from the reply. Any other client is confirmed when it sends here again, at least a
+ * second later, and gets another reply. So a host gains no client merely by sending to it.
  */
 #ifndef XG_BPF_UDP_SESSIONS_H
 #define XG_BPF_UDP_SESSIONS_H
@@ -20,6 +20,7 @@
  * are no longer flooded. Such a service has no server, or its replies bypass the egress program, so
  * its local sessions are not being recorded. */
 #define UNANSWERED_MAX 100
+#define CONFIRM_AFTER_MS 1000	/* The shortest exchange that counts as a session. */
 
 /* Maps each confirmed client to the time of the last reply, accurate to one second. */
 struct {
@@ -62,6 +63,11 @@ static __always_inline struct xg_udp_service *udp_service(__u32 slot)
 static __always_inline __u32 coarse_seconds(__u64 ns)
 {
 	return (__u32)(ns >> 30);
+}
+
+static __always_inline __u32 coarse_ms(void)
+{
+	return (__u32)(bpf_ktime_get_coarse_ns() / 1000000);
 }
 
 static __always_inline __u32 folded_vip(const __u32 vip_be[4])
@@ -116,19 +122,25 @@ __noinline __u64 read_connection_id(struct xdp_md *ctx, __u32 offset, __u32 len)
 	return xg_quic_id_key(words);
 }
 
+/* How a datagram has reached this host. */
+enum udp_arrival {
+	UDP_UNOWNED,	/* It came from the router, and no live host owns its client. */
+	UDP_OWNED,	/* It came from the router, and another host owns its client. */
+	UDP_FROM_PEER,	/* Another host is searching for its session. */
+};
+
 /*
  * Returns whether a local service replies to the client of a datagram, as an xg_sock_state.
  *
- * The client's address is checked before the connection id, because two clients may share a short
- * id. `by_id` means that another host has claimed the address, so only the id is checked.
+ * `arrival` is an enum udp_arrival. With UDP_OWNED, only the connection id can make it local.
  *
- * XG_SOCK_OUT_OF_WINDOW means that this host has replied, but the client does not use the id from
- * that reply. Another host may have replied too, and the client then continues with that host.
+ * XG_SOCK_OUT_OF_WINDOW means that this host has sent to the client, but nothing ties the datagram
+ * to that. Another host may have replied too, and the client then continues with that host.
  *
  * The function is global so that the verifier checks it once.
  */
 __noinline int find_udp_session(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
-				int by_id)
+				int arrival)
 {
 	struct xg_udp_service *service = udp_service(slot);
 	struct xg_client_key key = {};
@@ -138,16 +150,20 @@ __noinline int find_udp_session(struct xdp_md *ctx, const struct xg_packet *pack
 	if (!packet || !service)
 		return XG_SOCK_NONE;
 	client_key_of(packet, &key);
-	if (!by_id && bpf_map_lookup_elem(&answered_clients, &key))
+	if (arrival != UDP_OWNED && bpf_map_lookup_elem(&answered_clients, &key))
 		return XG_SOCK_ESTABLISHED;
 	first = bpf_map_lookup_elem(&first_answers, &key);
-	if (first && !first->id && !by_id)
-		return XG_SOCK_TRANSIENT;
 	/* The id in an ICMP error cannot be checked. The error quotes a packet from the server,
 	 * which carries an id that the client chose, and the maps hold only ids that the server
 	 * chose. */
 	if (packet->is_error)
 		return first ? XG_SOCK_TRANSIENT : XG_SOCK_NONE;
+	if (first && !first->id && arrival == UDP_UNOWNED) {
+		if (!first->has_request && coarse_ms() - first->since_ms >= CONFIRM_AFTER_MS)
+			first->has_request = 1;
+		if (!first->destination)	/* Otherwise the reply may be a stateless reset. */
+			return XG_SOCK_TRANSIENT;
+	}
 	packet_id = read_connection_id(ctx, packet->l4_offset + XG_UDP_LEN, service->id_len);
 	if (!packet_id ||
 	    !((first && packet_id == first->id) || bpf_map_lookup_elem(&answered_ids, &packet_id)))
@@ -158,34 +174,61 @@ __noinline int find_udp_session(struct xdp_md *ctx, const struct xg_packet *pack
 	return XG_SOCK_ESTABLISHED;
 }
 
-/* Records the connection id of a client that has a session here. A client may change its id at any
- * time (RFC 9000 section 5.1.2). Looking up a known id also refreshes its LRU entry, so the id of a
- * busy client is not evicted. The function is global so that the verifier checks it once. */
-__noinline int track_connection_id(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot)
+/* Returns whether a datagram's connection id is recorded here. The function is global so that the
+ * verifier checks it once. */
+__noinline int has_local_id(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot)
 {
 	struct xg_udp_service *service = udp_service(slot);
-	__u64 packet_id, now;
-	int first;
+	__u64 packet_id;
 
 	if (!packet || !service || !service->id_len)
 		return 0;
+	packet_id = read_connection_id(ctx, packet->l4_offset + XG_UDP_LEN, service->id_len);
+	return packet_id && bpf_map_lookup_elem(&answered_ids, &packet_id);
+}
+
+/* Returns the key of a short header's connection id if it is not recorded, and otherwise 0. The id
+ * in a long header may be the client's choice. Looking up a known id also refreshes its LRU entry,
+ * so the id of a busy client is not evicted. */
+static __always_inline __u64 unknown_id_of(struct xdp_md *ctx, const struct xg_packet *packet,
+					   __u32 slot)
+{
+	struct xg_udp_service *service = udp_service(slot);
+	__u64 packet_id;
+	int first;
+
+	if (!service || !service->id_len)
+		return 0;
 	first = first_octet(ctx, packet);
-	if (first & XG_QUIC_LONG)	/* The id in a long header may be the client's choice. */
+	if (first & XG_QUIC_LONG)
 		return 0;
 	packet_id = read_connection_id(ctx, packet->l4_offset + XG_UDP_LEN, service->id_len);
-	if (!packet_id)
-		return 0;
-	if (bpf_map_lookup_elem(&answered_ids, &packet_id)) {
-		if (!(first & XG_QUIC_FIXED) && !service->is_greased)
-			service->is_greased = 1;
-		return 0;
-	}
-	/* The rate limit keeps one client from evicting the ids of the others. */
-	if (((first & XG_QUIC_FIXED) || service->is_greased) &&
-	    dedup_event(session_hash(packet, slot), DEDUP_QUIC_ID) <= RECENT_SEEN) {
-		now = bpf_ktime_get_coarse_ns();
-		bpf_map_update_elem(&answered_ids, &packet_id, &now, BPF_ANY);
-	}
+	if (packet_id && !bpf_map_lookup_elem(&answered_ids, &packet_id))
+		return (first & XG_QUIC_FIXED) || service->is_greased ? packet_id : 0;
+	if (packet_id && !(first & XG_QUIC_FIXED) && !service->is_greased)
+		service->is_greased = 1;
+	return 0;
+}
+
+/* Records a client's new id. The rate limit keeps one client from evicting the others' ids. */
+static __always_inline void record_id(__u64 packet_id, __u64 hash)
+{
+	__u64 now;
+
+	if (dedup_event(hash, DEDUP_QUIC_ID) > RECENT_SEEN)
+		return;
+	now = bpf_ktime_get_coarse_ns();
+	bpf_map_update_elem(&answered_ids, &packet_id, &now, BPF_ANY);
+}
+
+/* Records the connection id of a client that has a session here. A client may change its id at any
+ * time (RFC 9000 section 5.1.2). The function is global so that the verifier checks it once. */
+__noinline int track_connection_id(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot)
+{
+	__u64 packet_id = packet ? unknown_id_of(ctx, packet, slot) : 0;
+
+	if (packet_id)
+		record_id(packet_id, session_hash(packet, slot));
 	return 0;
 }
 

@@ -32,7 +32,7 @@ from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import DatagramRefused, MemberState, ReportUpdated
 from pyxdp_gossip.gossip.wire.messages import Problem
-from pyxdp_gossip.session import Address
+from pyxdp_gossip.session import Address, Service
 from pyxdp_gossip.units import NS_PER_S
 
 CHECK_INTERVAL_NS: Final = 5 * NS_PER_S
@@ -172,6 +172,11 @@ class Health:
             is_translated = self._listeners.translated_vips(self._context.slots)
             self._gone, self._unusable = gone, frozenset(filterfalse(is_translated, gone))
         return self._unusable
+
+    def failing_udp(self) -> frozenset[Service]:
+        """Returns the UDP services whose health check counts them as down."""
+        results = self.announcing.results.items()
+        return frozenset(one for one, result in results if result.is_down and one.protocol == "udp")
 
     def update(self, now: int) -> None:
         """Updates the readiness. If a report is due, also runs the checks and sends the report.

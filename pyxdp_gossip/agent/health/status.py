@@ -12,6 +12,7 @@ from pyxdp_gossip.agent.health.load import arrivals
 from pyxdp_gossip.agent.health.monitor import HostView
 from pyxdp_gossip.agent.health.readiness import Readiness
 from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.forward.stats import Statistics
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.membership.reports import MemberView
@@ -19,6 +20,7 @@ from pyxdp_gossip.gossip.sealing import fingerprint
 from pyxdp_gossip.gossip.state.member import AGENT_RUNNING
 from pyxdp_gossip.gossip.wire.messages import HostReport, Problem
 from pyxdp_gossip.release import RELEASE, VERSION
+from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_MS
 
 RELEASE_NUMBERS: Final = tuple(int(part) for part in RELEASE.split(".")[:3])
@@ -105,12 +107,17 @@ def _services(view: HostView, plane: Dataplane, statistics: Statistics) -> list[
             "of": 1 + len(served),
             **(asdict(outcomes[service]) if service in outcomes else {}),
             "forward": service.forward or "on",
-            **({"sessions": service.sessions} if service.sessions else {}),
+            **(_sessions(plane, service) if service.sessions else {}),
             "strays": counts[service].strays,
             "misses": counts[service].misses,
         }
         for service in view.services
     ]
+
+
+def _sessions(plane: Dataplane, service: Service) -> dict[str, Any]:
+    slot = plane.settings.services[service]
+    return {"sessions": udp_egress.resolve_auto(plane.maps.by_name, slot, service).sessions}
 
 
 def _member(member: MemberView, states: Mapping[int, MemberState]) -> dict[str, Any]:

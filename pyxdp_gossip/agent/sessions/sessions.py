@@ -23,7 +23,7 @@ from pyxdp_gossip.dataplane.settings import ENTRIES_PER_BUCKET
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import IncomingEvent, ServicesChanged
-from pyxdp_gossip.session import Address
+from pyxdp_gossip.session import Address, Service
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 SWEEPS: Final = 100
@@ -126,10 +126,18 @@ class Sessions:
         self.events.resync_now(now)
         self.read(now)
 
-    def set_gone_vips(self, vips: frozenset[Address], now: int) -> None:
-        """Stops claiming the sessions of these VIPs, and claims those of all other VIPs again."""
-        if vips != self._context.plane.gone_vips:
-            self._context.plane.set_gone_vips(vips)
+    def set_unusable(self, vips: frozenset[Address], failing: frozenset[Service], now: int) -> None:
+        """Gives up the sessions that this host cannot serve, and claims all others again.
+
+        Args:
+            vips: the VIPs that are no longer local.
+            failing: the UDP services whose health check fails.
+        """
+        plane = self._context.plane
+        have_vips_changed = vips != plane.gone_vips
+        if have_vips_changed or failing != plane.failing:
+            plane.set_unusable(vips, failing)
+        if have_vips_changed:
             self.events.resync_now(now)
 
     def on_services_removed(self, slots: Collection[int], now: int) -> None:

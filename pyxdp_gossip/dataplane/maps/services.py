@@ -18,6 +18,7 @@ from pyxdp_gossip.session import Address, Service, unpacked16
 SERVICE_BYTES: Final = ServiceStruct.size
 ARRAY_BYTES: Final = SERVICE_TABLE_ENTRIES * SERVICE_BYTES
 FLAG_VIP_GONE: Final = 0x10  # XG_SERVICE_VIP_GONE
+FLAG_CHECK_FAILS: Final = 0x40  # XG_SERVICE_CHECK_FAILS
 PROTOCOL_AT: Final = 18
 """The offset of the protocol byte in a row.
 
@@ -38,7 +39,10 @@ def write_layouts(memory: bytearray | mmap, layouts: Iterable[QuicLb]) -> memory
 
 
 def write_services(
-    array: memoryview, services: Mapping[int, Service], gone: Collection[Address] = ()
+    array: memoryview,
+    services: Mapping[int, Service],
+    gone: Collection[Address] = (),
+    failing: Collection[Service] = (),
 ) -> None:
     """Makes the shared array hold exactly these services. Unchanged services are never disturbed.
 
@@ -46,13 +50,14 @@ def write_services(
         array: (ARRAY_BYTES,) bytes, shared with the programs.
         services: Maps each slot to its service.
         gone: The VIPs that are no longer local addresses.
+        failing: The UDP services whose health check fails.
     """
-    rows = ServiceStruct.iter_unpack(pack_services(dict(sorted(services.items()))))
-    flagged = (
-        row._replace(flags=row.flags | FLAG_VIP_GONE) if services[row.slot].vip in gone else row
-        for row in rows
-    )
-    sync_service_table(array, b"".join(row.pack() for row in flagged))
+    rows = []
+    for row in ServiceStruct.iter_unpack(pack_services(dict(sorted(services.items())))):
+        service = services[row.slot]
+        state = FLAG_VIP_GONE * (service.vip in gone) | FLAG_CHECK_FAILS * (service in failing)
+        rows.append(row._replace(flags=row.flags | state).pack())
+    sync_service_table(array, b"".join(rows))
 
 
 def gone_vips(array: memoryview) -> frozenset[Address]:

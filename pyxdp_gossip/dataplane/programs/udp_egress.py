@@ -13,6 +13,7 @@ import os
 import struct
 import sys
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -29,7 +30,7 @@ from pyxdp_gossip.bpf.libbpf import (
     possible_cpus,
 )
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS
+from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
 
 FILTER: Final = "xg_answers"
 # The handle of the program's tc filter. It differs from FILTER_HANDLE in netlink/tc_filter.py,
@@ -86,6 +87,13 @@ def adopted(settings: DataplaneSettings) -> Iterator[Mapping[str, BpfMap]]:
 def speaks_quic(maps: Mapping[str, BpfMap], slot: int) -> bool:
     """Returns whether the service's server has replied to a QUIC handshake."""
     return bool(_udp_service(maps, slot)[0])
+
+
+def resolve_auto(maps: Mapping[str, BpfMap], slot: int, service: Service) -> Service:
+    """Replaces `sessions = "auto"` with the type that the programs apply to the service now."""
+    if service.sessions != "auto":
+        return service
+    return replace(service, sessions="quic" if speaks_quic(maps, slot) else "datagrams")
 
 
 def unreplied_datagrams(maps: Mapping[str, BpfMap], slot: int) -> int:

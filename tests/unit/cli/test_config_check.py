@@ -72,3 +72,13 @@ def test_config_check_reports_a_contradiction_as_one_error(
     path.write_text(MINIMAL_TOML + more)
     (line,) = check(path).stderr.splitlines()
     assert wrong in line
+
+
+def test_config_check_names_the_udp_services_that_are_not_kept_by_default(path: Path) -> None:
+    service = '[[service]]\nvip = "198.51.100.1"\nport = [500, 4500, 51820]\nprotocol = "udp"\n'
+    path.write_text(MINIMAL_TOML + service)
+    note, _ = check(path).stdout.splitlines()
+    assert all(word in note for word in (":500", ":4500", "IKE", '"none"'))
+    assert "51820" not in note
+    path.write_text(MINIMAL_TOML + service + 'sessions = "datagrams"\n')
+    assert "note" not in check(path).stdout.removeprefix(str(path))
