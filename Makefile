@@ -120,7 +120,7 @@ guest: test-setup
 	@echo "guest: its kernel, QEMU and image, fetched and built if they are not there"
 	@$(SUDO) env ZEROCOPY=$(ZEROCOPY) $(BIN)/python -m tests.vm
 
-# HTTP/3 and WireGuard, as packages bring them; Debian 12 has none that speaks HTTP/3.
+# HTTP/3, WireGuard, IKE, SIP and DNS, as packages bring them; Debian 12 has no HTTP/3 server.
 udp-servers: test-setup
 	@echo "servers of UDP: fetched if they are not there, and not installed"
 	@$(SUDO) $(BIN)/python -m tests.box.http3.programs
