@@ -39,6 +39,7 @@ from pyxdp_gossip.session import (
     Prefix,
     Service,
     Session,
+    address_of,
     parse_client,
     service_list,
     service_of,
@@ -575,6 +576,23 @@ class Node:
         """
         prefixes = [ip_network(one) for one in ([exempt] if isinstance(exempt, str) else exempt)]
         self._call(lambda agent: agent.hand_off.change(is_on, prefixes))
+
+    def set_backends(
+        self, *, gone: Iterable[Address | str], unserved: Iterable[Service | str]
+    ) -> None:
+        """Passes on what an orchestrator knows of the backends behind this host's NAT rules.
+
+        Args:
+            gone: the addresses of up to 4,096 backends that have ended. Their TCP sessions end.
+            unserved: the services that have no ready backend. `hand_off` applies to them.
+
+        Raises:
+            ValueError: a text is not an address or a service.
+            RuntimeError: the node is not running.
+        """
+        addresses, services = list(map(address_of, gone)), frozenset(map(service_of, unserved))
+        self._call(lambda agent: agent.hand_off.set_without_backend(services))
+        self._call(lambda agent: agent.sessions.events.set_gone_backends(addresses))
 
     def events(self) -> EventStream:
         """Returns the node's events, oldest first: MemberChanged, Synced, DuplicateHost and others.

@@ -9,7 +9,7 @@ import socket
 import struct
 import sys
 from array import array
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -41,7 +41,7 @@ GET: Final = 1 << 8 | 1  # IPCTNL_MSG_CT_GET
 FAMILY: Final = struct.Struct("=Bxxx")  # struct nfgenmsg
 # These attributes are from linux/netfilter/nfnetlink_conntrack.h. The type of a nested attribute
 # has its highest bit set.
-TUPLE_ORIGINAL, STATUS, PROTOINFO, STATUS_MASK = 1, 3, 4, 26
+TUPLE_ORIGINAL, TUPLE_REPLY, STATUS, PROTOINFO, STATUS_MASK = 1, 2, 3, 4, 26
 PROTOINFO_TCP, TCP_STATE = 1, 1
 TUPLE_IP, TUPLE_PROTOCOL = 1, 2
 PROTOCOL, SOURCE_PORT, DESTINATION_PORT = 1, 2, 3
@@ -183,8 +183,11 @@ class ConntrackListener:
             for kind, message in self._netlink.notifications((UPDATED, DESTROYED))
         )
 
-    def dump(self, now: int) -> Iterator[bytes]:
+    def dump(self, now: int, gone: Collection[bytes] = ()) -> Iterator[bytes]:
         """Yields an OPEN record for each open connection of the services, a few at a time.
+
+        Args:
+            gone: Packed addresses. A connection that leads to one gets a CLOSE record instead.
 
         Raises:
             HostError: The kernel rejected the query.
@@ -194,7 +197,8 @@ class ConntrackListener:
         records = (
             record if record and _tcp_state(message) in OPEN_STATES else b""
             for message in _dnat_entries()
-            for record in [self._record_of(message, EVENT_OPEN, now)]
+            for kind in [EVENT_CLOSE if gone and _backend(message) in gone else EVENT_OPEN]
+            for record in [self._record_of(message, kind, now)]
         )
         # Without the module, the XDP program reports each session at its next packet.
         with suppress(NoModuleError):
@@ -299,6 +303,12 @@ def _original_tuple(message: memoryview) -> tuple[int, bytes, bytes, bytes, byte
         addresses.get(first + 1, b""),
         ports.get(DESTINATION_PORT, b""),
     )
+
+
+def _backend(message: memoryview) -> bytes:
+    """Returns the address to which an entry's destination is translated."""
+    addresses = nested(nested(_attribute(message, TUPLE_REPLY)).get(TUPLE_IP))
+    return addresses.get(1) or addresses.get(3, b"")
 
 
 def _attribute(message: memoryview, wanted: int) -> bytes:

@@ -14,7 +14,7 @@ GETCHAIN: Final = 10 << 8 | 4  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETCHAIN
 GETGEN: Final = 10 << 8 | 16  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN
 # linux/netfilter/nf_tables.h
 GEN_ID: Final = 1
-CHAIN_HOOK, CHAIN_USE, CHAIN_TYPE = 4, 6, 7
+CHAIN_TABLE, CHAIN_NAME, CHAIN_HOOK, CHAIN_USE, CHAIN_TYPE = 1, 3, 4, 6, 7
 HOOK_NUMBER: Final = 1
 PREROUTING: Final = bytes(4)  # NF_INET_PRE_ROUTING, in network order
 LEGACY_TABLES: Final = ("ip_tables_names", "ip6_tables_names")
@@ -30,6 +30,18 @@ def has_dnat_rules() -> bool:
     if not Path(COUNT_PATH).exists():
         return False
     return _has_legacy_table() or any(_is_dnat_chain(one) for one in _chains())
+
+
+def may_have_kube_proxy() -> bool:
+    """Returns whether kube-proxy has rules here. Those of iptables-legacy are assumed to be its."""
+    if not Path(COUNT_PATH).exists():
+        return False
+    chains = (values_of(one, HEADERS) for one in _chains())
+    return _has_legacy_table() or any(
+        string(one.get(CHAIN_TABLE)) == "kube-proxy"
+        or string(one.get(CHAIN_NAME)) == "KUBE-SERVICES"
+        for one in chains
+    )
 
 
 def ruleset_version() -> object:

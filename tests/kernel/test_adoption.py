@@ -60,7 +60,7 @@ from tests.templates_of_routes import template
 NOT_ADOPTED = {
     "next_program", "socket_events", "packet_events", "anomalies", "fragments",
     "retransmits", "probed", "other_macs", "uplink_vlans", "lost_clients", "complete_as_of",
-    "draining_hosts", "hand_off_records", "taker_failures", "previous_owners",
+    "draining_hosts", "hand_off_records", "taker_failures", "previous_owners", "gone_backends",
 }  # fmt: skip
 """The maps that a new agent does not adopt.
 

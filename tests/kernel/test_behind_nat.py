@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from fcntl import ioctl
+from ipaddress import ip_address
 
 import pytest
 
@@ -23,6 +24,7 @@ from pyxdp_gossip.netlink.conntrack import (
     ConntrackListener,
     tracked_connections,
 )
+from pyxdp_gossip.netlink.nat_rules import may_have_kube_proxy
 from pyxdp_gossip.netlink.socket import HEADER, NLM_F_ACK, NLM_F_REQUEST, NetlinkSocket
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.session import KernelView, Service
@@ -181,6 +183,48 @@ def test_close_of_a_nat_connection_without_events_is_found_by_polling(
             (end,) = unpacked(host.namespace.run(sessions.poll, 7))
             assert (end.kind, end.client, end.port) == ("CLOSE", CLIENTS[4], port)
             assert host.namespace.run(sessions.poll, 7) == b""
+
+
+def test_session_whose_backend_is_gone_takes_no_strays_but_still_gets_the_routers_packets(
+    published: tuple[HostUnderTest, Namespace],
+) -> None:
+    host, outside = published
+    gone, orphans = ip_address(CONTAINER), []
+    with (
+        outside.run(socket.create_connection, (str(VIPS[4]), PORT), WAIT_TIMEOUT_S) as connection,
+        closing(host.namespace.run(NatSessions, {(VIPS[4], PORT): TCP_SLOTS[4]})) as sessions,
+    ):
+        assert send_request(connection) == ANSWER
+        end, port = numbers(connection), connection.getsockname()[1]
+        last = segment(4, port, "A", end.write_seq, end.rcv_nxt)
+
+        def open_ports() -> list[int]:
+            records = host.namespace.run(lambda: b"".join(sessions.read_all(7, orphans.append)))
+            return [one.port for one in unpacked(records)]
+
+        host.plane.maps.set_gone_backends([gone + 1])
+        assert (host.view(last), open_ports(), orphans) == (KernelView.FULL, [port], [])
+        host.plane.maps.set_gone_backends([gone])
+        sessions.gone = frozenset({gone.packed})
+        assert (host.view(last), open_ports(), sessions.sessions()) == (KernelView.ABSENT, [], [])
+        assert [one.port for one in unpacked(b"".join(orphans))] == [port]
+        assert send_request(connection) == ANSWER
+        host.plane.maps.set_gone_backends([])
+        end = numbers(connection)
+        assert host.view(segment(4, port, "A", end.write_seq, end.rcv_nxt)) is KernelView.FULL
+
+
+@pytest.mark.parametrize(
+    ("table", "chain", "found"),
+    [("kube-proxy", "services", True), ("nat", "KUBE-SERVICES", True), ("nat", "CILIUM", False)],
+)
+def test_kube_proxy_is_recognised_by_its_table_or_chain(
+    netns: Callable[[str], Namespace], table: str, chain: str, found: bool
+) -> None:
+    host = netns("r")
+    host.exec(f"nft add table ip {table}")
+    host.exec(f"nft add chain ip {table} {chain}")
+    assert host.run(may_have_kube_proxy) is found
 
 
 def test_conntrack_listener_reads_nothing_without_netfilter(

@@ -186,6 +186,20 @@ static __always_inline int matches_accepted_syn(struct xdp_md *ctx, const struct
 	return 1;
 }
 
+/* Returns whether a session behind NAT has lost its backend, such as a Kubernetes pod. Its
+ * conntrack entry stays for days, and would swallow the strays that another host's stack answers
+ * with a reset. The function is global so that the verifier checks it once. */
+__noinline int has_lost_backend(struct xdp_md *ctx, const struct xg_packet *packet)
+{
+	struct bpf_sock_tuple tuple = {};
+
+	if (!packet)
+		return 0;
+	fill_tuple(packet, &tuple);
+	return packet->family == 4 ? leads_to_gone_backend(ctx, &tuple, sizeof(tuple.ipv4)) :
+				     leads_to_gone_backend(ctx, &tuple, sizeof(tuple.ipv6));
+}
+
 /* Returns the xg_sock_state of a session, from the kernel's sockets or else from the accepted SYNs.
  * The accepted SYNs are checked for an out-of-window segment too, because a synproxy or another
  * part of the kernel may rewrite the segment's numbers before its socket sees them. The function is
@@ -201,6 +215,8 @@ __noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *p
 	sock_state = lookup_socket(ctx, packet);
 	if (packet->protocol != XG_PROTO_TCP || sock_state == XG_SOCK_ESTABLISHED)
 		return sock_state;
+	if (sock_state == XG_SOCK_NAT && has_lost_backend(ctx, packet))
+		return XG_SOCK_NONE;
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
 	if (service) {
 		hash = session_hash(packet, service->slot);

@@ -51,10 +51,39 @@ union nf_conntrack_proto {
 	struct ip_ct_tcp tcp;
 } __attribute__((preserve_access_index));
 
+union nf_inet_addr {
+	__u32 all[4];
+} __attribute__((preserve_access_index));
+
+struct nf_conntrack_man {
+	union nf_inet_addr u3;
+} __attribute__((preserve_access_index));
+
+struct nf_conntrack_tuple {
+	struct nf_conntrack_man src;
+} __attribute__((preserve_access_index));
+
+struct nf_conntrack_tuple_hash {
+	struct nf_conntrack_tuple tuple;
+} __attribute__((preserve_access_index));
+
 struct nf_conn {
+	struct nf_conntrack_tuple_hash tuplehash[2];
 	unsigned long status;
 	union nf_conntrack_proto proto;
 } __attribute__((preserve_access_index));
+
+#define XG_GONE_BACKENDS 4096
+
+/* The addresses to which NAT rules have sent connections, and which no longer exist. The agent
+ * writes them. An IPv4 address is followed by zeros, as in a conntrack tuple. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, XG_GONE_BACKENDS);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u32[4]);
+	__type(value, __u8);
+} gone_backends SEC(".maps");
 
 /* The first 12 bytes of struct bpf_ct_opts, which every kernel version has. */
 struct bpf_ct_opts___12 {
@@ -140,6 +169,23 @@ static __always_inline int is_translated(struct xdp_md *ctx, struct bpf_sock_tup
 	has_nat = ct->status & XG_STATUS_DST_NAT;
 	bpf_ct_release(ct);
 	return has_nat;
+}
+
+/* Returns whether a TCP session's conntrack entry leads to an address in `gone_backends`. */
+static __always_inline int leads_to_gone_backend(struct xdp_md *ctx, struct bpf_sock_tuple *tuple,
+						 __u32 tuple_len)
+{
+	struct nf_conn *ct = find_conntrack_entry(ctx, tuple, tuple_len, XG_PROTO_TCP);
+	__u32 backend[4];
+
+	if (!ct)
+		return 0;
+	backend[0] = ct->tuplehash[XG_REPLY].tuple.src.u3.all[0];
+	backend[1] = ct->tuplehash[XG_REPLY].tuple.src.u3.all[1];
+	backend[2] = ct->tuplehash[XG_REPLY].tuple.src.u3.all[2];
+	backend[3] = ct->tuplehash[XG_REPLY].tuple.src.u3.all[3];
+	bpf_ct_release(ct);
+	return bpf_map_lookup_elem(&gone_backends, backend) != NULL;
 }
 
 /* Returns whether the byte `seq` is beyond the proxy's receive window, or that cannot be read.

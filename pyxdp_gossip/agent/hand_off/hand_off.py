@@ -71,6 +71,7 @@ class HandOff:
         self._had_listener: set[Service] = set()  # These had one under the current ruleset.
         self._ruleset: object = None
         self._listeners: Listeners = {}
+        self._without_backend: frozenset[Service] = frozenset()
         self._has_nat_rules = self._can_send = False
         self._inputs: object = None
         self._offered: frozenset[int] | None = None
@@ -92,6 +93,12 @@ class HandOff:
         self._rules.switch(is_on)
         self._follow_services()
         self.housekeeping(time.monotonic_ns())
+
+    def set_without_backend(self, services: frozenset[Service]) -> None:
+        """Sets the services that have no ready backend here, whatever their last check found."""
+        if services != self._without_backend:
+            self._without_backend, self._inputs = services, None
+            self.housekeeping(time.monotonic_ns())
 
     def _follow_services(self) -> None:
         """Selects the services that have connections, and that are not only observed."""
@@ -206,9 +213,10 @@ class HandOff:
         for slot, service in self._services.items():
             result, before = results.get(service), self._evidence.get(slot)
             has_vip = self._health.addresses.is_local(service.vip)
+            passes_check = result.has_passed if result else None
             self._evidence[slot] = evidence = Evidence(
                 self._server_of(slot, service, has_vip),
-                passes_check=result.has_passed if result else None,
+                passes_check=service not in self._without_backend and passes_check,
                 has_check=result is not None,
                 has_vip=has_vip,
             )

@@ -23,6 +23,7 @@ from pyxdp_gossip.agent.health.host_checks import (
 from pyxdp_gossip.agent.health.load import Load, LoadSampler
 from pyxdp_gossip.agent.health.lost_replies import LOST_REPLIES, LostRepliesCheck
 from pyxdp_gossip.agent.health.monitor import HealthCheck, HealthMonitor, HostView
+from pyxdp_gossip.agent.health.nat_ingress import NatIngressCheck
 from pyxdp_gossip.agent.health.readiness import Readiness
 from pyxdp_gossip.agent.health.status import host_report
 from pyxdp_gossip.agent.network.network import Network
@@ -92,6 +93,7 @@ class Health:
         ingress = IngressCheck(
             plane, lambda: events.last_sockets, context.services, network.gossip.vrf
         )
+        nat_ingress = NatIngressCheck(context, events.sample_unclaimed, network.gossip.vrf)
         replies = UdpReplyCheck(plane)
         return [
             *pop_checks.CHECKS,
@@ -101,6 +103,7 @@ class Health:
             # Skip the listener check if the announcer runs, as its health checks are more precise.
             lambda _: {} if self.announcing.is_enabled else listeners.problems(context.slots),
             lambda view: {} if view.synced_at is None else ingress.problems(view.synced_at),
+            lambda view: {} if view.synced_at is None else nat_ingress.problems(view.now),
             lambda view: replies.problems(view.now),
             lambda _: self.addresses.problems(listeners.translated_vips(context.slots)),
             lambda _: self.announcing.problems(),

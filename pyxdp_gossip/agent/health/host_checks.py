@@ -125,9 +125,7 @@ class IngressCheck:
         elif (
             not self._found and len(indexes := self._egress_interfaces(attached_at)) >= SESSIONS_MIN
         ):
-            names = " or ".join(one.name for one in self._plane.uplinks)
-            text = f"clients do not come by {names}: after a change of next hops they are reset"
-            self._found = {"clients_unseen": (text, self._remedy(indexes[-1]))}
+            self._found = clients_unseen(self._plane, indexes[-1])
         return self._found
 
     def _egress_interfaces(self, since: int) -> list[int]:
@@ -150,20 +148,26 @@ class IngressCheck:
             return []
         return [index for index in indexes if index]
 
-    def _remedy(self, index: int) -> str:
-        if self._plane.uplink_at(index):
-            return (
-                "set [host] interface to the one by which they come; if it is that, its driver "
-                'does not run the XDP program: [dataplane] mode = "skb"'
-            )
-        try:
-            name = socket.if_indextoname(index)
-        except OSError:  # The interface was deleted after the route lookup.
-            name = "the other one"
-        return (
-            f'set [host] interface = "{name}"; if the other hosts are not reached by that, name '
-            "both in interfaces"
+
+def clients_unseen(plane: Dataplane, index: int) -> Faults:
+    """Describes clients that the XDP program does not see. `index` is their route's interface."""
+    names = " or ".join(one.name for one in plane.uplinks)
+    text = f"clients do not come by {names}: after a change of next hops they are reset"
+    if plane.uplink_at(index):
+        remedy = (
+            "set [host] interface to the one by which they come; if it is that, its driver "
+            'does not run the XDP program: [dataplane] mode = "skb"'
         )
+        return {"clients_unseen": (text, remedy)}
+    try:
+        name = socket.if_indextoname(index)
+    except OSError:  # The interface was deleted after the route lookup.
+        name = "the other one"
+    remedy = (
+        f'set [host] interface = "{name}"; if the other hosts are not reached by that, name '
+        "both in interfaces"
+    )
+    return {"clients_unseen": (text, remedy)}
 
 
 # `HostSettingsCheck` caches its warnings for this long, because the `top` command requests them

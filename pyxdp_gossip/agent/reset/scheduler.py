@@ -67,6 +67,7 @@ class TickleScheduler:
         # packets this host has recently forwarded to the failed host.
         self._forwarded_due: set[int] = set()
         self._idle_due_at: dict[int, int] = {}  # when each host's idle clients are due for a round
+        self._orphans: list[bytes] = []
         self._round_sender = PacedSender()
         self._follow_up_sender = PacedSender()
 
@@ -93,6 +94,10 @@ class TickleScheduler:
         """Schedules follow-ups for struct xg_event records of kind LOST_CLIENT."""
         self._follow_ups.add(records, now)
 
+    def on_orphans(self, records: list[bytes]) -> None:
+        """Schedules tickles for sessions of this host that ended without a word to the client."""
+        self._orphans += records
+
     def on_retransmit_wanted(self, event: RetransmitWanted) -> None:
         """Makes the event's clients retransmit their lost segments."""
         if event.are_many:
@@ -108,6 +113,9 @@ class TickleScheduler:
             self._follow_up_sender.begin(self._send_follow_ups(due, tcp_rows(self._services)))
 
     def _next_round(self, states: Mapping[int, MemberState], now: int) -> Job | None:
+        if self._orphans:
+            records, self._orphans = self._orphans, []
+            return self._tickle_orphans(records, tcp_rows(self._services))
         if self._forwarded_due:
             keys = self._lost_keys(self._forwarded_due.pop())
             return self._tickle_forwarded(keys, tcp_rows(self._services))
@@ -160,6 +168,15 @@ class TickleScheduler:
         for pause in (DELAYS_NS[0] / NS_PER_S, 0):
             records = [one for one in records if is_quiet(one[1], key_in(one))]
             yield from paced(send, records, TICKLES_PER_S)
+            yield pause
+
+    def _tickle_orphans(self, records: list[bytes], services: bytes) -> Job:
+        """Tickles each client twice, in case the first tickle is lost."""
+        for pause in (DELAYS_NS[0] / NS_PER_S, 0):
+            for family in self._tables:
+                send = partial(self._packets.tickle_all, family, services=services)
+                keys = (key_in(one) for one in records if one[1] == family)
+                yield from paced(send, keys, TICKLES_PER_S)
             yield pause
 
     def _tickle_idle(

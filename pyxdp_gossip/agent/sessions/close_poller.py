@@ -47,6 +47,10 @@ class ClosePoller:
             for one in each_record(records):
                 self._live.pop(session_in(one), None)
 
+    def has(self, record: bytes) -> bool:
+        """Returns whether the session of a record is being polled."""
+        return session_in(record) in self._live
+
     def sessions(self) -> list[bytes]:
         """Returns the sessions that are being polled, as identifiers from `session_in`."""
         return list(self._live)

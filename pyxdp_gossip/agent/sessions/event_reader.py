@@ -31,7 +31,7 @@ from pyxdp_gossip.gossip.events import (
     PathProbes,
     SocketEvents,
 )
-from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.session import Address, KernelView, Service
 
 RECORD: Final = EVENT.size
 RECENT_SOCKETS: Final = 32
@@ -55,6 +55,7 @@ class EventReader:
     Attributes:
         behind_nat: the slots of the services that have had sessions known only from conntrack.
         nat_sessions: returns the open sessions that are known only from conntrack.
+        sample_unclaimed: returns some sessions in conntrack that the programs have not reported.
         last_sockets: the records of the last RECENT_SOCKETS sockets that opened or closed.
         has_backlog: whether `read` has left work for its next call.
     """
@@ -75,6 +76,7 @@ class EventReader:
         self.change_services(services)
         self.behind_nat = self._nat.slots
         self.nat_sessions = self._nat.sessions
+        self.sample_unclaimed = self._nat.sample_unclaimed
         # These sessions are polled, because the sockops program does not report their close:
         # * connections that the proxy itself opened;
         # * connections whose listener was created outside the program's cgroup;
@@ -201,6 +203,26 @@ class EventReader:
         # A program that was running during the removal may still report a session in such a slot.
         self.resync_soon()
 
+    def set_gone_backends(self, addresses: Collection[Address]) -> None:
+        """Ends the sessions that NAT rules have sent to these addresses.
+
+        Their conntrack entries stay, so a packet from the router is still delivered.
+        """
+        gone = frozenset(one.packed for one in addresses)
+        if gone != self._nat.gone:
+            self._dataplane.maps.set_gone_backends(addresses)
+            self._nat.gone = gone
+            self.resync_soon()
+
+    def _on_orphans(self, records: bytes) -> None:
+        """Prompts the clients whose packets other hosts have forwarded to a backend that is gone.
+
+        Those hosts would have reset them. A client that only receives may never send again.
+        """
+        has_strayed = self._dataplane.maps.outcomes.has_strayed
+        self._tickles.on_orphans(list(filter(has_strayed, each_record(records))))
+        self._dataplane.unmark_closed(records)
+
     def resync_soon(self) -> None:
         """Makes `resync_if_due` read the sockets again, even if no event was lost."""
         self._resync.request()
@@ -227,6 +249,6 @@ class EventReader:
             elif any(records[NEEDS_POLLING_AT::RECORD]):
                 self._close_poller.add(one for one in each_record(records) if needs_polling_in(one))
             yield ownership.reconcile_sockets(records)
-        yield from map(ownership.reconcile_sockets, self._nat.read_all(now))
+        yield from map(ownership.reconcile_sockets, self._nat.read_all(now, self._on_orphans))
         while closes := ownership.reconcile_stale(CLOSES_PER_STEP, now):
             yield closes

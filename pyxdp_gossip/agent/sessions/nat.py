@@ -7,13 +7,15 @@ Such a session has no socket here, and is visible only in conntrack.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import islice
 from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.sessions.close_poller import ClosePoller
-from pyxdp_gossip.event_records import each_record, slot_in
+from pyxdp_gossip.event_records import EventKind, each_record, slot_in
 from pyxdp_gossip.session import Address
 
+SAMPLE_PARTS: Final = 2  # A sample has this many parts of a dump, and takes a few milliseconds.
 QUIET_NS: Final = 2_000_000_000
 """Conntrack counts as unused after its table has been empty for this long.
 
@@ -30,11 +32,13 @@ class NatSessions:
 
     Attributes:
         slots: the slots of the services that have had NAT sessions.
+        gone: the packed addresses of the backends that no longer exist.
     """
 
     def __init__(self, services: Mapping[tuple[Address, int], int]) -> None:
         self._listener = netlink.ConntrackListener(services)
         self.slots: set[int] = set()
+        self.gone: frozenset[bytes] = frozenset()
         self._close_poller = ClosePoller(self._listener.find_closed)
         self.poll = self._close_poller.poll
         self.sessions = self._close_poller.sessions
@@ -51,16 +55,37 @@ class NatSessions:
         self._close_poller.add([record])
         self.slots.add(slot_in(record))
 
-    def read_all(self, now: int) -> Iterator[bytes]:
+    def read_all(self, now: int, on_orphans: Callable[[bytes], None]) -> Iterator[bytes]:
         """Yields OPEN records for the open NAT sessions, and starts following these sessions.
+
+        Args:
+            on_orphans: receives the records of the sessions whose backend is gone, which are left
+                out and no longer followed.
 
         Raises:
             HostError: the kernel refused the query.
         """
-        for records in self._listener.dump(now):
-            for record in each_record(records):
+        for records in self._listener.dump(now, self.gone):
+            opened = [one for one in each_record(records) if one[0] == EventKind.OPEN]
+            for record in opened:
                 self.add(record)
-            yield records
+            if orphans := b"".join(one for one in each_record(records) if one[0] != EventKind.OPEN):
+                self._close_poller.forget(orphans)
+                on_orphans(orphans)
+            yield b"".join(opened)
+
+    def sample_unclaimed(self, now: int) -> list[bytes]:
+        """Returns records of some open NAT sessions that the BPF programs have not reported.
+
+        Raises:
+            HostError: the kernel refused the query.
+        """
+        parts = islice(self._listener.dump(now, self.gone), SAMPLE_PARTS)
+        return [
+            one
+            for one in each_record(b"".join(parts))
+            if one[0] == EventKind.OPEN and not self._close_poller.has(one)
+        ]
 
     def drop_slots(self, slots: Collection[int]) -> None:
         """Stops following the sessions of removed services."""

@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
@@ -37,6 +38,7 @@ from pyxdp_gossip.dataplane.settings import (
     DataplaneSettings,
 )
 from pyxdp_gossip.forward.hand_off import HandOffRules
+from pyxdp_gossip.session import Address
 
 PROGRAM: Final = "xg_redirect"
 """The name of the main XDP program."""
@@ -274,6 +276,16 @@ class HostMaps:
             hosts.update(key, b"\1")
         else:
             hosts.delete(key)
+
+    def set_gone_backends(self, addresses: Collection[Address]) -> None:
+        """Makes the programs refuse the strays whose conntrack entries lead to these addresses."""
+        gone = self.by_name["gone_backends"]
+        wanted = {one.packed.ljust(16, b"\0") for one in islice(addresses, gone.max_entries)}
+        present = set(gone.each_key())
+        for key in present - wanted:
+            gone.delete(key)
+        for key in wanted - present:
+            gone.update(key, b"\1")
 
     def heartbeat(self, now: int) -> None:
         """Signals to the programs that the agent is alive. `now` is CLOCK_MONOTONIC in ns."""

@@ -112,5 +112,12 @@ class OutcomeCounter:
         if next(self._strayed.each_key(), None) is None:
             return
         for one in EventStruct.iter_unpack(records):
-            port = one.client_port.to_bytes(2, "big")
-            self._strayed.delete(_KEY.pack(one.address, port, one.slot, one.family))
+            self._strayed.delete(_key_of(one))
+
+    def has_strayed(self, record: bytes) -> bool:
+        """Returns whether another host has forwarded a packet of the session of an xg_event."""
+        return self._strayed.lookup(_key_of(EventStruct.unpack(record))) is not None
+
+
+def _key_of(event: EventStruct) -> bytes:
+    return _KEY.pack(event.address, event.client_port.to_bytes(2, "big"), event.slot, event.family)
