@@ -11,30 +11,46 @@ metadata:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: pyxdp-gossip
   namespace: pyxdp-gossip
+  name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 ---
 # Source: pyxdp-gossip/templates/permissions.yaml
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: pyxdp-gossip-janitor
   namespace: pyxdp-gossip
+  name: pyxdp-gossip-janitor
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 ---
 # Source: pyxdp-gossip/templates/agent.yaml
 # The first agent writes a random key into this Secret, so the key is in no manifest or Helm release.
 apiVersion: v1
 kind: Secret
 metadata:
-  name: pyxdp-gossip
   namespace: pyxdp-gossip
+  name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 ---
 # Source: pyxdp-gossip/templates/agent.yaml
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: pyxdp-gossip
   namespace: pyxdp-gossip
+  name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 data:
   settings.toml: ""
 ---
@@ -43,8 +59,14 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 rules:
   - {apiGroups: [""], resources: [services], verbs: [list, watch]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
 ---
 # Source: pyxdp-gossip/templates/permissions.yaml
@@ -52,6 +74,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: pyxdp-gossip-janitor
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [list, watch, patch]}
 ---
@@ -60,6 +86,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: pyxdp-gossip}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip, namespace: pyxdp-gossip}
@@ -69,6 +99,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: pyxdp-gossip-janitor
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: pyxdp-gossip-janitor}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip-janitor, namespace: pyxdp-gossip}
@@ -77,29 +111,43 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: pyxdp-gossip
   namespace: pyxdp-gossip
+  name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 rules:
-  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create, patch]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [pyxdp-gossip], verbs: [list, watch, patch]}
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [pyxdp-gossip], verbs: [get]}
 ---
 # Source: pyxdp-gossip/templates/permissions.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: pyxdp-gossip-janitor
   namespace: pyxdp-gossip
+  name: pyxdp-gossip-janitor
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 rules:
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [pyxdp-gossip], verbs: [get, delete]}
+  - {apiGroups: [batch], resources: [jobs], resourceNames: [pyxdp-gossip-uninstall], verbs: [get]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, watch, patch]}
 ---
 # Source: pyxdp-gossip/templates/permissions.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: pyxdp-gossip
   namespace: pyxdp-gossip
+  name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pyxdp-gossip}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip, namespace: pyxdp-gossip}
@@ -108,8 +156,12 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: pyxdp-gossip-janitor
   namespace: pyxdp-gossip
+  name: pyxdp-gossip-janitor
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pyxdp-gossip-janitor}
 subjects:
   - {kind: ServiceAccount, name: pyxdp-gossip-janitor, namespace: pyxdp-gossip}
@@ -119,8 +171,12 @@ subjects:
 apiVersion: v1
 kind: Service
 metadata:
-  name: pyxdp-gossip
   namespace: pyxdp-gossip
+  name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 spec:
   clusterIP: None
   ipFamilyPolicy: PreferDualStack
@@ -132,16 +188,25 @@ spec:
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: pyxdp-gossip
   namespace: pyxdp-gossip
+  name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 spec:
   selector:
     matchLabels:
       app: pyxdp-gossip
+  updateStrategy: {"type":"RollingUpdate"}
   template:
     metadata:
       labels:
         app: pyxdp-gossip
+        app.kubernetes.io/component: agent
+        app.kubernetes.io/instance: pyxdp-gossip
+        app.kubernetes.io/name: pyxdp-gossip
+        app.kubernetes.io/version: 0.1.0
       annotations:
         kubectl.kubernetes.io/default-container: agent
         pyxdp-gossip/settings: "e3b0c44298fc1c14"
@@ -149,9 +214,8 @@ spec:
       serviceAccountName: pyxdp-gossip
       imagePullSecrets: []
       nodeSelector: {"kubernetes.io/os":"linux"}
-      tolerations:
-        - operator: Exists
-      priorityClassName: system-node-critical
+      tolerations: [{"operator":"Exists"}]
+      priorityClassName: "system-node-critical"
       hostNetwork: true
       containers:
         - name: agent
@@ -169,9 +233,10 @@ spec:
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+          # A drained agent counts as ready, or it would block a rolling update.
           readinessProbe:
             exec:
-              command: [test, -e, /run/pyxdp-gossip/ready]
+              command: [test, -e, /run/pyxdp-gossip/ready, -o, -e, /run/pyxdp-gossip/kubernetes/draining]
             periodSeconds: 3
           # The exit status 2 means that the agent does not answer.
           livenessProbe:
@@ -235,12 +300,16 @@ spec:
 
 ---
 # Source: pyxdp-gossip/templates/janitor.yaml
-# This pod removes the label of a node that has rebooted, before that node's agent can.
+# This pod removes the label of a node that has rebooted, and expires the Leases of dead agents.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: pyxdp-gossip-janitor
   namespace: pyxdp-gossip
+  name: pyxdp-gossip-janitor
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 spec:
   selector:
     matchLabels:
@@ -249,11 +318,18 @@ spec:
     metadata:
       labels:
         app: pyxdp-gossip-janitor
+        app.kubernetes.io/component: janitor
+        app.kubernetes.io/name: pyxdp-gossip
+        app.kubernetes.io/instance: "pyxdp-gossip"
+        app.kubernetes.io/version: "0.1.0"
     spec:
       serviceAccountName: pyxdp-gossip-janitor
       imagePullSecrets: []
       nodeSelector:
         kubernetes.io/os: linux
+      # By default, a pod stays on a dead node for five minutes.
+      tolerations:
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 0}
       containers:
         - name: janitor
           image: "YOUR-IMAGE"
@@ -268,18 +344,24 @@ spec:
             runAsNonRoot: true
             capabilities: {drop: [ALL]}
             seccompProfile: {type: RuntimeDefault}
+
 ---
 # Source: pyxdp-gossip/templates/permissions.yaml
-# RBAC cannot limit a pod to its own node, or to one label. This policy does.
+# RBAC cannot limit a pod to its own node, to one label, or to creating one Secret. This policy does.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 spec:
   matchConstraints:
     resourceRules:
       - {apiGroups: [""], apiVersions: [v1], resources: [nodes], operations: [UPDATE]}
       - {apiGroups: [coordination.k8s.io], apiVersions: [v1], resources: [leases], operations: [CREATE, UPDATE]}
+      - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [CREATE]}
   matchConditions:
     - name: by-pyxdp-gossip
       expression: >-
@@ -294,8 +376,11 @@ spec:
   validations:
     - message: an agent may only change its own node and lease, and the janitor may only remove the label
       expression: >-
-        request.userInfo.username.endsWith('-janitor') ? !('pyxdp-gossip/ready' in variables.labels) :
-        request.userInfo.extra[?'authentication.kubernetes.io/node-name'].orValue([]) == [request.name]
+        request.kind.kind == 'Secret' || (
+          request.userInfo.username.endsWith('-janitor') ? !('pyxdp-gossip/ready' in variables.labels) :
+          request.userInfo.extra[?'authentication.kubernetes.io/node-name'].orValue([]) == [request.name])
+    - message: an agent may only create the Secret pyxdp-gossip
+      expression: request.kind.kind != 'Secret' || (request.name == 'pyxdp-gossip' && object.type == 'Opaque')
     - message: only the label pyxdp-gossip/ready and the annotation pyxdp-gossip/boot-id may change
       expression: >-
         request.kind.kind != 'Node' || (
@@ -312,6 +397,10 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: pyxdp-gossip
+  labels:
+    app.kubernetes.io/name: pyxdp-gossip
+    app.kubernetes.io/instance: "pyxdp-gossip"
+    app.kubernetes.io/version: "0.1.0"
 spec:
   policyName: pyxdp-gossip
   validationActions: [Deny]

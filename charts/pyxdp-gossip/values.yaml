@@ -1,5 +1,10 @@
-# The image that `make image` has built, in your registry. It is required.
-image: ""
+# The image that `make image` has built, in your registry. It is required, in one of two forms:
+#   image: registry.example.net/pyxdp-gossip:0.1.0
+#   image:
+#     repository: registry.example.net/pyxdp-gossip
+#     tag: 0.1.0           # by default the chart's appVersion
+#     digest: sha256:...   # optional
+#     pullPolicy: Always   # optional; it overrides imagePullPolicy
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -10,6 +15,17 @@ services: annotated
 # The agent must run on each node that a router may send a VIP's packets to.
 nodeSelector:
   kubernetes.io/os: linux
+affinity: {}
+tolerations:
+  - operator: Exists
+priorityClassName: system-node-critical
+
+# These apply to the agents' pods.
+podAnnotations: {}
+podLabels: {}
+# A node can run only one agent, so maxSurge must stay 0.
+updateStrategy:
+  type: RollingUpdate
 
 # Further settings, in the TOML of docs/configuration.md. An example, for an MTU of 1500 and a proxy
 # in the node's network:

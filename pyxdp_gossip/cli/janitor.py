@@ -17,13 +17,21 @@ from pyxdp_gossip.log.handler import Log
 
 @click.command()
 @click.option("--uninstall", is_flag=True, help="Delete the agents and all labels, and then exit.")
-def janitor_command(uninstall: bool) -> None:
+@click.option("--hook", metavar="JOB", help="Do nothing unless Helm has created this Job.")
+def janitor_command(uninstall: bool, hook: str | None) -> None:
     """The Helm chart runs this command in a pod of its own."""
     # PID 1 of a container receives only the signals for which it has installed a handler.
     for number in (signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, lambda *_: sys.exit(1 if uninstall else 0))
-    task = janitor.uninstall if uninstall else janitor.remove_stale_labels
+
+    async def run() -> None:
+        client = connect()
+        if hook and not await janitor.is_created_by_helm(client, hook):
+            click.echo(f"nothing is done, because Helm has not created the Job {hook}")
+        else:
+            await (janitor.uninstall if uninstall else janitor.run)(client, Log())
+
     try:
-        asyncio.run(task(connect(), Log()))
+        asyncio.run(run())
     except API_ERRORS as error:
         raise HostError(f"the API server: {describe(error)}") from None

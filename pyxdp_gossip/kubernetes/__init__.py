@@ -6,11 +6,14 @@ that an operator would write: the configuration, the members file and the key fi
 the agent. The files are on the node, so an agent can restart while the API server is down.
 
 * `mirror` keeps a local copy of some API objects.
-* `desired` turns Services and EndpointSlices into services and members. It does no I/O.
+* `desired` turns Services and EndpointSlices into services, members and backends. It does no I/O.
 * `files` writes the three files.
+* `secret` keeps the key in the Secret.
 * `labels` defines the node label that gates the announcement of a node.
+* `removal` decides whether a stopping agent leaves its node for good.
+* `reports` writes the Lease, and the Events of skipped Services.
 * `controller` is the thread in each agent's pod.
-* `janitor` removes the labels that an agent cannot remove itself.
+* `janitor` corrects the labels and Leases of agents that are not running.
 
 Only this package imports lightkube, which comes with the extra `pyxdp-gossip[kubernetes]`.
 """

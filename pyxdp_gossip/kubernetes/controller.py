@@ -4,44 +4,39 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
-import os
 import threading
 import time
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
-from datetime import UTC, datetime
-from ipaddress import ip_address
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, Final, Protocol, Self
 
-from lightkube import ApiError, AsyncClient
-from lightkube.models.coordination_v1 import LeaseSpec
-from lightkube.models.meta_v1 import ObjectMeta, OwnerReference
-from lightkube.resources.apps_v1 import DaemonSet
-from lightkube.resources.coordination_v1 import Lease
-from lightkube.resources.core_v1 import Node, Secret, Service
+from lightkube import AsyncClient
+from lightkube.operators import in_
+from lightkube.resources import core_v1
+from lightkube.resources.core_v1 import Node, Secret
 from lightkube.resources.discovery_v1 import EndpointSlice
-from lightkube.types import PatchType
 
-from pyxdp_gossip.config.key_file import generate_key_line, parse_keys
-from pyxdp_gossip.errors import ConfigError, GossipError, HostError
-from pyxdp_gossip.kubernetes import desired, labels
+from pyxdp_gossip.errors import ConfigError, GossipError, abbreviate_list
+from pyxdp_gossip.kubernetes import desired, labels, removal, secret
 from pyxdp_gossip.kubernetes.files import AgentFiles
-from pyxdp_gossip.kubernetes.mirror import API_ERRORS, Mirror, describe
-from pyxdp_gossip.session import Address
+from pyxdp_gossip.kubernetes.mirror import (
+    API_ERRORS,
+    CONFLICT,
+    NAME,
+    Mirror,
+    describe,
+    retry_after_s,
+    status_of,
+)
+from pyxdp_gossip.kubernetes.reports import Pod, Reports
+from pyxdp_gossip.session import Address, Service
 
-# The name that the Helm chart gives to the DaemonSet, the Service and the Secret.
-NAME: Final = "pyxdp-gossip"
-KEY_FIELD: Final = "gossip.key"
 STEP_S: Final = 1.0  # The agent's state is polled at this interval.
 DEBOUNCE_S: Final = 0.1  # Changes that arrive within this time share one reload.
 STATUS_INTERVAL_S: Final = 5.0
-# The interval at which the Lease is updated while the readiness and the problems stay the same. A
-# change of only the session count therefore appears with this delay.
-LEASE_INTERVAL_S: Final = 30.0
+RECHECK_S: Final = 30.0  # The node's routes and rules are examined again after this time.
 REMOVAL_TIMEOUT_S: Final = 5.0
-UNAUTHORIZED, FORBIDDEN, NOT_FOUND, CONFLICT = 401, 403, 404, 409
+STEP_ERRORS: Final = (*API_ERRORS, GossipError, RuntimeError)
 
 
 class Agent(Protocol):
@@ -52,25 +47,17 @@ class Agent(Protocol):
     def reload(self) -> dict[str, Any]: ...
     def status(self) -> dict[str, Any]: ...
     def forget(self, host: int) -> None: ...
+    def set_backends(self, *, gone: Iterable[Address], unserved: Iterable[Service]) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Pod:
-    """The identity of the agent's pod. `address` is its node's address."""
+class Kernel(Protocol):
+    """The node's kernel. Each method may raise GossipError."""
 
-    name: str
-    uid: str
-    node: str
-    address: Address
+    def unreachable(self, services: Collection[Service]) -> dict[Service, str]:
+        """Maps the services that the agent would refuse to the reason."""
 
-    @classmethod
-    def from_environment(cls, variables: Mapping[str, str]) -> Self:
-        """Reads the variables that the chart sets. Raises HostError if one is missing."""
-        try:
-            name, uid, node = (variables[one] for one in ("POD_NAME", "POD_UID", "NODE_NAME"))
-            return cls(name, uid, node, ip_address(variables["NODE_IP"]))
-        except (KeyError, ValueError) as error:
-            raise HostError(f"--kubernetes lacks a variable of the chart's pod: {error}") from None
+    def has_unknown_data_plane(self, services: Collection[Service]) -> bool:
+        """Returns whether neither kube-proxy nor a listener serves one of the services."""
 
 
 class Controller:
@@ -83,35 +70,53 @@ class Controller:
     Attributes:
         is_current: is set once the files have been written from the API's present state.
         config: the path of the agent's configuration.
+        was_draining: whether the previous agent was draining the node.
         agent: the caller sets this attribute when the agent runs.
     """
 
     def __init__(
-        self, client: AsyncClient, pod: Pod, files: AgentFiles, log: Any, *, keep_all: bool
+        self,
+        client: AsyncClient,
+        pod: Pod,
+        files: AgentFiles,
+        kernel: Kernel,
+        log: Any,
+        *,
+        keep_all: bool,
     ) -> None:
         self._client = client
         self._pod = pod
         self._files = files
+        self._kernel = kernel
         self._log = log
         self._keep_all = keep_all
-        self._changed = asyncio.Event()
-        changed, of_agents = self._changed.set, {"kubernetes.io/service-name": NAME}
-        self._services = Mirror(client, Service, changed, log, namespace="*")
+        self._reports = Reports(client, pod)
+        self._changed, self._pods_changed = asyncio.Event(), asyncio.Event()
+        changed, of_agents = self._changed.set, {desired.SERVICE_NAME: NAME}
+        self._services = Mirror(client, core_v1.Service, changed, log, namespace="*")
         self._slices = Mirror(client, EndpointSlice, changed, log, labels=of_agents)
         self._secret = Mirror(client, Secret, changed, log, fields={"metadata.name": NAME})
         self._node = Mirror(client, Node, lambda: None, log, fields={"metadata.name": pod.node})
-        self._is_dirty = True  # Whether the mirrors may differ from the files.
+        self._selected: list[desired.Selected] = []
+        self._pods: Mirror[EndpointSlice] | None = None  # The slices of the Services in `_names`.
+        self._pods_task: asyncio.Task[None] | None = None
+        self._names: set[str] = set()
+        self._backends: desired.Backends | None = None
+        self._applied = frozenset(files.services)  # The services that the agent has.
+        self._recheck_at = 0.0
         self._needs_reload = False
         self._reload_error = ""
+        self._has_unknown_data_plane = False
+        self._data_plane_at = 0.0
         self._problems: dict[str, str] = {}  # The controller's own problems, by their source.
         self._status: dict[str, Any] = {}
-        self._status_at = self._lease_at = 0.0
-        self._in_lease: object = None
-        self._is_leaving = False
+        self._status_at = 0.0
+        self._is_stopping = False
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="xg-kube", daemon=True)
         self.is_current = threading.Event()
         self.config = files.config
+        self.was_draining = files.is_draining
         self.agent: Agent | None = None
 
     def __enter__(self) -> Self:
@@ -121,7 +126,7 @@ class Controller:
 
     def __exit__(self, *_exc: object) -> None:
         self._task.cancel()
-        asyncio.run_coroutine_threadsafe(self._client.close(), self._loop).result()
+        asyncio.run_coroutine_threadsafe(self._close(), self._loop).result()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
 
@@ -133,89 +138,103 @@ class Controller:
     def leaves_for_good(self) -> bool:
         """Returns whether no new pod will replace this one on the node.
 
-        In that case, this method also removes the key file and the node's label.
+        In that case, this method also removes the key file, and usually the node's label.
         """
         return asyncio.run_coroutine_threadsafe(self._leave_if_removed(), self._loop).result()
 
     # ---- code that runs in the controller's thread ----
 
     async def _run(self) -> None:
-        async with asyncio.TaskGroup() as group:
+        async with asyncio.TaskGroup() as self._group:
             for mirror in (self._services, self._slices, self._secret, self._node):
-                group.create_task(mirror.run())
-            group.create_task(self._configure_forever())
-            group.create_task(self._report_forever())
+                self._group.create_task(mirror.run())
+            self._group.create_task(self._configure_forever())
+            self._group.create_task(self._follow_pods_forever())
+            self._group.create_task(self._report_forever())
+
+    async def _close(self) -> None:
+        with contextlib.suppress(*API_ERRORS):
+            async with asyncio.timeout(STEP_S):
+                problems = ["the agent has stopped"]
+                await self._reports.update_lease(is_ready=False, sessions=0, problems=problems)
+        await self._client.close()
 
     async def _configure_forever(self) -> None:
         while True:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._changed.wait(), STEP_S)
+            if await _is_set_soon(self._changed):
                 await asyncio.sleep(DEBOUNCE_S)
                 self._changed.clear()
-                self._is_dirty = True
-            for step in (self._update_key, self._write_files, self._reload):
-                await self._attempt(step)
+                self._recheck_at = 0
+            await self._attempt(self._update_key, self._write_files, self._reload)
+
+    async def _follow_pods_forever(self) -> None:
+        # This loop has no debounce, because new connections fail until the agent knows.
+        while await self._pods_changed.wait():
+            self._pods_changed.clear()
+            await self._attempt(self._update_backends)
+            if self.agent is None or self._update_backends.__name__ in self._problems:
+                await asyncio.sleep(DEBOUNCE_S)
+                self._pods_changed.set()
 
     async def _report_forever(self) -> None:
         while True:
-            for step in (self._read_status, self._update_label, self._update_lease):
-                await self._attempt(step)
+            await self._attempt(self._read_status, self._update_label, self._check_data_plane)
+            await self._attempt(self._update_lease, self._update_events)
             await asyncio.sleep(STEP_S)
 
-    async def _attempt(self, step: Callable[[], Awaitable[None]]) -> None:
-        """Runs a step. If it fails, logs the error once and lists it until the step succeeds.
+    async def _attempt(self, *steps: Callable[[], Awaitable[None]]) -> None:
+        """Runs steps. If one fails, logs the error once and lists it until the step succeeds.
 
         The listed errors are published as problems in the Lease.
         """
-        try:
-            await step()
-        except (*API_ERRORS, GossipError, RuntimeError) as error:
-            if isinstance(error, ApiError) and error.status.code == CONFLICT:
-                # The step used an outdated copy of an object. The mirror is about to receive the
-                # newer version, and the step then runs again.
-                return
-            if self._problems.get(step.__name__) != describe(error):
-                self._log.warning("Kubernetes step failed", reason=describe(error))
-            self._problems[step.__name__] = describe(error)
-        else:
-            self._problems.pop(step.__name__, None)
+        for step in steps:
+            try:
+                await step()
+            except STEP_ERRORS as error:
+                if status_of(error) == CONFLICT:
+                    # The step used an outdated copy of an object. The mirror is about to receive
+                    # the newer version, and the step then runs again.
+                    continue
+                if self._problems.get(step.__name__) != describe(error):
+                    self._log.warning("Kubernetes step failed", reason=describe(error))
+                self._problems[step.__name__] = describe(error)
+                await asyncio.sleep(retry_after_s(error))
+            else:
+                self._problems.pop(step.__name__, None)
+
+    # ---- from the API to the agent ----
 
     async def _update_key(self) -> None:
-        """Takes the key from the Secret. The first agent that finds the Secret empty fills it."""
-        secret = self._secret.first
-        if secret is None or secret.metadata is None:
+        """Takes the key from the Secret, or else puts one there."""
+        found, files = self._secret.first, self._files
+        if self._secret.objects is None or self._slices.objects is None or self._is_stopping:
             return
-        if encoded := (secret.data or {}).get(KEY_FIELD):
-            key = base64.b64decode(encoded).decode()
-            parse_keys(key, f"the Secret {NAME}")
-            self._files.key = key
-            return
-        key = self._files.key or generate_key_line(os.urandom, 1) + "\n"
-        # Several agents may try to fill the Secret at once. The patch names the resource version
-        # that was read, so the API server accepts only the first patch.
-        patch = {
-            "metadata": {"resourceVersion": secret.metadata.resourceVersion},
-            "stringData": {KEY_FIELD: key},
-        }
-        await self._client.patch(Secret, NAME, patch, patch_type=PatchType.MERGE)
+        if key := secret.key_of(found, files.key if self.agent else ""):
+            self._recheck_at = self._recheck_at if key == files.key else 0
+            files.key = key
+        elif files.key or not desired.members_of(self._slices.all, files.address, serving=True):
+            await secret.fill(self._client, found, files.key)
+        else:  # A new key would split the cluster.
+            raise ConfigError(
+                f"waiting for a running agent to restore the key in the Secret {NAME}"
+            )
 
     async def _write_files(self) -> None:
-        files, services, slices = self._files, self._services.objects, self._slices.objects
-        if not (self._is_dirty and files.key) or services is None or slices is None:
+        files, now = self._files, time.monotonic()
+        mirrors: list[Mirror[Any]] = [self._services, self._slices, self._secret]
+        if now < self._recheck_at or not files.key or self._is_stopping:
             return
-        if self._secret.objects is None or self._is_leaving:
+        if any(one.objects is None for one in mirrors):
             return
-        wanted = desired.services_of(services.values(), files.address, keep_all=self._keep_all)
-        files.services = desired.within_limit(wanted, set(files.services))
-        files.members = desired.members_of(slices.values(), self._pod.address)
+        selected = desired.select(self._services.all, files.address, keep_all=self._keep_all)
+        added = {one for each in selected for one in each.services} - self._applied
+        self._selected = desired.admit(selected, self._applied, self._kernel.unreachable(added))
+        files.services = sorted({one for each in self._selected for one in each.services}, key=str)
+        files.members = desired.members_of(self._slices.all, files.address, serving=False)
         self._needs_reload |= files.write()
         self.is_current.set()
-        if len(wanted) > len(files.services):
-            raise ConfigError(
-                f"the selected Services have {len(wanted):,} addresses and ports, of which only "
-                f"{len(files.services):,} are kept"
-            )
-        self._is_dirty = False
+        self._watch_pods()
+        self._recheck_at = now + RECHECK_S
 
     async def _reload(self) -> None:
         # A failed reload is not retried until the files change again, because every attempt would
@@ -223,18 +242,50 @@ class Controller:
         if self.agent and self._needs_reload:
             self._needs_reload = False
             self._reload_error = (await asyncio.to_thread(self.agent.reload)).get("error", "")
+            if not self._reload_error:
+                self._applied = frozenset(self._files.services)
         if self._reload_error:
             raise ConfigError(f"the agent is not reloaded: {self._reload_error}")
+
+    def _watch_pods(self) -> None:
+        """Watches only the EndpointSlices of the kept Services, since a cluster has many others."""
+        names = {one.name for one in self._selected if one.services}
+        if names != self._names:
+            if self._pods_task:
+                self._pods_task.cancel()
+            self._names, self._pods, self._pods_task = names, None, None
+            if names:
+                query = {"namespace": "*", "labels": {desired.SERVICE_NAME: in_(sorted(names))}}
+                changed = self._pods_changed.set
+                self._pods = Mirror(self._client, EndpointSlice, changed, self._log, **query)
+                self._pods_task = self._group.create_task(self._pods.run())
+        self._pods_changed.set()
+
+    async def _update_backends(self) -> None:
+        if self.agent is None or (self._pods and self._pods.objects is None):
+            return
+        backends = desired.Backends(self._selected, self._pods.all if self._pods else ())
+        gone, unserved = (
+            backends.gone_of(self._files.backends),
+            backends.unserved_on(self._pod.node),
+        )
+        self._backends = backends
+        await asyncio.to_thread(self.agent.set_backends, gone=gone, unserved=unserved)
+        self._files.write_backends([*gone, *sorted(backends.addresses, key=int)])
+
+    # ---- from the agent to the API ----
 
     async def _read_status(self) -> None:
         """Reads the agent's status, and makes it forget the dead hosts that have no pod."""
         agent, now = self.agent, time.monotonic()
-        if agent is None:
+        if agent is None or self._is_stopping:
             return
         is_recent = now - self._status_at < STATUS_INTERVAL_S
         if is_recent and agent.is_ready == self._status.get("ready"):
             return
+        self._status = {}  # An agent that does not reply is not ready.
         self._status, self._status_at = await asyncio.to_thread(agent.status), now
+        self._files.is_draining = self._status["draining"]
         addresses = set(map(str, self._files.members))
         for member in self._status["members"] if self.is_current.is_set() else ():
             if member["state"] in ("dead", "left") and member["address"] not in addresses:
@@ -243,67 +294,57 @@ class Controller:
                     await asyncio.to_thread(agent.forget, member["host"])
 
     async def _update_label(self) -> None:
-        node, status = self._node.first, self._status
-        if node is None or self._is_leaving:
+        """Sets the label of a ready node, and removes that of a draining one."""
+        node, is_ready = self._node.first, bool(self._status.get("ready"))
+        if node is None or self._is_stopping:
             return
-        is_ready, is_draining = bool(status.get("ready")), bool(status.get("draining"))
-        change = labels.wanted_change(node, is_ready=is_ready, is_draining=is_draining)
-        if change is not None:
-            await labels.set_label(self._client, node, change)
-            self._log.info("node label", is_set=change)
+        lacks_label = labels.is_stale(node) or not labels.has_label(node)
+        if lacks_label if is_ready else labels.has_label(node) and self._status.get("draining"):
+            await labels.set_label(self._client, node, is_ready)
+            self._log.info("node label", is_set=is_ready)
+
+    async def _check_data_plane(self) -> None:
+        if self._status and (now := time.monotonic()) >= self._data_plane_at:
+            self._data_plane_at, check = now + RECHECK_S, self._kernel.has_unknown_data_plane
+            self._has_unknown_data_plane = await asyncio.to_thread(check, self._files.services)
 
     async def _update_lease(self) -> None:
-        """Publishes the agent's status in a Lease object.
-
-        Updates of a Lease are cheap, because far fewer API clients watch Leases than Nodes or Pods.
-        """
-        status, now, pod = self._status, time.monotonic(), self._pod
-        if not status:
-            return
-        problems = [f"{one['code']}: {one['text']}" for one in status["problems"]]
+        status = self._status
+        problems = [f"{one['code']}: {one['text']}" for one in status.get("problems", ())]
         problems += [text for step, text in self._problems.items() if step != "_update_lease"]
-        state = status["ready"], problems
-        if state == self._in_lease and now - self._lease_at < LEASE_INTERVAL_S:
-            return
-        values = {
-            "ready": status["ready"],
-            "sessions": status["sessions"],
-            "problems": len(problems),
-        }
-        metadata = ObjectMeta(
-            name=pod.node,
-            labels={name: str(value).lower() for name, value in values.items()},
-            annotations={"problems": "\n".join(problems)},
-            ownerReferences=[
-                OwnerReference(apiVersion="v1", kind="Pod", name=pod.name, uid=pod.uid)
-            ],
+        if skipped := [one for one in self._selected if one.obstacle]:
+            text = f"{abbreviate_list(skipped)} is not kept: {skipped[0].obstacle}"
+            problems.append(f"service_skipped: {text}")
+        if self._has_unknown_data_plane:
+            text = "this node has no rules of kube-proxy, so connections are not reliably kept"
+            problems.append(f"unknown_data_plane: {text}")
+        await self._reports.update_lease(
+            is_ready=bool(status.get("ready")),
+            sessions=status.get("sessions", 0),
+            problems=problems,
         )
-        spec = LeaseSpec(holderIdentity=pod.name, renewTime=datetime.now(UTC))
-        await self._client.apply(
-            Lease(metadata=metadata, spec=spec), field_manager=NAME, force=True
-        )
-        self._in_lease, self._lease_at = state, now
+
+    async def _update_events(self) -> None:
+        await self._reports.update_events(one for one in self._selected if one.obstacle)
 
     async def _leave_if_removed(self) -> bool:
+        await self._attempt(self._read_status)  # A drain may have begun since the last poll.
+        self._is_stopping, is_removed = True, False
         # API_ERRORS also covers the timeout below, because TimeoutError is an OSError.
         with contextlib.suppress(*API_ERRORS):
             async with asyncio.timeout(REMOVAL_TIMEOUT_S):
-                self._is_leaving = await self._is_removed()
-                if self._is_leaving:
-                    self._files.remove_key()
-                    node = await self._client.get(Node, self._pod.node)
-                    await labels.set_label(self._client, node, False)
-        return self._is_leaving
+                name = self._pod.node
+                is_removed, withdraws = await removal.check(self._client, name, self._backends)
+                if is_removed:
+                    self._files.discard()
+                if withdraws:
+                    await labels.set_label(self._client, await self._client.get(Node, name), False)
+        return is_removed
 
-    async def _is_removed(self) -> bool:
-        """Returns whether the DaemonSet is being deleted, or no longer selects this node."""
-        try:
-            daemon_set: Any = await self._client.get(DaemonSet, NAME)
-            node: Any = await self._client.get(Node, self._pod.node)
-        except ApiError as error:
-            # A refused request also counts as a removal, because an uninstallation may have deleted
-            # this pod's permissions already.
-            return error.status.code in (UNAUTHORIZED, FORBIDDEN, NOT_FOUND)
-        selector = daemon_set.spec.template.spec.nodeSelector or {}
-        is_selected = selector.items() <= (node.metadata.labels or {}).items()
-        return bool(daemon_set.metadata.deletionTimestamp) or not is_selected
+
+async def _is_set_soon(event: asyncio.Event) -> bool:
+    """Waits for an event for at most STEP_S."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(STEP_S):
+            await event.wait()
+    return event.is_set()

@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Derives the agent's services and members from API objects, without any I/O."""
+"""Derives the agent's services, members and backends from API objects, without any I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
-from typing import Final
+from typing import Any, Final
 
 from lightkube.resources import core_v1
 from lightkube.resources.discovery_v1 import EndpointSlice
@@ -16,39 +17,86 @@ from pyxdp_gossip.session import Address, Protocol, Service, format_endpoint
 
 KEEP: Final = "pyxdp-gossip/keep"
 """The annotation that selects a Service with "true", or excludes it with "false"."""
+SERVICE_NAME: Final = "kubernetes.io/service-name"  # This label names a slice's Service.
 PROTOCOLS: Final[dict[str, Protocol]] = {"TCP": "tcp", "UDP": "udp"}
+GONE_MAX: Final = 4096  # XG_GONE_BACKENDS
 
 
-def services_of(
-    objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool
-) -> set[Service]:
-    """Returns a service for each external address and port of the selected Services.
+@dataclass(frozen=True, slots=True)
+class Selected:
+    """A Service that the operator wants to be kept.
+
+    Attributes:
+        services: one for each external address and port.
+        is_local: whether a node serves it only with its own pods.
+        obstacle: why it cannot be kept, or "".
+    """
+
+    namespace: str
+    name: str
+    uid: str
+    services: frozenset[Service]
+    is_local: bool
+    obstacle: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.namespace}/{self.name}"
+
+
+def select(objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool) -> list[Selected]:
+    """Returns the selected Services.
 
     Args:
         node: this node's address. There kube-proxy reports whether a Service has a ready local pod.
         keep_all: whether to select the LoadBalancer Services that have no annotation.
     """
-    found = set()
+    found = []
     for one in objects:
-        if one.spec is None or one.metadata is None:
+        if one.spec is None or (metadata := one.metadata) is None:
             continue
         default = "true" if keep_all and one.spec.type == "LoadBalancer" else "false"
-        if (one.metadata.annotations or {}).get(KEEP, default) != "true":
+        keep = (metadata.annotations or {}).get(KEEP, default)
+        if keep == "false":
             continue
         check = None
         if one.spec.healthCheckNodePort:
             check = f"http://{format_endpoint(node, one.spec.healthCheckNodePort)}/healthz"
-        for vip in _unicast(_external_addresses(one)):
-            for port in one.spec.ports or ():
-                if protocol := PROTOCOLS.get(port.protocol or "TCP"):
-                    found.add(Service(vip, port.port, protocol, check=check))
+        vips = set(_unicast(_external_addresses(one)))
+        ports = [port for port in one.spec.ports or () if (port.protocol or "TCP") in PROTOCOLS]
+        obstacle = _obstacle(one, keep, len(vips) * len(ports))
+        services = frozenset(
+            Service(vip, port.port, PROTOCOLS[port.protocol or "TCP"], check=check)
+            for vip in (() if obstacle else vips)
+            for port in ports
+        )
+        names = metadata.namespace or "", metadata.name or "", metadata.uid or ""
+        found.append(
+            Selected(*names, services, one.spec.externalTrafficPolicy == "Local", obstacle)
+        )
     return found
+
+
+def _obstacle(service: Any, keep: str, count: int) -> str:
+    if keep != "true":
+        return f'the annotation {KEEP} must be "true" or "false"'
+    if count > SERVICES_MAX:
+        return (
+            f"it has {count:,} combinations of address and port, and the limit is {SERVICES_MAX:,}"
+        )
+    is_pending = service.spec.type == "LoadBalancer" and not _ingress(service)
+    if not count and not is_pending:
+        return "it has no TCP or UDP port on an external address that is routed to the nodes"
+    return ""
+
+
+def _ingress(service: core_v1.Service) -> list[Any]:
+    balancer = service.status and service.status.loadBalancer
+    return (balancer and balancer.ingress) or []
 
 
 def _external_addresses(service: core_v1.Service) -> Iterator[str]:
     yield from (service.spec and service.spec.externalIPs) or ()
-    balancer = service.status and service.status.loadBalancer
-    for ingress in (balancer and balancer.ingress) or ():
+    for ingress in _ingress(service):
         # With the ipMode "Proxy", the load balancer sends packets to the node's address instead of
         # the ingress address, so the ingress address is not a VIP.
         if ingress.ip and ingress.ipMode != "Proxy":
@@ -67,17 +115,81 @@ def _unicast(texts: Iterable[str]) -> Iterator[Address]:
                 yield address
 
 
-def within_limit(wanted: Collection[Service], present: Collection[Service]) -> list[Service]:
-    """Returns at most SERVICES_MAX of the wanted services, sorted.
+def admit(
+    selected: Iterable[Selected], present: Collection[Service], unreachable: Mapping[Service, str]
+) -> list[Selected]:
+    """Sets the obstacle of each Service that cannot be kept as a whole.
 
-    If there are too many, the services that the agent already has (`present`) take precedence.
+    If the services do not all fit, the Services that are kept already come first. The smaller ones
+    come next, so that all nodes agree, and so that one huge Service displaces no other.
+
+    Args:
+        present: the services that the agent has.
+        unreachable: maps the services that the agent would refuse to the reason.
     """
-    ranked = sorted(wanted, key=lambda one: (one not in present, str(one)))
-    return sorted(ranked[:SERVICES_MAX], key=str)
+    found, kept = [], set[Service]()
+    for one in sorted(
+        selected, key=lambda one: (one.services.isdisjoint(present), len(one.services), one.uid)
+    ):
+        obstacle = one.obstacle or min(filter(None, map(unreachable.get, one.services)), default="")
+        if not obstacle and len(kept) + len(one.services - kept) > SERVICES_MAX:
+            obstacle = f"with it, there are more than {SERVICES_MAX:,} addresses and ports to keep"
+        # A Service that has grown beyond what can be kept stays kept as far as it was.
+        services = one.services.intersection(present) if obstacle else one.services
+        kept |= services
+        found.append(replace(one, services=services, obstacle=obstacle))
+    return found
 
 
-def members_of(slices: Iterable[EndpointSlice], own: Address) -> list[Address]:
-    """Returns the addresses of the other agents' pods, whether these are ready or not."""
-    texts = (text for one in slices for end in one.endpoints or () for text in end.addresses)
+def members_of(slices: Iterable[EndpointSlice], own: Address, *, serving: bool) -> list[Address]:
+    """Returns the addresses of the other agents' pods: all, or only those that are `serving`."""
+    ends = (end for one in slices for end in one.endpoints or ())
+    texts = (
+        text
+        for end in ends
+        if not serving or (end.conditions and end.conditions.serving)
+        for text in end.addresses
+    )
     found = {one for one in _unicast(texts) if one.version == own.version and one != own}
     return sorted(found, key=int)
+
+
+class Backends:
+    """The pods of the kept Services.
+
+    Attributes:
+        addresses: the address of each pod, whether it is ready, starting or terminating.
+    """
+
+    def __init__(self, kept: Iterable[Selected], slices: Iterable[Any]) -> None:
+        by_name = {(one.namespace, one.name): one for one in kept}
+        self.addresses: set[Address] = set()
+        # Maps each Service with the policy Local to the nodes that have a ready pod for it.
+        self._nodes: dict[Selected, set[str]] = {}
+        for one in slices:
+            name = one.metadata.namespace, (one.metadata.labels or {}).get(SERVICE_NAME, "")
+            if (service := by_name.get(name)) is None:
+                continue
+            ends = one.endpoints or ()
+            self.addresses.update(_unicast(text for end in ends for text in end.addresses))
+            if service.is_local:
+                # An unknown condition counts as ready (discovery.k8s.io/v1, EndpointConditions).
+                ready = (
+                    end for end in ends if not end.conditions or end.conditions.ready is not False
+                )
+                self._nodes.setdefault(service, set()).update(end.nodeName for end in ready)
+
+    def unserved_on(self, node: str) -> frozenset[Service]:
+        """Returns the services for which a node would need a ready pod, and has none."""
+        lacking = (one.services for one, nodes in self._nodes.items() if node not in nodes)
+        return frozenset().union(*lacking)
+
+    def are_served_by(self, nodes: Collection[str]) -> bool:
+        """Returns whether these nodes are enough to serve all Services that have a ready pod."""
+        return bool(nodes) and all(
+            not one or one.intersection(nodes) for one in self._nodes.values()
+        )
+
+    def gone_of(self, earlier: Sequence[Address]) -> list[Address]:
+        """Returns the last GONE_MAX of the earlier addresses that no pod has any more."""
+        return [one for one in earlier if one not in self.addresses][-GONE_MAX:]

@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,6 +36,7 @@ class AgentFiles:
     Attributes:
         address: the node's address.
         services, members, key: what `write` writes. The key is "" until it is known.
+        backends: the addresses of earlier and present pods, as `write_backends` has stored them.
 
     Raises:
         ConfigError: a setting is invalid, or sets a value that must come from the Kubernetes API.
@@ -45,6 +47,7 @@ class AgentFiles:
     ) -> None:
         self.config = folder / "pop.toml"
         self._members_file, self._key_file = folder / "members", folder / "gossip.key"
+        self._backends_file, self._drain_file = folder / "backends", folder / "draining"
         host = {"address": str(address), "on_stop": "stay", "id_file": str(folder / "host-id")}
         if interface and "interfaces" not in _table(settings, "host"):
             host["interface"] = interface
@@ -64,7 +67,10 @@ class AgentFiles:
         self.services: Sequence[Service] = ()
         self.members: Sequence[Address] = ()
         self.key = ""
+        self.backends: Sequence[Address] = ()
         # The files are missing at the first start after the node has booted.
+        with suppress(OSError, ValueError):
+            self.backends = list(map(ip_address, self._backends_file.read_text().split()))
         with suppress(ConfigError, OSError):
             self.services = Config.load(self.config, with_keys=False).services
             self.members = MemberList.load(self._members_file).addresses
@@ -86,9 +92,37 @@ class AgentFiles:
         }
         return _update(self._key_file, self.key) | _update(self.config, HEAD + to_toml(tables))
 
-    def remove_key(self) -> None:
+    def write_backends(self, addresses: Sequence[Address]) -> None:
+        """Stores the pods' addresses, so that the next agent notices which have gone meanwhile."""
+        _update(self._backends_file, "".join(f"{one}\n" for one in addresses))
+        self.backends = addresses
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether the node drains. The next agent continues the drain, unless the node reboots."""
+        return self._drain_file.exists()
+
+    @is_draining.setter
+    def is_draining(self, is_draining: bool) -> None:
+        if is_draining:
+            self._drain_file.touch()
+        else:
+            self._drain_file.unlink(missing_ok=True)
+
+    def without_services(self) -> Config:
+        """Returns the rest of the configuration, without keys.
+
+        Raises:
+            ConfigError: a setting is invalid.
+        """
+        gossip = {key: one for key, one in self._tables["gossip"].items() if key != "key_file"}
+        tables = self._tables | {"gossip": gossip | {"insecure": True}}
+        return Config.from_dict(tables, label="config", folder=self.config.parent)
+
+    def discard(self) -> None:
         """Removes the key, so that a later installation does not start with the present files."""
         self._key_file.unlink(missing_ok=True)
+        self.is_draining = False
 
 
 def _table(settings: Mapping[str, Any], name: str) -> dict[str, Any]:

@@ -1,47 +1,110 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Removes the node labels that would otherwise stay, because the node's agent is not running."""
+"""Corrects the node labels and the Leases that are wrong because their agent is not running."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from typing import Any, Final
 
 from lightkube import ApiError, AsyncClient
-from lightkube.operators import exists
 from lightkube.resources.apps_v1 import DaemonSet
+from lightkube.resources.batch_v1 import Job
+from lightkube.resources.coordination_v1 import Lease
 from lightkube.resources.core_v1 import Node
-from lightkube.types import CascadeType
+from lightkube.types import CascadeType, PatchType
 
 from pyxdp_gossip.kubernetes import labels
-from pyxdp_gossip.kubernetes.controller import CONFLICT, NAME, NOT_FOUND, STEP_S
-from pyxdp_gossip.kubernetes.mirror import API_ERRORS, Mirror, describe
+from pyxdp_gossip.kubernetes.mirror import (
+    API_ERRORS,
+    CONFLICT,
+    NAME,
+    NOT_FOUND,
+    PAGE,
+    Mirror,
+    describe,
+    retry_after_s,
+    status_of,
+)
 
+STEP_S: Final = 1.0
 # How long `uninstall` waits for the agents' pods to end. The wait is limited, because a pod on a
 # node that is down never ends.
 PODS_TIMEOUT_S: Final = 60.0
-LABELLED: Final[Any] = {labels.READY: exists()}
+
+
+async def run(client: AsyncClient, log: Any) -> None:
+    """Does the janitor's two jobs until it is cancelled."""
+    async with asyncio.TaskGroup() as group:
+        group.create_task(remove_stale_labels(client, log))
+        group.create_task(expire_leases(client, log))
 
 
 async def remove_stale_labels(client: AsyncClient, log: Any) -> None:
-    """Removes a node's label as soon as its kubelet reports a reboot. It runs until cancelled.
+    """Removes a node's label as soon as its kubelet reports a reboot, if another node is announced.
 
     The kubelet reports the reboot before it starts any pod, so the label is gone before the node's
     BGP speaker can announce anything.
     """
     changed = asyncio.Event()
-    nodes = Mirror(client, Node, changed.set, log, labels=LABELLED)
+    nodes = Mirror(client, Node, changed.set, log, labels=labels.LABELLED)
     async with asyncio.TaskGroup() as group:
         group.create_task(nodes.run())
         while await changed.wait():
             changed.clear()
+            if not any(map(labels.is_announced, nodes.all)):
+                continue
             try:
-                for node in list(filter(labels.is_stale, (nodes.objects or {}).values())):
+                for node in filter(labels.is_stale, nodes.all):
                     await _remove_label(client, node, log)
             except API_ERRORS as error:
-                log.warning("Kubernetes step failed", reason=describe(error))
-                await asyncio.sleep(STEP_S)
+                await _pause_after(error, log)
                 changed.set()
+
+
+async def expire_leases(client: AsyncClient, log: Any) -> None:
+    """Marks each Lease as not ready that its agent has not renewed in time.
+
+    The age is measured here, from the last change, because the nodes' clocks may differ.
+    """
+    leases: Mirror[Any] = Mirror(client, Lease, lambda: None, log, labels={"ready": "true"})
+    seen_at: dict[str, float] = {}  # by resource version
+    async with asyncio.TaskGroup() as group:
+        group.create_task(leases.run())
+        while True:
+            await asyncio.sleep(STEP_S)
+            now = time.monotonic()
+            by_version = {one.metadata.resourceVersion: one for one in leases.all}
+            seen_at = {version: seen_at.get(version, now) for version in by_version}
+            for version, lease in by_version.items():
+                duration_s = lease.spec and lease.spec.leaseDurationSeconds
+                if duration_s and now - seen_at[version] > duration_s:
+                    await _expire(client, lease.metadata, log)
+
+
+async def _expire(client: AsyncClient, lease: Any, log: Any) -> None:
+    metadata = {
+        "resourceVersion": lease.resourceVersion,
+        "labels": {"ready": "false", "problems": "1"},
+        "annotations": {"problems": "the agent has stopped renewing its Lease"},
+    }
+    try:
+        await client.patch(Lease, lease.name, {"metadata": metadata}, patch_type=PatchType.MERGE)
+    except API_ERRORS as error:
+        if status_of(error) not in (CONFLICT, NOT_FOUND):
+            await _pause_after(error, log)
+
+
+async def _pause_after(error: Exception, log: Any) -> None:
+    log.warning("Kubernetes step failed", reason=describe(error))
+    await asyncio.sleep(max(STEP_S, retry_after_s(error)))
+
+
+async def is_created_by_helm(client: AsyncClient, job: str) -> bool:
+    """Returns whether Helm has created a Job, rather than a tool that applies Helm's output."""
+    found: Any = await client.get(Job, job)
+    return any("helm" in one.manager.lower() for one in found.metadata.managedFields or ())
 
 
 async def uninstall(client: AsyncClient, log: Any) -> None:
@@ -55,7 +118,9 @@ async def uninstall(client: AsyncClient, log: Any) -> None:
     except ApiError as error:
         if error.status.code != NOT_FOUND:
             raise
-    while nodes := [node async for node in client.list(Node, labels=LABELLED)]:
+    while nodes := [
+        node async for node in client.list(Node, labels=labels.LABELLED, chunk_size=PAGE)
+    ]:
         for node in nodes:
             await _remove_label(client, node, log)
 

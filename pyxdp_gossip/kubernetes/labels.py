@@ -4,6 +4,9 @@
 The label means that the XDP program on the node can forward strays. The program outlives the agent,
 so the label stays while the agent restarts. The program does not outlive a reboot, so an annotation
 records the boot for which the label was set.
+
+A node without an agent serves its clients as if there were no pyxdp-gossip, but a VIP without a
+node serves none. So the last labels are removed only by a drain or an uninstallation.
 """
 
 from __future__ import annotations
@@ -11,11 +14,15 @@ from __future__ import annotations
 from typing import Any, Final
 
 from lightkube import AsyncClient
+from lightkube.operators import exists
 from lightkube.resources.core_v1 import Node
 from lightkube.types import PatchType
 
+from pyxdp_gossip.kubernetes.mirror import PAGE
+
 READY: Final = "pyxdp-gossip/ready"
 BOOT: Final = "pyxdp-gossip/boot-id"
+LABELLED: Final[Any] = {READY: exists()}
 
 
 def has_label(node: Node) -> bool:
@@ -29,11 +36,17 @@ def is_stale(node: Node) -> bool:
     return has_label(node) and annotations.get(BOOT) != _boot_id(node)
 
 
-def wanted_change(node: Node, *, is_ready: bool, is_draining: bool) -> bool | None:
-    """Returns True to set the label, False to remove it, or None to leave the node as it is."""
-    if is_ready:
-        return True if is_stale(node) or not has_label(node) else None
-    return False if is_stale(node) or (is_draining and has_label(node)) else None
+def is_announced(node: Node) -> bool:
+    """Returns whether the node is up, and has the label of its present boot."""
+    conditions = (node.status and node.status.conditions) or ()
+    is_up = any((one.type, one.status) == ("Ready", "True") for one in conditions)
+    return is_up and has_label(node) and not is_stale(node)
+
+
+async def announced_nodes(client: AsyncClient) -> list[Node]:
+    """Lists the nodes for which `is_announced` holds."""
+    nodes = client.list(Node, labels=LABELLED, chunk_size=PAGE)
+    return [one async for one in nodes if is_announced(one)]
 
 
 async def set_label(client: AsyncClient, node: Node, is_set: bool) -> None:

@@ -31,7 +31,11 @@ lightkube's `ApiError` is an `HTTPError`, and a garbled reply raises a `ValueErr
 # The lifetime of one watch request. Replacing the watch regularly ends any watch that hangs.
 WATCH_S: Final = 60.0
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 8.0
-GONE: Final = 410
+RETRY_AFTER_MAX_S: Final = 300.0
+PAGE: Final = 500  # The number of objects in one reply to a list request.
+FORBIDDEN, NOT_FOUND, CONFLICT, GONE = 403, 404, 409, 410
+# The name that the Helm chart gives to the DaemonSet, the Service and the Secret.
+NAME: Final = "pyxdp-gossip"
 
 
 def connect() -> AsyncClient:
@@ -81,21 +85,26 @@ class Mirror(Generic[Object]):
         """The only object of a query that selects one object by name, or None if there is none."""
         return next(iter((self.objects or {}).values()), None)
 
+    @property
+    def all(self) -> list[Object]:
+        """The objects, of which there are none until the first list has arrived."""
+        return list((self.objects or {}).values())
+
     async def run(self) -> None:
         """Follows the objects until the task is cancelled."""
         while True:
             try:
                 await self._list_and_watch()
             except API_ERRORS as error:
-                is_expired = isinstance(error, ApiError) and error.status.code == GONE
-                if not is_expired and self._retry_s == RETRY_MIN_S:
+                if status_of(error) != GONE and self._retry_s == RETRY_MIN_S:
                     self._log.warning("API request failed", reason=describe(error))
+                await asyncio.sleep(retry_after_s(error))
             # The jitter keeps the nodes from listing at the same moment after an outage.
             await asyncio.sleep(self._retry_s * (1 + os.urandom(1)[0] / 256))
             self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
 
     async def _list_and_watch(self) -> None:
-        listing = self._client.list(self._kind, **self._query)
+        listing = self._client.list(self._kind, chunk_size=PAGE, **self._query)
         self.objects = objects = {one.metadata.uid: one async for one in listing}
         version = listing.resourceVersion
         self._on_change()
@@ -111,6 +120,18 @@ class Mirror(Generic[Object]):
                             objects[one.metadata.uid] = one
                         self._on_change()
             self._retry_s = RETRY_MIN_S
+
+
+def status_of(error: BaseException) -> int:
+    """Returns the HTTP status of a failed request, or 0 if the API server did not reply."""
+    return error.status.code or 0 if isinstance(error, ApiError) else 0
+
+
+def retry_after_s(error: BaseException) -> float:
+    """Returns the pause that an overloaded API server has asked for, or 0."""
+    response = getattr(error, "response", None)
+    text = "" if response is None else response.headers.get("Retry-After", "")
+    return min(int(text), RETRY_AFTER_MAX_S) if text.isdecimal() else 0
 
 
 def describe(error: BaseException) -> str:

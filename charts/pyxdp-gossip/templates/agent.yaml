@@ -2,12 +2,12 @@
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "metadata" (list . "pyxdp-gossip") | nindent 2 }}
+  {{- include "pyxdp-gossip.metadata" (list . "pyxdp-gossip") | nindent 2 }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "metadata" (list . "pyxdp-gossip") | nindent 2 }}
+  {{- include "pyxdp-gossip.metadata" (list . "pyxdp-gossip") | nindent 2 }}
 data:
   settings.toml: {{ .Values.config | quote }}
 ---
@@ -15,7 +15,7 @@ data:
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "metadata" (list . "pyxdp-gossip") | nindent 2 }}
+  {{- include "pyxdp-gossip.metadata" (list . "pyxdp-gossip") | nindent 2 }}
 spec:
   clusterIP: None
   ipFamilyPolicy: PreferDualStack
@@ -26,29 +26,40 @@ spec:
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  {{- include "metadata" (list . "pyxdp-gossip") | nindent 2 }}
+  {{- include "pyxdp-gossip.metadata" (list . "pyxdp-gossip") | nindent 2 }}
 spec:
   selector:
     matchLabels:
       app: pyxdp-gossip
+  {{- with .Values.updateStrategy }}
+  updateStrategy: {{ toJson . }}
+  {{- end }}
   template:
     metadata:
       labels:
-        app: pyxdp-gossip
+        {{- $own := include "pyxdp-gossip.labels" . | fromYaml }}
+        {{- $agent := dict "app" "pyxdp-gossip" "app.kubernetes.io/component" "agent" }}
+        {{- merge $agent $own (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         kubectl.kubernetes.io/default-container: agent
         pyxdp-gossip/settings: {{ .Values.config | sha256sum | trunc 16 | quote }}
     spec:
       serviceAccountName: pyxdp-gossip
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations:
-        - operator: Exists
-      priorityClassName: system-node-critical
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
+      {{- /* `helm upgrade --reuse-values` ignores the defaults of keys that a release lacks. */}}
+      tolerations: {{ dig "tolerations" (list (dict "operator" "Exists")) .Values.AsMap | toJson }}
+      priorityClassName: {{ dig "priorityClassName" "system-node-critical" .Values.AsMap | quote }}
       hostNetwork: true
       containers:
         - name: agent
-          {{- include "image" . | nindent 10 }}
+          {{- include "pyxdp-gossip.image" . | nindent 10 }}
           args:
             - run
             - --kubernetes={{ .Values.services }}
@@ -61,9 +72,10 @@ spec:
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+          # A drained agent counts as ready, or it would block a rolling update.
           readinessProbe:
             exec:
-              command: [test, -e, /run/pyxdp-gossip/ready]
+              command: [test, -e, /run/pyxdp-gossip/ready, -o, -e, /run/pyxdp-gossip/kubernetes/draining]
             periodSeconds: 3
           # The exit status 2 means that the agent does not answer.
           livenessProbe:
@@ -74,7 +86,7 @@ spec:
             timeoutSeconds: 20
           resources: {{ toJson .Values.resources }}
           securityContext:
-            {{- include "confined" . | nindent 12 }}
+            {{- include "pyxdp-gossip.confined" . | nindent 12 }}
             capabilities:
               drop: [ALL]
               # These load and attach the programs, and lock the memory of the AF_XDP sockets.
@@ -90,7 +102,7 @@ spec:
             - {name: run, mountPath: /run/pyxdp-gossip}
         {{- if .Values.exporter.enabled }}
         - name: exporter
-          {{- include "image" . | nindent 10 }}
+          {{- include "pyxdp-gossip.image" . | nindent 10 }}
           command:
             - sh
             - -c
@@ -104,7 +116,7 @@ spec:
             - {name: metrics, containerPort: 9469}
           resources: {{ toJson .Values.exporter.resources }}
           securityContext:
-            {{- include "confined" . | nindent 12 }}
+            {{- include "pyxdp-gossip.confined" . | nindent 12 }}
             capabilities: {drop: [ALL], add: [BPF]}
             seccompProfile: {type: Unconfined}
             appArmorProfile: {type: Unconfined}
@@ -128,8 +140,10 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  {{- include "metadata" (list . "pyxdp-gossip") | nindent 2 }}
-  labels: {{ toJson .Values.podMonitor.labels }}
+  {{- include "pyxdp-gossip.metadata" (list . "pyxdp-gossip") | nindent 2 }}
+    {{- with .Values.podMonitor.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   selector:
     matchLabels:

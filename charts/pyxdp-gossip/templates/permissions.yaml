@@ -3,12 +3,12 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  {{- include "metadata" (list $ $name) | nindent 2 }}
+  {{- include "pyxdp-gossip.metadata" (list $ $name) | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: {{ $name }}
+  {{- include "pyxdp-gossip.clusterMetadata" (list $ $name) | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }}}
@@ -16,7 +16,7 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  {{- include "metadata" (list $ $name) | nindent 2 }}
+  {{- include "pyxdp-gossip.metadata" (list $ $name) | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }}}
@@ -25,45 +25,50 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: pyxdp-gossip
+  {{- include "pyxdp-gossip.clusterMetadata" (list . "pyxdp-gossip") | nindent 2 }}
 rules:
   - {apiGroups: [""], resources: [services], verbs: [list, watch]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  {{- include "metadata" (list . "pyxdp-gossip") | nindent 2 }}
+  {{- include "pyxdp-gossip.metadata" (list . "pyxdp-gossip") | nindent 2 }}
 rules:
-  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create, patch]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [pyxdp-gossip], verbs: [list, watch, patch]}
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [pyxdp-gossip], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: pyxdp-gossip-janitor
+  {{- include "pyxdp-gossip.clusterMetadata" (list . "pyxdp-gossip-janitor") | nindent 2 }}
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [list, watch, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  {{- include "metadata" (list . "pyxdp-gossip-janitor") | nindent 2 }}
+  {{- include "pyxdp-gossip.metadata" (list . "pyxdp-gossip-janitor") | nindent 2 }}
 rules:
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [pyxdp-gossip], verbs: [get, delete]}
+  - {apiGroups: [batch], resources: [jobs], resourceNames: [pyxdp-gossip-uninstall], verbs: [get]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list, watch, patch]}
 ---
-# RBAC cannot limit a pod to its own node, or to one label. This policy does.
+# RBAC cannot limit a pod to its own node, to one label, or to creating one Secret. This policy does.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: pyxdp-gossip
+  {{- include "pyxdp-gossip.clusterMetadata" (list . "pyxdp-gossip") | nindent 2 }}
 spec:
   matchConstraints:
     resourceRules:
       - {apiGroups: [""], apiVersions: [v1], resources: [nodes], operations: [UPDATE]}
       - {apiGroups: [coordination.k8s.io], apiVersions: [v1], resources: [leases], operations: [CREATE, UPDATE]}
+      - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [CREATE]}
   matchConditions:
     - name: by-pyxdp-gossip
       expression: >-
@@ -78,8 +83,11 @@ spec:
   validations:
     - message: an agent may only change its own node and lease, and the janitor may only remove the label
       expression: >-
-        request.userInfo.username.endsWith('-janitor') ? !('pyxdp-gossip/ready' in variables.labels) :
-        request.userInfo.extra[?'authentication.kubernetes.io/node-name'].orValue([]) == [request.name]
+        request.kind.kind == 'Secret' || (
+          request.userInfo.username.endsWith('-janitor') ? !('pyxdp-gossip/ready' in variables.labels) :
+          request.userInfo.extra[?'authentication.kubernetes.io/node-name'].orValue([]) == [request.name])
+    - message: an agent may only create the Secret pyxdp-gossip
+      expression: request.kind.kind != 'Secret' || (request.name == 'pyxdp-gossip' && object.type == 'Opaque')
     - message: only the label pyxdp-gossip/ready and the annotation pyxdp-gossip/boot-id may change
       expression: >-
         request.kind.kind != 'Node' || (
@@ -94,7 +102,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: pyxdp-gossip
+  {{- include "pyxdp-gossip.clusterMetadata" (list . "pyxdp-gossip") | nindent 2 }}
 spec:
   policyName: pyxdp-gossip
   validationActions: [Deny]

@@ -9,7 +9,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -20,6 +20,7 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import ConfigError, GossipError, format_count
 from pyxdp_gossip.node import Node
+from pyxdp_gossip.session import Address, Service
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 # The interval between checks of the node's state. The ready file lags by at most this time.
@@ -33,6 +34,7 @@ class Controller(Protocol):
     """A thread that writes the configuration and reloads `agent`, as on Kubernetes."""
 
     agent: Any
+    was_draining: bool
 
     def check(self) -> None:
         """Raises the error that has ended the thread, if there is one."""
@@ -85,6 +87,8 @@ class Daemon:
     def run(self, late_conntrack: LateConntrack | None = None) -> None:
         """Handles signals until one of them stops the daemon. Raises the error of a failed node."""
         if self._controller:
+            if self._controller.was_draining:
+                self._node.drain()
             self._controller.agent = self
         while True:
             received = signal.sigtimedwait(SIGNALS, POLL_S)
@@ -238,6 +242,10 @@ class Daemon:
     def forget(self, host: int) -> None:
         """Makes all hosts forget a host that is dead or has left."""
         self._node.forget(host)
+
+    def set_backends(self, *, gone: Iterable[Address], unserved: Iterable[Service]) -> None:
+        """Calls the node's method of this name."""
+        self._node.set_backends(gone=gone, unserved=unserved)
 
     def write_report(self) -> None:
         """Writes all counters to a file next to the ready file.

@@ -7,23 +7,47 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.config.text_file import read_toml
+from pyxdp_gossip.dataplane.identity import with_interface
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.kubernetes.controller import Controller, Pod
+from pyxdp_gossip.kubernetes.controller import Controller
 from pyxdp_gossip.kubernetes.files import FOLDER, AgentFiles
 from pyxdp_gossip.kubernetes.mirror import connect
+from pyxdp_gossip.kubernetes.reports import Pod
+from pyxdp_gossip.netlink.listeners import Listeners
+from pyxdp_gossip.netlink.nat_rules import may_have_kube_proxy
+from pyxdp_gossip.netlink.unsupported_services import served_elsewhere
+from pyxdp_gossip.session import Service
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 # The longest wait for the Kubernetes API if the previous pod has left its files. After this time,
 # the agent starts with those files.
 API_WAIT_S: Final = 3.0
 POLL_S: Final = 0.05
+
+
+class NodeKernel:
+    """Answers the controller's questions about this node's routes and rules."""
+
+    def __init__(self, files: AgentFiles) -> None:
+        self._files = files
+
+    def unreachable(self, services: Collection[Service]) -> dict[Service, str]:
+        """Maps the services that the agent would refuse to the reason."""
+        if not services:
+            return {}
+        host = with_interface(self._files.without_services()).host
+        return served_elsewhere(services, host.uplinks, netlink.link(host.interface).vrf)
+
+    def has_unknown_data_plane(self, services: Collection[Service]) -> bool:
+        """Returns whether neither kube-proxy nor a listener serves one of the services."""
+        return not all(map(Listeners().serve, services)) and not may_have_kube_proxy()
 
 
 @contextmanager
@@ -46,15 +70,17 @@ def controlled(settings: Path | None, log: Any, *, keep_all: bool) -> Iterator[C
     if interface == "lo" or (interface and netlink.link(interface).kind == "dummy"):
         interface = None
     files = AgentFiles(FOLDER, read_toml(settings) if settings else {}, pod.address, interface)
-    has_previous = bool(files.key)
+    kernel, has_previous = NodeKernel(files), bool(files.key)
     if has_previous:
+        # Write the previous pod's files again, because the operator's settings and the node's
+        # routes may have changed.
+        refused = kernel.unreachable(files.services)
+        files.services = [one for one in files.services if one not in refused]
         try:
-            # Write the previous pod's files again, because the operator's settings may have
-            # changed.
             files.write()
         except OSError as error:
             raise HostError(f"{FOLDER}: {error.strerror}") from None
-    with Controller(connect(), pod, files, log, keep_all=keep_all) as controller:
+    with Controller(connect(), pod, files, kernel, log, keep_all=keep_all) as controller:
         deadline = time.monotonic() + API_WAIT_S if has_previous else float("inf")
         while not controller.is_current.is_set() and time.monotonic() < deadline:
             controller.check()

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""A small API server on loopback, with lists, watches, gets and merge patches."""
+"""A small API server on loopback, with lists, watches, gets, creations and merge patches."""
 
 from __future__ import annotations
 
 import json
 import queue
 import threading
+import time
 from base64 import b64encode
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -15,7 +16,16 @@ from urllib.parse import parse_qs, urlsplit
 from lightkube import AsyncClient, KubeConfig
 from lightkube.config.models import Cluster, User
 
-PLURALS = ("services", "endpointslices", "secrets", "nodes", "leases", "daemonsets")
+PLURALS = (
+    "services",
+    "endpointslices",
+    "secrets",
+    "nodes",
+    "leases",
+    "daemonsets",
+    "events",
+    "jobs",
+)
 
 
 def merged(target: Any, patch: Any) -> Any:
@@ -27,16 +37,18 @@ def merged(target: Any, patch: Any) -> Any:
 
 
 class FakeApi(ThreadingHTTPServer):
-    """A fake Kubernetes API server, which ignores selectors and namespaces.
+    """A fake API server, which ignores namespaces, and all selectors but a slice's Service.
 
-    While `status` is not 0, the server replies to every request with that HTTP status.
+    While `status` is not 0, the server replies to every request with that HTTP status, and with
+    `retry_after` as that header. `requests` has the time and the path of each request.
     """
 
     def __init__(self, token_file: Path) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
         self.objects: dict[str, dict[str, Any]] = {plural: {} for plural in PLURALS}
         self.watches: list[tuple[str, queue.SimpleQueue[Any]]] = []
-        self.status = self.version = 0
+        self.requests: list[tuple[float, str]] = []
+        self.status = self.version = self.retry_after = 0
         self._token_file = token_file
         self.rotate_token("first")
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
@@ -84,6 +96,7 @@ class Handler(BaseHTTPRequestHandler):
     def _reply(self, status: int, body: Any = None) -> None:
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
+        self.send_header("Retry-After", str(self.server.retry_after))
         self.end_headers()
         self.wfile.write(
             json.dumps(body or {"code": status, "message": f"status {status}"}).encode()
@@ -92,14 +105,26 @@ class Handler(BaseHTTPRequestHandler):
     def _handle(self) -> None:
         api, url = self.server, urlsplit(self.path)
         body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "{}")
+        api.requests.append((time.monotonic(), self.path))
         if api.status or self.headers["Authorization"] != f"Bearer {api.token}":
             return self._reply(api.status or 401)
         *_, before, last = url.path.split("/")
-        if "watch" in parse_qs(url.query):
-            return self._watch(last, int(parse_qs(url.query)["resourceVersion"][0]))
+        query = {key: values[0] for key, values in parse_qs(url.query).items()}
+        if "watch" in query:
+            return self._watch(last, int(query["resourceVersion"]))
+        if self.command == "POST":
+            name = body["metadata"]["name"]
+            is_new = name not in api.objects[last]
+            return self._reply(201, api.put(last, name, body)) if is_new else self._reply(409)
         if last in PLURALS:
-            version, items = str(api.version), list(api.objects[last].values())
-            return self._reply(200, {"metadata": {"resourceVersion": version}, "items": items})
+            version, items = (
+                str(api.version),
+                list(filter(self._selects, api.objects[last].values())),
+            )
+            first = int(query.get("continue", 0))
+            end = first + int(query.get("limit", len(items)))
+            metadata = {"resourceVersion": version, "continue": str(end) * (end < len(items))}
+            return self._reply(200, {"metadata": metadata, "items": items[first:end]})
         found = api.objects[before].get(last)
         if self.command == "GET":
             return self._reply(200, found) if found else self._reply(404)
@@ -108,7 +133,11 @@ class Handler(BaseHTTPRequestHandler):
             return self._reply(409)
         return self._reply(200, api.put(before, last, body))
 
-    do_GET = do_PATCH = _handle  # noqa: N815 # The base class looks for these names.
+    do_GET = do_PATCH = do_POST = _handle  # noqa: N815 # The base class looks for these names.
+
+    def _selects(self, found: Any) -> bool:
+        name = found.get("metadata", {}).get("labels", {}).get("kubernetes.io/service-name", "")
+        return name in self.path
 
     def _watch(self, plural: str, since: int) -> None:
         events: queue.SimpleQueue[Any] = queue.SimpleQueue()
@@ -121,7 +150,8 @@ class Handler(BaseHTTPRequestHandler):
         while True:
             event = events.get()
             try:
-                self.wfile.write(json.dumps(event).encode() + b"\n")
+                if self._selects(event["object"]):
+                    self.wfile.write(json.dumps(event).encode() + b"\n")
             except OSError:
                 return
             if event["type"] == "ERROR":

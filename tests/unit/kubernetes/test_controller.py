@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from ipaddress import ip_address
@@ -14,12 +15,15 @@ import pytest
 from lightkube.resources import core_v1
 
 from pyxdp_gossip.config.config import SERVICES_MAX, Config
+from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.kubernetes import controller, janitor, mirror
-from pyxdp_gossip.kubernetes.controller import NAME, Controller, Pod
-from pyxdp_gossip.kubernetes.desired import KEEP, services_of, within_limit
+from pyxdp_gossip.kubernetes import controller, janitor, mirror, removal
+from pyxdp_gossip.kubernetes.controller import Controller
+from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, admit, select
 from pyxdp_gossip.kubernetes.files import AgentFiles
 from pyxdp_gossip.kubernetes.labels import BOOT, READY
+from pyxdp_gossip.kubernetes.mirror import NAME
+from pyxdp_gossip.kubernetes.reports import Pod
 from pyxdp_gossip.log.adapter import log_of
 from pyxdp_gossip.session import Service
 from tests.unit.kubernetes.fake_api import FakeApi
@@ -34,14 +38,46 @@ NODE_INFO = dict.fromkeys(
 
 def balancer(vip: str, keep: str | None = "true", **spec: Any) -> dict[str, Any]:
     return {
-        "metadata": {"annotations": {KEEP: keep} if keep else {}},
+        "metadata": {"namespace": "default", "annotations": {KEEP: keep} if keep else {}},
         "spec": {"type": "LoadBalancer", "ports": [{"port": 80, "protocol": "TCP"}], **spec},
         "status": {"loadBalancer": {"ingress": [{"ip": vip}]}},
     }
 
 
 def booted(boot_id: str) -> dict[str, Any]:
-    return {"status": {"nodeInfo": NODE_INFO | {"bootID": boot_id}}}
+    conditions = [{"type": "Ready", "status": "True"}]
+    return {"status": {"nodeInfo": NODE_INFO | {"bootID": boot_id}, "conditions": conditions}}
+
+
+def announced(**labels: str) -> dict[str, Any]:
+    metadata = {"labels": {READY: "true", **labels}, "annotations": {BOOT: "one"}}
+    return {"metadata": metadata, **booted("one")}
+
+
+def endpoints(service: str, *ends: tuple[str, str, bool]) -> dict[str, Any]:
+    """Returns an EndpointSlice. Each end is an address, a node, and whether the pod is ready."""
+    return {
+        "metadata": {"namespace": "default", "labels": {SERVICE_NAME: service}},
+        "addressType": "IPv4",
+        "endpoints": [
+            {"addresses": [one], "nodeName": node, "conditions": {"ready": up, "serving": up}}
+            for one, node, up in ends
+        ],
+    }
+
+
+def services_of(objects: Any, node: Any, *, keep_all: bool) -> set[Service]:
+    return {one for each in select(objects, node, keep_all=keep_all) for one in each.services}
+
+
+class FakeKernel:
+    """Has a route that leads 198.51.100.66 away, and rules of kube-proxy unless .77 is a VIP."""
+
+    def unreachable(self, services: Any) -> dict[Service, str]:
+        return {one: "a route" for one in services if str(one.vip) == "198.51.100.66"}
+
+    def has_unknown_data_plane(self, services: Any) -> bool:
+        return any(str(one.vip) == "198.51.100.77" for one in services)
 
 
 class FakeAgent:
@@ -50,12 +86,19 @@ class FakeAgent:
         self.is_ready = self.is_draining = False
         self.members: list[dict[str, Any]] = []
         self.vips: list[str] = []
+        self.backends: Any = None
+        self.hangs = False
 
     def reload(self) -> dict[str, Any]:
         self.vips = [str(one.vip) for one in Config.load(self._config).services]
         return {}
 
+    def set_backends(self, *, gone: Any, unserved: Any) -> None:
+        self.backends = list(map(str, gone)), list(map(str, unserved))
+
     def status(self) -> dict[str, Any]:
+        if self.hangs:
+            raise RuntimeError("no reply")
         state = {"ready": self.is_ready, "draining": self.is_draining, "members": self.members}
         return state | {"sessions": 7, "problems": [{"code": "alone", "text": "no gossip"}]}
 
@@ -68,6 +111,8 @@ def api(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeApi]:
     for module, name in (
         (controller, "STEP_S"),
         (controller, "STATUS_INTERVAL_S"),
+        (controller, "RECHECK_S"),
+        (janitor, "STEP_S"),
         (mirror, "RETRY_MIN_S"),
     ):
         monkeypatch.setattr(module, name, 0.02)
@@ -90,12 +135,15 @@ Start = Callable[..., tuple[Controller, FakeAgent]]
 def start(api: FakeApi, tmp_path: Path) -> Iterator[Start]:
     with ExitStack() as stack:
 
-        def make(folder: str = "run") -> tuple[Controller, FakeAgent]:
+        def make(folder: str = "run", waits: bool = True) -> tuple[Controller, FakeAgent]:
             files = AgentFiles(tmp_path / folder, {}, OWN, "eth0")
-            pod, log = Pod("agent", "uid", "edge", OWN), log_of(None)
-            made = stack.enter_context(Controller(api.client(), pod, files, log, keep_all=False))
-            made.agent = agent = FakeAgent(made.config)
-            wait_for(lambda: made.check() or agent.vips, "the first reload")
+            arguments = Pod("agent", "uid", "edge", OWN), files, FakeKernel(), log_of(None)
+            made = stack.enter_context(Controller(api.client(), *arguments, keep_all=False))
+            agent = FakeAgent(made.config)
+            if waits:
+                wait_for(lambda: made.check() or made.is_current.is_set(), "the files")
+                agent.reload()
+                made.agent = agent
             return made, agent
 
         yield make
@@ -103,6 +151,12 @@ def start(api: FakeApi, tmp_path: Path) -> Iterator[Start]:
 
 def has_label(api: FakeApi) -> bool:
     return READY in api.objects["nodes"]["edge"]["metadata"]["labels"]
+
+
+def lease(api: FakeApi) -> tuple[str, str]:
+    """Returns the Lease's label `ready` and its problems."""
+    metadata = wait_for(lambda: api.objects["leases"].get("edge"), "the lease")["metadata"]
+    return metadata["labels"]["ready"], metadata["annotations"]["problems"]
 
 
 def texts(*objects: dict[str, Any], keep_all: bool = False) -> set[str]:
@@ -149,11 +203,75 @@ def test_hand_off_checks_the_health_port_of_kube_proxy(settings, hand_off, check
     )
 
 
-def test_present_services_stay_when_there_are_too_many() -> None:
-    wanted = [Service(OWN, port, "tcp") for port in range(1, 10_000)]
-    chosen = within_limit(wanted, set(wanted[-10:]))
-    assert len(chosen) == SERVICES_MAX
-    assert set(wanted[-10:]) <= set(chosen)
+def test_a_service_is_skipped_whole_and_displaces_none_that_is_kept() -> None:
+    sizes = {"small": 1, "medium": 200, "large": SERVICES_MAX - 100, "huge": SERVICES_MAX + 1}
+    objects = [
+        balancer(f"198.51.100.{number}", ports=[{"port": 1 + port} for port in range(size)])
+        for number, size in enumerate(sizes.values(), 1)
+    ]
+    selected = select(map(core_v1.Service.from_dict, objects), OWN, keep_all=False)
+
+    def kept(present: Any) -> set[int]:
+        return {len(one.services) for one in admit(selected, present, {})} - {0}
+
+    assert kept(()) == {sizes["small"], sizes["medium"]}
+    assert kept(selected[2].services) == {sizes["small"], sizes["large"]}
+
+
+def test_each_skipped_service_gets_one_event_and_the_others_are_kept(
+    api: FakeApi, start: Start
+) -> None:
+    api.put("services", "routed", balancer("198.51.100.66"))
+    api.put("services", "misspelt", balancer("198.51.100.3", keep="yes"))
+    api.put("services", "sctp", balancer("198.51.100.4", ports=[{"port": 9, "protocol": "SCTP"}]))
+    api.put("services", "pending", balancer("198.51.100.5") | {"status": {}})
+    _, agent = start("a")
+    start("b")
+    api.put("services", "later", balancer("198.51.100.77"))
+    wait_for(lambda: agent.vips == ["198.51.100.1", "198.51.100.77"], "the later Service")
+    wait_for(lambda: "unknown_data_plane" in lease(api)[1], "the check of the rules")
+    wait_for(lambda: len(api.objects["events"]) >= 3, "the Events")
+    reasons = [
+        (one["involvedObject"]["name"], one["reason"]) for one in api.objects["events"].values()
+    ]
+    assert sorted(reasons) == [(name, "NotKept") for name in ("misspelt", "routed", "sctp")]
+    assert "service_skipped" in lease(api)[1]
+
+
+def test_backends_follow_the_slices_and_outlast_the_agent(api: FakeApi, start: Start) -> None:
+    here, there = ("10.244.1.2", "edge"), ("10.244.2.2", "other")
+    api.put("services", "web", {"spec": {"externalTrafficPolicy": "Local"}})
+    api.put("endpointslices", "w", endpoints("web", (*here, True), (*there, True)))
+    made, agent = start()
+    wait_for(lambda: agent.backends == ([], []), "the first state")
+    api.put("endpointslices", "w", endpoints("web", (*here, False), (*there, True)))
+    wait_for(lambda: agent.backends == ([], ["tcp 198.51.100.1:80"]), "the terminating pod")
+    made.agent = None
+    api.put("endpointslices", "w", endpoints("web", (*there, True)))
+    _, agent = start()
+    wait_for(lambda: agent.backends == ([here[0]], ["tcp 198.51.100.1:80"]), "the pod's end")
+    api.put("endpointslices", "w", endpoints("web", (*here, True), (*there, True)))
+    wait_for(lambda: agent.backends == ([], []), "a new pod with that address")
+
+
+def test_lists_are_paged_and_wait_as_long_as_the_server_asks(
+    api: FakeApi, start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mirror, "PAGE", 2)
+    for number in range(2, 6):
+        api.put("services", f"s{number}", balancer(f"198.51.100.{number}"))
+    api.status, api.retry_after = 429, 1
+    made, _ = start(waits=False)
+
+    def lists() -> list[float]:
+        return [at for at, path in api.requests if "/services" in path and "watch" not in path]
+
+    wait_for(lambda: len(lists()) >= 2, "the second attempt")
+    api.status = 0
+    wait_for(made.is_current.is_set, "the files")
+    assert lists()[1] - lists()[0] >= 1
+    assert sum("continue=" in path for _, path in api.requests) == 2
+    assert len(Config.load(made.config).services) == 5
 
 
 @pytest.mark.parametrize(
@@ -177,10 +295,41 @@ def test_emptied_secret_gets_the_key_that_is_in_use(api: FakeApi, start: Start) 
     assert wait_for(lambda: api.objects["secrets"][NAME].get("data"), "the key") == before
 
 
+def test_deleted_secret_is_restored_as_helms_own(api: FakeApi, start: Start) -> None:
+    annotations = {"meta.helm.sh/release-name": "pop"}
+    api.put("daemonsets", NAME, {"metadata": {"annotations": annotations | {"other": "x"}}})
+    start()
+    before = api.objects["secrets"][NAME]["data"]
+    api.delete("secrets", NAME)
+    restored = wait_for(lambda: api.objects["secrets"].get(NAME), "the Secret")
+    assert (restored["data"], restored["metadata"]["annotations"]) == (before, annotations)
+
+
+def test_agent_without_a_key_makes_none_while_another_agent_runs(
+    api: FakeApi, start: Start
+) -> None:
+    api.put("endpointslices", "a", endpoints(NAME, ("10.8.0.12", "other", True)))
+    made, _ = start(waits=False)
+    wait_for(lambda: "restore the key" in lease(api)[1], "the reason in the Lease")
+    assert (lease(api)[0], api.objects["secrets"][NAME].get("data")) == ("false", None)
+    api.put("endpointslices", "a", endpoints(NAME, ("10.8.0.12", "other", False)))
+    wait_for(made.is_current.is_set, "a new key")
+
+
+def test_foreign_key_is_reported_and_blocks_no_reload(api: FakeApi, start: Start) -> None:
+    made, agent = start()
+    before = Config.load(made.config).gossip.keys
+    api.put("secrets", NAME, {"stringData": {"gossip.key": generate_key_line(os.urandom, 1)}})
+    wait_for(lambda: "none of the keys" in lease(api)[1], "the problem")
+    api.put("services", "other", balancer("198.51.100.2"))
+    wait_for(lambda: len(agent.vips) == 2, "the reload")
+    assert Config.load(made.config).gossip.keys == before
+
+
 def test_services_and_members_follow_the_api(api: FakeApi, start: Start) -> None:
     made, agent = start()
-    endpoints = [{"addresses": [one]} for one in ("10.8.0.12", str(OWN), "fd08::12")]
-    api.put("endpointslices", "a", {"addressType": "IPv4", "endpoints": endpoints})
+    ends = [(one, "node", False) for one in ("10.8.0.12", str(OWN), "fd08::12")]
+    api.put("endpointslices", "a", endpoints(NAME, *ends))
     api.put("services", "other", balancer("198.51.100.2"))
     api.delete("services", "web")
     wait_for(lambda: agent.vips == ["198.51.100.2"], "the reload")
@@ -194,7 +343,7 @@ def test_deletion_is_noticed_after_an_outage_an_expired_watch_and_a_new_token(
     api: FakeApi, start: Start, tmp_path: Path
 ) -> None:
     _, agent = start()
-    wait_for(lambda: len(api.watches) == 4, "the watches")
+    wait_for(lambda: len(api.watches) == 5, "the watches")
     api.status = 503
     api.expire_watches()
     api.objects["services"].clear()
@@ -213,58 +362,121 @@ def test_label_and_lease_follow_the_agent(api: FakeApi, start: Start) -> None:
     wait_for(lambda: has_label(api), "the label")
     expected = {"ready": "true", "sessions": "7", "problems": "1"}
     wait_for(lambda: api.objects["leases"]["edge"]["metadata"]["labels"] == expected, "the lease")
-    agent.is_ready, agent.is_draining = False, True
+    agent.hangs = True
+    wait_for(lambda: lease(api)[0] == "false", "the Lease of an agent that hangs")
+    assert has_label(api)
+    agent.hangs, agent.is_ready, agent.is_draining = False, False, True
     wait_for(lambda: not has_label(api), "the drain")
 
 
-@pytest.mark.parametrize(("boot_id", "stays"), [("one", True), ("earlier", False)])
-def test_starting_agent_keeps_only_the_label_of_this_boot(
-    api: FakeApi, start: Start, boot_id: str, stays: bool
-) -> None:
-    api.put(
-        "nodes", "edge", {"metadata": {"labels": {READY: "true"}, "annotations": {BOOT: boot_id}}}
-    )
-    start()
-    wait_for(lambda: api.objects["leases"] and has_label(api) == stays, "the label's update")
+def test_next_agent_continues_a_drain(start: Start) -> None:
+    for is_draining in (True, False):
+        made, agent = start()
+        assert made.was_draining != is_draining
+        agent.is_draining = is_draining
+        exists = made.config.with_name("draining").exists
+        wait_for(lambda exists=exists, wanted=is_draining: exists() == wanted, "the file")
+        assert not made.leaves_for_good()
+    assert not start()[0].was_draining
 
 
 @pytest.mark.parametrize(
-    ("event", "leaves"),
+    ("event", "leaves", "keeps_label"),
     [
-        ("restart", False),
-        ("outage", False),
-        ("deselected", True),
-        ("deleted", True),
-        ("revoked", True),
+        ("restart", False, True),
+        ("outage", False, True),
+        ("token invalid", False, True),
+        ("revoked", True, True),
+        ("deleted", True, False),
+        ("deselected", True, False),
+        ("all deselected", True, True),
+        ("deselected with the only pod", True, True),
     ],
 )
 def test_agent_leaves_only_if_no_pod_will_follow(
-    api: FakeApi, start: Start, event: str, leaves: bool
+    api: FakeApi, start: Start, event: str, leaves: bool, keeps_label: bool
 ) -> None:
+    node = "edge" if event == "deselected with the only pod" else "other"
+    api.put("services", "web", {"spec": {"externalTrafficPolicy": "Local"}})
+    api.put("endpointslices", "w", endpoints("web", ("10.244.1.2", node, True)))
     made, agent = start()
     agent.is_ready = True
-    wait_for(lambda: has_label(api), "the label")
-    api.status = {"outage": 503, "revoked": 403}.get(event, 0)
-    if event == "deselected":
+    wait_for(lambda: has_label(api) and agent.backends, "the label")
+    api.put("nodes", "other", announced(role="typo" if event == "all deselected" else "edge"))
+    api.status = {"outage": 503, "revoked": 403, "token invalid": 401}.get(event, 0)
+    if "deselected" in event:
         api.put("nodes", "edge", {"metadata": {"labels": {"role": None}}})
     elif event == "deleted":
         api.put("daemonsets", NAME, {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})
     assert made.leaves_for_good() == leaves
-    assert has_label(api) == (event not in ("deselected", "deleted"))
+    assert has_label(api) == keeps_label
     assert made.config.with_name("gossip.key").exists() != leaves
 
 
-def test_janitor_removes_the_label_only_after_a_reboot(api: FakeApi) -> None:
-    async def reboot() -> None:
+@pytest.mark.parametrize(
+    ("key", "operator", "values", "is_selected"),
+    [
+        ("cores", "In", ["4", "8"], True),
+        ("cores", "NotIn", ["8"], False),
+        ("absent", "NotIn", ["8"], True),
+        ("absent", "Exists", None, False),
+        ("absent", "DoesNotExist", None, True),
+        ("cores", "Gt", ["4"], True),
+        ("cores", "Lt", ["4"], False),
+        ("absent", "Lt", ["4"], False),
+    ],
+)
+def test_required_node_affinity_is_evaluated(key, operator, values, is_selected) -> None:
+    term = {"matchExpressions": [{"key": key, "operator": operator, "values": values}]}
+    required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
+    pod = core_v1.Pod.from_dict(
+        {"spec": {"containers": [], "affinity": {"nodeAffinity": required}}}
+    )
+    node = core_v1.Node.from_dict({"metadata": {"labels": {"cores": "8"}}})
+    assert removal.selects(pod.spec, node) == is_selected
+
+
+def with_janitor(api: FakeApi, steps: Callable[[], None]) -> None:
+    async def run() -> None:
         async with api.client() as client:
-            task = asyncio.create_task(janitor.remove_stale_labels(client, log_of(None)))
-            await asyncio.to_thread(wait_for, lambda: api.watches, "the watch")
-            assert has_label(api)
-            api.put("nodes", "edge", booted("two"))
-            await asyncio.to_thread(wait_for, lambda: not has_label(api), "the removal")
+            task = asyncio.create_task(janitor.run(client, log_of(None)))
+            await asyncio.to_thread(wait_for, lambda: len(api.watches) == 2, "the watches")
+            await asyncio.to_thread(steps)
             task.cancel()
 
-    api.put(
-        "nodes", "edge", {"metadata": {"labels": {READY: "true"}, "annotations": {BOOT: "one"}}}
-    )
-    asyncio.run(reboot())
+    asyncio.run(run())
+
+
+def test_janitor_removes_the_label_after_a_reboot_unless_it_is_the_last(api: FakeApi) -> None:
+    def labelled() -> set[str]:
+        return {
+            name for name, one in api.objects["nodes"].items() if READY in one["metadata"]["labels"]
+        }
+
+    def reboot() -> None:
+        api.put("nodes", "edge", booted("two"))
+        wait_for(lambda: labelled() == {"other"}, "the removal")
+        api.put("nodes", "other", booted("two"))
+        api.put("leases", "x", {"spec": {"leaseDurationSeconds": 1}})
+        wait_for(
+            lambda: api.objects["leases"]["x"]["metadata"].get("labels"), "the Lease to expire"
+        )
+        assert api.objects["leases"]["x"]["metadata"]["labels"]["ready"] == "false"
+        assert labelled() == {"other"}
+        api.put("nodes", "edge", announced())
+        wait_for(lambda: labelled() == {"edge"}, "the removal, now that another node is announced")
+
+    for name in ("edge", "other"):
+        api.put("nodes", name, announced())
+    with_janitor(api, reboot)
+
+
+@pytest.mark.parametrize("manager", ["helm", "helm-controller", "kubectl-client-side-apply"])
+def test_hook_runs_only_for_helm(api: FakeApi, manager: str) -> None:
+    async def ask() -> bool:
+        async with api.client() as client:
+            return await janitor.is_created_by_helm(client, "hook")
+
+    fields = [{"manager": manager}, {"manager": "kube-controller-manager"}]
+    api.put("jobs", "hook", {"metadata": {"managedFields": fields}})
+    assert asyncio.run(ask()) == manager.startswith("helm")
