@@ -140,7 +140,7 @@ test-cluster: test-setup cluster-programs image
 	@$(SUDO) $(RUN) -m pytest -rP --tb=short tests/cluster
 
 cluster-programs: setup
-	@echo "Kubernetes, etcd and Helm: fetched if they are not there, and not installed"
+	@echo "Kubernetes, etcd, Helm and Traefik: fetched if they are not there, and not installed"
 	@$(BIN)/python -m tests.cluster.programs
 
 # Writes charts/pyxdp-gossip.yaml; run it after a change of the chart.

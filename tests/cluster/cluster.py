@@ -12,7 +12,7 @@ import os
 import secrets
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -132,7 +132,7 @@ class Cluster:
             "apply -f -", json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
         )
 
-    def _spawn(self, name: str, where: str, *argv: str) -> None:
+    def spawn(self, name: str, where: str, *argv: str) -> None:
         """Starts a process in its own cgroup, so that `kill` also ends all of its descendants."""
         (self._cgroup / name).mkdir()
         command = cgroups.enter(self._cgroup / name, [*in_namespace(self.namespace(where)), *argv])
@@ -190,20 +190,22 @@ class Cluster:
             kubectl config set-context test --cluster test --user admin
             kubectl config use-context test
         """)  # fmt: skip
-        self._spawn("etcd", "router", "etcd", f"--data-dir={folder}/etcd", "--unsafe-no-fsync")
+        self.spawn("etcd", "router", "etcd", f"--data-dir={folder}/etcd", "--unsafe-no-fsync")
         self.start_api_server()
         common = f"--kubeconfig={folder}/kubeconfig", "--leader-elect=false", "--secure-port=0"
-        self._spawn("scheduler", "router", "kube-scheduler", *common)
-        self._spawn(
+        self.spawn("scheduler", "router", "kube-scheduler", *common)
+        self.spawn(
             "controllers", "router", "kube-controller-manager", *common,
             f"--root-ca-file={folder}/api.crt", f"--flex-volume-plugin-dir={folder}/flex",
             f"--service-account-private-key-file={folder}/api.key",
         )  # fmt: skip
-        self._spawn("speaker", "router", sys.executable, str(HERE / "speaker.py"))
+        self.spawn(
+            "speaker", "router", sys.executable, str(HERE / "speaker.py"), self.namespace("")
+        )
 
     def start_api_server(self) -> None:
         folder = self.folder
-        self._spawn(
+        self.spawn(
             "api", "router", "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379",
             f"--advertise-address={ROUTER}", f"--cert-dir={folder}",
             f"--tls-cert-file={folder}/api.crt", f"--tls-private-key-file={folder}/api.key",
@@ -258,7 +260,7 @@ class Cluster:
         # contain only child cgroups and no processes.
         boot = self._cgroup / name / "boot"
         leave = f"mkdir {boot}; echo $$ > {boot}/cgroup.procs"
-        self._spawn(
+        self.spawn(
             name, name, "unshare", "--mount", "--uts", "--ipc", "--cgroup",
             "sh", "-ec", f'{leave}; exec "$@"', "sh", "unshare", "--pid", "--fork", "--mount-proc",
             "sh", str(HERE / "node.sh"), str(folder), name, address, self._mode,
@@ -290,9 +292,16 @@ class Cluster:
         self.kill(name)
         subprocess.run(["ip", "netns", "del", self.namespace(name)], check=True)
 
-    def processes_on(self, node: int) -> list[int]:
-        files = (self._cgroup / f"node{node}").rglob("cgroup.procs")
-        return [int(pid) for file in files for pid in file.read_text().split()]
+    def processes_on(self, node: int, word: str) -> list[int]:
+        """Returns the processes whose command contains a word. Others may end meanwhile."""
+        found = []
+        for folder, _, _ in os.walk(self._cgroup / f"node{node}"):
+            with suppress(OSError):
+                for pid in Path(folder, "cgroup.procs").read_text().split():
+                    with suppress(OSError):
+                        if word.encode() in Path(f"/proc/{pid}/cmdline").read_bytes():
+                            found.append(int(pid))
+        return found
 
     def next_hops(self, vip: str) -> list[int]:
         words = self.run("router", f"ip route show {vip}").split()

@@ -26,8 +26,9 @@ metadata:
 
 def render() -> str:
     """Returns the manifest."""
-    words = f"template pyxdp-gossip {CHART} -n pyxdp-gossip --no-hooks --set image={PLACEHOLDER}"
-    return HEAD + subprocess.check_output([BIN / "helm", *words.split()], text=True)
+    words = f"template pyxdp-gossip {CHART} -n pyxdp-gossip --set image={PLACEHOLDER}"
+    lines = subprocess.check_output([BIN / "helm", *words.split()], text=True).splitlines(True)
+    return HEAD + "".join(one for one in lines if "managed-by: Helm" not in one)
 
 
 if __name__ == "__main__":

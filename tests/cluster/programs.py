@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Fetches Kubernetes, etcd and Helm from conda-forge into build/cluster, and installs nothing."""
+"""Fetches Kubernetes, etcd, Helm and Traefik from conda-forge into build/cluster."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ PREFIX: Final = Path(__file__).resolve().parents[2] / "build" / "cluster"
 BIN: Final = PREFIX / "bin"
 PACKAGES: Final = (
     "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm",
-    "etcd",
+    "etcd", "traefik",
 )  # fmt: skip
 
 
 def fetch() -> None:
     """Fetches the programs, unless they are there already."""
-    if (BIN / "helm").exists():
+    if (BIN / "helm").exists() and (BIN / "traefik").exists():
         return
     tool = next(filter(None, map(shutil.which, ("micromamba", "mamba", "conda"))), None)
     if tool is None:

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """The ingress pod of the tests, which answers TCP, UDP and HTTP/3 with its own name.
 
-After a stop signal it keeps serving for DRAIN_S, as an ingress controller does.
+After a stop signal it keeps serving for DRAIN_S, and then until its TCP connections have closed,
+as an ingress controller does.
 """
 
 from __future__ import annotations
@@ -17,12 +18,21 @@ from pyxdp_gossip.popbox.http3 import server as http3
 
 DRAIN_S = 10
 NAME = os.uname().nodename
+connections: set[asyncio.StreamWriter] = set()
 
 
 async def answer_lines(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.closing(writer), contextlib.suppress(OSError):
         while await reader.readline():
+            connections.add(writer)
             writer.write(f"{NAME}\n".encode())
+    connections.discard(writer)
+
+
+def exit_when_idle() -> None:
+    if not connections:
+        os._exit(0)
+    asyncio.get_running_loop().call_later(0.1, exit_when_idle)
 
 
 class Datagrams(asyncio.DatagramProtocol):
@@ -36,7 +46,7 @@ class Datagrams(asyncio.DatagramProtocol):
 async def main(certificates: str) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGHUP):
-        loop.add_signal_handler(number, loop.call_later, DRAIN_S, os._exit, 0)
+        loop.add_signal_handler(number, loop.call_later, DRAIN_S, exit_when_idle)
     await loop.create_datagram_endpoint(Datagrams, ("0.0.0.0", 5000))
     ready = f"{certificates}/http3.ready"
     quic = asyncio.create_task(http3.main("0.0.0.0", "443", NAME, certificates, ready))

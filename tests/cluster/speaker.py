@@ -4,11 +4,15 @@
 It gives a Service the address in its annotation test/vip, and routes that address to the nodes with
 a ready endpoint (policy Local) or to all schedulable nodes (policy Cluster). It leaves out nodes
 with the label test/withdrawn. The annotation test/selector names a label that the nodes must have.
+
+For a Service with the annotation test/bird, it puts the address into table 100 of each of those
+nodes instead, for BIRD to announce. Its argument is the prefix of the nodes' network namespaces.
 """
 
 from __future__ import annotations
 
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -28,7 +32,7 @@ def is_usable(node: Any, selector: str | None) -> bool:
     return is_ready and "test/withdrawn" not in labels and (not selector or selector in labels)
 
 
-def routes(client: Any) -> Iterator[tuple[str, list[str]]]:
+def routes(client: Any) -> Iterator[tuple[tuple[str, bool], dict[str, str]]]:
     nodes, slices = list(client.list(Node)), list(client.list(EndpointSlice))
     for service in client.list(Service):
         name, annotations = service.metadata.name, service.metadata.annotations or {}
@@ -45,12 +49,12 @@ def routes(client: Any) -> Iterator[tuple[str, list[str]]]:
             if end.conditions.ready
         }
         is_local = service.spec.externalTrafficPolicy == "Local"
-        yield vip, [
-            node.status.addresses[0].address
+        yield (vip, "test/bird" in annotations), {
+            node.metadata.name: node.status.addresses[0].address
             for node in nodes
             if is_usable(node, annotations.get("test/selector"))
             and (node.metadata.name in with_pod if is_local else not node.spec.unschedulable)
-        ]  # fmt: skip
+        }  # fmt: skip
 
 
 def main() -> None:
@@ -61,10 +65,17 @@ def main() -> None:
             wanted = dict(routes(client))
         except httpx2.HTTPError:  # The routes stay while the API server is down.
             continue
-        for vip, hops in wanted.items():
-            if hops != before.get(vip, []):
-                words = [word for hop in hops for word in ("nexthop", "via", hop)]
-                subprocess.run(["ip", "route", "replace" if hops else "del", vip, *words])
+        for (vip, by_bird), hops in wanted.items():
+            earlier = before.get((vip, by_bird), {})
+            if hops != earlier:
+                if by_bird:
+                    for node in hops.keys() ^ earlier.keys():
+                        verb = "add" if node in hops else "del"
+                        words = ["route", verb, "blackhole", vip, "table", "100"]
+                        subprocess.run(["ip", "-n", sys.argv[1] + node, *words])
+                else:
+                    words = [word for hop in hops.values() for word in ("nexthop", "via", hop)]
+                    subprocess.run(["ip", "route", "replace" if hops else "del", vip, *words])
                 print(vip, *hops, flush=True)
         before = wanted
 

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Installs the chart on a real cluster, and plays what happens to a cluster in operation.
 
-Each kept Service has a twin without the annotation, whose packets the agents pass untouched. The
-twins see the same events at the same moment, and are the control. The first test and the last ones
-have no agents at all. The tests of one kube-proxy mode share a cluster, and run in this order.
+The first test and the last ones have no agents at all. The tests of one kube-proxy mode share a
+cluster, and run in this order.
 """
 
 from __future__ import annotations
@@ -14,159 +13,59 @@ import os
 import signal
 import socket
 import sys
-import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.kubernetes.desired import KEEP
 from pyxdp_gossip.kubernetes.labels import READY
-from pyxdp_gossip.popbox.certificate import write_certificate
 from tests.cluster import manifest
-from tests.cluster.cluster import HERE, IMAGE, Cluster, address_of
+from tests.cluster.cluster import IMAGE, Cluster, address_of
 from tests.cluster.server import DRAIN_S
-from tests.cluster.traffic import CLIENTS, Broken, Clients, Traffic
+from tests.cluster.stage import (
+    CHART,
+    CLUSTER,
+    CLUSTER_TWIN,
+    KEPT,
+    LATE,
+    LOCAL,
+    LOCAL_TWIN,
+    OURS,
+    SETTLE_S,
+    TWINS,
+    agent,
+    assert_only_twins_broke,
+    broken,
+    has_program,
+    install,
+    labelled,
+    name_of,
+    pod_on,
+    roll_out,
+    route_changes,
+    service,
+    started,
+    status_of,
+    wait_for_agents,
+    wait_for_hops,
+    withdrawn,
+)
+from tests.cluster.traffic import CLIENTS, Clients, Traffic
 from tests.kernel.namespaces import call_inside
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.full
 
-LOCAL, CLUSTER, LOCAL_TWIN, CLUSTER_TWIN, LATE = (f"198.51.100.{n}" for n in range(1, 6))
-KEPT, TWINS = (LOCAL, CLUSTER), (LOCAL_TWIN, CLUSTER_TWIN)
-OURS = "-n pyxdp-gossip"
-CHART = f"pyxdp-gossip {manifest.CHART} {OURS} --set image={IMAGE}"
-SETTLE_S = 3  # The clients send for this long after each change.
-
-
-def name_of(vip: str) -> str:
-    return f"vip-{vip.rpartition('.')[2]}"
-
-
-def service(vip: str, policy: str) -> dict[str, Any]:
-    ports = [("TCP", 80), ("UDP", 443), ("UDP", 5000)]
-    return {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": {"name": name_of(vip), "annotations": {"test/vip": vip}},
-        "spec": {
-            "type": "LoadBalancer",
-            "externalTrafficPolicy": policy,
-            "selector": {"app": "ingress"},
-            "ports": [{"name": f"p{n}", "protocol": one, "port": n} for one, n in ports],
-        },
-    }
-
-
-def ingress(folder: Path) -> dict[str, Any]:
-    """Returns a DaemonSet of server.py, which runs with this machine's files and Python."""
-    container = {
-        "name": "server",
-        "image": IMAGE,
-        "imagePullPolicy": "Never",
-        "command": ["chroot", "/host", sys.executable, str(HERE / "server.py"), str(folder)],
-        "volumeMounts": [{"name": "host", "mountPath": "/host"}],
-        "readinessProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 1},
-    }
-    away = {"matchExpressions": [{"key": "test/no-ingress", "operator": "DoesNotExist"}]}
-    required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [away]}}
-    pod = {
-        "containers": [container],
-        "affinity": {"nodeAffinity": required},
-        "volumes": [{"name": "host", "hostPath": {"path": "/"}}],
-    }
-    labels = {"app": "ingress"}
-    return {
-        "apiVersion": "apps/v1",
-        "kind": "DaemonSet",
-        "metadata": {"name": "ingress"},
-        "spec": {
-            "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels}, "spec": pod},
-        },
-    }
-
 
 @pytest.fixture(scope="module", params=["iptables", "nftables"])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory() as name, Cluster(Path(name), request.param) as made:
-        write_certificate(made.folder)
-        made.wait_until("kubectl get serviceaccount default")
-        policies = zip((*KEPT, *TWINS), ("Local", "Cluster") * 2, strict=True)
-        made.apply(ingress(made.folder), *(service(*one) for one in policies))
-        wait_for_hops(made, [1, 2, 3])
+    with started(request.param) as made:
         yield made
-
-
-def wait_for_hops(cluster: Cluster, nodes: list[int], vips: tuple[str, ...] = KEPT + TWINS) -> None:
-    wait_for(lambda: all(cluster.next_hops(vip) == nodes for vip in vips), f"next hops {nodes}")
-    time.sleep(SETTLE_S)
-
-
-@contextmanager
-def withdrawn(cluster: Cluster, node: int) -> Iterator[None]:
-    before = cluster.next_hops(CLUSTER)
-    cluster.kubectl(f"label node node{node} test/withdrawn=true")
-    try:
-        wait_for_hops(cluster, [one for one in before if one != node])
-        yield
-    finally:
-        cluster.kubectl(f"label node node{node} test/withdrawn-")
-        wait_for_hops(cluster, before)
-
-
-def broken(results: dict[tuple[str, str], Broken], vips: tuple[str, ...]) -> dict[Any, Broken]:
-    return {key: reasons for key, reasons in results.items() if key[0] in vips and reasons}
-
-
-def assert_only_twins_broke(traffic: Traffic) -> None:
-    results = traffic.finish()
-    totals = [sum(one.total() for one in broken(results, vips).values()) for vips in (KEPT, TWINS)]
-    print(f"broken of {len(results) // 2 * CLIENTS}: {totals[0]} kept, {totals[1]} control")
-    assert not broken(results, KEPT)
-    assert broken(results, TWINS)
-
-
-def pod_on(cluster: Cluster, node: int) -> str:
-    words = f"{OURS} get pod -o name -l app=pyxdp-gossip --field-selector spec.nodeName=node{node}"
-    return cluster.kubectl(words).strip()
-
-
-def agent(cluster: Cluster, node: int, words: str) -> tuple[int, str]:
-    command = f"kubectl {OURS} exec {pod_on(cluster, node)} -- pyxdp-gossip {words}"
-    done = cluster.attempt("router", command)
-    return done.returncode, done.stdout
-
-
-def status_of(cluster: Cluster, node: int) -> Any:
-    return json.loads(agent(cluster, node, "status --json")[1])
-
-
-def wait_for_agents(cluster: Cluster, holds: Callable[[Any], bool], what: str) -> None:
-    for node in labelled(cluster):
-        wait_for(lambda node=node: holds(status_of(cluster, node)), what)
-
-
-def labelled(cluster: Cluster) -> list[int]:
-    return [int(one["metadata"]["name"][-1]) for one in cluster.get(f"node -l {READY}")["items"]]
-
-
-def roll_out(cluster: Cluster) -> None:
-    cluster.kubectl(f"{OURS} rollout status daemonset pyxdp-gossip --timeout 200s")
-
-
-def has_program(cluster: Cluster, node: int) -> bool:
-    return "xdp" in cluster.run(f"node{node}", "ip link show eth0")
-
-
-def route_changes(cluster: Cluster) -> str:
-    return (cluster.folder / "speaker.log").read_text()
 
 
 def test_change_of_next_hops_breaks_connections_without_agents(cluster: Cluster) -> None:
@@ -178,12 +77,7 @@ def test_change_of_next_hops_breaks_connections_without_agents(cluster: Cluster)
 
 
 def test_two_commands_install_it_and_all_checks_pass(cluster: Cluster) -> None:
-    cluster.run("router", f"helm install {CHART} --create-namespace")
-    cluster.kubectl(f"annotate service {' '.join(map(name_of, KEPT))} {KEEP}=true")
-    roll_out(cluster)
-    wait_for(lambda: labelled(cluster) == [1, 2, 3], "the labels")
-    cluster.kubectl(f"annotate service {' '.join(map(name_of, KEPT))} test/selector={READY}")
-    wait_for_agents(cluster, lambda one: len(one["services"]) == 6, "the services")
+    install(cluster)
     wait_for_agents(cluster, lambda one: not one["pop_problems"], "no problems")
     status, output = agent(cluster, 1, "doctor")
     assert status == 0, output
@@ -205,7 +99,7 @@ def test_change_of_next_hops(cluster: Cluster) -> None:
 
 
 def test_rolling_update(cluster: Cluster) -> None:
-    """Each round of clients is shorter than a pod's drain, so none of them loses its pod."""
+    """A pod that drains waits for its connections, so none of them loses its pod."""
     totals: Counter[tuple[str, str]] = Counter()
     cluster.kubectl("rollout restart daemonset ingress")
     with ThreadPoolExecutor() as pool:
@@ -238,18 +132,18 @@ def test_clients_of_a_pod_that_has_gone_do_not_wait(cluster: Cluster) -> None:
 
     retransmitted: list[int] = []
     ports, namespace = range(20000, 20030), cluster.namespace("client")
-    traffic = Traffic(cluster, [LOCAL], ["udp"])
+    traffic = Traffic(cluster, [LOCAL, LOCAL_TWIN], ["udp"])
     call_inside(namespace, lambda: list(map(connect, ports)))
     cluster.kubectl("label node node3 test/no-ingress=true")
     cluster.wait_until("test $(kubectl get pod -l app=ingress -o name | wc -l) = 2")
     time.sleep(SETTLE_S)
     retransmitted.clear()
     call_inside(namespace, lambda: list(map(connect, ports)))
-    reasons = traffic.finish()[LOCAL, "udp"]
+    results = traffic.finish()
     cluster.kubectl("label node node3 test/no-ingress-")
     wait_for_hops(cluster, [1, 2, 3])
     assert not any(retransmitted)
-    assert set(reasons) == {"other pod"}
+    assert set(results[LOCAL, "udp"]) == set(results[LOCAL_TWIN, "udp"]) == {"other pod"}
 
 
 def test_node_drain(cluster: Cluster) -> None:
@@ -327,6 +221,7 @@ def test_pod_may_only_change_the_label_of_its_own_node(cluster: Cluster) -> None
         ("label node node1 kubernetes.io/os-", False),
         ("annotate node node1 other=true", False),
         ("cordon node1", False),
+        (f"{OURS} create secret generic other", False),
     ):
         done = cluster.attempt("router", f"kubectl --token {token} --dry-run=server {words}")
         assert ("ValidatingAdmissionPolicy" not in done.stderr) == is_allowed, (words, done.stderr)
@@ -335,8 +230,7 @@ def test_pod_may_only_change_the_label_of_its_own_node(cluster: Cluster) -> None
 
 def test_agent_restarts_while_the_api_server_is_down(cluster: Cluster) -> None:
     def agents() -> list[int]:
-        commands = {pid: Path(f"/proc/{pid}/cmdline") for pid in cluster.processes_on(1)}
-        return [pid for pid, one in commands.items() if b"--kubernetes" in one.read_bytes()]
+        return cluster.processes_on(1, "--kubernetes")
 
     traffic, (killed,) = Traffic(cluster, KEPT + TWINS), agents()
     cluster.kill("api")
