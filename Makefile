@@ -11,7 +11,7 @@ SUDO := $(if $(filter 0,$(shell id -u)),,sudo)
 DEBIAN_BUILD := gcc clang libbpf-dev libxdp-dev libelf-dev linux-libc-dev python3-dev python3-venv
 DEBIAN_DEMO := bpftool ethtool iproute2 nginx-light util-linux
 DEBIAN_TEST := haproxy bird2 procps nftables tcpdump libclang-rt-dev wrk nghttp2-client tshark \
-	prometheus m4 pkg-config libpcap-dev conntrackd systemd liblwip-dev
+	prometheus m4 pkg-config libpcap-dev conntrackd systemd liblwip-dev bind9-dnsutils
 DEBIAN_SERVERS := mmdebstrap e2fsprogs openssh-client
 DEBIAN_BENCH := dpdk-dev libdpdk-dev libcuckoo-dev pkg-config valgrind
 

@@ -176,7 +176,13 @@ NATIVE = Extension(
 RINGS = Extension(
     "pyxdp_gossip._native.rings",
     sources=["pyxdp_gossip/_native/rings.pyx"],
-    depends=["pyxdp_gossip/_native/frame_pool.pxi"],
+    depends=[
+        "pyxdp_gossip/_native/frame_pool.pxi",
+        "pyxdp_gossip/_native/udp_port.pxi",
+        "csrc/io/udp_frame.h",
+        "csrc/packet/packet_parse.h",
+    ],
+    include_dirs=["csrc"],
     define_macros=STABLE_ABI,
     py_limited_api=IS_STABLE_ABI,
     extra_compile_args=["-std=gnu11", "-O2", "-Wall", "-Wextra", "-fno-strict-aliasing"],

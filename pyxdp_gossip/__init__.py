@@ -7,6 +7,7 @@ A stray is a packet that arrives at a host that does not own its session. To get
     Node, AsyncNode         run an agent inside a program: members, sessions, statistics
     Config                  holds the agent's settings, from a file or from Python
     Session, Service        identify a client's connection, and a (VIP, port, protocol)
+    UdpSocket               serves a UDP port through AF_XDP
     XskSocket, XskSockets   receive and send whole frames through AF_XDP
     HeaderTemplate          builds the outer headers of a forwarded packet
     SessionTable            maps sessions to their owners, a million lookups at a time
@@ -25,6 +26,8 @@ _APPLICATION_NAMES: Final = {
     "BpfMap": "bpf.libbpf",
     "Config": "config.config",
     "ConfigError": "errors",
+    "Datagram": "afxdp.udp_socket",
+    "DatagramStream": "afxdp.udp_socket",
     "DuplicateHost": "gossip.events",
     "DuplicateHostError": "errors",
     "EventRing": "_native",
@@ -66,6 +69,7 @@ _APPLICATION_NAMES: Final = {
     "Timing": "config.timing",
     "TunnelReceiver": "forward.tunnel_receiver",
     "UNOWNED": "_native",
+    "UdpSocket": "afxdp.udp_socket",
     "Umem": "afxdp.xsk",
     "UnknownService": "gossip.events",
     "XskProgram": "afxdp.xsk",

@@ -10,6 +10,7 @@ from pyxdp_gossip._native import (
     SessionTable,
 )
 from pyxdp_gossip.afxdp.packet_stream import PacketStream
+from pyxdp_gossip.afxdp.udp_socket import Datagram, DatagramStream, UdpSocket
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket, XskStatistics
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets
 from pyxdp_gossip.agent.network.interfaces import InterfaceChanged, InterfaceState
@@ -75,6 +76,8 @@ __all__ = [
     "BpfMap",
     "Config",
     "ConfigError",
+    "Datagram",
+    "DatagramStream",
     "Drain",
     "DuplicateHost",
     "DuplicateHostError",
@@ -129,6 +132,7 @@ __all__ = [
     "TemplateOffsets",
     "Timing",
     "TunnelReceiver",
+    "UdpSocket",
     "Umem",
     "UnknownService",
     "XskProgram",

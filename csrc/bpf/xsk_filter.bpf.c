@@ -16,7 +16,24 @@ struct filter {
 	__u8 udp[BITMAP_BYTES];
 	__u8 tcp[BITMAP_BYTES];
 	__u8 ether_types[BITMAP_BYTES];
+	/* A digest of `addresses`, or 0 if the ports match for any address. Another process
+	 * compares it before it shares this filter. */
+	__u32 addresses_digest;
 };
+
+struct address_key {
+	__u32 prefix_len;
+	__u32 family;
+	__u32 address_be[4];
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
+	__uint(max_entries, 65536);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct address_key);
+	__type(value, __u8);
+} addresses SEC(".maps");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -49,6 +66,14 @@ static __always_inline int has_ether_type(struct xdp_md *ctx, const struct filte
 	       contains(wanted->ether_types, type_be);
 }
 
+static __always_inline int has_address(const struct filter *wanted, const struct xg_packet *packet)
+{
+	struct address_key key = { .prefix_len = 32 + 128, .family = packet->family };
+
+	__builtin_memcpy(key.address_be, packet->destination_be, sizeof(key.address_be));
+	return !wanted->addresses_digest || bpf_map_lookup_elem(&addresses, &key);
+}
+
 static __always_inline int is_selected(struct xdp_md *ctx, const struct filter *wanted)
 {
 	void *data = (void *)(long)ctx->data;
@@ -58,7 +83,8 @@ static __always_inline int is_selected(struct xdp_md *ctx, const struct filter *
 	/* Only the first fragment has ports, so all fragments are left to the stack. */
 	if (xg_parse_first_buffer(data, end, &packet) == XG_PARSE_OK && !packet.fragment &&
 	    contains(packet.protocol == XG_PROTO_TCP ? wanted->tcp : wanted->udp,
-		     packet.destination_port_be))
+		     packet.destination_port_be) &&
+	    has_address(wanted, &packet))
 		return 1;
 	/* Check the EtherType both after the VLAN tags and in the Ethernet header. Without tags,
 	 * the two are the same field. */

@@ -75,9 +75,10 @@ cdef u64 *words_of(object places, Py_buffer *view, int flags) except NULL:
     """Returns a pointer to a buffer of (n, 2) 64-bit integers. The caller must release `view`."""
     PyObject_GetBuffer(places, view, PyBUF_ND | PyBUF_FORMAT | flags)
     kind = (<bytes>view.format).decode() if view.format != NULL else "B"
-    if kind[-1] in "qQlL" and view.itemsize == 8 and view.len % 16 == 0:
+    is_pairs = view.len % 16 == 0 and (view.ndim < 2 or view.shape[view.ndim - 1] == 2)
+    if kind[-1] in "qQlL" and view.itemsize == 8 and is_pairs:
         return <u64 *>view.buf
-    size = view.len // view.itemsize
+    size = " x ".join([str(view.shape[axis]) for axis in range(view.ndim)])
     PyBuffer_Release(view)
     raise ValueError(f"places has {size} items of format {kind!r}, expected pairs of 64-bit "
                      "integers: array('Q', bytes(16 * n)), or numpy.empty((n, 2), numpy.int64)")
@@ -235,7 +236,11 @@ cdef class FramePool(_Ring):
         self._received(1)
         return PyMemoryView_FromObject(packet)
 
-    def prepare_wait(self):
+    cdef int _has_packets(self) except -1:
+        self._check_open()
+        return xg_cons_fresh(self._rx) != 0
+
+    cpdef prepare_wait(self):
         """Submits pending TX entries, and tops up the fill ring from the free frames.
 
         Raises:
@@ -249,7 +254,7 @@ cdef class FramePool(_Ring):
         if self._receiving == 0:
             raise BufferError(ALL_HELD)
 
-    cdef void _end_burst(self) noexcept:
+    cpdef void end_burst(self) noexcept:
         """Frees the frames of the last `receive_into` that `send_from` did not send."""
         cdef u32 i
         for i in range(self._burst_len):
@@ -258,19 +263,24 @@ cdef class FramePool(_Ring):
                 self._free_frame(self._burst[i])
         self._burst_len = 0
 
-    def receive_into(self, places not None):
+    def receive_into(self, places not None, u64 base=0):
         """Writes the address and length of each received packet to `places`, without waiting.
 
-        This method implements `XskSocket.receive_into`, and returns the number of packets.
+        This method implements `XskSocket.receive_into`, and returns the number of packets. `base`
+        is added to each address.
         """
         cdef Py_buffer view
+        cdef u32 count, i
         cdef u64 *words = words_of(places, &view, PyBUF_WRITABLE)
         try:
             self._check_open()
-            self._end_burst()
+            self.end_burst()
             if view.len == 0:
                 raise ValueError("places has no room for a packet")
-            return self._receive_burst(words, min(view.len // 16, <Py_ssize_t>self._rx.size))
+            count = self._receive_burst(words, min(view.len // 16, <Py_ssize_t>self._rx.size))
+            for i in range(count):
+                words[2 * i] += base
+            return count
         finally:
             PyBuffer_Release(&view)
 
@@ -379,9 +389,9 @@ cdef class FramePool(_Ring):
         self._sending += 1
         self._unsubmitted += 1
 
-    cdef int _copy(self, const void *frame, Py_ssize_t length) except -1:
-        cdef Py_ssize_t size = self._frame_size, at = 0, part
-        cdef u64 address
+    cdef int _make_room(self, Py_ssize_t length) except -1:
+        """Waits until there are enough free frames to send a packet of this length."""
+        cdef Py_ssize_t size = self._frame_size
         self._check_open()
         if not ETH_LEN <= length <= <Py_ssize_t>self._longest:
             raise ValueError(f"a frame of {length} bytes: expected {ETH_LEN}..{self._longest}, "
@@ -390,6 +400,12 @@ cdef class FramePool(_Ring):
             self._flush()
         if self._free * size < length:
             self._wait_for_frames((length + size - 1) // size)
+        return 0
+
+    cdef int _copy(self, const void *frame, Py_ssize_t length) except -1:
+        cdef Py_ssize_t size = self._frame_size, at = 0, part
+        cdef u64 address
+        self._make_room(length)
         while at < length:
             address, part = self._alloc_frame(), min(size, length - at)
             memmove(&self._memory[address], <const u8 *>frame + at, part)
@@ -424,13 +440,13 @@ cdef class FramePool(_Ring):
         for frame in frames:
             if type(frame) is bytes:
                 self._copy(<const char *><bytes>frame, len(<bytes>frame))
+                count += 1
             elif PyObject_CheckBuffer(frame):
-                self._copy_buffer(frame)
-            elif hasattr(frame, "__bytes__"):  # This accepts scapy packets.
-                self._copy_buffer(bytes(frame))
+                count += self._copy_buffer(frame)
+            elif hasattr(frame, "__bytes__"):  # This accepts the packets of scapy and dpkt.
+                count += self._copy_buffer(bytes(frame))
             else:
                 raise TypeError(f"a frame is {type(frame).__name__}, expected bytes")
-            count += 1
         return count
 
     def send(self, frames not None):
@@ -448,27 +464,31 @@ cdef class FramePool(_Ring):
         self._flush()
         return count
 
-    def send_from(self, places not None):
+    def send_from(self, places not None, u64 base=0):
         """Sends packets from the last `receive_into` without copying them.
 
         This method implements `XskSocket.send_from`. It raises OSError in the same cases as `send`.
+        `base` is subtracted from each address.
         """
         cdef Py_buffer view
         cdef const char *given = <const char *>words_of(places, &view, 0)
         # `places` is copied, because another thread could change it after its entries were checked.
-        cdef bytes copy
+        cdef bytearray copy
         try:
-            copy = given[:view.len]
+            copy = PyByteArray_FromStringAndSize(given, view.len)
         finally:
             PyBuffer_Release(&view)
-        cdef const u64 *words = <const u64 *><const char *>copy
-        cdef Py_ssize_t count = len(copy) // 16, claimed = 0, written = 0
+        cdef u64 *words = <u64 *><char *>copy
+        cdef Py_ssize_t count = len(copy) // 16, claimed = 0, written = 0, i
+        for i in range(count):
+            words[2 * i] -= base
         try:
             self._check_open()
             while claimed < count:
                 if not self._claim(words[2 * claimed], words[2 * claimed + 1]):
-                    raise ValueError(f"{words[2 * claimed]}+{words[2 * claimed + 1]} does not lie "
-                                     "in a frame of the last receive_into, or was sent already")
+                    place = f"{words[2 * claimed] + base}+{words[2 * claimed + 1]}"
+                    raise ValueError(f"{place} does not lie in a frame of the last receive_into, "
+                                     "or was sent already")
                 claimed += 1
             while written < count:
                 if self._is_spare(words[2 * written]):
@@ -534,6 +554,23 @@ cdef class PacketReader:
 
     def __iter__(self):
         return self
+
+    cpdef bint has_packets(self) noexcept:
+        """Returns whether a packet is queued on a socket that is still open."""
+        cdef FramePool pool
+        for pool in self._pools:
+            if pool._rx != NULL and xg_cons_fresh(pool._rx):
+                return True
+        return False
+
+    def prepare_wait(self):
+        """Returns True if a packet is queued. Otherwise it calls each pool's `prepare_wait`."""
+        cdef FramePool pool
+        if self.has_packets():
+            return True
+        for pool in self._pools:
+            pool.prepare_wait()
+        return False
 
     def next_packet(self):
         """Returns the next packet, or None if no packet is queued."""

@@ -15,8 +15,8 @@ per entry. An entry takes one word (the address) on the fill and completion ring
 Source: Documentation/networking/af_xdp.rst of the kernel.
 """
 
-from collections.abc import Iterable, Sequence
-from typing import Any, Self
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Self, final
 
 from typing_extensions import Buffer, disjoint_base
 
@@ -209,10 +209,14 @@ class FramePool:
             BufferError: the kernel has no frame to receive into, because the program holds all.
         """
 
-    def receive_into(self, places: Any) -> int:
+    def end_burst(self) -> None:
+        """Frees the frames of the last `receive_into` that `send_from` did not send."""
+
+    def receive_into(self, places: Any, base: int = 0) -> int:
         """Writes the address and length of each received packet to `places`, without waiting.
 
-        This method implements `XskSocket.receive_into`, and returns the number of packets.
+        This method implements `XskSocket.receive_into`, and returns the number of packets. `base`
+        is added to each address.
         """
 
     def send(self, frames: Buffer | Iterable[object]) -> int:
@@ -222,10 +226,11 @@ class FramePool:
             OSError: the kernel returned an error, or it made no progress (ETIMEDOUT).
         """
 
-    def send_from(self, places: Any) -> int:
+    def send_from(self, places: Any, base: int = 0) -> int:
         """Sends packets from the last `receive_into` without copying them.
 
         This method implements `XskSocket.send_from`. It raises OSError in the same cases as `send`.
+        `base` is subtracted from each address.
         """
 
     def drain(self) -> None:
@@ -243,6 +248,12 @@ class PacketReader:
     def __init__(self, pools: Sequence[FramePool], *arguments: object) -> None: ...
     def __iter__(self) -> Self: ...
     def __next__(self) -> memoryview: ...
+    def has_packets(self) -> bool:
+        """Returns whether a packet is queued on a socket that is still open."""
+
+    def prepare_wait(self) -> bool:
+        """Returns True if a packet is queued. Otherwise it calls each pool's `prepare_wait`."""
+
     def next_packet(self) -> memoryview | None:
         """Returns the next packet, or None if no packet is queued."""
 
@@ -252,3 +263,58 @@ class PacketReader:
         `__next__` calls this method if no packet is queued. A subclass can override it to wait for
         a packet and return that packet.
         """
+
+def pack_datagram(
+    source: bytes, source_port: int, to: bytes, port: int, payload: Buffer, mtu: int
+) -> bytes:
+    """Returns an IP packet with a UDP datagram. Both addresses have 4 bytes, or both have 16."""
+
+@final
+class Datagram:
+    """A datagram that a `UdpSocket` has received. It may be kept, and replied to at any time."""
+
+    @property
+    def payload(self) -> bytes:
+        """The datagram's data."""
+
+    @property
+    def sender(self) -> tuple[str, int]:
+        """The sender's address and port, such as ("192.0.2.7", 40000)."""
+
+    @property
+    def destination(self) -> tuple[str, int]:
+        """The address and port to which the datagram was sent."""
+
+    def reply(self, payload: Buffer) -> None:
+        """Sends a datagram to the sender, by way of the router or host that delivered this one.
+
+        Args:
+            payload: a bytes-like object.
+
+        Raises:
+            ValueError: the payload does not fit into the interface's MTU, or the socket is closed.
+            HostError: the kernel accepts no frames, because the interface is down or was removed.
+        """
+
+@disjoint_base
+class UdpPort:
+    """Receives the datagrams of several sockets in round-robin order, without waiting.
+
+    Args:
+        pools: the frame pool of each socket, at least one.
+        mtu: the interface's MTU.
+        send_error: turns an OSError of the kernel into the exception to raise.
+    """
+
+    def __init__(
+        self, pools: Sequence[FramePool], mtu: int, send_error: Callable[[OSError], Exception]
+    ) -> None: ...
+    @property
+    def invalid(self) -> int:
+        """The number of frames that were dropped because they held no valid datagram."""
+
+    def receive(self, most: int) -> list[Datagram]:
+        """Returns up to `most` waiting datagrams."""
+
+    def reply(self, datagrams: Iterable[Datagram], payloads: Iterable[Buffer | None]) -> int:
+        """Replies to each datagram whose payload is not None, and returns their number."""

@@ -426,3 +426,4 @@ cdef class CompletionRing(_Consumer):
 
 
 include "frame_pool.pxi"
+include "udp_port.pxi"

@@ -26,13 +26,17 @@ program, the program holds the map, and the map drops a socket when that socket 
     xsk.py            binds a socket
     packet_io.py      receives and sends whole packets on it
     receive_path.py   brings an interface's frames to the sockets of `open()`
-    frame_filter.py   packs the ports and EtherTypes that such a socket receives
+    frame_filter.py   packs the ports, addresses and EtherTypes that such a socket receives
     guest.py          shares an interface between such sockets and a running agent
     xsk_sockets.py    opens one socket for each RX queue
+    shared_filter.py  lets several processes use one filter
+    queue_watch.py    warns of RX queues that were added later
+    udp_socket.py     serves a UDP port on such sockets
     xsk_program.py    attaches the XDP program that redirects a queue to its socket
     xsk_types.py      defines a socket's statistics and ring addresses
     umem.py           allocates and registers a UMEM
     packet_stream.py  iterates over received packets, with or without asyncio
+    loop_waiter.py    waits for packets in an event loop
     multi_buffer.py   decides when a socket needs multi-buffer frames
     open_mode.py      chooses the mode and the frames of `open()`
     zero_copy.py      lists what zero-copy mode requires if the host shares the queue

@@ -1,31 +1,85 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Packs the ports and EtherTypes that a socket receives, for csrc/bpf/xsk_filter.bpf.c."""
+"""Packs the ports, addresses and EtherTypes that a socket receives, for xsk_filter.bpf.c."""
 
 from __future__ import annotations
 
+import hashlib
+import struct
 from collections.abc import Iterable
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
 from operator import index
 from typing import Final
 
 Numbers = int | Iterable[int] | None
 """One port or EtherType, several of them, or None."""
+IpAddress = IPv4Address | IPv6Address
+IpPrefix = IPv4Network | IPv6Network
+Addresses = str | IpAddress | IpPrefix | Iterable[str | IpAddress | IpPrefix] | None
+"""One address or prefix, several of them, or None."""
 
 NUMBERS: Final = 1 << 16
+ADDRESS_KEY: Final = struct.Struct("=II16s")  # struct address_key
+MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
-def pack_bitmaps(udp: Numbers, tcp: Numbers, ether_type: Numbers) -> bytes | None:
-    """Returns the three bitmaps of `struct filter`, or None if all arguments are None.
+@dataclass(frozen=True, slots=True)
+class FrameFilter:
+    """The content of the program's maps.
+
+    Attributes:
+        bitmaps: the three bitmaps of `struct filter`.
+        address_keys: the keys of the map `addresses`, sorted.
+    """
+
+    bitmaps: bytes
+    address_keys: tuple[bytes, ...]
+
+    def pack(self, ifindex: int) -> bytes:
+        """Returns the `struct filter`."""
+        digest = int.from_bytes(hashlib.sha256(b"".join(self.address_keys)).digest()[:4]) | 1
+        return (
+            struct.pack("I", ifindex)
+            + self.bitmaps
+            + struct.pack("I", digest * bool(self.address_keys))
+        )
+
+
+def make_filter(
+    udp: Numbers, tcp: Numbers, ether_type: Numbers, address: Addresses
+) -> FrameFilter | None:
+    """Returns the filter, or None if all arguments are None.
 
     Raises:
         TypeError: an argument is neither a number nor an iterable of numbers.
-        ValueError: a number is out of range, or the filter would select nothing.
+        ValueError: a number or an address is invalid, or the filter would select nothing.
     """
+    if address is not None and udp is None and tcp is None:
+        raise ValueError("address= limits udp= and tcp=, so it needs one of them")
     if udp is None and tcp is None and ether_type is None:
         return None
     bitmaps = _bitmap("udp", udp) + _bitmap("tcp", tcp) + _bitmap("ether_type", ether_type)
     if not any(bitmaps):
         raise ValueError("udp=, tcp= and ether_type= are empty, so the socket would get nothing")
-    return bitmaps
+    return FrameFilter(bitmaps, tuple(sorted(set(map(_address_key, prefixes_of(address))))))
+
+
+def prefixes_of(address: Addresses) -> list[IpPrefix]:
+    """Returns the prefixes of the argument `address`. Raises ValueError if it is invalid."""
+    if address is None:
+        return []
+    # A prefix is iterable too, and ip_network() would take a number for an address.
+    if isinstance(address, str | IpPrefix) or not isinstance(address, Iterable):
+        return [ip_network(str(address))]
+    if not (prefixes := [ip_network(str(one)) for one in address]):
+        raise ValueError("address= is empty, so the socket would get nothing")
+    return prefixes
+
+
+def _address_key(prefix: IpPrefix) -> bytes:
+    packed = (MAPPED if prefix.version == 4 else b"") + prefix.network_address.packed
+    free_bits = prefix.max_prefixlen - prefix.prefixlen
+    return ADDRESS_KEY.pack(32 + 128 - free_bits, prefix.version, packed)
 
 
 def _bitmap(name: str, numbers: Numbers) -> bytes:

@@ -89,7 +89,8 @@ class Guest:
             raise HostError(
                 f"{self._interface} has an XDP program, and no running agent lends it: start the "
                 "agent, and run this program as root or as the agent's user; or, for another XDP "
-                "program, pass its socket map as xskmap="
+                "program, pass its socket map as xskmap=; sharing another process's filter needs "
+                "CAP_SYS_ADMIN"
             ) from None
         self._listener.settimeout(None)
 

@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from pyxdp_gossip._native.rings import FramePool
-from pyxdp_gossip.afxdp.packet_stream import PacketStream, WaitableSocket, wait_for_any
+from pyxdp_gossip._native.rings import FramePool, PacketReader
+from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter, WaitableSocket, deadline_of
+from pyxdp_gossip.afxdp.packet_stream import PacketStream, let_others_run, wait_for_any
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.afxdp.umem import HINTS, Umem
 from pyxdp_gossip.bpf import failures
@@ -27,6 +28,8 @@ class PacketIo(WaitableSocket):
     _umem: Umem
     _frames: FramePool | None = None
     _path: ReceivePath | None = None
+    _own_waiter: LoopWaiter | None = None
+    _waiters: tuple[LoopWaiter, ...] = ()  # All waiters that have this socket.
 
     def _frame_pool(self) -> FramePool:
         self.fileno()  # This raises if the socket is closed.
@@ -51,7 +54,28 @@ class PacketIo(WaitableSocket):
                 left for receiving.
             HostError: during the loop, the interface was removed.
         """
-        return PacketStream([self._rx_frame_pool()], [self], timeout_s)
+        return PacketStream([self._rx_frame_pool()], [self], timeout_s, self._waiter)
+
+    def _waiter(self) -> LoopWaiter:
+        if self._own_waiter is None:
+            self._own_waiter = make_waiter([self])
+        return self._own_waiter
+
+    async def readable(self, timeout_s: float | None = None) -> bool:
+        """Waits in asyncio until packets are pending, for `receive_into` with a timeout of 0.
+
+        Args:
+            timeout_s: how long to wait, in seconds. None waits forever.
+
+        Returns:
+            False after the timeout.
+
+        Raises:
+            ValueError: the socket does not receive, or was closed.
+            HostError: the interface was removed.
+        """
+        await let_others_run()
+        return await self._waiter().wait([self], deadline_of(timeout_s))
 
     def _rx_frame_pool(self) -> FramePool:
         frames = self._frame_pool()
@@ -128,12 +152,23 @@ class PacketIo(WaitableSocket):
                 packet is sent then.
             HostError: the kernel accepts no frames, because the interface is down or was removed.
         """
+        return self._send_from(places, 0)
+
+    def _send_from(self, places: Words, base: int) -> int:
         pool = self._frame_pool()
         try:
-            return pool.send_from(places)
+            return pool.send_from(places, base)
         except OSError as error:
             raise self._send_error(error) from None
 
     def _send_error(self, error: OSError) -> HostError:
         what = f"send by {self.interface}, queue {self.queue}"
         return failures.system_error(what, error.errno or 0, HINTS)
+
+
+def make_waiter(sockets: Sequence[PacketIo]) -> LoopWaiter:
+    """Returns a waiter for these sockets, which is closed with the first of them."""
+    waiter = LoopWaiter(sockets, PacketReader([one._rx_frame_pool() for one in sockets]))
+    for one in sockets:
+        one._waiters += (waiter,)
+    return waiter

@@ -3,38 +3,28 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import select
 import time
-from collections.abc import AsyncIterator, Iterator, Sequence
-from typing import Final, Protocol
+import types
+from collections.abc import AsyncIterator, Callable, Generator, Iterator, Sequence
+from typing import Final
 
 from pyxdp_gossip._native.rings import PacketReader
+from pyxdp_gossip.afxdp.loop_waiter import CHECK_INTERVAL_S, LoopWaiter, WaitableSocket, deadline_of
 
-# The interval at which a waiting stream checks that its interfaces still exist. The kernel does not
-# wake a waiting socket when its interface is removed.
-CHECK_INTERVAL_S: Final = 1.0
 BURST: Final = 64  # The stream yields to other asyncio tasks after this many packets.
 
 
-class WaitableSocket(Protocol):
-    """The socket methods that a stream uses while it waits for a packet."""
-
-    def fileno(self) -> int:
-        """Returns a descriptor that is readable when packets are pending."""
-
-    def prepare_wait(self) -> None:
-        """Hands all free frames to the kernel."""
-
-    def check_bound(self) -> None:
-        """Raises an error if the socket can no longer receive packets."""
+@types.coroutine
+def let_others_run() -> Generator[None, None, None]:
+    """Does what `asyncio.sleep(0)` does, without the import of asyncio."""
+    yield
 
 
 def wait_for_any(sockets: Sequence[WaitableSocket], timeout_s: float | None) -> bool:
     """Returns whether any socket received a packet in time. A timeout of None waits forever."""
-    deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
-    poll = select.poll()
+    deadline, poll = deadline_of(timeout_s), select.poll()
     for socket in sockets:
         socket.prepare_wait()
         poll.register(socket.fileno(), select.POLLIN)
@@ -57,9 +47,14 @@ class PacketStream(PacketReader, Iterator[memoryview], AsyncIterator[memoryview]
     """
 
     def __init__(
-        self, _pools: object, sockets: Sequence[WaitableSocket], timeout_s: float | None
+        self,
+        _pools: object,
+        sockets: Sequence[WaitableSocket],
+        timeout_s: float | None,
+        waiter: Callable[[], LoopWaiter],
     ) -> None:
         self._sockets = sockets
+        self._waiter = waiter
         self._timeout_s = timeout_s
         self._packet_count = 0
 
@@ -75,26 +70,10 @@ class PacketStream(PacketReader, Iterator[memoryview], AsyncIterator[memoryview]
         raise StopIteration
 
     async def __anext__(self) -> memoryview:
-        import asyncio  # The import is local so that synchronous programs do not load asyncio.
-
         self._packet_count += 1
         if self._packet_count % BURST == 0:
-            await asyncio.sleep(0)
-        deadline = math.inf if self._timeout_s is None else time.monotonic() + self._timeout_s
+            await let_others_run()
         while (packet := self.next_packet()) is None:
-            if time.monotonic() >= deadline:
+            if not await self._waiter().wait(self._sockets, deadline_of(self._timeout_s)):
                 raise StopAsyncIteration
-            await self._wait_async(min(CHECK_INTERVAL_S, deadline - time.monotonic()))
         return packet
-
-    async def _wait_async(self, timeout_s: float) -> None:
-        import asyncio
-
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
-        with contextlib.ExitStack() as readers, contextlib.suppress(TimeoutError):
-            for socket in self._sockets:
-                socket.check_bound()
-                socket.prepare_wait()
-                loop.add_reader(socket.fileno(), readable.set)
-                readers.callback(loop.remove_reader, socket.fileno())
-            await asyncio.wait_for(readable.wait(), timeout_s)

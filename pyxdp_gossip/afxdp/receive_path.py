@@ -14,17 +14,19 @@ from pathlib import Path
 from typing import Final, Self
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp import shared_filter
+from pyxdp_gossip.afxdp.frame_filter import FrameFilter
 from pyxdp_gossip.afxdp.guest import Guest
 from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
 from pyxdp_gossip.bpf import failures, libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.errors import HostError
 
 SocketMap = BpfMap | int | str | os.PathLike[str]
 """An XSKMAP, its file descriptor, or the path of its pin."""
 
 PROGRAM: Final = "xg_to_socket"
-XSKMAP: Final = 17  # BPF_MAP_TYPE_XSKMAP
 # Maps a socket's mode to the XDP attach mode that it requires. Sockets in the other modes work with
 # any attach mode.
 XDP_MODES: Final = {"zero-copy": "native", "skb": "skb"}
@@ -37,13 +39,13 @@ SOL_PACKET, PACKET_ADD_MEMBERSHIP, PACKET_MR_PROMISC = 263, 1, 1  # See packet(7
 class ReceivePath:
     """An XSKMAP, and the XDP program that redirects to it.
 
-    The program is one of three: the caller's own, a filter behind a running agent's program, or a
-    program that is attached here. The object is a reference-counted context manager. Each socket
-    enters it, and the last exit undoes everything.
+    The program is one of four: the caller's own, a filter behind a running agent's program, the
+    equal filter of another socket, or a program that is attached here. The object is a
+    reference-counted context manager. Each socket enters it, and the last exit undoes everything.
 
     Args:
         mode: the sockets' mode.
-        bitmaps: the result of `pack_bitmaps`, or None to redirect all frames.
+        wanted: the filter, or None to redirect all frames.
         xskmap, promiscuous: the same as in `XskSocket.open`.
 
     Attributes:
@@ -56,24 +58,24 @@ class ReceivePath:
         self,
         link: netlink.Link,
         mode: str,
-        bitmaps: bytes | None,
+        wanted: FrameFilter | None,
         xskmap: SocketMap | None,
         promiscuous: bool,
     ) -> None:
-        if bitmaps and xskmap is not None:
+        if wanted and xskmap is not None:
             raise ValueError("with xskmap=, your program selects the frames: leave the filter out")
         self._link = link
-        self.takes_all = not bitmaps and xskmap is None
+        self.takes_all = not wanted and xskmap is None
         self._users = 0
         self._in_child: list[Callable[[], None]] = []
         with ExitStack() as self._undo:
             if xskmap is not None:
                 self.xskmap = self._open_map(xskmap)
-            elif bitmaps and self._has_agent():
-                guest = Guest(link.name, link.index, self._load(bitmaps, multi_buffer=True))
+            elif wanted and self._has_agent():
+                guest = Guest(link.name, link.index, self._load(wanted, multi_buffer=True))
                 self._on_exit(guest.close, guest.disown)
             else:
-                self._attach(bitmaps, XDP_MODES.get(mode, "auto"))
+                self._attach(wanted, XDP_MODES.get(mode, "auto"))
             if promiscuous:
                 self._set_promiscuous()
             self.is_generic = libbpf.attached_mode(link.index) == "skb"
@@ -95,26 +97,46 @@ class ReceivePath:
             fd = libbpf.open_pin(Path(given), f"xskmap {given}")
         self._undo.callback(os.close, fd)
         shape = libbpf.map_shape(fd)
-        if shape.kind != XSKMAP:
+        if shape.kind != shared_filter.XSKMAP:
             raise ValueError(f"xskmap is {given!r}, expected a map of type BPF_MAP_TYPE_XSKMAP")
         return BpfMap("xskmap", fd, shape.max_entries, shape.value_size)
 
-    def _load(self, bitmaps: bytes | None, *, multi_buffer: bool) -> int:
+    def _load(self, wanted: FrameFilter | None, *, multi_buffer: bool) -> int:
         """Loads the program, and returns its descriptor."""
-        name = "xsk_filter" if bitmaps else "xsk_all"
+        name = "xsk_filter" if wanted else "xsk_all"
         loaded = BpfObject(name, multi_buffer=PROGRAM if multi_buffer else "")
         self._undo.enter_context(closing(loaded))
-        if bitmaps:
-            loaded.maps["filter"].update(bytes(4), struct.pack("I", self._link.index) + bitmaps)
+        if wanted:
+            loaded.maps["filter"].update(bytes(4), wanted.pack(self._link.index))
+            for key in wanted.address_keys:
+                loaded.maps["addresses"].update(key, b"\1")
         self.xskmap = loaded.maps["xsks"]
         return loaded.program_fd(PROGRAM)
 
-    def _attach(self, bitmaps: bytes | None, mode: str) -> None:
+    def _attach(self, wanted: FrameFilter | None, mode: str) -> None:
         # With a large MTU, drivers accept only a program with multi-buffer support.
         is_jumbo = not fits_one_buffer(self._link.mtu, min(FRAME_SIZES))
-        fd = self._load(bitmaps, multi_buffer=is_jumbo)
-        attached = libbpf.attach_xdp(None, fd, self._link.index, mode, PROGRAM_HINTS)[0]
-        self._on_exit(attached.remove, attached.close)
+        fd = self._load(wanted, multi_buffer=is_jumbo)
+        try:
+            link = libbpf.attach_xdp(None, fd, self._link.index, mode, PROGRAM_HINTS)[0]
+        except HostError:
+            if not (wanted and self._join(wanted, mode)):
+                raise
+        else:
+            # Other sockets may join a filter, so it is not detached while they have its link.
+            self._on_exit(link.close if wanted else link.remove, link.close)
+
+    def _join(self, wanted: FrameFilter, mode: str) -> bool:
+        index = self._link.index
+        if libbpf.attached_names(index) != PROGRAM or mode not in (
+            "auto",
+            libbpf.attached_mode(index),
+        ):
+            return False
+        if joined := shared_filter.join(index, wanted, self._undo):
+            link, self.xskmap = joined
+            self._in_child.append(link.close)
+        return joined is not None
 
     def _set_promiscuous(self) -> None:
         """Makes the interface promiscuous for as long as a packet socket stays open.

@@ -78,7 +78,7 @@ PROGRAM_HINTS: Final[Mapping[int, str]] = {
     **dict.fromkeys(
         failures.OCCUPIED_ERRNOS,
         "another XDP program is attached: detach it, or pass its socket map as xskmap=; beside an "
-        "agent, select frames by udp=, tcp= or ether_type=",
+        "agent, select frames by udp=, tcp= or ether_type=; beside other sockets, use their filter",
     ),
 }
 
@@ -159,6 +159,26 @@ class Registration:
         return ffi.new("struct xsk_ring_prod *"), ffi.new("struct xsk_ring_cons *")
 
 
+class Arena:
+    """One mapping for several UMEMs of equal size, so that one view covers all of their frames."""
+
+    def __init__(self, parts: int) -> None:
+        self.parts = parts
+        self.mapping: mmap.mmap | None = None
+        self._taken = 0
+
+    def take(self, length: int) -> tuple[mmap.mmap, int]:
+        """Returns the mapping, and the offset of its next part of `length` bytes."""
+        if self.mapping is None:
+            self.mapping = mmap.mmap(-1, self.parts * length, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+            with contextlib.suppress(OSError):  # Huge pages are optional.
+                self.mapping.madvise(mmap.MADV_HUGEPAGE)
+        offset, self._taken = self._taken, self._taken + length
+        if self._taken > len(self.mapping):
+            raise HostError("the interface changed while its sockets were opened: try again")
+        return self.mapping, offset
+
+
 class Umem:
     """The memory that AF_XDP sockets receive into and send from, divided into frames.
 
@@ -174,6 +194,7 @@ class Umem:
         numa_node: the preferred NUMA node of the memory, ideally the device's node
             (/sys/class/net/IF/device/numa_node). If that node is full, another node is used. With
             None, the memory comes from the node of the thread that touches it first.
+        _arena: is for `XskSockets`, whose UMEMs lie in one mapping.
 
     Attributes:
         frames, frame_size: the arguments of the same names.
@@ -187,7 +208,12 @@ class Umem:
     """
 
     def __init__(
-        self, frames: int = 4096, *, frame_size: int = 2048, numa_node: int | None = None
+        self,
+        frames: int = 4096,
+        *,
+        frame_size: int = 2048,
+        numa_node: int | None = None,
+        _arena: Arena | None = None,
     ) -> None:
         if frame_size not in FRAME_SIZES:
             raise ValueError(f"frame_size is {frame_size}, expected 2048 or 4096 (a page)")
@@ -199,13 +225,11 @@ class Umem:
         self.frame_size = frame_size
         self.size = frames * frame_size
         length = -(-self.size // mmap.PAGESIZE) * mmap.PAGESIZE
-        memory = mmap.mmap(-1, length, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-        with contextlib.suppress(OSError):  # Huge pages are optional.
-            memory.madvise(mmap.MADV_HUGEPAGE)
+        memory, self._offset = (_arena or Arena(1)).take(length)
         # The mapping is never closed explicitly, because views of frames may outlive the Umem.
         # Python frees the mapping when the last reference to it is dropped.
-        self._view: memoryview | None = memoryview(memory)
-        pointer = ffi.from_buffer(memory)
+        self._view: memoryview | None = memoryview(memory)[self._offset :][:length]
+        pointer = ffi.from_buffer(memory) + self._offset
         self._address = int(ffi.cast("uintptr_t", pointer))
         if numa_node is not None:
             rc = lib.xg_prefer_node(pointer, length, numa_node)
@@ -315,7 +339,7 @@ class Umem:
         while True:
             lib.xg_clear_message()
             rc = lib.xg_umem_create(
-                handle, pointer, self.size, fill, completion,
+                handle, pointer + self._offset, self.size, fill, completion,
                 fill_size, completion_size, self.frame_size,
             )  # fmt: skip
             if abs(rc) != errno.ENOBUFS or time.monotonic() >= deadline:

@@ -29,7 +29,7 @@ from pyxdp_gossip._native.rings import (
     RxRing,
     TxRing,
 )
-from pyxdp_gossip.afxdp.frame_filter import Numbers, pack_bitmaps
+from pyxdp_gossip.afxdp.frame_filter import Addresses, Numbers, make_filter
 from pyxdp_gossip.afxdp.multi_buffer import (
     BUFFERS_MAX,
     MultiBufferMode,
@@ -40,6 +40,7 @@ from pyxdp_gossip.afxdp.multi_buffer import (
 )
 from pyxdp_gossip.afxdp.open_mode import choose_mode, frames_for_host
 from pyxdp_gossip.afxdp.packet_io import PacketIo
+from pyxdp_gossip.afxdp.queue_watch import QueueWatch
 from pyxdp_gossip.afxdp.receive_path import ReceivePath, SocketMap
 from pyxdp_gossip.afxdp.umem import (
     HINTS,
@@ -47,6 +48,7 @@ from pyxdp_gossip.afxdp.umem import (
     LIBXDP,
     RING_MAX,
     WHOLE_KIB_DRIVERS,
+    Arena,
     QueueId,
     Registration,
     Umem,
@@ -144,9 +146,11 @@ class XskSocket(PacketIo):
     """
 
     fd = -1
+    mode = ""  # Another thread may close the Umem, and so the socket, during the constructor.
     buffers = 1
     _handle: Any = None
     _forked = False
+    _queue_watch: QueueWatch | None = None
     _need_wakeup_flag: int = lib.XDP_USE_NEED_WAKEUP  # Only a benchmark overrides this with 0.
 
     def __init__(
@@ -212,6 +216,7 @@ class XskSocket(PacketIo):
         udp: Numbers = None,
         tcp: Numbers = None,
         ether_type: Numbers = None,
+        address: Addresses = None,
         xskmap: SocketMap | None = None,
         promiscuous: bool = False,
     ) -> Self:
@@ -235,8 +240,10 @@ class XskSocket(PacketIo):
                 In zero-copy mode, unless the socket receives all traffic, half of the frames must
                 fill the device's RX ring. None then selects that many more.
             udp, tcp: a destination port, or several. They match in IPv4 and IPv6, behind up to two
-                VLAN tags, and for any address. IP fragments never match.
+                VLAN tags. IP fragments never match.
             ether_type: an EtherType, or several. They match in front of and behind VLAN tags.
+            address: a destination address, a prefix, or several, to which `udp` and `tcp` are
+                limited. With None they match for any address, even that of another host.
             xskmap: the XSKMAP of your own XDP program, as a pin's path, a descriptor or a `BpfMap`.
                 No program is attached then, and the socket is inserted at its queue's number.
             promiscuous: whether the interface also receives the frames for other MAC addresses
@@ -245,11 +252,12 @@ class XskSocket(PacketIo):
         Raises:
             ValueError: an argument is out of range, or conflicts with another one.
             HostError: the kernel refused, or another XDP program is attached. The message suggests
-                a remedy. A running agent's program is no obstacle if the socket has a filter.
+                a remedy. A running agent's program is no obstacle if the socket has a filter. Nor
+                is an equal filter of a socket on another queue, in this process or another.
         """
-        link, bitmaps = netlink.link(interface), pack_bitmaps(udp, tcp, ether_type)
+        link, wanted = netlink.link(interface), make_filter(udp, tcp, ether_type, address)
         if not receive:
-            if bitmaps or xskmap is not None or promiscuous:
+            if wanted or xskmap is not None or promiscuous:
                 raise ValueError("receive=False excludes a filter, xskmap= and promiscuous=")
             return cls._open(link, queue or 0, None, mode, frames)
         if queue is None and link.rx_queues > 1:
@@ -258,8 +266,10 @@ class XskSocket(PacketIo):
                 "queue 0 alone: use XskSockets.open() for all, or say queue=0",
                 RuntimeWarning, 2,
             )  # fmt: skip
-        with ReceivePath(link, mode, bitmaps, xskmap, promiscuous) as path:
-            return cls._open(link, queue or 0, path, mode, frames)
+        with ReceivePath(link, mode, wanted, xskmap, promiscuous) as path:
+            socket = cls._open(link, queue or 0, path, mode, frames)
+        socket._queue_watch = QueueWatch(link) if queue is None else None
+        return socket
 
     @classmethod
     def _open(
@@ -269,14 +279,14 @@ class XskSocket(PacketIo):
         path: ReceivePath | None,
         mode: str,
         frames: int | None,
-        sockets: int = 1,
+        arena: Arena | None = None,
     ) -> Self:
-        """Opens one socket. `sockets` is how many sockets share the limit on locked memory."""
+        """Opens one socket. The sockets of one `arena` share the limit on locked memory."""
         mode, is_default = choose_mode(link, path, mode), frames is None
         whole_kib = mode in ("auto", "zero-copy") and link.kind in WHOLE_KIB_DRIVERS
         frame_size = frame_size_for(link.mtu, whole_kib)
         if frames is None:
-            frames = max(FRAMES_MIN, default_frames(frame_size, sockets))
+            frames = max(FRAMES_MIN, default_frames(frame_size, arena.parts if arena else 1))
         if not FRAMES_MIN <= frames <= RING_MAX:
             raise ValueError(f"frames is {frames}, expected {FRAMES_MIN}..{RING_MAX}")
         if mode == "zero-copy" and path and not path.takes_all:
@@ -286,7 +296,7 @@ class XskSocket(PacketIo):
             warnings.warn(what, RuntimeWarning, 3)
         is_jumbo = not fits_one_buffer(link.mtu, frame_size)
         spare = SPARE_FRAMES if is_jumbo and path else 0
-        umem = Umem(frames + spare, frame_size=frame_size)
+        umem = Umem(frames + spare, frame_size=frame_size, _arena=arena)
         size = 1 << (frames - 1).bit_length()  # Each ring can hold all frames.
         socket = cls(
             umem, link.name, queue, mode=mode,
@@ -313,6 +323,8 @@ class XskSocket(PacketIo):
     def prepare_wait(self) -> None:
         """Hands all free frames to the kernel. Call it before waiting for packets."""
         self._open_fd()
+        if self._queue_watch:
+            self._queue_watch.check_if_due()
         if self._frames is not None:
             self._frames.prepare_wait()
         elif self._map is not None and self.fill.is_untouched:
@@ -335,6 +347,8 @@ class XskSocket(PacketIo):
         if rc < 0 and -rc not in RETRY_ERRNOS:
             what = f"receive from {self.interface}, queue {self.queue}"
             raise failures.system_error(what, -rc, HINTS)
+        if self._queue_watch:
+            self._queue_watch.check_if_due()
 
     @property
     def index(self) -> int:
@@ -570,9 +584,13 @@ class XskSocket(PacketIo):
                 with contextlib.suppress(OSError):
                     self._frames.drain()
                 self._warn_of_drops()
+            if self._queue_watch:
+                self._queue_watch.check()
             self.unregister()
         finally:
             self._release()
+            for waiter in self._waiters:
+                waiter.close()
             if self.mode == "zero-copy" and self._link.kind in LOSES_QUEUES_AT_DETACH:
                 self._wait_for_release()
             if self._path:
@@ -619,6 +637,17 @@ class XskSocket(PacketIo):
 
     def __exit__(self, *exc: object) -> None:
         self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        if self.fd < 0:
+            return "<XskSocket, closed>"
+        return f"<XskSocket {self.interface}, queue {self.queue}, {self.mode}>"
 
     def __del__(self) -> None:
         if self.fd >= 0:

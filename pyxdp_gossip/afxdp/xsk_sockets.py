@@ -4,13 +4,26 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Self
+from collections.abc import Iterable
+from dataclasses import astuple
+from operator import index
+from typing import TYPE_CHECKING, Self
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.afxdp.frame_filter import Numbers, pack_bitmaps
-from pyxdp_gossip.afxdp.packet_stream import PacketStream
+from pyxdp_gossip.afxdp.frame_filter import Addresses, Numbers, make_filter
+from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter, deadline_of
+from pyxdp_gossip.afxdp.packet_io import make_waiter
+from pyxdp_gossip.afxdp.packet_stream import PacketStream, let_others_run, wait_for_any
+from pyxdp_gossip.afxdp.queue_watch import QueueWatch
 from pyxdp_gossip.afxdp.receive_path import ReceivePath, SocketMap
+from pyxdp_gossip.afxdp.umem import Arena
 from pyxdp_gossip.afxdp.xsk import XskSocket
+from pyxdp_gossip.afxdp.xsk_types import XskStatistics
+
+if TYPE_CHECKING:
+    from typing_extensions import Buffer
+
+    from pyxdp_gossip.afxdp.xsk_types import Words
 
 
 class XskSockets(tuple[XskSocket, ...]):
@@ -20,27 +33,37 @@ class XskSockets(tuple[XskSocket, ...]):
             for packet in sockets.packets():     # of all queues
                 ...
 
-    The object is a tuple indexed by queue number. An application may also give each socket its own
-    thread.
+    The object receives and sends as one `XskSocket` does. It is also a tuple of its sockets, in the
+    order of their queues, so an application may give each socket its own thread instead.
     """
+
+    _arena: Arena | None = None
+    _own_waiter: LoopWaiter | None = None
+    _last = 0  # The socket of the last burst.
 
     @classmethod
     def open(
         cls,
         interface: str,
         *,
+        queues: Iterable[int] | None = None,
         mode: str = "auto",
         frames: int | None = None,
         udp: Numbers = None,
         tcp: Numbers = None,
         ether_type: Numbers = None,
+        address: Addresses = None,
         xskmap: SocketMap | None = None,
         promiscuous: bool = False,
     ) -> Self:
         """Opens a socket on each RX queue. All sockets share one XDP program.
 
         Args:
-            interface, mode, udp, tcp, ether_type, xskmap, promiscuous: as in `XskSocket.open`.
+            interface, mode, udp, tcp, ether_type, address, xskmap, promiscuous: as in
+                `XskSocket.open`.
+            queues: the queues to open, or None for all. Other processes may open the others with
+                an equal filter, which needs CAP_SYS_ADMIN. The host gets the packets of a queue
+                that nobody has opened.
             frames: the number of frames of each socket.
 
         Raises:
@@ -49,19 +72,33 @@ class XskSockets(tuple[XskSocket, ...]):
                 a remedy.
         """
         # The queues are counted first, because attaching an XDP program may change their number.
-        link, bitmaps = netlink.link(interface), pack_bitmaps(udp, tcp, ether_type)
+        link, wanted = netlink.link(interface), make_filter(udp, tcp, ether_type, address)
+        numbers = range(link.rx_queues) if queues is None else sorted(set(map(index, queues)))
+        if not numbers:
+            raise ValueError(f"queues is empty, expected some of 0..{link.rx_queues - 1}")
+        arena = Arena(len(numbers))
         with (
-            ReceivePath(link, mode, bitmaps, xskmap, promiscuous) as path,
+            ReceivePath(link, mode, wanted, xskmap, promiscuous) as path,
             contextlib.ExitStack() as opened,
         ):
-            sockets = [
-                opened.enter_context(
-                    XskSocket._open(link, queue, path, mode, frames, link.rx_queues)
-                )
-                for queue in range(link.rx_queues)
-            ]
+            sockets = cls(
+                opened.enter_context(XskSocket._open(link, queue, path, mode, frames, arena))
+                for queue in numbers
+            )
             opened.pop_all()
-            return cls(sockets)
+        sockets._arena = arena
+        sockets[0]._queue_watch = QueueWatch(link) if queues is None else None
+        return sockets
+
+    @property
+    def interface(self) -> str:
+        """The interface's name."""
+        return self[0].interface
+
+    @property
+    def mode(self) -> str:
+        """The sockets' mode: "zero-copy", "copy" or "skb"."""
+        return self[0].mode
 
     def packets(self, timeout_s: float | None = None) -> PacketStream:
         """Returns the packets of all queues as one stream, like `XskSocket.packets`.
@@ -70,7 +107,74 @@ class XskSockets(tuple[XskSocket, ...]):
             timeout_s: the loop ends after this many seconds without a packet. With None it never
                 ends.
         """
-        return PacketStream([one._rx_frame_pool() for one in self], self, timeout_s)
+        return PacketStream([one._rx_frame_pool() for one in self], self, timeout_s, self._waiter)
+
+    def receive_into(self, places: Words, timeout_s: float | None = None) -> int:
+        """Receives a burst of one queue, like `XskSocket.receive_into`. The queues take turns.
+
+        Args:
+            places: receives each packet's offset in this object's `memory`, and its length.
+            timeout_s: how long to wait for the first packet, in seconds. None waits forever.
+        """
+        self[self._last]._rx_frame_pool().end_burst()
+        while True:
+            for _ in self:
+                self._last = (self._last + 1) % len(self)
+                socket = self[self._last]
+                if count := socket._rx_frame_pool().receive_into(places, socket._umem._offset):
+                    return count
+            if not wait_for_any(self, timeout_s):
+                return 0
+
+    @property
+    def memory(self) -> memoryview:
+        """The frames of all sockets. The offsets of `receive_into` refer to this view."""
+        self[0].fileno()  # This raises if the sockets are closed.
+        if self._arena is None or self._arena.mapping is None:
+            raise ValueError("the sockets were not made by XskSockets.open()")
+        return memoryview(self._arena.mapping)
+
+    def send(self, frames: Buffer | Iterable[Buffer]) -> int:
+        """Sends whole frames by the first queue, like `XskSocket.send`.
+
+        Args:
+            frames: one frame, or several.
+        """
+        return self[0].send(frames)
+
+    def send_from(self, places: Words) -> int:
+        """Sends packets of the last burst by their own queue, like `XskSocket.send_from`.
+
+        Args:
+            places: the offset and length of each packet, as `receive_into` wrote them.
+        """
+        socket = self[self._last]
+        return socket._send_from(places, socket._umem._offset)
+
+    def statistics(self) -> XskStatistics:
+        """Returns the kernel's counters, summed over the sockets."""
+        return XskStatistics(
+            *map(sum, zip(*(astuple(one.statistics()) for one in self), strict=True))
+        )
+
+    def _waiter(self) -> LoopWaiter:
+        if self._own_waiter is None:
+            self._own_waiter = make_waiter(self)
+        return self._own_waiter
+
+    def fileno(self) -> int:
+        """Returns a descriptor for select or poll. It is readable when any queue has packets."""
+        self[0].fileno()  # This raises if the sockets are closed.
+        return self._waiter().fileno()
+
+    async def readable(self, timeout_s: float | None = None) -> bool:
+        """Waits in asyncio until any queue has packets, like `XskSocket.readable`.
+
+        Args:
+            timeout_s: how long to wait, in seconds. None waits forever.
+        """
+        await let_others_run()
+        return await self._waiter().wait(self, deadline_of(timeout_s))
 
     def close(self) -> None:
         """Closes the sockets and detaches their program. It is safe to call more than once."""
@@ -83,3 +187,14 @@ class XskSockets(tuple[XskSocket, ...]):
 
     def __exit__(self, *exc: object) -> None:
         self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        if not self or self[0].fd < 0:
+            return "<XskSockets, closed>"
+        return f"<XskSockets {self.interface}, queues {[one.queue for one in self]}, {self.mode}>"

@@ -496,17 +496,18 @@ def related_links(ifindex: int) -> Iterator[tuple[int, PinnedLink]]:
     """
     program_id, mode = ffi.new("uint32_t *"), ffi.new("uint8_t *")
     checked("query XDP", lib.xg_xdp_attached(ifindex, program_id, mode))
-    wanted = _maps_of(program_id[0]) if program_id[0] else frozenset()
+    wanted = maps_of(program_id[0]) if program_id[0] else frozenset()
     link_id, kind = ffi.new("uint32_t *"), ffi.new("uint32_t *")
     while wanted and (fd := lib.xg_next_link(link_id, kind, program_id)) != -errno.ENOENT:
         link = PinnedLink(None, checked("look for links", fd))
-        if wanted & _maps_of(program_id[0]):
+        if wanted & maps_of(program_id[0]):
             yield int(kind[0]), link
         else:
             link.close()
 
 
-def _maps_of(program_id: int) -> frozenset[int]:
+def maps_of(program_id: int) -> frozenset[int]:
+    """Returns the ids of a program's maps."""
     ids = ffi.new("uint32_t[]", MAPS_MAX)
     count = lib.xg_program_maps(program_id, ids, MAPS_MAX)
     if count == -errno.ENOENT:  # The program was unloaded in the meantime.

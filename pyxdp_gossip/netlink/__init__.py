@@ -20,6 +20,7 @@ such as `link()` and `resolve()`, are exported here.
 from pyxdp_gossip.netlink.conntrack import ConntrackListener, tracked_connections
 from pyxdp_gossip.netlink.interfaces import (
     Link,
+    addresses_of,
     current_mtu,
     device_of,
     duplicates,
@@ -67,6 +68,7 @@ __all__ = [
     "Neighbour",
     "NetlinkMonitor",
     "NextHop",
+    "addresses_of",
     "attach_filter",
     "current_mtu",
     "detach_filter",

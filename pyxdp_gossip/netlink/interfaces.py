@@ -418,6 +418,18 @@ def first_address(interface: str, version: int = 4, vips: Collection[Address] = 
     )
 
 
+def addresses_of(interface: str) -> list[Address]:
+    """Returns the interface's unicast addresses. Raises HostError if it does not exist."""
+    index = link(interface).index
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        return [
+            row.address
+            for family in (socket.AF_INET, socket.AF_INET6)
+            for row in _addresses(netlink, family)
+            if row.interface == index and not row.address.is_multicast
+        ]
+
+
 def interface_with(address: Address) -> str | None:
     """Returns the name of the interface that has this address, or None."""
     with NetlinkSocket(NETLINK_ROUTE) as netlink:

@@ -1,0 +1,145 @@
+/* SPDX-License-Identifier: BSD-2-Clause */
+/*
+ * Reads a UDP datagram from an Ethernet frame, and writes the headers of a reply.
+ *
+ * An AF_XDP socket bypasses the stack, so the checks of the stack are made here.
+ */
+#ifndef XG_IO_UDP_FRAME_H
+#define XG_IO_UDP_FRAME_H
+
+#include <string.h>
+
+#include "io/raw_send.h"
+#include "packet/packet_parse.h"
+
+#define XG_LINK_MAX (XG_ETH_LEN + XG_VLAN_TAGS * XG_VLAN_LEN)
+#define XG_UDP_TTL 64
+
+/* Where a datagram is sent. An IPv4 address is in the first four bytes of its field. */
+struct xg_udp_ends {
+	__u8 local[16];
+	__u8 remote[16];
+	__u16 local_port;
+	__u16 remote_port;
+	__u8 address_len;
+	__u8 link_len;
+	__u8 link[XG_LINK_MAX];	/* The Ethernet header towards `remote`, with its VLAN tags. */
+};
+
+/* Adds bytes to an Internet checksum (RFC 1071), four at a time. */
+static inline __u32 xg_sum_bytes(const __u8 *data, size_t len, __u64 sum)
+{
+	__u32 word;
+
+	for (; len >= sizeof(word); data += sizeof(word), len -= sizeof(word)) {
+		memcpy(&word, data, sizeof(word));
+		sum += word;
+	}
+	word = 0;
+	memcpy(&word, data, len);
+	sum += word;
+	return (sum & 0xffff) + (sum >> 16 & 0xffff) + (sum >> 32);
+}
+
+static inline __u32 xg_pseudo_header_sum(const struct xg_udp_ends *ends, __u16 udp_len)
+{
+	__u32 sum = XG_BE16(XG_PROTO_UDP) + XG_BE16(udp_len);
+
+	sum = xg_sum_bytes(ends->local, ends->address_len, sum);
+	return xg_sum_bytes(ends->remote, ends->address_len, sum);
+}
+
+/* Returns whether a datagram's checksum is right. Only IPv4 may omit it (RFC 768, RFC 8200 8.1). A
+ * local sender with checksum offload, as on a veth, leaves the pseudo-header's sum in the field
+ * (udp4_hwcsum() in net/ipv4/udp.c). */
+static inline int xg_has_valid_checksum(const struct xg_udp *udp, const struct xg_udp_ends *ends)
+{
+	__u16 len = XG_BE16(udp->len_be);
+	__u32 pseudo = xg_pseudo_header_sum(ends, len);
+
+	if (!udp->check_be)
+		return ends->address_len == 4;
+	return (udp->check_be ^ xg_fold_sum(pseudo)) == 0xffff ||
+	       !xg_fold_sum(xg_sum_bytes((const __u8 *)udp, len, pseudo));
+}
+
+/* Returns the payload of a frame's datagram, and fills `ends` for a reply. Returns NULL if the
+ * frame is damaged, or if a reply would go to a group. */
+static inline const __u8 *xg_read_datagram(const __u8 *frame, __u32 len, struct xg_udp_ends *ends,
+					   __u32 *payload_len)
+{
+	struct xg_packet packet = {};
+	const struct xg_udp *udp;
+	__u32 ip_header_len, udp_len, skipped;
+
+	if (xg_parse_frame(frame, frame + len, &packet) != XG_PARSE_OK ||
+	    packet.protocol != XG_PROTO_UDP || packet.fragment)
+		return NULL;
+	udp = (const void *)(frame + packet.l4_offset);
+	udp_len = XG_BE16(udp->len_be);
+	ip_header_len = packet.l4_offset - packet.l3_offset;
+	if (udp_len < XG_UDP_LEN || ip_header_len + udp_len > packet.ip_len)
+		return NULL;
+	ends->address_len = packet.family == 4 ? 4 : 16;
+	skipped = sizeof(packet.source_be) - ends->address_len;
+	memcpy(ends->local, (const __u8 *)packet.destination_be + skipped, ends->address_len);
+	memcpy(ends->remote, (const __u8 *)packet.source_be + skipped, ends->address_len);
+	ends->local_port = XG_BE16(packet.destination_port_be);
+	ends->remote_port = XG_BE16(packet.source_port_be);
+	if (packet.family == 4 &&
+	    xg_fold_sum(xg_sum_bytes(frame + packet.l3_offset, ip_header_len, 0)))
+		return NULL;
+	if ((frame[6] & 1) || ends->remote[0] >= (packet.family == 4 ? 224 : 0xff) ||
+	    !xg_has_valid_checksum(udp, ends))
+		return NULL;
+	ends->link_len = packet.l3_offset;
+	memcpy(ends->link, frame + 6, 6);
+	memcpy(ends->link + 6, frame, 6);
+	memcpy(ends->link + 12, frame + 12, ends->link_len - 12);
+	*payload_len = udp_len - XG_UDP_LEN;
+	return (const __u8 *)(udp + 1);
+}
+
+static inline __u32 xg_ip_udp_len(const struct xg_udp_ends *ends)
+{
+	return (ends->address_len == 4 ? XG_IPV4_LEN : XG_IPV6_LEN) + XG_UDP_LEN;
+}
+
+/* Writes a frame of `link_len` + xg_ip_udp_len() + `len` bytes. The caller checks that the IP
+ * packet is shorter than 64 KiB. With DF set, IPv4 needs no identification (RFC 6864). */
+static inline void xg_write_datagram(__u8 *frame, const struct xg_udp_ends *ends,
+				     const void *payload, __u32 len)
+{
+	__u8 *ip = frame + ends->link_len, *l4 = ip + xg_ip_udp_len(ends) - XG_UDP_LEN;
+	__u16 udp_len = XG_UDP_LEN + len, check;
+	struct xg_udp *udp = (void *)l4;
+
+	memcpy(frame, ends->link, ends->link_len);
+	if (ends->address_len == 4) {
+		struct xg_ipv4 *four = (void *)ip;
+
+		*four = (struct xg_ipv4){
+			.version_ihl = 0x45, .total_len_be = XG_BE16(XG_IPV4_LEN + udp_len),
+			.fragment_be = XG_BE16(XG_IPV4_DF), .ttl = XG_UDP_TTL,
+			.protocol = XG_PROTO_UDP,
+		};
+	} else {
+		*(struct xg_ipv6 *)ip = (struct xg_ipv6){
+			.version_class_flow_be = XG_BE32(6u << 28),
+			.payload_len_be = XG_BE16(udp_len), .next_header = XG_PROTO_UDP,
+			.hop_limit = XG_UDP_TTL,
+		};
+	}
+	/* Both IP headers end with the two addresses. */
+	memcpy(l4 - 2 * ends->address_len, ends->local, ends->address_len);
+	memcpy(l4 - ends->address_len, ends->remote, ends->address_len);
+	if (ends->address_len == 4)
+		((struct xg_ipv4 *)ip)->check_be = xg_fold_sum(xg_sum_bytes(ip, XG_IPV4_LEN, 0));
+	*udp = (struct xg_udp){ XG_BE16(ends->local_port), XG_BE16(ends->remote_port),
+				XG_BE16(udp_len), 0 };
+	memcpy(udp + 1, payload, len);
+	check = xg_fold_sum(xg_sum_bytes(l4, udp_len, xg_pseudo_header_sum(ends, udp_len)));
+	udp->check_be = check ? check : 0xffff;
+}
+
+#endif

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Warns when an interface gets RX queues that no socket serves, as after `ethtool -L`."""
+
+from __future__ import annotations
+
+import time
+import warnings
+from contextlib import suppress
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.loop_waiter import CHECK_INTERVAL_S
+from pyxdp_gossip.errors import HostError
+
+
+class QueueWatch:
+    """Watches an interface of which a program has opened all RX queues."""
+
+    def __init__(self, link: netlink.Link) -> None:
+        self._link = link
+        self._reported = link.rx_queues
+        self._due_at = 0.0
+
+    def check_if_due(self) -> None:
+        """Runs `check`, at most once in CHECK_INTERVAL_S."""
+        if (now := time.monotonic()) >= self._due_at:
+            self._due_at = now + CHECK_INTERVAL_S
+            self.check()
+
+    def check(self) -> None:
+        """Warns once about each increase of the number of queues."""
+        opened = self._link
+        with suppress(HostError):  # The interface is gone, or this thread is in another namespace.
+            link = netlink.link(opened.name)
+            if link.index == opened.index and link.rx_queues > self._reported:
+                self._reported = link.rx_queues
+                warnings.warn(
+                    f"{link.name} has {link.rx_queues} RX queues now, and the packets of all but "
+                    f"{opened.rx_queues} go to the host: open the sockets again",
+                    RuntimeWarning, 2,
+                )  # fmt: skip

@@ -1,0 +1,235 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests `UdpSocket` against the kernel's own UDP sockets, scapy's frames and a real `dig`."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from itertools import islice
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from scapy.layers.inet import IP, UDP
+from scapy.layers.inet6 import IPv6, IPv6ExtHdrDestOpt
+from scapy.layers.l2 import Dot1AD, Dot1Q, Ether
+
+import pyxdp_gossip as xg
+from pyxdp_gossip._native.rings import pack_datagram
+from pyxdp_gossip.bpf import libbpf
+from tests.kernel.example_programs import EXAMPLES, running
+from tests.kernel.xsk_link import FAR, NEAR, make_pair
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+SERVER, CLIENT = {4: "10.9.0.7", 6: "fd09::7"}, {4: "10.9.0.1", 6: "fd09::1"}
+FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
+PORT, QUEUES = 7, 4
+ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:07")
+V4, V6 = IP(src=CLIENT[4], dst=SERVER[4]), IPv6(src=CLIENT[6], dst=SERVER[6])
+TO_SERVER = UDP(sport=4000, dport=PORT)
+
+
+@pytest.fixture
+def pair(netns):
+    made = make_pair(netns, queues=QUEUES)
+    for namespace, device, addresses in ((made.near, NEAR, CLIENT), (made.far, FAR, SERVER)):
+        namespace.exec(f"sysctl -qw net.ipv6.conf.{device}.disable_ipv6=0")
+        namespace.exec(f"ethtool -K {device} tx off")
+        namespace.ip(f"link set {device} arp on")
+        namespace.ip(f"addr add {addresses[4]}/24 dev {device}")
+        namespace.ip(f"addr add {addresses[6]}/64 dev {device} nodad")
+    return made
+
+
+@pytest.fixture
+def server(pair):
+    with pair.far.run(xg.UdpSocket.open, FAR, PORT) as opened:
+        yield opened
+
+
+def client_of(pair, version=4, to=None):
+    made = pair.near.run(socket.socket, FAMILIES[version], socket.SOCK_DGRAM)
+    made.settimeout(WAIT_TIMEOUT_S)
+    made.connect((to or SERVER[version], PORT))
+    return made
+
+
+def receive(server, count=1):
+    return list(islice(server.datagrams(WAIT_TIMEOUT_S), count))
+
+
+@pytest.mark.parametrize("offload", ["on", "off"])
+@pytest.mark.parametrize("version", [4, 6])
+def test_the_kernel_accepts_replies_of_every_length(pair, server, version, offload):
+    pair.near.exec(f"ethtool -K {NEAR} tx {offload} rx off")
+    longest = 1500 - (28 if version == 4 else 48)
+    with client_of(pair, version) as client:
+        for length in (*range(70), longest):
+            client.send(request := os.urandom(length))
+            (datagram,) = receive(server)
+            assert (datagram.payload, datagram.sender) == (request, client.getsockname()[:2])
+            assert datagram.destination == (SERVER[version], PORT)
+            datagram.reply(bytearray(request[::-1]))
+            assert client.recv(2000) == request[::-1]
+        with pytest.raises(ValueError, match=f"at most {longest}"):
+            datagram.reply(bytes(longest + 1))
+
+
+@given(st.binary(max_size=100), st.sampled_from([4, 16]), st.data())
+def test_headers_are_those_of_scapy(payload, size, data):
+    source, to = (data.draw(st.binary(min_size=size, max_size=size)) for _ in range(2))
+    names = {
+        key: socket.inet_ntop(FAMILIES[4 if size == 4 else 6], one)
+        for key, one in (("src", source), ("dst", to))
+    }
+    ip = IP(id=0, flags="DF", **names) if size == 4 else IPv6(**names)
+    assert pack_datagram(source, 7, to, 9, payload, 1500) == bytes(
+        ip / UDP(sport=7, dport=9) / payload
+    )
+
+
+def test_burst_of_all_queues_is_answered_and_datagrams_may_be_kept(pair):
+    clients = [client_of(pair) for _ in range(40)]
+    with pair.far.run(lambda: xg.UdpSocket.open(FAR, PORT, frames=128)) as server:
+        kept = []
+        for _ in range(20):  # These are more datagrams than the sockets have frames.
+            for number, client in enumerate(clients):
+                client.send(bytes([number]))
+            wanted = len(kept) + len(clients)
+            while len(kept) < wanted:
+                burst = next(server.bursts(WAIT_TIMEOUT_S, size=16))
+                assert 1 <= len(burst) <= 16
+                kept += burst
+        replies = [one.payload * 2 if one.payload[0] else None for one in kept[:40]]
+        assert server.reply(kept[:40], replies) == 39
+        with pytest.raises(ValueError, match="shorter"):
+            server.reply(kept, [])
+        assert (server.statistics().lost, server.invalid) == (0, 0)
+    assert [one.recv(9) for one in clients[1:]] == [bytes([n, n]) for n in range(1, 40)]
+    with pytest.raises(ValueError, match="closed"):
+        kept[0].reply(b"late")
+    for client in clients:
+        client.close()
+
+
+def test_damaged_datagrams_are_counted_and_replies_keep_the_vlan_tags(pair, server):
+    good = [
+        ETHER / V4 / UDP(sport=4000, dport=PORT, chksum=0) / b"no checksum",
+        ETHER / IP(src=V4.src, dst=V4.dst, options=b"\1\1\1\0") / TO_SERVER / b"options",
+        ETHER / V6 / IPv6ExtHdrDestOpt() / TO_SERVER / b"extension",
+        ETHER / Dot1AD(vlan=7) / Dot1Q(vlan=8) / V6 / TO_SERVER / b"tagged",
+    ]
+    bad = [
+        bytes(ETHER / V4 / TO_SERVER / b"changed")[:-1] + b"!",
+        ETHER / IP(src=V4.src, dst=V4.dst, chksum=1) / TO_SERVER,
+        ETHER / V6 / UDP(sport=4000, dport=PORT, chksum=0),
+        ETHER / V4 / UDP(sport=4000, dport=PORT, len=2000, chksum=0),
+        ETHER / V4 / UDP(sport=4000, dport=PORT, len=7, chksum=0),
+        ETHER / IP(src="239.0.0.1", dst=V4.dst) / TO_SERVER,
+        Ether(src="ff:ff:ff:ff:ff:ff", dst=ETHER.dst) / V4 / TO_SERVER,
+    ]
+    with pair.near.run(lambda: xg.XskSockets.open(NEAR, udp=4000)) as near:
+        near.send([bytes(one).ljust(60, b"\0") for one in bad + good])
+        datagrams = receive(server, len(good))
+        assert [one.payload for one in datagrams] == [one.load for one in good]
+        assert server.invalid == len(bad)
+        datagrams[-1].reply(b"back")
+        ether = Ether(src=ETHER.dst, dst=ETHER.src) / Dot1AD(vlan=7) / Dot1Q(vlan=8)
+        reply = ether / IPv6(src=V6.dst, dst=V6.src) / UDP(sport=PORT, dport=4000) / b"back"
+        assert bytes(next(near.packets(WAIT_TIMEOUT_S))) == bytes(reply)
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_send_to_reaches_a_host_that_has_never_sent(pair, server, version):
+    with client_of(pair, version) as client:
+        server.send_to(b"hello", client.getsockname())
+        assert client.recv(9) == b"hello"
+    with pytest.raises(xg.HostError, match="unreachable"):
+        server.send_to(b"hello", ("192.0.2.1" if version == 4 else "2001:db8::1", 9))
+
+
+@pytest.mark.parametrize("address", [None, "10.9.0.7", ["10.9.0.0/28", "fd09::/64"]])
+def test_the_same_port_of_another_address_stays_with_the_host(pair, address):
+    pair.far.ip("addr add 10.9.0.53/32 dev lo")
+    with (
+        pair.far.run(lambda: xg.UdpSocket.open(FAR, PORT, address=address)) as server,
+        pair.far.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as other,
+        client_of(pair, to="10.9.0.53") as to_other,
+        client_of(pair) as to_server,
+    ):
+        other.bind(("10.9.0.53", PORT))
+        other.settimeout(WAIT_TIMEOUT_S)
+        to_other.send(b"other")
+        to_server.send(b"server")
+        assert (other.recv(9), receive(server)[0].payload) == (b"other", b"server")
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [{"port": 0}, {"address": []}, {"address": "0.0.0.0"}, {"address": "239.0.0.1"},
+     {"address": "10.9.0.7/24"}, {"address": 53}, {"queues": []}],
+)  # fmt: skip
+def test_wrong_arguments_are_refused(pair, arguments):
+    with pytest.raises(ValueError):  # noqa: PT011
+        pair.far.run(lambda: xg.UdpSocket.open(FAR, **{"port": PORT} | arguments))
+
+
+WORKER = f"""
+import sys, pyxdp_gossip as xg
+with xg.UdpSocket.open({FAR!r}, {PORT}, queues=map(int, sys.argv[1])) as server:
+    print(flush=True)
+    for datagram in server.datagrams():
+        datagram.reply(sys.argv[1].encode())
+"""
+
+
+def test_workers_share_a_port_and_the_last_one_detaches_the_filter(pair):
+    def spawn(queues):
+        command = [sys.executable, "-c", WORKER, queues]
+        return pair.far.run(lambda: subprocess.Popen(command, stdout=subprocess.PIPE))
+
+    def answered_by(queues):
+        with pair.near.run(lambda: xg.XskSockets.open(NEAR, udp=4000)) as near:
+            for queue in queues:
+                near[queue].send(bytes(ETHER / V4 / TO_SERVER / b"?"))
+            replies = islice(near.packets(WAIT_TIMEOUT_S), len(queues))
+            return sorted(bytes(one[42:44]) for one in replies)
+
+    with spawn("01") as first, spawn("23") as second:
+        try:
+            assert first.stdout.readline() == second.stdout.readline() == b"\n"
+            assert answered_by(range(QUEUES)) == [b"01", b"01", b"23", b"23"]
+            with pytest.raises(xg.HostError, match="use their filter"):
+                pair.far.run(lambda: xg.UdpSocket.open(FAR, PORT + 1, queues=[0]))
+            first.send_signal(signal.SIGKILL)
+            first.wait()
+            assert answered_by([2]) == [b"23"]
+            with pair.far.run(lambda: xg.UdpSocket.open(FAR, PORT, queues=[0])):
+                pass
+            assert answered_by([3]) == [b"23"]
+        finally:
+            first.kill()
+            second.kill()
+    index = pair.far.run(socket.if_nametoindex, FAR)
+    wait_for(lambda: not pair.far.run(libbpf.attached_mode, index), "the detachment")
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_dig_gets_its_address_from_the_example(pair, version):
+    with running(pair.far, "whoami.py", FAR) as program, client_of(pair) as other:
+        assert program.stdout.readline() == "ready\n"
+        other.connect((SERVER[4], 53))
+        for junk in (b"", b"\xff" * 40, bytes(4) + b"\0\1" + b"x" * 1400 + bytes(5)):
+            other.send(junk)
+        dig = f"dig +short +timeout=60 @{SERVER[version]} me"
+        assert pair.near.exec(f"{dig} TXT").strip() == f'"{CLIENT[version]}"'
+        assert not pair.near.exec(f"{dig} A").strip()
+
+
+@pytest.mark.full
+def test_the_examples_pass_mypy_strict(tmp_path):
+    files = [EXAMPLES / "whoami.py", EXAMPLES / "respond.py"]
+    command = [sys.executable, "-m", "mypy", "--strict", f"--cache-dir={tmp_path}", *files]
+    done = subprocess.run(command, cwd=EXAMPLES.parent, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout
