@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from rich.progress import Progress
 
-from bench import programs, xsk_tasks
+from bench import programs, udp_echo, xsk_tasks
 from bench.link import HOST, HOST_DEVICE, SENDER, Link
 from bench.machine import interleaved_order, paired
 from bench.sender import send_method
@@ -62,11 +62,16 @@ def _run_measurement(command: list[str]) -> float:
     return float(done.stdout)
 
 
-def run(
-    seed: int, effort: Effort | None = None, tasks: Sequence[str] = xsk_tasks.TASKS
+def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
+    """Returns the rows of the frames' tasks, and those of the UDP echo servers."""
+    effort = effort or Effort()
+    return frame_rows(seed, effort) + udp_echo.run(effort.rounds, effort.window_s)
+
+
+def frame_rows(
+    seed: int, effort: Effort, tasks: Sequence[str] = xsk_tasks.TASKS
 ) -> list[dict[str, Any]]:
     """Returns a row for each task and each Python method. The measurements are interleaved."""
-    effort = effort or Effort()
     programs.plain_tasks()
     names = [(task, method) for task in tasks for method in xsk_tasks.METHODS]
     found: dict[tuple[str, str], list[float]] = {name: [] for name in names}

@@ -263,7 +263,9 @@ SECTIONS: Final[dict[str, Section]] = {
         "AF_XDP from Python",
         "python -m bench python",
         "Limited by copy mode, and by the sender on the other core. `packets()` creates a view for "
-        "each packet. No program reads the packets' contents.",
+        "each packet. Only the UDP echo servers read the packets' contents. Their rows show the "
+        "server's CPU time, so a lower ratio is better there. The kernel receives in the client's "
+        "time, which favours the ordinary socket.",
         lambda row: row.get("case") != "rings",
         by("what", "case"),
     ),

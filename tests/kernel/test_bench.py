@@ -23,6 +23,7 @@ from bench import (
     overhead,
     python,
     sharing,
+    udp_echo,
 )
 from bench.world import NETNS_ROOT, PIN_ROOT, RUN_ROOT, names_in
 from pyxdp_gossip.bpf import mounts
@@ -180,12 +181,19 @@ GOSSIP_ROWS = {
 
 @pytest.mark.parametrize("task", [*map(full, ("receive", "send", "send back")), "take"])
 def test_each_python_api_is_compared_with_plain_c(task: str) -> None:
-    rows = python.run(1, python.Effort(rounds=1, window_s=0.1), [task])
+    rows = python.frame_rows(1, python.Effort(rounds=1, window_s=0.1), [task])
     assert [row["case"] for row in rows] == ["packets", "bursts", "rings"]
     for row in rows:
         assert (row["what"], row["peer"]) == (task, "plain C loop")
         assert row["value"] > 0 < row["theirs"]
         assert row["ratio"] > 0
+
+
+@pytest.mark.full
+def test_each_udp_echo_server_is_compared_with_an_ordinary_socket() -> None:
+    rows = udp_echo.run(1, 0.1)
+    assert {row["what"] for row in rows} == {load.name for load in udp_echo.LOADS}
+    assert all(row["value"] > 0 < row["theirs"] and "socket" in row["peer"] for row in rows)
 
 
 @pytest.mark.parametrize("part", only(("apply", "encode"), gossip.PARTS))
