@@ -18,7 +18,7 @@ from tests.kernel.xsk_link import FAR, NEAR, make_pair, payload
 from tests.waiting import WAIT_TIMEOUT_S
 
 PAGE = (ROOT / "docs/python.md").read_text().partition("## AF_XDP\n")[2]
-SNIPPETS = re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)
+UDP_SERVER, *SNIPPETS = re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)
 SENT = 20
 ENDLESS = "in socket.packets():"
 
@@ -45,6 +45,7 @@ def test_af_xdp_examples_of_the_docs_run(
 
     with pair.near.run(lambda: xg.XskSocket.open(NEAR, mode="copy")) as near:
         monkeypatch.setattr(xg.XskSocket, "__enter__", entered)
+        monkeypatch.setattr(xg.XskSocket, "__aenter__", lambda one: asyncio.sleep(0, entered(one)))
         for snippet in SNIPPETS:
             program = threading.Thread(target=pair.far.run, args=(run, snippet))
             program.start()
@@ -57,6 +58,11 @@ def test_af_xdp_examples_of_the_docs_run(
     assert scope["counted"] > 0
     assert scope["headers"].shape == (scope["count"], 14)
     assert {b"hello", bytes(5)} <= back, "what the programs sent"
+
+
+def test_udp_server_of_the_docs_is_the_example_that_other_tests_run() -> None:
+    example = (ROOT / "examples/respond.py").read_text()
+    assert all(line.partition("#")[0].strip() in example for line in UDP_SERVER.splitlines()[-2:])
 
 
 def test_af_xdp_docs_use_only_names_that_exist() -> None:
