@@ -266,7 +266,12 @@ SECTIONS: Final[dict[str, Section]] = {
         "each packet. Only the UDP echo servers read the packets' contents. Their rows show the "
         "server's CPU time, so a lower ratio is better there. The kernel receives in the client's "
         "time, which favours the ordinary socket.",
-        lambda row: row.get("case") != "rings",
+        lambda row: (
+            row.get("case") != "rings"
+            and (row.get("what"), row.get("case"))
+            not in (("receive", "packets"), ("send", "packets"))
+            and row.get("what") != "send back"
+        ),
         by("what", "case"),
     ),
     "micro": Section(
