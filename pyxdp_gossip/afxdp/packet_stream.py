@@ -8,6 +8,7 @@ import select
 import time
 import types
 from collections.abc import AsyncIterator, Callable, Generator, Iterator, Sequence
+from functools import cache, partial
 from typing import Final
 
 from pyxdp_gossip._native.rings import PacketReader
@@ -51,10 +52,10 @@ class PacketStream(PacketReader, Iterator[memoryview], AsyncIterator[memoryview]
         _pools: object,
         sockets: Sequence[WaitableSocket],
         timeout_s: float | None,
-        waiter: Callable[[], LoopWaiter],
+        waiter: Callable[[], LoopWaiter] | None = None,
     ) -> None:
         self._sockets = sockets
-        self._waiter = waiter
+        self._waiter = waiter or cache(partial(LoopWaiter, sockets, self))
         self._timeout_s = timeout_s
         self._packet_count = 0
 

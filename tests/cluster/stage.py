@@ -8,6 +8,7 @@ twins see the same events at the same moment, and are the control.
 from __future__ import annotations
 
 import json
+import os
 import sys
 import tempfile
 import time
@@ -136,7 +137,7 @@ def assert_only_twins_broke(traffic: Traffic) -> None:
     results = traffic.finish()
     totals = [sum(one.total() for one in broken(results, vips).values()) for vips in (KEPT, TWINS)]
     print(f"broken of {len(results) // 2 * CLIENTS}: {totals[0]} kept, {totals[1]} control")
-    assert not broken(results, KEPT)
+    assert not broken(results, KEPT), (results, os.getloadavg())
     assert broken(results, TWINS)
 
 

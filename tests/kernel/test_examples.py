@@ -29,7 +29,7 @@ from tests.kernel.xsk_link import FAR, NEAR, Pair, make_pair
 from tests.waiting import WAIT_TIMEOUT_S
 
 # These are line limits. All other examples have fewer than 30 lines.
-LINES = {"proxy.py": 60, "test_headers.py": 60}
+LINES = {"proxy.py": 60, "test_headers.py": 60, "whoami.py": 40}
 UNDER_UVLOOP = """
 import asyncio, runpy, sys, uvloop
 asyncio.run = uvloop.run

@@ -215,8 +215,6 @@ __noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *p
 	sock_state = lookup_socket(ctx, packet);
 	if (packet->protocol != XG_PROTO_TCP || sock_state == XG_SOCK_ESTABLISHED)
 		return sock_state;
-	if (sock_state == XG_SOCK_NAT && has_lost_backend(ctx, packet))
-		return XG_SOCK_NONE;
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
 	if (service) {
 		hash = session_hash(packet, service->slot);
@@ -252,7 +250,10 @@ static __always_inline int find_local_session(struct xdp_md *ctx, const struct x
 	int sock_state =
 		packet->protocol == XG_PROTO_UDP ? find_server_session(ctx, packet) : XG_SOCK_NONE;
 
-	return sock_state == XG_SOCK_NONE ? find_kernel_session(ctx, packet) : sock_state;
+	if (sock_state == XG_SOCK_NONE)
+		sock_state = find_kernel_session(ctx, packet);
+	return sock_state == XG_SOCK_NAT && has_lost_backend(ctx, packet) ? XG_SOCK_NONE :
+									    sock_state;
 }
 
 #endif
