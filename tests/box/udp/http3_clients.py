@@ -80,7 +80,7 @@ class Connection:
         if now < self.silent_until:
             return
         if self.open_streams and now >= self._sent_at + PING_S:
-            self._quic._send_probe()  # A probe is a PING that the congestion window cannot block.
+            self._quic.send_ping(uid=0)
             self._send()
         if (timer := self._quic.get_timer()) is not None and now >= timer:
             self._quic.handle_timer(now=now)
