@@ -93,26 +93,30 @@ chain in {{ type filter hook input priority filter;
 X
 sysctl -qw net.netfilter.nf_conntrack_tcp_loose=0
 """
-# The VIP is in a container to which the host routes, so the host's namespace has no socket for it.
+# The host routes the clients' packets to a container, so its namespace has no socket for them.
+# The VIP stays on `lo`, because the agents reset the connections of a VIP that is removed.
 ROUTED: Final = """
 ip link add c0 type veth peer name eth0 netns {pid}
 ip addr add 172.17.0.1/16 dev c0
 ip link set c0 up
 ethtool -K c0 tx off rx off tso off gso off gro off
 sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0
-ip addr del {vip}/32 dev lo
+sysctl -qw net.ipv4.conf.c0.accept_local=1
 nsenter --net=/proc/{pid}/ns/net sh -ec '
 ip addr add 172.17.0.2/16 dev eth0
 ip addr add {vip}/32 dev lo
 ip link set lo up
 ip link set eth0 up
 ip route add default via 172.17.0.1'
-ip route add {vip} via 172.17.0.2
+ip route add {vip} via 172.17.0.2 table 50
+ip rule add pref 10 iif eth0 lookup 50
+ip rule add pref 20 lookup local
+ip rule del pref 0
 """
 UNDO_STEERING: Final = """
 nft delete table ip way 2> /dev/null ||:
 ip link del c0 2> /dev/null ||:
-ip addr replace {vip}/32 dev lo
+if ip rule del pref 10 2> /dev/null; then ip rule add pref 0 lookup local; ip rule del pref 20; fi
 """
 STEERING: Final = {  # Maps each kind of listener to its steering script, address and port.
     "transparent": (TRANSPARENT, "127.0.0.1", 8443),
@@ -155,7 +159,7 @@ def listening(box: Box, kind: str, family: int = 4) -> Iterator[None]:
             stack.callback(process.popen.kill)
             process.wait_until(lambda one=process: "listening" in one.log_tail(), "up", START_S)
             run = partial(box.run_in, box.host_namespace(host), ["sh", "-e"])
-            stack.callback(run, UNDO_STEERING.format(vip=names.VIP4))
+            stack.callback(run, UNDO_STEERING)
             run(script.format(vip=names.VIP4, pid=process.pid))
         try:
             yield
