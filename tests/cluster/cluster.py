@@ -83,7 +83,7 @@ class Cluster:
             stack.callback(self.close)
             self._cgroup.mkdir()
             self._make_network()
-            self._start_control_plane()
+            self._set_up_control_plane()
             self._export_images()
             for node in (1, 2, 3):
                 self.start_node(node)
@@ -177,7 +177,7 @@ class Cluster:
             ethtool -K eth0 {NO_OFFLOADS}
         """)  # fmt: skip
 
-    def _start_control_plane(self) -> None:
+    def _set_up_control_plane(self) -> None:
         folder, token = self.folder, secrets.token_hex(16)
         (folder / "tokens").write_text(f"{token},admin,1,system:masters\n")
         self.run("router", f"""
@@ -191,19 +191,22 @@ class Cluster:
             kubectl config use-context test
         """)  # fmt: skip
         self.spawn("etcd", "router", "etcd", f"--data-dir={folder}/etcd", "--unsafe-no-fsync")
-        self.start_api_server()
-        common = f"--kubeconfig={folder}/kubeconfig", "--leader-elect=false", "--secure-port=0"
-        self.spawn("scheduler", "router", "kube-scheduler", *common)
-        self.spawn(
-            "controllers", "router", "kube-controller-manager", *common,
-            f"--root-ca-file={folder}/api.crt", f"--flex-volume-plugin-dir={folder}/flex",
-            f"--service-account-private-key-file={folder}/api.key",
-        )  # fmt: skip
+        self.start_control_plane()
         self.spawn(
             "speaker", "router", sys.executable, str(HERE / "speaker.py"), self.namespace("")
         )
 
-    def start_api_server(self) -> None:
+    def stop_control_plane(self) -> None:
+        """Stops the API server, and the programs that exit when they lose their leader's lease.
+
+        A controller manager that outlived the API server would miss the nodes' heartbeats until its
+        watches recover, and could declare the nodes not ready. kube-proxy would then delete the
+        conntrack entries of their pods' UDP clients, which breaks these with or without agents.
+        """
+        for name in ("controllers", "scheduler", "api"):
+            self.kill(name)
+
+    def start_control_plane(self) -> None:
         folder = self.folder
         self.spawn(
             "api", "router", "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379",
@@ -217,6 +220,13 @@ class Cluster:
             "--kubelet-preferred-address-types=InternalIP",
         )  # fmt: skip
         self.wait_until("kubectl get --raw /readyz")
+        common = f"--kubeconfig={folder}/kubeconfig", "--leader-elect=false", "--secure-port=0"
+        self.spawn("scheduler", "router", "kube-scheduler", *common)
+        self.spawn(
+            "controllers", "router", "kube-controller-manager", *common,
+            f"--root-ca-file={folder}/api.crt", f"--flex-volume-plugin-dir={folder}/flex",
+            f"--service-account-private-key-file={folder}/api.key",
+        )  # fmt: skip
 
     def wait_until(self, script: str) -> None:
         """Waits until a script succeeds in the router's namespace."""

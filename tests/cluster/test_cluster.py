@@ -233,7 +233,7 @@ def test_agent_restarts_while_the_api_server_is_down(cluster: Cluster) -> None:
         return cluster.processes_on(1, "--kubernetes")
 
     traffic, (killed,) = Traffic(cluster, KEPT + TWINS), agents()
-    cluster.kill("api")
+    cluster.stop_control_plane()
     hops = f"nexthop via {address_of(2)} nexthop via {address_of(3)}"
     cluster.run("router", "; ".join(f"ip route replace {vip} {hops}" for vip in KEPT + TWINS))
     os.kill(killed, signal.SIGKILL)
@@ -247,7 +247,7 @@ def test_agent_restarts_while_the_api_server_is_down(cluster: Cluster) -> None:
     try:
         assert_only_twins_broke(traffic)
     finally:
-        cluster.start_api_server()
+        cluster.start_control_plane()
     assert len(status_of(cluster, 1)["services"]) == 6
 
 

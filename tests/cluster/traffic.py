@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import socket
 import subprocess
@@ -24,6 +25,9 @@ UDP_TRIES = 5
 # The number of requests that a UDP client completes before it counts as ready. The agents learn a
 # UDP session only after two replies that are at least a second apart.
 UDP_REQUESTS_FIRST = 4
+# The first source port of each group of UDP clients. A client with the port of an earlier one would
+# continue that session, and so depend on forwarding even while the next hops do not change.
+_first_ports = itertools.count(1024, CLIENTS)
 
 Broken = Counter[str]
 """Maps each reason for a failure to the number of clients that failed for that reason."""
@@ -43,6 +47,9 @@ class Clients:
         sockets = call_inside(
             cluster.namespace("client"), lambda: [socket.socket(type=kind) for _ in range(CLIENTS)]
         )
+        if not self._is_tcp:
+            for port, client in enumerate(sockets, next(_first_ports)):
+                client.bind(("", port))
         self._threads = [threading.Thread(target=self._run, args=(one,)) for one in sockets]
         for thread in self._threads:
             thread.daemon = True
@@ -94,8 +101,9 @@ class Http3Clients:
     """HTTP/3 connections, in a process of their own."""
 
     def __init__(self, cluster: Cluster, vip: str) -> None:
-        plan = json.dumps({"vip": vip, "connections": CLIENTS, "stall_s": TIMEOUT_S})
-        command = [sys.executable, "-m", "pyxdp_gossip.popbox.http3", plan]
+        port = next(_first_ports)
+        plan = {"vip": vip, "connections": CLIENTS, "stall_s": TIMEOUT_S, "first_port": port}
+        command = [sys.executable, "-m", "pyxdp_gossip.popbox.http3", json.dumps(plan)]
         self._process = subprocess.Popen(
             [*in_namespace(cluster.namespace("client")), *command],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
