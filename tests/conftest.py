@@ -35,9 +35,13 @@ def pytest_configure(config: pytest.Config) -> None:
 def scope_of(nodeid: str) -> str:
     """Returns a test's xdist scope. All tests of one scope run in the same worker.
 
-    The scope is the test's file, except that all tests that boot VMs form a single scope.
+    The scope is the test's file, with two exceptions. All tests that boot VMs form a single scope,
+    and each mode of kube-proxy has its own cluster.
     """
-    return GUESTS if nodeid.startswith(GUESTS) else nodeid.split("::")[0]
+    file, _, name = nodeid.partition("::")
+    if file == "tests/cluster/test_cluster.py":
+        return file + name.partition("[")[2]
+    return GUESTS if file.startswith(GUESTS) else file
 
 
 def rank_of(nodeid: str) -> int:

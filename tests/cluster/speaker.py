@@ -76,7 +76,7 @@ def main() -> None:
                 else:
                     words = [word for hop in hops.values() for word in ("nexthop", "via", hop)]
                     subprocess.run(["ip", "route", "replace" if hops else "del", vip, *words])
-                print(vip, *hops, flush=True)
+                print(time.strftime("%X"), vip, *hops, flush=True)
         before = wanted
 
 
