@@ -8,8 +8,8 @@
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# "annotated" keeps the Services with the annotation pyxdp-gossip/keep=true.
-# "all" keeps each LoadBalancer Service, unless it has pyxdp-gossip/keep=false.
+# "annotated" protects the connections of Services with the annotation pyxdp-gossip/keep=true.
+# "all" protects every LoadBalancer Service, unless it has pyxdp-gossip/keep=false.
 services: annotated
 
 # The agent must run on each node that a router may send a VIP's packets to.
@@ -27,8 +27,8 @@ podLabels: {}
 updateStrategy:
   type: RollingUpdate
 
-# Further settings, in the TOML of docs/configuration.md. An example, for an MTU of 1500 and a proxy
-# in the node's network:
+# Further agent settings as TOML; see docs/configuration.md. For example, with an MTU of 1500 and a
+# proxy that uses the host network:
 #   config: |
 #     [dataplane]
 #     mss = "auto"

@@ -19,7 +19,7 @@ namespace: {{ (index . 0).Release.Namespace }}
 {{- end }}
 
 {{- define "pyxdp-gossip.image" -}}
-{{- $image := required "set image to the one that `make image` has built" .Values.image -}}
+{{- $image := required "image is required: build it with `make image`, push it to your registry, and pass --set image=REGISTRY/pyxdp-gossip:TAG" .Values.image -}}
 {{- if kindIs "string" $image -}}
 image: {{ quote $image }}
 imagePullPolicy: {{ .Values.imagePullPolicy }}
