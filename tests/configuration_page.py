@@ -14,10 +14,16 @@ HEAD = """\
 # Configuration
 
 Each host has one TOML file. `pyxdp-gossip config example` writes one with every key, `config check
-FILE` names all mistakes, and `config show FILE` prints each value in effect, with the defaults.
+FILE` lists all errors, and `config show FILE` prints each value in effect, with the defaults.
 
 `pyxdp-gossip reload` applies new services and changes of keys marked *live* to a running agent. All
 other changes need a restart of the agent.
+
+Numbers and booleans may be in quotes, and words such as `"TCP"` in any letter case. Spaces around a
+value are ignored, except in a path. An IPv6 address may be in brackets. A list may be one value, or
+one string with commas: `port = "80, 443"`. Entries may repeat or overlap if they agree. A
+`[[service]]` for a single VIP or a narrower prefix overrides the keys that it sets, and inherits
+the others from the wider prefix.
 """
 
 
@@ -30,7 +36,7 @@ def lines() -> Iterator[str]:
         yield "| key | example | default | meaning | cost |"
         yield "|---|---|---|---|---|"
         for key, row in table.keys.items():
-            default = "must be given" if row.is_required else f"`{toml_of(row.default)}`"
+            default = "required" if row.is_required else f"`{toml_of(row.default)}`"
             meaning = f"{row.meaning} *Live.*" if row.is_live else row.meaning
             cells = (
                 f"`{key}`",

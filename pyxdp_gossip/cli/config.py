@@ -10,6 +10,7 @@ import sys
 import textwrap
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from pyxdp_gossip.config.schema import ABSENT, Setting, toml_of
 from pyxdp_gossip.config.summary import summarize
 from pyxdp_gossip.config.text_file import read_text, read_toml
 from pyxdp_gossip.config.validate import find_errors
+from pyxdp_gossip.config.value_types import PATH
 from pyxdp_gossip.errors import ConfigError, HostError, abbreviate_list, format_count, printable
 from pyxdp_gossip.session import SESSIONLESS_PORTS, Service
 
@@ -35,9 +37,13 @@ EXAMPLE_ACTIVE_TABLES: Final = ("host", "service", "gossip")
 The table with the most optional keys is last, so that all active lines stay near the top.
 """
 EXAMPLE_HEAD: Final = (
-    "# Set the services. Set `id` and `interface`, or delete them to use this file on all hosts.",
+    "# Edit the services. Edit `id` and `interface`, or delete them to use this file on all hosts.",
     "# Lines like `#key = value` show defaults, and docs/configuration.md explains each key.",
-    "# To change one, remove its # and that of its [table].",
+    "# To change a default, uncomment its line and the heading of its [table].",
+)
+NO_SERVICES: Final = (
+    "no service is configured, so no connection is protected; add a [[service]] table with the "
+    "VIP, port and protocol"
 )
 MARKDOWN_LINK: Final = re.compile(r"\[([^]]+\.md)\]\([^)]+\)")
 
@@ -49,20 +55,25 @@ def config_command() -> None: ...
 @config_command.command()
 @click.argument("path", type=FILE, metavar="FILE")
 @click.option(
-    "--as", "path_later", type=FILE, help="Where it will be installed: relative paths start there."
+    "--as",
+    "path_later",
+    type=FILE,
+    help="Resolve relative paths as if FILE were installed at this path.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def check(path: Path, path_later: Path | None, as_json: bool) -> None:
-    """Checks a configuration, and prints each mistake and warning on a line.
+    """Checks a configuration file, and prints all errors and warnings.
 
-    Exit status 2: there are mistakes.
+    The exit status is 2 if the file has errors.
 
     For Ansible: `validate: pyxdp-gossip config check --as /etc/pyxdp-gossip/pop.toml %s`.
     """
     data, folder = read_toml(path), (path_later or path).parent
     errors = find_errors(data, str(path), folder)
     config = None if errors else Config.from_dict(data, label=str(path), folder=folder)
-    warnings = config.warnings if config else ()
+    warnings = (*config.warnings, *_padded_paths(data)) if config else ()
+    if config and not config.services:
+        warnings += (NO_SERVICES,)
     if config and (members_file := config.gossip.members_file):
         # A missing file is only a warning: a tool may write it later, and the agent waits for it.
         if not members_file.exists():
@@ -81,7 +92,15 @@ def check(path: Path, path_later: Path | None, as_json: bool) -> None:
         for note in _notes(config.services):
             click.echo(f"note: {note}")
         host = "any host" if config.host.id == AUTO_ID else f"host {config.host.id}"
-        click.echo(f"{path}: {host}, {format_count(len(config.services), 'service')}")
+        click.echo(printable(f"{path}: {host}, {format_count(len(config.services), 'service')}"))
+
+
+def _padded_paths(data: dict[str, Any]) -> Iterator[str]:
+    """Yields a warning for each path with spaces around it. `secret_path` handles key files."""
+    for name, table in TABLES.items():
+        for key, value in () if table.is_list else data.get(name, {}).items():
+            if table.keys[key].kind is PATH and key != "key_file" and value != value.strip():
+                yield f"[{name}] {key} is {value!r}: the spaces are part of the path; remove them"
 
 
 def _notes(services: Iterable[Service]) -> Iterator[str]:
@@ -92,8 +111,8 @@ def _notes(services: Iterable[Service]) -> Iterator[str]:
             by_protocol[SESSIONLESS_PORTS[service.port]].append(service)
     for protocol, group in by_protocol.items():
         yield (
-            f'clients of {abbreviate_list(group)} are not kept on their host: `sessions = "none"` '
-            f"is the default for {protocol} (docs/quic.md)"
+            f"packets for {abbreviate_list(group)} are not forwarded to a client's previous host, "
+            f'because `sessions = "none"` is the default for {protocol} (docs/quic.md)'
         )
 
 
@@ -128,9 +147,17 @@ def _values(config: Config, written: dict[str, Any]) -> Iterator[tuple[str, str,
             continue
         for key, row in table.keys.items():
             if key in written.get(name, {}):
-                yield name, key, toml_of(written[name][key]), "file"
+                yield name, key, toml_of(_in_effect(row, written[name][key])), "file"
             elif (value := _default(config, name, key, row)) not in (None, (), "", AUTO_ID):
                 yield name, key, toml_of(value), "default"
+
+
+def _in_effect(row: Setting, written: object) -> object:
+    """Returns a number, flag or word as the agent reads it, and any other value as written."""
+    with suppress(ValueError):  # `show` does not validate the settings of the gossip key.
+        if isinstance(value := row.kind.read(written), int | str):
+            return value
+    return written
 
 
 def _default(config: Config, table: str, key: str, row: Setting) -> object:
@@ -193,11 +220,16 @@ def _comment(text: str) -> list[str]:
 
 
 @click.command()
-@click.option("--id", "key_id", type=click.IntRange(1, 65535), help="Id of the key; default 1.")
-@click.option("--add", "path", type=FILE, help="Adds the key to this file, with the next id.")
+@click.option(
+    "--id",
+    "key_id",
+    type=click.IntRange(1, 65535),
+    help="The key's id. Default: 1, or with --add the next id.",
+)
+@click.option("--add", "path", type=FILE, help="Append the key to this key file.")
 def keygen_command(key_id: int | None, path: Path | None) -> None:
-    """To rotate keys: add the new key to the file of each host, and reload each agent. Then move it
-    to the first line on all hosts, and reload. Then remove the old key.
+    """To rotate keys, change the key file three times, and reload all agents after each change.
+    Add the same new key on all hosts, then move it to the first line, then remove the old key.
     """
     from pyxdp_gossip.config.key_file import generate_key_line
 
@@ -209,7 +241,7 @@ def keygen_command(key_id: int | None, path: Path | None) -> None:
         added = _add_key(path, key_id)
     except OSError as error:
         raise HostError(f"{path}: {error.strerror}; no key was added") from None
-    click.echo(f"{path}: key {added} added")
+    click.echo(printable(f"{path}: key {added} added"))
 
 
 def _add_key(path: Path, key_id: int | None) -> str:
@@ -217,11 +249,11 @@ def _add_key(path: Path, key_id: int | None) -> str:
     from pyxdp_gossip.config.key_file import generate_key_line, parse_keys
 
     text = read_text(path) if path.exists() else ""
-    known = [key.id for key in parse_keys(text, str(path))] if text.strip() else []
+    known = [key.id for key in parse_keys(text, str(path), may_be_empty=True)]
     line = generate_key_line(os.urandom, key_id or max(known, default=0) % 65535 + 1)
     whole = f"{text.rstrip()}\n{line}\n".lstrip()
     parse_keys(whole, str(path))  # This rejects a duplicate id, and too many keys.
-    _overwrite(path, whole.encode("ascii"))
+    _overwrite(path, whole.encode())
     return line.split()[0]
 
 

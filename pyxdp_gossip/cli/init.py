@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from ipaddress import collapse_addresses, ip_network
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,8 +19,8 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.gossip import DEFAULT_GROUPS, DEFAULT_PORT
 from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.config.service import SERVICES_MAX
-from pyxdp_gossip.config.summary import format_prefix, summarize
-from pyxdp_gossip.errors import ConfigError, HostError
+from pyxdp_gossip.config.summary import collapse, format_prefix, summarize
+from pyxdp_gossip.errors import ConfigError, HostError, abbreviate_list, printable
 from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.netlink.listeners import listener_devices
 from pyxdp_gossip.netlink.routes import default_interface
@@ -38,7 +39,13 @@ gossip.
 """
 # UDP sockets on these ports are not treated as services, because they are usually clients.
 EPHEMERAL_PORTS: Final = range(32768, 65536)
+EXAMPLE_MEMBERS: Final = {
+    4: ["10.8.0.11", "10.8.0.12"],
+    6: ["2001:db8:8::11", "2001:db8:8::12"],
+}
 EXAMPLE_SERVICE: Final = (
+    "# No service was found, and no connection is protected until you add one. Uncomment these",
+    "# lines, and set the VIP, port and protocol that your clients connect to.",
     "#[[service]]",
     '#vip = "198.51.100.1"',
     "#port = 443",
@@ -55,23 +62,27 @@ Listener = tuple[str, Address, int]
     type=click.Path(path_type=Path),
     default=FOLDER,
     show_default=True,
-    help=f"Where to write {CONFIG_NAME} and {KEY_NAME}.",
+    help=f"The directory for {CONFIG_NAME} and {KEY_NAME}.",
 )
 def init_command(folder: Path) -> None:
     """Run it on one host while the proxy is running. The addresses on `lo` become the VIPs, and
     their listeners become the services. An existing key is kept, and no file is overwritten.
+
+    The hosts find each other by multicast. In a routed network or a cloud, set `[gossip] members`
+    in the written file.
     """
     path, key_path = folder / CONFIG_NAME, folder / KEY_NAME
     if os.path.lexists(path):
-        raise ConfigError(f"{path} exists, and is left as it is: edit it, or name another --folder")
+        raise ConfigError(f"{path} already exists; edit it, or choose another --folder")
     version = 6 if default_interface(6) and not default_interface(4) else 4
     interface = default_interface(version)
     listeners = [(name, *one) for name in ("tcp", "udp") for one in listener_devices(name)]
     notes: list[str] = []
+    services = service_lines(loopback_prefixes(), listeners, notes)
     lines = [
-        "# This file suits every host of the POP. `pyxdp-gossip config example` shows all keys.",
+        "# Use this file on every host of the POP. `pyxdp-gossip config example` shows all keys.",
         *_network_lines(interface, version, notes),
-        *service_lines(loopback_prefixes(), listeners, notes),
+        *services,
     ]
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -79,9 +90,9 @@ def init_command(folder: Path) -> None:
             _create(key_path, generate_key_line(os.urandom, 1) + "\n", 0o600)
         _create(path, "\n".join(lines) + "\n", 0o644)
     except OSError as error:
-        remedy = "; run as root, or name another --folder" * isinstance(error, PermissionError)
+        remedy = "; run as root, or choose another --folder" * isinstance(error, PermissionError)
         raise HostError(f"{error.filename or folder}: {error.strerror}{remedy}") from None
-    click.echo("\n".join(_instructions(path, key_path, notes)))
+    click.echo(printable("\n".join(_instructions(path, key_path, notes))))
 
 
 def _create(path: Path, text: str, mode: int) -> None:
@@ -97,13 +108,20 @@ def _create(path: Path, text: str, mode: int) -> None:
 
 def _network_lines(interface: str | None, version: int, notes: list[str]) -> Iterator[str]:
     yield from ("", "[gossip]", f'key_file = "{KEY_NAME}"')
+    yield from (
+        "# The hosts find each other by multicast, which usually does not cross routers or work in",
+        "# a cloud. Unless all hosts share one layer 2 network, uncomment `members` and list at",
+        "# least two hosts that are always up.",
+        f"#members = {_toml(EXAMPLE_MEMBERS[version])}",
+    )
     if version == 6:
+        yield "# Remove `group` if you set `members`."
         yield f'group = "{format_endpoint(DEFAULT_GROUPS[6], DEFAULT_PORT)}"'
     yield from (
         "",
         "[dataplane]",
-        "# Other hosts serve new connections while the proxy here cannot. If a load balancer",
-        "# checks the VIP, list its addresses in `hand_off_exempt`.",
+        "# Other hosts serve new connections while this host's proxy is down. If a load balancer",
+        "# runs health checks against the VIP, list its addresses in `hand_off_exempt`.",
         "hand_off = true",
     )
     if interface is None:
@@ -115,9 +133,12 @@ def _network_lines(interface: str | None, version: int, notes: list[str]) -> Ite
         CLIENT_MTU + defaults.dataplane.tunnel.overhead(version),
     )
     if mtu < needed:
-        yield f"# Not needed if the MTU between the hosts is {needed} or more."
+        yield f"# Leaves room for the tunnel headers. Not needed with an MTU of {needed} or more."
         yield 'mss = "auto"'
-        notes.append(f"{interface} has an MTU of {mtu}, so TCP clients are given a smaller MSS.")
+        notes.append(
+            f"{interface} has an MTU of {mtu}, so the file lowers the TCP MSS to leave room for "
+            "the tunnel headers."
+        )
 
 
 def service_lines(
@@ -126,7 +147,8 @@ def service_lines(
     """Returns the [[service]] tables for the listeners on these prefixes.
 
     Args:
-        notes: receives a sentence about each prefix that is left out.
+        notes: receives a sentence about each prefix that is left out, and the reason if no service
+            is found.
     """
     vips_of: defaultdict[tuple[str, int], list[Any]] = defaultdict(list)
     room = SERVICES_MAX
@@ -134,19 +156,21 @@ def service_lines(
         served = dict(_served(prefix, listeners))
         count = sum(one.num_addresses for vips in served.values() for one in vips)
         if count > room:
-            notes.append(f"{prefix} is left out: a host has at most {SERVICES_MAX:,} services.")
+            notes.append(
+                f"{prefix} is too large and was left out: the limit is {SERVICES_MAX:,} services."
+            )
             continue
         room -= count
         for endpoint, vips in served.items():
             vips_of[endpoint] += vips
     ports_of: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
     for (protocol, port), vips in sorted(vips_of.items()):
-        ports_of[protocol, _toml(_collapsed(vips))].append(port)
+        ports_of[protocol, _toml(list(map(format_prefix, collapse(vips))))].append(port)
     protocols_of: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for (protocol, vip), ports in ports_of.items():
         protocols_of[vip, _toml(ports)].append(protocol)
     if not protocols_of:
-        notes.append("No listener was found for an address on lo, so add the services yourself.")
+        notes += _why_no_service(prefixes, listeners)
         return ["", *EXAMPLE_SERVICE]
     return [
         line
@@ -159,6 +183,14 @@ def service_lines(
             f"protocol = {_toml(names)}",
         )
     ]
+
+
+def _why_no_service(prefixes: Sequence[Prefix], listeners: Sequence[Listener]) -> Iterator[str]:
+    if not prefixes:
+        yield "No VIP is configured on lo, the only interface that `init` searches."
+    elif not any(dict(_served(prefix, listeners)) for prefix in prefixes):
+        vips = abbreviate_list(list(map(format_prefix, prefixes)))
+        yield f"No proxy listens on the addresses of the interface lo ({vips})."
 
 
 def _served(
@@ -177,28 +209,31 @@ def _served(
         yield endpoint, [prefix] if prefix in parts else list(parts)
 
 
-def _collapsed(vips: list[Any]) -> list[str]:
-    by_version = ([one for one in vips if one.version == version] for version in (4, 6))
-    return [format_prefix(one) for some in by_version for one in collapse_addresses(some)]
-
-
 def _toml(values: Sequence[object]) -> str:
     return json.dumps(values[0] if len(values) == 1 else values)
 
 
 def _instructions(path: Path, key_path: Path, notes: Sequence[str]) -> Iterator[str]:
     config = Config.load(path)
-    yield f"Wrote {path}" + " with these services:" * bool(config.services)
-    yield from (f"  {line}" for line in summarize(config.services))
+    if config.services:
+        yield f"Wrote {path} with these services:"
+        yield from (f"  {line}" for line in summarize(config.services))
+        first = "Check the services in the file. Remove addresses that are not VIPs."
+    else:
+        yield f"Wrote {path}, but found NO SERVICE. No connection is protected until you add one."
+        first = "Uncomment [[service]] in the file, and set your VIP, port and protocol."
     yield from notes
     yield ""
-    yield "1. Check the file. Remove any address that belongs to this host alone."
-    yield f"2. Copy {path} and {key_path} to the same place on every host. Keep the key secret."
-    yield (
-        f"3. Open UDP {config.gossip.port} (gossip) and {config.dataplane.tunnel_port} (tunnel) "
-        "between the hosts. Without multicast, set [gossip] members."
+    option = "" if path.parent == FOLDER else f" --config {shlex.quote(str(path))}"
+    start = f"pyxdp-gossip run{option}" if option else "systemctl enable --now pyxdp-gossip"
+    steps = (
+        first,
+        "If the hosts are in different subnets or in a cloud, set [gossip] members in the file.\n"
+        "   The default, multicast, usually does not reach all hosts there.",
+        f"Copy {path} and {key_path} to the same place on every host. Keep the key secret.",
+        f"Open UDP {config.gossip.port} (gossip) and {config.dataplane.tunnel_port} (tunnel) "
+        "between the hosts.",
+        f"On every host: {start}",
+        f"Check that `pyxdp-gossip status{option}` lists every host. If not, see steps 2 and 4.",
     )
-    if path.parent == FOLDER:
-        yield "4. On every host: systemctl enable --now pyxdp-gossip"
-    else:
-        yield f"4. On every host: pyxdp-gossip run --config {path}"
+    yield from (f"{number}. {step}" for number, step in enumerate(steps, 1))

@@ -23,7 +23,7 @@ config_option = click.option(
     default=DEFAULT_CONFIG,
     show_default=True,
     envvar=CONFIG_VARIABLE,
-    help="The agent's configuration.",
+    help="The agent's configuration file.",
 )
 
 
@@ -53,4 +53,4 @@ def write_json(path: Path, value: Any) -> None:
     try:
         path.write_text(f"{text}\n")
     except OSError as error:
-        raise HostError(f"--json {path}: {error.strerror}; name another") from None
+        raise HostError(f"--json {path}: {error.strerror}; name another file") from None

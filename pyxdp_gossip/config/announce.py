@@ -13,7 +13,7 @@ from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.config.member_list import is_name
 from pyxdp_gossip.config.schema import key, key_table, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
-from pyxdp_gossip.config.value_types import TEXT, choice, integer
+from pyxdp_gossip.config.value_types import TEXT, ValueType, choice, integer, require
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Address, Service, format_endpoint
 
@@ -25,10 +25,21 @@ RISE_FALL_MAX: Final = 100
 HOLD_DOWN_MAX_S: Final = 3600
 HTTP_PORTS: Final = {"http": 80, "https": 443}
 ANY: Final = ip_address("0.0.0.0")
+CHECK_KEYWORDS: Final = ("tcp", "none")
 CHECKS: Final = (
-    '"tcp", "none", or a URL like "http://127.0.0.1:8080/health"; one with a domain, like '
-    '"https://www.example.com/health", asks the service at its VIP'
+    '"tcp", "none", or a URL with an IP address or a full domain name, like '
+    '"http://127.0.0.1:8080/health"'
 )
+
+
+def _check(value: object) -> str:
+    text = TEXT.read(value)
+    check = text.lower() if text.lower() in CHECK_KEYWORDS else text
+    require(_is_check(check))
+    return check
+
+
+CHECK: Final = ValueType(CHECKS, _check)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +80,15 @@ class AnnounceConfig:
 
     table: int = key(
         integer(1, TABLE_MAX),
-        "Number of the kernel's routing table for the VIPs; use a free one. FRR reads 1 to 65535.",
+        "Number of an unused kernel routing table for the VIPs. FRR supports 1 to 65535.",
         example="7946",
         is_live=True,
     )
     check: str = key(
-        TEXT,
-        'Health check of the proxy. "tcp": it accepts connections to each TCP service; a URL: it '
-        'answers with a status of 200 to 399, at the VIP if the URL has a domain; "none": no '
-        "check.",
+        CHECK,
+        'Health check of the proxy. "tcp" connects to each TCP service. A URL must return a status '
+        "of 200 to 399; if it has a domain name, the request goes to the VIP. "
+        '"none" disables the check.',
         'One connection every `interval_s`. "tcp" does not detect a proxy that hangs.',
         example='"http://127.0.0.1:8080/health"',
         default="tcp",
@@ -85,27 +96,27 @@ class AnnounceConfig:
     )
     interval_s: int = key(
         integer(1, INTERVAL_MAX_S),
-        f"Seconds between two checks, 1 to {INTERVAL_MAX_S}, and the time limit of each.",
+        f"Seconds between two checks, 1 to {INTERVAL_MAX_S}, and the timeout of each check.",
         default=1,
         is_live=True,
     )
     rise: int = key(
         integer(1, RISE_FALL_MAX),
-        "Passed checks in a row before a VIP is announced.",
+        "Number of consecutive successful checks before a VIP is announced.",
         default=2,
         is_live=True,
     )
     fall: int = key(
         integer(1, RISE_FALL_MAX),
-        "Failed checks in a row before a VIP is withdrawn.",
-        "Higher tolerates a proxy restart; lower withdraws a dead proxy sooner.",
+        "Number of consecutive failed checks before a VIP is withdrawn.",
+        "Higher: a proxy restart is tolerated. Lower: a dead proxy's VIP is withdrawn sooner.",
         default=3,
         is_live=True,
     )
     hold_down_s: int = key(
         integer(0, HOLD_DOWN_MAX_S),
-        f"Shortest time in seconds, 0 to {HOLD_DOWN_MAX_S}, that a VIP stays withdrawn, because "
-        "routers suppress routes that flap.",
+        f"Minimum number of seconds, 0 to {HOLD_DOWN_MAX_S}, that a VIP stays withdrawn. This "
+        "avoids route flap damping in the routers.",
         default=10,
         is_live=True,
     )
@@ -161,30 +172,17 @@ def parse_url(text: str, vip: Address = ANY) -> Target | None:
     return Target(parts.scheme, address, port, path, name)
 
 
-def read(
-    table: TableReader, is_present: bool, rows: Mapping[Service, TableReader]
-) -> AnnounceConfig | None:
-    """Reads the [announce] table and the `check` keys of the services.
-
-    Args:
-        is_present: whether the file has an [announce] table. If not, the result is None and nothing
-            is announced.
-        rows: maps each service to the [[service]] table that defines it.
+def read(table: TableReader, services: Iterable[Service]) -> AnnounceConfig:
+    """Reads the [announce] table, and adds the services' own checks.
 
     Raises:
         ConfigError: a value is wrong.
     """
-    checks = {service: service.check for service in rows if service.check}
-    for service, check in checks.items():
-        has_tcp = rows.get(Service(service.vip, service.port, "tcp")) is rows[service]
-        _validate_check(rows[service], check, None if has_tcp else service)
-    if not is_present:
-        return None
     values = table.values(KEYS)
     if values["table"] in RESERVED_TABLES:
-        what = "a table of its own, like 7946: this one is the host's"
-        raise table.error("table", values["table"], what)
-    _validate_check(table, values["check"])
+        what = f"{values['table']} is reserved by the kernel; use an unused table, such as 7946"
+        raise table.reject("table", what)
+    checks = {service: service.check for service in services if service.check}
     return AnnounceConfig(**values, checks=checks)
 
 
@@ -196,12 +194,4 @@ def validate_checks(services: Iterable[Service]) -> None:
 
 
 def _is_check(text: str) -> bool:
-    return text in ("tcp", "none") or parse_url(text) is not None
-
-
-def _validate_check(table: TableReader, check: str, service: Service | None = None) -> None:
-    """Raises ConfigError if the check is invalid or does not suit the service's protocol."""
-    if not _is_check(check):
-        raise table.error("check", check, CHECKS)
-    if check == "tcp" and service and service.protocol != "tcp":
-        raise table.error("check", check, 'a URL or "none" beside `protocol = "udp"`')
+    return text in CHECK_KEYWORDS or parse_url(text) is not None

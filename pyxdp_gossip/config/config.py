@@ -28,7 +28,7 @@ from pyxdp_gossip.config.service import SERVICES_MAX as SERVICES_MAX
 from pyxdp_gossip.config.service import read_services
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.text_file import read_toml
-from pyxdp_gossip.config.value_types import ENDPOINT, PATH, TEXT, integer
+from pyxdp_gossip.config.value_types import LISTEN, PATH, TEXT, integer
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.quic_lb import QuicLb
@@ -51,23 +51,23 @@ class TableConfig:
 
     sessions_v4: int = key(
         integer(1, SESSIONS_MAX),
-        "The most sessions over IPv4, of all hosts together. Without this key, the table grows.",
-        "40 bytes of memory each. If the table is full, strays of further sessions are flooded.",
+        "Maximum number of IPv4 sessions in the whole POP.",
+        "40 bytes of memory each. Sessions that do not fit have their strays flooded to all hosts.",
         default=INITIAL_SESSIONS[4],
-        default_is=f"{INITIAL_SESSIONS[4]}, and more as needed",
+        default_is=f"{INITIAL_SESSIONS[4]} at first, growing as needed",
     )
     sessions_v6: int = key(
         integer(1, SESSIONS_MAX),
-        "The most sessions over IPv6, of all hosts together. Without this key, the table grows.",
+        "Maximum number of IPv6 sessions in the whole POP.",
         "60 bytes of memory each.",
         default=INITIAL_SESSIONS[6],
-        default_is=f"{INITIAL_SESSIONS[6]}, and more as needed",
+        default_is=f"{INITIAL_SESSIONS[6]} at first, growing as needed",
     )
     clients_udp: int = key(
         integer(1, CLIENTS_MAX),
-        "Clients with UDP sessions on this host.",
-        "160 bytes of memory each, if a service has such sessions. If there are more, those idle "
-        "for longest are forgotten.",
+        "Maximum number of clients with UDP sessions on this host.",
+        "160 bytes of memory each, if any service tracks UDP sessions. Above the limit, the least "
+        "recently active clients are evicted.",
         default=262_144,
     )
     written: frozenset[int] = field(default=frozenset(), compare=False, repr=False)
@@ -93,21 +93,21 @@ class Table:
 
 TABLES: Final = {
     "host": Table(
-        "This host. Without `id` and `address`, the whole file can be the same on all hosts.",
+        "Settings of this host. Without `id` and `address`, all hosts can use the same file.",
         config_host.KEYS,
     ),
     "gossip": Table(
         "How the hosts find each other and exchange their sessions.", config_gossip.KEYS
     ),
     "service": Table(
-        f"Services of the POP: each combination of a table's VIPs, ports and protocols is one, up "
-        f"to {SERVICES_MAX} in all. `pyxdp-gossip reload` adds and removes them.",
+        "Services of the POP. Each combination of VIP, port and protocol counts as one service, "
+        f"and the limit is {SERVICES_MAX}. `pyxdp-gossip reload` adds and removes services.",
         config_service.KEYS,
         is_list=True,
     ),
     "dataplane": Table("How packets are received and forwarded.", config_dataplane.KEYS),
     "table": Table(
-        "Limits of the session tables, which have the sessions of all hosts. Without limits, the "
+        "Limits of the session tables, which hold the sessions of all hosts. Without limits, the "
         "tables grow to an eighth of the machine's memory, or a quarter of the cgroup's limit.",
         keys_of(TableConfig),
     ),
@@ -119,12 +119,12 @@ TABLES: Final = {
                 "Path of the Unix socket (mode 0660). The agent keeps its state files in the same "
                 "directory.",
                 example='"/run/pyxdp-gossip/host-3.sock"',
-                default_is="`/run/pyxdp-gossip/host-`, the id or `auto`, and `.sock`",
+                default_is="`/run/pyxdp-gossip/host-ID.sock`; ID is `[host] id` or `auto`",
             ),
             "group": Setting(
                 TEXT,
-                "Members of this group may use these commands without root, `drain` and `reload` "
-                "included.",
+                "Unix group whose members may use the socket without root. This includes `drain` "
+                "and `reload`.",
                 example='"adm"',
                 default=None,
                 default_is="root",
@@ -132,7 +132,7 @@ TABLES: Final = {
         },
     ),
     "quic": Table(
-        "How the connection ids of QUIC services name their host: [quic.md](quic.md).",
+        "How the connection ids of QUIC services encode the host id: [quic.md](quic.md).",
         config_quic.KEYS,
         is_list=True,
     ),
@@ -145,8 +145,9 @@ TABLES: Final = {
         "Settings of `pyxdp-gossip export`, which is a separate process.",
         {
             "listen": Setting(
-                ENDPOINT,
-                "Address and port at which Prometheus scrapes `pyxdp-gossip export`.",
+                LISTEN,
+                "Address and port at which Prometheus scrapes `pyxdp-gossip export`. "
+                '":9469" listens on all addresses.',
                 example='"127.0.0.1:9469"',
                 default=None,
                 default_is="`127.0.0.1:9469`",
@@ -332,7 +333,7 @@ class Config:
     ) -> Config:
         label = f"Config.{preset}()"
         if "preset" in gossip:
-            raise ConfigError(f"{label}: `preset` is chosen by the name; leave it out")
+            raise ConfigError(f"{label}: this method sets the preset; remove preset=")
         data = {
             **(tables or {}),
             "host": host,
@@ -348,8 +349,8 @@ class Config:
         }
         keys = [keys] if isinstance(keys, Key) else list(keys)
         if not keys and not gossip.get("key_file") and not gossip.get("insecure"):
-            what = "key_file=, a file of `pyxdp-gossip keygen`; or keys=; or insecure=True"
-            raise ConfigError(f"{label}: a key is missing, expected {what}")
+            what = "key_file= (a file from `pyxdp-gossip keygen`), keys= or insecure=True"
+            raise ConfigError(f"{label}: the gossip key is missing; pass {what}")
         # The keys are formatted as the text of a key file and parsed again, so that they are
         # validated like keys from a file.
         lines = (f"{key.id} {base64.b64encode(key.secret).decode('ascii')}" for key in keys)
@@ -367,28 +368,26 @@ class Config:
         version = host.address.version if host.address else 4
         gossip, warnings = config_gossip.read(gossip_table, folder, keys, version)
         if host.interfaces and gossip.group:
-            what = "`members` where [host] has several interfaces: a group is reached by one"
-            raise gossip_table.error("group", str(gossip.group), what)
+            what = "multicast does not work with several [host] interfaces; set `members` instead"
+            raise gossip_table.reject("group", what)
         plane = top.table("dataplane", optional=True)
         dataplane = config_dataplane.read(plane, host.name)
-        service_tables = top.tables("service", SERVICES_MAX)
-        table_of = read_services(service_tables, dataplane.forward)
-        services = tuple(table_of)
+        services = read_services(top.tables("service", SERVICES_MAX), dataplane.forward)
         if host.id == config_host.AUTO_ID and any(service.quic for service in services):
-            what = "an id, because the connection ids of a service with `quic` contain it"
-            raise top.table("host", optional=True).error("id", None, what)
+            what = "a fixed id is required with `quic = true`, because connection ids encode it"
+            raise top.table("host", optional=True).reject("id", what)
         announce = top.table("announce", optional=True)
         layout_tables = top.tables("quic", config_quic.LAYOUTS_MAX)
         quic, quic_warnings = config_quic.read_layouts(layout_tables, services, folder, label)
         if dataplane.tunnel_port == gossip.port:
-            what = "another port than the gossip's, whose packets it would take"
-            raise plane.error("tunnel_port", dataplane.tunnel_port, what)
+            what = f"{gossip.port} is also the gossip's port; use two different ports"
+            raise plane.reject("tunnel_port", what)
         if gossip.group is None and dataplane.plane == "xdp":
-            what = '"xsk" where [gossip] lists members: an XDP program cannot copy a packet'
-            raise plane.error("plane", dataplane.plane, what)
+            what = '"xdp" needs multicast to flood packets; use "xsk" with [gossip] members'
+            raise plane.reject("plane", what)
         if gossip.group is None and not ENCAPSULATIONS[dataplane.encapsulation].is_marked:
-            what = '"gue" or "geneve" where [gossip] lists members: a flood must say that it is one'
-            raise plane.error("encapsulation", dataplane.encapsulation, what)
+            what = 'needs multicast to flood packets; use "gue" or "geneve" with [gossip] members'
+            raise plane.reject("encapsulation", f'"{dataplane.encapsulation}" {what}')
         simple = {
             name: top.table(name, optional=True).values(TABLES[name].keys)
             for name in ("table", "control", "metrics")
@@ -408,7 +407,7 @@ class Config:
             warnings=warnings + quic_warnings,
             quic=quic,
             control_group=simple["control"]["group"],
-            announce=config_announce.read(announce, top.has("announce"), table_of),
+            announce=config_announce.read(announce, services) if top.has("announce") else None,
         )
 
 

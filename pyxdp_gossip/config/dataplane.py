@@ -55,7 +55,8 @@ class DataplaneConfig:
 
     plane: str = key(
         choice("xsk", "xdp"),
-        '"xsk": AF_XDP sockets forward strays; "xdp": the XDP program alone forwards them: '
+        "What forwards strays, the packets of sessions that another host owns: AF_XDP sockets "
+        '("xsk") or the XDP program alone ("xdp"). See '
         "[network.md](network.md#which-plane).",
         '"xdp" uses less CPU time, but cannot fragment packets, and needs multicast.',
         example='"xdp"',
@@ -64,19 +65,19 @@ class DataplaneConfig:
     mode: str = key(
         choice("auto", "zero-copy", "copy", "native", "skb"),
         'XDP mode. "auto": native XDP with AF_XDP in copy mode, or generic XDP if the driver '
-        'refuses; "copy" or "native": the same, but the start fails without native XDP; '
+        'refuses; "copy" or "native": the same, but startup fails without native XDP; '
         '"zero-copy": native XDP with AF_XDP in zero-copy mode; "skb": generic XDP, with any '
         "driver. See [network.md](network.md#which-mode).",
         'With "zero-copy", the driver copies each of the host\'s own packets. "skb" turns GRO off, '
-        "so TCP handles many times as many packets.",
+        "so the TCP stack processes many more packets.",
         example='"skb"',
         default="auto",
     )
     tunnel_port: int = key(  # type: ignore[misc]
         PORT,
-        "UDP port of packets between the hosts.",
+        "UDP port of the tunnel that carries forwarded packets between the hosts.",
         example="6080",
-        default_is="that of the `encapsulation`: 6080 with GUE",
+        default_is="depends on `encapsulation`: 6080 for GUE",
     )
     cgroup: Path | None = key(
         PATH,
@@ -89,23 +90,24 @@ class DataplaneConfig:
         PATH,
         "Directory in a BPF file system for the programs and maps that outlive the agent.",
         example='"/sys/fs/bpf/pyxdp-gossip/host-3"',
-        default_is=f"`{DEFAULT_PINS}/host-` and the id, or `auto`",
+        default_is=f"`{DEFAULT_PINS}/host-ID`; ID is `[host] id` or `auto`",
     )
     flood_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
-        "Limit of flooded packets a second, for clients that were seen before.",
+        "Rate limit in packets per second for flooding packets of previously seen clients.",
         "Higher: more load on all hosts during an attack. Lower: live clients wait longer after "
         "next hops change.",
         default=50_000,
     )
     flood_new_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
-        "Limit of flooded packets a second, for clients that were not seen before.",
+        "Rate limit in packets per second for flooding packets of clients not seen before.",
         default=10_000,
     )
     too_big_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
-        "Limit of ICMP errors a second to clients whose packets exceed the MTU between the hosts.",
+        "Rate limit in packets per second for ICMP errors to clients whose packets exceed the MTU "
+        "between the hosts.",
         default=1000,
     )
     mss: int | Literal["auto"] | None = key(
@@ -115,7 +117,7 @@ class DataplaneConfig:
         "Lower: more packets for each upload.",
         example='"auto"',
         default=None,
-        default_is="what the kernel announces",
+        default_is="the MSS that the kernel announces",
         after="tunnel_port",
     )
     encapsulation: str = key(
@@ -138,7 +140,7 @@ class DataplaneConfig:
     cpus: tuple[int, ...] = key(
         integers(0, CPU_MAX, PINNED_CPUS_MAX),
         "Pins the AF_XDP loop of RX queue n to the n-th of these CPUs.",
-        "Other work on these CPUs delays strays.",
+        "Other work on these CPUs delays forwarded packets.",
         example="[2, 3]",
         default=(),
         default_is="the scheduler decides",
@@ -160,7 +162,7 @@ class DataplaneConfig:
     )
     next_program: Path | None = key(
         PATH,
-        "Pinned XDP program that runs after this one, on the packets that this one passes: "
+        "Pinned XDP program that runs on the packets that the agent's program passes: "
         "[network.md](network.md#other-xdp-programs).",
         example='"/sys/fs/bpf/filter"',
         default=None,
@@ -168,18 +170,18 @@ class DataplaneConfig:
     )
     run_priority: int | None = key(
         integer(1, PRIORITY_MAX),
-        "Priority of the XDP program in libxdp's dispatcher; lower ones run first: "
+        "Priority of the XDP program in libxdp's dispatcher; lower numbers run first: "
         "[network.md](network.md#in-libxdps-dispatcher).",
-        "A few ns a packet; and `xdp-loader unload --all` detaches the program too.",
+        "A few ns per packet. `xdp-loader unload --all` also detaches this program.",
         example="50",
         default=None,
-        default_is="no dispatcher; 50 if the interface already has one",
+        default_is="50 if the interface already has a dispatcher; otherwise none is used",
     )
     forward: Forward = key(
         FORWARD,
         '"on": forwards packets of other hosts\' sessions to their owner; "observe": only counts '
         "them: [operating.md](operating.md#observe-first).",
-        '"observe" keeps no connection alive.',
+        'With "observe", connections break as they do without pyxdp-gossip.',
         example='"observe"',
         default="on",
         after="mss",
@@ -187,13 +189,14 @@ class DataplaneConfig:
     )
     reset_idle_after_s: int | None = key(
         integer(1, RESET_IDLE_MAX_S),
-        "Seconds after a host is declared dead until its idle clients are reset; at least "
-        "`silence_s` passes. Set it on all hosts, to more than the router needs to withdraw one.",
-        "If the host returns later, its idle connections are gone, which would have survived "
-        "without pyxdp-gossip.",
+        "Seconds after a host is declared dead until its idle clients are reset, but at least "
+        "`silence_s`. Set it on all hosts. It must exceed the time that the router needs to "
+        "withdraw a host.",
+        "If the host returns later, it has lost idle connections that would have survived without "
+        "pyxdp-gossip.",
         example="10",
         default=None,
-        default_is="idle clients are left alone",
+        default_is="idle clients are not reset",
         after="silence_s",
     )
     hand_off: bool = key(
@@ -229,8 +232,8 @@ KEYS: Final = keys_of(
     udp6_zero_checksum=Setting(
         FLAG,
         "Sends strays over IPv6 without an outer UDP checksum.",
-        "Some firewalls drop such packets. If a NIC reports them as good, the owner accepts a "
-        "segment that was damaged on its way from the client.",
+        "Some firewalls drop such packets. If a NIC reports their checksum as verified, the owner "
+        "may accept a corrupted segment.",
         example="true",
         default=False,
         after="vni",
@@ -247,14 +250,14 @@ def read(table: TableReader, host_name: str) -> DataplaneConfig:
     values = table.values(KEYS)
     for name in ("cpus", "busy_poll"):
         if values["plane"] == "xdp" and table.has(name):
-            raise table.error("plane", "xdp", f'"xsk" where `{name}` is set: "xdp" has no loops')
+            raise table.reject(name, 'applies only to `plane = "xsk"`, not to "xdp"; remove it')
     if values["next_program"] and values["run_priority"]:
-        what = "none where `run_priority` is set: load it with libxdp too"
-        raise table.error("next_program", str(values["next_program"]), what)
+        what = "cannot be combined with `run_priority`; load that program with libxdp instead"
+        raise table.reject("next_program", what)
     if mistake := _hand_off_mistake(
         values["encapsulation"], values["hand_off"], values["hand_off_exempt"]
     ):
-        raise table.error(*mistake)
+        raise table.reject(*mistake)
     values["tunnel_port"] = values["tunnel_port"] or ENCAPSULATIONS[values["encapsulation"]].port
     values["pins"] = values["pins"] or Path(f"{DEFAULT_PINS}/{host_name}")
     values["udp_checksum"] = not values.pop("udp6_zero_checksum")
@@ -264,16 +267,15 @@ def read(table: TableReader, host_name: str) -> DataplaneConfig:
 def check_hand_off(encapsulation: str, is_on: bool, exempt: Sized) -> None:
     """Raises ConfigError if a running agent cannot apply these settings."""
     if mistake := _hand_off_mistake(encapsulation, is_on, exempt):
-        raise ConfigError("[dataplane] {} is {!r}, expected {}".format(*mistake))
+        raise ConfigError("[dataplane] {}: {}".format(*mistake))
 
 
-def _hand_off_mistake(
-    encapsulation: str, is_on: bool, exempt: Sized
-) -> tuple[str, object, str] | None:
-    """Returns the wrong key, its value and what was expected, or None."""
+def _hand_off_mistake(encapsulation: str, is_on: bool, exempt: Sized) -> tuple[str, str] | None:
+    """Returns the wrong key and the reason, or None."""
     if is_on and not ENCAPSULATIONS[encapsulation].is_marked:
-        what = '"gue" or "geneve" where `hand_off` is set: a hand-off needs a mark in the header'
-        return "encapsulation", encapsulation, what
+        what = f'"{encapsulation}" has no header flag for `hand_off`; use "gue" or "geneve"'
+        return "encapsulation", what
     if len(exempt) > EXEMPT_MAX:
-        return "hand_off_exempt", f"{len(exempt)} prefixes", f"at most {EXEMPT_MAX}"
+        what = f"has {len(exempt)} prefixes, but at most {EXEMPT_MAX} are allowed"
+        return "hand_off_exempt", what
     return None

@@ -14,21 +14,20 @@ from pyxdp_gossip.config.key_file import Key, parse_keys
 from pyxdp_gossip.config.member_list import MemberList
 from pyxdp_gossip.config.schema import Setting, key, key_table, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
-from pyxdp_gossip.config.text_file import read_secret
+from pyxdp_gossip.config.text_file import read_secret, secret_path
 from pyxdp_gossip.config.timing import PRESETS, Timing
 from pyxdp_gossip.config.value_types import (
     ADDRESS,
-    ENDPOINT,
+    ADDRESS_AND_PORT,
     FLAG,
     PATH,
     PORT,
-    TEXT,
     choice,
     integer,
     texts,
 )
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import Address, format_endpoint
+from pyxdp_gossip.session import Address
 
 # The highest value of `[gossip] site`, which has 16 bits in the datagram's header.
 SITE_MAX = 65535
@@ -43,6 +42,9 @@ DEFAULT_GROUPS: Final[dict[int, Address]] = {
     4: IPv4Address("239.192.7.1"),  # organization-local scope, RFC 2365 section 6.2
     6: IPv6Address("ff05::7:1"),  # site-local scope, RFC 4291 section 2.7
 }
+# Do not reword this warning: it is also the former name of a log event (`log.events.former_name`).
+INSECURE_WARNING: Final = "gossip is not sealed (insecure = true): any host in reach can control it"
+NO_KEY_REMEDY: Final = "copy it from another host, or create it with `pyxdp-gossip keygen`"
 FORGET_AFTER_S: Final = 3600
 FORGET_AFTER_MAX_S: Final = 30 * 86_400
 
@@ -59,31 +61,32 @@ class GossipConfig:
     """
 
     group: Address | None = key(
-        ENDPOINT,
-        "Multicast group and UDP port of the gossip. Without multicast, set `members` instead.",
+        ADDRESS_AND_PORT,
+        "Multicast group of the gossip, with an optional UDP port. If multicast does not reach all "
+        "hosts, as in most routed networks and clouds, set `members` instead.",
         example='"239.192.7.1:6079"',
-        default_is="`239.192.7.1` (`ff05::7:1` if `[host] address` is IPv6) and `port`; none, if "
-        "`members` is given",
+        default_is="`239.192.7.1` (`ff05::7:1` if `[host] address` is IPv6); no group if "
+        "`members` is set",
     )
     members: tuple[Address, ...] = key(
         texts("a list of addresses and names"),
-        "Without multicast: addresses or names of other hosts, at least two that are always up. "
-        "This host may be among them. "
-        "Names are resolved again twice a minute, to IPv4 unless [host] address is IPv6.",
+        "Addresses or names of other hosts, for networks without multicast. List at least two that "
+        "are always up; the others are discovered through them. The list may include this host. "
+        "Names are resolved every 30 s, to IPv4 unless `[host] address` is IPv6.",
         "Each datagram and each flood is sent to each host separately.",
         example='["10.8.0.11", "proxy-2.example.net"]',
         default=(),
-        default_is="none, if `group` is given",
+        default_is="none: the hosts use multicast",
     )
     port: int = key(  # type: ignore[misc]
         PORT,
-        "UDP port of the gossip, unless `group` names one.",
+        "UDP port of the gossip.",
         example="6079",
-        default_is="that of `group`, or 6079",
+        default_is="the port in `group`, or 6079",
     )
     flood_group: Address | None = key(  # type: ignore[misc]
         ADDRESS,
-        "Multicast address by which packets without a known owner go to all hosts.",
+        "Multicast group to which packets with an unknown owner are flooded.",
         example='"239.192.7.2"',
         default_is="the address after `group`",
     )
@@ -97,8 +100,8 @@ class GossipConfig:
     )
     cipher: str = key(
         choice("aes-256-gcm", "chacha20-poly1305"),
-        '"aes-256-gcm", which is faster on CPUs with AES instructions, or "chacha20-poly1305"; the '
-        "same on all hosts.",
+        'Cipher of the gossip, the same on all hosts: "aes-256-gcm", which is faster on CPUs with '
+        'AES instructions, or "chacha20-poly1305".',
         example='"chacha20-poly1305"',
         default="aes-256-gcm",
     )
@@ -113,32 +116,32 @@ class GossipConfig:
         choice(*PRESETS),
         'Timing of the failure detection: "lan" for servers of a rack, "loopback" for many hosts '
         "on one machine.",
-        '"lan" finds a dead host after 1.1 s, "loopback" after 1.4 s.',
+        '"lan" detects a dead host after 1.1 s, "loopback" after 1.4 s.',
         default="lan",
     )
     timing: Timing = PRESETS["lan"]
     idle_timeout_s: int = key(
         integer(0, IDLE_TIMEOUT_MAX_S),
         "Seconds after which a UDP session ends if it is idle or its host is draining. With 0, "
-        "claims never end, and other sessions after 300 s.",
+        "sessions that a program has claimed never expire, and the others expire after 300 s.",
         example="60",
         default=IDLE_TIMEOUT_S,
     )
     expect: int | None = key(
         integer(1, HOSTS_MAX),
-        "Number of hosts in the POP, this one included. The ready file is written when all of them "
-        "were seen, or after a minute. 1: this host is alone on purpose.",
+        "Number of hosts in the POP, including this host. The ready file is written once all of "
+        "them have been seen, or after a minute. Set it to 1 for a POP with a single host.",
         example="4",
         default=None,
-        default_is="at least one other with `members`, any number with `group`",
+        default_is="at least 2 with `members`; any number with multicast",
         is_live=True,
         after="port",
     )
     member_names: tuple[str, ...] = ()
     members_file: Path | None = key(
         PATH,
-        "File with the `members`, one host a line; it may contain this host. It is read every "
-        "second; while it is missing, its last content applies. Relative to this file.",
+        "File that lists `members`, one per line. It is read every second; while it is missing, "
+        "its last content applies. The path is relative to the configuration file.",
         example='"/run/pop/members"',
         default=None,
         default_is="none",
@@ -162,23 +165,23 @@ class GossipConfig:
 KEYS: Final = keys_of(
     GossipConfig,
     key_file=Setting(
-        TEXT,
-        "File with one or more keys of `pyxdp-gossip keygen`, the same on all hosts. The first key "
-        "encrypts; each of them decrypts. Relative to this file.",
+        PATH,
+        "File with one or more keys from `pyxdp-gossip keygen`, the same on all hosts. The first "
+        "key encrypts, and every key decrypts. The path is relative to the configuration file.",
         example='"gossip.key"',
         default=None,
-        default_is="none, only with `insecure`",
+        default_is="none; required unless `insecure` is set",
         after="flood_group",
         is_live=True,
     ),
     flush_interval_ms=Setting(
         integer(0, 1000),
-        "Milliseconds, 0 to 1000: the longest delay before a new session is announced to the other "
-        "hosts; sessions are batched.",
+        "Batching delay in milliseconds, 0 to 1000: the longest that a new session waits before it "
+        "is announced to the other hosts.",
         "Higher: less CPU. Lower: fewer flooded packets after next hops change.",
         example="20",
         default=PRESETS["lan"].calm_interval_ms,
-        default_is="100 (at most: sessions are sent with the next heartbeat)",
+        default_is="100, or until the next heartbeat if that is sooner",
         after="preset",
     ),
 )
@@ -198,18 +201,21 @@ def read(
     values = table.values(KEYS)
     group, members, port = _read_destinations(table, values, version)
     flood_group = values["flood_group"]
-    if flood_group is not None and (group is None or not flood_group.is_multicast):
-        raise table.error("flood_group", str(flood_group), "a multicast address, beside `group`")
+    if flood_group is not None and group is None:
+        raise table.reject("flood_group", "cannot be combined with `members`; remove it")
+    if flood_group is not None and not flood_group.is_multicast:
+        raise table.error("flood_group", str(flood_group), "a multicast address")
     if group is not None and flood_group is None:
+        if int(group) + 1 == 2**group.max_prefixlen or not (group + 1).is_multicast:
+            raise table.reject("group", f"{group} is the last multicast address; set `flood_group`")
         flood_group = group + 1
     if group and flood_group and (flood_group == group or group.version != flood_group.version):
-        raise table.error("flood_group", str(flood_group), f"another address than {group}, same IP")
-    if flood_group is not None and not flood_group.is_multicast:
-        raise table.error("group", str(group), "a group with a further multicast address after it")
+        what = f"an IPv{group.version} multicast address other than `group` ({group})"
+        raise table.error("flood_group", str(flood_group), what)
     key_file, insecure = values.pop("key_file"), values["insecure"]
     warnings: tuple[str, ...] = ()
     if keys and (insecure or key_file):
-        raise ConfigError("keys are given, expected neither `key_file` nor `insecure` beside them")
+        raise ConfigError("keys= cannot be combined with key_file= or insecure=; pass only one")
     if not keys:
         keys, warnings = _read_keys(table, folder, key_file, insecure)
     flush_ms = values.pop("flush_interval_ms")
@@ -235,15 +241,20 @@ def _read_destinations(
     try:
         members = MemberList.of(entries)
     except ValueError as error:
-        raise table.error("members", entries, str(error)) from None
+        raise table.reject("members", str(error)) from None
     is_unicast = bool(entries or values["members_file"])
     if endpoint is None:
         return None if is_unicast else DEFAULT_GROUPS[version], members, port or DEFAULT_PORT
-    if is_unicast or port:
-        raise table.error("group", format_endpoint(*endpoint), "either `group`, or `members`")
-    if not endpoint[0].is_multicast:
-        raise table.error("group", format_endpoint(*endpoint), "a multicast address with a port")
-    return endpoint[0], members, endpoint[1]
+    group, group_port = endpoint
+    if is_unicast:
+        what = "cannot be combined with `members` or `members_file`; remove it to use unicast"
+        raise table.reject("group", what)
+    if not group.is_multicast:
+        raise table.error("group", str(group), "a multicast address")
+    if port and group_port not in (None, port):
+        what = f"{port} conflicts with the port {group_port} in `group`; remove one of the two"
+        raise table.reject("port", what)
+    return group, members, group_port or port or DEFAULT_PORT
 
 
 def _credential_source(path: Path, folder: Path) -> Path:
@@ -259,22 +270,22 @@ def _credential_source(path: Path, folder: Path) -> Path:
 
 
 def _read_keys(
-    table: TableReader, folder: Path, name: str | None, insecure: bool
+    table: TableReader, folder: Path, name: Path | None, insecure: bool
 ) -> tuple[tuple[Key, ...], tuple[str, ...]]:
     if insecure:
         if name is not None:
-            raise table.error("insecure", True, "`insecure = true` or a `key_file`, not both")
-        return (), ("gossip is not sealed (insecure = true): any host in reach can control it",)
+            raise table.reject("insecure", "cannot be combined with `key_file`; remove one of them")
+        return (), (INSECURE_WARNING,)
     if name is None:
         raise table.error(
-            "key_file", None, "a file with a line of `pyxdp-gossip keygen`, or `insecure = true`"
+            "key_file", None, "a key file from `pyxdp-gossip keygen`, or `insecure = true`"
         )
-    path = _credential_source(folder / name, folder)
+    path = _credential_source(secret_path(folder, name), folder)
     try:
         text, warnings = read_secret(path)
     except OSError as error:
         exists = isinstance(error, PermissionError)
-        remedy = "run as root" if exists else "make it with `pyxdp-gossip keygen`"
-        what = f"a readable file ({error.strerror}); {remedy}"
-        raise table.error("key_file", str(path), what) from None
+        remedy = "run as root" if exists else NO_KEY_REMEDY
+        what = f"cannot read {path}: {error.strerror}; {remedy}"
+        raise table.reject("key_file", what) from None
     return parse_keys(text, str(path)), warnings

@@ -10,7 +10,14 @@ from typing import Any, Final
 from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.config.schema import key, key_table, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
-from pyxdp_gossip.config.value_types import ADDRESS, INTERFACE, INTERFACES, PATH, choice, integer
+from pyxdp_gossip.config.value_types import (
+    ADDRESS,
+    INTERFACE,
+    INTERFACES,
+    PATH,
+    choice,
+    integer_or_auto,
+)
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Address
 
@@ -32,24 +39,25 @@ class HostConfig:
     """
 
     id: int = key(
-        integer(0, HOST_ID_MAX),
-        f"0 to {HOST_ID_MAX}, unique in the POP. Only `[[service]] quic` needs one.",
+        integer_or_auto(0, HOST_ID_MAX),
+        f"This host's id, 0 to {HOST_ID_MAX}, unique in the POP. It is required only with "
+        "`[[service]] quic`.",
         example="3",
-        default_is="a free one, which the host picks and keeps in `id_file`",
+        default_is='`"auto"`: the host picks an unused id and stores it in `id_file`',
     )
     interface: str = key(
         INTERFACE,
         "The interface that receives the clients' packets and reaches the other hosts, or a "
         'pattern like "en*" that matches it.',
         example='"eth0"',
-        default_is="the first of `interfaces`, or that of the default route",
+        default_is="the first of `interfaces`, or the interface of the default route",
     )
     address: Address | None = key(
         ADDRESS,
         "This host's address, at which the other hosts reach it.",
         example='"10.8.0.13"',
         default=None,
-        default_is="the interface's first one",
+        default_is="the interface's first address",
     )
     interfaces: tuple[str, ...] = key(
         INTERFACES,
@@ -71,7 +79,7 @@ class HostConfig:
     )
     id_file: Path = key(
         PATH,
-        "File in which a host without `id` keeps the id that it has picked.",
+        "File that stores the automatically chosen id if `id` is not set.",
         default=ID_FILE,
         after="id",
     )
@@ -106,7 +114,7 @@ def as_table(
         ConfigError: both ids are given.
     """
     if host_id is not None and id_alias is not None:
-        raise ConfigError("host_id= and id= are the same: give one of them")
+        raise ConfigError("host_id= and id= are aliases; pass only one of them")
     host_id = id_alias if host_id is None else host_id
     interfaces = [interfaces] if isinstance(interfaces, str) else interfaces
     text = None if address is None else str(address)
@@ -117,19 +125,21 @@ def as_table(
 def read(table: TableReader) -> HostConfig:
     """Reads the [host] table. Raises ConfigError if a value is wrong or contradicts another."""
     values = table.values(KEYS)
-    names = values["interfaces"]
+    names = tuple(dict.fromkeys(values["interfaces"]))
     interface = values["interface"] or next(iter(names), "")
-    values["id"] = AUTO_ID if values["id"] is None else values["id"]
+    values["id"] = AUTO_ID if values["id"] in (None, "auto") else values["id"]
     if names and interface not in names:
-        raise table.error("interfaces", list(names), f"{interface}, the `interface`, among them")
+        what = f"does not include [host] interface; add {interface} to the list"
+        raise table.reject("interfaces", what)
     values["interface"] = interface
     ordered = tuple(sorted(names, key=lambda name: name != interface))
     values["interfaces"] = ordered if len(ordered) > 1 else ()
     host = HostConfig(**values)
     if host.interfaces and host.address is None:
-        raise table.error("address", None, "the one that is reached by each of the interfaces")
+        what = "required with several interfaces; set an address that is reachable through each"
+        raise table.reject("address", what)
     if host.address is not None and not _is_usable(host.address):
-        what = "this host's own unicast address, and no fe80:: one, which is of a single link"
+        what = "a unicast address of this host that is not link-local (fe80::)"
         raise table.error("address", str(host.address), what)
     return host
 

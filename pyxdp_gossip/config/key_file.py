@@ -41,10 +41,10 @@ def generate_key_line(random: Callable[[int], bytes], key_id: int = 1) -> str:
     return f"{key_id} {base64.b64encode(random(KEY_BYTES)).decode('ascii')}"
 
 
-def parse_keys(text: str, label: str) -> tuple[Key, ...]:
+def parse_keys(text: str, label: str, *, may_be_empty: bool = False) -> tuple[Key, ...]:
     """Parses a key file, which has one `id base64(32 bytes)` per line.
 
-    Blank lines and lines that start with `#` are ignored.
+    `#` starts a comment. Blank lines and exact repetitions of a key are ignored.
 
     Raises:
         ConfigError: the file is invalid. The message names the file, the line and the expected
@@ -52,22 +52,27 @@ def parse_keys(text: str, label: str) -> tuple[Key, ...]:
     """
     keys: list[Key] = []
     for number, line in enumerate(text.splitlines(), 1):
-        words = line.split()
-        if not words or words[0].startswith("#"):
+        words = line.partition("#")[0].split()
+        if not words:
             continue
         key = _parse_key(words)
         if key is None:
             raise ConfigError(
-                f"{label}:{number}: expected `id base64(32 bytes)` with an id of 1..{KEY_ID_MAX}; "
-                "make a line with `pyxdp-gossip keygen`"
+                f"{label}:{number}: expected `id base64(32 bytes)` with an id in 1..{KEY_ID_MAX}; "
+                "generate a key with `pyxdp-gossip keygen`"
             )
+        if key in keys:
+            continue
         if any(key.id == other.id for other in keys):
-            raise ConfigError(f"{label}:{number}: key id {key.id} is there twice; change one")
+            raise ConfigError(
+                f"{label}:{number}: key id {key.id} is used twice; give each key its own id"
+            )
         keys.append(key)
-    if not 1 <= len(keys) <= KEYS_MAX:
+    if not keys and not may_be_empty:
+        raise ConfigError(f"{label}: has no key; generate a key with `pyxdp-gossip keygen`")
+    if len(keys) > KEYS_MAX:
         raise ConfigError(
-            f"{label}: has {len(keys)} keys, expected 1..{KEYS_MAX}; "
-            "make one with `pyxdp-gossip keygen`"
+            f"{label}: has {len(keys)} keys, but the limit is {KEYS_MAX}; remove the old keys"
         )
     return tuple(keys)
 

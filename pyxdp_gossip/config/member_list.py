@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from pyxdp_gossip.config.text_file import read_text
+from pyxdp_gossip.config.value_types import explain_address, without_brackets
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Address
 
@@ -39,27 +40,28 @@ class MemberList:
 
     @classmethod
     def of(cls, entries: Iterable[str]) -> Self:
-        """Sorts the entries into addresses and names.
+        """Sorts the entries into addresses and names, and drops duplicates.
 
         Raises:
-            ValueError: an entry is invalid or a duplicate, or there are too many entries. The
-                message describes what was expected.
+            ValueError: an entry is invalid, or there are too many. The message gives the reason.
         """
         addresses: dict[Address, None] = {}
         names: dict[str, None] = {}
         for entry in entries:
             address = _address(entry)
-            name = entry.rstrip(".").lower()
-            if address in addresses or name in names:
-                raise ValueError(f"each address once; remove one {entry}")
             if address is not None:
                 addresses[address] = None
             elif is_name(entry):
-                names[name] = None
+                names[entry.rstrip(".").lower()] = None
             else:
-                raise ValueError(f"other hosts' addresses or names, which {entry!r} is not")
-        if len(addresses) + len(names) > MEMBERS_MAX:
-            raise ValueError(f"at most {MEMBERS_MAX} hosts")
+                explain_address(entry)
+                hint = "; list each host's address without a prefix length" * ("/" in entry)
+                raise ValueError(f"{entry!r} is not an IP address or a host name{hint}")
+        if (count := len(addresses) + len(names)) > MEMBERS_MAX:
+            raise ValueError(
+                f"{count} hosts are listed, but the limit is {MEMBERS_MAX}; list only some, "
+                "because the other hosts are discovered through them"
+            )
         return cls(tuple(addresses), tuple(names))
 
     @classmethod
@@ -79,13 +81,13 @@ class MemberList:
             try:
                 cls.of([entry] if entry else [])
             except ValueError as error:
-                raise ConfigError(f"{path}:{number}: expected {error}") from None
+                raise ConfigError(f"{path}:{number}: {error}") from None
             if entry:
                 entries[entry] = None
         try:
             return cls.of(entries)
         except ValueError as error:
-            raise ConfigError(f"{path}: expected {error}") from None
+            raise ConfigError(f"{path}: {error}") from None
 
 
 def _address(entry: str) -> Address | None:
@@ -95,9 +97,9 @@ def _address(entry: str) -> Address | None:
         ValueError: the address is multicast or unspecified, or has a zone.
     """
     try:
-        address = ip_address(entry)
+        address = ip_address(without_brackets(entry))
     except ValueError:
         return None
     if address.is_multicast or address.is_unspecified or "%" in entry:
-        raise ValueError(f"other hosts' own unicast addresses, not {entry}")
+        raise ValueError(f"{entry!r} is not allowed; use a host's unicast address, without a %zone")
     return address

@@ -75,7 +75,7 @@ class MemberSource:
         except (OSError, UnicodeError) as error:
             self._resolved.setdefault(name, ())
             reason = getattr(error, "strerror", None) or str(error)
-            self._unresolved[name] = f"[gossip] members: {name}: {reason}"
+            self._unresolved[name] = f"[gossip] members: cannot resolve {name}: {reason}"
         else:
             self._resolved[name] = tuple(ip_address(answer[4][0]) for answer in answers)
             self._unresolved.pop(name, None)

@@ -21,15 +21,13 @@ class PeerConfig:
     `mac` is the next hop's MAC address, (6,) bytes.
     """
 
-    id: int = key(integer(0, HOST_ID_MAX), "Its [host] id.", example="4")
-    address: Address = key(
-        ADDRESS, "Address of that host, as in its [host] table.", example='"10.8.0.14"'
-    )
+    id: int = key(integer(0, HOST_ID_MAX), "That host's `[host] id`.", example="4")
+    address: Address = key(ADDRESS, "That host's `[host] address`.", example='"10.8.0.14"')
     mac: bytes = key(
         MAC,
         "MAC address of that host's interface. Set this or `gateway_mac`.",
         example='"02:00:00:00:00:04"',
-        default_is="none, if `gateway_mac` is given",
+        default_is="none; required without `gateway_mac`",
     )
 
 
@@ -37,15 +35,15 @@ KEYS: Final = keys_of(
     PeerConfig,
     gateway_mac=Setting(
         MAC,
-        "MAC address of the router on the way to that host.",
+        "MAC address of the next-hop router towards that host.",
         example='"02:00:00:00:00:01"',
-        default_is="none, if `mac` is given",
+        default_is="none; required without `mac`",
     ),
 )
 
 
 def read_peers(tables: Sequence[TableReader], own_id: int) -> tuple[PeerConfig, ...]:
-    """Reads the peers, in the order of the file.
+    """Reads the peers without exact repetitions, in the order of the file.
 
     Args:
         tables: the [[peer]] tables.
@@ -59,13 +57,15 @@ def read_peers(tables: Sequence[TableReader], own_id: int) -> tuple[PeerConfig, 
         values = table.values(KEYS)
         own, gateway = values["mac"], values.pop("gateway_mac")
         if (own is None) == (gateway is None):
-            raise table.error("mac", None, "either `mac` or `gateway_mac`, like 02:00:00:00:00:01")
+            raise table.reject("mac", "set either `mac` or `gateway_mac`, but not both")
         peer = PeerConfig(**values | {"mac": own or gateway})
+        if peer in peers:
+            continue
         if peer.id == own_id:
             raise table.error("id", peer.id, "another host's id, not this host's own")
         if any(peer.id == other.id for other in peers):
-            raise table.error("id", peer.id, "each peer once; remove one of the two")
+            raise table.reject("id", f"{peer.id} is used twice; give each peer its own id")
         if any(peer.address == other.address for other in peers):
-            raise table.error("address", str(peer.address), "each peer's own; change one of two")
+            raise table.reject("address", f"{peer.address} is used twice; list each address once")
         peers.append(peer)
     return tuple(peers)

@@ -9,8 +9,8 @@ from typing import Final
 
 from pyxdp_gossip.config.schema import Setting
 from pyxdp_gossip.config.table_reader import TableReader
-from pyxdp_gossip.config.text_file import read_secret
-from pyxdp_gossip.config.value_types import TEXT, integer
+from pyxdp_gossip.config.text_file import read_secret, secret_path
+from pyxdp_gossip.config.value_types import PATH, integer
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.forward.quic_lb import (
     CONFIG_ID_MAX,
@@ -27,26 +27,27 @@ LAYOUTS_MAX = CONFIG_ID_MAX + 1
 KEYS: Final = {
     "config_id": Setting(
         integer(0, CONFIG_ID_MAX),
-        f"Number of this layout, 0 to {CONFIG_ID_MAX}; each `[[quic]]` has its own.",
+        f"Number of this layout, 0 to {CONFIG_ID_MAX}, unique among the `[[quic]]` tables.",
         default=0,
     ),
     "server_id_length": Setting(
         integer(SERVER_ID_MIN, SERVER_ID_MAX),
-        f"Octets of the host's id in a connection id, {SERVER_ID_MIN} to {SERVER_ID_MAX}.",
+        f"Length of the host id in a connection id, in bytes: {SERVER_ID_MIN} to {SERVER_ID_MAX}.",
         default=SERVER_ID_MIN,
     ),
     "nonce_length": Setting(
         integer(NONCE_MIN, PLAINTEXT_MAX - SERVER_ID_MIN),
-        f"{NONCE_MIN} or more octets; together with `server_id_length` at most {PLAINTEXT_MAX}.",
+        f"Length of the nonce in bytes, at least {NONCE_MIN}. The two lengths may add up to at "
+        f"most {PLAINTEXT_MAX}.",
         example="14",
         default=NONCE_MIN + 2,
     ),
     "key_file": Setting(
-        TEXT,
+        PATH,
         "File with the key that encrypts the connection ids: 32 hexadecimal digits.",
         example='"quic.key"',
         default=None,
-        default_is="none, ids are not encrypted",
+        default_is="none: connection ids are not encrypted",
     ),
 }
 
@@ -69,30 +70,38 @@ def read_layouts(
     for table in tables:
         values = table.values(KEYS)
         config_id, server_id = values["config_id"], values["server_id_length"]
-        if any(config_id == other.config_id for other in layouts):
-            raise table.error("config_id", config_id, "each layout's own; change one of the two")
         nonce_max = PLAINTEXT_MAX - server_id
         nonce = table.get("nonce_length", integer(NONCE_MIN, nonce_max), values["nonce_length"])
         key, key_warnings = _read_key(table, folder, values["key_file"])
-        layouts.append(QuicLb(config_id, server_id, nonce, key))
+        layout = QuicLb(config_id, server_id, nonce, key)
+        if layout in layouts:
+            continue
+        if any(config_id == other.config_id for other in layouts):
+            what = f"{config_id} is used by two different layouts; give each its own id"
+            raise table.reject("config_id", what)
+        layouts.append(layout)
         warnings += key_warnings
     if any(service.quic for service in services) and not layouts:
-        raise ConfigError(f"{label}: a [[service]] has `quic = true`, but there is no [[quic]]")
+        raise ConfigError(
+            f"{label}: a [[service]] has `quic = true`, but there is no [[quic]] table; add a "
+            "table that describes the connection ids (docs/quic.md)"
+        )
     return tuple(layouts), warnings
 
 
 def _read_key(
-    table: TableReader, folder: Path, name: str | None
+    table: TableReader, folder: Path, name: Path | None
 ) -> tuple[bytes | None, tuple[str, ...]]:
     """Reads a key from a file that holds only hexadecimal digits, and returns it with warnings."""
     if name is None:
         return None, ()
-    path = folder / name
-    wanted = f"a file with {2 * KEY_BYTES} hexadecimal digits; see `openssl rand -hex {KEY_BYTES}`"
+    path = secret_path(folder, name)
+    wanted = f"a file with {2 * KEY_BYTES} hexadecimal digits (`openssl rand -hex {KEY_BYTES}`)"
     try:
         text, warnings = read_secret(path)
     except OSError as error:
-        raise table.error("key_file", str(path), f"{wanted} ({error.strerror})") from None
+        what = f"cannot read {path}: {error.strerror}; expected {wanted}"
+        raise table.reject("key_file", what) from None
     try:
         key = bytes.fromhex(text)
     except ValueError:

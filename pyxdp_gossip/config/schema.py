@@ -83,7 +83,7 @@ def _missing_required_field() -> NoReturn:
     Required fields use this function as their default factory, because a dataclass does not allow a
     field without a default after a field that has one.
     """
-    raise TypeError("a field without a default is not given")
+    raise TypeError("a required configuration field is missing")
 
 
 def keys_of(table: type, **others: Setting) -> Mapping[str, Setting]:
@@ -105,7 +105,7 @@ def toml_of(value: object) -> str:
     """Formats a value in TOML syntax."""
     if isinstance(value, bool):
         return "true" if value else "false"
-    if isinstance(value, int):
+    if isinstance(value, int | float):
         return str(value)
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(toml_of, value))}]"

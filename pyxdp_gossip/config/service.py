@@ -1,44 +1,56 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Reads the [[service]] tables, which list the VIPs, ports and protocols of the POP."""
+"""Reads the [[service]] tables, which list the VIPs, ports and protocols of the POP.
+
+Each table is expanded to one service per VIP, port and protocol, so the data path never sees a
+prefix. Tables may overlap. A key of a narrower prefix or a single VIP overrides the same key of a
+wider prefix, whatever their order in the file. Tables with equally long prefixes must agree.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from itertools import chain, product
-from typing import Final
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain, groupby, product
+from operator import attrgetter
+from typing import Any, Final
 
+from pyxdp_gossip.config.announce import CHECK
 from pyxdp_gossip.config.dataplane import FORWARD
-from pyxdp_gossip.config.schema import Setting
+from pyxdp_gossip.config.schema import Setting, toml_of
+from pyxdp_gossip.config.summary import collapse, format_prefix
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import (
     FLAG,
     PORT,
     PREFIXES,
-    TEXT,
+    ExplainedError,
     ValueType,
     choice,
     one_or_list,
-    require,
 )
-from pyxdp_gossip.errors import abbreviate_list
-from pyxdp_gossip.session import PORT_MAX, Forward, Service
+from pyxdp_gossip.errors import ConfigError, abbreviate_list
+from pyxdp_gossip.session import PORT_MAX, Address, Forward, Service, address_of
 
-SERVICES_MAX: Final = (
-    4096  # The maximum number of services per host. Each host sends its whole list to every peer.
-)
-PORT_RANGE: Final = re.compile(r"([0-9]{1,5})-([0-9]{1,5})")
+# The maximum number of services per host. Each host sends its whole list to every peer.
+SERVICES_MAX: Final = 4096
+PORT_RANGE: Final = re.compile(r"([0-9]{1,5})\s*[-\u2013]\s*([0-9]{1,5})")
+# The keys in which overlapping tables can differ. `quic` is first because it affects `sessions`.
+OPTIONS: Final = ("quic", "sessions", "forward", "check")
 
 
 def _ports(value: object) -> range:
     match = PORT_RANGE.fullmatch(value) if isinstance(value, str) else None
     first, last = (PORT.read(one) for one in (map(int, match.groups()) if match else [value] * 2))
-    require(first <= last)
+    if first > last:
+        raise ExplainedError(f'the range {value!r} is reversed; write "{last}-{first}"')
     return range(first, last + 1)
 
 
-PORTS: Final = one_or_list(ValueType(f'{PORT.allowed}, a range like "8000-8100"', _ports))
+PORTS: Final = one_or_list(
+    ValueType(f'a port in 1..{PORT_MAX} or a range like "8000-8100"', _ports)
+)
 PROTOCOLS: Final = one_or_list(choice("tcp", "udp"))
 SESSIONS: Final = choice("auto", "quic", "datagrams", "none")
 KEYS: Final = {
@@ -53,29 +65,30 @@ KEYS: Final = {
     "protocol": Setting(PROTOCOLS, '"tcp", "udp", or a list of both.', example='"tcp"'),
     "quic": Setting(
         FLAG,
-        "The QUIC connection ids of this service name their host: [quic.md](quic.md).",
+        "Whether this service's QUIC connection ids encode the host id: [quic.md](quic.md).",
         example="true",
         default=False,
     ),
     "check": Setting(
-        TEXT,
-        "Health check of this service, in the form of `[announce] check`, which it overrides. It "
-        "also works without that table. While it fails, `hand_off` applies.",
+        CHECK,
+        "Health check of this service, with the same values as `[announce] check`, which it "
+        "overrides. It also works without `[announce]`. While it fails, new connections go to "
+        "other hosts if `[dataplane] hand_off` is on.",
         example='"http://127.0.0.1:8080/health"',
-        default_is="that of `[announce]`, or none",
+        default_is="`[announce] check`, or no check without that table",
         is_live=True,
     ),
     "forward": Setting(
         FORWARD,
         "Overrides `[dataplane] forward` for this service.",
         example='"on"',
-        default_is="that of `[dataplane]`",
+        default_is="`[dataplane] forward`",
         is_live=True,
     ),
     "sessions": Setting(
         SESSIONS,
-        'UDP only: "auto", "quic", "datagrams" or "none", how a client\'s session is recognised by '
-        "this host's replies: [quic.md](quic.md).",
+        "UDP only. How sessions are detected from this host's replies: "
+        '"auto", "quic", "datagrams" or "none". See [quic.md](quic.md).',
         example='"quic"',
         default=None,
         default_is='by port: `"quic"` for 443 and 853, `"none"` for DNS, SIP, IKE and others, else '
@@ -85,48 +98,109 @@ KEYS: Final = {
 }
 
 
-def read_services(tables: Sequence[TableReader], forward: Forward) -> dict[Service, TableReader]:
-    """Expands the [[service]] tables, and maps each service to its table, in the file's order.
+@dataclass(frozen=True, slots=True)
+class _Listing:
+    """One table's mention of a service.
+
+    Attributes:
+        width: the number of addresses in the table's narrowest prefix that contains the VIP.
+        options: the keys of OPTIONS that the table sets, with their values.
+    """
+
+    table: TableReader
+    width: int
+    options: Mapping[str, Any]
+
+
+def read_services(tables: Sequence[TableReader], forward: Forward) -> tuple[Service, ...]:
+    """Expands the [[service]] tables, and returns each service once, in the file's order.
 
     Args:
         forward: the default for services without their own `forward` key.
 
     Raises:
-        ConfigError: a value is wrong, a service is listed twice, or there are too many.
+        ConfigError: a value is wrong, two tables disagree, or there are too many services.
     """
-    services: dict[Service, TableReader] = {}
+    listings: defaultdict[Service, list[_Listing]] = defaultdict(list)
     for table in tables:
-        for service in _expand(table, forward, SERVICES_MAX - len(services)):
-            if service in services:
-                raise table.error("vip", str(service), "each service once; remove one of the two")
-            services[service] = table
-    return services
+        for service, listing in _expand(table):
+            listings[service].append(listing)
+        if len(listings) > SERVICES_MAX:
+            raise _too_many(table, "this table brings the total to", len(listings))
+    return tuple(_merge(service, found, forward) for service, found in listings.items())
 
 
-def _expand(table: TableReader, forward: Forward, limit: int) -> Iterator[Service]:
+def _expand(table: TableReader) -> Iterator[tuple[Service, _Listing]]:
     values = table.values(KEYS)
-    prefixes, ports, protocols = values["vip"], values["port"], values["protocol"]
-    if values["quic"] and "udp" not in protocols:
-        raise table.error("quic", True, 'no `quic` beside `protocol = "tcp"`')
-    if values["sessions"] and "udp" not in protocols:
-        what = 'no `sessions` beside `protocol = "tcp"`: its sockets are its sessions'
-        raise table.error("sessions", values["sessions"], what)
+    prefixes = dict.fromkeys(values["vip"])
+    ports = dict.fromkeys(chain.from_iterable(dict.fromkeys(values["port"])))
+    protocols = dict.fromkeys(values["protocol"])
+    for name in ("quic", "sessions"):
+        if values[name] and "udp" not in protocols:
+            raise table.reject(name, 'applies only to UDP, but `protocol` is "tcp"; remove the key')
+    if values["check"] == "tcp" and "tcp" not in protocols:
+        raise table.reject("check", '"tcp" cannot check a UDP service; use a URL or "none"')
     # Count the services before expanding the prefixes, because a prefix such as a /64 has too many
     # addresses to expand.
-    count = sum(one.num_addresses for one in prefixes) * sum(map(len, ports)) * len(protocols)
-    if count > limit:
-        what = (
-            f"at most {SERVICES_MAX:,} services in the file, but with its ports and protocols "
-            f"this makes {SERVICES_MAX - limit + count:,}"
-        )
-        raise table.error("vip", abbreviate_list(prefixes), what)
-    for vip, port, protocol in product(chain(*prefixes), chain(*ports), protocols):
-        if vip.is_multicast or vip.is_unspecified:
-            raise table.error("vip", str(vip), "a unicast address")
-        service = Service(
-            vip, port, protocol, forward=values["forward"] or forward, check=values["check"]
-        )
-        if protocol == "udp":
-            service = replace(service, quic=values["quic"])
-            service = replace(service, sessions=values["sessions"] or service.usual_sessions)
-        yield service
+    count = sum(prefix.num_addresses for prefix in collapse(prefixes)) * len(ports) * len(protocols)
+    if count > SERVICES_MAX:
+        vips = abbreviate_list(list(map(format_prefix, prefixes)))
+        raise _too_many(table, f"{vips} with these ports and protocols makes", count)
+    options = {name: values[name] for name in OPTIONS if table.has(name)}
+    widths: dict[Address, int] = {}
+    for prefix in prefixes:
+        for vip in map(address_of, prefix):
+            if vip.is_multicast or vip.is_unspecified:
+                raise table.error("vip", str(vip), "a unicast address that clients connect to")
+            widths[vip] = min(prefix.num_addresses, widths.get(vip, SERVICES_MAX))
+    for vip, port, protocol in product(widths, ports, protocols):
+        yield Service(vip, port, protocol), _Listing(table, widths[vip], options)
+
+
+def _too_many(table: TableReader, cause: str, count: int) -> ConfigError:
+    limit = f"but the limit is {SERVICES_MAX:,}; list fewer addresses or ports"
+    return table.reject("vip", f"{cause} {count:,} services, {limit}")
+
+
+def _merge(service: Service, listings: Sequence[_Listing], forward: Forward) -> Service:
+    """Applies the options of all tables that list a service, from the widest prefix down."""
+    inherited: dict[str, Any] = {}
+    by_width = attrgetter("width")
+    for _, equally_wide in groupby(sorted(listings, key=by_width, reverse=True), by_width):
+        first, *others = equally_wide
+        for other in others:
+            merged, rival = (
+                _with_options(service, {**inherited, **listing.options}, forward)
+                for listing in (first, other)
+            )
+            for name in OPTIONS:
+                if getattr(merged, name) != getattr(rival, name):
+                    raise _disagreement(service, name, first, other)
+        for listing in (first, *others):
+            inherited |= listing.options
+    return _with_options(service, inherited, forward)
+
+
+def _with_options(service: Service, options: Mapping[str, Any], forward: Forward) -> Service:
+    is_udp = service.protocol == "udp"
+    found = Service(
+        service.vip,
+        service.port,
+        service.protocol,
+        quic=is_udp and options.get("quic", False),
+        forward=options.get("forward") or forward,
+        check=options.get("check"),
+    )
+    if not is_udp:
+        return found
+    return replace(found, sessions=options.get("sessions") or found.usual_sessions)
+
+
+def _disagreement(service: Service, name: str, earlier: _Listing, later: _Listing) -> ConfigError:
+    blamed, other = (later, earlier) if name in later.options else (earlier, later)
+    there = f"sets {toml_of(other.options[name])}" if name in other.options else "omits the key"
+    return blamed.table.reject(
+        name,
+        f"{toml_of(blamed.options[name])} conflicts with entry {other.table.number}, which also "
+        f"lists {service} and {there}; use the same value in both, or list the service once",
+    )

@@ -45,11 +45,15 @@ def summarize(services: Collection[Service]) -> dict[str, list[Service]]:
 
 def prefixes_of(addresses: Collection[Address]) -> list[str]:
     """Returns the fewest prefixes that cover exactly these addresses, IPv4 first."""
-    prefixes: list[Any] = []
-    for version in (4, 6):
-        singles: list[Any] = [ip_network(one) for one in addresses if one.version == version]
-        prefixes += collapse_addresses(singles)
-    return list(map(format_prefix, prefixes))
+    return list(map(format_prefix, collapse([ip_network(address) for address in addresses])))
+
+
+def collapse(prefixes: Collection[Any]) -> list[Prefix]:
+    """Merges overlapping and adjacent prefixes of both IP versions, and returns IPv4 first."""
+    if len(prefixes) == 1:  # This shortcut speeds up files with thousands of [[service]] tables.
+        return list(prefixes)
+    by_version = ([prefix for prefix in prefixes if prefix.version == v] for v in (4, 6))
+    return [prefix for family in by_version for prefix in collapse_addresses(family)]
 
 
 def format_prefix(prefix: Prefix) -> str:

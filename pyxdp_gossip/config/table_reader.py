@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, TypeVar, overload
 
 from pyxdp_gossip.config.schema import ABSENT, Setting
-from pyxdp_gossip.config.value_types import ValueType
+from pyxdp_gossip.config.value_types import ExplainedError, ValueType
 from pyxdp_gossip.errors import ConfigError
 
 Value = TypeVar("Value")
@@ -45,7 +45,7 @@ class TableReader:
         self._name = name
         self._data = data
         self._known = known
-        self._number = number
+        self.number = number
         self._entry = f" (entry {number})" if number else ""
         for key in data:
             if key not in known[name]:
@@ -54,24 +54,30 @@ class TableReader:
     def _unknown(self, key: str) -> ConfigError:
         import difflib
 
-        near = difflib.get_close_matches(key, self._known[self._name], n=1, cutoff=0)[0]
         table = f"[{self._name}]{self._entry}" if self._name else "the file"
-        return ConfigError(
-            f"{self._label}: unknown key `{key}` in {table}; the nearest known one is `{near}`",
-            (self._name, self._number, key),
-        )
+        homes = [f"[{name}]" for name, keys in self._known.items() if name and key in keys]
+        near = difflib.get_close_matches(key.lower(), self._known[self._name], n=1, cutoff=0)[0]
+        hint = f"it belongs in {' or '.join(homes)}" if homes else f"did you mean `{near}`?"
+        text = f"{self._label}: unknown key `{key}` in {table}; {hint}"
+        return ConfigError(text, (self._name, self.number, key))
 
     def error(self, key: str, value: object, allowed: str) -> ConfigError:
         """Builds an error that names the source, table, key, value and allowed values.
 
         A value of None is reported as missing.
         """
-        where = f"{self._label}: [{self._name}] {key}{self._entry}"
         found = "is missing" if value is None else f"is {value!r}"
         if isinstance(value, list | tuple) and len(value) > SHOWN_MAX:
             found = f"has {len(value)} entries"
-        place = self._name, self._number, key
-        return ConfigError(f"{where} {found}, expected {allowed}", place)
+        return self._error_at(key, f" {found}, expected {allowed}")
+
+    def reject(self, key: str, reason: str) -> ConfigError:
+        """Builds an error that names the source, table and key, and then gives the reason."""
+        return self._error_at(key, f": {reason}")
+
+    def _error_at(self, key: str, text: str) -> ConfigError:
+        where = f"{self._label}: [{self._name}] {key}{self._entry}"
+        return ConfigError(where + text, (self._name, self.number, key))
 
     def has(self, key: str) -> bool:
         """Returns whether the table contains the key."""
@@ -82,21 +88,21 @@ class TableReader:
         value = self._data.get(key)
         if value is None and not optional:
             text = f"{self._label}: the table [{key}] is missing; add it"
-            raise ConfigError(text, (self._name, self._number, key))
+            raise ConfigError(text, (self._name, self.number, key))
         if value is not None and not isinstance(value, Mapping):
             text = f"{self._label}: `{key}` is {value!r}, expected a table [{key}]"
-            raise ConfigError(text, (self._name, self._number, key))
+            raise ConfigError(text, (self._name, self.number, key))
         return TableReader(self._label, key, value or {}, self._known)
 
     def tables(self, key: str, limit: int) -> list[TableReader]:
-        """Returns a reader for each [[key]] table. The file may have up to `limit` such tables."""
+        """Returns a reader for each of at most `limit` [[key]] tables, or for a single [key]."""
         value = self._data.get(key)
-        rows = [] if value is None else value
+        rows = [value] if isinstance(value, Mapping) else [] if value is None else value
         if not isinstance(rows, list) or not all(isinstance(row, Mapping) for row in rows):
-            raise ConfigError(f"{self._label}: `{key}` is {value!r}, expected tables [[{key}]]")
+            raise ConfigError(f"{self._label}: `{key}` is {value!r}, expected [[{key}]] tables")
         if len(rows) > limit:
             raise ConfigError(
-                f"{self._label}: {len(rows)} tables [[{key}]], at most {limit} are allowed"
+                f"{self._label}: has {len(rows)} [[{key}]] tables, but the limit is {limit}"
             )
         return [
             TableReader(self._label, key, row, self._known, number if len(rows) > 1 else 0)
@@ -119,6 +125,8 @@ class TableReader:
             return default
         try:
             return kind.read(value)
+        except ExplainedError as error:
+            raise self.reject(key, str(error)) from None
         except ValueError:
             raise self.error(key, value, kind.allowed) from None
 

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import codecs
+import os
+import re
 import stat
 import tomllib
 from pathlib import Path
@@ -27,7 +29,12 @@ TYPOGRAPHIC_CHARACTERS: Final = {
     "\u2018": "a typographic apostrophe",
     "\u2019": "a typographic apostrophe",
     "\u00a0": "a no-break space",
-    "\u2013": "a dash in the place of a minus sign",
+    "\u2013": "an en dash",
+}
+# These patterns match lines that are valid in YAML or as the output of Jinja, but not in TOML.
+SYNTAX_HINTS: Final = {
+    r"=\s*(?!true|false)(?i:true|false)\s*(#|$)": "write true and false in lower case",
+    r"=[\s\[]*(?!true|false)([A-Za-z/:]|[0-9]+(-|:|\.[0-9]+\.))": "put the value in quotes",
 }
 
 
@@ -46,7 +53,7 @@ def decode(data: bytes, label: str) -> str:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"{label}:{line}: is no UTF-8: save the file in that encoding") from None
+        raise ConfigError(f"{label}:{line}: not valid UTF-8; save the file as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
@@ -71,6 +78,11 @@ def _read_limited(file: BinaryIO, path: Path, max_bytes: int) -> str:
     return decode(data, str(path))
 
 
+def secret_path(folder: Path, name: Path) -> Path:
+    """Returns the path of a key file. Spaces around the name count only if that file exists."""
+    return folder / (name if os.path.lexists(folder / name) else str(name).strip())
+
+
 def read_secret(path: Path) -> tuple[str, tuple[str, ...]]:
     """Returns the text of a key file, and a warning if other users can read the file.
 
@@ -79,6 +91,7 @@ def read_secret(path: Path) -> tuple[str, tuple[str, ...]]:
         ConfigError: the file is not text, or too large.
     """
     is_private = not path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH)
+    # Do not reword this warning: it is also the former name of a log event.
     warning = f"{path}: other users can read this key; chmod 600 it"
     with path.open("rb") as file:
         return _read_limited(file, path, SECRET_MAX), () if is_private else (warning,)
@@ -88,19 +101,27 @@ def parse_toml(text: str, label: str) -> dict[str, Any]:
     """Parses TOML with `tomllib`.
 
     Raises:
-        ConfigError: the text is not valid TOML. The message names the line, and any typographic
-            character that may be the cause.
+        ConfigError: the text is not valid TOML. The message names the line, and the likely cause.
     """
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        typographic = next(
-            (what for one, what in TYPOGRAPHIC_CHARACTERS.items() if one in text), ""
-        )
-        hint = f"; {typographic} is in it" if typographic else ""
-        raise ConfigError(f"{label}: is no TOML: {error}{hint}") from None
+        raise ConfigError(f"{label}: not valid TOML: {error}{_hint(text, error)}") from None
     except (ValueError, RecursionError) as error:  # A number is too long, or nesting is too deep.
         raise ConfigError(f"{label}: cannot be read: {error}") from None
+
+
+def _hint(text: str, error: tomllib.TOMLDecodeError) -> str:
+    """Returns the likely cause of a syntax error as the end of a message, or ""."""
+    place = re.search(r"at line (\d+)", str(error))  # The attribute `lineno` needs Python 3.14.
+    line = text.split("\n")[int(place[1]) - 1 if place else -1]
+    for character, name in TYPOGRAPHIC_CHARACTERS.items():
+        if character in line.partition("#")[0]:
+            return f"; the line contains {name}; replace it with the ASCII character"
+    if "twice" in str(error):
+        return "; move the keys to the first table of that name"
+    hints = (hint for form, hint in SYNTAX_HINTS.items() if re.match(rf"[\s\w]+{form}", line))
+    return next((f"; {hint}" for hint in hints), "")
 
 
 def read_toml(path: Path) -> dict[str, Any]:

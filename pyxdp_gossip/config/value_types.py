@@ -1,12 +1,18 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Defines the valid values of configuration keys, and converts them to Python objects."""
+"""Defines the valid values of configuration keys, and converts them to Python objects.
+
+Templates and people spell one value in many ways. Every spelling that has a single meaning is
+accepted here, for all keys of a type: `" 443 "` is 443, and `"TCP"` is `["tcp"]`.
+"""
 
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 from typing import Any, Final, Generic, Literal, TypeVar
 
@@ -17,6 +23,18 @@ Value = TypeVar("Value", covariant=True)
 # Matches an interface name. The length limit is ALTIFNAMSIZ - 1, so that an interface's alternative
 # names are accepted too.
 INTERFACE_NAME: Final = re.compile(r"[^\s/:]{1,127}")
+# Matches a number in quotes. Helm holds numbers as floats, and writes 1000000 as 1e+06.
+QUOTED_NUMBER: Final = re.compile(r"[0-9]+(_[0-9]+)*(\.0|(\.[0-9]+)?[eE]\+?[0-9]+)?")
+BRACKETED_IPV6: Final = re.compile(r"\[([^]]*:[^]]*)\](/[0-9]+)?")
+WITH_PORT: Final = re.compile(r"([^:]+|\[.+\]):[0-9]+")
+ZERO_PADDED_IPV4: Final = re.compile(r"(?=(.*\.)?0[0-9])[0-9]+(\.[0-9]+){3}")
+
+
+class ExplainedError(ValueError):
+    """A value is invalid for a reason that the list of allowed values would not make clear.
+
+    The message names the value, the reason and the remedy.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,11 +43,19 @@ class ValueType(Generic[Value]):
 
     Attributes:
         allowed: the description of the valid values in error messages.
-        read: converts a value from `tomllib`, and raises ValueError if the value is invalid.
+        convert: converts a value from `tomllib`, and raises ValueError if the value is invalid.
+        keeps_spaces: whether `convert` receives a string with the spaces around it.
     """
 
     allowed: str
-    read: Callable[[Any], Value]
+    convert: Callable[[Any], Value]
+    keeps_spaces: bool = False
+
+    def read(self, value: object) -> Value:
+        """Converts a value from `tomllib`. Raises ValueError if the value is invalid."""
+        if isinstance(value, str) and not self.keeps_spaces:
+            value = value.strip()
+        return self.convert(value)
 
 
 def require(is_valid: bool) -> None:
@@ -38,38 +64,47 @@ def require(is_valid: bool) -> None:
         raise ValueError
 
 
+def is_keyword(value: object, word: str) -> bool:
+    """Returns whether the value is this word, in any letter case."""
+    return isinstance(value, str) and value.lower() == word
+
+
 def integer(low: int, high: int) -> ValueType[int]:
-    """Returns the type of an integer in low..high."""
+    """Returns the type of an integer in low..high. It may be in quotes, or end in `.0`."""
 
-    def read(value: int) -> int:
-        require(isinstance(value, int) and not isinstance(value, bool) and low <= value <= high)
-        return value
+    def read(value: Any) -> int:
+        if isinstance(value, str) and QUOTED_NUMBER.fullmatch(value):
+            value = float(value)  # This is exact up to 2**53, which is far above every limit.
+        require(isinstance(value, int | float) and not isinstance(value, bool))
+        require(low <= value <= high and value == int(value))
+        return int(value)
 
-    return ValueType(f"a whole number of {low}..{high}", read)
+    return ValueType(f"an integer in {low}..{high}", read)
 
 
 def integer_or_auto(low: int, high: int) -> ValueType[int | Literal["auto"]]:
     """Returns the type of a value that is an integer in low..high or "auto"."""
     number = integer(low, high)
     return ValueType(
-        f'{number.allowed}, or "auto"',
-        lambda value: "auto" if value == "auto" else number.read(value),
+        f'{number.allowed} or "auto"',
+        lambda value: "auto" if is_keyword(value, "auto") else number.read(value),
     )
 
 
 def integers(low: int, high: int, max_len: int) -> ValueType[tuple[int, ...]]:
     """Returns the type of a list of 1 to `max_len` integers in low..high."""
-    number = integer(low, high)
+    numbers = one_or_list(integer(low, high))
 
-    def read(value: list[int]) -> tuple[int, ...]:
-        require(isinstance(value, list) and 1 <= len(value) <= max_len)
-        return tuple(map(number.read, value))
+    def read(value: object) -> tuple[int, ...]:
+        found = numbers.read(value)
+        require(len(found) <= max_len)
+        return found
 
-    return ValueType(f"a list of 1 to {max_len} whole numbers of {low}..{high}", read)
+    return ValueType(f"a list of 1 to {max_len} integers in {low}..{high}", read)
 
 
 def choice(*words: str) -> ValueType[Any]:
-    """Returns the type of a value that must be one of `words`, in upper or lower case.
+    """Returns the type of a value that must be one of `words`, in any letter case.
 
     The result is typed as Any, so mypy takes the allowed words from the field's own annotation.
     """
@@ -82,29 +117,47 @@ def choice(*words: str) -> ValueType[Any]:
 
 
 def one_or_list(item: ValueType[Value]) -> ValueType[tuple[Value, ...]]:
-    """Returns the type of a single item, or of a list of one or more items."""
+    """Returns the type of a list of one or more items.
+
+    A single item needs no list, and a string may hold several items with commas between them.
+    """
+
+    def read_entry(entry: object) -> Value:
+        try:
+            return item.read(entry)
+        except ExplainedError:
+            raise
+        except ValueError:
+            raise ExplainedError(f"{entry!r} is not {item.allowed}") from None
 
     def read(value: object) -> tuple[Value, ...]:
-        items = value if isinstance(value, list) else [value]
-        require(bool(items))
-        return tuple(map(item.read, items))
+        entries = _entries(value)
+        require(bool(entries))
+        return tuple(map(read_entry if len(entries) > 1 else item.read, entries))
 
     return ValueType(f"{item.allowed}, or a list of them", read)
 
 
 def texts(allowed: str) -> ValueType[list[str]]:
-    """Returns the type of a list of strings."""
+    """Returns the type of a list of strings, which may be empty or be written as one string."""
 
-    def read(value: list[str]) -> list[str]:
-        require(isinstance(value, list) and all(isinstance(one, str) for one in value))
-        return value
+    def read(value: object) -> list[str]:
+        entries = _entries(value)
+        require(all(isinstance(entry, str) for entry in entries))
+        return [entry.strip() for entry in entries]
 
     return ValueType(allowed, read)
 
 
-def _flag(value: bool) -> bool:
-    require(isinstance(value, bool))
-    return value
+def _entries(value: object) -> list[Any]:
+    if isinstance(value, str):
+        return [entry.strip() for entry in value.removesuffix(",").split(",")]
+    return list(value) if isinstance(value, list | tuple) else [value]
+
+
+def _flag(value: object) -> bool:
+    require(isinstance(value, bool) or is_keyword(value, "true") or is_keyword(value, "false"))
+    return value is True or is_keyword(value, "true")
 
 
 def _text(value: str) -> str:
@@ -118,27 +171,82 @@ def _interface(value: str) -> str:
     return value
 
 
-def _interfaces(value: list[str]) -> tuple[str, ...]:
-    require(isinstance(value, list) and bool(value))
-    names = tuple(map(_interface, value))
-    require(len(set(names)) == len(names))
-    return names
+def without_brackets(text: str) -> str:
+    """Removes the brackets of an IPv6 address or prefix, and returns any other text unchanged."""
+    match = BRACKETED_IPV6.fullmatch(text)
+    return "".join(match.groups("")) if match else text
+
+
+def explain_address(text: str) -> None:
+    """Raises ExplainedError if a text that is not a valid address has a common mistake."""
+    if "," in text:
+        raise ExplainedError(f"{text!r} contains a comma, but an entry must be a single address")
+    if WITH_PORT.fullmatch(text):
+        raise ExplainedError(f"{text!r} includes a port; write the address alone")
+    if ZERO_PADDED_IPV4.fullmatch(text.partition("/")[0]):
+        raise ExplainedError(
+            f"{text!r} is ambiguous, because some programs read a number with a leading zero as "
+            "octal; remove the leading zeros"
+        )
 
 
 def _address(value: str) -> Address:
     require(isinstance(value, str) and "%" not in value)
-    return address_of(value)
+    text = without_brackets(value)
+    with suppress(ValueError):
+        return address_of(text)
+    explain_address(value)
+    address = ip_interface(text).ip  # This raises ValueError unless the text has a prefix length.
+    raise ExplainedError(f'{value!r} includes a prefix length; write "{address}"')
 
 
-def _prefix(value: object) -> Prefix:
-    if isinstance(value, str) and "/" in value and "%" not in value:
-        return ip_network(value)
-    return ip_network(ADDRESS.read(value))
+def _prefix(value: str) -> Prefix:
+    require(isinstance(value, str) and "%" not in value)
+    if "/" not in value:
+        return ip_network(_address(value))
+    explain_address(value)
+    written = ip_interface(without_brackets(value))
+    if written.ip != written.network.network_address:
+        raise ExplainedError(
+            f"{value!r} is ambiguous, because the address is not the start of the prefix; write "
+            f'"{written.ip}" for one address, or "{written.network}" for the whole prefix'
+        )
+    return written.network
 
 
-def _endpoint(value: str) -> tuple[Address, int]:
+def _address_and_port(value: str) -> tuple[Address, int | None]:
     require(isinstance(value, str))
-    return parse_endpoint(value)
+    if value.count(":") > 1 and not value.startswith("["):
+        raise ExplainedError(
+            f"{value!r} is ambiguous, because its last number may be a port; put an IPv6 address "
+            "in brackets: [ADDRESS]:PORT"
+        )
+    return parse_endpoint(value) if WITH_PORT.fullmatch(value) else (_address(value), None)
+
+
+def _listen(value: object) -> tuple[Address, int]:
+    require(isinstance(value, str | int) and not isinstance(value, bool))
+    host, colon, port = str(value).rpartition(":")
+    if not colon:
+        number = PORT.read(port)
+        raise ExplainedError(
+            f'{value!r} is ambiguous without an address; write "127.0.0.1:{number}" for local '
+            f'clients only, or ":{number}" to listen on all addresses'
+        )
+    if host in ("", "*"):
+        return _wildcard_address(), PORT.read(port)
+    if is_keyword(host, "localhost"):
+        return ip_address("127.0.0.1"), PORT.read(port)
+    address, given = _address_and_port(str(value))
+    return address, PORT.read(given)
+
+
+def _wildcard_address() -> Address:
+    """Returns `::` if a socket on that address also accepts IPv4 here, and `0.0.0.0` otherwise."""
+    with suppress(OSError), socket.socket(socket.AF_INET6) as probe:
+        if not probe.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
+            return ip_address("::")
+    return ip_address("0.0.0.0")
 
 
 def _mac(value: str) -> bytes:
@@ -147,16 +255,19 @@ def _mac(value: str) -> bytes:
 
 
 FLAG: Final = ValueType("true or false", _flag)
-TEXT: Final = ValueType("a text", _text)
-PATH: Final = ValueType("a text", lambda value: Path(_text(value)))
+# A string of only spaces stays valid, because earlier releases accept it as `[control] group`.
+TEXT: Final = ValueType("a non-empty string", lambda v: _text(v).strip() or v, keeps_spaces=True)
+# A file name may begin or end with a space, so removing it could select another file.
+PATH: Final = ValueType("a path", lambda value: Path(_text(value)), keeps_spaces=True)
 PORT: Final = integer(1, PORT_MAX)
-INTERFACE: Final = ValueType('a network device, like "eth0"', _interface)
-INTERFACES: Final = ValueType(
-    'a list of network devices, like ["eth0", "eth1"], each once', _interfaces
-)
+INTERFACE: Final = ValueType('an interface name like "eth0"', _interface)
+INTERFACES: Final = one_or_list(INTERFACE)
 ADDRESS: Final = ValueType("an IPv4 or IPv6 address", _address)
 PREFIXES: Final = one_or_list(
-    ValueType('an IPv4 or IPv6 address, a prefix like "198.51.100.0/24"', _prefix)
+    ValueType('an IPv4 or IPv6 address or a prefix like "198.51.100.0/24"', _prefix)
 )
-ENDPOINT: Final = ValueType("ADDRESS:PORT, an IPv6 address in [brackets], port 1..65535", _endpoint)
+ADDRESS_AND_PORT: Final = ValueType(
+    f"ADDRESS or ADDRESS:PORT, with a port in 1..{PORT_MAX}", _address_and_port
+)
+LISTEN: Final = ValueType(f"ADDRESS:PORT or :PORT, with a port in 1..{PORT_MAX}", _listen)
 MAC: Final = ValueType("a MAC address like 02:00:00:00:00:01", _mac)

@@ -245,7 +245,7 @@ class Controller:
             if not self._reload_error:
                 self._applied = frozenset(self._files.services)
         if self._reload_error:
-            raise ConfigError(f"the agent is not reloaded: {self._reload_error}")
+            raise ConfigError(f"the agent could not reload its configuration: {self._reload_error}")
 
     def _watch_pods(self) -> None:
         """Watches only the EndpointSlices of the kept Services, since a cluster has many others."""
@@ -313,10 +313,12 @@ class Controller:
         problems = [f"{one['code']}: {one['text']}" for one in status.get("problems", ())]
         problems += [text for step, text in self._problems.items() if step != "_update_lease"]
         if skipped := [one for one in self._selected if one.obstacle]:
-            text = f"{abbreviate_list(skipped)} is not kept: {skipped[0].obstacle}"
+            text = f"the Service {skipped[0]} is not protected: {skipped[0].obstacle}"
+            if skipped[1:]:
+                text += f" (also skipped: {abbreviate_list(skipped[1:])})"
             problems.append(f"service_skipped: {text}")
         if self._has_unknown_data_plane:
-            text = "this node has no rules of kube-proxy, so connections are not reliably kept"
+            text = "no kube-proxy rules were found on this node, so connections may still break"
             problems.append(f"unknown_data_plane: {text}")
         await self._reports.update_lease(
             is_ready=bool(status.get("ready")),

@@ -55,7 +55,7 @@ def select(objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool)
         if one.spec is None or (metadata := one.metadata) is None:
             continue
         default = "true" if keep_all and one.spec.type == "LoadBalancer" else "false"
-        keep = (metadata.annotations or {}).get(KEEP, default)
+        keep = (metadata.annotations or {}).get(KEEP, default).strip().lower()
         if keep == "false":
             continue
         check = None
@@ -133,7 +133,7 @@ def admit(
     ):
         obstacle = one.obstacle or min(filter(None, map(unreachable.get, one.services)), default="")
         if not obstacle and len(kept) + len(one.services - kept) > SERVICES_MAX:
-            obstacle = f"with it, there are more than {SERVICES_MAX:,} addresses and ports to keep"
+            obstacle = f"it would exceed the total limit of {SERVICES_MAX:,} addresses and ports"
         # A Service that has grown beyond what can be kept stays kept as far as it was.
         services = one.services.intersection(present) if obstacle else one.services
         kept |= services

@@ -13,6 +13,7 @@ from typing import Any, Final
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_list import MEMBERS_MAX, MemberList
 from pyxdp_gossip.config.schema import to_toml
+from pyxdp_gossip.config.text_file import read_text
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Address, Service, format_endpoint
 
@@ -61,8 +62,9 @@ class AgentFiles:
         self._tables = {**settings} | {
             n: keys | _table(settings, n) for n, keys in defaults.items()
         }
-        # With [announce], a Service's check would also withdraw its VIP, which nobody asked for.
-        self._uses_checks = self._tables["dataplane"]["hand_off"] and "announce" not in settings
+        # With [announce], a Service's check would also withdraw its VIP, which is not intended.
+        config = self.without_services()
+        self._uses_checks = config.dataplane.hand_off and config.announce is None
         self.address = address
         self.services: Sequence[Service] = ()
         self.members: Sequence[Address] = ()
@@ -74,7 +76,7 @@ class AgentFiles:
         with suppress(ConfigError, OSError):
             self.services = Config.load(self.config, with_keys=False).services
             self.members = MemberList.load(self._members_file).addresses
-            self.key = self._key_file.read_text()
+            self.key = read_text(self._key_file)
 
     def write(self) -> bool:
         """Writes the files that have changed, and returns whether the agent must reload them."""
@@ -137,7 +139,8 @@ def _check_settings(settings: Mapping[str, Any]) -> None:
     taken += ["[[service]]"] * ("service" in settings)
     if taken:
         raise ConfigError(
-            f"{', '.join(taken)}: with --kubernetes this comes from the API; remove it"
+            f"{', '.join(taken)} cannot be set with --kubernetes, which manages services, members "
+            "and keys itself; remove it from the chart's `config` value"
         )
     for name, table in settings.items():
         if not all(isinstance(one, dict) for one in (table if type(table) is list else [table])):
@@ -146,11 +149,12 @@ def _check_settings(settings: Mapping[str, Any]) -> None:
 
 def _update(path: Path, text: str) -> bool:
     """Replaces a file atomically if its content differs, and returns whether it did."""
-    with suppress(OSError, UnicodeError):
-        if path.read_text() == text:
+    data = text.encode()
+    with suppress(OSError):
+        if path.read_bytes() == data:
             return False
     temporary = path.with_suffix(".new")
-    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-        file.write(text)
+    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        file.write(data)
     temporary.replace(path)
     return True

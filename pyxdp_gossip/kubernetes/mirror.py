@@ -48,7 +48,8 @@ def connect() -> AsyncClient:
         # A proxy from the environment is meant for the Internet, not for the API server.
         return AsyncClient(KubeConfig.from_service_account(), trust_env=False)
     except (ClientConfigError, KeyError) as error:
-        raise HostError(f"this is no pod with a service account ({error}): use the chart") from None
+        what = f"not running in a pod with a service account ({error}); install the Helm chart"
+        raise HostError(what) from None
 
 
 class Mirror(Generic[Object]):

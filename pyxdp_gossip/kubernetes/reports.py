@@ -45,7 +45,10 @@ class Pod:
             name, uid, node = (variables[one] for one in ("POD_NAME", "POD_UID", "NODE_NAME"))
             return cls(name, uid, node, ip_address(variables["NODE_IP"]))
         except (KeyError, ValueError) as error:
-            raise HostError(f"--kubernetes lacks a variable of the chart's pod: {error}") from None
+            raise HostError(
+                "--kubernetes needs valid environment variables POD_NAME, POD_UID, NODE_NAME and "
+                f"NODE_IP ({error}); install the Helm chart, which sets them"
+            ) from None
 
 
 class Reports:
@@ -110,7 +113,7 @@ class Reports:
             ),
             type="Warning",
             reason=NOT_KEPT,
-            message=f"its connections are not kept: {service.obstacle}",
+            message=f"pyxdp-gossip does not protect this Service: {service.obstacle}",
             source=EventSource(component=NAME, host=self._pod.node),
             firstTimestamp=now,
             lastTimestamp=now,

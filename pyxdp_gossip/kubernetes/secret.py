@@ -14,6 +14,7 @@ from lightkube.resources.core_v1 import Secret
 from lightkube.types import PatchType
 
 from pyxdp_gossip.config.key_file import generate_key_line, parse_keys
+from pyxdp_gossip.config.text_file import decode
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.kubernetes.mirror import NAME
 
@@ -33,10 +34,13 @@ def key_of(secret: Secret | None, in_use: str) -> str:
     encoded = ((secret and secret.data) or {}).get(KEY_FIELD)
     if not encoded:
         return ""
-    text = base64.b64decode(encoded).decode()
+    text = decode(base64.b64decode(encoded), LABEL)
     keys = parse_keys(text, LABEL)
     if in_use and set(keys).isdisjoint(parse_keys(in_use, LABEL)):
-        raise ConfigError(f"{LABEL} has none of the keys in use; delete it to have them restored")
+        raise ConfigError(
+            f"{LABEL} is ignored, because it has none of the keys in use; delete it, and the "
+            "agents will recreate it with their keys"
+        )
     return text
 
 

@@ -35,7 +35,7 @@ def test_config_check_reports_all_errors_at_once(path: Path) -> None:
     wrong = json.loads(done.stdout)["mistakes"]
     assert done.stderr.splitlines() == [f"pyxdp-gossip: {line}" for line in wrong]
     wanted = (
-        "unknown key `tabel`", "[host] id is 'one'", "[gossip] key_file is", "unknown key `vpi`",
+        "unknown key `tabel`", "[host] id is 'one'", "[gossip] key_file: ", "unknown key `vpi`",
         "[service] vip is missing", "[service] port is 0", "[table] sessions_v4 is 'many'",
     )  # fmt: skip
     for words in wanted:
@@ -61,8 +61,8 @@ def test_config_check_as_treats_a_copy_as_the_installed_file(path: Path) -> None
 @pytest.mark.parametrize(
     ("more", "wrong"),
     [
-        ("[dataplane]\ntunnel_port = 7946\n", "another port than the gossip's"),
-        (MINIMAL_TOML[MINIMAL_TOML.index("[[") :], "each service once"),
+        ("[dataplane]\ntunnel_port = 7946\n", "tunnel_port: 7946"),
+        (MINIMAL_TOML[MINIMAL_TOML.index("[[") :] + 'forward = "observe"', "forward (entry 2)"),
         ('[[quic]]\nkey_file = "absent"\n', "a file with 32 hexadecimal digits"),
     ],
 )

@@ -91,7 +91,8 @@ UNICAST = {"members": ["10.8.0.11", "10.8.0.12"], "port": 7946, "insecure": True
 @pytest.mark.parametrize(
     ("table", "keys", "message"),
     [
-        ("dataplane", {"plane": "xdp"}, "plane is 'xdp', expected \"xsk\" where .* lists members"),
+        ("dataplane", {"plane": "xdp"}, r"\[dataplane\] plane: .*members"),
+        ("dataplane", {"encapsulation": "vxlan"}, r"\[dataplane\] encapsulation: .*members"),
     ],
 )
 def test_settings_that_conflict_with_members_are_refused(
@@ -145,51 +146,51 @@ PEER = {"id": 4, "address": "10.8.0.14", "mac": "02:00:00:00:00:0a"}
 UDP = {"vip": "198.51.100.1", "port": 443, "protocol": "udp"}
 WRONG = [
     ("service", [UDP | {"sessions": "tcp"}], "sessions is 'tcp', expected"),
-    ("service", [UDP | {"protocol": "tcp", "sessions": "quic"}], "sessions is 'quic', expected no"),
+    ("service", [UDP | {"protocol": "tcp", "sessions": "quic"}], "sessions: .*UDP"),
     ("table", {"clients_udp": 0}, "clients_udp is 0"),
     ("host", {"id": 65001, "interface": "eth0"}, "id is 65001"),
     ("host", {"id": -1, "interface": "eth0"}, "id is -1"),
     ("host", {"id": True, "interface": "eth0"}, "id is True"),
-    ("host", {"id": 1, "interface": "far too long a name"}, "expected a network device"),
-    ("host", {"id": 1, "interface": ".."}, "expected a network device"),
-    ("host", {"id": 1, "interface": "eth0", "address": "10.8.0.13/24"}, "an IPv4 or IPv6 address"),
-    ("host", {"id": 1, "interface": "eth0", "address": "239.1.1.1"}, "own unicast address"),
-    ("host", {"id": 1, "interface": "eth0", "address": "fe80::1"}, "no fe80:: one"),
+    ("host", {"id": 1, "interface": "far too long a name"}, "expected an interface name"),
+    ("host", {"id": 1, "interface": ".."}, "expected an interface name"),
+    ("host", {"id": 1, "interface": "eth0", "address": "10.8.0.13/24"}, 'write "10.8.0.13"'),
+    ("host", {"id": 1, "interface": "eth0", "address": "239.1.1.1"}, "address is .* unicast"),
+    ("host", {"id": 1, "interface": "eth0", "address": "fe80::1"}, "link-local"),
     ("host", {"id": 1, "interface": "eth0", "adress": "x"}, "`adress` in .host.; .* `address`"),
     ("gossip", {"groop": "239.1.1.1:1", "insecure": True}, "unknown key `groop`.*`group`"),
     ("gossip", {"group": "10.0.0.1:1", "insecure": True}, "expected a multicast address"),
-    ("gossip", {"group": "239.1.1.1", "insecure": True}, "expected ADDRESS:PORT"),
-    ("gossip", {"group": "239.1.1.1:0", "insecure": True}, "expected ADDRESS:PORT"),
-    ("gossip", {"group": "239.255.255.255:1", "insecure": True}, "a further multicast address"),
-    ("gossip", {"group": "239.1.1.1:1", "port": 5, "insecure": True}, "either `group`"),
-    ("gossip", {"members": "10.0.0.1", "port": 1, "insecure": True}, "a list of"),
-    ("gossip", {"members": ["x:1"], "port": 1, "insecure": True}, "which 'x:1' is not"),
-    ("gossip", {"members": ["10.0.0.1"] * 2, "port": 1, "insecure": True}, "each address once"),
-    ("gossip", {"members": ["239.1.1.1"], "port": 1, "insecure": True}, "unicast addresses"),
-    ("gossip", {"members": ["0.0.0.0"], "port": 1, "insecure": True}, "unicast addresses"),
+    ("gossip", {"group": ":1", "insecure": True}, "ADDRESS:PORT"),
+    ("gossip", {"group": "239.1.1.1:0", "insecure": True}, "ADDRESS:PORT"),
+    ("gossip", {"group": "239.255.255.255:1", "insecure": True}, "group: .*`flood_group`"),
+    ("gossip", {"group": "239.1.1.1:1", "port": 5, "insecure": True}, "port: 5 .*`group`"),
+    ("gossip", {"members": ["x:1"], "port": 1, "insecure": True}, "members: 'x:1'"),
+    ("gossip", {"members": ["239.1.1.1"], "port": 1, "insecure": True}, "members: .*unicast"),
+    ("gossip", {"members": ["0.0.0.0"], "port": 1, "insecure": True}, "members: .*unicast"),
     (
         "gossip",
         {"members": ["10.0.0.1"], "port": 1, "insecure": True, "flood_group": "239.1.1.2"},
-        "a multicast address, beside `group`",
+        "flood_group: .*`members`",
     ),
     ("gossip", {"group": "239.1.1.1:1"}, "key_file is missing.*keygen.*insecure = true"),
     ("gossip", {"group": "239.1.1.1:1", "key_file": "none"}, "key_file.*No such file"),
-    ("gossip", {"group": "239.1.1.1:1", "key_file": "k", "insecure": True}, "not both"),
+    (
+        "gossip",
+        {"group": "239.1.1.1:1", "key_file": "k", "insecure": True},
+        "insecure: .*`key_file`",
+    ),
     ("gossip", {"group": "239.1.1.1:1", "insecure": 1}, "true or false"),
     ("gossip", {"group": "239.1.1.1:1", "insecure": True, "site": 65536}, "0..65535"),
     ("gossip", {"group": "239.1.1.1:1", "insecure": True, "preset": "wan"}, '"lan" or "loopback"'),
     ("gossip", {"group": "239.1.1.1:1", "insecure": True, "flood_group": "10.0.0.1"}, "multicast"),
-    ("gossip", {"group": "239.1.1.1:1", "insecure": True, "flood_group": "239.1.1.1"}, "another"),
+    ("gossip", {"group": "239.1.1.1:1", "insecure": True, "flood_group": "239.1.1.1"}, "`group`"),
     ("gossip", {"group": "239.1.1.1:1", "insecure": True, "cipher": "rot13"}, "aes-256-gcm"),
-    ("service", [SERVICE, SERVICE], "each service once"),
+    ("service", [SERVICE, SERVICE | {"forward": "observe"}], "forward .entry 2.: .* entry 1"),
     ("service", [SERVICE | {"vip": "www.example.org"}], "vip is 'www.example.org'"),
     ("service", [SERVICE | {"vip": 3}], "vip is 3"),
     ("service", [SERVICE | {"vip": "239.1.1.1"}], "a unicast address"),
     ("service", [SERVICE | {"port": 0}], "1..65535"),
-    ("service", [SERVICE | {"port": "443"}], "1..65535"),
     ("service", [SERVICE | {"protocol": "sctp"}], '"tcp" or "udp"'),
     ("service", [SERVICE | {"prot": "tcp"}], "unknown key `prot`.*`protocol`|`port`"),
-    ("service", SERVICE, r"tables \[\[service\]\]"),
     ("dataplane", {"plane": "dpdk"}, '"xsk" or "xdp"'),
     ("dataplane", {"mode": "fast"}, '"auto" or "zero-copy" or "copy" or "native"'),
     ("dataplane", {"flood_rate_pps": 0}, "flood_rate_pps is 0"),
@@ -197,33 +198,31 @@ WRONG = [
     ("dataplane", {"reset_idle_after_s": 0}, r"reset_idle_after_s is 0, expected .* 1\.\.50"),
     ("dataplane", {"reset_idle_after_s": 51}, "reset_idle_after_s is 51"),
     ("dataplane", {"reset_idle_after_s": True}, "reset_idle_after_s is True"),
-    ("dataplane", {"reset_idle_after_s": "10"}, "reset_idle_after_s is '10'"),
-    ("dataplane", {"mss": 535}, 'mss is 535, expected a whole number of 536..32767, or "auto"'),
+    ("dataplane", {"mss": 535}, 'mss is 535, .* 536..32767 or "auto"'),
     ("dataplane", {"mss": 32768}, "mss is 32768"),
     ("dataplane", {"mss": True}, "mss is True"),
     ("dataplane", {"mss": "all"}, "mss is 'all'"),
-    ("dataplane", {"cpus": []}, r"cpus is \[\], expected a list of 1 to 128 whole numbers of 0"),
-    ("dataplane", {"cpus": [2, -1]}, r"cpus is \[2, -1\]"),
+    ("dataplane", {"cpus": []}, r"cpus is \[\], expected a list of 1 to 128 integers in 0"),
+    ("dataplane", {"cpus": [2, -1]}, r"cpus: -1 "),
     ("dataplane", {"cpus": [8192]}, "cpus is "),
     ("dataplane", {"cpus": [True]}, "cpus is "),
-    ("dataplane", {"cpus": 2}, "cpus is 2"),
     ("dataplane", {"cpus": [0] * 129}, "expected a list of 1 to 128"),
     ("dataplane", {"busy_poll": 1}, "busy_poll is 1, expected true or false"),
-    ("dataplane", {"plane": "xdp", "cpus": [0]}, '"xsk" where `cpus` is set'),
-    ("dataplane", {"plane": "xdp", "busy_poll": True}, '"xsk" where `busy_poll` is set'),
-    ("dataplane", {"run_priority": 0}, r"run_priority is 0, expected a whole number of 1\.\.65535"),
+    ("dataplane", {"plane": "xdp", "cpus": [0]}, "cpus: .*xsk"),
+    ("dataplane", {"plane": "xdp", "busy_poll": True}, "busy_poll: .*xsk"),
+    ("dataplane", {"run_priority": 0}, r"run_priority is 0, expected .* 1\.\.65535"),
     (
         "dataplane",
         {"run_priority": 5, "next_program": "/sys/fs/bpf/filter"},
-        "none where `run_priority` is set",
+        "next_program: .*`run_priority`",
     ),
-    ("dataplane", {"tunnel_port": 7946}, "another port than the gossip's"),
-    ("dataplane", {"cgroup": ""}, "expected a text"),
+    ("dataplane", {"tunnel_port": 7946}, "tunnel_port: 7946"),
+    ("dataplane", {"cgroup": ""}, "cgroup is ''"),
     ("dataplane", 3, r"expected a table \[dataplane\]"),
     ("table", {"sessions_v4": 0}, "sessions_v4 is 0"),
-    ("metrics", {"listen": "9469"}, "ADDRESS:PORT"),
-    ("peer", [PEER, PEER], "each peer once"),
-    ("peer", [PEER, PEER | {"id": 5}], "each peer's own"),
+    ("metrics", {"listen": "localhost:http"}, "ADDRESS:PORT"),
+    ("peer", [PEER, PEER | {"address": "10.8.0.15"}], r"id \(entry 2\): "),
+    ("peer", [PEER, PEER | {"id": 5}], r"address \(entry 2\): "),
     ("peer", [PEER | {"id": 3}], "not this host's own"),
     ("peer", [PEER | {"mac": "2:0:0:0:0:1"}], "expected a MAC address"),
     ("peer", [PEER | {"gateway_mac": "02:00:00:00:00:0b"}], "either `mac` or `gateway_mac`"),
@@ -250,7 +249,7 @@ def test_mss_is_a_number_or_auto_or_absent(mss: object) -> None:
 def test_missing_or_invalid_toml_file_gives_a_one_line_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read: No such file"):
         Config.load(tmp_path / "none.toml")
-    with pytest.raises(ConfigError, match="is no TOML"):
+    with pytest.raises(ConfigError, match="not valid TOML"):
         load(tmp_path, "[host")
 
 
@@ -261,7 +260,7 @@ def test_unreadable_file_advises_root_and_not_creating_the_file(
         raise PermissionError(errno.EACCES, "Permission denied")
 
     monkeypatch.setattr("pyxdp_gossip.config.gossip.read_secret", refuse)
-    with pytest.raises(ConfigError, match=r"readable file \(Permission denied\); run as root$"):
+    with pytest.raises(ConfigError, match=r"gossip.key: Permission denied; run as root$"):
         load(tmp_path, MINIMAL_TOML)
     monkeypatch.setattr(Path, "open", refuse)
     with pytest.raises(ConfigError, match=r"cannot be read: Permission denied; run as root$"):
@@ -271,14 +270,14 @@ def test_unreadable_file_advises_root_and_not_creating_the_file(
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "has 0 keys"),
-        ("# only a comment\n\n", "has 0 keys"),
+        ("", "has no key"),
+        ("# only a comment\n\n", "has no key"),
         ("1", ":1: expected `id base64"),
         (f"0 {KEY_LINE.split()[1]}", ":1: expected"),
         (f"65536 {KEY_LINE.split()[1]}", ":1: expected"),
         (f"{KEY_LINE}\n2 {base64.b64encode(b'short').decode()}", ":2: expected"),
         (f"{KEY_LINE}\n2 %%%", ":2: expected"),
-        (f"{KEY_LINE}\n{KEY_LINE}", ":2: key id 1 is there twice"),
+        (f"{KEY_LINE}\n{generate_key_line(bytes)}", ":2: key id 1 "),
         ("\n".join(f"{i} {KEY_LINE.split()[1]}" for i in range(1, 18)), "has 17 keys"),
     ],
 )

@@ -47,13 +47,11 @@ def test_the_interface_is_the_first_uplink(host: dict[str, Any], uplinks: tuple[
 @pytest.mark.parametrize(
     ("host", "gossip", "said"),
     [
-        ({"interfaces": []}, OTHERS, "a list of network devices"),
-        ({"interfaces": "eth0"}, OTHERS, "a list of network devices"),
-        ({"interfaces": ["eth0", "eth0"]}, OTHERS, "each once"),
-        ({"interfaces": ["eth0", "an interface"]}, OTHERS, "a list of network devices"),
-        ({"interface": "eth2", "interfaces": ["eth0"]}, OTHERS, "eth2, the `interface`, among"),
-        ({"interfaces": ["eth0", "eth1"]}, OTHERS, "the one that is reached by each"),
-        ({"interfaces": ["eth0", "eth1"], "address": ADDRESS}, GROUP, "`members` where [host]"),
+        ({"interfaces": []}, OTHERS, "[host] interfaces is []"),
+        ({"interfaces": ["eth0", "an interface"]}, OTHERS, "[host] interfaces: 'an interface'"),
+        ({"interface": "eth2", "interfaces": ["eth0"]}, OTHERS, "add eth2"),
+        ({"interfaces": ["eth0", "eth1"]}, OTHERS, "[host] address: "),
+        ({"interfaces": ["eth0", "eth1"], "address": ADDRESS}, GROUP, "`members`"),
     ],
 )
 def test_contradictory_interface_settings_are_refused(

@@ -60,16 +60,16 @@ def test_a_key_that_others_can_read_is_a_warning(tmp_path: Path) -> None:
     ("layouts", "message"),
     [
         ([], r"a \[\[service\]\] has `quic = true`, but there is no \[\[quic\]\]"),
-        ([{"config_id": 7}], r"\[quic\] config_id is 7, expected a whole number of 0\.\.6"),
+        ([{"config_id": 7}], r"\[quic\] config_id is 7, expected .* 0\.\.6"),
         (
-            [{}, {"config_id": 0}],
-            r"\[quic\] config_id \(entry 2\) is 0, expected each layout's own",
+            [{}, {"nonce_length": 7}],
+            r"\[quic\] config_id \(entry 2\): 0 ",
         ),
-        ([{"server_id_length": 1}], r"server_id_length is 1, expected a whole number of 2\.\.15"),
-        ([{"nonce_length": 18}], r"nonce_length is 18, expected a whole number of 4\.\.17"),
-        ([{"nonce": 6}], "unknown key `nonce` in \\[quic\\]; the nearest known one is `nonce_len"),
-        ([{"key_file": 3}], r"\[quic\] key_file is 3, expected a text"),
-        ([{"config_id": number} for number in range(8)], r"8 tables \[\[quic\]\], at most 7"),
+        ([{"server_id_length": 1}], r"server_id_length is 1, expected .* 2\.\.15"),
+        ([{"nonce_length": 18}], r"nonce_length is 18, expected .* 4\.\.17"),
+        ([{"nonce": 6}], "unknown key `nonce` in \\[quic\\]; .* `nonce_len"),
+        ([{"key_file": 3}], r"\[quic\] key_file is 3, expected a path"),
+        ([{"config_id": number} for number in range(8)], r"8 \[\[quic\]\] .* 7"),
     ],
     ids=str,
 )
@@ -91,12 +91,12 @@ def test_invalid_key_file_gives_one_line_without_its_contents(tmp_path: Path, te
 
 
 def test_missing_key_file_gives_a_one_line_error(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"quic\.key.*\(No such file or directory\)"):
+    with pytest.raises(ConfigError, match=r"quic\.key: No such file"):
         read([{"key_file": "quic.key"}], tmp_path)
 
 
 def test_a_tcp_service_has_no_connection_ids() -> None:
-    with pytest.raises(ConfigError, match=r"\[service\] quic is True, expected no `quic` beside"):
+    with pytest.raises(ConfigError, match=r"\[service\] quic: .*UDP"):
         read([{}], protocol="tcp")
     with pytest.raises(ConfigError, match=r"\[service\] quic is 1, expected true or false"):
         read([{}], quic=1)

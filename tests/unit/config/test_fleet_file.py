@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import tomllib
 from ipaddress import ip_address, ip_network
 from pathlib import Path
@@ -57,13 +58,12 @@ def test_port_range_is_expanded_and_summarised() -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"vip": "2001:db8::/64"}, "at most 4,096 services"),
-        ({"port": "1-5"}, "this makes 5,120"),
-        ({"port": "90-80"}, "port is '90-80'"),
-        ({"vip": "198.51.100.1/24"}, "vip is '198.51.100.1/24'"),
+        ({"vip": "2001:db8::/64"}, "limit is 4,096"),
+        ({"port": "1-5"}, "5,120 services"),
+        ({"port": "90-80"}, "port: .*80-90"),
+        ({"vip": "198.51.100.1/24"}, "vip: '198.51.100.1/24'"),
         ({"vip": []}, r"vip is \[\]"),
-        ({"vip": ["198.51.100.0/30", "198.51.100.1"]}, "each service once"),
-        ({"quic": True}, "id is missing"),
+        ({"quic": True}, r"\[host\] id: .*quic"),
     ],
 )
 def test_wrong_list_is_refused(changes: dict[str, Any], message: str) -> None:
@@ -109,4 +109,31 @@ def test_init_follows_specific_listeners_and_leaves_out_a_huge_prefix() -> None:
         {"vip": "198.51.100.0/30", "port": 443, "protocol": "tcp"},
         {"vip": "198.51.100.2", "port": 53, "protocol": "udp"},
     ]
-    assert notes == ["2001:db8::/64 is left out: a host has at most 4,096 services."]
+    (note,) = notes
+    assert note.startswith("2001:db8::/64 ")
+    assert "4,096" in note
+
+
+@pytest.mark.parametrize(
+    ("prefixes", "port", "cause"),
+    [
+        ([], 443, "on lo"),
+        (["198.51.100.1"], 22, "198.51.100.1"),
+        (["10.0.0.0/8"], 443, "4,096"),
+    ],
+)
+def test_init_names_one_cause_if_it_finds_no_service(
+    prefixes: list[str], port: int, cause: str
+) -> None:
+    services, (note,) = found_services(prefixes, ("tcp", "::", port))
+    assert services is None
+    assert cause in note
+
+
+def test_config_check_warns_of_a_file_without_services(tmp_path: Path) -> None:
+    path = tmp_path / "pop.toml"
+    write_key_file(tmp_path / "key")
+    path.write_text('[gossip]\nkey_file = "key"\n')
+    done = CliRunner().invoke(cli, ["config", "check", "--json", str(path)])
+    (warning,) = json.loads(done.output)["warnings"]
+    assert (done.exit_code, "[[service]]" in warning) == (0, True)

@@ -40,7 +40,7 @@ def test_members_may_mix_addresses_and_names() -> None:
     ["10.8.0.300", "10.8.0", "10.8.0.11:7946", "a b", "", "-a", "239.1.1.1", "0.0.0.0", "x" * 64],
 )
 def test_member_that_is_neither_address_nor_name_is_refused(wrong: str) -> None:
-    with pytest.raises(ConfigError, match=r"\[gossip\] members is .* expected other hosts'"):
+    with pytest.raises(ConfigError, match=rf"\[gossip\] members: '{wrong}' "):
         gossip(members=[wrong])
 
 
@@ -53,7 +53,7 @@ def test_members_file_may_have_a_bom_crlf_and_comments(tmp_path: Path) -> None:
 def test_invalid_line_in_the_members_file_is_named(tmp_path: Path) -> None:
     path = tmp_path / "members"
     path.write_text("10.8.0.11\n10.8.0.12:7946\n")
-    with pytest.raises(ConfigError, match=r"members:2: expected .*'10\.8\.0\.12:7946' is not"):
+    with pytest.raises(ConfigError, match=r"members:2: '10\.8\.0\.12:7946' .* port"):
         MemberList.load(path)
 
 
@@ -76,7 +76,7 @@ def test_members_are_kept_while_dns_and_the_file_are_unavailable(
     found = source.poll()
     assert found.addresses == (ONE, TWO, three)
     assert found.errors == (
-        "[gossip] members: four: Temporary failure in name resolution",
+        "[gossip] members: cannot resolve four: Temporary failure in name resolution",
     )  # fmt: skip
     answers["four"] = "10.8.0.14"
     assert source.poll(refresh_names=False) == found

@@ -62,14 +62,14 @@ def test_preset_call_equals_a_file_with_the_same_preset(preset: str, tmp_path: P
 def test_keys_argument_replaces_the_key_file() -> None:
     config = Config.lan(**MINIMAL_ARGUMENTS, keys=KEYS)
     assert (config.gossip.keys, config.gossip.insecure, config.warnings) == (KEYS, False, ())
-    with pytest.raises(ConfigError, match="neither `key_file` nor `insecure`"):
+    with pytest.raises(ConfigError, match=r"keys=.* key_file= or insecure="):
         Config.lan(**MINIMAL_ARGUMENTS, keys=KEYS, insecure=True)
-    with pytest.raises(ConfigError, match="neither `key_file` nor `insecure`"):
+    with pytest.raises(ConfigError, match=r"keys=.* key_file= or insecure="):
         Config.lan(**MINIMAL_ARGUMENTS, keys=KEYS, key_file="gossip.key")
     with pytest.raises(ConfigError, match=r"^Config.lan\(\):1: expected `id base64"):
         Config.lan(**MINIMAL_ARGUMENTS, keys=[Key(1, b"short")])
-    with pytest.raises(ConfigError, match="key id 7 is there twice"):
-        Config.lan(**MINIMAL_ARGUMENTS, keys=[KEYS[0], KEYS[0]])
+    with pytest.raises(ConfigError, match="key id 7 "):
+        Config.lan(**MINIMAL_ARGUMENTS, keys=[KEYS[0], Key(7, KEYS[1].secret)])
 
 
 def test_preset_call_accepts_the_other_keys_and_tables_of_the_file() -> None:
@@ -90,12 +90,12 @@ def test_preset_call_accepts_the_other_keys_and_tables_of_the_file() -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"services": [SERVICE, SERVICE]}, "each service once"),
+        ({"services": [SERVICE, replace(SERVICE, forward="observe")]}, "forward .entry 2."),
         ({"host_id": 70_000}, "id is 70000"),
-        ({"address": "239.1.1.1"}, "own unicast address"),
+        ({"address": "239.1.1.1"}, "address is .* unicast"),
         ({"group": "10.0.0.1:1"}, "expected a multicast address"),
         ({"groop": 1}, "unknown key `groop`"),
-        ({"preset": "loopback"}, "`preset` is chosen by the name"),
+        ({"preset": "loopback"}, "preset="),
         ({"tables": {"datapane": {}}}, "unknown key `datapane` in the file"),
     ],
 )

@@ -52,11 +52,15 @@ def test_configuration_key_and_members_are_read_in_any_encoding(saved: str, tmp_
 @pytest.mark.parametrize(
     ("data", "said"),
     [
-        (CONFIG.replace("a POP", "caf\xe9").encode("latin-1"), "pop.toml:1: is no UTF-8"),
+        (CONFIG.replace("a POP", "caf\xe9").encode("latin-1"), "pop.toml:1: not valid UTF-8"),
         (CONFIG.replace('"eth0"', "\u201ceth0\u201d").encode(), "typographic quotation mark"),
-        (CONFIG.replace("id = 3", "id\xa0= 3").encode(), "a no-break space is in it"),
+        (CONFIG.replace("id = 3", "id\xa0= 3").encode(), "no-break space"),
         (CONFIG.replace("id = 3", f"id = {'9' * 4301}").encode(), "cannot be read"),
         (CONFIG.replace("id = 3", f"id = {'[' * 5000}").encode(), "cannot be read"),
+        (CONFIG.replace("id = 3", "id = True # it\u2019s").encode(), "lower case"),
+        (CONFIG.replace('"198.51.100.1"', "198.51.100.1").encode(), "in quotes"),
+        (CONFIG.replace('"eth0"', "eth0").encode(), "in quotes"),
+        (f"{CONFIG}[gossip]\n".encode(), "first table"),
         (b"#" * (CONFIG_MAX + 1), f"is larger than {CONFIG_MAX} bytes"),
     ],
 )

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -17,7 +18,7 @@ from lightkube.resources import core_v1
 from pyxdp_gossip.config.config import SERVICES_MAX, Config
 from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.kubernetes import controller, janitor, mirror, removal
+from pyxdp_gossip.kubernetes import controller, janitor, mirror, removal, secret
 from pyxdp_gossip.kubernetes.controller import Controller
 from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, admit, select
 from pyxdp_gossip.kubernetes.files import AgentFiles
@@ -167,7 +168,14 @@ def texts(*objects: dict[str, Any], keep_all: bool = False) -> set[str]:
 
 @pytest.mark.parametrize(
     ("keep", "keep_all", "is_kept"),
-    [("true", False, True), (None, False, False), (None, True, True), ("false", True, False)],
+    [
+        ("true", False, True),
+        (None, False, False),
+        (None, True, True),
+        ("false", True, False),
+        ("True", False, True),
+        (" true", False, True),
+    ],
 )
 def test_service_is_selected_by_its_annotation_or_the_setting(
     keep: str | None, keep_all: bool, is_kept: bool
@@ -188,6 +196,7 @@ def test_services_are_the_usable_addresses_and_ports() -> None:
     [
         ({}, True, "http://10.8.0.11:32000/healthz"),
         ({"dataplane": {"hand_off": False}}, False, None),
+        ({"dataplane": {"hand_off": "false"}}, False, None),
         ({"announce": {"table": 7}}, True, None),
     ],
 )
@@ -286,6 +295,15 @@ def test_agents_agree_on_one_new_key(start: Start) -> None:
     first, second = (Config.load(start(name)[0].config) for name in ("a", "b"))
     assert first.gossip.keys == second.gossip.keys
     assert (first.host.address, first.host.interface, first.gossip.expect) == (OWN, "eth0", 1)
+
+
+def test_secret_from_a_windows_editor_is_read_and_needs_no_second_reload(tmp_path: Path) -> None:
+    line = generate_key_line(os.urandom, 1)
+    data = base64.b64encode(f"# Z\xfcrich\r\n{line}\r\n".encode("utf-8-sig")).decode()
+    files = AgentFiles(tmp_path, {}, OWN, "eth0")
+    files.key = secret.key_of(core_v1.Secret(data={secret.KEY_FIELD: data}), line)
+    assert [files.write(), files.write()] == [True, False]
+    assert AgentFiles(tmp_path, {}, OWN, "eth0").key == files.key
 
 
 def test_emptied_secret_gets_the_key_that_is_in_use(api: FakeApi, start: Start) -> None:
