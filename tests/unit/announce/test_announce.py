@@ -139,9 +139,9 @@ def test_service_check_overrides_the_default_check(
 @pytest.mark.parametrize(
     ("announce", "service", "said"),
     [
-        ({}, {}, r"\[announce\] table is missing, expected a whole number"),
-        ({"table": 254}, {}, r"table is 254, expected a table of its own, like 7946"),
-        ({"table": 0}, {}, r"table is 0, expected a whole number of 1\.\."),
+        ({}, {}, r"\[announce\] table is missing"),
+        ({"table": 254}, {}, r"table: 254 .* 7946"),
+        ({"table": 0}, {}, r"table is 0, expected .* 1\.\."),
         ({"table": 9, "chek": 1}, {}, r"unknown key `chek` in \[announce\]; .* `check`"),
         ({"table": 9, "check": "http://proxy/"}, {}, r"check is 'http://proxy/', expected .*URL"),
         ({"table": 9, "check": "ftp://127.0.0.1/"}, {}, "expected .*URL"),
@@ -152,7 +152,7 @@ def test_service_check_overrides_the_default_check(
         (
             {"table": 9},
             {"check": "tcp", "protocol": "udp"},
-            r'\[service\] check .* a URL or "none"',
+            r'\[service\] check: .* a URL or "none"',
         ),
         (None, {"check": "ping"}, r"\[service\] check is 'ping', expected .* a URL"),
     ],

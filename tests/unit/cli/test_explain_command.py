@@ -251,7 +251,7 @@ def changed(path: str, value: object) -> dict[str, object]:
 
 
 BAD_STATES = [
-    ("hosts", {}, "unknown key `hosts` in the file; the nearest known one is `host`"),
+    ("hosts", {}, "unknown key `hosts` in the file; did you mean `host`"),
     ("host", None, "the table [host] is missing"),
     ("host.id", 65001, "[host] id is 65001"),
     ("host.address", "2001:db8::1", "expected an IPv6 address"),
@@ -302,7 +302,7 @@ def test_invalid_value_in_a_state_file_gives_a_one_line_error(
         ("s.json", "[" * 100_000, "cannot be read"),
         ("s.json", "[]", "expected an object of tables"),
         ("s.toml", "a = " + "[" * 100_000, "cannot be read"),
-        ("s.toml", "\udcff", "s.toml:1: is no UTF-8"),
+        ("s.toml", "\udcff", "s.toml:1: not valid UTF-8"),
         ("s.toml", "x = 1", "unknown key `x`"),
     ],
 )

@@ -56,7 +56,7 @@ def test_id_argument_is_an_alias_of_host_id() -> None:
     assert lan(id=3) == lan(host_id=3)
     assert xg.Config.loopback(id=3, services=WEB, **POP).host.id == 3
     assert lan(id=3, interfaces="eth0").host.uplinks == ("eth0",)
-    with pytest.raises(xg.ConfigError, match="host_id= and id= are the same: give one"):
+    with pytest.raises(xg.ConfigError, match="host_id= and id="):
         lan(id=3, host_id=3)
 
 
@@ -101,7 +101,7 @@ def test_a_table_needs_only_the_number_of_sessions() -> None:
         (lambda: xg.Service.tcp("198.51.100.1:80", 443), "give one of them"),
         (lambda: xg.Node(lan(id=3)).owner("203.0.113.9"), r"find\(\) has the sessions of a client"),
         (lambda: xg.Node(lan(id=3)).owner(("203.0.113.9", 5)), r"find\(\) has the sessions"),
-        (lambda: lan(id=3, insecure=False), "expected key_file=, .*; or keys=; or insecure=True"),
+        (lambda: lan(id=3, insecure=False), "key_file=.* keys=.* insecure=True"),
         (lambda: xg.session_keys(["10.0.0.1:1 -> x"], WEB), "expected ADDRESS:PORT"),
         (
             lambda: xg.session_keys(

@@ -338,7 +338,7 @@ def refusals(folder: Path) -> dict[str, tuple[list[object], str]]:
         "empty": ([empty, *by], "expected a pcap or pcapng file"),
         "no capture": ([state, *by], "is text; expected a pcap or pcapng file"),
         "missing state": ([good, "--state", folder / "none"], "none: cannot be read"),
-        "no TOML": ([good, "--state", broken], "is no TOML"),
+        "no TOML": ([good, "--state", broken], "not valid TOML"),
         "out is in": ([good, good, *by], "is given twice"),
         "two outputs": ([good, folder / "o", *by, "--sent", folder / "o"], "is given twice"),
         "no such folder": ([good, folder / "x" / "y", *by], "No such file or directory; name"),
