@@ -111,7 +111,9 @@ def parse_endpoint(endpoint: Endpoint, min_port: int = 1) -> tuple[Address, int]
     if isinstance(endpoint, tuple) and len(endpoint) in (2, 4):  # AF_INET or AF_INET6
         return address_of(endpoint[0]), _port(endpoint[1], endpoint, min_port)
     if not isinstance(endpoint, str):
-        raise ValueError(f"{endpoint!r}: expected ADDRESS:PORT as text, or a socket's address")
+        raise ValueError(
+            f"{endpoint!r}: expected ADDRESS:PORT as a string, or an (address, port) tuple"
+        )
     host, colon, port_text = endpoint.rpartition(":")
     bracketed = host.startswith("[") and host.endswith("]")
     try:
@@ -119,7 +121,7 @@ def parse_endpoint(endpoint: Endpoint, min_port: int = 1) -> tuple[Address, int]
     except ValueError:
         address = None
     if not colon or address is None or bracketed != (address.version == 6):
-        raise ValueError(f"{endpoint!r}: expected ADDRESS:PORT, an IPv6 address in [brackets]")
+        raise ValueError(f"{endpoint!r}: expected ADDRESS:PORT, with an IPv6 address in [brackets]")
     digits = port_text.isascii() and port_text.isdigit() and len(port_text) <= 5
     return address_of(address), _port(int(port_text) if digits else -1, endpoint, min_port)
 
@@ -140,7 +142,7 @@ def parse_client(client: Address | Endpoint, port: int | None = None) -> tuple[A
         return address_of(address), None if port is None else _port(port, port)
     found, own_port = parse_endpoint(address)
     if port not in (None, own_port):
-        raise ValueError(f"the client's port is {own_port} and {port}: give one of them")
+        raise ValueError(f"two different ports were given, {own_port} and {port}: give only one")
     return found, own_port
 
 
@@ -154,7 +156,7 @@ def _lone_address(text: str) -> Address | str:
     except ValueError:
         if text.startswith("[") or text.count(":") == 1:
             return text
-    raise ValueError(f"{text!r}: expected IP or IP:PORT, IPv6 as [IP]:PORT")
+    raise ValueError(f"{text!r}: expected IP or IP:PORT, or [IP]:PORT for IPv6")
 
 
 def _port(port: object, source: object, min_port: int = 1) -> int:
@@ -332,7 +334,7 @@ class Session:
     ) -> None:
         client, vip = address_of(client), address_of(vip)
         if client.version != vip.version:
-            mapped = "; an IPv4-mapped address is the IPv4 one" if client.version == 4 else ""
+            mapped = "; an IPv4-mapped address counts as IPv4" if client.version == 4 else ""
             raise ValueError(f"client {client} and VIP {vip} are of different families{mapped}")
         put = object.__setattr__  # The dataclass is frozen.
         put(self, "client", client)
@@ -406,7 +408,7 @@ def _vip_and_port(endpoint: Endpoint | Address, port: int | None) -> tuple[Addre
         return parse_endpoint(endpoint)
     vip, port = parse_client(endpoint, port)
     if port is None:
-        raise ValueError(f"{endpoint}: expected a port beside the address")
+        raise ValueError(f"{endpoint}: the port is missing, expected ADDRESS:PORT")
     return vip, port
 
 
@@ -414,14 +416,14 @@ def _endpoint_of(service: Endpoint | Service, protocol: Protocol) -> tuple[Addre
     if not isinstance(service, Service):
         return parse_endpoint(service)
     if service.protocol != protocol:
-        raise ValueError(f"{service} has no {protocol} sessions")
+        raise ValueError(f"{service} is not a {protocol} service")
     return service.vip, service.port
 
 
 def _split_protocol(text: str) -> tuple[Protocol, str]:
     """Splits a text into its leading protocol, which defaults to "tcp", and the remainder."""
     if not isinstance(text, str):
-        raise ValueError(f"{text!r}: expected text")
+        raise ValueError(f"{text!r}: expected a string")
     first, _, rest = text.strip().partition(" ")
     return (_protocol(first.lower()), rest.strip()) if first.isalpha() else ("tcp", text.strip())
 

@@ -72,7 +72,7 @@ cdef const u8[::1] octets(object data):
     if type(data) is bytes:
         return data
     if isinstance(data, str):
-        raise TypeError(f"{data!r}: expected bytes; session_key() makes those of a session")
+        raise TypeError(f"{data!r}: expected bytes; convert a session with session_key()")
     return memoryview(data).cast("B")
 
 

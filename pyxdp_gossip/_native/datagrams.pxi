@@ -98,7 +98,7 @@ def tickle_clients(int fd, int family, services not None, keys not None, share=0
     cdef xg_tickle tickle
     cdef u32 count
     if service_view.shape[0] % sizeof(xg_service) or key_view.shape[0] % key_len or shares < 1:
-        raise ValueError("services and keys must be whole, and shares at least 1")
+        raise ValueError("services= or keys= ends in a partial entry, or shares= is less than 1")
     tickle.fd, tickle.family = fd, family
     tickle.services = <const xg_service *>start(service_view)
     tickle.service_count = service_view.shape[0] // sizeof(xg_service)
@@ -123,7 +123,7 @@ def tickle_known_clients(int fd, int family, services not None, events not None,
     cdef const u8[::1] event_view = octets(events)
     cdef xg_tickle tickle
     if service_view.shape[0] % sizeof(xg_service) or event_view.shape[0] % sizeof(xg_event):
-        raise ValueError("services and events must be whole")
+        raise ValueError("services= or events= ends in a partial entry")
     tickle.fd, tickle.family = fd, family
     tickle.services = <const xg_service *>start(service_view)
     tickle.service_count = service_view.shape[0] // sizeof(xg_service)
@@ -150,7 +150,7 @@ def revert_client_backoff(int fd, int family, services not None, events not None
     cdef const u8[::1] event_view = octets(events)
     cdef xg_rto_revert request
     if service_view.shape[0] % sizeof(xg_service) or event_view.shape[0] % sizeof(xg_event):
-        raise ValueError("services and events must be whole")
+        raise ValueError("services= or events= ends in a partial entry")
     request.fd, request.family, request.doublings = fd, family, doublings
     request.services = <const xg_service *>start(service_view)
     request.service_count = service_view.shape[0] // sizeof(xg_service)

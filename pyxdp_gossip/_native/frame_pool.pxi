@@ -44,8 +44,8 @@ cdef enum:
     NAPS_MAX = 5000
 
 cdef str ALL_HELD = (
-    "the program holds all frames of the socket: drop packets that it has done with, copy those "
-    "that it keeps by bytes(packet), or open the socket with more frames="
+    "the program holds all frames of the socket: release packets after use, keep copies "
+    "(bytes(packet)) instead, or open the socket with a larger frames="
 )
 
 
@@ -276,7 +276,7 @@ cdef class FramePool(_Ring):
             self._check_open()
             self.end_burst()
             if view.len == 0:
-                raise ValueError("places has no room for a packet")
+                raise ValueError("places is empty, expected at least one (offset, length) pair")
             count = self._receive_burst(words, min(view.len // 16, <Py_ssize_t>self._rx.size))
             for i in range(count):
                 words[2 * i] += base
@@ -394,8 +394,8 @@ cdef class FramePool(_Ring):
         cdef Py_ssize_t size = self._frame_size
         self._check_open()
         if not ETH_LEN <= length <= <Py_ssize_t>self._longest:
-            raise ValueError(f"a frame of {length} bytes: expected {ETH_LEN}..{self._longest}, "
-                             "from the Ethernet header on")
+            raise ValueError(f"the frame is {length} bytes, expected {ETH_LEN}..{self._longest} "
+                             "including the Ethernet header")
         if self._unsubmitted >= BURST:
             self._flush()
         if self._free * size < length:
@@ -421,7 +421,7 @@ cdef class FramePool(_Ring):
         try:
             if view.itemsize != 1 or view.ndim > 2:
                 raise ValueError(f"frames have {view.ndim} dimensions of {view.itemsize}-byte "
-                                 "items, expected bytes: of one frame, or a row for each")
+                                 "items, expected the bytes of one frame, or one row per frame")
             if not PyBuffer_IsContiguous(&view, c'C'):  # The buffer is a slice of an array.
                 seen = memoryview(frames)
                 return self._copy_buffer(memoryview(seen.tobytes()).cast("B", seen.shape))
@@ -487,8 +487,8 @@ cdef class FramePool(_Ring):
             while claimed < count:
                 if not self._claim(words[2 * claimed], words[2 * claimed + 1]):
                     place = f"{words[2 * claimed] + base}+{words[2 * claimed + 1]}"
-                    raise ValueError(f"{place} does not lie in a frame of the last receive_into, "
-                                     "or was sent already")
+                    raise ValueError(f"the range {place} is not in a frame of the last "
+                                     "receive_into(), or was already sent")
                 claimed += 1
             while written < count:
                 if self._is_spare(words[2 * written]):

@@ -23,7 +23,7 @@ cdef const u8 *first_of(const u8[::1] data, object name, size_t size) except NUL
 
 cdef int check_rows(Py_ssize_t length, Py_ssize_t size) except -1:
     if length % size:
-        raise ValueError(f"{length} bytes, expected a multiple of {size}")
+        raise ValueError(f"the buffer is {length} bytes, expected a multiple of {size}")
     return 0
 
 
@@ -182,5 +182,5 @@ def order_stores():
 def increment(u64[::1] counters not None, size_t index):
     """Atomically adds 1 to a 64-bit counter that the BPF programs also add to."""
     if index >= <size_t>counters.shape[0]:
-        raise IndexError(f"counter {index} of {counters.shape[0]}")
+        raise IndexError(f"counter index is {index}, expected less than {counters.shape[0]}")
     __atomic_fetch_add(&counters[index], 1, __ATOMIC_RELAXED)

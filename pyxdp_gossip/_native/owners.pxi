@@ -40,7 +40,7 @@ cdef class OwnerStates:
         need("owner states", self._memory.shape[0], OWNER_STATES_BYTES)
         self._states = <xg_owner_state *>&self._memory[0]
         if <size_t>self._states % sizeof(xg_owner_state):
-            raise ValueError("owner states must lie at a multiple of 8 bytes")
+            raise ValueError("owner states must be aligned to 8 bytes")
         self._changes = bytearray(XG_OWNERS)
         self._tables = weakref.WeakSet()
         for host in range(XG_OWNERS):

@@ -80,7 +80,7 @@ cdef class OwnershipLog:
                   u32 digest_buckets=DIGEST_BUCKETS, statements=None):
         cdef int rc
         if table4._family != 4 or table6._family != 6:
-            raise ValueError("expected a table of family 4 and one of family 6")
+            raise ValueError("expected an IPv4 table and an IPv6 table, in that order")
         self._host = host_of(host_id)
         self._table4 = table4
         self._table6 = table6

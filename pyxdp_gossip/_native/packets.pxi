@@ -130,9 +130,9 @@ def build_service_table(services not None, entries=None):
     cdef u8 *out
     cdef int rc
     if view.shape[0] % sizeof(xg_service):
-        raise ValueError(f"services are {view.shape[0]} bytes, no multiple of 24")
+        raise ValueError(f"services are {view.shape[0]} bytes, expected a multiple of 24")
     if count > XG_SERVICES:
-        raise ValueError(f"{count} services, at most {XG_SERVICES}")
+        raise ValueError(f"{count} services, expected at most {XG_SERVICES}")
     if entries is None:
         entries = max(8, 1 << (8 * count - 1).bit_length()) if count else 8
     buffer = bytearray(entries * sizeof(xg_service))
@@ -188,9 +188,10 @@ cdef class Forwarder:
                   bint own_is_known=False, const u8[::1] quic=None, bint can_fragment=True,
                   receiver=None, const u8[::1] hand_off=None):
         if (table4._family, table6._family) != (4, 6):
-            raise ValueError("expected a table for IPv4, and then one for IPv6")
+            raise ValueError("expected an IPv4 table and an IPv6 table, in that order")
         if templates.shape[0] % sizeof(xg_template):
-            raise ValueError(f"templates are {templates.shape[0]} bytes, no multiple of 128")
+            raise ValueError(f"templates are {templates.shape[0]} bytes, expected a multiple "
+                             "of 128")
         if quic is not None:
             need("quic", quic.shape[0], XG_QUIC_LAYOUTS * sizeof(xg_quic_lb))
             self._forwarder.quic = <const xg_quic_lb *>&quic[0]
@@ -227,7 +228,7 @@ cdef class Forwarder:
         need("flood_group", group.shape[0], 16)
         need("mac", mac.shape[0], 6)
         if senders.shape[0] % sizeof(xg_sender):
-            raise ValueError(f"senders are {senders.shape[0]} bytes, no multiple of 64")
+            raise ValueError(f"senders are {senders.shape[0]} bytes, expected a multiple of 64")
         memcpy(self._forwarder.address_be, &address[0], 16)
         memcpy(self._forwarder.flood_group_be, &group[0], 16)
         memcpy(self._receiver.mac, &mac[0], 6)
@@ -258,7 +259,7 @@ cdef class Forwarder:
         cdef list blocks = [_ExactBuffer(128, octets(frame)) for frame in frames]
         cdef Py_ssize_t count = len(blocks), index
         if count > 64:
-            raise ValueError(f"{count} frames, at most 64 a burst")
+            raise ValueError(f"{count} frames, expected at most 64 per burst")
         for index in range(count):
             block = blocks[index]
             burst[index].data = block.content

@@ -61,7 +61,7 @@ cdef extern from "xdp/xsk.h" nogil:
     const xdp_desc *rx_desc "xsk_ring_cons__rx_desc"(const xsk_ring_cons *r, u32 index) noexcept
 
 
-FORKED = "an AF_XDP socket belongs to the process that made it; make one after fork"
+FORKED = "an AF_XDP socket cannot be used in a forked child: open it after the fork"
 
 
 cdef u32 count_of(object count, u32 most, object of_what) except? 0xFFFFFFFF:
@@ -100,7 +100,7 @@ cdef class _Ring:
     cdef int _raise_detached(self) except -1:
         if self._forked:
             raise RuntimeError(FORKED)
-        raise ValueError("the ring is closed: its socket was")
+        raise ValueError("the ring's socket is closed")
 
 
 cdef class _Producer(_Ring):
@@ -175,7 +175,7 @@ cdef class _Producer(_Ring):
         Raises:
             ValueError: fewer than `count` entries were written.
         """
-        cdef u32 number = count_of(count, self._written, "written and not submitted")
+        cdef u32 number = count_of(count, self._written, "entries written but not yet submitted")
         cdef xsk_ring_prod *ring = self._open()
         # Check again, because count_of() can run Python code that calls submit().
         if number > self._written:
@@ -186,7 +186,7 @@ cdef class _Producer(_Ring):
     cdef int _check_reserved(self, Py_ssize_t count) except -1:
         self._open()
         if count > self._reserved:
-            raise ValueError(f"{count} entries, but only {self._reserved} are reserved")
+            raise ValueError(f"cannot write {count} entries: only {self._reserved} are reserved")
         return 0
 
     cdef u32 _load(self, object values, u32 words_each) except? 0xFFFFFFFF:
@@ -196,7 +196,7 @@ cdef class _Producer(_Ring):
         if not isinstance(values, (list, tuple)):
             view = values
             if view.shape[0] % words_each:
-                raise ValueError(f"{view.shape[0]} words, expected {words_each} an entry")
+                raise ValueError(f"{view.shape[0]} words, expected {words_each} per entry")
             count = view.shape[0] // words_each
             self._check_reserved(count)
             for i in range(view.shape[0]):
@@ -332,7 +332,7 @@ cdef class _Consumer(_Ring):
         Raises:
             ValueError: fewer than `count` entries were peeked.
         """
-        cdef u32 number = count_of(count, self._peeked, "peeked at and not released")
+        cdef u32 number = count_of(count, self._peeked, "entries peeked but not yet released")
         cdef xsk_ring_cons *ring = self._open()
         # Check again, because count_of() can run Python code that calls release().
         if number > self._peeked:

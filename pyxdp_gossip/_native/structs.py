@@ -71,7 +71,7 @@ class Struct:
         """Unpacks each struct of an array. Raises ValueError if the last struct is truncated."""
         view = memoryview(rows).cast("B")
         if len(view) % cls.size:
-            raise ValueError(f"{len(view)} bytes, expected a multiple of {cls.size}")
+            raise ValueError(f"the buffer is {len(view)} bytes, expected a multiple of {cls.size}")
         return (cls.unpack(view[start:]) for start in range(0, len(view), cls.size))
 
     def _to_c(self) -> dict[str, Any]:

@@ -71,7 +71,7 @@ cdef class SessionTable:
         cdef const u8[::1] secret_view
         cdef void *base = NULL
         if (buckets is None) == (sessions is None):
-            raise ValueError("expected either sessions= or buckets=: "
+            raise ValueError("pass either sessions= or buckets=, as in "
                              "SessionTable(sessions=1_000_000)")
         if buckets is None:
             buckets = buckets_for(sessions)
@@ -85,7 +85,7 @@ cdef class SessionTable:
         self._owners = owners
         self._other_memories = []
         if adopt and (memory is None or hash_key is not None):
-            raise ValueError("adopt=True needs memory= and takes the hash key that lies there")
+            raise ValueError("adopt=True needs memory=, and cannot be combined with hash_key=")
         if memory is not None:
             self._memory = memoryview(memory).cast("B")
             if <size_t>self._memory.shape[0] < self._memory_bytes:
@@ -126,7 +126,7 @@ cdef class SessionTable:
     cdef int _check_not_busy(self) except -1:
         """Raises if another thread is writing, because two writers would corrupt the table."""
         if self._busy:
-            raise RuntimeError("the session table has one writer: another thread is changing it")
+            raise RuntimeError("another thread is changing the table, which allows only one writer")
         return 0
 
     cdef int _load_key(self, object key, u64 *words) except -1:

@@ -34,7 +34,7 @@ cdef tuple endpoint_of(const u8 *address, u32 length, u32 port):
 cdef u32 frame_len_of(const xg_udp_ends *ends, Py_ssize_t payload_len, u32 mtu) except 0:
     cdef Py_ssize_t most = min(mtu, 65535) - xg_ip_udp_len(ends)
     if payload_len > most:
-        raise ValueError(f"a payload of {payload_len} bytes: at most {most} fit into the MTU")
+        raise ValueError(f"the payload is {payload_len} bytes, but the MTU allows at most {most}")
     return ends.link_len + xg_ip_udp_len(ends) + payload_len
 
 
@@ -50,7 +50,7 @@ def pack_datagram(bytes source not None, unsigned short source_port, bytes to no
     cdef xg_udp_ends ends
     cdef Py_buffer view
     if len(source) != len(to) or len(to) not in (4, 16):
-        raise ValueError("the addresses are not of one family")
+        raise ValueError("the source and destination are of different address families")
     ends.local_port, ends.remote_port = source_port, port
     ends.address_len, ends.link_len = len(to), 0
     memmove(ends.local, <const char *>source, len(to))

@@ -78,7 +78,7 @@ def sum_counters(per_cpu not None, queues not None):
     cdef Py_ssize_t count = queue_view.shape[0] // <Py_ssize_t>sizeof(xg_queue)
     cdef Py_ssize_t row, index
     if cpu_view.shape[0] % sizeof(sums) or queue_view.shape[0] % sizeof(xg_queue):
-        raise ValueError("counters or queues are no whole number of rows")
+        raise ValueError("the buffer of counters or queues ends in a partial row")
     for index in range(XG_COUNTERS):
         sums[index] = 0
     for row in range(cpus):
@@ -164,7 +164,7 @@ def release_dead_queues(u8[::1] queues not None):
     """
     cdef Py_ssize_t at
     if queues.shape[0] % sizeof(xg_queue):
-        raise ValueError("queues are no whole number of rows")
+        raise ValueError("the buffer of queues ends in a partial row")
     for at in range(0, queues.shape[0], sizeof(xg_queue)):
         xg_queue_abandon(<xg_queue *>&queues[at])
 
@@ -181,7 +181,7 @@ cdef class FloodList:
         cdef u16 to[XG_FLOOD_COPIES]
         cdef list indices = [u16_of("template index", index) for index in copies]
         if len(indices) > XG_FLOOD_COPIES:
-            raise ValueError(f"{len(indices)} copies of a flood, at most {XG_FLOOD_COPIES}")
+            raise ValueError(f"{len(indices)} flood copies, expected at most {XG_FLOOD_COPIES}")
         for i, index in enumerate(indices):
             to[i] = index
         group = XG_NO_TEMPLATE if group is None else u16_of("template index", group)
@@ -269,7 +269,7 @@ cdef class XskLoop:
     cdef int _check_stopped(self) except -1:
         self._open()
         if self._running:
-            raise RuntimeError("the loop runs, in its one thread")
+            raise RuntimeError("the loop is already running in another thread")
         return 0
 
     def run(self):

@@ -38,7 +38,7 @@ def check_cpus(cpus: Sequence[int]) -> None:
     for cpu in cpus:
         if cpu not in allowed:
             raise HostError(
-                f"[dataplane] cpus: CPU {cpu} is not one of this process's: "
+                f"[dataplane] cpus: this process may not run on CPU {cpu}; choose from "
                 f"{', '.join(map(str, sorted(allowed)))}"
             )
 

@@ -28,8 +28,8 @@ DEFER_IRQS: Final = 2
 FLUSH_TIMEOUT_NS: Final = 200_000
 
 HINTS: Final = {
-    errno.ENOPROTOOPT: "needs Linux 5.11, built with CONFIG_NET_RX_BUSY_POLL: "
-    "leave [dataplane] busy_poll out",
+    errno.ENOPROTOOPT: "needs Linux 5.11, built with CONFIG_NET_RX_BUSY_POLL: remove [dataplane] "
+    "busy_poll",
     errno.EPERM: "needs CAP_NET_ADMIN: run as root",
 }
 
@@ -54,8 +54,10 @@ def prefer_busy_polling(fd: int, interface: str) -> None:
             try:
                 duplicate.setsockopt(socket.SOL_SOCKET, option, value)
             except OSError as error:
-                hint = HINTS.get(error.errno or 0, "leave [dataplane] busy_poll out")
-                raise HostError(f"busy polling on {interface}: {error.strerror} ({hint})") from None
+                hint = HINTS.get(error.errno or 0, "remove [dataplane] busy_poll")
+                raise HostError(
+                    f"cannot enable busy polling on {interface}: {error.strerror} ({hint})"
+                ) from None
 
 
 def advice(interface: str, net: Path = Path("/sys/class/net")) -> str:
@@ -76,7 +78,7 @@ def advice(interface: str, net: Path = Path("/sys/class/net")) -> str:
             missing.append(f"`echo {value} > {net / interface / name}`")
     if not missing:
         return f"busy polling on {interface}: each loop's thread keeps one CPU busy"
-    return f"busy polling on {interface} goes beside its interrupts until {', '.join(missing)}"
+    return f"{interface} still raises interrupts during busy polling: run {', '.join(missing)}"
 
 
 def _read(path: Path) -> int | None:

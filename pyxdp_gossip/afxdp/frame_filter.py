@@ -55,12 +55,14 @@ def make_filter(
         ValueError: a number or an address is invalid, or the filter would select nothing.
     """
     if address is not None and udp is None and tcp is None:
-        raise ValueError("address= limits udp= and tcp=, so it needs one of them")
+        raise ValueError("address= needs udp= or tcp= as well")
     if udp is None and tcp is None and ether_type is None:
         return None
     bitmaps = _bitmap("udp", udp) + _bitmap("tcp", tcp) + _bitmap("ether_type", ether_type)
     if not any(bitmaps):
-        raise ValueError("udp=, tcp= and ether_type= are empty, so the socket would get nothing")
+        raise ValueError(
+            "udp=, tcp= and ether_type= are empty, so the socket would receive nothing"
+        )
     return FrameFilter(bitmaps, tuple(sorted(set(map(_address_key, prefixes_of(address))))))
 
 
@@ -72,7 +74,7 @@ def prefixes_of(address: Addresses) -> list[IpPrefix]:
     if isinstance(address, str | IpPrefix) or not isinstance(address, Iterable):
         return [ip_network(str(address))]
     if not (prefixes := [ip_network(str(one)) for one in address]):
-        raise ValueError("address= is empty, so the socket would get nothing")
+        raise ValueError("address= is empty, so the socket would receive nothing")
     return prefixes
 
 
@@ -89,6 +91,6 @@ def _bitmap(name: str, numbers: Numbers) -> bytes:
     if numbers is not None:
         for number in map(index, numbers if isinstance(numbers, Iterable) else (numbers,)):
             if not 0 <= number < NUMBERS:
-                raise ValueError(f"{name} has {number}, expected 0..{NUMBERS - 1}")
+                raise ValueError(f"{name} contains {number}, expected 0..{NUMBERS - 1}")
             bitmap[number // 8] |= 1 << number % 8
     return bytes(bitmap)

@@ -77,7 +77,8 @@ class Guest:
             if error.errno != errno.EADDRINUSE:
                 raise
             raise HostError(
-                f"{self._interface}: the agent there has lent its queues to other sockets already"
+                f"{self._interface}: other AF_XDP sockets already share this interface with the "
+                "agent; close them first"
             ) from None
         self._listener.listen()
 
@@ -87,10 +88,10 @@ class Guest:
             self._accept()
         except TimeoutError:
             raise HostError(
-                f"{self._interface} has an XDP program, and no running agent lends it: start the "
-                "agent, and run this program as root or as the agent's user; or, for another XDP "
-                "program, pass its socket map as xskmap=; sharing another process's filter needs "
-                "CAP_SYS_ADMIN"
+                f"{self._interface} already has an XDP program, and no agent responded. If it is "
+                "the agent's program, start the agent, and run as root or as the agent's user. If "
+                "it belongs to another process's XskSockets, run with CAP_SYS_ADMIN. Otherwise "
+                "pass its socket map as xskmap="
             ) from None
         self._listener.settimeout(None)
 
@@ -126,7 +127,10 @@ class Guest:
                     time.sleep(RETRY_S)
 
     def _warn(self, reason: str) -> None:
-        text = f"the sockets on {self._interface} get nothing until an agent lends it: {reason}"
+        text = (
+            f"the sockets on {self._interface} receive nothing until an agent shares the "
+            f"interface again: {reason}"
+        )
         warnings.warn(text, RuntimeWarning, 1)
 
     def close(self) -> None:

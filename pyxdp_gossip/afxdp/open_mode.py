@@ -25,7 +25,7 @@ def choose_mode(link: netlink.Link, path: ReceivePath | None, mode: str) -> str:
     if path and path.takes_all:
         return mode
     if mode == "zero-copy" and (why := _zero_copy_fault(link, is_receiving=path is not None)):
-        raise HostError(f'no zero-copy on {link.name}: {why}: use mode "copy" or "auto"')
+        raise HostError(f'cannot use zero-copy on {link.name}: {why}; use mode "copy" or "auto"')
     return "copy" if mode == "auto" else mode
 
 
@@ -50,7 +50,8 @@ def frames_for_host(link: netlink.Link, frames: int, *, is_default: bool) -> int
         return frames + 2 * ring
     if frames < 2 * ring:
         raise HostError(
-            f"no zero-copy on {link.name} with {frames} frames: the host may stop receiving unless "
-            f'they fill its RX ring of {ring}: use frames={2 * ring} or more, or mode "copy"'
+            f"{frames} frames are too few for zero-copy on {link.name}, whose RX ring has {ring} "
+            f"entries, so the host could stop receiving: use frames={2 * ring} or more, or mode "
+            '"copy"'
         )
     return frames

@@ -34,7 +34,9 @@ class PacketIo(WaitableSocket):
     def _frame_pool(self) -> FramePool:
         self.fileno()  # This raises if the socket is closed.
         if self._frames is None:
-            raise ValueError("the socket was not made by XskSocket.open(): use its rings")
+            raise ValueError(
+                "this method needs a socket from XskSocket.open(); on this socket, use the rings"
+            )
         return self._frames
 
     def packets(self, timeout_s: float | None = None) -> PacketStream:
@@ -80,7 +82,7 @@ class PacketIo(WaitableSocket):
     def _rx_frame_pool(self) -> FramePool:
         frames = self._frame_pool()
         if self._path is None:
-            raise ValueError("the socket was opened with receive=False")
+            raise ValueError("cannot receive: the socket was opened with receive=False")
         return frames
 
     def receive_into(self, places: Words, timeout_s: float | None = None) -> int:
@@ -162,7 +164,7 @@ class PacketIo(WaitableSocket):
             raise self._send_error(error) from None
 
     def _send_error(self, error: OSError) -> HostError:
-        what = f"send by {self.interface}, queue {self.queue}"
+        what = f"cannot send on {self.interface}, queue {self.queue}"
         return failures.system_error(what, error.errno or 0, HINTS)
 
 

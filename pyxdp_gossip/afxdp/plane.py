@@ -50,7 +50,7 @@ class NoRedirectError(Exception):
     """The driver does not deliver the frames that the XDP program redirects to AF_XDP sockets."""
 
     def __str__(self) -> str:
-        return "its socket gets no frames"
+        return "its AF_XDP socket receives no frames"
 
 
 class _Queue:

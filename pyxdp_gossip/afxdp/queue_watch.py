@@ -34,7 +34,8 @@ class QueueWatch:
             if link.index == opened.index and link.rx_queues > self._reported:
                 self._reported = link.rx_queues
                 warnings.warn(
-                    f"{link.name} has {link.rx_queues} RX queues now, and the packets of all but "
-                    f"{opened.rx_queues} go to the host: open the sockets again",
+                    f"{link.name} now has {link.rx_queues} RX queues instead of "
+                    f"{opened.rx_queues}, and packets on the new queues go to the host's stack: "
+                    "reopen the sockets",
                     RuntimeWarning, 2,
                 )  # fmt: skip

@@ -63,7 +63,10 @@ class ReceivePath:
         promiscuous: bool,
     ) -> None:
         if wanted and xskmap is not None:
-            raise ValueError("with xskmap=, your program selects the frames: leave the filter out")
+            raise ValueError(
+                "xskmap= cannot be combined with udp=, tcp= or ether_type=, because your XDP "
+                "program selects the frames"
+            )
         self._link = link
         self.takes_all = not wanted and xskmap is None
         self._users = 0
@@ -94,7 +97,7 @@ class ReceivePath:
         if isinstance(given, BpfMap | int):
             fd = os.dup(given if isinstance(given, int) else given.fd)
         else:
-            fd = libbpf.open_pin(Path(given), f"xskmap {given}")
+            fd = libbpf.open_pin(Path(given), f"cannot open xskmap {given}")
         self._undo.callback(os.close, fd)
         shape = libbpf.map_shape(fd)
         if shape.kind != shared_filter.XSKMAP:
@@ -150,7 +153,7 @@ class ReceivePath:
             request = struct.pack("iHH8x", self._link.index, PACKET_MR_PROMISC, 0)
             holder.setsockopt(SOL_PACKET, PACKET_ADD_MEMBERSHIP, request)
         except OSError as error:
-            what = f"promiscuous mode of {self._link.name}"
+            what = f"cannot enable promiscuous mode on {self._link.name}"
             raise failures.system_error(what, error.errno or errno.EINVAL, HINTS) from None
 
     def __enter__(self) -> Self:

@@ -221,7 +221,10 @@ class UdpSocket:
         self.fileno()  # This raises if the socket is closed.
         to, port = ip_address(address[0]), address[1]
         if to.version not in self._senders or not 1 <= port <= PORT_MAX:
-            raise ValueError(f"{address!r} cannot be reached from this socket's addresses")
+            raise ValueError(
+                f"cannot send to {address!r}: expected a port in 1..{PORT_MAX}, and an IP version "
+                "that this socket serves"
+            )
         raw, default = self._senders[to.version]
         own = ip_address(source) if source else default
         packet = pack_datagram(own.packed, self.port, to.packed, port, payload, self._mtu)
@@ -229,7 +232,7 @@ class UdpSocket:
         try:
             raw.sendto(packet, (str(ip_address(to.packed)), 0, *scope))
         except OSError as error:
-            raise HostError(f"send to {to}: {error.strerror}") from None
+            raise HostError(f"cannot send to {to}: {error.strerror}") from None
 
     @property
     def invalid(self) -> int:
@@ -265,4 +268,4 @@ class UdpSocket:
 
 
 def _send_error(interface: str, error: OSError) -> HostError:
-    return failures.system_error(f"send by {interface}", error.errno or errno.EIO, HINTS)
+    return failures.system_error(f"cannot send on {interface}", error.errno or errno.EIO, HINTS)

@@ -41,7 +41,7 @@ CAP_IPC_LOCK: Final = 14
 # succeed because the kernel releases a closed socket's locked memory asynchronously
 # (xdp_put_umem()).
 MEMORY_RELEASE_S, MEMORY_POLL_S = 1.0, 0.005
-NO_MEMORY: Final = "out of memory for the UMEM: fewer frames, or a larger `ulimit -l`"
+NO_MEMORY: Final = "out of memory for the UMEM: use fewer frames, or raise `ulimit -l`"
 
 NODE_HINTS: Final[Mapping[int, str]] = {
     errno.EINVAL: "there is no such node",
@@ -51,34 +51,37 @@ NODE_HINTS: Final[Mapping[int, str]] = {
 # Maps each errno of the AF_XDP calls to its cause and its remedy.
 HINTS: Final[Mapping[int, str]] = {
     **failures.HINTS,
-    errno.EPERM: "needs CAP_NET_RAW, or CAP_IPC_LOCK beyond `ulimit -l`: run as root",
+    errno.EPERM: "needs CAP_NET_RAW, and CAP_IPC_LOCK if the UMEM exceeds `ulimit -l`: run as root",
     errno.EACCES: "needs CAP_NET_RAW: run as root",
     errno.EAFNOSUPPORT: "this kernel was built without AF_XDP (CONFIG_XDP_SOCKETS)",
-    errno.EBADF: "the first socket of the Umem lost its interface: close all, and make them anew",
-    errno.EBUSY: "the queue has an AF_XDP socket already: end the program that holds it",
+    errno.EBADF: "the interface of the Umem's first socket was removed: close all of the Umem's "
+    "sockets, and reopen them",
+    errno.EBUSY: "the queue already has an AF_XDP socket: stop the program that holds it",
     errno.ENOBUFS: NO_MEMORY,
     errno.ENOMEM: NO_MEMORY,
-    errno.ENETDOWN: "the interface is down: `ip link set IF up`",
+    errno.ENETDOWN: "the interface is down: run `ip link set IF up`",
     errno.ENODEV: "the interface is gone",
     errno.ENXIO: "the interface is gone",
-    errno.EOPNOTSUPP: 'the driver has no zero-copy here: use mode "copy" or "auto"',
-    errno.EINVAL: "the driver refuses the queue, or the frame size for its MTU",
-    errno.ETIMEDOUT: "the kernel took no packet for a second: the link has no carrier, or there is "
-    "no TX queue of this number",
-    errno.ENOENT: "the driver cannot reset one queue alone, which zero-copy needs: use copy mode",
+    errno.EOPNOTSUPP: 'the driver does not support zero-copy on this interface: use mode "copy" '
+    'or "auto"',
+    errno.EINVAL: "the driver rejects this queue, or the frames are too small for the MTU",
+    errno.ETIMEDOUT: "the kernel accepted no packet for a second: the link has no carrier, or "
+    "there is no TX queue with this number",
+    errno.ENOENT: 'the driver cannot reset a single queue, which zero-copy needs: use mode "copy"',
 }
 
 PROGRAM_HINTS: Final[Mapping[int, str]] = {
     **failures.HINTS,
     errno.EOPNOTSUPP: 'the driver has no native XDP: use mode "skb" or "auto"',
-    errno.ERANGE: "the MTU is too large for native XDP: lower it, at a veth the peer's, "
-    'or use mode "skb"',
-    errno.EINVAL: 'the driver refuses: a smaller MTU, or mode "skb"',
+    errno.ERANGE: "the MTU is too large for native XDP: lower it (on a veth, lower the peer's "
+    'MTU), or use mode "skb"',
+    errno.EINVAL: 'the driver rejects the program: lower the MTU, or use mode "skb"',
     errno.ENOMEM: failures.ATTACH_HINTS[errno.ENOMEM],
     **dict.fromkeys(
         failures.OCCUPIED_ERRNOS,
-        "another XDP program is attached: detach it, or pass its socket map as xskmap=; beside an "
-        "agent, select frames by udp=, tcp= or ether_type=; beside other sockets, use their filter",
+        "another XDP program is attached: detach it, or pass its socket map as xskmap=. To share "
+        "the interface with an agent, pass udp=, tcp= or ether_type=. To share it with other "
+        "sockets, pass the same filter as they do",
     ),
 }
 
@@ -175,7 +178,7 @@ class Arena:
                 self.mapping.madvise(mmap.MADV_HUGEPAGE)
         offset, self._taken = self._taken, self._taken + length
         if self._taken > len(self.mapping):
-            raise HostError("the interface changed while its sockets were opened: try again")
+            raise HostError("the interface changed while its sockets were being opened: try again")
         return self.mapping, offset
 
 
@@ -233,7 +236,7 @@ class Umem:
         self._address = int(ffi.cast("uintptr_t", pointer))
         if numa_node is not None:
             rc = lib.xg_prefer_node(pointer, length, numa_node)
-            failures.checked(f"memory on NUMA node {numa_node}", rc, NODE_HINTS)
+            failures.checked(f"cannot allocate memory on NUMA node {numa_node}", rc, NODE_HINTS)
         self._registration: Registration | None = None
         self._pid = os.getpid()
 
@@ -267,8 +270,8 @@ class Umem:
         inside = 0 <= address < self.size and length > 0
         if not inside or address % self.frame_size + length > self.frame_size:
             raise ValueError(
-                f"{address}+{length} does not lie in one frame of {self.frame_size} bytes of the "
-                f"Umem of {self.size}"
+                f"the range {address}+{length} is not within one frame (frames have "
+                f"{self.frame_size} bytes, and the Umem has {self.size})"
             )
         return memory[address : address + length]
 
@@ -292,7 +295,9 @@ class Umem:
             registration.binding += 1
             try:
                 if registration is not self._registration:
-                    raise ValueError("the Umem's sockets were closed meanwhile")
+                    raise ValueError(
+                        "the Umem's sockets were closed while this socket was being opened"
+                    )
                 yield registration
             finally:
                 registration.binding -= 1
@@ -321,8 +326,8 @@ class Umem:
         shared = registration.ring_sizes
         if shared != (fill_size, completion_size):
             raise ValueError(
-                f"fill_size, completion_size are {fill_size}, {completion_size}, and the other "
-                f"sockets of the Umem have {shared[0]}, {shared[1]}: all of one Umem are alike"
+                f"fill_size and completion_size are {fill_size} and {completion_size}, but must "
+                f"match the Umem's other sockets: {shared[0]} and {shared[1]}"
             )
         return registration
 
@@ -346,7 +351,7 @@ class Umem:
                 break
             time.sleep(MEMORY_POLL_S)
         if rc:
-            what = f"register a UMEM of {self.size // 1024} KiB"
+            what = f"cannot register a UMEM of {self.size // 1024} KiB"
             # Some versions of libxdp return a positive errno; see XskSocket._bind().
             raise failures.system_error(what, abs(rc), HINTS)
         return Registration(handle[0], (fill_size, completion_size), (fill, completion))
@@ -411,8 +416,10 @@ def mtu_error(umem: Umem, interface: str, mtu: int, whole_kib: bool = False) -> 
     capacity = frame_capacity(umem.frame_size, whole_kib)
     if mtu + L2_MAX <= capacity:
         return None
-    larger = "make the Umem with frame_size=4096, or " if umem.frame_size < max(FRAME_SIZES) else ""
+    larger = (
+        "create the Umem with frame_size=4096, or " if umem.frame_size < max(FRAME_SIZES) else ""
+    )
     return HostError(
-        f"{interface}: MTU {mtu} is too large for frames of {umem.frame_size} bytes: "
-        f"{larger}`ip link set {quote(interface)} mtu {capacity - L2_MAX}`"
+        f"{interface}: MTU {mtu} is too large for frames of {umem.frame_size} bytes: {larger}run "
+        f"`ip link set {quote(interface)} mtu {capacity - L2_MAX}`"
     )

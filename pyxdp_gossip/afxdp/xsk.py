@@ -258,12 +258,14 @@ class XskSocket(PacketIo):
         link, wanted = netlink.link(interface), make_filter(udp, tcp, ether_type, address)
         if not receive:
             if wanted or xskmap is not None or promiscuous:
-                raise ValueError("receive=False excludes a filter, xskmap= and promiscuous=")
+                raise ValueError(
+                    "receive=False cannot be combined with a filter, xskmap= or promiscuous="
+                )
             return cls._open(link, queue or 0, None, mode, frames)
         if queue is None and link.rx_queues > 1:
             warnings.warn(
-                f"{interface} has {link.rx_queues} RX queues, and this socket gets the packets of "
-                "queue 0 alone: use XskSockets.open() for all, or say queue=0",
+                f"{interface} has {link.rx_queues} RX queues, but this socket receives only from "
+                "queue 0: use XskSockets.open() for all queues, or pass queue=0",
                 RuntimeWarning, 2,
             )  # fmt: skip
         with ReceivePath(link, mode, wanted, xskmap, promiscuous) as path:
@@ -292,7 +294,7 @@ class XskSocket(PacketIo):
         if mode == "zero-copy" and path and not path.takes_all:
             frames = frames_for_host(link, frames, is_default=is_default)
         if not link.up:
-            what = f"{link.name} is down, or what it is connected to: no packet can come or go"
+            what = f"{link.name} is down or has no carrier, so it cannot send or receive"
             warnings.warn(what, RuntimeWarning, 3)
         is_jumbo = not fits_one_buffer(link.mtu, frame_size)
         spare = SPARE_FRAMES if is_jumbo and path else 0
@@ -329,8 +331,9 @@ class XskSocket(PacketIo):
             self._frames.prepare_wait()
         elif self._map is not None and self.fill.is_untouched:
             warnings.warn(
-                f"{self.interface}, queue {self.queue}: the fill ring is empty, so each packet is "
-                "lost: give it frames, or use XskSocket.open(), which does it by itself",
+                f"{self.interface}, queue {self.queue}: the fill ring is empty, so every packet "
+                "is dropped: submit frames to it, or use XskSocket.open(), which fills it "
+                "automatically",
                 RuntimeWarning, 3,
             )  # fmt: skip
 
@@ -345,7 +348,7 @@ class XskSocket(PacketIo):
         """
         rc = lib.xg_socket_kick(self._open_fd(), 0)
         if rc < 0 and -rc not in RETRY_ERRNOS:
-            what = f"receive from {self.interface}, queue {self.queue}"
+            what = f"cannot receive on {self.interface}, queue {self.queue}"
             raise failures.system_error(what, -rc, HINTS)
         if self._queue_watch:
             self._queue_watch.check_if_due()
@@ -397,17 +400,18 @@ class XskSocket(PacketIo):
         """
         if self._queue_id in registration.sockets:
             raise HostError(
-                f"{self.interface}, queue {self.queue} is busy: it has a socket of this Umem"
+                f"{self.interface}, queue {self.queue} is busy: it already has a socket of this "
+                "Umem"
             )
         if self._queue_id == registration.first:
             raise HostError(
-                f"{self.interface}, queue {self.queue} is busy: it had the first socket of this "
-                "Umem, which the kernel keeps until the Umem's other sockets are closed"
+                f"{self.interface}, queue {self.queue} is busy: the kernel keeps the Umem's first "
+                "socket bound to it until the Umem's other sockets are closed"
             )
         umem_mode = "zero-copy" if registration.zero_copy else "copy"
         wanted = "copy" if mode == "skb" else mode
         if registration.first is not None and wanted not in ("auto", umem_mode):
-            raise ValueError(f'mode is {mode!r}, and the Umem\'s other sockets have "{umem_mode}"')
+            raise ValueError(f'mode is {mode!r}, but the Umem\'s other sockets use "{umem_mode}"')
 
     def _bind(self, registration: Registration, attempt: str, sg_flag: int) -> int:
         """Creates and binds the socket, and returns 0 or the errno."""
@@ -441,22 +445,24 @@ class XskSocket(PacketIo):
         return 0
 
     def _bind_error(self, attempt: str, code: int) -> HostError:
-        what = f"AF_XDP socket on {self.interface}, queue {self.queue} ({attempt})"
+        what = f"cannot bind an AF_XDP socket to {self.interface}, queue {self.queue} ({attempt})"
         if code == errno.EINVAL and self.queue >= self._link.rx_queues:
             count = self._link.rx_queues
-            return HostError(f"{what}: no such queue: there are {count}, 0..{count - 1}")
+            return HostError(f"{what}: no such queue, expected 0..{count - 1}")
         return failures.system_error(what, code, HINTS)
 
     def _verify_mode(self, wanted: str) -> str:
         zero_copy = lib.xg_socket_is_zero_copy(self.fd)
         if zero_copy < 0:
-            what = f"options of the AF_XDP socket on {self.interface}"
+            what = f"cannot read the options of the AF_XDP socket on {self.interface}"
             raise failures.system_error(what, -zero_copy, HINTS)
         picked = "zero-copy" if zero_copy else "copy"
         if wanted == "skb" and picked == "copy":
             return "skb"
         if wanted not in ("auto", picked):
-            raise HostError(f"{self.interface}: asked for {wanted}, and the kernel took {picked}")
+            raise HostError(
+                f"{self.interface}: requested {wanted} mode, but the kernel chose {picked}"
+            )
         return picked
 
     def _make_rings(self) -> None:
@@ -505,7 +511,7 @@ class XskSocket(PacketIo):
         for ring, send in ((self.tx, 1), (self.fill, 0)):
             rc = lib.xg_socket_kick(fd, send) if ring.needs_wakeup else 0
             if rc < 0 and -rc not in RETRY_ERRNOS:
-                what = f"wake {self.interface}, queue {self.queue}"
+                what = f"cannot wake the driver of {self.interface}, queue {self.queue}"
                 raise failures.system_error(what, -rc, HINTS)
             done = done and rc == 0
         return done
@@ -519,7 +525,7 @@ class XskSocket(PacketIo):
         found = ffi.new("struct xdp_statistics *")
         rc = lib.xg_socket_statistics(self._open_fd(), found)
         if rc < 0:
-            what = f"statistics of {self.interface}, queue {self.queue}"
+            what = f"cannot read the statistics of {self.interface}, queue {self.queue}"
             raise failures.system_error(what, -rc, HINTS)
         return XskStatistics(
             rx_dropped=found.rx_dropped,
@@ -543,10 +549,11 @@ class XskSocket(PacketIo):
         """
         fd = self._open_fd()
         if self._map is not None and self._callers_map is not xskmap:
-            raise ValueError(f"the socket is in map {self._map.name}: unregister it first")
+            raise ValueError(f"the socket is already in map {self._map.name}: unregister it first")
         if self.queue >= xskmap.max_entries:
             raise HostError(
-                f"map {xskmap.name} has {xskmap.max_entries} places, none for queue {self.queue}"
+                f"map {xskmap.name} has {xskmap.max_entries} entries, too few for queue "
+                f"{self.queue}"
             )
         xskmap.update(self.queue.to_bytes(4, sys.byteorder), fd.to_bytes(4, sys.byteorder))
         if self._map is None:  # Duplicate the descriptor, because the caller may close its map.
@@ -604,7 +611,7 @@ class XskSocket(PacketIo):
     def _warn_of_drops(self) -> None:
         stats = self.statistics()
         if stats.lost:
-            why = "the program was too slow for them: open the socket with more frames="
+            why = "the program read them too slowly: open the socket with a larger frames="
             if not stats.rx_ring_full and not stats.rx_fill_ring_empty:
                 why = f"they were longer than {frame_capacity(self._umem.frame_size)} bytes"
             what = f"{self.interface}, queue {self.queue}: {stats.lost} packets were lost"

@@ -85,7 +85,9 @@ class XskProgram:
             ValueError: the socket was not added.
         """
         if socket not in self._sockets:
-            raise ValueError(f"queue {socket.queue} of {socket.interface} was not added")
+            raise ValueError(
+                f"queue {socket.queue} of {socket.interface} was not added to this program"
+            )
         socket.unregister()
         self._sockets.remove(socket)
 

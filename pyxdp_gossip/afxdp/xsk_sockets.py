@@ -75,7 +75,7 @@ class XskSockets(tuple[XskSocket, ...]):
         link, wanted = netlink.link(interface), make_filter(udp, tcp, ether_type, address)
         numbers = range(link.rx_queues) if queues is None else sorted(set(map(index, queues)))
         if not numbers:
-            raise ValueError(f"queues is empty, expected some of 0..{link.rx_queues - 1}")
+            raise ValueError(f"queues is empty, expected queue numbers in 0..{link.rx_queues - 1}")
         arena = Arena(len(numbers))
         with (
             ReceivePath(link, mode, wanted, xskmap, promiscuous) as path,
@@ -131,7 +131,7 @@ class XskSockets(tuple[XskSocket, ...]):
         """The frames of all sockets. The offsets of `receive_into` refer to this view."""
         self[0].fileno()  # This raises if the sockets are closed.
         if self._arena is None or self._arena.mapping is None:
-            raise ValueError("the sockets were not made by XskSockets.open()")
+            raise ValueError("`memory` needs sockets from XskSockets.open()")
         return memoryview(self._arena.mapping)
 
     def send(self, frames: Buffer | Iterable[Buffer]) -> int:

@@ -54,5 +54,5 @@ def driver_frames(interface: str) -> int:
 def harm_to_host(device: netlink.Link, kernel: tuple[int, int]) -> str:
     """Returns how zero-copy mode damages the packets that are passed to the host, or ""."""
     if device.kind == "ice" and device.mtu > ICE_MTU_MAX and kernel < ICE_PASSES_CHAINS_SINCE:
-        return f"above an MTU of {ICE_MTU_MAX}, ice loses the host's large packets"
+        return f"the ice driver drops large packets for the host if the MTU exceeds {ICE_MTU_MAX}"
     return ""

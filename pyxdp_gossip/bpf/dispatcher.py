@@ -48,25 +48,25 @@ MODES: Final[Mapping[int, str]] = {lib.XDP_MODE_NATIVE: "native", lib.XDP_MODE_S
 MODE_NUMBERS: Final = {mode: number for number, mode in MODES.items()}
 ERROR_HINTS: Final = {code: HINTS[code] for code in (errno.EPERM, errno.ENOMEM)}
 OLD_LIBRARY: Final = (
-    "install libxdp 1.5.5 or newer, whose dispatcher takes programs that change packets"
+    "install libxdp 1.5.5 or newer, whose dispatcher accepts programs that change packets"
 )
 # The verifier's reason to refuse an extension for such a dispatcher (bpf_check_attach_target() in
 # kernel/bpf/verifier.c, Linux 6.13 to 7.3).
 PACKET_WRITE_REFUSED: Final = "changes packet data, while original does not"
 NEWER_DISPATCHER: Final = (
-    "libxdp's dispatcher was loaded there by a newer libxdp than this one: install libxdp 1.5.5 or "
-    "newer (a wheel has its own)"
+    "the interface's dispatcher was loaded by a newer libxdp than the agent uses: install libxdp "
+    "1.5.5 or newer (a wheel bundles its own copy)"
 )
 NO_PRIVILEGE: Final = (
     "libxdp's dispatcher needs CAP_SYS_ADMIN: run as root, or add it to CapabilityBoundingSet= of "
     "the agent's systemd unit"
 )
 NO_PROGRAM: Final = (
-    "install libxdp1 (Debian, Ubuntu) or libxdp (Fedora), which brings xdp-dispatcher.o"
+    "xdp-dispatcher.o is missing: install libxdp1 (Debian, Ubuntu) or libxdp (Fedora)"
 )
 NO_EXTENSIONS: Final = (
-    "this kernel loads no program extensions: leave [dataplane] run_priority out, and name another "
-    "program's pin as next_program"
+    "this kernel cannot load BPF program extensions: remove [dataplane] run_priority, and set "
+    "[dataplane] next_program to the other XDP program's pin"
 )
 
 
@@ -127,7 +127,7 @@ def _open_entry() -> Iterator[Any]:
     lib.xg_clear_message()
     found = lib.xg_open_object(os.fsencode(OBJECT_DIR / "dispatcher_entry.bpf.o"))
     if found == ffi.NULL:
-        raise system_error("open dispatcher_entry.bpf.o", ffi.errno)
+        raise system_error("cannot open dispatcher_entry.bpf.o", ffi.errno)
     try:
         yield found
     finally:
@@ -153,7 +153,7 @@ def obstacle() -> str:
         found = lib.xdp_program__find_file(b"xdp-dispatcher.o", SECTION, ffi.NULL)
         if lib.libxdp_get_error(found):
             return NO_PROGRAM
-        with _closing(found, "libxdp's dispatcher"):
+        with _closing(found, "cannot open libxdp's dispatcher"):
             target = lib.xdp_program__bpf_obj(found)
             if lib.bpf_object__load(target) < 0:
                 return f"the kernel refuses libxdp's dispatcher ({load_failure(messages())})"
@@ -183,13 +183,16 @@ def attach(array: int, ifindex: int, mode: str, priority: int) -> None:
     """
     with _open_entry() as entry:
         found = lib.bpf_object__find_map_by_name(entry, ARRAY)
-        checked("the array of programs", lib.bpf_map__reuse_fd(found, array))
-        with _closing(lib.xdp_program__from_bpf_obj(entry, SECTION), "an entry") as program:
+        checked("cannot reuse the program array", lib.bpf_map__reuse_fd(found, array))
+        with _closing(
+            lib.xdp_program__from_bpf_obj(entry, SECTION),
+            "cannot open the entry program for libxdp's dispatcher",
+        ) as program:
             lib.xdp_program__set_run_prio(program, priority)
             lib.xdp_program__set_chain_call_enabled(program, PASS, True)
             lib.xdp_program__set_xdp_frags_support(program, True)
             rc = lib.xdp_program__attach(program, ifindex, MODE_NUMBERS[mode], 0)
-            what = f"attach to libxdp's dispatcher ({mode})"
+            what = f"cannot attach to libxdp's dispatcher ({mode})"
             # These errors mean that the interface is occupied by an older dispatcher, or by a
             # program that was attached without a dispatcher. libxdp's message has the details.
             if -rc in OCCUPIED_ERRNOS:
@@ -208,6 +211,8 @@ def detach(program: int, ifindex: int) -> None:
     """
     lib.xg_capture_libxdp()
     lib.xg_clear_message()
-    with _closing(lib.xdp_program__from_id(program), "an entry of libxdp's dispatcher") as found:
+    with _closing(
+        lib.xdp_program__from_id(program), "cannot open the program in libxdp's dispatcher"
+    ) as found:
         rc = lib.xdp_program__detach(found, ifindex, lib.XDP_MODE_UNSPEC, 0)
-        checked("detach from libxdp's dispatcher", rc, ERROR_HINTS)
+        checked("cannot detach from libxdp's dispatcher", rc, ERROR_HINTS)

@@ -13,10 +13,10 @@ from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.errors import KernelError
 
 OTHER_PROGRAM: Final = (
-    "another XDP program is attached: `ip link set dev IF xdp off` (or `xdpgeneric off`, or what "
-    "`bpftool link` shows by `bpftool link detach id ID`), then load it by `xdp-loader` to have it "
-    "beside this one, or name its pin as [dataplane] next_program to have it behind; that of a "
-    "running agent with another [host] id goes once you stop that"
+    "another XDP program is attached. If it belongs to another agent, stop that agent. Otherwise "
+    "detach it with `ip link set dev IF xdp off`, `xdpgeneric off` or `bpftool link detach id "
+    "ID`. To run both programs, load it with `xdp-loader`, or set [dataplane] next_program to its "
+    "pin"
 )
 
 # Maps each errno of the bpf() system call to a hint for the operator.
@@ -29,7 +29,7 @@ HINTS: Final[Mapping[int, str]] = {
     errno.EOPNOTSUPP: 'the driver has no native XDP: set [dataplane] mode = "skb"',
     errno.EBUSY: OTHER_PROGRAM,
     errno.EEXIST: OTHER_PROGRAM,
-    errno.ERANGE: "the driver refuses: the MTU is too large for native XDP, or too few queues",
+    errno.ERANGE: "the MTU is too large for native XDP, or the driver has too few queues",
     errno.EMFILE: "raise LimitNOFILE= of the service, or `ulimit -n`",
     errno.ENOSYS: "this kernel was built without BPF (CONFIG_BPF_SYSCALL)",
 }
@@ -37,8 +37,9 @@ HINTS: Final[Mapping[int, str]] = {
 # therefore has another cause, and gets its own hint.
 SOCKOPS_HINTS: Final[Mapping[int, str]] = {
     **HINTS,
-    errno.EPERM: "another tool's sockops program there, or on a cgroup above, admits no other: "
-    "`bpftool cgroup tree` shows it; take it off, or attach it with the flag `multi`",
+    errno.EPERM: "another tool's sockops program is attached exclusively to this cgroup or a "
+    "parent: find it with `bpftool cgroup tree`, and detach it or reattach it with the flag "
+    "`multi`",
 }
 
 ATTACH_HINTS: Final[Mapping[int, str]] = {
@@ -49,7 +50,7 @@ ATTACH_HINTS: Final[Mapping[int, str]] = {
 LOAD_HINTS: Final[Mapping[int, str]] = {
     code: HINTS[code] for code in (errno.EPERM, errno.ENOMEM, errno.EMFILE, errno.ENOSYS)
 }
-LOCKDOWN_HINT: Final = "it reads the kernel's memory, which lockdown=confidentiality forbids"
+LOCKDOWN_HINT: Final = "the program reads kernel memory, which lockdown=confidentiality forbids"
 
 # The kernel returns these errors if another XDP program is attached. A busy driver may return the
 # same errors.
@@ -89,7 +90,9 @@ def load_error(file: str, code: int, *, is_locked_down: bool) -> KernelError:
         hint = HINTS[code]
     elif code == errno.EINVAL and is_locked_down:
         hint = LOCKDOWN_HINT
-    return system_error(f"load {file}", code, {code: "; ".join(filter(None, (reason, hint)))})
+    return system_error(
+        f"cannot load {file}", code, {code: "; ".join(filter(None, (reason, hint)))}
+    )
 
 
 def messages() -> str:

@@ -48,12 +48,12 @@ class Obstacle(Enum):
         "restart the agent, and list nf_conntrack in a file in /etc/modules-load.d",
     )
     NO_PRIVILEGE = (
-        "the agent needs CAP_SYS_ADMIN at its start to use the module nf_conntrack",
+        "the agent needs CAP_SYS_ADMIN at startup to use the module nf_conntrack",
         "use the unit file or the chart of this version, or add the capability as SECURITY.md "
         "describes",
     )
     NO_BTF = (
-        "this kernel has no BTF for the lookup in nf_conntrack",
+        "this kernel has no BTF for nf_conntrack's lookup function",
         "install a kernel with CONFIG_DEBUG_INFO_BTF_MODULES",
     )
 

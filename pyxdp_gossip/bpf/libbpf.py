@@ -100,7 +100,7 @@ class BpfMap:
         """
         fd = lib.bpf_obj_get(os.fsencode(pin))
         if fd < 0:
-            raise AdoptionError(f"no pin of the map {pin.name}: {os.strerror(ffi.errno)}")
+            raise AdoptionError(f"cannot open the pinned map {pin.name}: {os.strerror(ffi.errno)}")
         shape = map_shape(fd)
         return cls(pin.name, fd, shape.max_entries, shape.value_size, shape.key_size)
 
@@ -108,7 +108,7 @@ class BpfMap:
         """Pins the map at `path`, so that the map outlives this process. Replaces an old pin."""
         path.unlink(missing_ok=True)
         lib.xg_clear_message()
-        checked(f"pin {path}", lib.bpf_obj_pin(self.fd, os.fsencode(path)))
+        checked(f"cannot pin {path}", lib.bpf_obj_pin(self.fd, os.fsencode(path)))
 
     def each_key(self) -> Iterator[bytes]:
         """Yields the keys of a hash map. Keys that are added or removed meanwhile may be missed."""
@@ -124,13 +124,13 @@ class BpfMap:
     def update(self, key: bytes, value: bytes) -> None:
         """Sets the `value` of a `key`. Raises HostError if the map is full or no longer exists."""
         rc = lib.bpf_map_update_elem(self.fd, ffi.from_buffer(key), ffi.from_buffer(value), 0)
-        checked(f"map {self.name}", rc)
+        checked(f"cannot update map {self.name}", rc)
 
     def delete(self, key: bytes) -> bool:
         """Removes a `key`, and returns whether it was present."""
         rc: int = lib.bpf_map_delete_elem(self.fd, ffi.from_buffer(key))
         if rc < 0 and -rc != errno.ENOENT:
-            raise system_error(f"map {self.name}", -rc)
+            raise system_error(f"cannot delete from map {self.name}", -rc)
         return rc == 0
 
     def lookup(self, key: bytes, value_len: int | None = None) -> bytes | None:
@@ -143,7 +143,7 @@ class BpfMap:
         rc: int = lib.bpf_map_lookup_elem(self.fd, ffi.from_buffer(key), value)
         if rc == -errno.ENOENT:
             return None
-        checked(f"map {self.name}", rc)
+        checked(f"cannot read map {self.name}", rc)
         return bytes(ffi.buffer(value, value_len))
 
     @cached_property
@@ -164,13 +164,13 @@ class BpfMap:
         try:
             return mmap.mmap(self.fd, length, mmap.MAP_SHARED, mmap.PROT_READ | mmap.PROT_WRITE)
         except OSError as error:
-            raise system_error(f"map {self.name}", error.errno or errno.EINVAL) from None
+            raise system_error(f"cannot mmap {self.name}", error.errno or errno.EINVAL) from None
 
 
 def map_shape(fd: int) -> MapShape:
     """Returns a map's shape. If `fd` is not a map, the result differs from every map's shape."""
     shape = ffi.new("uint32_t[5]")
-    checked("a pinned map", lib.xg_map_shape(fd, shape))
+    checked("cannot query a pinned map", lib.xg_map_shape(fd, shape))
     return MapShape(*shape)
 
 
@@ -270,7 +270,7 @@ class BpfObject:
         self.name = name
         self._object = lib.xg_open_object(os.fsencode(path))
         if self._object == ffi.NULL:
-            raise system_error(f"open {path.name}", ffi.errno)
+            raise system_error(f"cannot open {path.name}", ffi.errno)
         try:
             self._respect_lockdown()
             self._size_maps(max_entries or {})
@@ -280,13 +280,13 @@ class BpfObject:
             if multi_buffer:
                 program = self._program(multi_buffer)
                 rc = lib.bpf_program__set_flags(program, lib.BPF_F_XDP_HAS_FRAGS)
-                checked(f"flags of {multi_buffer}", rc)
+                checked(f"cannot set the flags of {multi_buffer}", rc)
             # The target of a tail call must have the same attach type as the calling program
             # (bpf_prog_map_compatible()). An extension has no attach type, so the target's attach
             # type is cleared.
             if for_extension:
                 rc = lib.bpf_program__set_expected_attach_type(self._program(for_extension), 0)
-                checked(f"attach type of {for_extension}", rc)
+                checked(f"cannot set the attach type of {for_extension}", rc)
             self.conntrack_obstacle = kfuncs.link() if self._calls_kfuncs() else None
             if (rc := lib.bpf_object__load(self._object)) < 0:
                 raise load_error(path.name, -rc, is_locked_down=not may_read_kernel())
@@ -313,7 +313,8 @@ class BpfObject:
     def _respect_lockdown(self) -> None:
         handle = self._handles().get(LOCKDOWN_SECTION)
         if handle is not None and not may_read_kernel():
-            checked(f"map {LOCKDOWN_SECTION}", lib.bpf_map__set_initial_value(handle, b"\0", 1))
+            rc = lib.bpf_map__set_initial_value(handle, b"\0", 1)
+            checked(f"cannot initialize map {LOCKDOWN_SECTION}", rc)
 
     def _size_maps(self, max_entries: Mapping[str, int]) -> None:
         for name, handle in self._handles().items():
@@ -321,18 +322,18 @@ class BpfObject:
             if lib.bpf_map__type(handle) == LRU_HASH:
                 wanted = lru_size(wanted, possible_cpus())
             if wanted != lib.bpf_map__max_entries(handle):
-                checked(f"map {name}", lib.bpf_map__set_max_entries(handle, wanted))
+                checked(f"cannot resize map {name}", lib.bpf_map__set_max_entries(handle, wanted))
 
     def _reuse_maps(self, maps: Mapping[str, BpfMap]) -> None:
         for name, handle in self._handles().items():
             if name in maps:
-                checked(f"map {name}", lib.bpf_map__reuse_fd(handle, maps[name].fd))
+                checked(f"cannot reuse map {name}", lib.bpf_map__reuse_fd(handle, maps[name].fd))
 
     def _compare_shapes(self, maps: Mapping[str, BpfMap]) -> None:
         handles = self._handles()
         for name, adopted in maps.items():
             if name not in handles:
-                raise AdoptionError(f"the programs have no map {name}")
+                raise AdoptionError(f"this version does not use the pinned map {name}")
             handle = handles[name]
             wanted = MapShape(
                 lib.bpf_map__type(handle),
@@ -342,7 +343,7 @@ class BpfObject:
                 lib.bpf_map__map_flags(handle),
             )
             if map_shape(adopted.fd) != wanted:
-                raise AdoptionError(f"the pinned map {name} has another shape")
+                raise AdoptionError(f"the pinned map {name} has a different type, size or flags")
 
     def _maps(self) -> list[BpfMap]:
         return [
@@ -414,7 +415,7 @@ class PinnedLink:
             return link
         pin.unlink(missing_ok=True)
         try:
-            checked(f"pin {pin}", lib.bpf_obj_pin(fd, os.fsencode(pin)))
+            checked(f"cannot pin {pin}", lib.bpf_obj_pin(fd, os.fsencode(pin)))
         except HostError:
             link.close()
             raise
@@ -422,7 +423,7 @@ class PinnedLink:
 
     def pin_at(self, pin: Path) -> None:
         """Pins this open link at `pin`, for use when its original pin is gone or hidden."""
-        checked(f"pin {pin}", lib.bpf_obj_pin(self.fd, os.fsencode(pin)))
+        checked(f"cannot pin {pin}", lib.bpf_obj_pin(self.fd, os.fsencode(pin)))
         self.pin = pin
 
     def replace(self, program_fd: int) -> bool:
@@ -432,7 +433,7 @@ class PinnedLink:
             return True
         if -rc in (errno.ENOLINK, errno.ENODEV, errno.EINVAL):
             return False
-        raise system_error(f"replace the program of {self.pin}", -rc)
+        raise system_error(f"cannot replace the program of {self.pin}", -rc)
 
     @property
     def ifindex(self) -> int:
@@ -456,14 +457,19 @@ class PinnedLink:
         the same index.
         """
         program_id, mode = ffi.new("uint32_t *"), ffi.new("uint8_t *")
-        checked("query XDP", lib.xg_xdp_attached(ifindex, program_id, mode))
+        checked(
+            "cannot query the interface's XDP program",
+            lib.xg_xdp_attached(ifindex, program_id, mode),
+        )
         return self._target == (ifindex, program_id[0])
 
     @property
     def _target(self) -> tuple[int, int]:
         """The id of the link's interface or cgroup, and the id of its program."""
         target, program_id = ffi.new("uint64_t *"), ffi.new("uint32_t *")
-        checked(f"link {self.pin}", lib.xg_link_target(self.fd, target, program_id))
+        checked(
+            f"cannot query the BPF link {self.pin}", lib.xg_link_target(self.fd, target, program_id)
+        )
         return int(target[0]), int(program_id[0])
 
     def detach(self) -> None:
@@ -495,11 +501,13 @@ def related_links(ifindex: int) -> Iterator[tuple[int, PinnedLink]]:
         KernelError: CAP_SYS_ADMIN is missing.
     """
     program_id, mode = ffi.new("uint32_t *"), ffi.new("uint8_t *")
-    checked("query XDP", lib.xg_xdp_attached(ifindex, program_id, mode))
+    checked(
+        "cannot query the interface's XDP program", lib.xg_xdp_attached(ifindex, program_id, mode)
+    )
     wanted = maps_of(program_id[0]) if program_id[0] else frozenset()
     link_id, kind = ffi.new("uint32_t *"), ffi.new("uint32_t *")
     while wanted and (fd := lib.xg_next_link(link_id, kind, program_id)) != -errno.ENOENT:
-        link = PinnedLink(None, checked("look for links", fd))
+        link = PinnedLink(None, checked("cannot list the BPF links", fd))
         if wanted & maps_of(program_id[0]):
             yield int(kind[0]), link
         else:
@@ -512,7 +520,7 @@ def maps_of(program_id: int) -> frozenset[int]:
     count = lib.xg_program_maps(program_id, ids, MAPS_MAX)
     if count == -errno.ENOENT:  # The program was unloaded in the meantime.
         return frozenset()
-    return frozenset(ids[number] for number in range(checked("look at a program", count)))
+    return frozenset(ids[number] for number in range(checked("cannot query a BPF program", count)))
 
 
 def attach_xdp(
@@ -540,13 +548,13 @@ def attach_xdp(
     wanted = ("native", "skb") if mode == "auto" else (mode,)
     for attempt in wanted:
         try:
-            what = f"attach XDP ({attempt})"
+            what = f"cannot attach XDP ({attempt})"
             link = PinnedLink.create(
                 pin, program_fd, ifindex, lib.BPF_XDP, flags[attempt], what, hints
             )
         except KernelError as error:
             if error.code in OCCUPIED_ERRNOS and attached_mode(ifindex):
-                raise HostError(f"{error}; there now: {attached_names(ifindex)}") from None
+                raise HostError(f"{error}; currently attached: {attached_names(ifindex)}") from None
             if attempt == wanted[-1]:
                 raise
         else:
@@ -565,7 +573,9 @@ def attached_mode(ifindex: int) -> str | None:
     """Returns the mode of an interface's XDP program ("native" or "skb"), or None without one."""
     program_id = ffi.new("uint32_t *")
     mode = ffi.new("uint8_t *")
-    checked("query XDP", lib.xg_xdp_attached(ifindex, program_id, mode))
+    checked(
+        "cannot query the interface's XDP program", lib.xg_xdp_attached(ifindex, program_id, mode)
+    )
     return {1: "native", 2: "skb"}.get(mode[0])
 
 
@@ -576,7 +586,7 @@ def attach_sockops(pin: Path, program_fd: int, cgroup: Path) -> PinnedLink:
     except OSError as error:
         raise HostError(f"cgroup {cgroup}: {error.strerror}; set [dataplane] cgroup") from None
     try:
-        what = f"attach sockops to {cgroup}"
+        what = f"cannot attach sockops to {cgroup}"
         return PinnedLink.create(
             pin, program_fd, fd, lib.BPF_CGROUP_SOCK_OPS, 0, what, SOCKOPS_HINTS
         )
@@ -586,4 +596,4 @@ def attach_sockops(pin: Path, program_fd: int, cgroup: Path) -> PinnedLink:
 
 def possible_cpus() -> int:
     """Returns the number of possible CPUs. A per-CPU map has that many values for each key."""
-    return checked("number of CPUs", lib.libbpf_num_possible_cpus())
+    return checked("cannot read the number of CPUs", lib.libbpf_num_possible_cpus())

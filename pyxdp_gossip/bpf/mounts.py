@@ -18,8 +18,8 @@ MOUNTS = Path("/proc/thread-self/mounts")
 BPFFS = Path("/sys/fs/bpf")
 PID1 = Path("/proc/1")  # PID 1 has the mounts of the host or of the container.
 OWN_MOUNTS = (
-    "its mounts are its own, as `ip netns exec` makes them: start it by "
-    "`nsenter --net=/run/netns/NAME`"
+    "the BPF pins are on a private mount, as under `ip netns exec`: start the agent with `nsenter "
+    "--net=/run/netns/NAME`"
 )
 
 # The pinned maps decide where packets go, so only root may open or replace them.
@@ -86,8 +86,8 @@ def cgroup2_mount() -> Path:
     if found is not None:
         return PID1 / "root" / found.relative_to("/")
     raise HostError(
-        "cgroup v2 is not mounted: mount -t cgroup2 none /sys/fs/cgroup/unified, or set "
-        "dataplane.cgroup"
+        "cgroup v2 is not mounted: run `mount -t cgroup2 none /sys/fs/cgroup/unified`, or set "
+        "[dataplane] cgroup"
     )
 
 
@@ -129,8 +129,8 @@ def ensure_bpffs(path: Path) -> Path:
         if type_at(path, mount_points(MOUNTS.read_text())) != "bpf":
             if not path.is_relative_to(BPFFS):
                 raise HostError(
-                    f"{path} is not on a BPF file system: use a folder below {BPFFS}, "
-                    f"or mount one there: mount -t bpf bpf {path}"
+                    f"{path} is not on a BPF file system: use a folder below {BPFFS}, or run "
+                    f"`mount -t bpf bpf {path}`"
                 )
             _mount_bpffs()
         path.mkdir(mode=BPFFS_MODE, parents=True, exist_ok=True)

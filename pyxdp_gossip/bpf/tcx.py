@@ -30,11 +30,11 @@ def egress_programs(index: int) -> list[int] | None:
     rc = lib.bpf_prog_query(index, EGRESS, 0, ffi.NULL, ids, count)
     if rc == -errno.EINVAL:
         return None
-    checked(f"list the tcx programs of interface {index}", rc)
+    checked(f"cannot list the tcx programs of interface {index}", rc)
     return list(ids[0 : count[0]])
 
 
 def attach_first(pin: Path, program_fd: int, index: int) -> PinnedLink:
     """Attaches a program at the head of the chain. The pinned link outlives this process."""
-    what = f"attach a tcx program to interface {index}"
+    what = f"cannot attach a tcx program to interface {index}"
     return PinnedLink.create(pin, program_fd, index, EGRESS, AT_HEAD, what)

@@ -146,8 +146,8 @@ def has_managed_neighbours() -> ProbeResult:
                 return True
             if "address not specified" in message:
                 return False
-            return f"the kernel says: {error.strerror}"
-    return "the kernel took a request that it must refuse"
+            return f"unexpected error from the kernel: {error.strerror}"
+    return "the kernel accepted the probe's invalid request"
 
 
 PROBES: Final[Mapping[str, Callable[[], ProbeResult]]] = {

@@ -239,7 +239,7 @@ def _by_bit(facts: DeviceFacts, name: str, bit: int, needs: str, detail: str = "
     """Builds a feature from one of the XDP feature bits that the netdev family reports."""
     found = _bit(facts.netdev, bit)
     if found is None:
-        why = facts.netdev if isinstance(facts.netdev, str) else "the kernel does not tell"
+        why = facts.netdev if isinstance(facts.netdev, str) else "the kernel does not report this"
         return Feature(name, "unknown", why)
     return Feature(name, "yes", detail) if found else Feature(name, "no", "", needs)
 
@@ -251,7 +251,7 @@ def _lacks_native(facts: DeviceFacts) -> str:
 def native_xdp(facts: DeviceFacts) -> Feature:
     """Reports whether the driver runs XDP programs natively."""
     if facts.attached and facts.attached.mode == "native":
-        return Feature("native-xdp", "yes", "a program is attached so")
+        return Feature("native-xdp", "yes", "a program is attached in native mode")
     if needs := _lacks_native(facts):
         return Feature("native-xdp", "no", "", needs)
     if facts.obstacles:
@@ -264,25 +264,25 @@ def zero_copy(facts: DeviceFacts) -> Feature:
     """Reports AF_XDP zero-copy support. The result of a bind overrides the driver's feature bit."""
     name, needs = "af-xdp-zero-copy", needed_for("zero_copy", facts.driver, facts.kernel)
     if facts.bound is True:
-        return Feature(name, "yes", "a forced bind was taken")
+        return Feature(name, "yes", "a zero-copy bind succeeded")
     if facts.bound is False:
-        return Feature(name, "no", "a forced bind was refused", needs)
-    return _by_bit(facts, name, XDP_ZERO_COPY, needs, "by the driver's word; no bind was tried")
+        return Feature(name, "no", "a zero-copy bind was refused", needs)
+    return _by_bit(facts, name, XDP_ZERO_COPY, needs, "reported by the driver; no bind was tried")
 
 
 def zero_copy_buffers(facts: DeviceFacts) -> Feature:
     """Reports support for multi-buffer frames in zero-copy mode."""
     name = "zero-copy-multi-buffer"
     if _bit(facts.netdev, XDP_ZERO_COPY) is False:
-        return Feature(name, "no", "no zero-copy", "zero-copy first")
+        return Feature(name, "no", "no zero-copy", "a driver with zero-copy")
     if isinstance(facts.netdev, str):
         return Feature(name, "unknown", facts.netdev)
     count = facts.netdev.zero_copy_buffers
     if count is None:
-        return Feature(name, "unknown", "Linux before 6.6 does not tell")
+        return Feature(name, "unknown", "Linux before 6.6 does not report this")
     if count <= 1:
-        return Feature(name, "no", "one buffer a frame", "another driver")
-    return Feature(name, "yes", f"up to {count} buffers a frame")
+        return Feature(name, "no", "one buffer per frame", "another driver")
+    return Feature(name, "yes", f"up to {count} buffers per frame")
 
 
 def multi_buffer(facts: DeviceFacts) -> Feature:
@@ -300,14 +300,14 @@ def redirect(facts: DeviceFacts) -> Feature:
 
 def ndo_xdp_xmit(facts: DeviceFacts) -> Feature:
     """Reports whether the device can transmit packets that are redirected to it."""
-    veth = "an XDP program or GRO at its peer"
+    veth = "an XDP program or GRO on its peer"
     needs = veth if facts.driver == "veth" else "another driver"
     return _by_bit(facts, "ndo-xdp-xmit", XDP_NDO_XMIT, needs)
 
 
 def hardware_offload(facts: DeviceFacts) -> Feature:
     """Reports whether XDP programs can be offloaded to the NIC."""
-    return _by_bit(facts, "hardware-offload", XDP_HW_OFFLOAD, "a device that has it (nfp)")
+    return _by_bit(facts, "hardware-offload", XDP_HW_OFFLOAD, "a NIC with XDP offload (nfp)")
 
 
 def _metadata(name: str, bit: int) -> Callable[[DeviceFacts], Feature]:
@@ -316,7 +316,7 @@ def _metadata(name: str, bit: int) -> Callable[[DeviceFacts], Feature]:
             return Feature(name, "unknown", facts.netdev)
         bits = facts.netdev.rx_metadata
         if bits is None:
-            return Feature(name, "unknown", "Linux before 6.7 does not tell")
+            return Feature(name, "unknown", "Linux before 6.7 does not report this")
         return Feature(name, "yes") if bits & bit else Feature(name, "no", "", "another driver")
 
     return make
@@ -334,12 +334,12 @@ def threaded_napi(facts: DeviceFacts) -> Feature:
         return Feature(name, "unknown", facts.napi)
     if not facts.napi:
         return Feature(
-            name, "no", "no NAPI runs now", "the interface up, with a driver that has it"
+            name, "no", "no NAPI instance is active", "an interface that is up and uses NAPI"
         )
     if None in facts.napi:
-        return Feature(name, "unknown", "Linux before 6.17 does not tell, unless it is on")
+        return Feature(name, "unknown", "Linux before 6.17 reports this only if it is enabled")
     count = sum(bool(one) for one in facts.napi)
-    return Feature(name, "yes", f"on for {count} of {len(facts.napi)}")
+    return Feature(name, "yes", f"on for {count} of {len(facts.napi)} NAPI instances")
 
 
 def multicast(facts: DeviceFacts) -> Feature:
@@ -370,11 +370,13 @@ def _auto(facts: DeviceFacts, found: tuple[Feature, ...]) -> tuple[str, str]:
     """Returns the mode that `mode = "auto"` selects, and the reason."""
     state = {one.name: one.state for one in found}
     if state["native-xdp"] == "unknown":
-        return "", "whether the driver has native XDP could not be told"
+        return "", "it is unknown whether the driver has native XDP"
     if state["native-xdp"] == "no":
         is_refused = facts.remedy and not _lacks_native(facts)
-        has = "refuses native XDP as it is set" if is_refused else "has no native XDP"
+        has = "refuses native XDP with its current settings" if is_refused else "has no native XDP"
         return "skb", f"the driver {has}"
     if state["af-xdp-zero-copy"] == "no":
         return "copy", "the driver has no zero-copy"
-    return "copy", f"in zero-copy mode {facts.driver} would copy each of the host's own packets"
+    return "copy", (
+        f"in zero-copy mode {facts.driver} would copy every packet that goes to the host's stack"
+    )

@@ -43,8 +43,10 @@ def find_socket(path: Path | None, config: Path | None) -> Path:
         return found[0]
     if found:
         names = ", ".join(map(str, found))
-        raise HostError(f"several agents listen here: name one by --socket ({names})")
-    raise HostError(f"no agent listens in {FOLDER}: start one, or name it by --config or --socket")
+        raise HostError(
+            f"found several agents' control sockets: choose one with --socket ({names})"
+        )
+    raise HostError(f"no control socket in {FOLDER}: start the agent, or pass --config or --socket")
 
 
 def send_request(path: Path, do: str, *, timeout_s: float = TIMEOUT_S, **values: Any) -> Any:
@@ -63,18 +65,22 @@ def send_request(path: Path, do: str, *, timeout_s: float = TIMEOUT_S, **values:
             with sock.makefile("rb") as lines:
                 reply = json.loads(lines.readline() or b"{}")
     except PermissionError:
-        raise HostError(f"{path}: run as root, or as a member of its group") from None
+        raise HostError(
+            f"{path}: permission denied; run as root, or as a member of the socket's group"
+        ) from None
     except TimeoutError:  # The agent is alive: a dead agent's socket would refuse the connection.
         raise HostError(
-            f"{path}: the agent runs, but did not answer in {timeout_s:g} s: it is stopped, gets "
-            "no processor time, or may open no more files; see its log, and restart it"
+            f"{path}: the agent did not answer in {timeout_s:g} s; it may be suspended, starved "
+            "of CPU time, or out of file descriptors: check its log, and restart it"
         ) from None
     except OSError as error:
         raise HostError(f"{path}: {error.strerror}; is the agent running?") from None
     except ValueError:
-        raise HostError(f"{path}: this is no agent's control socket") from None
+        raise HostError(
+            f"{path}: the reply is not JSON, so this is not an agent's control socket"
+        ) from None
     if "answer" not in reply:
-        raise AgentError(str(reply.get("error", "the agent ended")))
+        raise AgentError(str(reply.get("error", "the agent closed the connection without a reply")))
     return reply["answer"]
 
 
@@ -93,5 +99,5 @@ def parse_client(text: str) -> tuple[str, int | None]:
     try:
         address, port = session.parse_client(text.partition(" -> ")[0])
     except ValueError as error:
-        raise ConfigError(f"no client: {error}") from None
+        raise ConfigError(f"invalid client: {error}") from None
     return str(address), port

@@ -67,9 +67,13 @@ class RequestHandlers:
         """
         name = request.get("do")
         if name in SUPERVISED and name not in self._handlers:
-            raise ConfigError("the node runs inside a program, so only that program can do that")
+            raise ConfigError(
+                "this request is not available, because the node is embedded in another program"
+            )
         if not isinstance(name, str) or name not in self._handlers:
-            raise ConfigError(f"no request {name!r}: {', '.join(self._handlers)}")
+            raise ConfigError(
+                f"unknown request {name!r}, expected one of {', '.join(self._handlers)}"
+            )
         return self._handlers[name](request)
 
     def _forget(self, request: Mapping[str, Any]) -> None:
@@ -125,7 +129,7 @@ def _service(text: object) -> Service:
     try:
         return Service.parse(str(text))
     except ValueError as error:
-        raise ConfigError(f"no service: {error}") from None
+        raise ConfigError(f"invalid service: {error}") from None
 
 
 def _client(request: Mapping[str, Any]) -> tuple[Address, int | None]:
@@ -133,4 +137,4 @@ def _client(request: Mapping[str, Any]) -> tuple[Address, int | None]:
     try:
         return parse_client(str(request.get("client")), request.get("port"))
     except ValueError as error:
-        raise ConfigError(f"no client: {error}") from None
+        raise ConfigError(f"invalid client: {error}") from None

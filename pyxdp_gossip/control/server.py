@@ -113,9 +113,9 @@ class ControlServer:
         try:
             os.chown(self._path, -1, grp.getgrnam(self._group).gr_gid)
         except KeyError:
-            reason = "there is no such group"
+            reason = "the group does not exist"
         except PermissionError:  # The agent may be running under a custom systemd unit.
-            reason = "CAP_CHOWN is missing, which the service's unit may grant"
+            reason = "CAP_CHOWN is missing: grant it in the agent's systemd unit"
         else:
             return
         self._log.warning("control group refused", group=self._group, reason=reason)
@@ -189,7 +189,7 @@ class ControlServer:
                 return {"error": 'expected an object like {"do": "status"}'}
             return {"answer": self._handlers(request)}
         except (ValueError, RecursionError):
-            return {"error": "no JSON"}
+            return {"error": "the request is not valid JSON"}
         except (GossipError, RuntimeError, OSError, ReferenceError) as error:
             return {"error": str(error) or TOO_BUSY}
 
@@ -231,11 +231,11 @@ def _remove_stale_socket(path: Path) -> None:
     if not path.exists():
         return
     if not path.is_socket():
-        raise OSError(errno.EEXIST, "a file of another kind is there")
+        raise OSError(errno.EEXIST, "the path exists and is not a socket")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         try:
             probe.connect(str(path))
         except ConnectionRefusedError:
             path.unlink(missing_ok=True)
             return
-    raise OSError(errno.EADDRINUSE, "another agent listens there")
+    raise OSError(errno.EADDRINUSE, "another agent is listening on this socket")

@@ -207,7 +207,7 @@ class Attachments:
         for link, pin in missing:
             link.pin_at(pin)
         if missing:
-            found.append("the pins of its programs")
+            found.append("the pins of the BPF programs")
             self._count_resets()  # Removing the pins also detached the tracepoint programs.
         for index, attached in self._attached.items():
             if attached.missing_modules or not netlink.link_exists(index):
@@ -217,7 +217,7 @@ class Attachments:
                 found.append("the tc filter")
             if self._maps.udp_egress and udp_egress.needs_attaching(self._pins, index):
                 self._update_udp_egress(index)
-                found.append("the tc filter of answers")
+                found.append("the tc filter for UDP replies")
         if (lost := self._sockops) and not lost.is_attached:
             self.attach_sessions()
             lost.close()

@@ -181,7 +181,7 @@ class Dataplane:
         found = self._attachments.reattach()
         if self._pins.pin_missing(self.maps.by_name):
             self._pin_next_program()
-            found.append("the pins of its maps")
+            found.append("the pins of the BPF maps")
         return found
 
     @property
@@ -248,8 +248,9 @@ class Dataplane:
             return False
         if self.settings.config.dataplane.next_program or self.attached_on(uplink).is_dispatched:
             loan.refuse(
-                "the agent shares the interface with another XDP program: let that one redirect "
-                'the frames, pass its map as xskmap=, and set [dataplane] plane = "xdp"'
+                "the agent shares the interface with another XDP program: let that program "
+                "redirect the frames, pass its socket map as xskmap=, and set [dataplane] plane = "
+                '"xdp"'
             )
             return False
         self._loan = loan

@@ -38,7 +38,7 @@ def detach_all(config: Config) -> list[str]:
             lock = FolderLock(pins)
         except RunningError:
             raise HostError(
-                f"an agent runs with the pins {pins}: stop it (SIGTERM), and it takes all off"
+                f"an agent is running with the pins in {pins}: stop it first (SIGTERM)"
             ) from None
         with closing(lock):
             _check_namespace(pins)
@@ -50,13 +50,13 @@ def detach_all(config: Config) -> list[str]:
     indexes.discard(0)  # A link whose interface was deleted has the index 0.
     for index in indexes:
         if other := detach_other(pins, index):
-            found.append(f"what {other.name} left")
+            found.append(f"the stale programs of {other.name}")
     group = config.gossip.flood_group
     for index in indexes:
         if netlink.detach_filter(index, FILTER_NAME):
             found.append("the tc filter")
         if udp_egress.detach(pins, index):
-            found.append("the tc filter of answers")
+            found.append("the tc filter for UDP replies")
         if group and netlink.has_joined(index, group):
             netlink.leave_group_address(index, group)
             found.append(f"the group {group}")
@@ -73,7 +73,7 @@ def _remove_other_pins(pins: Path) -> list[str]:
     sent_resets.detach(pins)
     found = ["the sockops program"] if sockops else []
     if indexes := udp_egress.pinned_interfaces(pins):
-        found.append("the tc filter of answers")
+        found.append("the tc filter for UDP replies")
     for index in indexes:
         udp_egress.detach(pins, index)
     next_program.unpin_array(pins)
@@ -124,7 +124,8 @@ def _check_namespace(pins: Path) -> None:
     cookie = _namespace_of(pins)
     if cookie is not None and cookie != netlink.netns_cookie():
         raise HostError(
-            f"the agent with the pins {pins} ran in another network namespace: run this there"
+            f"the agent with the pins in {pins} ran in another network namespace: run this "
+            "command in that namespace"
         )
 
 

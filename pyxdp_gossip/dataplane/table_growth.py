@@ -85,7 +85,9 @@ class TableGrowth:
         try:
             self._table.begin_growth(self._buckets, larger.memory.pages)
         except OSError as error:
-            raise HostError(f"map sessions{self._family}: {error.strerror}") from None
+            raise HostError(
+                f"cannot grow the map `sessions{self._family}`: {error.strerror}"
+            ) from None
         return larger
 
     def close(self) -> None:

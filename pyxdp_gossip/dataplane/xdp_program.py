@@ -37,7 +37,7 @@ class AttachResult(NamedTuple):
 def require_dispatcher() -> None:
     """Raises HostError with a remedy if libxdp's dispatcher cannot be used on this host."""
     if why := dispatcher.obstacle():
-        raise HostError(f"no place in libxdp's dispatcher: {why}")
+        raise HostError(f"cannot use libxdp's dispatcher: {why}")
 
 
 class XdpProgram:
@@ -123,11 +123,11 @@ class XdpProgram:
         names, wanted = libbpf.attached_names(device.index), ATTACH_MODES[self._config.mode]
         if wanted not in ("auto", mode):
             raise HostError(
-                f"libxdp's dispatcher on {device.name} is in mode {mode}, with {names}: set "
-                f'[dataplane] mode = "auto", or load those in mode {wanted}'
+                f"libxdp's dispatcher on {device.name} already runs {names} in mode {mode}: set "
+                f'[dataplane] mode = "auto", or reload those programs in mode {wanted}'
             )
         is_slower = mode == "skb" and wanted != "skb"
-        why = f"{names} is there in generic mode" if is_slower else ""
+        why = f"libxdp's dispatcher already runs {names} in generic mode" if is_slower else ""
         return AttachResult(self._attach_to_dispatcher(device, mode), mode, why)
 
     def _attach_to_dispatcher(self, device: Link, mode: str) -> DispatcherSlot:
@@ -142,7 +142,7 @@ class XdpProgram:
         # program. It then cannot tail-call the next program, which has an attach type.
         if self._config.next_program:
             raise HostError(
-                "[dataplane] next_program does not go with libxdp's dispatcher, which is there: "
-                "load that program into it (`xdp-loader load`), and leave the key out"
+                "[dataplane] next_program cannot be used together with libxdp's dispatcher: load "
+                "that program with `xdp-loader load`, and remove the setting"
             )
         return self._maps.load_for_dispatcher()

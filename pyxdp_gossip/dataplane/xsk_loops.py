@@ -31,7 +31,7 @@ BUSY_WAIT_S: Final = 0.2
 # The pause after a failure doubles between these limits, because a failed bind may reset a queue.
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 300.0
 
-RETRIES: Final = "remove that cause: the agent tries again within five minutes, or at its start"
+RETRIES: Final = "fix the cause; the agent retries within five minutes, or when it is restarted"
 # A restart alone keeps the attach mode.
 USE_GENERIC_MODE: Final = (
     'set [dataplane] mode = "skb", stop the agent, run `pyxdp-gossip detach`, and start the agent'
@@ -58,7 +58,10 @@ def plan_for(device: netlink.Link, mode: str) -> SocketPlan | NoLoop:
         mode: The result of `xsk_mode`.
     """
     if mode != "skb" and not _sockets_get_native_frames(device):
-        reason = f"AF_XDP sockets on {device.name} get no frames of the devices below it"
+        reason = (
+            f"AF_XDP sockets on {device.name} receive no frames from its lower devices in native "
+            "mode"
+        )
         return NoLoop(reason, USE_GENERIC_MODE, is_inherent=True)
     if mode != "zero-copy":
         return SocketPlan(mode, frame_size_for(device.mtu))
@@ -127,7 +130,9 @@ class XskLoops:
             return self._not_opened
         number, error = min(failures.items())
         remedy = USE_GENERIC_MODE if isinstance(error, NoRedirectError) else "restart the agent"
-        return NoLoop(f"the loop of {self.plane.interface}, queue {number} ended: {error}", remedy)
+        return NoLoop(
+            f"the AF_XDP loop of {self.plane.interface}, queue {number} stopped: {error}", remedy
+        )
 
     def follow(self, device: netlink.Link, queues: int) -> None:
         """Reads the device's MTU and RX ring size, and closes the sockets that no longer suit them.

@@ -65,7 +65,7 @@ def _slot_of(service: Service, services: Mapping[int, Service]) -> int:
     for slot, candidate in services.items():
         if candidate == service:
             return slot
-    raise KeyError(f"{service} is none of the services")
+    raise KeyError(f"{service} is not among the given services")
 
 
 def session_keys(sessions: Iterable[Session | str], services: Services) -> bytes:
@@ -97,7 +97,7 @@ def session_keys(sessions: Iterable[Session | str], services: Services) -> bytes
         if plain:
             slots[plain[1]] = keys[-1][6:]
     if len({len(key) for key in keys}) > 1:
-        raise ValueError("the sessions are of both families, and a table has one")
+        raise ValueError("the sessions mix IPv4 and IPv6, but a table holds only one family")
     return b"".join(keys)
 
 

@@ -212,11 +212,14 @@ class HeaderTemplate:
         if not 1 <= tunnel_port <= 65535:
             raise ValueError(f"tunnel port {tunnel_port} is not in 1..65535")
         if encapsulation not in ENCAPSULATIONS:
-            raise ValueError(f"no encapsulation {encapsulation!r}: {', '.join(ENCAPSULATIONS)}")
+            raise ValueError(
+                f"unknown encapsulation {encapsulation!r}, expected one of "
+                f"{', '.join(ENCAPSULATIONS)}"
+            )
         if not 0 <= vni <= VNI_MAX:
             raise ValueError(f"VNI {vni} is not in 0..{VNI_MAX}")
         if source.version != destination.version:
-            raise ValueError(f"{source} and {destination} are of two families")
+            raise ValueError(f"{source} and {destination} are of different address families")
         _check_mark(mark)
         _check_mtu(mtu, encapsulation, source.version)
         shim = shim_headers(encapsulation, source, destination, mark=mark, cookie=cookie, vni=vni)
@@ -315,7 +318,9 @@ class HeaderTemplate:
             or len(sent) != len(frame)
             or self._invariant_bytes(sent) != self._invariant_bytes(frame)
         ):
-            raise ValueError(f"{frame[: len(self.header)].hex()}: expected this template's headers")
+            raise ValueError(
+                f"the headers {frame[: len(self.header)].hex()} do not match this template"
+            )
         return packet
 
     def _invariant_bytes(self, frame: bytes) -> bytes:
@@ -407,7 +412,7 @@ def _check_mark(mark: int) -> None:
 
 def _check_mtu(mtu: int, encapsulation: str, version: int) -> None:
     if mtu <= overhead(encapsulation, version):
-        raise ValueError(f"mtu is {mtu}, expected room for a packet behind the outer headers")
+        raise ValueError(f"mtu is {mtu}, too small for the outer headers and a packet")
 
 
 def _ethertype(vlan: int | None, version: int) -> bytes:

@@ -42,7 +42,7 @@ CTRL_CMD_GETFAMILY: Final = 3
 NETDEV_CMD_DEV_GET: Final = 1
 NETDEV_CMD_NAPI_GET: Final = 11
 IFF_MULTICAST: Final = 0x1000
-NO_FAMILY: Final = "Linux before 6.3 does not tell"
+NO_FAMILY: Final = "Linux before 6.3 does not report this"
 
 RTM_SETLINK: Final = 19
 XDP_FLAGS_UPDATE_IF_NOEXIST, XDP_FLAGS_DRV_MODE = 1, 4
@@ -160,7 +160,7 @@ def query_napi(index: int) -> list[bool | None] | str:
             return napi_threads(netlink.dump_all(request), index)
     except NetlinkError as error:
         too_old = error.errno in (errno.ENOENT, errno.EOPNOTSUPP)
-        return "Linux before 6.8 does not tell" if too_old else f"netdev: {error.strerror}"
+        return "Linux before 6.8 does not report this" if too_old else f"netdev: {error.strerror}"
 
 
 def _netdev_family(netlink: NetlinkSocket) -> int:

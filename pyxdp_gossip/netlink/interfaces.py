@@ -73,7 +73,7 @@ ALTIFNAMSIZ = 128
 MAC_BYTES = 6
 # The error text for ENOBUFS when joining a group. By default the kernel allows only 20 group
 # memberships, and the memberships of deleted interfaces still count.
-TOO_MANY_GROUPS = "the kernel counts too many groups; raise sysctl net.ipv4.igmp_max_memberships"
+TOO_MANY_GROUPS = "too many multicast groups are joined; raise sysctl net.ipv4.igmp_max_memberships"
 # This flag omits a link's counters from a reply. They make up half of the message, and are not
 # needed.
 RTEXT_FILTER_SKIP_STATS = 8
@@ -414,7 +414,8 @@ def first_address(interface: str, version: int = 4, vips: Collection[Address] = 
             if row.interface == index and is_own:
                 return row.address
     raise HostError(
-        f"interface {interface!r} has no global IPv{version} address: add one, or set host.address"
+        f"interface {interface!r} has no global IPv{version} address: add one, or set [host] "
+        "address"
     )
 
 
@@ -505,7 +506,10 @@ def join_group_address(interface_index: int, group: Address) -> None:
         for row in _rows_of(netlink, interface_index, group):
             if row.flags & IFA_F_MCAUTOJOIN:
                 return
-            raise HostError(f"cannot {what}: the address is there without autojoin; remove it")
+            raise HostError(
+                f"cannot {what}: the interface already has this address without the flag "
+                "autojoin; remove the address"
+            )
 
 
 def has_joined(interface_index: int, group: Address) -> bool:

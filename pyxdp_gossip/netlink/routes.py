@@ -115,7 +115,7 @@ def _query_route(
     except NetlinkError as error:
         if error.errno in NO_ROUTE:
             return None
-        raise host_error(error, f"ask for the route to {destination}") from error
+        raise host_error(error, f"look up the route to {destination}") from error
 
 
 def _route(
@@ -213,7 +213,7 @@ def _neighbour(netlink: NetlinkSocket, index: int, address: Address) -> Neighbou
     except NetlinkError as error:
         if error.errno in (errno.ENOENT, errno.ENODEV, errno.EINVAL):
             return None
-        raise host_error(error, f"ask for the neighbour {address}") from error
+        raise host_error(error, f"look up the neighbour {address}") from error
 
 
 def resolve(destination: Address, source: Address, vrf: int = 0) -> NextHop | None:
@@ -289,7 +289,9 @@ def keep_neighbour(destination: Address, source: Address, vrf: int = 0) -> Neigh
                 _use_neighbour(netlink, route.index, address, flags, NTF_EXT_MANAGED)
             except NetlinkError as error:
                 if error.errno not in (errno.EEXIST, errno.ENODEV, errno.ENETDOWN):
-                    raise host_error(error, f"keep the neighbour {address}") from error
+                    raise host_error(
+                        error, f"add a managed neighbour entry for {address}"
+                    ) from error
             else:
                 break
         return Neighbour(route.index, address)
@@ -332,7 +334,9 @@ def release_neighbour(neighbour: Neighbour) -> None:
             _use_neighbour(netlink, index, address, 0, 0)
         except NetlinkError as error:
             if error.errno not in (errno.ENOENT, errno.ENODEV, errno.ENETDOWN):
-                raise host_error(error, f"release the neighbour {address}") from error
+                raise host_error(
+                    error, f"remove the managed neighbour entry for {address}"
+                ) from error
 
 
 def _is_operators(entry: NeighbourReply) -> bool:

@@ -52,5 +52,7 @@ def netns_cookie() -> int:
         try:
             value = probe.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
         except OSError as error:
-            raise host_error(error, "read the network namespace's cookie (Linux 5.14)") from error
+            raise host_error(
+                error, "read the network namespace's cookie (needs Linux 5.14)"
+            ) from error
     return int.from_bytes(value, sys.byteorder)

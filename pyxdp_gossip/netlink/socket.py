@@ -221,7 +221,7 @@ class NetlinkSocket:
         reply = self.request(message)
         if reply is None:
             raise NetlinkError(
-                errno.ENODATA, "the kernel acknowledged a question without an answer"
+                errno.ENODATA, "the kernel acknowledged the request but sent no reply"
             )
         return reply
 

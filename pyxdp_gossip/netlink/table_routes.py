@@ -136,7 +136,7 @@ def add_route(table: int, route: TableRoute) -> bool:
         _request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, table, route)
     except NetlinkError as error:
         if error.errno != errno.EEXIST:
-            raise host_error(error, f"add a route to the table {table}") from error
+            raise host_error(error, f"add a route to routing table {table}") from error
         return False
     return True
 
@@ -151,7 +151,7 @@ def remove_route(table: int, route: TableRoute) -> None:
         _request(RTM_DELROUTE, 0, table, route)
     except NetlinkError as error:
         if error.errno not in NO_SUCH_ROUTE:
-            raise host_error(error, f"remove a route of the table {table}") from error
+            raise host_error(error, f"remove a route from routing table {table}") from error
 
 
 def _request(kind: int, flags: int, table: int, route: TableRoute) -> None:

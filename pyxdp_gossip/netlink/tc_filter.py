@@ -88,8 +88,8 @@ def attach_filter(
             installed = _installed_name(netlink, interface_index, direction, handle)
             if installed not in (None, name):
                 raise HostError(
-                    f"cannot {what}: the filter {installed!r} has its place; remove it with "
-                    f"`tc filter del dev IF {direction} prio {FILTER_PRIORITY}`"
+                    f"cannot {what}: the filter {installed!r} has the same priority and handle; "
+                    f"remove it with `tc filter del dev IF {direction} prio {FILTER_PRIORITY}`"
                 )
             options = {
                 TCA_BPF_FD: u32(program_fd),

@@ -43,7 +43,7 @@ def served_elsewhere(
         if (service.protocol.upper(), service.vip, service.port) in virtual:
             found[service] = "IPVS serves it (`ipvsadm -Ln`)"
         elif name := leads_to.get(service.vip):
-            found[service] = f"`ip route get {service.vip}` leads out by {name}"
+            found[service] = f"the VIP is routed out through {name} (`ip route get {service.vip}`)"
     return found
 
 

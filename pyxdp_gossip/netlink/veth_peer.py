@@ -54,7 +54,7 @@ class VethPeer:
     has_checksum_offload: bool | None
 
 
-UNKNOWN_PEER: Final = VethPeer("PEER", "in the namespace of the other end, PEER: ", None)
+UNKNOWN_PEER: Final = VethPeer("PEER", "in the network namespace of the veth's peer (PEER): ", None)
 
 
 def veth_peer_of(link: Link) -> VethPeer:

@@ -99,7 +99,7 @@ def test_session_round_trips_through_text() -> None:
 def test_a_session_may_be_made_of_its_service() -> None:
     session = Session.tcp(("203.0.113.9", 51000), WEB)
     assert session == Session.tcp("203.0.113.9:51000", "198.51.100.1:443")
-    with pytest.raises(ValueError, match=r"tcp 198\.51\.100\.1:443 has no udp sessions"):
+    with pytest.raises(ValueError, match=r"tcp 198\.51\.100\.1:443 is not a udp"):
         Session.udp("203.0.113.9:51000", WEB)
 
 
@@ -141,7 +141,7 @@ def test_a_client_is_read_with_its_port_or_without(
     [("nobody", None), ("203.0.113.9:0", None), ("203.0.113.9:1", 2), ("::1]", None), (7, None)],
 )
 def test_invalid_client_is_refused_in_one_line(client: Endpoint, port: int | None) -> None:
-    with pytest.raises(ValueError, match=r"expected|must be|give one") as caught:
+    with pytest.raises(ValueError, match=r"expected|must be|two different") as caught:
         parse_client(client, port)
     assert "\n" not in str(caught.value)
 

@@ -94,8 +94,10 @@ def needed_for(feature: str, driver: str | None, kernel: str, remedy: str = "") 
     if since and release(since) > release(kernel):
         return f"Linux {since} for {driver}"
     if since:
-        return remedy or f"{driver} as Linux {since} has it, or its present settings changed"
+        return remedy or (
+            f"the {driver} driver of Linux {since} or newer, or different device settings"
+        )
     have = sorted(name for name, one in DRIVERS.items() if getattr(one, feature))
     return (
-        f"a driver that has it: {', '.join(have)}" if feature == "zero_copy" else "another driver"
+        f"one of these drivers: {', '.join(have)}" if feature == "zero_copy" else "another driver"
     )

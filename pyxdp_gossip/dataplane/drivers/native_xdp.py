@@ -64,8 +64,8 @@ LIMITS: Final[Mapping[str, Limits]] = {
     "veth": Limits("veth.c, veth_xdp_set()"),
     "virtio_net": Limits(
         "virtio_net.c, virtnet_xdp_set()",
-        undetectable="at the hypervisor: guest_tso4=off,guest_tso6=off,guest_ecn=off,guest_ufo=off,"
-        "guest_csum=off,guest_uso4=off,guest_uso6=off for its virtio-net device",
+        undetectable="on the hypervisor, set guest_tso4=off,guest_tso6=off,guest_ecn=off,"
+        "guest_ufo=off,guest_csum=off,guest_uso4=off,guest_uso6=off for the virtio-net device",
     ),
     "vmxnet3": Limits("vmxnet3_xdp.c, vmxnet3_xdp_set()", 3494),
 }
@@ -172,4 +172,4 @@ def why_refused(link: Link, program_fd: int, code: int) -> str:
     if needs := lacks_native(link.kind, os.uname().release, offers(link.index, XDP_BASIC)):
         return f"{message}; it needs {needs}"
     commands = remedy(link, code, xdp_ports(link))
-    return f"{message}; to have it: {commands}" if commands else message
+    return f"{message}; to enable it: {commands}" if commands else message

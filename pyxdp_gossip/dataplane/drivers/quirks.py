@@ -42,10 +42,16 @@ def resets_link(device: Link, kernel: str = "") -> str:
     last_affected = RESET_LINK_UP_TO.get(device.kind or "", (0, 0))
     if device.kind not in RESETS_LINK and release(kernel or os.uname().release) > last_affected:
         return ""
-    return f"the link of {device.name} is down for up to seconds when an XDP program comes or goes"
+    return (
+        f"the link of {device.name} goes down for up to several seconds when an XDP program is "
+        "attached or detached"
+    )
 
 
-KEEP_PROGRAM: Final = 'to keep the program over a restart: [host] on_stop = "stay", or SIGHUP'
+KEEP_PROGRAM: Final = (
+    'to keep the program attached during a restart, set [host] on_stop = "stay", or stop the '
+    "agent with SIGHUP"
+)
 
 
 def mtu_advice(device: Link, mode: str) -> str:
@@ -58,7 +64,10 @@ def mtu_advice(device: Link, mode: str) -> str:
     """
     if mode != "native" or device.kind not in REFUSES_LARGER_MTU:
         return ""
-    return f" (while the agent is stopped: {device.kind} refuses it beside an XDP program)"
+    return (
+        f" (stop the agent first: {device.kind} refuses a larger MTU while an XDP program is "
+        "attached)"
+    )
 
 
 def double_tag_remedy(interface: Link, device: Link, mode: str) -> str:

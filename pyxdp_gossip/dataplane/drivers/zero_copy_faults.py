@@ -41,11 +41,16 @@ USE_COPY_MODE: Final = 'set [dataplane] mode = "auto", and restart the agent'
 def zero_copy_fault(device: Link, kernel: tuple[int, int]) -> str:
     """Returns the reason to refuse zero-copy mode on a device, or "" if none is known."""
     if device.kind == "ice" and kernel < ICE_SHARES_TX_RING_SINCE:
-        why = "before Linux 6.3, ice may crash if a socket and the XDP program both send"
+        why = (
+            "before Linux 6.3, the ice driver may crash if an AF_XDP socket and the XDP program "
+            "both send"
+        )
     elif device.kind in UNLOCKED_TX_RING:
-        why = f"{device.kind} may hang if a socket and the XDP program both send"
+        why = f"the {device.kind} driver may hang if an AF_XDP socket and the XDP program both send"
     elif device.kind == "i40e" and device.mtu > I40E_MTU_MAX:
-        why = f"above an MTU of {I40E_MTU_MAX}, i40e truncates the XDP program's packets"
+        why = (
+            f"the i40e driver truncates the XDP program's packets if the MTU exceeds {I40E_MTU_MAX}"
+        )
     else:
         why = harm_to_host(device, kernel)
     return why and f"zero-copy mode is refused on {device.name}: {why}"

@@ -108,7 +108,7 @@ def _active_hosts(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedH
     for key in peers.each_key():
         address = unpacked16(key)
         if address.version != settings.address.version:
-            raise AdoptionError("the pinned map peers is of another underlay")
+            raise AdoptionError("the pinned map `peers` has addresses of another IP version")
         addresses[PeerStruct.unpack(peers.lookup(key) or bytes(PeerStruct.size)).host] = address
     found = []
     for host in range(HOST_MAX + 1):
@@ -116,7 +116,7 @@ def _active_hosts(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedH
             continue
         index = owners.state(host)[2]
         if index != NO_TEMPLATE and index >= TEMPLATES:
-            raise AdoptionError("the pinned map owners is damaged")
+            raise AdoptionError("the pinned map `owners` is damaged")
         template = None if index == NO_TEMPLATE else index
         port = 0 if template is None else maps.slots.tunnel_port(template)
         port = port or settings.config.dataplane.tunnel_port

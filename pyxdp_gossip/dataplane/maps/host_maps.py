@@ -181,7 +181,7 @@ class HostMaps:
             return SessionTable(family, buckets, self.owners, memory=memory.pages, adopt=adopt)
         except OSError as error:
             if error.errno == errno.EUCLEAN:
-                raise AdoptionError(f"the pinned map sessions{family} is damaged") from None
+                raise AdoptionError(f"the pinned map `sessions{family}` is damaged") from None
             raise
 
     def close(self) -> None:

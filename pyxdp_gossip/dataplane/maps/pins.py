@@ -50,13 +50,13 @@ def stamp_of(settings: DataplaneSettings) -> StampStruct:
 def check_stamp(wanted: StampStruct, found: StampStruct) -> None:
     """Raises AdoptionError if the two stamps differ. The message names the first difference."""
     if found.magic == 0:
-        raise AdoptionError("the pinned maps were never at work")
+        raise AdoptionError("the previous agent did not finish setting up the pinned maps")
     if found.magic != wanted.magic:
-        raise AdoptionError("the stamp of the pinned maps is none")
+        raise AdoptionError("the pinned maps have an invalid magic number")
     if found.layout != wanted.layout:
         raise AdoptionError("the pinned maps have the layout of another version")
     if found.host != wanted.host:
-        raise AdoptionError(f"the pinned maps are those of host {found.host}")
+        raise AdoptionError(f"the pinned maps belong to host {found.host}")
     if (found.buckets4, found.buckets6) != (wanted.buckets4, wanted.buckets6):
         raise AdoptionError("the size of the session table changed")
 
@@ -103,7 +103,7 @@ def read_stamp(stamp: BpfMap) -> StampStruct:
         AdoptionError: The map does not have the shape of a stamp map.
     """
     if libbpf.map_shape(stamp.fd) != STAMP_SHAPE:
-        raise AdoptionError("the stamp of the pinned maps is none")
+        raise AdoptionError("the pinned map `stamp` has a different type, size or flags")
     return StampStruct.unpack(stamp.lookup(bytes(4)) or bytes(StampStruct.size))
 
 
@@ -242,8 +242,8 @@ class FolderLock:
                 self.fd, fd = fd, -1
         except BlockingIOError:
             raise RunningError(
-                f"another agent runs with the pins {folder}: stop it first, or give each "
-                "its own [dataplane] pins (`pyxdp-gossip detach` is for those of a dead one)"
+                f"another agent is running with the pins in {folder}: stop it first, or give each "
+                "agent its own [dataplane] pins"
             ) from None
         except FileNotFoundError:
             return False

@@ -39,7 +39,7 @@ class TableMemory:
             self.pages = mmap.mmap(-1, array.value_size * array.max_entries, mmap.MAP_PRIVATE)
             map_over(self.pages, array.fd)
         except OSError as error:
-            raise system_error(f"map {array.name}", error.errno or 0) from None
+            raise system_error(f"cannot mmap {array.name}", error.errno or 0) from None
 
     def release(self) -> None:
         """Lets the kernel free the array. The pages read as zeros from now on."""

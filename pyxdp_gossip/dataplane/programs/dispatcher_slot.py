@@ -55,7 +55,7 @@ class DispatcherSlot:
         Raises:
             KernelError: The driver rejected the mode, or libxdp rejected the entry.
         """
-        array = checked("an array of programs", lib.xg_chain_to(program_fd))
+        array = checked("cannot create a program array", lib.xg_chain_to(program_fd))
         slot = cls(pins / f"{PIN}{ifindex}", array)
         try:
             # The array is pinned first, because an entry without a pin could not be found again.

@@ -21,6 +21,8 @@ def clamp_listeners(sessions: BpfObject, mss: int | Literal["auto"] | None) -> N
     """
     if mss is not None:
         program = sessions.program_fd("xg_clamp_listeners")
-        reader = iterator.begin(program, "attach the iterator of listeners ([dataplane] mss)")
+        reader = iterator.begin(
+            program, "cannot apply [dataplane] mss to the listening sockets (BPF iterator)"
+        )
         for _ in iterator.each_part(reader):
             pass  # The program has no output.

@@ -55,7 +55,10 @@ def chain_to(pin: Path | None) -> Iterator[Chain]:
         return
     setting = f'[dataplane] next_program = "{pin}"'
     program = open_pin(pin, setting)
-    hints = {**HINTS, errno.EINVAL: "expected the pin of an XDP program, as libbpf loads it"}
+    hints = {
+        **HINTS,
+        errno.EINVAL: "expected the pin of an XDP program that was loaded with libbpf",
+    }
     try:
         chain = checked(setting, lib.xg_chain_to(program), hints)
     finally:

@@ -51,9 +51,9 @@ def _pin_links(config: Config, index: int) -> None:
             link.close()
     except KernelError:
         raise HostError(
-            f"a second BPF file system is mounted over {pins}, where the XDP program at work is "
-            "pinned: stop this service, take that off by `pyxdp-gossip detach --config FILE` as "
-            "root, and start it again"
+            f"a second BPF file system is mounted over {pins}, and hides the pin of the attached "
+            "XDP program: stop this service, run `pyxdp-gossip detach --config FILE` as root, and "
+            "start the service again"
         ) from None
 
 
@@ -68,4 +68,6 @@ def _fail_if_running(config: Config) -> None:
             control.connect(str(config.control_socket))
         except OSError:
             return
-    raise RunningError("an agent runs, whose pins a second BPF file system hides: stop it first")
+    raise RunningError(
+        "an agent is running, and a second BPF file system hides its pins: stop the agent first"
+    )

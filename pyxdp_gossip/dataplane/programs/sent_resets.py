@@ -32,7 +32,7 @@ def attach(pins: Path, maps: Mapping[str, BpfMap]) -> None:
         for name, program in PROGRAMS.items():
             if name == "resets" or not kernel_has_struct(NEW_TRACEPOINT):
                 fd = loaded.program_fd(program)
-                what = "attach to the tracepoint of resets"
+                what = "cannot attach to the tracepoint for TCP resets"
                 PinnedLink.create(pins / name, fd, 0, lib.BPF_TRACE_RAW_TP, 0, what).close()
 
 

@@ -26,7 +26,7 @@ def read_sockets(sessions: BpfObject) -> Iterator[bytes]:
         HostError: The kernel rejected the iterator.
     """
     program = sessions.program_fd("xg_read_sockets")
-    reader = iterator.begin(program, "read the TCP sockets (BPF iterator)")
+    reader = iterator.begin(program, "cannot read the TCP sockets (BPF iterator)")
     return map(_without_fillers, iterator.each_part(reader))
 
 

@@ -147,9 +147,12 @@ def obstacle(index: int) -> str:
     if tcx.egress_programs(index) is not None:
         return ""
     if netlink.has_ingress_qdisc(index):
-        return "replace the `ingress` qdisc, which has no egress hook, by `clsact`"
+        return "replace the `ingress` qdisc, which has no egress hook, with `clsact`"
     if earlier := netlink.earlier_egress_filters(index):
-        return f"an earlier egress filter may end the chain: move {', '.join(earlier)} behind ours"
+        return (
+            "an earlier egress filter may keep packets from the agent's filter: move "
+            f"{', '.join(earlier)} after it"
+        )
     return ""
 
 

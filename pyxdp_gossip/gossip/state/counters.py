@@ -17,15 +17,15 @@ class GossipCounters:
     datagrams_in: int = 0
     """Datagrams received, whether they were accepted or not."""
     bytes_in: int = 0
-    """The bytes of the datagrams received."""
+    """Bytes of gossip received."""
     datagrams_out: int = 0
-    """Datagrams passed to the caller for sending. A datagram to the group counts once."""
+    """Datagrams passed to the socket layer for sending. A multicast datagram counts once."""
     bytes_out: int = 0
-    """The bytes of the datagrams passed to the caller for sending."""
+    """Bytes of gossip passed to the socket layer for sending."""
     outgoing_dropped: int = 0
-    """Outgoing datagrams dropped because the caller did not fetch them in time."""
+    """Outgoing datagrams dropped because the send queue was full."""
     malformed_datagram: int = 0
-    """Datagrams refused as shorter than a header, over 1400 bytes, or with an invalid header."""
+    """Datagrams refused because they are too short, over 1400 bytes, or have a bad header."""
     malformed_section: int = 0
     """Datagrams refused because a section is truncated, or because there are too many sections."""
     malformed_body: int = 0
@@ -35,7 +35,7 @@ class GossipCounters:
     unknown_version: int = 0
     """Datagrams refused because this host cannot read their version of the wire format."""
     incompatible_host: int = 0
-    """Incarnations of other hosts that use an unsupported version of the wire format."""
+    """Starts of other hosts' agents that use an unsupported version of the wire format."""
     unknown_type: int = 0
     """Datagrams refused because their type belongs to a later version."""
     unknown_section: int = 0
@@ -56,9 +56,9 @@ class GossipCounters:
     own_datagrams: int = 0
     """This host's own datagrams that were looped back and ignored."""
     old_incarnation: int = 0
-    """Datagrams ignored because they are from an earlier incarnation of their sender."""
+    """Datagrams ignored because they are from an earlier run (incarnation) of their sender."""
     held_incarnation: int = 0
-    """Datagrams of a new incarnation, ignored because the previous one is still sending."""
+    """Datagrams from a new agent, ignored because another agent with its id is still sending."""
     unproven: int = 0
     """Datagrams ignored because their sender has not replied to this host's challenge yet."""
     wrong_source: int = 0
@@ -70,11 +70,11 @@ class GossipCounters:
     duplicate_host: int = 0
     """Datagrams from another host that has this host's id."""
     batches_sent: int = 0
-    """Log batches sent."""
+    """Batches of session changes sent."""
     batches_received: int = 0
-    """Log batches received, including the late batches."""
+    """Batches of session changes received, including late batches."""
     batches_missed: int = 0
-    """Batch numbers that were skipped in a peer's sequence."""
+    """Batches that were missing from a peer's sequence when a later batch arrived."""
     batches_late: int = 0
     """Batches that arrived after a batch with a higher number. `batches_missed` minus
     `batches_late` is the number of lost batches."""
@@ -94,13 +94,13 @@ class GossipCounters:
     repairs_dropped: int = 0
     """Batches not retransmitted because too many were requested at once."""
     digests_differ: int = 0
-    """Times that a member's digest differed, and its digest buckets were requested."""
+    """Times that this host's copy of a member's sessions did not match the member's digest."""
     buckets_pulled: int = 0
-    """Digest buckets whose sessions were requested because their sums differed."""
+    """Digest buckets whose sessions were requested because their checksums differed."""
     buckets_received: int = 0
-    """Bucket requests whose reply arrived completely."""
+    """Requests for the sessions of digest buckets whose reply arrived completely."""
     entries_pruned: int = 0
-    """Table entries closed because they were absent from the buckets that their owner sent."""
+    """Table entries closed during a digest repair, because their owner no longer lists them."""
     pulls_cut: int = 0
     """Snapshots and bucket replies that arrived incomplete. The digest comparison repairs the
     missing parts."""
@@ -113,7 +113,7 @@ class GossipCounters:
     records_stale: int = 0
     """Peers' records that were older than the table's entry."""
     records_lost: int = 0
-    """Peers' claims that lost against the claim of another owner."""
+    """Peers' claims of a session that were ignored because another host's claim wins."""
     records_refused: int = 0
     """Peers' records for which the table had no free slot."""
     records_unknown_service: int = 0
@@ -122,12 +122,12 @@ class GossipCounters:
     """Sessions of this host that a peer also opened. If the peer's claim is later, this host
     withdraws its own claim. Otherwise this host claims the session again."""
     clock_refused: int = 0
-    """Batches whose timestamp was too far ahead of this host's clock. Their OPENs get the highest
-    acceptable timestamp instead."""
+    """Batches whose timestamp was too far ahead of this host's clock. Their new sessions get the
+    highest acceptable timestamp instead."""
     events_absorbed: int = 0
-    """Socket events appended to the log."""
+    """Local socket events appended to this host's ownership log."""
     events_refused: int = 0
-    """Socket events that the log refused."""
+    """Local socket events that this host's ownership log refused."""
     claims_repeated: int = 0
     """Claims dropped because the same session was claimed recently."""
     shards_sent: int = 0
@@ -139,9 +139,10 @@ class GossipCounters:
     shard_datagrams_ignored: int = 0
     """Snapshot datagrams ignored because they were unsolicited or arrived too late."""
     misses_asked: int = 0
-    """Misses for which the other hosts were queried."""
+    """Session table misses for which the other hosts were queried."""
     misses_dropped: int = 0
-    """Misses for which no query was sent, because of the rate limit or a full queue."""
+    """Session table misses for which no query was sent, because of the rate limit or a full
+    queue."""
     sessions_unowned: int = 0
     """Sessions for which every queried host replied that its kernel has no socket."""
     clients_told: int = 0
@@ -151,9 +152,9 @@ class GossipCounters:
     questions_dropped: int = 0
     """Always 0. The field is kept for code written against earlier releases."""
     not_mine_sent: int = 0
-    """CLOSEs added to this host's log because other hosts wrongly forwarded a session here."""
+    """Sessions announced as closed because other hosts wrongly forwarded their packets here."""
     probes_wanted: int = 0
-    """Liveness probes that the core requested from the caller."""
+    """Liveness probes that the failure detector requested."""
     accusations_sent: int = 0
     """Accusations that a member is dead, sent by this host."""
     accusations_received: int = 0

@@ -61,7 +61,7 @@ class Outbox:
 
     def put_payload(self, destination: Destination, kind: DatagramType, payload: bytes) -> None:
         """Queues one datagram whose sections are already encoded."""
-        assert len(payload) <= PAYLOAD_MAX, "a sender broke its section's budget"
+        assert len(payload) <= PAYLOAD_MAX, "the payload does not fit into a datagram"
         if len(self._waiting) == WAITING_MAX:
             self._waiting.popleft()
             self._counters.add("outgoing_dropped")

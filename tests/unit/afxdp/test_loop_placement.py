@@ -68,7 +68,7 @@ def test_missing_numa_node_gives_a_one_line_error() -> None:
 def test_cpu_outside_the_affinity_mask_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {3, 1})
     affinity.check_cpus([1, 3, 1])
-    with pytest.raises(HostError, match=r"cpus: CPU 2 is not one of this process's: 1, 3"):
+    with pytest.raises(HostError, match=r"cpus: .*CPU 2.* 1, 3$"):
         affinity.check_cpus([1, 2])
 
 

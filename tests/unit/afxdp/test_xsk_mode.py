@@ -144,7 +144,7 @@ def test_library_refuses_to_only_send_in_zero_copy_mode_without_a_program(
 
 def test_library_refuses_zero_copy_if_ice_would_pass_long_frames() -> None:
     """ice_construct_skb_zc() runs only for frames that are passed to the host."""
-    with pytest.raises(HostError, match="ice loses the host's large packets"):
+    with pytest.raises(HostError, match=r"ice .*MTU"):
         choose_mode(device("ice", 9000), FILTERED, "zero-copy")
     assert choose_mode(device("ice", 9000), ALL_FRAMES, "zero-copy") == "zero-copy"
 

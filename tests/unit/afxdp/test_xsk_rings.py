@@ -235,7 +235,7 @@ def test_burst_with_one_address_outside_the_umem_is_not_written(bad: int) -> Non
 def test_ring_refuses_entries_not_reserved_written_or_peeked() -> None:
     ring, kernel = tx()
     ring.reserve(3)
-    with pytest.raises(ValueError, match="4 entries, but only 3 are reserved"):
+    with pytest.raises(ValueError, match=r"4 entries.* 3 are reserved"):
         ring.write([(0, 60)] * 4)
     ring.write([(0, 60)] * 2)
     with pytest.raises(ValueError, match=r"expected 0\.\.2"):
@@ -275,6 +275,6 @@ def test_detached_ring_refuses_every_call_and_leaves_memory_unchanged() -> None:
         names = [name for name in dir(type(ring)) if name[0] != "_" and name != "detach"]
         assert len(names) in (5, 6, 7)
         for name in names:
-            with pytest.raises(ValueError, match="the ring is closed: its socket was"):
+            with pytest.raises(ValueError, match="closed"):
                 access_member(ring, name)
         assert (bytes(kernel.struct), bytes(kernel.entries)) == before

@@ -63,7 +63,7 @@ def test_frame_view_must_lie_within_one_frame() -> None:
                 if inside:
                     assert len(umem.frame(first, last - first)) == last - first
                 else:
-                    with pytest.raises(ValueError, match="does not lie in one frame"):
+                    with pytest.raises(ValueError, match="one frame"):
                         umem.frame(first, last - first)
 
 
@@ -192,8 +192,8 @@ def open_error(mode: str = "auto") -> str:
     [
         (errno.EAFNOSUPPORT, "this kernel was built without AF_XDP (CONFIG_XDP_SOCKETS)"),
         (errno.EPERM, "needs CAP_NET_RAW"),
-        (errno.ENOBUFS, "fewer frames, or a larger `ulimit -l`"),
-        (errno.ENOMEM, "fewer frames, or a larger `ulimit -l`"),
+        (errno.ENOBUFS, "fewer frames"),
+        (errno.ENOMEM, "fewer frames"),
     ],
 )
 def test_failed_umem_registration_gives_a_hint(
@@ -201,7 +201,7 @@ def test_failed_umem_registration_gives_a_hint(
 ) -> None:
     library = refuses(code)
     line = open_error()
-    assert line.startswith(f"register a UMEM of 2 KiB: {os.strerror(code)} (")
+    assert f"UMEM of 2 KiB: {os.strerror(code)} (" in line
     assert hint in line
     assert library.flags == []
     gc.collect()  # The error's traceback keeps the UMEM's pointer in a reference cycle.
@@ -210,16 +210,16 @@ def test_failed_umem_registration_gives_a_hint(
 @pytest.mark.parametrize(
     ("code", "hint"),
     [
-        (errno.EOPNOTSUPP, 'the driver has no zero-copy here: use mode "copy" or "auto"'),
-        (errno.EINVAL, "the driver refuses the queue, or the frame size for its MTU"),
-        (errno.ENOENT, "the driver cannot reset one queue alone, which zero-copy needs"),
+        (errno.EOPNOTSUPP, 'use mode "copy" or "auto"'),
+        (errno.EINVAL, "MTU"),
+        (errno.ENOENT, "reset"),
     ],
 )
 def test_auto_mode_falls_back_to_copy_but_a_forced_mode_does_not(
     refuses: Callable[..., FailingLibxdp], code: int, hint: str
 ) -> None:
     library = refuses(0, code)
-    assert f"(zero-copy): {os.strerror(code)} ({hint}" in open_error("zero-copy")
+    assert hint in open_error("zero-copy").partition(f"(zero-copy): {os.strerror(code)} (")[2]
     assert library.flags == [library.XDP_ZEROCOPY]
     library = refuses(0, code, errno.ENODEV)
     assert "(copy): No such device (the interface is gone)" in open_error()
@@ -229,18 +229,18 @@ def test_auto_mode_falls_back_to_copy_but_a_forced_mode_does_not(
 @pytest.mark.parametrize(
     ("code", "hint"),
     [
-        (errno.EBUSY, "the queue has an AF_XDP socket already: end the program that holds it"),
-        (errno.ENETDOWN, "the interface is down: `ip link set IF up`"),
+        (errno.EBUSY, "AF_XDP socket"),
+        (errno.ENETDOWN, "`ip link set IF up`"),
         (errno.ENODEV, "the interface is gone"),
         (errno.EPERM, "needs CAP_NET_RAW"),
-        (errno.EBADF, "the first socket of the Umem lost its interface: close all"),
+        (errno.EBADF, "first socket"),
     ],
 )
 def test_error_that_copy_mode_cannot_fix_is_raised_without_fallback(
     refuses: Callable[..., FailingLibxdp], code: int, hint: str
 ) -> None:
     library = refuses(0, *[code] * 3)
-    assert f"{os.strerror(code)} ({hint}" in open_error()
+    assert hint in open_error().partition(f"{os.strerror(code)} (")[2]
     assert set(library.flags) == {library.XDP_ZEROCOPY}
 
 

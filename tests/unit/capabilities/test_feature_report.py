@@ -58,13 +58,13 @@ def test_a_veth_has_native_xdp_and_no_zero_copy() -> None:
         "native-xdp": "yes", "af-xdp-zero-copy": "no", "multi-buffer": "yes", "redirect": "yes",
         "ndo-xdp-xmit": "no", "rx-timestamp": "yes", "rx-vlan": "yes", "hardware-offload": "no",
     } == state(found)  # fmt: skip
-    assert "a driver that has it" in found["af-xdp-zero-copy"].needs
+    assert "mlx5_core" in found["af-xdp-zero-copy"].needs
     assert (found.auto, found.auto_because) == ("copy", "the driver has no zero-copy")
 
 
 def test_feature_that_the_kernel_does_not_report_is_unknown() -> None:
     found = report_for(replace(FACTS, netdev=parse_netdev_features(OLD)))
-    assert str(found["rx-hash"]) == "could not tell: Linux before 6.7 does not tell"
+    assert str(found["rx-hash"]) == "could not tell: Linux before 6.7 does not report this"
     found = report_for(replace(FACTS, netdev="Linux before 6.3 does not tell"))
     assert state(found)["native-xdp"] == state(found)["af-xdp-zero-copy"] == "unknown"
     assert found.auto == ""
@@ -96,7 +96,12 @@ def test_auto_is_copy_mode_although_the_driver_has_zero_copy(driver: str) -> Non
     [
         ("6.1.0", "not told", "Linux 6.4 for gve", "has no native XDP"),
         ("6.12.0", NetdevFeatures(xdp=0), "queue format GQI-QPL", "has no native XDP"),
-        ("6.12.0", NetdevFeatures(xdp=11), "ethtool -L", "refuses native XDP as it is set"),
+        (
+            "6.12.0",
+            NetdevFeatures(xdp=11),
+            "ethtool -L",
+            "refuses native XDP with its current settings",
+        ),
     ],
 )
 def test_gve_is_advised_to_halve_its_queues_only_if_that_helps(
@@ -119,7 +124,7 @@ def test_setting_that_blocks_native_xdp_is_reported_with_its_fix() -> None:
     found = report_for(replace(FACTS, driver="ena", obstacles=(command,), remedy=command))
     assert str(found["native-xdp"]) == f"no: needs {command}"
     assert (found.auto, found.auto_because) == (
-        "skb", "the driver refuses native XDP as it is set"
+        "skb", "the driver refuses native XDP with its current settings"
     )  # fmt: skip
 
 

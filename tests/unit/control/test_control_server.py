@@ -54,7 +54,7 @@ def refuse_chown(*_: Any) -> None:
 
 @pytest.mark.parametrize(
     ("group", "reason"),
-    [("root", "CAP_CHOWN is missing"), ("no-such-group", "there is no such group")],
+    [("root", "CAP_CHOWN is missing"), ("no-such-group", "does not exist")],
 )
 def test_control_socket_is_for_root_only_if_its_group_cannot_be_set(
     group: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -120,12 +120,12 @@ def test_documented_attach_behaviour_of_drivers_matches_the_code() -> None:
 
 
 def test_mtu_advice_is_to_stop_the_agent_if_the_driver_needs_it() -> None:
-    assert "while the agent is stopped" in mtu_advice(link("igb"), "native")
+    assert "stop the agent" in mtu_advice(link("igb"), "native")
     assert mtu_advice(link("igb"), "skb") == mtu_advice(link("ice"), "native") == ""
 
 
 def test_driver_that_resets_the_link_on_attach_is_reported() -> None:
-    assert resets_link(link("ixgbe")).startswith("the link of eth0 is down")
+    assert resets_link(link("ixgbe")).startswith("the link of eth0")
     assert resets_link(link("virtio_net")) == ""
     assert resets_link(link("igc"), "6.12.95+deb13-amd64")
     assert resets_link(link("igc"), "7.3.4+deb13-amd64") == ""

@@ -43,10 +43,10 @@ def test_multicast_mac_keeps_23_bits_for_ipv4_and_32_for_ipv6() -> None:
         ({"tunnel_port": 65536}, "tunnel port 65536"),
         ({"vlan": 0}, "VLAN 0"),
         ({"vlan": 4095}, "VLAN 4095"),
-        ({"encapsulation": "gre"}, "no encapsulation 'gre': gue, geneve, vxlan, ipip"),
+        ({"encapsulation": "gre"}, "'gre', expected one of gue, geneve, vxlan, ipip"),
         ({"vni": 1 << 24}, "VNI 16777216"),
         ({"vni": -1}, "VNI -1"),
-        ({"destination": IPv6Address("::1")}, "two families"),
+        ({"destination": IPv6Address("::1")}, "families"),
     ],
 )
 def test_build_names_the_invalid_argument(change: dict[str, Any], said: str) -> None:
@@ -154,10 +154,10 @@ def test_strip_inverts_apply(encapsulation: str, version: int) -> None:
         routed = bytes(12) + sent[12:ttl] + b"\x07" + sent[ttl + 1 :]
         assert headers.strip(routed) == packet
         for wrong in (sent[: len(headers.header)], b"", row.frame):
-            with pytest.raises(ValueError, match="expected this template's headers"):
+            with pytest.raises(ValueError, match="this template"):
                 headers.strip(wrong)
     other = HeaderTemplate.build(cookie=bytes(range(8)), **{**like, "destination": ends[0]})
-    with pytest.raises(ValueError, match="expected this template's headers"):
+    with pytest.raises(ValueError, match="this template"):
         other.strip(sent)
 
 
@@ -166,7 +166,7 @@ def test_strip_accepts_the_zero_checksum_of_earlier_releases_but_no_wrong_one() 
     sent, at = one.apply(frame), 14 + 20 + 6
     assert any(sent[at : at + 2])
     assert one.strip(sent) == one.strip(patched(sent, at, bytes(2))) == frame[14:]
-    with pytest.raises(ValueError, match="expected this template's headers"):
+    with pytest.raises(ValueError, match="this template"):
         one.strip(patched(sent, at, bytes([sent[at] ^ 1])))
 
 

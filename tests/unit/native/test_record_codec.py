@@ -405,7 +405,7 @@ def test_a_full_table_refuses_and_counts_but_never_drops_a_live_session() -> Non
          "Invalid"),
         (lambda h: h.log.shard(5, 0, 100), ValueError, "family is 5"),
         (lambda h: h.log.shard(4, 0, 23), ValueError, "budget is 23"),
-        (lambda h: OwnershipLog(h.table6, h.table4, 3), ValueError, "family 4"),
+        (lambda h: OwnershipLog(h.table6, h.table4, 3), ValueError, "IPv4 table"),
         (lambda h: OwnershipLog(h.table4, h.table6, 65001), ValueError, "host is 65001"),
     ],
 )  # fmt: skip
