@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Sends the packets of a queue back, MACs and IPs swapped: `echo.py INTERFACE [QUEUE]`, Ctrl-C."""
+"""Echoes a queue's packets with their addresses swapped: `echo.py INTERFACE [QUEUE]`."""
 
 import sys
 from contextlib import suppress
@@ -7,9 +7,9 @@ from contextlib import suppress
 import pyxdp_gossip as xg
 
 
-def turn(packet: memoryview) -> memoryview:
+def swap_addresses(packet: memoryview) -> memoryview:
     packet[0:12] = bytes(packet[6:12]) + bytes(packet[0:6])
-    if bytes(packet[12:14]) == b"\x08\x00":  # IPv4, whose sum does not care about the order
+    if bytes(packet[12:14]) == b"\x08\x00":  # IPv4. The swap does not change the checksums.
         packet[26:34] = bytes(packet[30:34]) + bytes(packet[26:30])
     return packet
 
@@ -17,7 +17,7 @@ def turn(packet: memoryview) -> memoryview:
 def echo(interface: str, queue: str = "0") -> None:
     with xg.XskSocket.open(interface, int(queue)) as socket:
         print(f"{interface}, queue {queue}: {socket.mode}", flush=True)
-        socket.send(map(turn, socket.packets()))
+        socket.send(map(swap_addresses, socket.packets()))
 
 
 try:

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Sends packets to a MAC address, prints the rate: `generate.py INTERFACE COUNT [SIZE [MAC]]`."""
+"""Sends packets and prints the rate: `generate.py INTERFACE COUNT [SIZE [MAC]]`."""
 
 import sys
 import time
 
 import pyxdp_gossip as xg
 
-HEAD = b"\x02\0\0\0\0\x01\x88\xb5"  # source, and the EtherType for local experiments (IEEE 802)
+HEAD = b"\x02\0\0\0\0\x01\x88\xb5"  # The source MAC, and IEEE 802's experimental EtherType.
 
 
 def generate(interface: str, count: str, size: str = "60", mac: str = "ff:ff:ff:ff:ff:ff") -> None:
@@ -16,7 +16,7 @@ def generate(interface: str, count: str, size: str = "60", mac: str = "ff:ff:ff:
         start = time.perf_counter()
         sent = socket.send(packets)
         rate = sent / (time.perf_counter() - start)
-        print(f"{sent} packets, {rate:,.0f} a second, {socket.mode}")
+        print(f"{sent} packets, {rate:,.0f} per second, {socket.mode}")
 
 
 try:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""A UDP proxy whose clients stay with it: `proxy.py pop.toml VIP:PORT BACKEND:PORT`, until Ctrl-C.
+"""A UDP proxy whose sessions survive ECMP changes: `proxy.py pop.toml VIP:PORT BACKEND:PORT`.
 
-It claims the session at each packet, so the other hosts forward the client's next packets here.
+It claims the session on each packet, so the other hosts forward the client's next packets here.
 """
 
 import asyncio
@@ -14,12 +14,12 @@ import pyxdp_gossip as xg
 IDLE_S = 60
 CLIENTS_MAX = 512  # Each client takes a descriptor, and the usual limit is 1024.
 Client = tuple[str, int]
-backends: dict[Client, socket.socket] = {}  # A socket for each client tells the answers apart.
+backends: dict[Client, socket.socket] = {}  # One socket per client keeps the replies separate.
 
 
 async def relay_answers(front: socket.socket, client: Client) -> None:
     loop = asyncio.get_running_loop()
-    with backends[client] as backend, suppress(OSError):  # It refuses, or is silent for a minute.
+    with backends[client] as backend, suppress(OSError):  # The backend refused or timed out.
         while True:
             answer = await asyncio.wait_for(loop.sock_recv(backend, 65535), IDLE_S)
             front.sendto(answer, client)

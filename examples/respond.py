@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Echoes one UDP port by AF_XDP, and leaves the rest to the host: `respond.py INTERFACE PORT`."""
+"""Echoes one UDP port with AF_XDP; the host keeps the rest: `respond.py INTERFACE PORT`."""
 
 import sys
 from contextlib import suppress

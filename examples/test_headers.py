@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Properties of the outer headers, for any packet: `pytest test_headers.py`, without privileges."""
+"""Property tests of the outer headers, which need no privileges: `pytest test_headers.py`."""
 
 from ipaddress import IPv4Address
 
@@ -17,7 +17,7 @@ ETHERNET = bytes(12) + b"\x08\x00"
 
 
 def udp(client: IPv4Address, port: int, payload: bytes) -> bytes:
-    """An IPv4 packet to a service, without checksums."""
+    """Builds an IPv4 UDP packet to a service, without checksums."""
     datagram = port.to_bytes(2) + b"\x01\xbb" + (8 + len(payload)).to_bytes(2) + bytes(2) + payload
     head = b"\x45\0" + (20 + len(datagram)).to_bytes(2) + bytes(4) + b"\x40\x11\0\0"
     return head + client.packed + IPv4Address("198.51.100.1").packed + datagram
@@ -27,12 +27,12 @@ PACKETS = st.builds(udp, st.ip_addresses(v=4), st.integers(1, 65535), st.binary(
 
 
 @given(PACKETS)
-def test_the_packet_arrives_as_it_was(packet: bytes) -> None:
+def test_inner_packet_is_unchanged(packet: bytes) -> None:
     assert TO_HOST.apply(ETHERNET + packet).endswith(packet)
 
 
 @given(PACKETS)
-def test_lengths_and_checksum_are_those_of_the_outer_packet(packet: bytes) -> None:
+def test_outer_length_and_checksum_are_correct(packet: bytes) -> None:
     outer, at = TO_HOST.apply(ETHERNET + packet), TO_HOST.offsets
     assert int.from_bytes(outer[at.total_length : at.total_length + 2]) == len(outer) - 14
     words = [int.from_bytes(outer[place : place + 2]) for place in range(14, 34, 2)]
@@ -40,10 +40,10 @@ def test_lengths_and_checksum_are_those_of_the_outer_packet(packet: bytes) -> No
 
 
 @given(st.ip_addresses(v=4), st.integers(1, 65535), st.binary(max_size=99), st.binary(max_size=99))
-def test_all_packets_of_a_session_take_one_way(
+def test_all_packets_of_a_session_take_one_path(
     client: IPv4Address, port: int, one: bytes, other: bytes
 ) -> None:
-    """Routers between the hosts choose it by the outer source port."""
+    """Routers between the hosts choose the path by the outer source port."""
     ports = slice(TO_HOST.offsets.source_port, TO_HOST.offsets.udp_length)
     first, second = (TO_HOST.apply(ETHERNET + udp(client, port, data)) for data in (one, other))
     assert first[ports] == second[ports]

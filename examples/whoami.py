@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Answers `dig TXT me @HOST` with the sender's address, by AF_XDP: `whoami.py INTERFACE`."""
+"""Answers `dig TXT me @HOST` with the sender's address, using AF_XDP: `whoami.py INTERFACE`."""
 
 import asyncio
 import sys
