@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import Datagram, UdpPort, pack_datagram
+from pyxdp_gossip.afxdp.closing import Closing
 from pyxdp_gossip.afxdp.frame_filter import Addresses, IpAddress, prefixes_of
 from pyxdp_gossip.afxdp.loop_waiter import deadline_of
 from pyxdp_gossip.afxdp.packet_stream import BURST, let_others_run, wait_for_any
@@ -73,7 +74,7 @@ class DatagramStream(Iterator[Item], AsyncIterator[Item], Generic[Item]):
                 raise StopAsyncIteration
 
 
-class UdpSocket:
+class UdpSocket(Closing):
     """A UDP server's socket that bypasses the network stack: `UdpSocket.open("eth0", 7)`.
 
         with xg.UdpSocket.open("eth0", 7) as server:
@@ -250,18 +251,6 @@ class UdpSocket:
     def close(self) -> None:
         """Gives the port back to the host. It is safe to call more than once."""
         self._stack.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *exc: object) -> None:
-        self.close()
 
     def __repr__(self) -> str:
         return f"<UdpSocket port {self.port} on {self.sockets!r}>"

@@ -29,6 +29,7 @@ from pyxdp_gossip._native.rings import (
     RxRing,
     TxRing,
 )
+from pyxdp_gossip.afxdp.closing import Closing
 from pyxdp_gossip.afxdp.frame_filter import Addresses, Numbers, make_filter
 from pyxdp_gossip.afxdp.multi_buffer import (
     BUFFERS_MAX,
@@ -89,7 +90,7 @@ def address_of(struct: Any) -> int:
     return int(ffi.cast("uintptr_t", struct))
 
 
-class XskSocket(PacketIo):
+class XskSocket(PacketIo, Closing):
     """An AF_XDP socket, which receives and sends whole packets and bypasses the network stack.
 
     `XskSocket.open("eth0")` creates the socket together with everything that it needs:
@@ -638,18 +639,6 @@ class XskSocket(PacketIo):
         self.unregister()
         if self.fd >= 0:
             self._release()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *exc: object) -> None:
-        self.close()
 
     def __repr__(self) -> str:
         if self.fd < 0:

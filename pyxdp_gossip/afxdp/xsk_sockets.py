@@ -10,6 +10,7 @@ from operator import index
 from typing import TYPE_CHECKING, Self
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.closing import Closing
 from pyxdp_gossip.afxdp.frame_filter import Addresses, Numbers, make_filter
 from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter, deadline_of
 from pyxdp_gossip.afxdp.packet_io import make_waiter
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from pyxdp_gossip.afxdp.xsk_types import Words
 
 
-class XskSockets(tuple[XskSocket, ...]):
+class XskSockets(tuple[XskSocket, ...], Closing):
     """A socket for each RX queue of an interface: `XskSockets.open("eth0")`.
 
         with xg.XskSockets.open("eth0", udp=53) as sockets:
@@ -181,18 +182,6 @@ class XskSockets(tuple[XskSocket, ...]):
         with contextlib.ExitStack() as cleanup:
             for socket in self:
                 cleanup.callback(socket.close)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *exc: object) -> None:
-        self.close()
 
     def __repr__(self) -> str:
         if not self or self[0].fd < 0:

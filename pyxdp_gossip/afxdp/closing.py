@@ -1,0 +1,27 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Lets a socket be used in `with` and in `async with`."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from typing import Self
+
+
+class Closing:
+    """A context manager for both `with` and `async with`, which calls `close` at the end."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Releases the object's resources."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        self.close()
