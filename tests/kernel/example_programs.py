@@ -88,7 +88,7 @@ def generate(pair: Pair, python: str) -> None:
         frames = [bytes(packet) for packet in islice(near.packets(WAIT_TIMEOUT_S), COUNT)]
         output, errors = process.communicate()
     assert (process.returncode, errors) == (0, "")
-    assert re.fullmatch(rf"{COUNT} packets, [\d,]+ a second, copy\n", output)
+    assert re.fullmatch(rf"{COUNT} packets, [\d,]+ per second, copy\n", output)
     assert [int.from_bytes(frame[14:22]) for frame in frames] == list(range(COUNT))
     assert {(frame[:6].hex(), len(frame)) for frame in frames} == {("020000000002", 200)}
 
@@ -209,5 +209,5 @@ def run_unprivileged(python: str, folder: Path) -> None:
         subprocess.run([python, *one], cwd=folder, capture_output=True, text=True, check=False)
         for one in words
     )
-    assert re.fullmatch(r"[\d.]+ ns a look-up among 1,000 sessions\n", timed.stdout), timed.stderr
+    assert re.fullmatch(r"[\d.]+ ns per lookup among 1,000 sessions\n", timed.stdout), timed.stderr
     assert tested.returncode == 0, tested.stdout

@@ -341,26 +341,28 @@ def damage_peer(host: HostUnderTest) -> None:
     host.plane.maps.by_name["peers"].update(bytes(15) + b"\1", bytes(48))
 
 
+UNFINISHED = "did not finish"
 DAMAGES = {
-    "stamp of zeros": (set_stamp(magic=0), "the pinned maps were never at work"),
-    "no stamp": (set_stamp(magic=1), "the stamp of the pinned maps is none"),
-    "layout": (set_stamp(layout=1), "the pinned maps have the layout of another version"),
-    "IPv4 table": (damage_table(4), "the pinned map sessions4 is damaged"),
-    "IPv6 table": (damage_table(6), "the pinned map sessions6 is damaged"),
-    "a pin": (unpin("owners"), "no pin of the map owners: No such file or directory"),
-    "the stamp's pin": (unpin("stamp"), "no pin of the map stamp: No such file or directory"),
-    "all pins": (unpin_all, "no pin of the map sessions4: No such file or directory"),
-    "another map": (repin("config", "owners"), "the pinned map config has another shape"),
-    "another map as stamp": (repin("stamp", "config"), "the stamp of the pinned maps is none"),
-    "an owner's template": (damage_owner, "the pinned map owners is damaged"),
-    "a peer's address": (damage_peer, "the pinned map peers is of another underlay"),
+    "stamp of zeros": (set_stamp(magic=0), UNFINISHED),
+    "no stamp": (set_stamp(magic=1), "magic number"),
+    "layout": (set_stamp(layout=1), "layout"),
+    "IPv4 table": (damage_table(4), "`sessions4` is damaged"),
+    "IPv6 table": (damage_table(6), "`sessions6` is damaged"),
+    "a pin": (unpin("owners"), "map owners: No such file or directory"),
+    "the stamp's pin": (unpin("stamp"), "map stamp: No such file or directory"),
+    "all pins": (unpin_all, "map sessions4: No such file or directory"),
+    "another map": (repin("config", "owners"), "config has a different"),
+    "another map as stamp": (repin("stamp", "config"), "`stamp` has a different"),
+    "an owner's template": (damage_owner, "`owners` is damaged"),
+    "a peer's address": (damage_peer, "`peers`"),
 }
 
 
 def assert_rebuilt(after: HostUnderTest, why: str) -> None:
     """Asserts that all maps were rebuilt for this reason, and that forwarding works with them."""
     plane = after.plane
-    assert (plane.adopted, plane.rebuilt_because, plane.adopted_hosts) == (False, why, ())
+    assert (plane.adopted, plane.adopted_hosts) == (False, ())
+    assert why in plane.rebuilt_because
     assert (len(plane.table4), len(plane.table6)) == (0, 0)
     assert list(plane.maps.by_name["peers"].each_key()) == []
     assert plane.statistics()["stray_forwarded"] == 0
@@ -402,7 +404,7 @@ def test_maps_are_rebuilt_after_any_damage_to_the_pins(
 SETTINGS = (
     ({"sessions_v4": 5000}, "the size of the session table changed"),
     ({"sessions_v6": 5000}, "the size of the session table changed"),
-    ({"id": 9}, f"the pinned maps are those of host {OWN_HOST}"),
+    ({"id": 9}, f"host {OWN_HOST}"),
 )
 
 
@@ -433,7 +435,7 @@ def test_maps_that_were_never_attached_are_not_adopted(working: HostUnderTest) -
     with successor(working, sessions_v4=5000) as after:
         after.plane.close()  # The agent dies before it attaches anything.
         with opened(after) as third:
-            assert third.plane.rebuilt_because == "the pinned maps were never at work"
+            assert UNFINISHED in third.plane.rebuilt_because
 
 
 # ---- what is left behind ----

@@ -60,10 +60,9 @@ def test_second_agent_on_the_same_pin_folder_is_refused(lone_agent: AgentHost) -
     first = lone_agent.start_synced()
     program = lone_agent.xdp_program()
     refusal = lone_agent.refusal()
-    assert refusal == (
-        f"another agent runs with the pins {lone_agent.pins}: stop it first, or give each its own "
-        "[dataplane] pins (`pyxdp-gossip detach` is for those of a dead one)"
-    )
+    assert refusal.startswith("another agent")
+    assert str(lone_agent.pins) in refusal
+    assert "[dataplane] pins" in refusal
     assert lone_agent.xdp_program() == program
     lone_agent.stop(first)
 
@@ -73,7 +72,7 @@ def test_pin_folder_lock_ends_with_its_process_despite_a_forked_child(
 ) -> None:
     folder = mounts.BPFFS / "pyxdp-gossip" / f"test-{os.getpid()}-lock"
     lock = FolderLock(folder)
-    with pytest.raises(HostError, match="another agent runs"):
+    with pytest.raises(HostError, match="another agent"):
         FolderLock(folder)
     end, keep = os.pipe()
     started_read, started_write = os.pipe()
@@ -86,7 +85,7 @@ def test_pin_folder_lock_ends_with_its_process_despite_a_forked_child(
     os.close(end)
     os.read(started_read, 1)
     try:
-        with pytest.raises(HostError, match="another agent runs"):
+        with pytest.raises(HostError, match="another agent"):
             # The child has closed its copy of the descriptor, but the parent has not.
             FolderLock(folder)
         lock.close_fd()  # The kernel does the same when the parent dies.

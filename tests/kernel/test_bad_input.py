@@ -58,11 +58,11 @@ UNICAST = {"group": None, "port": 7946}
 # wrong on any host.
 WRONG_SETTINGS: list[tuple[str, dict[str, Any], str, str]] = [
     ("gossip", {"key_file": "none.key"}, "none.key", "`pyxdp-gossip keygen`"),
-    ("gossip", {"group": "[ff05::7]:7946"}, "no global IPv6 address", "set host.address"),
-    ("gossip", UNICAST | {"members": ["fd08::12"]}, "no global IPv6 address", "host.address"),
+    ("gossip", {"group": "[ff05::7]:7946"}, "no global IPv6 address", "[host] address"),
+    ("gossip", UNICAST | {"members": ["fd08::12"]}, "no global IPv6 address", "[host] address"),
     ("host", {"interface": "gone0"}, "'gone0'", f"there are: lo, {DEVICE}"),
     ("host", {"interface": "gone0", "address": "10.8.0.11"}, "'gone0'", "there are: lo"),
-    ("host", {"interface": "lo"}, "no global IPv4 address", "host.address"),
+    ("host", {"interface": "lo"}, "no global IPv4 address", "[host] address"),
     ("host", {"address": "fd08::11"}, "[gossip] group is 239.", "one of fd08::11's family"),
     ("host", {"address": "10.9.9.9"}, "10.9.9.9", "check [host] address"),
     ("dataplane", {"pins": "/run/xg-no-bpffs"}, "not on a BPF file system", "mount -t bpf"),
@@ -152,7 +152,7 @@ def test_another_xdp_program_is_left_alone_and_reported(
     line = host.refusal()
     assert "another XDP program is attached" in line
     assert "ip link set dev IF xdp off" in line
-    assert "there now: pass_all" in line
+    assert ": pass_all" in line
     assert before is not None
     assert host.xdp_program() == before
     assert host.attached() == [f"XDP program on {DEVICE}"]

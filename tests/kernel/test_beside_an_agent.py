@@ -49,7 +49,7 @@ def test_socket_borrows_the_queues_and_outlives_restarts_of_the_agent(hosts, cli
         assert (host.xdp_program(), forwarding(host)) == (program, "xdp")
         assert_receives(sockets, host, client)
         nodes.wait_for_state(other, 1, xg.MemberState.ALIVE)
-        with pytest.raises(xg.HostError, match="lent its queues to other sockets"):
+        with pytest.raises(xg.HostError, match="other AF_XDP sockets"):
             opened(host, udp=54)
         host.stop(agent, signal.SIGHUP)
         assert_receives(sockets, host, client)
@@ -71,7 +71,7 @@ def test_agent_takes_the_queues_back_from_a_killed_program(host: AgentHost, clie
 
 
 def test_socket_without_a_filter_cannot_take_the_agents_traffic(host: AgentHost) -> None:
-    with nodes.running(host), pytest.raises(xg.HostError, match="select frames by udp="):
+    with nodes.running(host), pytest.raises(xg.HostError, match="pass udp="):
         opened(host)
 
 

@@ -260,7 +260,7 @@ def test_detach_removes_the_programs_of_a_previous_host_id(host: AgentHost) -> N
     agent.communicate()
     host.configure({"host": {"id": 9}, "dataplane": {"pins": str(host.pins.with_name("host-9"))}})
     done = run_command("detach", "--config", str(host.config), namespace=host.namespace.name)
-    assert "taken off: what host-1 left" in done.stdout
+    assert "programs of host-1" in done.stdout
     assert host.attached() == []
 
 
@@ -272,9 +272,7 @@ def test_exclusive_sockops_program_of_another_tool_is_reported(host: AgentHost) 
     try:
         command(*attach)  # Without a flag, the attachment is exclusive.
         output = host.refusal()
-        assert (
-            "another tool's sockops program there, or on a cgroup above, admits no other" in output
-        )
+        assert "bpftool cgroup tree" in output
         assert "root" not in output
     finally:
         command(*["detach" if word == "attach" else word for word in attach])

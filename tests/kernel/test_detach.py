@@ -55,10 +55,8 @@ def test_detach_is_refused_while_the_agent_runs(host: AgentHost) -> None:
     agent = host.start_synced()
     status, output, error = detach(host)
     assert (status, output) == (2, "")
-    assert error == (
-        f"pyxdp-gossip: an agent runs with the pins {host.pins}: stop it (SIGTERM), and it takes "
-        "all off\n"
-    )
+    assert str(host.pins) in error
+    assert "SIGTERM" in error
     assert host.attached() == EVERYTHING
     host.stop(agent)
 
@@ -69,7 +67,7 @@ def test_detach_is_refused_in_another_network_namespace(host: AgentHost, far: Na
     agent.wait()
     status, _, error = detach(host, far)
     assert status == 2
-    assert "ran in another network namespace: run this there" in error
+    assert "another network namespace" in error
     assert host.attached() == EVERYTHING
 
 

@@ -174,7 +174,7 @@ def test_without_tcx_an_earlier_filter_is_reported(without_tcx: Egress) -> None:
     assert without_tcx.obstacle() == ""
     without_tcx.add_earlier_filter()
     assert not without_tcx.sees_replies()
-    assert "move u32 (priority 1) behind ours" in without_tcx.obstacle()
+    assert "move u32 (priority 1)" in without_tcx.obstacle()
 
 
 def test_without_tcx_an_ingress_qdisc_is_reported_and_gets_no_filter(without_tcx: Egress) -> None:
@@ -198,7 +198,7 @@ def test_agent_reattaches_the_program_and_detach_removes_it(
     agent.wait()
     assert not run(udp_egress.needs_attaching, host.pins, index)
     status, output, _ = detach(host)
-    assert (status, output.count("the tc filter of answers")) == (0, 1)
+    assert (status, output.count("UDP replies")) == (0, 1)
     assert not run(tcx.egress_programs, index)
     assert host.attached() == []
 

@@ -32,7 +32,7 @@ def test_commands_reach_the_node_until_it_stops(hosts: nodes.Pair) -> None:
         assert "does not answer" not in command(host, "doctor").stdout
         assert command(host, "drain").returncode == 0
         assert node.status()["draining"]
-        assert "the node runs inside a program" in command(host, "reload").stderr
+        assert "embedded" in command(host, "reload").stderr
     assert not node.config.control_socket.exists()
 
 

@@ -137,13 +137,13 @@ def test_socket_joins_the_map_of_the_users_program(pair: Pair, near, form: str) 
 @pytest.mark.parametrize(
     ("options", "error", "text"),
     [
-        ({"udp": 65536}, ValueError, "udp has 65536"),
-        ({"tcp": [80, -1]}, ValueError, "tcp has -1"),
+        ({"udp": 65536}, ValueError, "udp .* 65536"),
+        ({"tcp": [80, -1]}, ValueError, "tcp .* -1"),
         ({"udp": "53"}, TypeError, "udp is '53'"),
         ({"udp": True}, TypeError, "udp is True"),
-        ({"udp": []}, ValueError, "would get nothing"),
-        ({"udp": 53, "receive": False}, ValueError, "receive=False excludes"),
-        ({"udp": 53, "xskmap": 0}, ValueError, "leave the filter out"),
+        ({"udp": []}, ValueError, "empty"),
+        ({"udp": 53, "receive": False}, ValueError, "receive=False"),
+        ({"udp": 53, "xskmap": 0}, ValueError, "xskmap= cannot"),
         ({"xskmap": "/nowhere"}, xg.HostError, "xskmap /nowhere"),
     ],
 )

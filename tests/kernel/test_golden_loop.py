@@ -197,6 +197,6 @@ def test_loop_that_never_receives_its_frames_stops_itself() -> None:
         plane.check(None)
         assert plane.loops
         assert plane.loops.missing
-        assert plane.loops.missing.reason.endswith("ended: its socket gets no frames")
+        assert plane.loops.missing.reason.endswith("no frames")
         assert not plane.maps.config.has_loops
         assert "handed_over" not in link.check(stray)

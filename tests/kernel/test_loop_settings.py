@@ -63,7 +63,7 @@ def test_loop_is_pinned_to_its_cpu_and_other_threads_are_not() -> None:
 
 def test_unavailable_cpu_is_refused_and_leaves_no_loop_thread() -> None:
     with wired_host(mode="copy", cpus=(8191,)) as (host, _):
-        with pytest.raises(HostError, match="cpus: CPU 8191 is not one of this process's"):
+        with pytest.raises(HostError, match=r"cpus: .*CPU 8191"):
             host.namespace.run(host.plane.attach_packets)
         assert not [one for one in threading.enumerate() if one.name.startswith("xg-")]
 

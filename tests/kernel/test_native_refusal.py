@@ -78,5 +78,5 @@ def test_features_predict_the_refusal_of_native_xdp(host: AgentHost) -> None:
     assert found["native-xdp"].state == "no"
     assert REMEDY in found["native-xdp"].needs
     assert (found.auto, found.auto_because) == (
-        "skb", "the driver refuses native XDP as it is set"
+        "skb", "the driver refuses native XDP with its current settings"
     )  # fmt: skip

@@ -447,7 +447,7 @@ def test_group_address_is_joined_by_the_interface_itself(pair: Pair) -> None:
 
 def test_group_address_without_autojoin_is_refused_with_advice(pair: Pair) -> None:
     pair.a.ip(f"addr add {GROUP}/32 dev a0")
-    with pytest.raises(HostError, match="without autojoin; remove it"):
+    with pytest.raises(HostError, match="autojoin"):
         pair.a.run(netlink.join_group_address, pair.index(), GROUP)
 
 

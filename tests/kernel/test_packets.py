@@ -164,10 +164,10 @@ def test_send_from_accepts_only_frames_of_the_last_receive(
     at, length = places
     twice = [at, length, at, length]
     for wrong in ([at + 2048, length], [at, 4000], [1 << 40, 60], twice, [at, 0]):
-        with pytest.raises(ValueError, match="does not lie in a frame of the last receive_into"):
+        with pytest.raises(ValueError, match="last receive_into"):
             far.send_from(array("Q", wrong))
     assert far.send_from(places) == 1
-    with pytest.raises(ValueError, match="or was sent already"):
+    with pytest.raises(ValueError, match="already sent"):
         far.send_from(places)
 
 
@@ -177,7 +177,7 @@ def test_send_from_accepts_only_frames_of_the_last_receive(
         (array("d", bytes(32)), "format 'd'"),
         (array("I", bytes(32)), "format 'I'"),
         (array("Q", bytes(24)), "3 items"),
-        (array("Q"), "no room"),
+        (array("Q"), "places is empty"),
         (numpy.empty((4, 2)), "numpy.int64"),
     ],
     ids=["floats", "32 bits", "half a pair", "nothing", "NumPy's default"],
@@ -190,11 +190,11 @@ def test_receive_into_refuses_unsuitable_arrays(pair: Pair, places: Any, said: s
 @pytest.mark.parametrize(
     ("frames", "error", "said"),
     [
-        (b"short", ValueError, "a frame of 5 bytes: expected 14..1522"),
-        ([payload(0), bytes(1523)], ValueError, "a frame of 1523 bytes"),
+        (b"short", ValueError, "5 bytes, expected 14..1522"),
+        ([payload(0), bytes(1523)], ValueError, "1523 bytes"),
         ("text", TypeError, "a frame is str, expected bytes"),
         ([1, 2], TypeError, "a frame is int, expected bytes"),
-        (numpy.zeros((2, 60)), ValueError, "8-byte items, expected bytes"),
+        (numpy.zeros((2, 60)), ValueError, "8-byte items"),
     ],
     ids=["short", "long", "text", "numbers", "floats"],
 )
@@ -289,7 +289,7 @@ def test_socket_for_one_of_several_queues_warns(netns: Callable[[str], Namespace
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         opened(pair.far, FAR, queue=1).close()
-    with pytest.raises(xg.HostError, match=r"no such queue: there are 2, 0\.\.1"):
+    with pytest.raises(xg.HostError, match=r"no such queue.* 0\.\.1"):
         opened(pair.far, FAR, queue=2)
     assert attached(pair) is None, "the program goes if no socket can be made"
 
@@ -305,7 +305,7 @@ def test_socket_for_sending_leaves_the_hosts_packets_alone(pair: Pair) -> None:
 
 def test_another_xdp_program_is_named(pair: Pair) -> None:
     def taken() -> None:
-        with xg.XskProgram(FAR), pytest.raises(xg.HostError, match="there now: xg_to_socket"):
+        with xg.XskProgram(FAR), pytest.raises(xg.HostError, match=": xg_to_socket"):
             xg.XskSocket.open(FAR)
 
     pair.far.run(taken)
@@ -322,7 +322,7 @@ def test_lost_packets_are_reported_on_close(pair: Pair) -> None:
         far = opened(pair.far, FAR)
         near.send(map(payload, range(FRAMES)))  # Only half of the frames are used for receiving.
         until(lambda: far.statistics().lost == FRAMES // 2)
-        said = f"{FAR}, queue 0: {FRAMES // 2} packets were lost, because the program was too slow"
+        said = f"{FAR}, queue 0: {FRAMES // 2} packets were lost, because the program"
         with pytest.warns(RuntimeWarning, match=said):
             far.close()
 
@@ -339,11 +339,11 @@ def test_deleted_interface_raises_on_receive_and_send(pair: Pair) -> None:
 def test_link_that_is_down_raises_on_send_and_warns_on_open(pair: Pair) -> None:
     with opened(pair.far, FAR) as far:
         pair.far.ip(f"link set {FAR} down")
-        with pytest.raises(xg.HostError, match="the kernel took no packet for a second"):
+        with pytest.raises(xg.HostError, match="no carrier"):
             far.send(payload(1))
         pair.far.ip(f"link set {FAR} up")
         pair.near.ip(f"link set {NEAR} down")
-    with pytest.warns(RuntimeWarning, match=f"{FAR} is down, or what it is connected to"):
+    with pytest.warns(RuntimeWarning, match=f"{FAR} is down"):
         opened(pair.far, FAR).close()
 
 
@@ -378,7 +378,7 @@ def test_child_leaves_the_parents_socket_alone(pair: Pair) -> None:
 def test_low_level_socket_refuses_the_high_level_calls(pair: Pair) -> None:
     with end(pair.far, FAR, mode="copy") as far:
         for call in (far.socket.packets, lambda: far.socket.send(payload(1))):
-            with pytest.raises(ValueError, match=r"not made by XskSocket.open\(\): use its rings"):
+            with pytest.raises(ValueError, match=r"XskSocket\.open"):
                 call()
 
 

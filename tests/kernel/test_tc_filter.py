@@ -110,7 +110,7 @@ def test_foreign_filter_with_our_handle_is_neither_replaced_nor_removed(
     device: Device, program: int
 ) -> None:
     device.attach(program, "other")
-    with pytest.raises(HostError, match="the filter 'other' has its place; remove it with"):
+    with pytest.raises(HostError, match=r"'other' .*tc filter del"):
         device.attach(program)
     device.detach()
     assert "other direct-action" in device.filters()

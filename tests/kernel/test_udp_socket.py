@@ -149,6 +149,16 @@ def test_send_to_reaches_a_host_that_has_never_sent(pair, server, version):
         server.send_to(b"hello", ("192.0.2.1" if version == 4 else "2001:db8::1", 9))
 
 
+@pytest.mark.parametrize("version", [4, 6])
+def test_fragmented_datagram_gets_port_unreachable_from_the_host(pair, server, version):
+    with client_of(pair, version) as client:
+        client.send(bytes(2000))
+        with pytest.raises(ConnectionRefusedError):
+            client.recv(1)
+        client.send(b"whole")
+        assert receive(server)[0].payload == b"whole"
+
+
 @pytest.mark.parametrize("address", [None, "10.9.0.7", ["10.9.0.0/28", "fd09::/64"]])
 def test_the_same_port_of_another_address_stays_with_the_host(pair, address):
     pair.far.ip("addr add 10.9.0.53/32 dev lo")
@@ -200,7 +210,7 @@ def test_workers_share_a_port_and_the_last_one_detaches_the_filter(pair):
         try:
             assert first.stdout.readline() == second.stdout.readline() == b"\n"
             assert answered_by(range(QUEUES)) == [b"01", b"01", b"23", b"23"]
-            with pytest.raises(xg.HostError, match="use their filter"):
+            with pytest.raises(xg.HostError, match="same filter"):
                 pair.far.run(lambda: xg.UdpSocket.open(FAR, PORT + 1, queues=[0]))
             first.send_signal(signal.SIGKILL)
             first.wait()

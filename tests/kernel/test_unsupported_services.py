@@ -11,7 +11,7 @@ from tests.kernel.namespaces import Namespace, connect
 from tests.kernel.test_doctor import lines
 from tests.waiting import wait_for
 
-ROUTED = "`ip route get 198.51.100.1` leads out by c0"
+ROUTED = "the VIP is routed out through c0 (`ip route get 198.51.100.1`)"
 
 
 def route_away(host: AgentHost, container: Namespace) -> None:

@@ -113,7 +113,7 @@ def test_two_queues_share_a_umem_and_each_has_rings_of_its_own(pair: Pair, mode:
         assert other.completion.peek(1) == [address]
         far.socket.close()  # The second socket keeps working, and keeps the Umem registered.
         assert other.statistics().tx_invalid_descs == 0
-        with pytest.raises(HostError, match="had the first socket of this Umem"):
+        with pytest.raises(HostError, match=r"busy: .*first socket"):
             pair.far.run(lambda: XskSocket(far.umem, FAR, 0, mode=mode))
 
 
@@ -143,12 +143,12 @@ def vars_of(socket: XskSocket) -> set[int]:
 def test_all_sockets_of_a_umem_must_have_the_same_settings(pair: Pair) -> None:
     def make() -> None:
         with Umem(64) as umem, XskSocket(umem, NEAR, mode="copy"):
-            with pytest.raises(ValueError, match="all of one Umem are alike"):
+            with pytest.raises(ValueError, match="fill_size and completion_size are 64"):
                 XskSocket(umem, NEAR, 1, fill_size=64)
-            with pytest.raises(ValueError, match='other sockets have "copy"'):
+            with pytest.raises(ValueError, match=r'other sockets .*"copy"'):
                 XskSocket(umem, NEAR, 1, mode="zero-copy")
             XskSocket(umem, NEAR, 1, mode="auto").close()
-            with pytest.raises(HostError, match="it has a socket of this Umem"):
+            with pytest.raises(HostError, match=r"busy: .*a socket of this Umem"):
                 XskSocket(umem, NEAR, 0)
 
     pair.near.run(make)
@@ -334,7 +334,7 @@ def test_descriptor_that_changes_while_it_is_read_is_harmless(pair: Pair) -> Non
         assert once.reads == 1
         tx.submit(1)
         burst = [(0, 60), Changing(lambda: tx.write([(0, 60)])), (0, 60)]
-        with pytest.raises(ValueError, match="but only 2 are reserved"):
+        with pytest.raises(ValueError, match="only 2 are reserved"):
             tx.write(burst)  # type: ignore[arg-type]
         tx.write([(0, 60)])
         tx.submit(2)
@@ -359,7 +359,7 @@ def test_socket_can_be_registered_in_a_map_of_the_user(pair: Pair) -> None:
         socket.unregister()
         socket.unregister()
         second = pair.near.run(lambda: XskSocket(umem, NEAR, 1))
-        with pytest.raises(HostError, match="has 1 places, none for queue 1"):
+        with pytest.raises(HostError, match=r"1 entries.* queue 1"):
             second.register(other.maps["xsks"])
     own.close()
     other.close()

@@ -65,7 +65,7 @@ def test_jumbo_frames_are_sent_and_received_whole(pair: Pair, mode: str) -> None
             frames = frames_of(60, 9014, 3840, 3841, 4096, 4097, 8192)
             near.send(frames)
             assert [bytes(one) for one in islice(far.packets(WAIT_TIMEOUT_S), 7)] == frames
-        with pytest.raises(ValueError, match="a frame of 9100 bytes"):
+        with pytest.raises(ValueError, match="9100 bytes"):
             near.send(bytes(9100))
 
 
@@ -113,4 +113,4 @@ def test_default_socket_fits_the_usual_limit_on_locked_memory(pair: Pair) -> Non
     command = [sys.executable, "-c", UNPRIVILEGED, NEAR]
     done = pair.near.run(lambda: subprocess.run(command, capture_output=True, text=True))
     assert "register a UMEM of 32768 KiB" in done.stderr, "only the last, large one is refused"
-    assert "a larger `ulimit -l`" in done.stderr
+    assert "raise `ulimit -l`" in done.stderr

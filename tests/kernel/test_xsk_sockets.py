@@ -68,5 +68,5 @@ def test_queues_that_are_added_later_cause_a_warning(netns):
         namespace.exec(f"ethtool -L {device} rx 2 tx 2")
     with pair.far.run(lambda: xg.XskSockets.open(FAR, udp=9)) as sockets:
         pair.far.exec(f"ethtool -L {FAR} rx 4 tx 4")
-        with pytest.warns(RuntimeWarning, match="4 RX queues now"):
+        with pytest.warns(RuntimeWarning, match="4 RX queues"):
             pair.far.run(lambda: list(sockets.packets(0)))

@@ -145,7 +145,7 @@ def test_headers_and_keys_can_be_built_from_text() -> None:
 
 @pytest.mark.parametrize("mtu", [0, -1, 44])
 def test_mtu_too_small_for_the_outer_headers_is_refused(mtu: int) -> None:
-    with pytest.raises(ValueError, match=f"mtu is {mtu}, expected room"):
+    with pytest.raises(ValueError, match=f"mtu is {mtu}, too small"):
         xg.HeaderTemplate.build(
             source="10.8.0.13", destination="10.8.0.17", source_mac=bytes(6),
             destination_mac=bytes(6), tunnel_port=6080, cookie=bytes(8), mtu=mtu,
@@ -154,7 +154,7 @@ def test_mtu_too_small_for_the_outer_headers_is_refused(mtu: int) -> None:
         source="10.8.0.13", destination="10.8.0.17", source_mac=bytes(6),
         destination_mac=bytes(6), tunnel_port=6080, cookie=bytes(8), mtu=45,
     )  # fmt: skip
-    with pytest.raises(ValueError, match=f"mtu is {mtu}, expected room"):
+    with pytest.raises(ValueError, match=f"mtu is {mtu}, too small"):
         fit.with_mtu(mtu)
 
 

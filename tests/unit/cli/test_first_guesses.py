@@ -93,12 +93,12 @@ def test_a_table_needs_only_the_number_of_sessions() -> None:
 @pytest.mark.parametrize(
     ("typed", "said"),
     [
-        (lambda: xg.SessionTable(4), "expected either sessions= or buckets="),
-        (lambda: xg.SessionTable(4, 8, sessions=9), "expected either sessions= or buckets="),
-        (lambda: xg.SessionTable(sessions=9).put("10.0.0.1:1 -> x", 7), r"session_key\(\) makes"),
+        (lambda: xg.SessionTable(4), "sessions= or buckets="),
+        (lambda: xg.SessionTable(4, 8, sessions=9), "sessions= or buckets="),
+        (lambda: xg.SessionTable(sessions=9).put("10.0.0.1:1 -> x", 7), r"session_key\(\)"),
         (lambda: xg.Service.tcp("198.51.100.1"), "expected ADDRESS:PORT"),
-        (lambda: xg.Service.tcp(ip_address("198.51.100.1")), "expected a port beside"),
-        (lambda: xg.Service.tcp("198.51.100.1:80", 443), "give one of them"),
+        (lambda: xg.Service.tcp(ip_address("198.51.100.1")), "port is missing"),
+        (lambda: xg.Service.tcp("198.51.100.1:80", 443), "80 and 443"),
         (lambda: xg.Node(lan(id=3)).owner("203.0.113.9"), r"find\(\) has the sessions of a client"),
         (lambda: xg.Node(lan(id=3)).owner(("203.0.113.9", 5)), r"find\(\) has the sessions"),
         (lambda: lan(id=3, insecure=False), "key_file=.* keys=.* insecure=True"),
@@ -108,7 +108,7 @@ def test_a_table_needs_only_the_number_of_sessions() -> None:
                 ["10.0.0.1:1 -> 198.51.100.1:443", "[2001:db8::9]:1 -> [2001:db8::1]:443"],
                 [WEB, "[2001:db8::1]:443"],
             ),
-            "of both families",
+            "IPv4 and IPv6",
         ),
     ],
 )
@@ -153,5 +153,5 @@ def test_session_keys_concatenates_the_individual_keys() -> None:
     texts = [str(one).removeprefix("tcp ") for one in sessions]
     assert xg.session_keys(texts, services) == expected
     assert xg.session_keys([], services) == b""
-    with pytest.raises(KeyError, match="none of the services"):
+    with pytest.raises(KeyError, match="not among"):
         xg.session_keys(["10.0.0.1:1 -> 198.51.100.3:443"], services)

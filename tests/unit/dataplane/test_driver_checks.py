@@ -70,9 +70,9 @@ def test_mlx5_that_hides_the_headers_is_reported(
 @pytest.mark.parametrize(
     ("check", "driver", "mtu", "expected"),
     [
-        ("driver", "i40e", 1500, "the link of port1 is down"),
+        ("driver", "i40e", 1500, "the link of port1"),
         ("jumbo frames", "mlx5_core", 9000, "--set-priv-flags port1"),
-        ("mtu", "igb", 1500, "while the agent is stopped"),
+        ("mtu", "igb", 1500, "stop the agent"),
     ],
 )
 def test_ports_of_a_bond_are_checked(

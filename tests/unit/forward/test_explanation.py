@@ -358,5 +358,5 @@ def test_session_key_contains_the_slot_of_its_service() -> None:
     assert xg.session_key(SESSION, services) == _native.pack_key4(client, 50000, 5)
     six = xg.Session.udp("[2001:db8:c::9]:1", "[2001:db8:100::1]:443")
     assert xg.session_key(six, services) == _native.pack_key6(CLIENTS[6].packed, 1, 9)
-    with pytest.raises(KeyError, match="none of the services"):
+    with pytest.raises(KeyError, match="not among"):
         xg.session_key(xg.Session.tcp("203.0.113.9:1", "198.51.100.1:80"), services)

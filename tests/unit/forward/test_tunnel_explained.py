@@ -149,7 +149,7 @@ def test_tunnel_receiver_can_be_rebuilt_from_its_peers() -> None:
                 **{"address": underlay(PEER), "flood_group": None, "port": 1, "mac": bytes(6),
                    "senders": {}} | change  # type: ignore[arg-type]
             )  # fmt: skip
-    with pytest.raises(ValueError, match="no multiple of 64"):
+    with pytest.raises(ValueError, match="multiple of 64"):
         xg.Forwarder.build(
             3, {}, *(xg.SessionTable(family, 2, OWNERS) for family in (4, 6)), OWNERS, {},
             receiver=replace(receiver, senders=bytes(63)),

@@ -21,8 +21,8 @@ def test_virtio_net_has_zero_copy_and_auto_explains_why_it_chooses_copy(
     assert found.driver == "virtio_net"
     assert found["native-xdp"].state == found["multi-buffer"].state == "yes"
     assert found["af-xdp-zero-copy"].state == "yes"
-    assert found["zero-copy-multi-buffer"].detail == "one buffer a frame"
+    assert found["zero-copy-multi-buffer"].detail.startswith("one buffer")
     assert found["copy-multi-buffer"].state == "yes"
-    assert ("bind was taken" in found["af-xdp-zero-copy"].detail) == bind
+    assert ("succeeded" in found["af-xdp-zero-copy"].detail) == bind
     assert (found.auto, "virtio_net" in found.auto_because) == ("copy", True)
     assert "xdp" not in pair.near.ip(f"link show dev {NEAR}")

@@ -49,7 +49,7 @@ def test_auto_is_zero_copy_only_if_the_host_needs_no_frames_of_the_socket(pair: 
 
     assert [mode_of(), mode_of(udp=53), mode_of(receive=False)] == ["zero-copy", "copy", "copy"]
     assert mode_of(udp=53, mode="zero-copy") == "zero-copy"
-    with pytest.raises(HostError, match="fill its RX ring of 256: use frames=512 or more"):
+    with pytest.raises(HostError, match=r" 256 .*frames=512"):
         mode_of(udp=53, mode="zero-copy", frames=256)
 
 
