@@ -36,28 +36,34 @@ from pyxdp_gossip.log.journal import prefix
 from pyxdp_gossip.release import VERSION
 
 SHORTAGES: Final = {
-    errno.ENOMEM: "this host has no memory left",
-    errno.ENOSPC: "the file system has no room left",
-    errno.EDQUOT: "the file system's quota is used up",
+    errno.ENOMEM: "this host is out of memory",
+    errno.ENOSPC: "the file system is full",
+    errno.EDQUOT: "the file system's quota is exceeded",
     errno.EMFILE: "this process has no file descriptors left",
     errno.ENFILE: "this host has no file descriptors left",
 }
 STDERR_TIMEOUT_S: Final = 5.0  # The longest wait for standard error to become writable.
 DONE, BAD_RESULT, NOT_STARTED = 0, 1, 2
 COMMANDS: Final = {
-    "assess": ("cli.assess.command", "Counts the connections lost here because next hops changed."),
+    "assess": (
+        "cli.assess.command",
+        "Counts the connections that ECMP changes break on this host.",
+    ),
     "config": ("cli.config", "Checks or shows a configuration, or writes an example."),
-    "demo": ("cli.demo", "Shows a POP in network namespaces, without and with pyxdp-gossip."),
-    "detach": ("cli.detach", "Removes what a killed agent left attached to this host."),
-    "doctor": ("cli.doctor.command", "Examines this host, and says what to do about it."),
-    "drain": ("cli.drain", "Takes this host out of service, as before a reboot."),
+    "demo": ("cli.demo", "Compares a test POP without and with pyxdp-gossip."),
+    "detach": ("cli.detach", "Removes the BPF programs that a stopped agent left attached."),
+    "doctor": (
+        "cli.doctor.command",
+        "Checks this host's setup, and suggests a fix for each problem.",
+    ),
+    "drain": ("cli.drain", "Takes this host out of service, for example before a reboot."),
     "dump": (
         "cli.replay.commands",
         "Writes a running agent's state to a file for explain and replay.",
     ),
     "explain": ("cli.replay.commands", "Explains what happens to one packet, and why."),
     "export": ("cli.export.command", "Serves this host's metrics to Prometheus."),
-    "forget": ("cli.control", "Makes all hosts forget a host that is gone for good."),
+    "forget": ("cli.control", "Removes a retired host from the member lists of all hosts."),
     "history": ("cli.history", "Shows what happened to a client's connections."),
     "init": ("cli.init", "Inspects this host, and writes a configuration and a key for the POP."),
     "janitor": ("cli.janitor", "Removes the stale labels of Kubernetes nodes."),
@@ -66,16 +72,19 @@ COMMANDS: Final = {
     "members": ("cli.control", "Lists the other hosts of the POP: id, address, state."),
     "owner": ("cli.control", "Shows which host owns a client's sessions."),
     "ready": ("cli.control", "Marks this host ready, even if it sees no other host."),
-    "reload": ("cli.control", "Makes the agent read its configuration again."),
+    "reload": ("cli.control", "Reloads the agent's configuration."),
     "replay": ("cli.replay.commands", "Runs a capture through the data path, without privileges."),
     "run": ("cli.run.command", "Runs the agent in the foreground."),
     "sessions": ("cli.control", "Lists the sessions that this host owns."),
     "sim": ("cli.sim", "Simulates the gossip of a POP in virtual time, with faults."),
     "status": ("cli.control", "Shows the whole POP and its problems."),
-    "support": ("cli.doctor.support_command", "Packs what a bug report needs into one archive."),
+    "support": (
+        "cli.doctor.support_command",
+        "Collects diagnostics for a bug report into one archive.",
+    ),
     "top": ("cli.top.command", "Shows the whole POP live: hosts, strays, drops, queues."),
-    "undrain": ("cli.control", "Takes this host back into service after drain."),
-    "upgrade": ("cli.control", "Stops the agent; its programs stay for the next one."),
+    "undrain": ("cli.control", "Puts a drained host back into service."),
+    "upgrade": ("cli.control", "Stops the agent, but leaves its BPF programs attached."),
 }
 """Maps each command to its module and its one-line summary.
 
@@ -187,9 +196,9 @@ def main() -> None:
 def describe_shortage(error: Exception) -> str | None:
     """Returns a message if the error means that a resource is exhausted, otherwise None."""
     if isinstance(error, MemoryError):
-        return f"{SHORTAGES[errno.ENOMEM]}: free some, or give the command less to read"
+        return f"{SHORTAGES[errno.ENOMEM]}: free some memory, or use a smaller input file"
     if isinstance(error, RuntimeError) and "start new thread" in str(error):
-        return "this host has no process or thread left: end some, or raise the limit"
+        return "cannot start a thread: stop some processes, or raise the process limit"
     if isinstance(error, OSError) and error.errno in SHORTAGES:
         where = f" ({error.filename})" if error.filename else ""
         return f"{SHORTAGES[error.errno]}{where}: free some, or raise the limit"
@@ -200,4 +209,4 @@ def describe_bug(error: Exception) -> str:
     """Describes an unexpected exception in one line, with enough detail for a bug report."""
     frames = traceback.extract_tb(error.__traceback__)
     where = f" at {Path(frames[-1].filename).name}:{frames[-1].lineno}" if frames else ""
-    return f"a bug, please report it: {type(error).__name__}: {error}{where}"
+    return f"this is a bug, please report it: {type(error).__name__}: {error}{where}"

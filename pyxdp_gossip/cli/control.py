@@ -24,6 +24,11 @@ from pyxdp_gossip.errors import HostError, abbreviate_list, printable
 FILE: Final = click.Path(readable=False, path_type=Path)
 REFRESH_S: Final = 2.0
 CLEAR: Final = "\033[H\033[J"  # This escape sequence clears the terminal.
+CONFIRMATIONS: Final = {
+    True: ", confirmed by its kernel",
+    False: ", but its kernel has no such socket",
+    None: "",
+}
 
 Command = Callable[..., None]
 
@@ -49,9 +54,9 @@ def show(reply: Any, text: str, is_json: bool) -> None:
 def status_command(config: Path | None, socket: Path | None, as_json: bool, watch: bool) -> None:
     """Each problem is shown with its remedy.
 
-    Exit status 1: there is a problem in the POP, or this host may not be announced.
+    Exit status 1: the POP has a problem, or this host is not ready to be announced.
 
-    Exit status 2: no agent answers.
+    Exit status 2: the agent is not running, or does not respond.
     """
     path = find_socket(socket, config)
     status = send_request(path, "status")
@@ -79,7 +84,7 @@ def members_command(config: Path | None, socket: Path | None, as_json: bool) -> 
 @agent_options
 @as_json
 def forget_command(host: int, config: Path | None, socket: Path | None, as_json: bool) -> None:
-    """The host must be dead, or have left. If it starts again, it joins as a new member."""
+    """The host must be dead, or have left the POP. If it restarts, it joins as a new member."""
     send_request(find_socket(socket, config), "forget", host=host)
     show({"done": "forget"}, f"host {host} is forgotten", as_json)
 
@@ -101,9 +106,7 @@ def owner_command(client: str, config: Path | None, socket: Path | None, as_json
     lines = [
         f"{_session(one)}: host {one['owner']}"
         + ", closed" * one["closed"]
-        + {True: ", its kernel has it", False: ", but its kernel does not have it", None: ""}[
-            one["confirmed"]
-        ]
+        + CONFIRMATIONS[one["confirmed"]]
         for one in found
     ]
     show(found, "\n".join(lines) or f"no session of {client} is known", as_json)
@@ -113,8 +116,8 @@ def owner_command(client: str, config: Path | None, socket: Path | None, as_json
 @click.command()
 @agent_options
 @as_json
-@click.option("--client", metavar="IP[:PORT]", help="Only this client's.")
-@click.option("--service", metavar="VIP:PORT", help="Only this service's.")
+@click.option("--client", metavar="IP[:PORT]", help="List only the sessions of this client.")
+@click.option("--service", metavar="VIP:PORT", help="List only the sessions of this service.")
 def sessions_command(
     config: Path | None, socket: Path | None, as_json: bool, client: str | None, service: str | None
 ) -> None:
@@ -146,36 +149,41 @@ def _simple_request(name: str, done: str) -> click.Command:
     return command
 
 
-undrain_command = _simple_request("undrain", "new sessions are accepted")
+undrain_command = _simple_request("undrain", "this host accepts new sessions again")
 ready_command = _simple_request("ready", "ready")
-upgrade_command = _simple_request("upgrade", "the agent has stopped: start the new one")
+upgrade_command = _simple_request("upgrade", "the agent has stopped: start the new version")
 
 
 @click.command()
 @agent_options
 @as_json
 @click.option("--withdraw", is_flag=True, help="Withdraw the VIPs of [announce] first.")
-@click.option("--force", is_flag=True, help="Withdraw them even if no other host is ready.")
+@click.option("--force", is_flag=True, help="Withdraw the VIPs even if no other host is ready.")
 def leave_command(
     config: Path | None, socket: Path | None, as_json: bool, withdraw: bool, force: bool
 ) -> None:
-    """This command ignores [host] on_stop. Announced VIPs stay announced. Run `systemctl
-    disable --now` first if systemd would start the agent again.
+    """This command ignores [host] on_stop. Announced VIPs stay announced, unless you add
+    --withdraw. If systemd would restart the agent, run `systemctl disable --now pyxdp-gossip` and
+    `pyxdp-gossip detach` instead.
     """
     path = find_socket(socket, config)
     if withdraw and not force and not accepting_hosts(send_request(path, "status")):
-        raise HostError("no other host is ready, so clients would reach none: use --force")
+        raise HostError(
+            "no other host is ready, so the VIPs would become unreachable; add --force to "
+            "withdraw them anyway"
+        )
     send_request(path, "leave", withdraw=withdraw)
-    show({"done": "leave"}, "the agent has stopped, and nothing of it is attached", as_json)
+    show({"done": "leave"}, "the agent has stopped, and its BPF programs are detached", as_json)
 
 
 @click.command()
 @agent_options
 @as_json
 def reload_command(config: Path | None, socket: Path | None, as_json: bool) -> None:
-    """The agent applies keys, services, `forward`, `hand_off`, `expect` and [announce].
+    """The agent applies changes to the gossip keys, the services, `forward`, `hand_off`, `expect`
+    and [announce]. Other settings need a restart.
 
-    Exit status 1: the configuration has a mistake, so nothing was changed.
+    Exit status 1: the configuration is invalid, so nothing was changed.
     """
     done = send_request(find_socket(socket, config), "reload")
     if "error" in done:
@@ -183,7 +191,8 @@ def reload_command(config: Path | None, socket: Path | None, as_json: bool) -> N
         sys.exit(1)
     text = "reloaded"
     if keys := done.get("keys"):
-        text += f"; key {keys[0]} seals, {' and '.join(map(str, sorted(keys)))} open"
+        ids = " and ".join(map(str, sorted(keys)))
+        text += f"; encryption key: {keys[0]}; decryption keys: {ids}"
     if added := done.get("added"):
         text += f"; now served: {abbreviate_list(added)}"
     if removed := done.get("removed"):
@@ -193,7 +202,7 @@ def reload_command(config: Path | None, socket: Path | None, as_json: bool) -> N
     tables = [one for one in done["waits"] if one.startswith("[")]
     services = [one for one in done["waits"] if one not in tables]
     if tables:
-        text += f"; applied at the next start only: {', '.join(tables)}"
+        text += f"; restart the agent to apply: {', '.join(tables)}"
     if services:
-        text += f"; served until the next start: {abbreviate_list(services)}"
+        text += f"; still served until the agent restarts: {abbreviate_list(services)}"
     show(done, text, as_json)

@@ -87,7 +87,7 @@ def verdict(result: DemoResult) -> str:
         )
     if result.good:
         return (
-            f"No connection broke with pyxdp-gossip, apart from those of the killed host; "
+            "No connection broke with pyxdp-gossip, apart from those of the killed host; "
             f"{result.baseline.clients.broken + result.baseline.broken_by_withdrawal} broke "
             "without."
         )
@@ -97,7 +97,7 @@ def verdict(result: DemoResult) -> str:
         f"FAILED: with pyxdp-gossip {gossip.clients.broken + gossip.broken_by_withdrawal} "
         f"connections broke {gossip.clients.reasons}{over_http3}, {gossip.observed.misdelivered} "
         f"packets were misdelivered, {gossip.clients.wrong_bytes} connections got wrong bytes, "
-        f"{gossip.restarts.refused if gossip.restarts else 0} new ones were refused."
+        f"{gossip.restarts.refused if gossip.restarts else 0} new connections were refused."
     )
 
 
@@ -133,25 +133,26 @@ def _run(options: DemoOptions) -> DemoResult:
 
 
 @click.command("demo")
-@click.option("--hosts", default=4, show_default=True, help="Hosts behind the router.")
-@click.option("--connections", default=400, show_default=True, help="Live client connections.")
-@click.option("--changes", default=8, show_default=True, help="ECMP changes in each phase.")
+@click.option("--hosts", default=4, show_default=True, help="Number of hosts behind the router.")
+@click.option("--connections", default=400, show_default=True, help="Number of client connections.")
+@click.option("--changes", default=8, show_default=True, help="Number of ECMP changes in each run.")
 @click.option("--seed", default=1, show_default=True, help="The same seed gives the same changes.")
 @click.option(
     "--proxy", type=click.Choice(["nginx", "haproxy"]), default="nginx", show_default=True
 )
-@click.option("--ipv6", is_flag=True, help="The clients speak IPv6.")
+@click.option("--ipv6", is_flag=True, help="Use IPv6 clients.")
 @click.option(
     "--plane",
     type=click.Choice(["xsk", "xdp"]),
     default="xsk",
     show_default=True,
-    help="What forwards strays: AF_XDP sockets, or the XDP program.",
+    help="Forward stray packets with AF_XDP sockets (xsk) or in the XDP program (xdp).",
 )
 @click.option(
     "--bgp",
     is_flag=True,
-    help="Run BIRD on router and hosts, and reboot each host in turn instead of the changes.",
+    help="Run BIRD on the router and the hosts, and reboot each host in turn instead of making "
+    "random ECMP changes.",
 )
 @json_option
 def demo_command(
@@ -165,12 +166,15 @@ def demo_command(
     bgp: bool,
     json_path: Path | None,
 ) -> None:
-    """Run it as root. Each proxy is stopped and started in turn, while clients connect. Then the
-    router's next hops change while clients hold connections, and last a host is killed. The same
-    steps run without and with pyxdp-gossip.
+    """Run it as root. It builds a POP in network namespaces, and runs three steps, first without
+    and then with pyxdp-gossip. Each proxy is restarted while clients connect. The router's next
+    hops change while clients hold connections. Finally, a host is killed.
 
-    Exit status 0: nothing broke with pyxdp-gossip, or the demo was interrupted. 1: something broke.
-    2: the demo could not run.
+    Exit status 0: nothing broke with pyxdp-gossip, or the demo was interrupted.
+
+    Exit status 1: something broke with pyxdp-gossip.
+
+    Exit status 2: the demo could not run.
     """
     options = DemoOptions(
         hosts, connections, changes, seed, cast(ProxyKind, proxy), ipv6, plane, bgp
@@ -178,9 +182,9 @@ def demo_command(
     before = signal.signal(signal.SIGTERM, _on_terminate)
     try:
         if bgp and click.get_current_context().get_parameter_source("changes") == GIVEN:
-            raise BoxError("--changes: leave it out beside --bgp, which reboots each host once")
+            raise BoxError("--changes cannot be combined with --bgp, which reboots each host once")
         if json_path is not None and not json_path.absolute().parent.is_dir():
-            raise BoxError(f"--json {json_path}: no such folder; make it first")
+            raise BoxError(f"--json {json_path}: the directory does not exist; create it first")
         result = _run(options)
         if json_path is not None:
             write_json(json_path, result.as_json())
@@ -188,7 +192,7 @@ def demo_command(
         click.echo(f"pyxdp-gossip demo: {error}", err=True)
         sys.exit(STATUS_NOT_STARTED)
     except KeyboardInterrupt:
-        click.echo("pyxdp-gossip demo: interrupted; the box is taken down", err=True)
+        click.echo("pyxdp-gossip demo: interrupted; the test POP has been removed", err=True)
         sys.exit(0)
     finally:
         signal.signal(signal.SIGTERM, before)

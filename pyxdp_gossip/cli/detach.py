@@ -16,12 +16,12 @@ from pyxdp_gossip.dataplane.detach import detach_all
 @click.command()
 @config_option
 def detach_command(config: Path) -> None:
-    """Programs, pins, the filter and the multicast group are removed. Announced VIPs stay
-    announced, and the proxy keeps serving. Run it as root, in the agent's network namespace. It
-    refuses while the agent runs.
+    """It removes the programs, their pins, the tc filter and the multicast membership. Announced
+    VIPs stay announced, and the proxy keeps serving. Run it as root, in the agent's network
+    namespace. It fails if the agent is still running.
     """
     found, _ = load(config)  # Unlike Config.load(), this works if the key file has been deleted.
     removed = detach_all(found)
-    click.echo(f"taken off: {', '.join(removed)}" if removed else "nothing was attached")
+    click.echo(f"removed: {', '.join(removed)}" if removed else "nothing was attached")
     if announced := still_announced(found):
         click.echo(announced)

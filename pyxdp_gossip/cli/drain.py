@@ -27,15 +27,17 @@ Status = Mapping[str, Any]
 @click.command()
 @agent_options
 @as_json
-@click.option("--check", is_flag=True, help="Only check whether other hosts take new sessions.")
+@click.option("--check", is_flag=True, help="Only check that other hosts accept new sessions.")
 @click.option("--wait", is_flag=True, help="Wait until this host has no session left.")
 @click.option(
     "--wait-router", is_flag=True, help="Also wait until the router sends no more packets here."
 )
 @click.option(
-    "--deadline", type=click.FloatRange(0), help="Longest wait in seconds; then status 1."
+    "--deadline",
+    type=click.FloatRange(0),
+    help="Stop waiting after this many seconds, and exit with status 1.",
 )
-@click.option("--force", is_flag=True, help="Drain even if no other host takes new sessions.")
+@click.option("--force", is_flag=True, help="Drain even if no other host accepts new sessions.")
 def drain_command(
     config: Path | None,
     socket: Path | None,
@@ -46,20 +48,22 @@ def drain_command(
     deadline: float | None,
     force: bool,
 ) -> None:
-    """The host's ready file is removed, so that the host is no longer announced. With [announce],
-    the host is still announced, but as the last choice. With `hand_off`, new connections that
-    still arrive go to other hosts. Open sessions continue until they end. `undrain` reverses this.
+    """The ready file is removed, so that a program that watches it withdraws this host's route.
+    With [announce], the route stays, but becomes the router's last choice. With `hand_off`, new
+    connections that still arrive go to other hosts. Open sessions continue until they end.
+    `undrain` reverses this.
 
     Use --wait before you stop the proxy, and --wait-router before you stop the machine.
 
-    Exit status 1: no other host accepts new sessions, so nothing was changed.
+    Exit status 1: no other host accepts new sessions, so nothing was changed; or the --deadline has
+    passed.
     """
     path = find_socket(socket, config)
     status = send_request(path, "status")
     others = accepting_hosts(status)
     message = (
-        f"this host has {format_count(status['sessions'], 'session')}; new ones are accepted by "
-        f"{format_count(len(others), 'other host')}"
+        f"this host has {format_count(status['sessions'], 'session')}; new sessions are accepted "
+        f"by {format_count(len(others), 'other host')}"
     )
     found = {"sessions": status["sessions"], "takers": [one["host"] for one in others]}
     if check:
@@ -68,7 +72,9 @@ def drain_command(
     if not others and not force and not status["draining"]:
         if as_json:
             show(found, "", as_json)
-        click.echo(f"{message}, so clients would reach no host; --force drains it anyway", err=True)
+        click.echo(
+            f"{message}, so clients could not connect; add --force to drain anyway", err=True
+        )
         sys.exit(1)
     send_request(path, "drain")
     if not as_json:
@@ -83,12 +89,18 @@ def drain_command(
 def fate_of_new_connections(status: Status) -> str:
     """Says where the new connections of a draining host go."""
     staying = [one["service"] for one in status["services"] if not one.get("takers")]
-    until = "until it chooses other hosts" if status.get("announced") else "until you withdraw it"
-    served = f"are still served here while the router uses this host's route, {until}"
+    until = (
+        "until the router switches to other hosts"
+        if status.get("announced")
+        else "until you withdraw this host's route"
+    )
+    served = f"are still served here {until}"
     if not status.get("hand_off"):
         return f"new connections {served}; `hand_off = true` would send them to other hosts"
     if staying:
-        return f"no other host takes those of {abbreviate_list(staying)}, which {served}"
+        return (
+            f"no other host accepts new connections to {abbreviate_list(staying)}, so they {served}"
+        )
     return "new connections that still arrive here are handed to other hosts"
 
 
@@ -127,8 +139,9 @@ class Arrivals:
 
 
 VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
-    None: "stop the proxy and the machine only once the router has no route to this host",
-    (False, False): "new ones still arrive: withdraw this host's route before you stop the proxy",
+    None: "do not stop the proxy or the machine until this host's route is withdrawn",
+    (False, False): "new connections still arrive: withdraw this host's route before you stop the "
+    "proxy",
     (True, False): "the proxy may stop, but not the machine: it still forwards other hosts' "
     "connections, until you withdraw its route",
     (True, True): f"the proxy may stop; no packet has arrived for {QUIET_S:g} s, so the machine "
@@ -141,7 +154,7 @@ def _wait(path: Path, ends_at: float | None, is_json: bool, *, for_router: bool)
     printed_at, status = 0.0, send_request(path, "status")
     arrivals = Arrivals(status.get("arrivals"), time.monotonic())
     if for_router and arrivals.counts is None:
-        raise click.UsageError("--wait-router needs an agent of this release: upgrade it first")
+        raise click.UsageError("the running agent is too old for --wait-router: upgrade it first")
     while True:
         # A QUIC client that also has a connection on another host counts as that host's session.
         now, sessions = time.monotonic(), max(status["sessions"], status.get("clients_udp", 0))

@@ -33,7 +33,9 @@ def make_stdout_private() -> None:
         os.fchmod(descriptor, stat.S_IMODE(mode) & ~OTHERS)
     except OSError as error:  # Another user owns the file, or its file system has no modes.
         reason = error.strerror
-        click.echo(f"other users can read this file, which holds secrets: {reason}", err=True)
+        click.echo(
+            f"the output file contains secrets, but cannot be made private: {reason}", err=True
+        )
 
 
 PR_SET_DUMPABLE, PR_SET_NO_NEW_PRIVS = 4, 38  # linux/prctl.h

@@ -19,7 +19,7 @@ from pyxdp_gossip.log.handler import Log
 @click.option("--uninstall", is_flag=True, help="Delete the agents and all labels, and then exit.")
 @click.option("--hook", metavar="JOB", help="Do nothing unless Helm has created this Job.")
 def janitor_command(uninstall: bool, hook: str | None) -> None:
-    """The Helm chart runs this command in a pod of its own."""
+    """The Helm chart runs this command in a separate pod."""
     # PID 1 of a container receives only the signals for which it has installed a handler.
     for number in (signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, lambda *_: sys.exit(1 if uninstall else 0))
@@ -27,11 +27,11 @@ def janitor_command(uninstall: bool, hook: str | None) -> None:
     async def run() -> None:
         client = connect()
         if hook and not await janitor.is_created_by_helm(client, hook):
-            click.echo(f"nothing is done, because Helm has not created the Job {hook}")
+            click.echo(f"skipped, because the Job {hook} was not created by Helm")
         else:
             await (janitor.uninstall if uninstall else janitor.run)(client, Log())
 
     try:
         asyncio.run(run())
     except API_ERRORS as error:
-        raise HostError(f"the API server: {describe(error)}") from None
+        raise HostError(f"a request to the Kubernetes API failed: {describe(error)}") from None

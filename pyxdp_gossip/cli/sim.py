@@ -70,20 +70,34 @@ def replay_command(result: Result, calm: bool, unicast: bool = False, met: bool 
 
 
 @click.command()
-@click.option("--hosts", default=20, show_default=True, type=click.IntRange(1, 1000))
-@click.option("--seed", default=0, show_default=True, type=click.IntRange(0))
+@click.option(
+    "--hosts", default=20, show_default=True, type=click.IntRange(1, 1000), help="Number of hosts."
+)
+@click.option("--seed", default=0, show_default=True, type=click.IntRange(0), help="Random seed.")
 @click.option(
     "--seeds",
     default=1,
     show_default=True,
     type=click.IntRange(1),
-    help="Number of seeds to run, from --seed on.",
+    help="Number of seeds to run, starting at --seed.",
 )
-@click.option("--seconds", default=4.0, show_default=True, type=click.FloatRange(4.0, 3600.0))
-@click.option("--jobs", default=1, show_default=True, type=click.IntRange(1, 256))
-@click.option("--calm", is_flag=True, help="No faults.")
+@click.option(
+    "--seconds",
+    default=4.0,
+    show_default=True,
+    type=click.FloatRange(4.0, 3600.0),
+    help="Virtual duration of each run.",
+)
+@click.option(
+    "--jobs",
+    default=1,
+    show_default=True,
+    type=click.IntRange(1, 256),
+    help="Number of parallel processes.",
+)
+@click.option("--calm", is_flag=True, help="Inject no faults.")
 @click.option("--unicast", is_flag=True, help="Simulate a network without multicast.")
-@click.option("--met", is_flag=True, help="Let the hosts know each other from the start.")
+@click.option("--met", is_flag=True, help="Start with complete member lists on all hosts.")
 @json_option
 def sim_command(
     hosts: int,

@@ -35,22 +35,28 @@ def parse_duration(text: str) -> float:
     """Parses a duration like `90s`, `30m`, `24h` or `7d` into seconds. The default unit is `s`."""
     found = re.fullmatch(r"(\d{1,6})([smhd]?)", text)
     if not found:
-        raise click.BadParameter(f"{text!r} is no time like 90s, 30m, 24h or 7d")
+        raise click.BadParameter(
+            f"{text!r} is not a duration; expected a value like 90s, 30m, 24h or 7d"
+        )
     return int(found[1]) * UNITS[found[2] or "s"]
 
 
 @click.command()
 @click.argument("services", nargs=-1, metavar="[VIP:PORT]...")
 @click.option(
-    "--config", type=click.Path(path_type=Path), help="File with interfaces and services."
+    "--config",
+    type=click.Path(path_type=Path),
+    help="Read the interfaces and services from this configuration.",
 )
-@click.option("--interface", "interfaces", multiple=True, help="Interface that leads to clients.")
+@click.option(
+    "--interface", "interfaces", multiple=True, help="Client-facing interface. May be repeated."
+)
 @click.option(
     "--for",
     "seconds",
     type=parse_duration,
     metavar="TIME",
-    help="How long, like 24h; default: no end.",
+    help="How long to measure, such as 24h. Default: until interrupted.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def assess_command(
@@ -60,8 +66,8 @@ def assess_command(
     seconds: float | None,
     as_json: bool,
 ) -> None:
-    """Run it as root. It needs no agent, key or other host, and changes nothing: it only observes
-    packets. HTTP/3 connections (`"udp VIP:443"`) are counted from 30 s after the start.
+    """Run it as root. It only observes packets, and needs no agent, key or other host. For HTTP/3,
+    add `"udp VIP:443"`. Counting of HTTP/3 connections begins after 30 s.
     """
     selected_interfaces, selected_services = select_targets(services, config, interfaces)
     from pyxdp_gossip.cli.assess.capture import ResetCapture
@@ -93,7 +99,10 @@ def assess_command(
     found = result_dict(assessment, elapsed_s, lost)
     click.echo(json.dumps(found) if as_json else summary(assessment, elapsed_s))
     if lost:
-        click.echo(f"{lost} connections broke too fast to be looked at", err=True)
+        click.echo(
+            f"the counts may be too low: {lost} events were lost because the ring buffer was full",
+            err=True,
+        )
 
 
 def select_targets(
@@ -107,14 +116,16 @@ def select_targets(
         except ValueError as error:
             raise ConfigError(f"{text}: {error}") from None
         if not has_connections(service):
-            raise ConfigError(f"{text}: of UDP only QUIC has connections (ports 443 and 853)")
+            raise ConfigError(
+                f"{text}: UDP services can be assessed only if they use QUIC (port 443 or 853)"
+            )
         found.append(service)
     if config is not None:
         loaded = Config.load(config, with_keys=False)
         interfaces = interfaces or with_interface(loaded).host.uplinks
         found += [one for one in loaded.services if has_connections(one)]
     if not interfaces or not found:
-        raise click.UsageError("Give --config, or --interface and VIP:PORT.")
+        raise click.UsageError("Specify either --config, or --interface and VIP:PORT.")
     return interfaces, found
 
 
@@ -145,8 +156,8 @@ def summary(assessment: Assessment, elapsed_s: float) -> str:
     )
     return (
         f"{elapsed_s / size:.3g} {unit}: {assessment.at_changes} connections killed by "
-        f"{len(assessment.changes)} changes of the next hops; {assessment.others} more at other "
-        "times, which this host did not have"
+        f"{len(assessment.changes)} changes of the next hops; {assessment.others} more unknown "
+        "connections were seen at other times"
     )
 
 

@@ -80,7 +80,7 @@ def _findings(context: CheckContext, checks: Iterable[Check]) -> list[Finding]:
         try:
             found += check(context)
         except (HostError, OSError) as error:
-            text = f"could not tell: {error}"
+            text = f"could not be checked: {error}"
             found.append(Finding(check.__name__.replace("_", " "), "warning", text))
     return found
 

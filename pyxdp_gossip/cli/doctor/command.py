@@ -22,9 +22,9 @@ FILE = click.Path(path_type=Path)
     "--config",
     type=FILE,
     envvar=CONFIG_VARIABLE,
-    help="Configuration of the agent that runs here, or will.",
+    help="The agent's configuration. The agent need not be running.",
 )
-@click.option("--interface", help="Examine this interface, not the configured one.")
+@click.option("--interface", help="Check this interface instead of the configured interface.")
 @json_option
 def doctor_command(config: Path | None, interface: str | None, json_path: Path | None) -> None:
     """Each check prints ok, warning or problem. Nothing is changed or attached.

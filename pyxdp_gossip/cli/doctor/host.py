@@ -23,8 +23,8 @@ CAPABILITIES: Final = {
 REQUIRED_FEATURES: Final = ("xdp", "tcp-lookup", "sockops", "ring-buffer", "mmapable-arrays", "btf")
 FALLBACKS: Final = {
     "socket-ends": "`init` fails, and the agent does not notice a missing listener",
-    "native-xdp": "packets take the slower generic XDP",
-    "managed-neighbours": "the agent asks for neighbours itself",
+    "native-xdp": "the slower generic XDP mode is used",
+    "managed-neighbours": "the agent refreshes neighbour entries itself",
 }
 # The Unix time of 2025-01-01. pyxdp-gossip was written later, so an earlier date must be wrong.
 CLOCK_MIN_S: Final = 1_735_689_600
@@ -45,7 +45,8 @@ def features(context: CheckContext) -> Iterator[Finding]:
         yield _feature(context, one)
     found = context.features
     if context.link is not None:
-        text = f'"auto" takes {found.auto or "what could not be told"}: {found.auto_because}'
+        mode = found.auto or "a mode that cannot be predicted"
+        text = f'"auto" selects {mode}: {found.auto_because}'
         yield Finding("mode", "ok", text)
 
 
@@ -82,7 +83,8 @@ def privileges(context: CheckContext) -> Iterator[Finding]:
     if missing := missing_capabilities(context):
         yield Finding("privileges", "problem", f"{', '.join(missing)} missing", "run as root")
     else:
-        yield Finding("privileges", "ok", "all that the agent needs")
+        text = "this process has all the capabilities that the agent needs"
+        yield Finding("privileges", "ok", text)
 
 
 def key_file(context: CheckContext) -> Iterator[Finding]:
@@ -94,7 +96,7 @@ def key_file(context: CheckContext) -> Iterator[Finding]:
         return
     for warning in context.config.warnings:
         text, _, remedy = warning.partition("; ")
-        yield Finding("key file", "warning", text, remedy or "set key_file")
+        yield Finding("key file", "warning", text, remedy or "set [gossip] key_file")
     if not context.config.warnings:
         yield Finding("key file", "ok", format_count(len(context.config.gossip.keys), "key"))
 
@@ -108,8 +110,8 @@ def cgroup(context: CheckContext) -> Iterator[Finding]:
         yield Finding("cgroup", "problem", str(error))
         return
     if not (path / "cgroup.controllers").is_file():  # This file identifies a cgroup v2 directory.
-        remedy = "set [dataplane] cgroup to one that holds the proxy"
-        yield Finding("cgroup", "problem", f"{path} is no cgroup v2 folder", remedy)
+        remedy = "set [dataplane] cgroup to a cgroup that contains the proxy"
+        yield Finding("cgroup", "problem", f"{path} is not a cgroup v2 directory", remedy)
     else:
         yield Finding("cgroup", "ok", str(path))
 
@@ -122,15 +124,16 @@ def bpf_file_system(context: CheckContext) -> Iterator[Finding]:
     mounted = mounts.mount_points(mounts.MOUNTS.read_text())
     is_mounted = mounts.type_at(path, mounted) == "bpf"
     if not is_mounted and not path.is_relative_to(mounts.BPFFS):
-        remedy = f"set [dataplane] pins to a folder below {mounts.BPFFS}"
-        yield Finding("BPF file system", "problem", f"{path} is not on one", remedy)
+        remedy = f"set [dataplane] pins to a directory under {mounts.BPFFS}"
+        yield Finding("BPF file system", "problem", f"{path} is not on a bpffs mount", remedy)
     elif is_mounted:
-        yield Finding("BPF file system", "ok", f"{path} is on one")
+        yield Finding("BPF file system", "ok", f"{path} is on a bpffs mount")
     elif CAP_SYS_ADMIN in context.capabilities:
-        yield Finding("BPF file system", "ok", f"the agent mounts one at {mounts.BPFFS}")
+        yield Finding("BPF file system", "ok", f"the agent will mount it at {mounts.BPFFS}")
     else:
         remedy = f"mount -t bpf bpf {mounts.BPFFS}"
-        yield Finding("BPF file system", "problem", "none, and CAP_SYS_ADMIN missing", remedy)
+        text = "not mounted, and mounting it requires CAP_SYS_ADMIN"
+        yield Finding("BPF file system", "problem", text, remedy)
 
 
 def clock(context: CheckContext) -> Iterator[Finding]:
@@ -138,6 +141,7 @@ def clock(context: CheckContext) -> Iterator[Finding]:
     now = time.time()
     if now < CLOCK_MIN_S:
         date = time.strftime("%Y-%m-%d", time.gmtime(now))
-        yield Finding("clock", "problem", f"it says {date}", "set it, and run an NTP client")
+        remedy = "set the clock, and run an NTP client"
+        yield Finding("clock", "problem", f"the date {date} is in the past", remedy)
     else:
         yield Finding("clock", "ok", time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(now)))

@@ -38,7 +38,8 @@ def interface(context: CheckContext) -> Iterator[Finding]:
     if not name:
         if context.config:
             text = "this host has no default route"
-            yield Finding("interface", "problem", text, "add one, or set [host] interface")
+            remedy = "add a default route, or set [host] interface"
+            yield Finding("interface", "problem", text, remedy)
         return
     if link is None:
         existing = ", ".join(one for _index, one in socket.if_nameindex())
@@ -46,9 +47,9 @@ def interface(context: CheckContext) -> Iterator[Finding]:
         remedy = (
             interface_hint.advice_to_use(new_name, uplinks)
             if new_name
-            else f"name one that is: {existing}"
+            else f"use one of these interfaces: {existing}"
         )
-        yield Finding("interface", "problem", f"there is no {name}", remedy)
+        yield Finding("interface", "problem", f"{name} does not exist", remedy)
         return
     problem, remedy = interface_hint.why_unusable(link, uplinks)
     if problem:
@@ -66,14 +67,14 @@ def address(context: CheckContext) -> Iterator[Finding]:
         return
     own, version = context.address, config.gossip.version or 4
     if own is None:
-        remedy = f"ip addr add ADDRESS/LENGTH dev {link.name}, or set host.address"
+        remedy = f"ip addr add ADDRESS/LENGTH dev {link.name}, or set [host] address"
         text = f"{link.name} has no global IPv{version} address"
         yield Finding("address", "problem", text, remedy)
     elif netlink.interface_with(own) is None:
         yield Finding("address", "problem", *host_faults.no_address(own, link.name))
     elif config.gossip.version not in (None, own.version):
-        remedy = "set host.address to one of that version"
-        text = f"{own} is no IPv{version} address, as the other hosts have"
+        remedy = f"set [host] address to an IPv{version} address"
+        text = f"{own} is an IPv{own.version} address, but the gossip uses IPv{version}"
         yield Finding("address", "problem", text, remedy)
     else:
         yield Finding("address", "ok", str(own))
@@ -90,7 +91,7 @@ def paths(context: CheckContext) -> Iterator[Finding]:
             continue
         found = netlink.path_mtu(other, own, link.vrf)
         if found is None:
-            remedy = "add a route, or remove it from the configuration"
+            remedy = "add a route, or remove that host from the configuration"
             yield Finding("mtu", "warning", f"no route to {other}", remedy)
         else:
             yield _mtu_finding(config, f"the path to {other}", found, link.mtu, own.version)
@@ -99,7 +100,9 @@ def paths(context: CheckContext) -> Iterator[Finding]:
 def _mtu_finding(config: Config, label: str, path_mtu: int, own_mtu: int, version: int) -> Finding:
     if problem := host_faults.small_mtu(config.dataplane, label, path_mtu, own_mtu, version):
         return Finding("mtu", "warning", *problem)
-    text = f"{label} takes {path_mtu}: clients' largest packets fit with the outer headers"
+    text = (
+        f"{label} has MTU {path_mtu}, enough for full-size client packets plus the tunnel headers"
+    )
     return Finding("mtu", "ok", text)
 
 
@@ -112,17 +115,20 @@ def multicast(context: CheckContext) -> Iterator[Finding]:
         return
     group = context.config.gossip.group
     if group is None:
-        yield Finding("group", "ok", "none: gossip goes to members by unicast")
+        yield Finding("group", "ok", "no multicast group: gossip is sent to the members by unicast")
         for problem in context.members.errors:
-            remedy = "mend it, or name the host by its address"
+            remedy = (
+                "correct the name or the file, or list the host by IP address in [gossip] members"
+            )
             yield Finding("members", "problem", problem, remedy)
     elif query_state(context.link.index).multicast:
-        yield Finding("group", "ok", f"{context.link.name} takes multicast, so {group} too")
+        text = f"{context.link.name} supports multicast, which the group {group} needs"
+        yield Finding("group", "ok", text)
     else:
         remedy = (
             f"ip link set dev {quote(context.link.name)} multicast on, or list [gossip] members"
         )
-        yield Finding("group", "problem", f"{context.link.name} takes no multicast", remedy)
+        yield Finding("group", "problem", f"{context.link.name} has multicast disabled", remedy)
 
 
 def ports(context: CheckContext) -> Iterator[Finding]:
@@ -138,7 +144,7 @@ def ports(context: CheckContext) -> Iterator[Finding]:
             bind_local(probe, own, config.dataplane.tunnel_port)
         except OSError as error:
             remedy = "set another [dataplane] tunnel_port on all hosts, or stop the other program"
-            text = f"{where} (UDP): {error.strerror}"
+            text = f"cannot bind to {where} (UDP): {error.strerror}"
             yield Finding("tunnel port", "warning", text, remedy)
             return
     yield Finding("tunnel port", "ok", f"{where} is free")
@@ -161,9 +167,11 @@ def services(context: CheckContext) -> Iterator[Finding]:
     device = socket.if_indextoname(vrf) if vrf else "lo"
     missing = [one for one in vips if one not in local and one not in duplicates]
     if missing and netlink.has_dnat_rules():
-        yield from _vip_findings(missing, "ok", "is not local: a NAT rule must translate it")
+        yield from _vip_findings(
+            missing, "ok", "is not a local address, so a NAT rule must translate it"
+        )
     else:
-        yield from _vip_findings(missing, "problem", "is no address of this host", device)
+        yield from _vip_findings(missing, "problem", "is not an address of this host", device)
     yield from _listener_findings(context.config, link)
 
 
@@ -205,9 +213,9 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
         elif link is None or not listeners.are_hidden(one, link):
             served.append(one)
     for line in summarize(served):
-        yield Finding("listener", "ok", f"{line} has one")
+        yield Finding("listener", "ok", f"{line} has a listener")
     for line in summarize(behind_nat):
-        text = f"{line} has none here: a NAT rule must take its clients to the proxy"
+        text = f"{line} has no local listener, so a NAT rule must redirect its clients to the proxy"
         yield Finding("listener", "ok", text)
     for line in summarize(unserved):
         yield Finding("listener", "warning", *host_faults.no_listener([line]))
@@ -233,7 +241,7 @@ def _findings_of(check: Check, setup: Setup) -> list[Finding]:
     try:
         faults = list(check.find(setup))
     except (HostError, OSError) as error:
-        return [Finding(check.name, "warning", f"could not tell: {error}")]
+        return [Finding(check.name, "warning", f"could not be checked: {error}")]
     if not faults and check.ok_text and (setup.config or not check.needs_config):
         return [Finding(check.name, "ok", check.ok_text)]
     state: State = "problem" if check.breaks_connections else "warning"
@@ -260,19 +268,20 @@ def program(context: CheckContext) -> Iterator[Finding]:
     if config is None:
         yield Finding("XDP program", "ok", text)
     elif _is_ours(config.dataplane.pins, link.index):
-        yield Finding("XDP program", "ok", f"{text}, this host's own")
+        yield Finding("XDP program", "ok", f"{text}, attached by this host's agent")
     elif _is_left_by_another_id(config.dataplane.pins, link.index):
-        text = f"{text}, of another [host] id; the agent's next start takes its place"
+        text = f"{text}, left by an agent with another [host] id; the next start replaces it"
         yield Finding("XDP program", "ok", text)
     elif not context.capabilities:
-        yield Finding("XDP program", "warning", f"{text}; whose, only root can tell")
+        text = f"{text}; run as root to check whether it belongs to pyxdp-gossip"
+        yield Finding("XDP program", "warning", text)
     elif (remedy := _dispatcher_obstacle(link.index)) is not None:
-        text = f"libxdp's dispatcher is there, with {text}"
+        text = f"libxdp's dispatcher is attached, and runs {text}"
         yield Finding("XDP program", "problem" if remedy else "ok", text, remedy)
     else:
         off = {"skb": "xdpgeneric", "offload": "xdpoffload"}.get(found.mode, "xdp")
         remedy = f"ip link set dev {quote(link.name)} {off} off"
-        yield Finding("XDP program", "problem", f"another one is attached: {text}", remedy)
+        yield Finding("XDP program", "problem", f"another program is attached: {text}", remedy)
 
 
 def _dispatcher_obstacle(index: int) -> str | None:
@@ -304,12 +313,13 @@ def agent(context: CheckContext) -> Iterator[Finding]:
         return
     pins = context.config.dataplane.pins
     if not is_live(pins):
-        yield Finding("agent", "ok", f"none is at work with the pins {pins}, that can be seen")
+        yield Finding("agent", "ok", f"no agent is running (no pins are visible in {pins})")
     elif agent_runs(pins):
-        yield Finding("agent", "ok", f"runs with the pins {pins}")
+        yield Finding("agent", "ok", f"running, with its pins in {pins}")
     else:
-        remedy = "start the agent, which goes on with them, or take them off: pyxdp-gossip detach"
-        yield Finding("agent", "warning", f"gone, its programs at work ({pins})", remedy)
+        remedy = "start the agent, or remove the programs with `pyxdp-gossip detach`"
+        text = f"not running, but its BPF programs are still attached ({pins})"
+        yield Finding("agent", "warning", text, remedy)
 
 
 def agent_runs(pins: Path) -> bool:

@@ -73,8 +73,8 @@ def others(context: CheckContext) -> Iterator[Finding]:
         if not link.up:
             return
         if agent_runs(config.dataplane.pins):
-            text = f"this host's agent runs, and does not answer at {config.control_socket}"
-            yield Finding("others", "problem", text, "restart it")
+            text = f"this host's agent is running, but does not answer at {config.control_socket}"
+            yield Finding("others", "problem", text, "restart the agent")
             return
         try:
             replies = _query_peers(config, own, context.members.addresses)
@@ -99,16 +99,19 @@ def others(context: CheckContext) -> Iterator[Finding]:
     ]
     port = config.gossip.port
     if silent:
-        remedy = f"start its agent, or look for a firewall on UDP {port}, or another key file"
+        remedy = (
+            "check that the agent runs there with the same key file, and that no firewall blocks "
+            f"UDP port {port}"
+        )
         yield Finding("others", "warning", f"{', '.join(silent)} did not answer", remedy)
     elif not replied:
         text = "no other host answered"
         if config.gossip.expect == 1:
-            yield Finding("others", "ok", f"{text}, as [gossip] expect says")
+            yield Finding("others", "ok", f"{text}, which matches [gossip] expect = 1")
         else:
-            remedy = f"if others run: look for a firewall on UDP {port}"
+            remedy = f"if other agents are running, check that no firewall blocks UDP port {port}"
             if config.gossip.group:
-                remedy += f", and whether the switch carries multicast ({config.gossip.group})"
+                remedy += f", and that the network forwards multicast ({config.gossip.group})"
             yield Finding("others", "warning", text, remedy)
 
 
@@ -131,21 +134,25 @@ def _evaluate_peer(
             "others", "problem", f"{name} has this host's id", "give each host its own [host] id"
         )
     if not reply.answered:
-        remedy = f"open UDP {port} from here to there, and give it this host's key file"
-        return Finding("others", "problem", f"{name} is heard, and does not answer", remedy)
+        remedy = (
+            f"allow UDP port {port} from this host to that host, and use the same key file on both"
+        )
+        return Finding("others", "problem", f"{name} sends gossip, but does not answer", remedy)
     summary = f"{name} answers" + (f", key {reply.key}" if reply.key else "")
     if reply.clock_ms is not None:
         summary += (
-            f", its clock {abs(reply.clock_ms)} ms {'ahead' if reply.clock_ms > 0 else 'behind'}"
+            f", its clock is {abs(reply.clock_ms)} ms {'ahead' if reply.clock_ms > 0 else 'behind'}"
         )
         if abs(reply.clock_ms) > CLOCK_SKEW_MAX_MS:
-            return Finding("others", "warning", summary, "run an NTP client on both")
+            return Finding("others", "warning", summary, "run an NTP client on both hosts")
     largest = CLIENT_MTU + overhead(config.dataplane.encapsulation, own.version)
     lost = probe_mtu(own, reply.address, min(mtu, largest), vrf)
     if lost:
         text = f"{summary}; packets of {lost} bytes do not reach it"
         device = config.host.interface
-        remedy = f"a device between the hosts has a smaller MTU than {device}: docs/network.md"
+        remedy = (
+            f"raise the MTU of the devices between the hosts to match {device}; see docs/network.md"
+        )
         return Finding("others", "warning", text, remedy)
     return Finding("others", "ok", summary)
 

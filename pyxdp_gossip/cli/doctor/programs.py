@@ -72,7 +72,9 @@ def _load(config: Config, allowed: frozenset[str] | None) -> list[Finding]:
                 *_conntrack(maps.redirect.conntrack_obstacle),
             ]
     except HostError as error:
-        return [Finding(CHECK, "problem", f"with the capabilities of {whose}: {error}")]
+        return [
+            Finding(CHECK, "problem", f"they do not load with the capabilities of {whose}: {error}")
+        ]
 
 
 def _reset_counters(maps: HostMaps) -> Iterator[Finding]:
@@ -84,9 +86,12 @@ def _reset_counters(maps: HostMaps) -> Iterator[Finding]:
 
 def _conntrack(obstacle: Obstacle | None) -> Iterator[Finding]:
     if obstacle is None:
-        yield Finding("conntrack", "ok", "the programs find sessions behind NAT")
+        yield Finding("conntrack", "ok", "the BPF programs can look up sessions behind NAT")
     elif netlink.has_dnat_rules():
-        text = f"services behind this host's NAT rules are only observed: {obstacle.reason}"
+        text = (
+            "stray packets of services behind NAT are counted, but not forwarded: "
+            f"{obstacle.reason}"
+        )
         yield Finding("conntrack", "warning", text, obstacle.remedy)
     else:
         yield Finding("conntrack", "ok", "not needed, because this host has no DNAT rule")

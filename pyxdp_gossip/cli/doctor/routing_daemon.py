@@ -18,7 +18,7 @@ from pyxdp_gossip.netlink.table_routes import ROUTE_PROTOCOL, TableRoute, routes
 
 NAMES: Final = {"bird": "BIRD", "zebra": "FRR"}
 COMMAND_TIMEOUT_S: Final = 5.0
-EXAMPLES: Final = "docs/bgp.md has configurations"
+EXAMPLES: Final = "see the examples in docs/bgp.md"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,19 +47,20 @@ def announced(context: CheckContext) -> Iterator[Finding]:
         yield Finding("announce", "warning", *foreign_routes(len(foreign), table))
     daemons = list(_daemons())
     if not daemons:
-        text = f"neither BIRD nor FRR runs here: nobody reads the table {table}"
-        yield Finding("announce", "warning", text, f"start one; {EXAMPLES}")
+        text = f"neither BIRD nor FRR is running to announce the VIPs in routing table {table}"
+        yield Finding("announce", "warning", text, f"start a routing daemon; {EXAMPLES}")
         return
     routes = routes_of(table)
     names = " and ".join(sorted({NAMES[one.name] for one in daemons}))
     if not routes:
-        text = f"{names} runs; the table {table} has no VIP now, so nothing says whether it is read"
+        text = f"{names} is running; routing table {table} has no VIP, so the import is not checked"
         yield Finding("announce", "ok", text)
     elif any(_has_route(one, routes[0]) for one in daemons):
-        yield Finding("announce", "ok", f"{names} reads the table {table}: {len(routes)} VIPs")
+        text = f"{names} imports routing table {table}: {len(routes)} VIPs"
+        yield Finding("announce", "ok", text)
     else:
-        text = f"{names} runs, and has none of the {len(routes)} VIPs of the table {table}"
-        yield Finding("announce", "warning", text, f"have it read that table; {EXAMPLES}")
+        text = f"{names} is running, but has not imported the VIPs in routing table {table}"
+        yield Finding("announce", "warning", text, f"configure it to import that table; {EXAMPLES}")
 
 
 def _daemons() -> Iterator[RoutingDaemon]:

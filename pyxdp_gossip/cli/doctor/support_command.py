@@ -50,12 +50,12 @@ INTERFACE_COMMANDS: Final = {
 
 @click.command()
 @config_option
-@click.option("--anon", is_flag=True, help="Replace addresses, names and URLs by keyed hashes.")
+@click.option("--anon", is_flag=True, help="Replace addresses, names and URLs with keyed hashes.")
 @click.argument("archive", type=click.Path(path_type=Path), required=False, metavar="[FILE]")
 def support_command(config: Path, anon: bool, archive: Path | None) -> None:
-    """Run it as root. The archive has versions, findings of `doctor`, `status`, counters,
-    interfaces, routes and the service's log, but no key, no cookie and no query of a URL. With
-    --anon, an address has the same hash in all files.
+    """Run it as root. The archive contains versions, the configuration, the output of `doctor` and
+    `status`, counters, interfaces, routes and the agent's log. It contains no keys, tunnel cookies
+    or URL query strings. With --anon, each address has the same hash in all files.
     """
     # Load the configuration first, so that an invalid one leaves no partial archive.
     loaded = Config.load(config, with_keys=False)
@@ -66,7 +66,7 @@ def support_command(config: Path, anon: bool, archive: Path | None) -> None:
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
-        raise HostError(f"{path}: {error.strerror}; name another file") from None
+        raise HostError(f"{path}: {error.strerror}; choose another file name") from None
     try:
         with os.fdopen(descriptor, "wb") as file, tarfile.open(fileobj=file, mode="w:gz") as packed:
             for name, text in contents(config, loaded):
@@ -77,7 +77,7 @@ def support_command(config: Path, anon: bool, archive: Path | None) -> None:
     except BaseException:
         path.unlink()  # A partial archive is useless, and would block the next attempt.
         raise
-    click.echo(f"{path}: look into it before you send it")
+    click.echo(f"{path}: review the contents before you share this archive")
 
 
 def contents(path: Path, config: Config) -> Iterator[tuple[str, str]]:
@@ -133,7 +133,7 @@ def text_or_error(get: Callable[[], Any]) -> str:
     try:
         found = get()
     except (GossipError, OSError) as error:
-        return f"not there: {error}\n"
+        return f"not available: {error}\n"
     return found if isinstance(found, str) else json.dumps(found, indent=1)
 
 
@@ -149,5 +149,5 @@ def command_output(*command: str) -> str:
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return f"not there: {error}\n"
+        return f"not available: {error}\n"
     return done.stdout + done.stderr

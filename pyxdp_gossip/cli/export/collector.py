@@ -55,15 +55,15 @@ class HostCollector(Collector):
             yield from _counter_metrics(self._counters())
             yield from _outcome_metrics(self._outcomes())
         except GossipError:
-            yield _gauge("attached", "Whether the XDP program's counters are there.", 0)
+            yield _gauge("attached", "Whether the XDP program's counters can be read.", 0)
         else:
-            yield _gauge("attached", "Whether the XDP program's counters are there.", 1)
+            yield _gauge("attached", "Whether the XDP program's counters can be read.", 1)
         try:
             status = self._status()
         except GossipError:
-            yield _gauge("agent_up", "Whether the agent answers.", 0)
+            yield _gauge("agent_up", "Whether the agent responds.", 0)
         else:
-            yield _gauge("agent_up", "Whether the agent answers.", 1)
+            yield _gauge("agent_up", "Whether the agent responds.", 1)
             yield from _status_metrics(status)
 
 
@@ -73,7 +73,7 @@ def _gauge(name: str, text: str, value: float) -> Metric:
 
 def _counter_metrics(counters: Statistics) -> Iterator[Metric]:
     frames = CounterMetricFamily(
-        f"{PREFIX}_frames", "Received frames, by their ending: the counter that each frame raised.",
+        f"{PREFIX}_frames", "Received frames, by verdict (the label `ending`) and action.",
         labels=["ending", "action"],
     )  # fmt: skip
     events = CounterMetricFamily(
@@ -92,16 +92,18 @@ def _counter_metrics(counters: Statistics) -> Iterator[Metric]:
 def _service_metrics(counters: Statistics) -> Iterator[Metric]:
     labels = ["service"]
     strays = CounterMetricFamily(
-        f"{PREFIX}_service_strays", "Packets of other hosts' sessions.", labels=labels
+        f"{PREFIX}_service_strays",
+        "Received packets whose session belongs to another host.",
+        labels=labels,
     )
     misses = CounterMetricFamily(
         f"{PREFIX}_service_misses",
-        "Packets of sessions that are neither in the table nor in this kernel.",
+        "Received packets that match neither the session table nor a local socket.",
         labels=labels,
     )
     forwards = GaugeMetricFamily(
         f"{PREFIX}_service_forwards",
-        "Whether strays of the service are forwarded; 0: they are only counted.",
+        "1 if the service's stray packets are forwarded, 0 if they are only counted.",
         labels=labels,
     )
     for service, counts in counters.services.items():
@@ -127,7 +129,7 @@ def _outcome_metrics(outcomes: Mapping[Service, Outcomes]) -> Iterator[Metric]:
     )
     taken = CounterMetricFamily(
         f"{PREFIX}_connections_taken",
-        "Connections that other hosts have handed to this host, and that opened.",
+        "Connections that were established here after another host handed them off.",
         labels=["service"],
     )
     for service, found in outcomes.items():
@@ -143,11 +145,11 @@ def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield _gauge("ready", "Whether the host may be announced.", status["ready"])
     yield _gauge("draining", "Whether the host is draining.", status["draining"])
     yield _gauge("sessions", "Open sessions of this host.", status["sessions"])
-    text = "Clients with UDP sessions on this host, which `sessions` includes."
+    text = "Clients with UDP sessions on this host. They are included in `sessions`."
     yield _gauge("clients_udp", text, status.get("clients_udp", 0))
     capacity = GaugeMetricFamily(
         f"{PREFIX}_sessions_max",
-        "Size of the session table, which has the sessions of all hosts.",
+        "Capacity of the session table, which holds the sessions of all hosts.",
         labels=["family"],
     )
     for family, limit in status.get("sessions_max", {}).items():
@@ -156,9 +158,9 @@ def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     if "config_stale" in status:  # A program that embeds a Node may have no configuration file.
         text = "Whether the configuration file differs from the configuration in effect."
         yield _gauge("config_stale", text, status["config_stale"])
-    yield _gauge("budget_used_ratio", "Share of the flood budget in use.", status["budget"])
+    yield _gauge("budget_used_ratio", "Fraction of the flood rate limit in use.", status["budget"])
     table = GaugeMetricFamily(
-        f"{PREFIX}_table_used_ratio", "Share of the session table in use.", labels=["family"]
+        f"{PREFIX}_table_used_ratio", "Fraction of the session table in use.", labels=["family"]
     )
     for family, share in status["table"].items():
         table.add_metric([family], share)
@@ -172,8 +174,8 @@ def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield members
     waiting = GaugeMetricFamily(
         f"{PREFIX}_clients_waiting",
-        "Clients here that are not reset yet, by their host, which died or is cut off. Only hosts "
-        "with such clients have a series.",
+        "Clients of a dead or unreachable peer that this host has not reset yet. Only peers with "
+        "such clients have a series.",
         labels=["peer"],
     )
     for member in status["members"]:

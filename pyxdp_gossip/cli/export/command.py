@@ -24,8 +24,8 @@ STOP_SIGNALS: Final = frozenset((signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
 @click.command()
 @config_option
 def export_command(config: Path) -> None:
-    """Run it as root. It listens at `[metrics] listen`, by default 127.0.0.1:9469. It reads the
-    counters from the pinned maps, so they are available while no agent runs.
+    """Run it as root. It listens on `[metrics] listen`, by default 127.0.0.1:9469. It reads the
+    counters from the pinned maps, so they are available even if the agent is not running.
     """
     # Block the signals before any thread starts, so that all threads inherit the mask. Also, PID 1
     # of a container receives only the signals that it handles or blocks: see pid_namespaces(7).
@@ -48,7 +48,7 @@ def export_command(config: Path) -> None:
         server = MetricsServer(address, port, collector)
     except OSError as error:
         raise HostError(
-            f"[metrics] listen: {address} port {port}: {error.strerror}; choose another one"
+            f"cannot listen on {address} port {port}: {error.strerror}; change [metrics] listen"
         ) from None
     click.echo(f"http://{address}:{port}/metrics", err=True)
     try:

@@ -42,13 +42,15 @@ peer_config_option = click.option(
     "--config", type=FILE, help="The host's configuration, with [[peer]] for each other host."
 )
 state_option = click.option(
-    "--state", type=FILE, help="A state file, TOML or JSON: docs/decision-table.md."
+    "--state",
+    type=FILE,
+    help="A state file in TOML or JSON, as written by `dump`. See docs/decision-table.md.",
 )
 sessions_option = click.option(
-    "--sessions", type=FILE, help="A file that says which host owns which session, JSON or CSV."
+    "--sessions", type=FILE, help="A JSON or CSV file that lists sessions and their owners."
 )
 no_sockets_option = click.option(
-    "--no-sockets", is_flag=True, help="Assume that this host's kernel has no session at all."
+    "--no-sockets", is_flag=True, help="Assume that this host's kernel has no open connections."
 )
 
 
@@ -57,7 +59,7 @@ def read_pop(
 ) -> tuple[PopState, Forwarder]:
     """Loads the POP from either `config` or `state`, and builds a forwarder with its sessions."""
     if (config is None) == (state is None):
-        raise click.UsageError("Give one of --config and --state.")
+        raise click.UsageError("Specify either --config or --state.")
     if state is not None:
         pop, rows = load_state(state)
     else:
@@ -69,7 +71,9 @@ def read_pop(
             address = underlay_address(loaded)
         except HostError as error:
             missing = "id" if loaded.host.address else "address"
-            raise ConfigError(f"{config}: [host] {missing} is missing, and {error}") from None
+            raise ConfigError(
+                f"{config}: [host] {missing} is not set, and cannot be detected: {error}"
+            ) from None
         pop, rows = state_of_config(loaded, address), []
     extra_rows = read_sessions(sessions) if sessions is not None else ()
     return pop, pop.forwarder(chain(rows, extra_rows), sockets=not no_sockets)
@@ -84,9 +88,11 @@ def read_pop(
 @state_option
 @sessions_option
 @no_sockets_option
-@click.option("--pcap", type=FILE, help="Take the frame from this capture.")
+@click.option("--pcap", type=FILE, help="Read the frame from this capture.")
 @click.option(
-    "--number", type=click.IntRange(1), help="Number of the frame there, as Wireshark shows it."
+    "--number",
+    type=click.IntRange(1),
+    help="The frame's number in the capture, starting at 1 as in Wireshark.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def explain_command(
@@ -101,14 +107,16 @@ def explain_command(
 ) -> None:
     """Each step of the decision is printed with its result and the reason.
 
-    Give the packet as hexadecimal digits, on standard input (`-`), or as a frame of a capture. The
-    output of `tcpdump -x`, -xx and -XX, of `tshark -x` and of Wireshark is accepted as it is, also
-    with several packets. As root, with the --config of a running agent, the live tables and the
-    kernel's sockets are used; otherwise files are used, without privileges. Nothing is counted or
-    sent.
+    Pass the packet as hexadecimal digits, on standard input (`-`), or with --pcap and --number. You
+    can paste one or more packets from `tcpdump -x`, -xx or -XX, from `tshark -x`, or from
+    Wireshark.
+
+    If you run it as root with the --config of a running agent, it uses the live tables and the
+    kernel's sockets. Otherwise it uses only the given files, and needs no privileges. It sends no
+    packet and changes no counter.
     """
     if (frame is None) == (pcap is None) or (pcap is None) != (number is None):
-        raise click.UsageError("Give HEX, `-`, or --pcap with --number.")
+        raise click.UsageError("Specify HEX, `-`, or --pcap with --number.")
     if pcap is not None and number is not None:
         packets = [frame_of_capture(pcap, number)]
     else:
@@ -122,12 +130,12 @@ def explain_command(
         ]
         click.echo(json.dumps(rows[0] if len(rows) == 1 else rows))
         return
-    click.echo(f"By {by}.")
+    click.echo(f"Based on {by}.")
     for index, (packet, one) in enumerate(found, 1):
         if len(found) > 1:
             click.echo(f"\nPacket {index} of {len(found)}:")
         if packet.is_truncated:
-            click.echo(f"The capture has {len(packet.frame)} of its {packet.wire_len} bytes.")
+            click.echo(f"Only {len(packet.frame)} of its {packet.wire_len} bytes were captured.")
         click.echo(str(one))
 
 
@@ -139,14 +147,18 @@ def read_standard_input() -> str:
     """
     data = sys.stdin.buffer.read(TEXT_MAX + 1)
     if len(data) > TEXT_MAX:
-        what = f"more than {TEXT_MAX >> 20} MiB: save a capture, and give it to `replay`"
+        what = (
+            f"more than {TEXT_MAX >> 20} MiB: save the packets as a capture file, and use `replay`"
+        )
         raise ConfigError(f"standard input has {what}")
     if is_capture(data):
-        raise ConfigError("standard input is a capture: give `--pcap - --number N`, or `replay -`")
+        raise ConfigError(
+            "standard input is a capture file: use `--pcap - --number N`, or `replay -`"
+        )
     try:
         return decode(data, "standard input")
     except ConfigError:
-        raise ConfigError("standard input is no text: expected hexadecimal digits") from None
+        raise ConfigError("standard input is not text: expected hexadecimal digits") from None
 
 
 def frame_of_capture(path: Path, number: int) -> Captured:
@@ -163,9 +175,13 @@ def frame_of_capture(path: Path, number: int) -> Captured:
             if captured.number == number:
                 return captured
         if number <= capture.frames:
-            raise ConfigError(f"{path}: no IP packet was found in frame {number}, by its link type")
-        ends = f", where it is damaged ({capture.damage})" if capture.damage else ""
-        raise ConfigError(f"{path}: has {capture.frames} frames{ends}; --number is {number}")
+            raise ConfigError(
+                f"{path}: frame {number} is not an IP packet, or its link type is not supported"
+            )
+        ends = f" before a damaged part ({capture.damage})" if capture.damage else ""
+        raise ConfigError(
+            f"{path}: --number is {number}, but the capture has only {capture.frames} frames{ends}"
+        )
 
 
 @contextmanager
@@ -191,7 +207,7 @@ def explainer(
             return
     pop, forwarder = read_pop(config, state, sessions, no_sockets)
     yield (
-        f"{state or config}, without a kernel",
+        f"{state or config}, not on a live host",
         lambda packet: forwarder.explain(pad_truncated(first_segment(packet), pop.tunnel.port)),
     )
 
@@ -230,7 +246,7 @@ def explanation_dict(found: Explanation) -> dict[str, Any]:
     default=10_000,
     show_default=True,
     type=click.IntRange(0, SESSIONS_MAX),
-    help="Most sessions to write.",
+    help="Maximum number of sessions to write.",
 )
 def dump_command(config: Path, most: int) -> None:
     """Run it as root. The JSON state file goes to standard output."""
@@ -239,13 +255,17 @@ def dump_command(config: Path, most: int) -> None:
     from pyxdp_gossip.dataplane.live_tables import is_live, live_snapshot
 
     if not is_live(pins):
-        raise HostError(f"{pins}: no agent's maps are there to be read: run as root, beside one")
+        raise HostError(
+            f"{pins}: no pinned maps can be read; run this as root on a host with an agent"
+        )
     make_stdout_private()  # The output contains tunnel cookies and the keys of QUIC connection ids.
     with live_snapshot(pins) as live:
         state = state_of(live, most + 1)
     if len(state["session"]) > most:
         del state["session"][most:]
-        click.echo(f"only {most} sessions are in it: `--sessions` takes more", err=True)
+        click.echo(
+            f"only {most} sessions were written; raise `--sessions` to include more", err=True
+        )
     click.echo(json.dumps(state, indent=1))
 
 
@@ -259,7 +279,7 @@ def dump_command(config: Path, most: int) -> None:
 @state_option
 @sessions_option
 @no_sockets_option
-@click.option("--sent", type=FILE, help="Write a capture of the sent frames only.")
+@click.option("--sent", type=FILE, help="Write only the sent frames to this capture file.")
 @click.option("--each", is_flag=True, help="Print a line for each frame before the table.")
 @json_option
 def replay_command(
@@ -273,10 +293,12 @@ def replay_command(
     each: bool,
     json_path: Path | None,
 ) -> None:
-    """IN is a pcap or pcapng file, or `-`. Each frame is treated as if it arrived here, from the
-    router or through the tunnel. This host's kernel is assumed to have exactly the sessions that
-    the host owns. OUT gets the passed frames, as they came or without their outer headers, and the
-    sent frames with their outer headers, in order. Dropped frames are left out.
+    """IN is a pcap or pcapng file, or `-` for standard input. Each frame is treated as if it had
+    arrived at this host, from the router or through the tunnel. This host's kernel is assumed to
+    have a socket for exactly the sessions that the host owns.
+
+    OUT is a pcap file for the resulting frames, in order. Frames that are passed to the kernel are
+    written without tunnel headers, and forwarded frames with them. Dropped frames are omitted.
     """
     refuse_same_file(capture, out, sent, None if json_path == STDOUT else json_path)
     pop, forwarder = read_pop(config, state, sessions, no_sockets)
@@ -308,8 +330,8 @@ def replay_command(
         show(total, report["sent_to"], capture)
     for link, count in source.skipped.items():
         click.echo(
-            f"{count} frames of link type {link} were left out: no IP packet was found in them. "
-            "Capture on the Ethernet interface, or on `any`.",
+            f"{count} frames of link type {link} were skipped, because no IP packet was found in "
+            "them. Capture on the Ethernet interface, or on `any`.",
             err=True,
         )
     if source.skipped and not total.frames:
@@ -322,7 +344,9 @@ def refuse_same_file(capture: Path, *outputs: Path | None) -> None:
     for path in filter(None, outputs):
         for other in used:
             if os.path.realpath(path) == os.path.realpath(other):
-                raise ConfigError(f"{path}: is given twice; name another file to write to")
+                raise ConfigError(
+                    f"{path}: this file is specified twice; choose another output file"
+                )
         used.append(path)
 
 
@@ -337,8 +361,10 @@ def show(total: Replay, sent_to: dict[str, int], capture: Path) -> None:
         click.echo(f"{count} sent to {name}")
     if total.truncated:
         click.echo(
-            f"{total.truncated} were cut by the capture's snap length; those whose headers are "
-            "not whole are `passed_unparsed`: capture with `-s 0`."
+            f"{total.truncated} frames were truncated by the capture's snap length. Frames with "
+            "incomplete headers count as `passed_unparsed`. Capture with `-s 0` to avoid this."
         )
     if total.damage:
-        click.echo(f"{capture}: read up to frame {total.frames}: {total.damage}", err=True)
+        click.echo(
+            f"{capture}: reading stopped after {total.frames} frames: {total.damage}", err=True
+        )

@@ -61,12 +61,12 @@ def frames_of_dump(text: str) -> list[bytes] | None:
             unknown.
     """
     if WORDS.search(text):
-        raise ConfigError("the dump has words, not bytes, in it: print it by `hexdump -C`")
+        raise ConfigError("the dump shows multi-byte words instead of bytes; use `hexdump -C`")
     rows = list(_rows(text))
     if not rows or not _has_offsets(rows):
         return None
     if rows[0].position:
-        raise ConfigError(f"the dump begins at offset {rows[0].offset}: rows are missing")
+        raise ConfigError(f"the dump begins at offset {rows[0].offset}: its first rows are missing")
     begins = [number for number, row in enumerate(rows) if row.position == 0]
     return [
         _frame(rows[begin:end]) for begin, end in zip(begins, [*begins[1:], len(rows)], strict=True)
@@ -139,8 +139,8 @@ def _frame(rows: Sequence[Row]) -> bytes:
             frame += (last * (missing // len(last) + 1))[:missing]
         if row.position != len(frame):
             raise ConfigError(
-                f"the dump has {len(frame)} bytes in front of offset {row.offset}: a row is "
-                "missing, or not whole"
+                f"the dump has {len(frame)} bytes before offset {row.offset}: a row is missing or "
+                "incomplete"
             )
         is_followed = after is not None and not after.is_repeated
         size = after.position - row.position if after and is_followed else _size(row, width)

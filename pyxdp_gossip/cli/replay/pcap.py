@@ -46,12 +46,12 @@ COMPRESSED: Final[tuple[tuple[bytes, Callable[[IO[bytes]], Any]], ...]] = (
 )
 # The magic numbers of unsupported formats, each with the command that converts the file.
 UNSUPPORTED_FORMATS: Final = (
-    (b"\x28\xb5\x2f\xfd", "unpack it: zstd -d FILE"),
-    (b"\x04\x22\x4d\x18", "unpack it: lz4 -d FILE"),
-    (b"PK\x03\x04", "unpack it: unzip FILE"),
-    (b"snoop\0", "convert it: editcap -F pcapng IN OUT"),
-    (b"GMBU", "convert it: editcap -F pcapng IN OUT"),
-    (b"RTSS", "convert it: editcap -F pcapng IN OUT"),
+    (b"\x28\xb5\x2f\xfd", "the file is compressed: run zstd -d FILE"),
+    (b"\x04\x22\x4d\x18", "the file is compressed: run lz4 -d FILE"),
+    (b"PK\x03\x04", "the file is compressed: run unzip FILE"),
+    (b"snoop\0", "the format is not supported: convert it with editcap -F pcapng IN OUT"),
+    (b"GMBU", "the format is not supported: convert it with editcap -F pcapng IN OUT"),
+    (b"RTSS", "the format is not supported: convert it with editcap -F pcapng IN OUT"),
 )
 
 
@@ -121,7 +121,7 @@ class Capture:
         try:
             return _peek(self._file)
         except DECOMPRESSION_ERRORS as error:
-            raise ConfigError(f"{self._path}: cannot be unpacked: {error}") from None
+            raise ConfigError(f"{self._path}: cannot be decompressed: {error}") from None
 
     def __enter__(self) -> Self:
         return self
@@ -146,15 +146,15 @@ class Capture:
         except _DamagedError as error:
             self.damage = str(error)
         except DECOMPRESSION_ERRORS as error:
-            self.damage = f"cannot be unpacked further: {error}"
+            self.damage = f"the rest cannot be decompressed: {error}"
         return found
 
     def _read_exactly(self, size: int, what: str) -> bytes:
         if size > BLOCK_MAX:
-            raise _DamagedError(f"{what} of {size} bytes is no real one")
+            raise _DamagedError(f"{what} has an invalid length of {size} bytes")
         data = self._file.read(size)
         if len(data) < size:
-            raise _DamagedError(f"truncated: {len(data)} of {size} bytes of {what} are there")
+            raise _DamagedError(f"truncated in {what}, after {len(data)} of {size} bytes")
         return data
 
     def _frame(self, link: int, data: bytes, wire_len: int, at_ns: int) -> Iterator[Captured]:
@@ -200,12 +200,14 @@ class Capture:
                 elif kind in (PACKET, OLD_PACKET, SIMPLE_PACKET):
                     yield from self._frame(*_packet(kind, order, body, interfaces))
             except (struct.error, IndexError):
-                raise _DamagedError("a block is too short, or of no interface") from None
+                raise _DamagedError(
+                    "a block is too short, or refers to an unknown interface"
+                ) from None
 
     def _size(self, order: str, head: bytes, size_min: int) -> int:
         size: int = struct.unpack_from(f"{order}I", head, 4)[0]
         if size < size_min or size % 4:
-            raise _DamagedError(f"a block of {size} bytes is no real one")
+            raise _DamagedError(f"a block has an invalid length of {size} bytes")
         return size
 
 
@@ -274,10 +276,12 @@ def _describe_format(begin: bytes) -> str:
         if begin.startswith(magic):
             return f"{remedy}; {expected}"
     if not begin:
-        return f"is empty; {expected}"
+        return f"the file is empty; {expected}"
     if begin.isascii() and begin.decode().isprintable():
-        return f"is text; {expected}. `pyxdp-gossip explain -` takes what tcpdump prints"
-    return f"begins with {begin[:4].hex()}; {expected}"
+        return (
+            f"the file is text; {expected}. For tcpdump's text output, use `pyxdp-gossip explain -`"
+        )
+    return f"the file begins with {begin[:4].hex()}; {expected}"
 
 
 class CaptureWriter:
@@ -292,7 +296,7 @@ class CaptureWriter:
         try:
             self._file = path.open("wb")
         except OSError as error:
-            raise ConfigError(f"{path}: {error.strerror}; name another file") from None
+            raise ConfigError(f"{path}: {error.strerror}; choose another output file") from None
         self._file.write(
             struct.pack("<IHHiIII", 0xA1B23C4D, 2, 4, 0, 0, BLOCK_MAX, link_layers.ETHERNET)
         )
@@ -316,4 +320,4 @@ class CaptureWriter:
             raise self._write_error(error) from None
 
     def _write_error(self, error: OSError) -> ConfigError:
-        return ConfigError(f"{self._path}: not all of it could be written: {error.strerror}")
+        return ConfigError(f"{self._path}: could not be written completely: {error.strerror}")

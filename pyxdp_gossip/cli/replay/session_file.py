@@ -104,7 +104,7 @@ def _json(text: str, path: Path) -> Any:
     try:
         return json.loads(text)
     except json.JSONDecodeError as error:
-        raise ConfigError(f"{path}: is no JSON: {error}") from None
+        raise ConfigError(f"{path}: is not valid JSON: {error}") from None
     except (ValueError, RecursionError) as error:  # A number is too long, or nesting is too deep.
         raise ConfigError(f"{path}: cannot be read: {error}") from None
 
@@ -119,7 +119,7 @@ def read_sessions(path: Path) -> Iterator[KnownSession]:
     text = read_text(path, FILE_MAX)
     if not text.lstrip().startswith(("[", "{")):
         if text.count("\n") > SESSIONS_MAX + HEADER_ROWS_MAX:  # Fail before parsing any row.
-            raise ConfigError(f"{path}: more than {SESSIONS_MAX} sessions: leave some out")
+            raise ConfigError(f"{path}: more than {SESSIONS_MAX} sessions; use a shorter list")
         return _csv(text, str(path))
     rows = _json(text, path)
     if not isinstance(rows, list):
@@ -184,7 +184,7 @@ def _csv(text: str, label: str) -> Iterator[KnownSession]:
                 closed_text = row[closed] if closed is not None and closed < len(row) else ""
                 yield _session(select_columns(row), closed_text)
             elif any(map(str.strip, row)):
-                raise ValueError(f"{row} has not all of {', '.join(COLUMNS)}")
+                raise ValueError(f"the row {row} is incomplete, expected {', '.join(COLUMNS)}")
     except (ValueError, csv.Error) as error:
         raise ConfigError(f"{label}:{lines.number}: {error}") from None
 
@@ -199,7 +199,7 @@ def _header_row(lines: _Lines, label: str) -> tuple[str, list[int], int | None]:
             near = difflib.get_close_matches(CLOSED, set(names) - set(COLUMNS), 1, SIMILARITY_MIN)
             if near and near[0] != CLOSED:
                 raise ConfigError(
-                    f"{label}:{lines.number}: is column `{near[0]}` to be `{CLOSED}`?"
+                    f"{label}:{lines.number}: unknown column `{near[0]}`; did you mean `{CLOSED}`?"
                 )
             indices = [names.index(name) for name in COLUMNS]
             return separator, indices, names.index(CLOSED) if near else None
@@ -207,7 +207,9 @@ def _header_row(lines: _Lines, label: str) -> tuple[str, list[int], int | None]:
         if lines.number >= HEADER_ROWS_MAX:
             break
     found = f"begins with {first[:60]!r}" if first else "is empty"
-    raise ConfigError(f"{label}: {found}, expected a row with the titles {', '.join(COLUMNS)}")
+    raise ConfigError(
+        f"{label}: {found}, expected a header row with the columns {', '.join(COLUMNS)}"
+    )
 
 
 def _name(cell: str) -> str:
@@ -226,7 +228,7 @@ def _session(values: Sequence[str], closed: str) -> KnownSession:
         packed = socket.inet_pton(family, client.strip())
     except OSError:
         address = ip_address(client.strip())  # This raises a descriptive error if it is malformed.
-        raise ValueError(f"client {address} and VIP {vip} are of different families") from None
+        raise ValueError(f"client {address} and VIP {vip} have different IP versions") from None
     return KnownSession(
         service, packed, _number("client_port", client_port), _owner(owner), _is_closed(closed)
     )
@@ -245,7 +247,7 @@ def _number(name: str, text: str, low: int = 1, high: int = PORT_MAX, also: str 
     digits = text.strip().removesuffix(".0")  # The column may have been exported as floats.
     is_number = digits.isascii() and digits.isdigit() and len(digits) <= 5
     if not is_number or not low <= int(digits) <= high:
-        raise ValueError(f"{name} is {text!r}, expected a whole number of {low}..{high}{also}")
+        raise ValueError(f"{name} is {text!r}, expected an integer from {low} to {high}{also}")
     return int(digits)
 
 

@@ -168,15 +168,15 @@ class PopState:
         before, slot, family = None, None, rows[4]
         for number, (service, client, client_port, owner, is_closed) in enumerate(sessions):
             if number >= SESSIONS_MAX:
-                raise ConfigError(f"more than {SESSIONS_MAX} sessions: leave some out")
+                raise ConfigError(f"more than {SESSIONS_MAX} sessions; use a shorter list")
             # The slot is looked up only when the service changes, because hashing a service costs
             # as much as the rest of the loop.
             if service is not before:
                 before, slot, family = service, slots.get(service), rows[service.vip.version]
             if slot is None:
                 raise ConfigError(
-                    f"a session is of {service}, which is no [[service]]: add the service, or "
-                    "leave the session out"
+                    f"a session refers to {service}, which is not listed in [[service]]; add the "
+                    "service, or remove the session"
                 )
             family.add(client, client_port, slot, owner, is_closed)
         owners = OwnerStates()
@@ -214,10 +214,12 @@ def load_state(path: Path) -> tuple[PopState, list[KnownSession]]:
     """
     data = read_data(path)
     if not isinstance(data, Mapping):
-        raise ConfigError(f"{path}: is {type(data).__name__}, expected an object of tables")
+        raise ConfigError(
+            f"{path}: the top level is of type {type(data).__name__}, expected a JSON object"
+        )
     rows = data.get("session", [])
     if not isinstance(rows, list):
-        raise ConfigError(f"{path}: `session` is no list, expected tables [[session]]")
+        raise ConfigError(f"{path}: `session` is not a list, expected [[session]] tables")
     return state_of_dict(data, str(path)), list(sessions_of(rows, f"{path}: [[session]]"))
 
 
@@ -241,14 +243,14 @@ def state_of_dict(data: Mapping[str, Any], label: str) -> PopState:
     mtu = tunnel.get("mtu", integer(source.overhead, IP_LEN_MAX), source.mtu)
     services = tuple(_service(table) for table in top.tables("service", SERVICES_MAX))
     if not services or len(set(services)) < len(services):
-        raise ConfigError(f"{label}: expected tables [[service]], each service once")
+        raise ConfigError(f"{label}: expected at least one [[service]] table, and no duplicates")
     peers = tuple(_peer(table, source, mtu) for table in top.tables("peer", PEERS_MAX))
     ids, addresses = [own], [source.address]
     for peer in peers:
         if peer.id in ids or peer.address in addresses:
             raise ConfigError(
-                f"{label}: [[peer]] {peer.id} at {peer.address}: each host's id and address once, "
-                "and none is this host's own"
+                f"{label}: [[peer]] {peer.id} at {peer.address}: its id or address is already "
+                "used by [host] or by another [[peer]]"
             )
         ids.append(peer.id)
         addresses.append(peer.address)
@@ -340,7 +342,9 @@ class _LocalEndpoint:
     def same_family(self, label: str, address: Address) -> Address:
         """Returns the address, or raises ConfigError if its family differs from this host's."""
         if address.version != self.address.version:
-            raise ConfigError(f"{label} is {address}, expected one of {self.address}'s family")
+            raise ConfigError(
+                f"{label} is {address}, expected the same IP version as {self.address}"
+            )
         return address
 
     def underlay(self, table: TableReader, key: str) -> Address:

@@ -38,7 +38,7 @@ def frames_of(text: str) -> list[bytes]:
     frames = frames_of_dump(text) or _without_offsets(text)
     for frame in frames:
         if not 0 < len(frame) <= FRAME_MAX:
-            raise ConfigError(f"the frame has {len(frame)} bytes, expected 1..{FRAME_MAX}")
+            raise ConfigError(f"the frame has {len(frame)} bytes, expected 1 to {FRAME_MAX}")
     return [_with_ethernet(frame) for frame in frames]
 
 
@@ -54,7 +54,7 @@ def _escaped(text: str) -> bytes:
     try:
         return inside.encode("latin-1").decode("unicode_escape").encode("latin-1")
     except ValueError:
-        raise ConfigError("the frame is no string of bytes like \\x02\\x00") from None
+        raise ConfigError("the frame is not a valid byte string like \\x02\\x00") from None
 
 
 def _arrays(text: str) -> list[bytes]:
@@ -66,7 +66,9 @@ def _arrays(text: str) -> list[bytes]:
         found = [ARRAY_BYTE.fullmatch(word) for word in words]
         if not all(found):
             wrong = next(word for word, byte in zip(words, found, strict=True) if not byte)
-            raise ConfigError(f"the frame is no array of bytes like 0x02: {wrong[:20]!r} is in it")
+            raise ConfigError(
+                f"the frame contains {wrong[:20]!r}, expected an array of bytes like 0x02"
+            )
         frames.append(bytes(int(byte[1], 16) for byte in found if byte))
     return frames
 
@@ -79,9 +81,13 @@ def _digits(text: str) -> bytes:
         if frame := _decode_base64(text):
             return frame
         bad = re.search(r"[^0-9a-fA-F]", digits)
-        what = f"{bad[0]!r} is no digit" if bad else f"{len(digits)} digits are half a byte"
+        what = (
+            f"{bad[0]!r} is not a hex digit"
+            if bad
+            else f"the number of digits ({len(digits)}) is odd"
+        )
         raise ConfigError(
-            f"the frame is no hexadecimal text: {what}; `tcpdump -xx` prints what is read"
+            f"the frame is not valid hexadecimal: {what}; paste the output of `tcpdump -xx`"
         ) from None
 
 

@@ -37,7 +37,7 @@ WRONG_CONFIG: Final = 78  # This is EX_CONFIG from sysexits.h, which systemd dis
     "--config",
     "path",
     type=click.Path(readable=False, path_type=Path),
-    help="The configuration. With --kubernetes it is optional, and has only further settings.",
+    help="The configuration. With --kubernetes it is optional, and holds additional settings.",
 )
 @click.option(
     "--kubernetes",
@@ -45,13 +45,14 @@ WRONG_CONFIG: Final = 78  # This is EX_CONFIG from sysexits.h, which systemd dis
     type=click.Choice(["annotated", "all"]),
     is_flag=False,
     flag_value="annotated",
-    help="Get the services, members and key from the API server: the Services with the annotation "
-    "pyxdp-gossip/keep=true, or all of the type LoadBalancer.",
+    help="Get the services, members and key from the Kubernetes API. `annotated` selects the "
+    "Services with the annotation pyxdp-gossip/keep=true, and `all` selects every Service of "
+    "type LoadBalancer.",
 )
 @click.option(
     "--ready-file",
     type=click.Path(path_type=Path),
-    help="File that exists while this host may be announced.",
+    help="Create this file while the host is ready to be announced, and remove it otherwise.",
 )
 @click.option("--log-level", default="info", show_default=True, type=click.Choice(list(PRIORITIES)))
 @click.option(
@@ -59,8 +60,9 @@ WRONG_CONFIG: Final = 78  # This is EX_CONFIG from sysexits.h, which systemd dis
     is_flag=True,
     envvar="PYXDP_GOSSIP_DROP_SYS_ADMIN",
     show_envvar=True,
-    help="Use CAP_SYS_ADMIN only to open the BTF of nf_conntrack, and then drop it. The agent then "
-    "exits to be restarted if it needs that module, and the module was loaded later.",
+    help="Use CAP_SYS_ADMIN only to open the BTF of nf_conntrack, and then drop it. If that "
+    "module is loaded later and a service needs it, the agent exits so that its service "
+    "manager restarts it.",
 )
 def run_command(
     path: Path | None,
@@ -69,10 +71,14 @@ def run_command(
     log_level: str,
     drop_sys_admin: bool,
 ) -> None:
-    """SIGTERM and SIGINT: leave the POP and remove everything, unless [host] on_stop is "stay".
-    SIGHUP: stop for an upgrade, and leave the programs attached for the next start. SIGUSR1: write
-    the counters to READY-FILE.stats.json, or to the log without a ready file. SIGUSR2: read the
-    configuration again, and apply its keys, services, `forward`, `expect` and [announce].
+    """SIGTERM, SIGINT: leave the POP and detach the BPF programs. With [host] on_stop = "stay",
+    they act like SIGHUP.
+
+    SIGHUP: stop for an upgrade, and leave the programs attached for the next start.
+
+    SIGUSR1: write the counters to READY-FILE.stats.json, or to the log if there is no ready file.
+
+    SIGUSR2: reload the configuration, like `pyxdp-gossip reload`.
     """
     if path is None and selected is None:
         raise click.UsageError("Missing option '--config'.")
@@ -119,7 +125,7 @@ def _run(
     for warning in config.warnings:
         log.warning("config warning", text=warning)
     if ready_file and not ready_file.absolute().parent.is_dir():
-        raise HostError(f"--ready-file {ready_file}: no such folder; make it first")
+        raise HostError(f"--ready-file {ready_file}: the directory does not exist; create it first")
     # The control socket is opened below, with the daemon as the handler of reloads and stops.
     with Node(config, log=log, control=False) as node:
         # Remove the ready file that a killed agent may have left, because this agent is not ready.

@@ -118,7 +118,7 @@ class Daemon:
         if stays and self._controller and self._controller.leaves_for_good():
             stays = False
             time.sleep(WITHDRAW_GRACE_S)
-        self.ended_by = f"{name}: {'the programs stay at work' if stays else 'left the POP'}"
+        self.ended_by = f"{name}: {'the programs stay attached' if stays else 'left the POP'}"
         if stays:
             self._node.stop(stay_attached=True)
         else:
@@ -137,9 +137,9 @@ class Daemon:
         if sessions:
             lost = format_count(sessions, "session")
             text = (
-                f"{name} leaves the POP with {lost}: their packets that reach "
-                "other hosts are lost after [dataplane] silence_s; `pyxdp-gossip drain --wait` "
-                'waits for their end, and [host] on_stop = "stay" leaves the programs attached'
+                f"leaving the POP on {name} with {lost} still open: connections that are routed "
+                "through other hosts will break; next time, run `pyxdp-gossip drain --wait` "
+                'first, or set [host] on_stop = "stay"'
             )
             self._log.warning("leaving with sessions", text=text, sessions=sessions)
 
@@ -194,7 +194,7 @@ class Daemon:
             node.change_hand_off(config.dataplane.hand_off, config.dataplane.hand_off_exempt)
             node.change_expect(config.gossip.expect)
         except (GossipError, RuntimeError, MemoryError, OSError) as error:
-            reason = str(error) or "no memory, or the agent is too busy"
+            reason = str(error) or "the agent is out of memory or too busy"
             self._log.error("not reloaded", reason=reason, reload=self._reloads)
             return {"error": reason}
         added = [str(one) for one in config.services if one not in self._served]
@@ -216,8 +216,9 @@ class Daemon:
         if self._keys and not set(self._keys) & set(keys):
             known = ", ".join(str(key.id) for key in self._keys)
             raise ConfigError(
-                f"the key file has none of the keys at work (ids: {known}), and the other hosts "
-                "would be lost: keep one until all hosts have the new one; a restart takes any"
+                f"the key file has none of the keys in use (ids: {known}), so this host would "
+                "lose contact with the others; keep an old key until all hosts have the new key, "
+                "or restart the agent to force the change"
             )
         self._node.change_keys(keys)
         self._keys = tuple(keys)
@@ -259,7 +260,7 @@ class Daemon:
                 self._log.info("counters", report=report)
                 return
         except OSError as error:
-            self._log.warning("no counters", reason=error.strerror or "no answer")
+            self._log.warning("no counters", reason=error.strerror or "the agent did not respond")
             return
         except (GossipError, RuntimeError) as error:  # The agent has just stopped.
             self._log.warning("no counters", reason=str(error))

@@ -79,7 +79,7 @@ def controlled(settings: Path | None, log: Any, *, keep_all: bool) -> Iterator[C
         try:
             files.write()
         except OSError as error:
-            raise HostError(f"{FOLDER}: {error.strerror}") from None
+            raise HostError(f"cannot write to {FOLDER}: {error.strerror}") from None
     with Controller(connect(), pod, files, kernel, log, keep_all=keep_all) as controller:
         deadline = time.monotonic() + API_WAIT_S if has_previous else float("inf")
         while not controller.is_current.is_set() and time.monotonic() < deadline:

@@ -76,8 +76,9 @@ def announce(ready_file: Path) -> None:
             ready_file.touch()
     except OSError as error:
         raise HostError(
-            f"--ready-file {ready_file} cannot be written, so this host may not be announced: "
-            f"{error.strerror}; make room there, or name another"
+            f"--ready-file {ready_file} cannot be written, so this host does not appear ready: "
+            f"{error.strerror}; make the directory writable, free some space, or choose another "
+            "path"
         ) from None
 
 
@@ -88,7 +89,7 @@ def withdraw(ready_file: Path) -> None:
     except OSError as error:
         raise HostError(
             f"--ready-file {ready_file} cannot be removed, so this host may still be announced: "
-            f"{error.strerror}; withdraw it by hand"
+            f"{error.strerror}; remove the file or withdraw the route manually"
         ) from None
 
 

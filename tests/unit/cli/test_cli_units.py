@@ -69,6 +69,8 @@ def test_invalid_arguments_give_one_line_that_points_to_the_help(
 def test_default_configuration_is_that_of_the_systemd_unit(
     command: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    # `export` blocks the stop signals, and the child processes of later tests would inherit that.
+    monkeypatch.setattr(signal, "pthread_sigmask", lambda *_: None)
     line = refusal(monkeypatch, capsys, command)
     assert line.startswith("pyxdp-gossip: /etc/pyxdp-gossip/pop.toml: cannot be read")
 
@@ -88,11 +90,11 @@ def test_unexpected_exception_gives_one_line_with_its_location(
 @pytest.mark.parametrize(
     ("error", "said"),
     [
-        (MemoryError(), "this host has no memory left: free some"),
-        (OSError(errno.ENOMEM, "Cannot allocate memory"), "this host has no memory left"),
-        (OSError(errno.ENOSPC, "No space left", "/tmp/x"), "no room left (/tmp/x)"),
+        (MemoryError(), "out of memory: free some"),
+        (OSError(errno.ENOMEM, "Cannot allocate memory"), "out of memory"),
+        (OSError(errno.ENOSPC, "No space left", "/tmp/x"), "is full (/tmp/x)"),
         (OSError(errno.EMFILE, "Too many open files"), "no file descriptors left"),
-        (RuntimeError("can't start new thread"), "no process or thread left"),
+        (RuntimeError("can't start new thread"), "process limit"),
     ],
 )
 def test_resource_exhaustion_is_not_reported_as_a_bug(
@@ -225,9 +227,9 @@ def test_reload_abbreviates_a_long_list_of_pending_services(
     monkeypatch.setattr(commands, "send_request", lambda *_: done)
     commands.reload_command.main(["--socket", "control.sock"], standalone_mode=False)
     assert capsys.readouterr().out == (
-        "reloaded; key 1 seals, 1 open; now served: tcp 198.51.100.2:80; applied at the next start "
-        "only: [host]; served until the next start: tcp 198.51.100.1:1, tcp 198.51.100.1:2, "
-        "tcp 198.51.100.1:3 and 997 more\n"
+        "reloaded; encryption key: 1; decryption keys: 1; now served: tcp 198.51.100.2:80; "
+        "restart the agent to apply: [host]; still served until the agent restarts: "
+        "tcp 198.51.100.1:1, tcp 198.51.100.1:2, tcp 198.51.100.1:3 and 997 more\n"
     )
 
 
@@ -241,7 +243,7 @@ def test_support_leaves_no_partial_archive_if_the_disk_is_full(
     config.write_text("\n".join(example_lines()))
     monkeypatch.setattr("pyxdp_gossip.cli.doctor.support_command.contents", full)
     line = refusal(monkeypatch, capsys, "support", "--config", str(config), str(archive))
-    assert "no room left" in line
+    assert "is full" in line
     assert not archive.exists()
 
 

@@ -17,5 +17,5 @@ GZIP_HEADER_BYTES = 10
 def test_corrupt_deflate_data_is_reported_in_one_line(tmp_path: Path) -> None:
     path = tmp_path / "capture.pcap.gz"
     path.write_bytes(gzip.compress(bytes(100))[:GZIP_HEADER_BYTES] + b"\xff" * 100)
-    with pytest.raises(ConfigError, match="cannot be unpacked"):
+    with pytest.raises(ConfigError, match="decompressed"):
         Capture(path)

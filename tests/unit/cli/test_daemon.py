@@ -69,7 +69,7 @@ def test_report_timeout_is_only_logged(tmp_path: Path) -> None:
 
     log = Warnings()
     service(busy, tmp_path / "ready", log).write_report()
-    assert "no answer" in log.messages[0]
+    assert "no counters" in log.messages[0]
 
 
 def test_ready_file_failure_is_logged_and_retried(
@@ -88,7 +88,8 @@ def test_ready_file_failure_is_logged_and_retried(
     ready.update(False)
     assert "may still be announced" in log.messages.pop()
     (problem,) = ready.problems()
-    assert (problem["code"], problem["remedy"]) == ("ready_file", "withdraw it by hand")
+    assert problem["code"] == "ready_file"
+    assert "withdraw" in problem["remedy"]
     ready.update(True)  # the path exists, and the host may be announced again
     assert ready.problems() == []
     path.rmdir()
@@ -146,7 +147,7 @@ def test_stuck_service_manager_does_not_block_the_agent(
             ServiceManager(log).notify("STATUS=ready")
             if log.messages:
                 break
-    assert "nobody reads it" in log.messages[0]
+    assert "NOTIFY_SOCKET takes nothing" in log.messages[0]
 
 
 @pytest.mark.full

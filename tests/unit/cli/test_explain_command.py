@@ -44,7 +44,7 @@ def state(tmp_path: Path) -> Path:
 
 def test_explain_describes_a_hex_packet_in_words(commands: Commands, state: Path) -> None:
     output = commands.done("explain", STRAY.hex(), "--state", state).splitlines()
-    assert output[0] == f"By {state}, without a kernel."
+    assert output[0].startswith(f"Based on {state},")
     assert output[1] == "tcp 203.0.113.9:50003 -> 198.51.100.1:443"
     assert output[-1] == "tx: stray_forwarded. A stray, encapsulated to the owner."
 
@@ -70,10 +70,10 @@ def test_explain_reads_a_frame_from_a_capture(
     by = ["--state", state, "--pcap", capture, "--number"]
     assert "tx: miss_flooded" in commands.done("explain", *by, 101)
     cut = commands.done("explain", *by, 102)
-    assert f"The capture has 40 of its {len(MISS6)} bytes." in cut
+    assert f"40 of its {len(MISS6)} bytes" in cut
     assert "pass: passed_unparsed" in cut
     output = commands.refused("explain", *by, 103)
-    assert "has 102 frames; --number is 103" in output
+    assert "only 102 frames" in output
 
 
 def test_damaged_capture_is_explained_up_to_the_damage(
@@ -83,7 +83,7 @@ def test_damaged_capture_is_explained_up_to_the_damage(
     capture.write_bytes(capture.read_bytes()[:-5])
     by = ["--state", state, "--pcap", capture, "--number"]
     assert "stray_forwarded" in commands.done("explain", *by, 1)
-    assert "has 1 frames, where it is damaged (truncated" in commands.refused("explain", *by, 2)
+    assert "1 frames before a damaged part (truncated" in commands.refused("explain", *by, 2)
 
 
 def tcpdump(frame: bytes) -> str:
@@ -134,20 +134,20 @@ def test_binary_standard_input_gives_a_one_line_error(
     commands: Commands, state: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_stdin(b"\xff\xd8\xff\xe0", monkeypatch)
-    assert "is no text" in commands.refused("explain", "-", "--state", state)
+    assert "not text" in commands.refused("explain", "-", "--state", state)
     set_stdin(b"\xd4\xc3\xb2\xa1", monkeypatch)
-    assert "is a capture: give `--pcap -" in commands.refused("explain", "-", "--state", state)
+    assert "`--pcap -" in commands.refused("explain", "-", "--state", state)
 
 
 WRONG = [
-    (("xyz",), "'x' is no digit"),
-    (("abc",), "3 digits are half a byte"),
+    (("xyz",), "'x'"),
+    (("abc",), "(3) is odd"),
     (("",), "has 0 bytes"),
-    (("00" * (FRAME_MAX + 1),), "expected 1.."),
-    ((), "Give HEX, `-`, or --pcap with --number."),
-    (("00", "--pcap", "x", "--number", "1"), "Give HEX"),
-    (("--pcap", "x"), "Give HEX"),
-    (("--number", "1"), "Give HEX"),
+    (("00" * (FRAME_MAX + 1),), f"expected 1 to {FRAME_MAX}"),
+    ((), "--pcap with --number"),
+    (("00", "--pcap", "x", "--number", "1"), "--pcap with --number"),
+    (("--pcap", "x"), "--pcap with --number"),
+    (("--number", "1"), "--pcap with --number"),
     (("--pcap", "/none", "--number", "1"), "/none: No such file or directory"),
     (("--pcap", "/none", "--number", "0"), "0 is not in the range"),
 ]
@@ -195,7 +195,7 @@ def test_without_an_agent_there_is_nothing_to_dump(commands: Commands, tmp_path:
         'insecure = true\n[[service]]\nvip = "198.51.100.1"\nport = 443\nprotocol = "tcp"\n'
         f'[dataplane]\npins = "{tmp_path}"\n'
     )
-    assert "no agent's maps are there" in commands.refused("dump", "--config", config)
+    assert "no pinned maps" in commands.refused("dump", "--config", config)
 
 
 # ---- state files ----
@@ -261,11 +261,11 @@ BAD_STATES = [
     ("tunnel.flood_group", "10.0.0.1", "a multicast address"),
     ("tunnel.flood_cookie", "00", "16 hexadecimal digits"),
     ("tunnel.mtu", 43, "[tunnel] mtu is 43"),
-    ("service", [], "expected tables [[service]]"),
-    ("service.1.protocol", "tcp", "each service once"),
+    ("service", [], "at least one [[service]]"),
+    ("service.1.protocol", "tcp", "no duplicates"),
     ("service.0.vip", "::g", "[service] vip"),
-    ("peer.0.id", 3, "none is this host's own"),
-    ("peer.0.address", "10.8.0.15", "each host's id and address once"),
+    ("peer.0.id", 3, "already used"),
+    ("peer.0.address", "10.8.0.15", "already used"),
     ("peer.0.gateway_mac", "02:00:00:00:00:01", "either `mac` or `gateway_mac`"),
     ("peer.1.vlan", 4095, "[peer] vlan"),
     ("peer.0.cookie", "zz", "[peer] cookie"),
@@ -273,16 +273,16 @@ BAD_STATES = [
     ("peer.0.cookies_here", ["zz"], "one or two cookies"),
     ("peer.0.cookies_flood", ["00" * 8] * 3, "one or two cookies"),
     ("peer.0.cookies_flood", [1], "one or two cookies"),
-    ("session", {}, "`session` is no list"),
+    ("session", {}, "`session` is not a list"),
     ("session.0", 7, "[[session]] 1: expected client, client_port, vip, port, protocol, owner"),
     ("session.2.owner", None, "[[session]] 3: expected client"),
-    ("session.2.owner", "nobody", '0..65000, or "unowned"'),
+    ("session.2.owner", "nobody", '0 to 65000, or "unowned"'),
     ("session.2.owner", 65001, "owner is '65001'"),
     ("session.2.client_port", True, "client_port is 'true'"),
-    ("session.2.client", "2001:db8::1", "different families"),
+    ("session.2.client", "2001:db8::1", "IP versions"),
     ("session.2.client", "x", "'x' does not appear to be"),
     ("session.2.protocol", "sctp", "expected 'tcp' or 'udp'"),
-    ("session.2.port", 444, "which is no [[service]]"),
+    ("session.2.port", 444, "not listed in [[service]]"),
 ]  # fmt: skip
 
 
@@ -298,9 +298,9 @@ def test_invalid_value_in_a_state_file_gives_a_one_line_error(
 @pytest.mark.parametrize(
     ("name", "text", "said"),
     [
-        ("s.json", "{", "is no JSON"),
+        ("s.json", "{", "not valid JSON"),
         ("s.json", "[" * 100_000, "cannot be read"),
-        ("s.json", "[]", "expected an object of tables"),
+        ("s.json", "[]", "expected a JSON object"),
         ("s.toml", "a = " + "[" * 100_000, "cannot be read"),
         ("s.toml", "\udcff", "s.toml:1: not valid UTF-8"),
         ("s.toml", "x = 1", "unknown key `x`"),
@@ -320,20 +320,20 @@ def test_broken_state_file_gives_a_one_line_error(
         (
             "s.csv",
             "client,owner\n203.0.113.9,4\n",
-            "expected a row with the titles client",
+            "columns client",
         ),
         (
             "s.csv",
             f"{','.join(session_rows()[0])}\n1,2,3,4\n",
-            "s.csv:2: ['1', '2', '3', '4'] has not all of",
+            "s.csv:2: the row ['1', '2', '3', '4'] is incomplete",
         ),
         (
             "s.csv",
             f"\n{','.join(session_rows()[0])}\n\n1,2,3,4,5,6,7\n",
             "s.csv:4: protocol is '5'",
         ),
-        ("s.csv", "", "is empty, expected a row"),
-        ("s.txt", f"{','.join(session_rows()[0])[:-1]}\n", "is column `close` to be `closed`?"),
+        ("s.csv", "", "is empty"),
+        ("s.txt", f"{','.join(session_rows()[0])[:-1]}\n", "`close`; did you mean `closed`?"),
         ("s.json", "{}", "expected a list of sessions"),
         ("s.json", "[1]", "session 1: expected client"),
     ],

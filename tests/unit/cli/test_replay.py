@@ -235,14 +235,14 @@ def test_truncated_capture_is_read_up_to_the_cut_with_a_warning(
     status, out, err = commands.run("replay", path, "--state", write_state(tmp_path))
     assert status == 0
     assert re.search(r"^ *5 +all frames", out, re.M)
-    assert "read up to frame 5: truncated" in err
+    assert "5 frames: truncated" in err
     assert err.count("\n") == 1
 
 
 def test_frames_that_the_snap_length_cut_are_counted(tmp_path: Path, commands: Commands) -> None:
     path = write_capture(tmp_path / "snap.pcap", [STRAY[:40], STRAY[:20]], wire_len=len(STRAY))
     output = commands.done("replay", path, "--state", write_state(tmp_path))
-    assert "2 were cut by the capture's snap length" in output
+    assert "2 frames were truncated" in output
     assert "passed_unparsed" in output
 
 
@@ -252,7 +252,7 @@ def test_frames_without_ip_are_skipped_with_a_warning(tmp_path: Path, commands: 
     wireless.write_bytes(data[:20] + (105).to_bytes(4, "little") + data[24:])
     status, _, err = commands.run("replay", wireless, "--state", write_state(tmp_path))
     assert status == 1
-    assert "2 frames of link type 105 were left out" in err
+    assert "2 frames of link type 105" in err
 
 
 def mixed_capture(path: Path, frames: list[tuple[int, bytes]], offset_s: int = 0) -> Path:
@@ -290,7 +290,7 @@ def test_a_frames_number_is_the_one_that_wireshark_shows(
     ]
     assert "stray_forwarded" in commands.done("explain", *by, "--pcap", path, "--number", 2)
     assert "miss_flooded" in commands.done("explain", *by, "--pcap", path, "--number", 4)
-    for number, output in ((1, "in frame 1"), (3, "in frame 3"), (5, "has 4 frames")):
+    for number, output in ((1, "frame 1 is not"), (3, "frame 3 is not"), (5, "only 4 frames")):
         assert output in commands.refused("explain", *by, "--pcap", path, "--number", number)
 
 
@@ -331,18 +331,18 @@ def refusals(folder: Path) -> dict[str, tuple[list[object], str]]:
     empty.write_bytes(b"")
     by = ["--state", state]
     return {
-        "no state": ([good], "Give one of --config and --state."),
-        "both": ([good, *by, "--config", broken], "Give one of"),
+        "no state": ([good], "--config or --state"),
+        "both": ([good, *by, "--config", broken], "--config or --state"),
         "missing capture": ([folder / "none", *by], "No such file or directory"),
         "folder": ([folder, *by], "Is a directory"),
         "empty": ([empty, *by], "expected a pcap or pcapng file"),
         "no capture": ([state, *by], "is text; expected a pcap or pcapng file"),
         "missing state": ([good, "--state", folder / "none"], "none: cannot be read"),
         "no TOML": ([good, "--state", broken], "not valid TOML"),
-        "out is in": ([good, good, *by], "is given twice"),
-        "two outputs": ([good, folder / "o", *by, "--sent", folder / "o"], "is given twice"),
-        "no such folder": ([good, folder / "x" / "y", *by], "No such file or directory; name"),
-        "json": ([good, *by, "--json", folder], "Is a directory; name another"),
+        "out is in": ([good, good, *by], "twice"),
+        "two outputs": ([good, folder / "o", *by, "--sent", folder / "o"], "twice"),
+        "no such folder": ([good, folder / "x" / "y", *by], "No such file or directory"),
+        "json": ([good, *by, "--json", folder], "Is a directory"),
         "sessions": ([good, *by, "--sessions", folder / "no.csv"], "no.csv: cannot be read"),
     }
 

@@ -122,7 +122,7 @@ def test_dump_in_words_of_unknown_byte_order_is_refused(
     command: tuple[str, ...], tmp_path: Path
 ) -> None:
     (tmp_path / "frame").write_bytes(FRAMES[0])
-    with pytest.raises(ConfigError, match="print it by `hexdump -C`"):
+    with pytest.raises(ConfigError, match="`hexdump -C`"):
         frames_of(printed(*command, str(tmp_path / "frame")))
 
 
@@ -140,7 +140,7 @@ def test_a_dump_without_one_of_its_rows_is_refused(form: str, size: int) -> None
 
 @pytest.mark.parametrize("text", ["not a packet, but prose", "AAzz" * 10, "0x02, 0x00, zero"])
 def test_text_that_is_not_a_packet_is_refused(text: str) -> None:
-    with pytest.raises(ConfigError, match="the frame is no"):
+    with pytest.raises(ConfigError, match=r"the frame (is not|contains)"):
         frames_of(text)
 
 
