@@ -92,7 +92,7 @@ class Agent:
     def spawn(self, settings: Settings | None = None) -> None:
         """Writes the configuration and starts the process, without waiting."""
         if self.process is not None:
-            raise BoxError(f"the agent of host {self._host} runs already")
+            raise BoxError(f"the agent of host {self._host} is already running")
         self.configure(settings)
         self.ready.unlink(missing_ok=True)
         self.stats_file.unlink(missing_ok=True)
@@ -107,11 +107,11 @@ class Agent:
         )
 
     def wait_ready(self) -> None:
-        self._running().wait_until(self.ready.exists, "synced")
+        self._running().wait_until(self.ready.exists, "the ready file")
 
     def _running(self) -> Process:
         if self.process is None:
-            raise BoxError(f"the agent of host {self._host} does not run")
+            raise BoxError(f"the agent of host {self._host} is not running")
         return self.process
 
     def signal(self, number: Signals) -> None:
@@ -138,11 +138,13 @@ class Agent:
         if self.process is not None:
             self.stats_file.unlink(missing_ok=True)
             self.process.send(Signals.SIGUSR1)
-            self.process.wait_until(self.stats_file.exists, "counters")
+            self.process.wait_until(self.stats_file.exists, "the counters file")
         try:
             counters = json.loads(self.stats_file.read_text())
         except OSError as error:
-            raise BoxError(f"host {self._host} left no counters: {error.strerror}") from error
+            raise BoxError(
+                f"host {self._host} did not write its counters: {error.strerror}"
+            ) from error
         if not isinstance(counters, dict):
             raise BoxError(f"{self.stats_file} holds no counters")
         return counters

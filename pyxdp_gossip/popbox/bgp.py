@@ -98,7 +98,7 @@ class Bgp:
         for family, vip in ((4, names.VIP4), (6, names.VIP6)):
             box.run_in(box.router_namespace(), ["ip", f"-{family}", "route", "flush", vip])
         process = box.start_on_router("bird", _command(box.folder, "router", router))
-        process.wait_until((box.folder / "router.ctl").exists, "BIRD")
+        process.wait_until((box.folder / "router.ctl").exists, "BIRD's control socket")
         self._hosts: dict[int, Process] = {}
 
     def start_host(self, host: int, config: str) -> None:

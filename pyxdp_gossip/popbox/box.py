@@ -62,11 +62,11 @@ class Box:
         listen: str = "",
     ) -> None:
         if not 1 <= hosts <= names.HOSTS_MAX:
-            raise BoxError(f"{hosts} hosts: use 1 to {names.HOSTS_MAX}")
+            raise BoxError(f"{hosts} hosts: the number must be from 1 to {names.HOSTS_MAX}")
         if not 0 <= clients <= names.CLIENTS_MAX:
-            raise BoxError(f"{clients} clients: use 0 to {names.CLIENTS_MAX}")
+            raise BoxError(f"{clients} clients: the number must be from 0 to {names.CLIENTS_MAX}")
         if proxy not in ("nginx", "haproxy", "none"):
-            raise BoxError(f"proxy {proxy!r}: use nginx, haproxy or none")
+            raise BoxError(f"unknown proxy {proxy!r}: use nginx, haproxy or none")
         self.host_ids = tuple(range(1, hosts + 1))
         self.client_ids = tuple(range(1, clients + 1))
         self.vip = names.VIP6 if ipv6 else names.VIP4
@@ -141,7 +141,7 @@ class Box:
         self._observer = observer
         spaces = network.namespaces(self._pid, hosts, clients)
         lines = "".join(f"netns add {name}\n" for name in spaces)
-        commands.run("making the namespaces", ["ip", "-batch", "-"], lines)
+        commands.run("creating the namespaces", ["ip", "-batch", "-"], lines)
         router = network.router_script(self._pid, hosts, clients, self._multicast, self._mtu)
         programs = observer.attach_script(hosts, clients)
         commands.run_steps([script_in(spaces[0], "building the router", router + programs)])
@@ -153,7 +153,7 @@ class Box:
         # The next-hop objects are created only now, because they need carrier on the bridge, and
         # the bridge has carrier only once a host is up.
         hops = network.batch(routes.next_hop_objects(hosts))
-        commands.run_steps([script_in(spaces[0], "making the next hops", hops)])
+        commands.run_steps([script_in(spaces[0], "creating the next hops", hops)])
         self.set_next_hops(self.host_ids)
         self._start_proxies(self.host_ids)
 
@@ -203,7 +203,9 @@ class Box:
                 self._proxies[host].append(process)
                 waiting.append((process, port))
         for process, port in waiting:
-            process.wait_until(partial(is_listening, process.pid, port), f"port {port} open")
+            process.wait_until(
+                partial(is_listening, process.pid, port), f"a listener on port {port}"
+            )
 
     # ---- names and paths ----
 
@@ -265,7 +267,9 @@ class Box:
     def start_on_client(self, client: int, name: str, argv: list[str]) -> Process:
         """Starts a process in a client's namespace, with pipes for standard input and output."""
         if client not in self.client_ids:
-            raise BoxError(f"no client {client}; this box has {len(self.client_ids)}")
+            raise BoxError(
+                f"there is no client {client}; the box has {len(self.client_ids)} clients"
+            )
         process = Process(
             f"{name} of client {client}",
             argv,
@@ -289,7 +293,7 @@ class Box:
         chosen = list(hosts)
         for host in chosen:
             if host not in self.host_ids:
-                raise BoxError(f"no host {host}; this box has {len(self.host_ids)}")
+                raise BoxError(f"there is no host {host}; the box has {len(self.host_ids)} hosts")
         lines = "".join(f"{line}\n" for line in routes.change(chosen, kind))
         self.run_in(self.router_namespace(), ["ip", "-batch", "-"], lines)
 
@@ -301,7 +305,9 @@ class Box:
 
     def _require_host(self, host: int) -> None:
         if host not in self.host_ids or host in self.dead_hosts:
-            raise BoxError(f"host {host} is not alive in this box of {len(self.host_ids)}")
+            raise BoxError(
+                f"host {host} is dead or does not exist; the box has {len(self.host_ids)} hosts"
+            )
 
     def set_tcp_syncookies(self, host: int, value: int) -> None:
         """Sets a host's SYN cookie mode: 0 (never), 1 (when the backlog overflows) or 2 (always).
@@ -321,7 +327,7 @@ class Box:
         """Starts a proxy again after `stop_proxy`, and waits until it listens."""
         name, argv, port = self._proxy_commands(host)[-1]
         self._proxies[host].append(process := self.start_on_host(host, name, argv))
-        process.wait_until(partial(is_listening, process.pid, port), f"port {port} open")
+        process.wait_until(partial(is_listening, process.pid, port), f"a listener on port {port}")
 
     def kill_host(self, host: int) -> None:
         """Simulates a power failure of a host.
@@ -350,7 +356,7 @@ class Box:
         # A deleted namespace keeps its veth for a while, so the link is deleted explicitly.
         self.run_in(router, ["ip", "link", "delete", port])
         commands.run("deleting a namespace", ["ip", "netns", "delete", space])
-        commands.run("making a namespace", ["ip", "netns", "add", space])
+        commands.run("creating a namespace", ["ip", "netns", "add", space])
         link = network.new_port_script(self._pid, host, self._multicast, self._mtu)
         link += self._observer.attach_to_hosts([host])
         commands.run_steps([script_in(router, f"linking host {host}", link)])
@@ -372,14 +378,14 @@ class Box:
         for host in self.live_hosts():
             for process in self._proxies[host]:
                 if process.popen.poll() is not None:
-                    raise BoxError(f"{process.name} has ended")
+                    raise BoxError(f"{process.name} has exited")
         self._kill_user_processes()
         clients = [self.client_namespace(client) for client in self.client_ids]
         hosts = [self.host_namespace(host) for host in self.live_hosts()]
         # The clients' connections are closed first, so that their resets also close the hosts' side
         # of each connection.
         for spaces in (clients, [*hosts, self.router_namespace()]):
-            what = "ending the connections"
+            what = "closing the connections"
             commands.run_steps([script_in(space, what, END_CONNECTIONS) for space in spaces])
         for host in sorted(self.dead_hosts):
             self.boot_host(host)

@@ -40,7 +40,7 @@ def kill(cgroup: Path) -> None:
     deadline = time.monotonic() + PATIENCE_S
     while alive := [pid for pid in processes(cgroup) if not has_ended(pid)]:
         if time.monotonic() > deadline:
-            raise BoxError(f"processes {alive} of {cgroup} do not end")
+            raise BoxError(f"processes {alive} of {cgroup} did not exit")
         _kill_once(cgroup, alive)
         time.sleep(POLL_S)
 

@@ -200,7 +200,7 @@ class Connection:
             if words[0].lower() in (b"content-length:", b"x-host:"):
                 found[words[0].lower()] = int(words[1])
         if len(found) != 2:
-            raise ValueError("an answer without length or host")
+            raise ValueError("the response lacks the Content-Length or X-Host header")
         return found[b"content-length:"], found[b"x-host:"]
 
     async def _read_body(self, reader: asyncio.StreamReader, length: int, path: str) -> None:

@@ -81,7 +81,7 @@ def run_steps(steps: Sequence[Step]) -> list[str]:
         except subprocess.TimeoutExpired:
             process.kill()
             out, err = process.communicate()
-            err = f"no end after {PATIENCE_S:g} s"
+            err = f"timed out after {PATIENCE_S:g} s"
         outputs.append(out)
         if process.returncode != 0:
             lines = [line for line in err.splitlines() if line.strip()] or ["no message"]

@@ -80,9 +80,11 @@ class Client:
             try:
                 event = self._events.get(timeout=max(0.0, deadline - time.monotonic()))
             except queue.Empty:
-                raise BoxError(f"{self._process.name}: no {name} after {timeout_s:g} s") from None
+                raise BoxError(
+                    f"{self._process.name}: no {name} event after {timeout_s:g} s"
+                ) from None
             if event is None:
-                raise BoxError(f"{self._process.name} ended: {self._process.log_tail()}")
+                raise BoxError(f"{self._process.name} exited: {self._process.log_tail()}")
             if event["event"] == "progress":
                 self.broken = event["broken"]
             if event["event"] == name:
@@ -93,7 +95,7 @@ class Client:
         while not self._events.empty():
             event = self._events.get()
             if event is None:
-                raise BoxError(f"{self._process.name} ended: {self._process.log_tail()}")
+                raise BoxError(f"{self._process.name} exited: {self._process.log_tail()}")
             self.broken = event.get("broken", self.broken)
         return self.broken
 
@@ -105,7 +107,7 @@ class Client:
             pipe.write(json.dumps(command).encode() + b"\n")
             pipe.flush()
         except BrokenPipeError:
-            raise BoxError(f"{self._process.name} ended: {self._process.log_tail()}") from None
+            raise BoxError(f"{self._process.name} exited: {self._process.log_tail()}") from None
 
     def stop(self) -> None:
         self._process.reap()

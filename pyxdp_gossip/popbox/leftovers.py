@@ -83,7 +83,7 @@ def claim(pid: int) -> int:
     """
     with _global_lock():
         if run_folder(pid).exists() and _is_alive(pid):
-            raise BoxError("this process has a box already; leave it before making another")
+            raise BoxError("this process already has a box; close it before you create another")
         _clear_dead()
         clear(pid)  # An earlier container may have left a cgroup or pins under the same process id.
         run_folder(pid).mkdir(mode=0o755, parents=True)

@@ -78,7 +78,7 @@ class Observer:
     def _change(self, verb: str, map_name: str, key: bytes, *value: str) -> None:
         argv = ["bpftool", "map", verb, "pinned", str(self._folder / map_name), "key"]
         hexes = [f"{byte:#04x}" for byte in key]
-        run(f"telling the observer of {map_name}", [*argv, *hexes, *value])
+        run(f"updating the observer's map {map_name}", [*argv, *hexes, *value])
 
     def attach_to_hosts(self, hosts: Iterable[int]) -> str:
         """Returns a shell command that attaches the XDP program to these hosts' bridge ports."""

@@ -79,7 +79,7 @@ class DemoOptions:
         ):
             value = getattr(self, name)
             if not low <= value <= high:
-                raise BoxError(f"--{name} {value}: use {low} to {high}")
+                raise BoxError(f"--{name} {value}: the value must be from {low} to {high}")
 
 
 @dataclass(frozen=True, slots=True)

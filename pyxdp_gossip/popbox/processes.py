@@ -87,9 +87,12 @@ class Process:
         while not ready():
             status = self.popen.poll()
             if status is not None:
-                raise BoxError(f"{self.name} ended with status {status}: {self.log_tail()}")
+                raise BoxError(f"{self.name} exited with status {status}: {self.log_tail()}")
             if time.monotonic() > deadline:
-                raise BoxError(f"{self.name}: {what} not after {timeout_s:g} s: {self.log_tail()}")
+                raise BoxError(
+                    f"{self.name}: timed out after {timeout_s:g} s waiting for {what}: "
+                    f"{self.log_tail()}"
+                )
             time.sleep(POLL_S)
 
     def send(self, number: signal.Signals) -> None:
@@ -106,7 +109,7 @@ class Process:
             return self.popen.wait(timeout_s)
         except subprocess.TimeoutExpired:
             raise BoxError(
-                f"{self.name}: still there {timeout_s:g} s after {number.name}: {self.log_tail()}"
+                f"{self.name}: still running {timeout_s:g} s after {number.name}: {self.log_tail()}"
             ) from None
 
     def reap(self) -> None:

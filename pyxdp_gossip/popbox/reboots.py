@@ -40,7 +40,7 @@ class RebootPhase(Phase):
         if self._with_gossip:
             config = str(box.agent(host).config)
             drain = python_command("pyxdp_gossip", "drain", "--wait", "--config", config)
-            run(f"drain of host {host}", [*in_namespace(box.host_namespace(host)), *drain])
+            run(f"draining host {host}", [*in_namespace(box.host_namespace(host)), *drain])
             self._counters.add(box.agent_stats(host))
             box.stop_agent(host)
         self._bgp.stop_host(host)

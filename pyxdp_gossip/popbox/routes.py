@@ -65,9 +65,9 @@ def change(hosts: Sequence[int], kind: Kind) -> list[str]:
         BoxError: `hosts` is empty or contains a duplicate, or `kind` is unknown.
     """
     if not hosts or len(set(hosts)) != len(hosts):
-        raise BoxError(f"next hops {list(hosts)}: name at least one host, and each once")
+        raise BoxError(f"next hops {list(hosts)}: expected at least one host, and no duplicates")
     if kind not in KINDS:
-        raise BoxError(f"next-hop kind {kind!r}: use one of {', '.join(KINDS)}")
+        raise BoxError(f"unknown next-hop kind {kind!r}: use one of {', '.join(KINDS)}")
     lines: list[str] = []
     for family, vip in _FAMILIES:
         if kind == "plain":

@@ -155,6 +155,6 @@ class VirtualAgents:
         core = host.core
         assert core is not None
         if core.datagrams_waiting > WAITING_MAX:
-            self.violated(f"host {host.id} keeps more than it may")
+            self.violated(f"host {host.id} buffers more than {WAITING_MAX} datagrams")
         if core.batches_missing > MISSING_MAX:
-            self.violated(f"host {host.id} waits for more batches than any host keeps")
+            self.violated(f"host {host.id} is missing more than {MISSING_MAX} batches")

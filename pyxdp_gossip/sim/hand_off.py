@@ -92,7 +92,8 @@ class HandOff:
         running = [host for host in self._hosts.values() if host.runs]
         serving = {host.id for host in running if host.wants_connections}
         return [
-            f"host {host.id} hands off to {sorted(host.takers)}, but {sorted(serving)} serve"
+            f"host {host.id} hands off to {sorted(host.takers)}, but the hosts that accept "
+            f"connections are {sorted(serving)}"
             for host in running
             if host.takers != serving - {host.id}
         ]

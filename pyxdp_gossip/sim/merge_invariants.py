@@ -133,7 +133,7 @@ class CheckedLog:
             if (was.owner, was.epoch) == (sender, now.epoch) and _is_later(
                 was.position, now.position
             ):
-                self._violated(f"an older word of host {sender} replaced a later one")
+                self._violated(f"an older record from host {sender} replaced a newer record")
 
 
 def _keys(sections: list[tuple[int, bytes]], translation: bytes) -> list[bytes]:

@@ -222,7 +222,10 @@ class Simulation(VirtualAgents):
             client = client_of(event)
             self.counts["prompted"] += 1
             if (host.id, client, event.seq) not in self._strays:
-                self.violated(f"host {host.id} prompted client {client}, which sent it no stray")
+                self.violated(
+                    f"host {host.id} made client {client} retransmit, but had received no stray "
+                    "from it"
+                )
             self.at(self.now + MS, partial(self._retransmit, client))
 
     def update_peers(self, host: Host, event: MemberChanged) -> None:
@@ -489,10 +492,10 @@ class Simulation(VirtualAgents):
             self.counts["misdelivered"] += 1
             self.violated(
                 f"client {client} of host {owner} was answered by host {outcome.host} "
-                f"({outcome.path}), where the router sent it to host {host.id}"
+                f"({outcome.path}), after the router sent its packet to host {host.id}"
             )
         elif outcome.host is None and not outcome.lost:
-            self.violated(f"client {client} of host {owner} was not found from host {host.id}")
+            self.violated(f"host {host.id} did not find host {owner}, the owner of client {client}")
         elif not is_retransmit:
             self._served[client] += outcome.host == owner
 
@@ -536,8 +539,8 @@ class Simulation(VirtualAgents):
                 shown = None if entry is None or entry[1] else entry[0]
                 if shown != self.live.get(client):
                     found.append(
-                        f"host {host.id} has client {client} at {shown}, "
-                        f"its socket is at {self.live.get(client)}"
+                        f"host {host.id} lists {shown} as the owner of client {client}, but the "
+                        f"real owner is {self.live.get(client)}"
                     )
         return found
 
@@ -552,9 +555,12 @@ class Simulation(VirtualAgents):
                 if host.runs:
                     self.packet(client, host)
                     if self.reached != owner:
-                        self.violated(f"client {client} of host {owner} is lost at host {host.id}")
+                        self.violated(
+                            f"a packet of client {client} did not get from host {host.id} to its "
+                            f"owner, host {owner}"
+                        )
         if self.counts["packets_flood"] > before["packets_flood"]:
-            self.violated("a packet of a session that all tables have was flooded")
+            self.violated("a packet was flooded although its session is in every table")
         self.counts = before
 
     def measure_convergence(self, client: int) -> None:

@@ -70,7 +70,9 @@ class ResetDeadline:
         if not waiting.host.runs or waiting.since < waiting.host.runs_since:
             waiting.since = now  # The deadline counts from the first packet that an agent can see.
         elif now - waiting.since > self._limit:
-            self._agents.violated(f"client {client} was not told by host {waiting.host.id} in time")
+            self._agents.violated(
+                f"client {client} was not reset by host {waiting.host.id} in time"
+            )
         if waiting.host.up and self._arrive(client, waiting.host):
             self.end(client)
             return

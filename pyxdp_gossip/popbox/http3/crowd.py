@@ -79,7 +79,7 @@ def start_servers(box: Box) -> None:
         ready = box.host_folder(host) / "http3.ready"
         words = (box.vip, str(PORT), str(host), str(box.folder), str(ready))
         argv = python_command("pyxdp_gossip.popbox.http3.server", *words)
-        box.start_on_host(host, "http3", argv).wait_until(ready.exists, "listening")
+        box.start_on_host(host, "http3", argv).wait_until(ready.exists, "the HTTP/3 listener")
 
 
 class Http3Crowd:

@@ -85,7 +85,7 @@ def test_connection_of_a_killed_host_is_counted_separately() -> None:
 
 @pytest.mark.parametrize("hosts", [[], [1, 1]])
 def test_next_hops_must_be_unique_and_not_empty(hosts: list[int]) -> None:
-    with pytest.raises(BoxError, match="each once"):
+    with pytest.raises(BoxError, match="no duplicates"):
         routes.change(hosts, "plain")
 
 
@@ -105,7 +105,7 @@ def test_addresses_of_all_hosts_differ() -> None:
     [{"hosts": 0}, {"hosts": 65}, {"clients": -1}, {"clients": 9}, {"proxy": "apache"}],
 )
 def test_a_box_refuses_what_it_cannot_build(arguments: dict[str, object]) -> None:
-    with pytest.raises(BoxError, match="use"):
+    with pytest.raises(BoxError, match=r"must be from|use nginx"):
         Box(**arguments)  # type: ignore[arg-type]
 
 
@@ -146,13 +146,13 @@ def test_a_missing_program_is_named_with_its_package(monkeypatch: pytest.MonkeyP
 def test_the_demo_refuses_numbers_outside_its_limits(option: str) -> None:
     result = CliRunner().invoke(demo_command, [option])
     assert result.exit_code == 2
-    assert "use " in result.output
+    assert f"{option.replace('=', ' ')}: " in result.output
 
 
 def test_the_demo_finds_a_missing_folder_before_it_runs(tmp_path: Path) -> None:
     result = CliRunner().invoke(demo_command, ["--json", str(tmp_path / "none" / "demo.json")])
     assert result.exit_code == 2
-    assert "no such folder; make it first" in result.output
+    assert f"--json {tmp_path / 'none' / 'demo.json'}: " in result.output
 
 
 def test_the_table_shows_both_phases() -> None:
