@@ -77,7 +77,9 @@ def fetch(sysroot: Path) -> None:
     stamp, wanted = sysroot / "packages.txt", "\n".join(PACKAGES)
     if stamp.exists() and stamp.read_text() == wanted:
         return
-    print("arm64 headers and libraries: downloaded, and not installed", flush=True)
+    print(
+        "downloading the arm64 headers and libraries into build/ (nothing is installed)", flush=True
+    )
     sysroot.parent.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=sysroot.parent) as folder:
         tree = Path(folder) / "tree"

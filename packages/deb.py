@@ -55,9 +55,9 @@ Installed-Size: {size}
 Depends: python3 (>= {oldest}~), python3 (<< {too_new}~), libc6 (>= {glibc})
 Suggests: bird2 | frr, bpftool, ethtool, tcpdump, nginx-light
 Description: keeps connections alive when an ECMP router's next hops change
- The hosts of a point of presence gossip who owns which session. One that gets
- another's packet puts a precomputed header in front of it, in XDP, and sends it
- to the owner. It runs beside nginx, HAProxy or Envoy.
+ The hosts of a point of presence use gossip to share which host owns each
+ session. A host that receives a packet of another host's session tunnels it to
+ the owner with XDP. The agent runs alongside nginx, HAProxy or Envoy.
 """
 
 
@@ -79,7 +79,10 @@ def install(wheel: Path, glibc: int, machine: str, target: Path) -> None:
                 shutil.copy(module, target)
     others = [one.name for one in target.rglob("*.cpython-*.so") if BY_PYTHON not in one.name]
     if others:
-        sys.exit(f"{', '.join(others)}: for one Python alone; see BY_PYTHON of packages/deb.py")
+        sys.exit(
+            f"{', '.join(others)}: built for only one Python version; see BY_PYTHON in "
+            "packages/deb.py"
+        )
 
 
 def _pip(python: str, glibc: int, machine: str, target: Path, *arguments: str) -> None:
@@ -183,6 +186,6 @@ def build(wheel: Path) -> Path:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("wheel", type=Path, nargs="+", help="made by `make wheel`")
+    parser.add_argument("wheel", type=Path, nargs="+", help="a wheel built by `make wheel`")
     for one in parser.parse_args().wheel:
         print(build(one))

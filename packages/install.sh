@@ -1,11 +1,11 @@
 #!/bin/sh
 # SPDX-License-Identifier: BSD-2-Clause
-# install.sh PACKAGE...: installs Debian packages. None of their services is started, now or at the
-# next boot: this machine is to try pyxdp-gossip, not to serve.
+# install.sh PACKAGE...: installs Debian packages. Their services are neither started nor enabled,
+# because this machine is only used to try pyxdp-gossip.
 set -eu
 
-# Packages ask the one before they start a service, and the other before they enable one:
-# invoke-rc.d(8), systemd.preset(5).
+# A package checks the policy before it starts a service, and the preset before it enables a
+# service. See invoke-rc.d(8) and systemd.preset(5).
 policy=/usr/sbin/policy-rc.d
 preset=/run/systemd/system-preset/00-pyxdp-gossip.preset
 
@@ -13,7 +13,7 @@ trap 'exit 1' HUP INT TERM
 trap 'rm -f "$preset"' EXIT
 mkdir -p "${preset%/*}"
 echo 'disable *' > "$preset"
-if [ ! -e "$policy" ]; then # an administrator's own one decides, and stays
+if [ ! -e "$policy" ]; then # An administrator's existing policy is left in place.
 	trap 'rm -f "$preset" "$policy"' EXIT
 	printf '#!/bin/sh\nexit 101\n' > "$policy"
 	chmod 755 "$policy"

@@ -14,9 +14,9 @@ from pyxdp_gossip.cli import cli
 
 NAME = "pyxdp-gossip"
 FILES = {
-    "/etc/pyxdp-gossip/pop.toml": "The host's configuration, as the systemd unit has it.",
-    "/etc/pyxdp-gossip/gossip.key": "The keys of the POP: the same file on each host.",
-    "/run/pyxdp-gossip/ready": "Is there while the host may be announced.",
+    "/etc/pyxdp-gossip/pop.toml": "The configuration that the systemd unit uses.",
+    "/etc/pyxdp-gossip/gossip.key": "The gossip keys. The file is the same on all hosts.",
+    "/run/pyxdp-gossip/ready": "Exists while the host is ready to be announced.",
 }
 
 

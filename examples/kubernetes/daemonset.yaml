@@ -1,10 +1,10 @@
-# The agent on each node with the label pyxdp-gossip=run; README.md has the commands.
+# Runs the agent on each node with the label pyxdp-gossip=run. See README.md for the commands.
 apiVersion: v1
 kind: Namespace
 metadata:
   name: pyxdp-gossip
   labels:
-    pod-security.kubernetes.io/enforce: privileged # for the host's network and folders
+    pod-security.kubernetes.io/enforce: privileged # allows hostNetwork and hostPath
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -41,11 +41,11 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
-          # An upgrade goes on with the next node once this one is ready.
+          # A rolling update moves to the next node once this pod is ready.
           readinessProbe:
             exec:
               command: [test, -e, /run/pyxdp-gossip/ready]
-          # Without requests a busy node gives it a processor last; a limit would delay strays.
+          # The request reserves CPU time on a busy node. A CPU limit would delay stray packets.
           resources:
             requests:
               cpu: 500m
@@ -82,7 +82,7 @@ spec:
                   name: hosts
               - secret:
                   name: gossip-key
-        # Programs, maps and history: the next pod goes on with them.
+        # The programs, maps and history are kept on the node, so that the next pod can reuse them.
         - name: pins
           hostPath:
             path: /sys/fs/bpf
@@ -91,7 +91,7 @@ spec:
           hostPath:
             path: /run/pyxdp-gossip
             type: DirectoryOrCreate
-        # The proxies' sockets are seen from the root of the node's cgroups, not from the pod's own.
+        # The agent needs the node's root cgroup, because the proxies run outside this pod's cgroup.
         - name: cgroup
           hostPath:
             path: /sys/fs/cgroup

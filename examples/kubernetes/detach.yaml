@@ -1,4 +1,4 @@
-# A patch of daemonset.yaml: its pods take the programs off their nodes, and wait.
+# A patch for daemonset.yaml. Each pod detaches the BPF programs from its node, and then sleeps.
 spec:
   template:
     spec:
@@ -7,7 +7,7 @@ spec:
           command:
             - sh
             - -c
-            # a container's first process gets only the signals that it handles
+            # PID 1 of a container receives only the signals that it handles.
             - >-
               trap "exit 0" HUP TERM;
               pyxdp-gossip detach --config "/etc/pyxdp-gossip/$NODE_NAME.toml" || exit;

@@ -1,10 +1,11 @@
 #!/bin/sh
 # SPDX-License-Identifier: BSD-2-Clause
-# image.sh PACKAGE.deb PYTHON: makes the container image pyxdp-gossip of a package of `make deb` and
-# Debian's own, without a daemon or a registry. Its tags are the version, as far as a tag can have
-# it, and latest. This machine must have the Debian release that
-# the package was made for. Needs root, buildah and debootstrap. The pip of PYTHON adds the
-# extra `kubernetes`, which the package does not have.
+# image.sh PACKAGE.deb PYTHON: builds the container image pyxdp-gossip from a minimal Debian and the
+# package of `make deb`. The image is tagged `latest`, and with the version up to its "+". PYTHON's
+# pip adds the extra `kubernetes`, which the package lacks.
+#
+# The script needs root, buildah and debootstrap, but no daemon or registry. Run it on the Debian
+# release for which the package was built.
 set -eu
 
 package=$1 python=$2
@@ -26,7 +27,7 @@ series=$(chroot "$root" python3 -c 'import sys; print("%d.%d" % sys.version_info
 chroot "$root" python3 -m compileall -q /usr/lib/pyxdp-gossip
 rm -r "$root/package.deb" "$root/var/cache/apt" "$root/var/lib/apt/lists"
 
-# As of the systemd unit: a stopped agent leaves its programs at work for the next one.
+# As in the systemd unit, SIGHUP stops the agent and leaves its BPF programs attached.
 buildah config --entrypoint '["pyxdp-gossip"]' --stop-signal SIGHUP "$container"
 buildah commit "$container" "pyxdp-gossip:${version%%+*}"
 buildah tag "pyxdp-gossip:${version%%+*}" pyxdp-gossip:latest
