@@ -37,6 +37,7 @@ TEXT_MAX: Final = 1 << 26
 Larger input must be given to `replay` as a capture.
 """
 FILE: Final = click.Path(path_type=Path)
+OFFLINE: Final = ", without a kernel"  # Scripts may match this suffix of the JSON value `by`.
 
 peer_config_option = click.option(
     "--config", type=FILE, help="The host's configuration, with [[peer]] for each other host."
@@ -130,7 +131,7 @@ def explain_command(
         ]
         click.echo(json.dumps(rows[0] if len(rows) == 1 else rows))
         return
-    click.echo(f"Based on {by}.")
+    click.echo(f"Based on {by.replace(OFFLINE, ', not on a live host')}.")
     for index, (packet, one) in enumerate(found, 1):
         if len(found) > 1:
             click.echo(f"\nPacket {index} of {len(found)}:")
@@ -207,7 +208,7 @@ def explainer(
             return
     pop, forwarder = read_pop(config, state, sessions, no_sockets)
     yield (
-        f"{state or config}, not on a live host",
+        f"{state or config}{OFFLINE}",
         lambda packet: forwarder.explain(pad_truncated(first_segment(packet), pop.tunnel.port)),
     )
 
