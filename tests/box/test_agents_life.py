@@ -247,7 +247,7 @@ def test_duplicate_host_id_stops_the_younger_agent(keep_pop: KeepPop) -> None:
     box.set_next_hops([1, 2])
     with nothing_misdelivered(box), Crowd(box, connections=40, seed=1) as crowd:
         crowd.wait_ready()
-        with pytest.raises(BoxError, match="agent of host 3 ended with status 2"):
+        with pytest.raises(BoxError, match="agent of host 3 exited with status 2"):
             box.start_agent(3, {"host": {"id": 1}})
         log = box.agent(3).log.read_text().splitlines()
         errors = [line for line in log if "host id 1 is taken" in line]

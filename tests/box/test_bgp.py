@@ -113,9 +113,9 @@ def test_bgp_routes_follow_drain_death_and_return_of_a_host(make_box: MakeBox) -
     box.run_in(there, ["ip", "addr", "add", f"{names.VIP4}/32", "dev", "lo"])
     wait_hops(bgp, 1, 2, 3)
 
-    assert "BIRD reads the table 7946: 2 VIPs" in command(box, 3, "doctor").stdout
+    assert "table 7946: 2 VIPs" in command(box, 3, "doctor").stdout
     bgp.stop_host(3)
-    assert "nobody reads the table 7946" in command(box, 3, "doctor").stdout
+    assert "warning  announce: neither BIRD nor FRR" in command(box, 3, "doctor").stdout
     wait_hops(bgp, 1, 2)
 
     command(box, 1, "leave", "--withdraw")

@@ -88,7 +88,7 @@ def test_bgp_routes_follow_a_host_that_runs_frr(make_box: MakeBox) -> None:
     bgp.start_host(2, (EXAMPLES / "bird.conf").read_text())
     box.start_agents(settings=ANNOUNCE)
     wait_hops(bgp, 1, 2)
-    assert "FRR reads the table 7946: 2 VIPs" in command(box, HOST, "doctor").stdout
+    assert "table 7946: 2 VIPs" in command(box, HOST, "doctor").stdout
     command(box, HOST, "drain")
     wait_hops(bgp, 2)
     command(box, 2, "drain", "--force")

@@ -77,4 +77,5 @@ def test_bgp_demo_rejects_the_changes_option() -> None:
     argv = [sys.executable, "-m", "pyxdp_gossip", "demo", "--bgp", "--changes", "4"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 2
-    assert done.stderr.startswith("pyxdp-gossip demo: --changes: leave it out beside --bgp")
+    assert done.stderr.startswith("pyxdp-gossip demo: --changes ")
+    assert "--bgp" in done.stderr

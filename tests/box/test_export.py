@@ -159,7 +159,7 @@ def test_alert_rules_fire_only_for_unusual_values(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize(("listen", "said"), [("192.0.2.1:9469", "choose another one")])
+@pytest.mark.parametrize(("listen", "said"), [("192.0.2.1:9469", "[metrics] listen")])
 def test_export_reports_an_unavailable_listen_address_in_one_line(
     listen: str, said: str, keep_pop: KeepPop, tmp_path: Path
 ) -> None:

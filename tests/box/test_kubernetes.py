@@ -184,7 +184,7 @@ def test_connections_survive_start_replacement_and_removal_of_a_pod(
 
         pod.stop()
         pod.start("detach.yaml")
-        wait_for(lambda: "taken off" in pod.log(), "the programs are off")
+        wait_for(lambda: "removed: " in pod.log(), "the programs are off")
         assert not has_program(box)
         assert not pod.pins.exists()
         assert_nothing_broke(crowd.finish())

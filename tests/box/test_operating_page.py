@@ -326,7 +326,8 @@ class Operator:
             self.status()
 
     def change_keys(self, code: str) -> None:
-        assert set(self.type_on_all(code)) == {"reloaded; key 1 seals, 1 and 2 open\n"}
+        (output,) = set(self.type_on_all(code))
+        assert f"`{output.strip()}`" in (DOCS / "operating.md").read_text()
         self.status()
         old, new = self.path(1, KEY).read_text().splitlines(keepends=True)
         for keys in (new + old, new):

@@ -117,7 +117,7 @@ def test_control_commands_report_the_state_of_a_live_pop(make_box: MakeBox) -> N
         assert [one["host"] for one in status["members"]] == [2]
         sessions = json.loads(done(box, 1, "sessions", "--json"))
         assert sessions["count"] == len(sessions["sessions"]) > 0
-        assert "new ones are accepted by 1 other host" in done(box, 1, "drain", "--check")
+        assert json.loads(done(box, 1, "drain", "--check", "--json"))["takers"] == [2]
     assert done(box, 2, "reload").startswith("reloaded")
     assert command(box, 2, "owner", "203.0.113.99").returncode == 1
     done(box, 2, "drain")

@@ -102,7 +102,7 @@ def test_box_leaves_nothing_behind_after_a_failed_set_up(monkeypatch: pytest.Mon
         return [("nginx", ["sh", "-c", "echo no such luck >&2; exit 3"], 80)]
 
     monkeypatch.setattr(proxy, "proxy_commands", broken_proxy)
-    with pytest.raises(BoxError, match="nginx of host 1 ended with status 3: no such luck"):
+    with pytest.raises(BoxError, match="nginx of host 1 exited with status 3: no such luck"):
         Box(hosts=2).__enter__()
     assert traces(os.getpid()) == []
 
@@ -153,7 +153,7 @@ def test_stale_cgroup_with_the_same_process_id_is_replaced() -> None:
 
 def test_second_box_in_one_process_is_refused(make_box: MakeBox, fetch: Fetch) -> None:
     box = make_box(hosts=2)
-    with pytest.raises(BoxError, match="has a box already"):
+    with pytest.raises(BoxError, match="already has a box"):
         Box(hosts=2).__enter__()
     assert set(fetch(box, 4, 4)) <= {1, 2}
 
@@ -244,7 +244,7 @@ def test_killed_host_breaks_only_its_own_connections(make_box: MakeBox) -> None:
     assert [pid for pid in members if not cgroups.has_ended(pid)] == []
     assert box.live_hosts() == [1, 3, 4]
     assert box.observed().resets == 0, "a host without power says nothing"
-    with pytest.raises(BoxError, match="host 2 is not alive"):
+    with pytest.raises(BoxError, match="host 2 is dead"):
         box.kill_host(2)
 
 
@@ -317,5 +317,5 @@ def test_demo_baseline_breaks_over_a_third_of_the_connections() -> None:
 
 def test_failed_agent_start_reports_the_agents_error(make_box: MakeBox) -> None:
     box = make_box(hosts=1, proxy="none")
-    with pytest.raises(BoxError, match=r"agent of host 1 ended with status 2: .*\[host\] address"):
+    with pytest.raises(BoxError, match=r"agent of host 1 exited with status 2: .*\[host\] address"):
         box.start_agent(1, {"host": {"address": "wrong"}})

@@ -191,7 +191,7 @@ def test_ready_file_in_a_missing_folder_is_refused_before_attaching(
     host: AgentHost,
 ) -> None:
     host.ready = host.folder / "none" / "ready"
-    assert "no such folder; make it first" in host.refusal()
+    assert f"--ready-file {host.ready}: " in host.refusal()
     assert host.attached() == []
 
 

@@ -12,7 +12,7 @@ from tests.kernel.cases import full
 from tests.kernel.commands import ROOT, run_command
 from tests.kernel.namespaces import Namespace, command
 
-ALL = "taken off: the XDP program, the sockops program, the tc filter, the group 239.192.7.2\n"
+ALL = "removed: the XDP program, the sockops program, the tc filter, the group 239.192.7.2\n"
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ def test_detach_works_after_the_interface_was_deleted(host: AgentHost) -> None:
     agent.kill()
     agent.communicate()
     host.namespace.ip(f"link del {DEVICE}")
-    assert detach(host) == (0, "taken off: the XDP program, the sockops program\n", "")
+    assert detach(host) == (0, "removed: the XDP program, the sockops program\n", "")
     assert host.attached() == []
 
 

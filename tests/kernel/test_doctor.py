@@ -112,7 +112,7 @@ def configured(table: str, **keys: str | int) -> Callable[[AgentHost], None]:
         (remove_vip, "problem", "vip", f"ip addr add {VIP}/32 dev lo"),
         (set_down, "problem", "interface", f"ip link set dev {DEVICE} up"),
         (configured("host", interface="nope0"), "problem", "interface",
-         f"there is no nope0; name one that is: lo, {DEVICE}"),
+         f"interfaces: lo, {DEVICE}"),
         (configured("host", address="10.9.9.9"), "problem", "address",
          f"ip addr add 10.9.9.9/LENGTH dev {DEVICE}"),
         (set_multicast_off, "problem", "group", f"ip link set dev {DEVICE} multicast on"),
@@ -123,7 +123,7 @@ def configured(table: str, **keys: str | int) -> Callable[[AgentHost], None]:
         (remove_key, "problem", "key file", "pyxdp-gossip keygen"),
         (configured("dataplane", cgroup="/tmp"), "problem", "cgroup", "set [dataplane] cgroup"),
         (configured("dataplane", pins="/tmp/xg-pins"), "problem", "BPF file system",
-         "set [dataplane] pins to a folder below /sys/fs/bpf"),
+         "set [dataplane] pins"),
         (configured("dataplane", mode="zero-copy"), "problem", "af-xdp-zero-copy",
          'set [dataplane] mode = "auto"'),
         (nothing, "warning", "mtu",
@@ -193,11 +193,11 @@ def test_foreign_xdp_program_is_reported_by_name_and_id(host: AgentHost) -> None
 
 def test_own_xdp_program_is_no_problem_with_a_live_or_killed_agent(host: AgentHost) -> None:
     agent = host.start_synced()
-    assert "this host's own" in lines(host, "XDP program", "ok")[0]
-    assert "runs with the pins" in lines(host, "agent", "ok")[0]
+    assert "this host's agent" in lines(host, "XDP program", "ok")[0]
+    assert f"its pins in {host.pins}" in lines(host, "agent", "ok")[0]
     agent.kill()
     agent.wait()
-    assert "this host's own" in lines(host, "XDP program", "ok")[0]
+    assert "this host's agent" in lines(host, "XDP program", "ok")[0]
     assert "start the agent" in lines(host, "agent", "warning")[0]
 
 

@@ -22,7 +22,7 @@ def test_host_replies_to_doctor_without_adding_it_as_a_member(hosts: nodes.Pair)
     with nodes.running(there) as node:
         wait_for(lambda: bool(node._call(lambda agent: agent.core._reports.own(0))), "a report")
         (line,) = lines(here, "others", "ok")
-        assert re.search(r"host 2 at 10\.8\.0\.12 answers, key 1, its clock \d+ ms", line)
+        assert re.search(r"host 2 at 10\.8\.0\.12 answers, key 1, its clock is \d+ ms", line)
         assert node.members() == {}
 
 
@@ -79,7 +79,7 @@ def lower_mtu_there(_here: AgentHost, there: AgentHost) -> None:
     [
         (another_secret, "problem", "has another secret under the same key id"),
         full(another_key, "problem", "encrypts with a key that this host does not have"),
-        (block_gossip_there, "problem", "host 2 at 10.8.0.12 is heard, and does not answer"),
+        (block_gossip_there, "problem", "host 2 at 10.8.0.12 sends gossip"),
         full(same_id, "problem", "host 2 at 10.8.0.12 has this host's id"),
         (lower_mtu_there, "warning", "packets of 1500 bytes do not reach it"),
     ],
@@ -99,5 +99,5 @@ def test_doctor_reports_why_another_host_does_not_accept_this_host(
 def test_doctor_suggests_what_to_check_if_no_host_replies(hosts: nodes.Pair) -> None:
     (line,) = lines(hosts[0], "others", "warning")
     assert "no other host answered" in line
-    assert "UDP 7946" in line
+    assert "port 7946" in line
     assert "multicast (239.192.7.1)" in line

@@ -163,7 +163,7 @@ def test_explain_uses_the_live_tables_or_else_the_configuration(host: AgentHost)
     assert "kernel_not_asked" not in explain(host, frame)
     host.stop(agent)
     host.configure({"host": {"address": host.address}})
-    assert explain(host, frame).startswith(f"By {host.config}, without a kernel.")
+    assert explain(host, frame).startswith(f"Based on {host.config},")
 
 
 def test_offline_replay_and_explain_need_no_capability(tmp_path: Path) -> None:

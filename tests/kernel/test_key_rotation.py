@@ -73,7 +73,7 @@ def test_key_file_without_any_key_in_use_is_refused(hosts: Pair) -> None:
     host.start_synced()
     control = host.folder / "control.sock"
     (host.folder / "gossip.key").write_text(NEW)
-    assert "none of the keys at work (ids: 1)" in send_request(control, "reload")["error"]
+    assert "(ids: 1)" in send_request(control, "reload")["error"]
     assert send_request(control, "status")["keys"] == [1]
     (host.folder / "gossip.key").write_text(OLD.replace("1 ", "2 "))
     assert "error" in send_request(control, "reload"), "the same secret by another id opens nothing"

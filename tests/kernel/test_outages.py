@@ -142,5 +142,5 @@ def test_killed_agents_programs_are_found_under_a_second_bpffs_mount(
     detached = run_command(
         "detach", "--config", str(host.config), namespace=host.namespace.name, through=COVERED
     )
-    assert detached.stdout.startswith("taken off: the XDP program, ")
+    assert detached.stdout.startswith("removed: the XDP program, ")
     assert host.attached() == ["pins"], "those below, which nobody can reach"

@@ -52,12 +52,12 @@ def test_documented_key_rotation_works_at_each_step(
         system.run("systemctl enable --now pyxdp-gossip")
         assert status(system)["keys"] == [1]
         system.run(f"pyxdp-gossip keygen --add {FOLDER}/gossip.key")
-        assert system.run("pyxdp-gossip reload") == "reloaded; key 1 seals, 1 and 2 open\n"
+        assert json.loads(system.run("pyxdp-gossip reload --json"))["keys"] == [1, 2]
         system.run(f"tac {FOLDER}/gossip.key > /tmp/key; cat /tmp/key > {FOLDER}/gossip.key")
         system.run("systemctl reload pyxdp-gossip; pyxdp-gossip reload")
         assert status(system)["keys"] == [2, 1]
         system.run(f"sed -i '/^1 /d' {FOLDER}/gossip.key")
-        assert system.run("pyxdp-gossip reload") == "reloaded; key 2 seals, 2 open\n"
+        assert json.loads(system.run("pyxdp-gossip reload --json"))["keys"] == [2]
 
 
 @pytest.mark.full
@@ -91,7 +91,7 @@ def test_package_can_be_installed_upgraded_downgraded_and_removed(
 
         system.run(f"mv {FOLDER}/gossip.key /tmp")
         said = system.run(f"apt-get install -y {new}")
-        assert "pyxdp-gossip did not start again, and its XDP program works on" in said
+        assert "pyxdp-gossip did not restart" in said
         assert "20261222" in system.run("dpkg-query -W pyxdp-gossip")
         system.run(f"mv /tmp/gossip.key {FOLDER}; systemctl start pyxdp-gossip")
         system.run(f"apt-get install -y --allow-downgrades {old}")

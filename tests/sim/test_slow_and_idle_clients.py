@@ -140,7 +140,8 @@ def test_prompt_without_a_stray_of_the_session_is_a_violation(
     if arrives_at is not None:
         pop.packet(CLIENT, pop.hosts[arrives_at])
     prompt(pop, prompter, session)
-    violation = f"{pop.now / MS:.3f} ms: host {prompter} prompted client 1, which sent it no stray"
+    what = "made client 1 retransmit, but had received no stray from it"
+    violation = f"{pop.now / MS:.3f} ms: host {prompter} {what}"
     assert pop.violations == ([] if is_allowed else [violation])
 
 
@@ -153,4 +154,4 @@ def test_an_agent_that_prompts_an_idle_client_is_a_violation(
     monkeypatch.setattr(OwnerChecker, "drop_failed_hosts_clients", lambda self: self._emit(idle))
     pop.hosts[1].crash()
     pop.run_until(pop.now + 3 * pop.timing.death_ms * MS)
-    assert "prompted client 1, which sent it no stray" in pop.violations[0]
+    assert "client 1 retransmit" in pop.violations[0]

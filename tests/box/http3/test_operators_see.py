@@ -82,7 +82,7 @@ def test_status_counts_http3_sessions_and_strays(pop: Pop) -> None:
 def test_sessions_and_owner_commands_show_http3_clients(pop: Pop) -> None:
     client = pop.client_of(1)
     assert f"{client} -> {SERVICE}" in pop.ask(1, "sessions", "--service", SERVICE)
-    assert pop.ask(2, "owner", client) == (f"{client} -> {SERVICE}: host 1, its kernel has it\n")
+    assert pop.ask(2, "owner", client).startswith(f"{client} -> {SERVICE}: host 1, confirmed")
 
 
 def test_history_names_the_host_that_receives_http3_strays(pop: Pop) -> None:
@@ -114,7 +114,7 @@ def test_explain_forwards_known_http3_sessions_and_floods_unknown_ones(pop: Pop)
 
 
 def test_doctor_finds_the_http3_server(pop: Pop) -> None:
-    assert f"listener: {SERVICE} has one" in pop.ask(1, "doctor")
+    assert f"ok       listener: {SERVICE} has a listener" in pop.ask(1, "doctor")
 
 
 def test_top_shows_http3_strays(pop: Pop) -> None:

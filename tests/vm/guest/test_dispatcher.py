@@ -268,4 +268,5 @@ def test_doctor_reports_an_existing_dispatcher(filtered: Ends) -> None:
         patient = replace(inside.run(build_context, None, DEVICE), config=config)
         [found] = inside.run(lambda: list(program(patient)))
         assert found.state == "ok"
-        assert found.text.startswith(f"libxdp's dispatcher is there, with {FILTER} (id ")
+        assert found.text.startswith("libxdp's dispatcher")
+        assert f"{FILTER} (id " in found.text

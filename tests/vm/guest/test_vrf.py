@@ -81,7 +81,7 @@ def test_vrf_connections_work_if_the_listener_is_bound_to_the_interface(
             if one.state == "problem"
         ]
         assert [text for text in problems if f"not bound to {DEVICE}" in text]
-        assert f"{VIP} is no address of this host" not in problems
+        assert not [text for text in problems if text.startswith(f"{VIP} is ")]
         with running(server):
             assert f"is bound to {DEVICE}" in caplog.text
     caplog.clear()
