@@ -69,6 +69,19 @@ class CloseReason(IntEnum):
     DISOWNED = 8
 
 
+class ResetCause(IntEnum):
+    """Mirrors `enum xg_reset_cause`, the reason why a host reset a client."""
+
+    OWNER_DOWN = 1
+    OWNER_UNREACHABLE = 2
+    OWNER_RESTARTED = 3
+    UNCLAIMED = 4
+    NO_AGENT = 5
+    DENIED = 6
+    NO_REPLY = 7
+    OUT_OF_WINDOW = 8
+
+
 class EventRecord(EventStruct):
     """An unpacked `struct xg_event`. `address` has 16 bytes, of which IPv4 uses the first four."""
 
@@ -107,6 +120,15 @@ class EventRecord(EventStruct):
         """In an ENDED record, the time since the session's first stray."""
         return self.ack
 
+    @property
+    def reset_cause(self) -> int:
+        """In a RESET record, the `ResetCause`, or 0 if none was recorded.
+
+        In the records of earlier releases, `seq` and `ack` are both 0, or are the numbers of the
+        client's segment.
+        """
+        return self.seq if self.ack == 0 and self.seq <= 0xFF else 0
+
     def as_miss(self, *, needs_agent: bool) -> Self:
         """Returns a record of kind MISS for the same segment."""
         return self._replace(kind=EventKind.MISS, host=needs_agent)
@@ -115,7 +137,7 @@ class EventRecord(EventStruct):
 def check_records(records: bytes) -> None:
     """Raises ValueError if the length is not a multiple of the record size."""
     if len(records) % EVENT.size:
-        raise ValueError(f"records are {len(records)} bytes, no multiple of {EVENT.size}")
+        raise ValueError(f"records are {len(records)} bytes, expected a multiple of {EVENT.size}")
 
 
 def unpack_records(records: bytes, limit: int | None = None) -> list[EventRecord]:
@@ -148,6 +170,12 @@ def record_of_key(family: int, key: bytes, seq: int, ack: int) -> bytes:
     port, (slot,) = int.from_bytes(tail[:2], "big"), _SLOT.unpack(tail[2:4])
     padded = address.ljust(16, b"\0")
     return EventRecord(EventKind.LOST_CLIENT, family, slot, port, 0, seq, ack, padded, 0).pack()
+
+
+def reset_record(record: bytes, cause: int, host: int) -> bytes:
+    """Builds a record of kind RESET for the session in `record`."""
+    segment = EventRecord.unpack(record)
+    return segment._replace(kind=EventKind.RESET, host=host, seq=cause, ack=0).pack()
 
 
 def session_in(record: bytes) -> bytes:

@@ -425,7 +425,7 @@ class Node:
 
         The explanation uses the live tables and the same C code that forwards packets. Where the
         verdict depends on the kernel's sockets, a test run of the host's BPF program looks up the
-        socket. The only difference from real forwarding is that flood rate limits are ignored.
+        socket. If the verdict depends on timing or on state that is not read, a step notes that.
 
         Args:
             frame: a packet from the router or a tunnel packet, starting at the Ethernet header.

@@ -117,7 +117,7 @@ CHANGES: Final = (
         "a client that retransmits is not reset while its owner is alive",
         "pyxdp_gossip/gossip/reset/owner_checker.py",
         "self._emit(SegmentsLost())",
-        "self._reset_client(check)",
+        "self._reset_client(check, query)",
         "tests/unit/gossip/reset/test_owner_checks.py",
     ),
     Change(
@@ -182,9 +182,9 @@ CHANGES: Final = (
     ),
     Change(
         "a datagram that no host claims goes to the local server",
-        "csrc/bpf/lib/lost_clients.h",
-        "if (first.flooded_ns - client->flooded_ns < CLAIM_DELAY_NS)",
-        "if (first.flooded_ns)",
+        "csrc/packet/reset_rules.h",
+        "if (now - client->flooded_ns < XG_CLAIM_DELAY_NS)",
+        "if (now)",
         "tests/kernel/test_udp_owner.py",
         rebuild=True,
     ),

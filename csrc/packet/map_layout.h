@@ -46,6 +46,9 @@
  * out, because each flood needs only one relay. */
 #define XG_RELAYS 511
 
+/* The age of its heartbeat at which the agent counts as stopped. */
+#define XG_HEARTBEAT_LIMIT_NS 1000000000ull
+
 #define XG_LIMIT_NEW 0		/* The rate limit for the first miss of a flow. */
 /* The rate limit for repeated misses, which mostly come from live clients that retransmit. */
 #define XG_LIMIT_SEEN 1

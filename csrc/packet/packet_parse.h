@@ -16,7 +16,7 @@
 #endif
 
 #if __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
-#error "little-endian hosts only: the table's keys are compared as words"
+#error "pyxdp-gossip supports only little-endian CPUs"
 #endif
 #define XG_BE16(x) ((__u16)__builtin_bswap16((__u16)(x)))
 #define XG_BE32(x) ((__u32)__builtin_bswap32((__u32)(x)))

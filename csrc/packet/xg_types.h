@@ -155,7 +155,9 @@ enum xg_event_kind {
 	/* The session closed. `host` forwarded the session's last stray, or is XG_HOST_UNOWNED if
 	 * there were no strays. */
 	XG_EVENT_ENDED = 10,
-	XG_EVENT_RESET = 11,		/* No host has the session, so its client was reset. */
+	/* The client was reset. `host` is the owner in the table, or the host that the cause names,
+	 * or XG_HOST_UNOWNED. `ack` is 0. Earlier releases record neither host nor cause. */
+	XG_EVENT_RESET = 11,
 	XG_EVENT_CHANGE = 12,		/* The router's next hops changed. */
 	XG_EVENT_HOST_DOWN = 13,		/* `host` died or left. */
 	XG_EVENT_HOST_UP = 14,		/* `host` returned. */
@@ -172,6 +174,19 @@ enum xg_end {
 	XG_END_TIMEOUT = 6,		/* The client stopped responding. */
 	XG_END_ABORTED = 7,	/* The socket was killed from outside the proxy, as by `ss -K`. */
 	XG_END_DISOWNED = 8,		/* The client no longer had the connection. */
+};
+
+/* The reason why this host reset a client. The numbers are stored in history files. */
+enum xg_reset_cause {
+	XG_RESET_OWNER_DOWN = 1,	/* The owner was declared dead, or has left. */
+	XG_RESET_OWNER_UNREACHABLE = 2,	/* The owner is a member, but packets do not reach it. */
+	XG_RESET_OWNER_RESTARTED = 3,	/* The owner restarted or returned without the session. */
+	XG_RESET_UNCLAIMED = 4,	/* The tables are complete, and no host claimed the flood. */
+	XG_RESET_NO_AGENT = 5,		/* No agent was running that could query the hosts. */
+	/* Only the agent records these causes, after a socket query. */
+	XG_RESET_DENIED = 6,		/* All queried hosts denied having the session. */
+	XG_RESET_NO_REPLY = 7,		/* `host` did not reply, and no other host has it. */
+	XG_RESET_OUT_OF_WINDOW = 8,	/* `host` has a socket that does not accept the segment. */
 };
 
 /* One record of the BPF ring buffers and of the socket iterator. `kind` selects the member of each
@@ -197,6 +212,7 @@ struct xg_event {
 		__u32 probe_len;	/* For PATH: the size of this probe in bytes. */
 		__u32 was_flooded; /* For STRAYED and MOVED: the sender did not know the owner. */
 		__u32 close_reason;	/* For ENDED: an enum xg_end. */
+		__u32 reset_cause;	/* For RESET: an enum xg_reset_cause. */
 		__u32 sessions;	/* For CHANGE: the number of sessions that began to stray. */
 		__u32 gap_s;		/* For GAP: the length of the gap. */
 	};

@@ -482,16 +482,24 @@ __u64 xg_session_table_keys_of(const struct xg_session_table *t, __u16 owner, bo
 	return found;
 }
 
-int xg_session_table_reset_policy(const struct xg_session_table *t, const __u64 *key)
+__u16 xg_session_table_lost_owner(const struct xg_session_table *t, const __u64 *key)
 {
 	__u32 slot = slot_of(t, key, hash_of(t, key));
 	__u64 meta;
 
 	if (slot == XG_NO_SLOT)
-		return 0;
+		return XG_HOST_UNOWNED;
 	meta = meta_at(t, slot);
-	return is_lost(t, meta) ? xg_owner_load(&t->owners[xg_meta_owner(meta)]).flags &
-				  XG_OWNER_RESET_ON_RETRANSMIT : 0;
+	return is_lost(t, meta) ? xg_meta_owner(meta) : XG_HOST_UNOWNED;
+}
+
+int xg_session_table_reset_policy(const struct xg_session_table *t, const __u64 *key)
+{
+	__u16 owner = xg_session_table_lost_owner(t, key);
+
+	if (owner == XG_HOST_UNOWNED)
+		return 0;
+	return xg_owner_load(&t->owners[owner]).flags & XG_OWNER_RESET_ON_RETRANSMIT;
 }
 
 /* ---- Accessors and statistics ---- */

@@ -189,6 +189,9 @@ __u64 xg_session_table_keys_of(const struct xg_session_table *table, __u16 owner
  * XG_OWNER_RESET_ON_RETRANSMIT. Returns 0 if the session is not lost or has no entry. */
 int xg_session_table_reset_policy(const struct xg_session_table *table, const __u64 *key);
 
+/* Returns the failed owner of a lost session, or XG_HOST_UNOWNED if the session is not lost. */
+__u16 xg_session_table_lost_owner(const struct xg_session_table *table, const __u64 *key);
+
 const struct xg_owner_state *xg_session_table_owners(const struct xg_session_table *table);
 int xg_session_table_family(const struct xg_session_table *table);
 __u64 xg_session_table_hash(const struct xg_session_table *table, const __u64 *key);

@@ -946,6 +946,21 @@ def explain_steps(
     bytes | None,
     bytes,
 ]: ...
+def failed_owner(table: SessionTable, key: Buffer) -> tuple[int, int] | None: ...
+
+HEARTBEAT_LIMIT_NS: int
+
+def explain_miss(
+    forwarder: Forwarder,
+    frame: Buffer,
+    read_client: Callable[[int, bytes], bytes | None],
+    *,
+    config: Buffer,
+    has_entry: bool,
+    complete_ns: int,
+    probed_ns: int,
+    now: int,
+) -> tuple[tuple[int, int, str] | None, int]: ...
 def apply_template(template: Buffer, frame: Buffer, mark: int = 0) -> bytes: ...
 
 DATAGRAM_BYTES_MAX: int

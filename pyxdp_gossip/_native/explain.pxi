@@ -47,6 +47,60 @@ cdef extern from "forward/explain.h" nogil:
                     xg_explanation *explanation) noexcept
 
 
+cdef extern from "forward/explain_miss.h" nogil:
+    enum:
+        XG_HEARTBEAT_LIMIT_NS
+        XG_LOST_POLICY_LAPSED
+        XG_LOST_NEEDS_QUERY
+        XG_LOST_RST
+        XG_LOST_FIRST
+        XG_LOST_NO_DATA
+        XG_LOST_TOO_EARLY
+        XG_LOST_GRACE_UNREACHABLE
+        XG_LOST_GRACE
+        XG_LOST_EXPIRED
+
+    struct xg_lost_client:
+        u64 flooded_ns
+
+    struct xg_miss_state:
+        xg_config config
+        xg_lost_client client
+        bint has_client
+        bint has_entry
+        u16 owner
+        u16 lost
+        u64 complete_ns
+        u64 probed_ns
+        u64 now
+
+    int xg_failure_cause(u16 flags) noexcept
+    int xg_explain_lost(xg_miss_state *state, const u8 *frame, const xg_packet *packet) noexcept
+    int xg_explain_unowned(xg_miss_state *state, const u8 *frame, const xg_packet *packet) noexcept
+
+
+cdef extern from "forward/forward.h" nogil:
+    const xg_service *xg_forward_service_of(const xg_forwarder *forwarder,
+                                            const xg_packet *packet) noexcept
+    void xg_forward_key(const xg_packet *packet, u16 slot, u64 *words) noexcept
+
+
+cdef extern from "table/session_growth.h" nogil:
+    const xg_session_table *xg_session_table_latest(const xg_session_table *table) noexcept
+
+
+cdef extern from "table/session_table.h" nogil:
+    const xg_owner_state *xg_session_table_owners(const xg_session_table *table) noexcept
+    u16 xg_session_table_lost_owner(const xg_session_table *table, const u64 *key) noexcept
+
+
+cdef extern from *:
+    """
+    #define XG_SLOT_OF(service) ((service)->slot)
+    """
+    u16 XG_SLOT_OF(const xg_service *service)
+
+
 cdef extern from *:
     """
     #define XG_NAME_STEP(name) #name,
@@ -131,6 +185,95 @@ cdef bytes framed(bytes packet, u8 family):
     return bytes(12) + (b"\x08\x00" if family == 4 else b"\x86\xdd") + packet
 
 
+cdef u8 lost_flags(const xg_session_table *table, u16 owner) noexcept:
+    if owner == XG_HOST_UNOWNED:
+        return 0
+    return xg_owner_load(&xg_session_table_owners(table)[owner]).flags
+
+
+def failed_owner(SessionTable table not None, key not None):
+    """Returns a lost session's owner and its `enum xg_reset_cause`, or None if it is not lost."""
+    cdef u64 words[XG_KEY_WORDS_MAX]
+    table._load_key(key, words)
+    cdef u16 owner = xg_session_table_lost_owner(table._table, words)
+    if owner == XG_HOST_UNOWNED:
+        return None
+    return owner, xg_failure_cause(lost_flags(table._table, owner))
+
+
+HEARTBEAT_LIMIT_NS = XG_HEARTBEAT_LIMIT_NS
+
+cdef dict LOST_RULES = {
+    XG_LOST_POLICY_LAPSED: "policy_lapsed",
+    XG_LOST_NEEDS_QUERY: "lost_needs_query",
+    XG_LOST_RST: "lost_rst",
+    XG_LOST_FIRST: "lost_first",
+    XG_LOST_NO_DATA: "lost_no_data",
+    XG_LOST_TOO_EARLY: "lost_too_early",
+    XG_LOST_GRACE_UNREACHABLE: "grace_unreachable",
+    XG_LOST_GRACE: "grace",
+    XG_LOST_EXPIRED: "lost_expired",
+}
+
+
+def explain_miss(Forwarder forwarder not None, frame not None, read_client, *, config not None,
+                 bint has_entry, u64 complete_ns, u64 probed_ns, u64 now):
+    """Applies the XDP program's reset rules to a frame that the forwarder would flood as a miss.
+
+    Args:
+        read_client: is called with the IP version and the session's key, and returns the client's
+            `struct xg_lost_client` or None.
+        config: the bytes of `struct xg_config`, with the heartbeat.
+        has_entry: whether the session table has a valid entry for the session.
+        complete_ns, probed_ns: the values of the maps `complete_as_of` and `probed`.
+
+    Returns:
+        A tuple of two items:
+
+        * For a lost session, its owner, the `enum xg_reset_cause` of the owner's failure, and the
+          name of the `enum xg_lost_rule`. For any other session, None.
+        * The `enum xg_reset_cause` for which the frame is passed if it is handled as an ordinary
+          miss, or 0.
+
+    Raises:
+        ValueError: the frame is not a service's packet, or a struct has the wrong length.
+    """
+    cdef bytes given = bytes(frame), value = bytes(config)
+    cdef _ExactBuffer block = _ExactBuffer(0, given)
+    cdef const xg_service *service = NULL
+    cdef const xg_session_table *table
+    cdef u64 words[XG_KEY_WORDS_MAX]
+    cdef xg_miss_state state
+    cdef xg_packet packet
+    memset(&packet, 0, sizeof(packet))
+    memset(&state, 0, sizeof(state))
+    if xg_parse_frame(block.content, block.content + len(given), &packet) == XG_PARSE_OK:
+        service = xg_forward_service_of(&forwarder._forwarder, &packet)
+    if service == NULL:
+        raise ValueError("the frame is not a TCP or UDP packet to a service")
+    need("config", len(value), sizeof(xg_config))
+    memcpy(&state.config, <const char *>value, sizeof(xg_config))
+    xg_forward_key(&packet, XG_SLOT_OF(service), words)
+    client = read_client(packet.family, (<char *>words)[:8 if packet.family == 4 else 24])
+    if client is not None:
+        value = bytes(client)
+        need("client", len(value), sizeof(xg_lost_client))
+        memcpy(&state.client, <const char *>value, sizeof(xg_lost_client))
+    state.has_client, state.has_entry = client is not None, has_entry
+    state.complete_ns, state.probed_ns = complete_ns, probed_ns
+    state.now = max(now, state.client.flooded_ns)  # The record may be newer than `now`.
+    table = forwarder._forwarder.table4 if packet.family == 4 else forwarder._forwarder.table6
+    if table != NULL:
+        table = xg_session_table_latest(table)
+        state.owner = xg_session_table_lost_owner(table, words)
+        state.lost = lost_flags(table, state.owner)
+    lost = None
+    if state.lost:
+        rule = LOST_RULES[xg_explain_lost(&state, block.content, &packet)]
+        lost = state.owner, xg_failure_cause(state.lost), rule
+    return lost, xg_explain_unowned(&state, block.content, &packet)
+
+
 def apply_template(template not None, frame not None, u8 mark=0):
     """Returns the frame with its Ethernet header replaced by a template's outer headers.
 
@@ -154,14 +297,14 @@ def apply_template(template not None, frame not None, u8 mark=0):
     given = _ExactBuffer(0, view)
     end = given.content + view.shape[0]
     if xg_parse_frame(given.content, end, &packet) != XG_PARSE_OK:
-        raise ValueError("the frame holds no TCP or UDP packet that can be read")
+        raise ValueError("the frame does not contain a valid TCP or UDP packet")
     length = xg_outer_ip_len(tmpl, &packet)
     if length > tmpl.mtu:
-        raise ValueError(f"the outer packet has {length} bytes, the path takes {tmpl.mtu}")
+        raise ValueError(f"the outer packet has {length} bytes, but the path MTU is {tmpl.mtu}")
     if xg_sum_for(tmpl, given.content + packet.l3_offset, end, &packet, &inner_sum):
-        raise ValueError("the packet has no checksum to derive the outer one from")
+        raise ValueError("the packet has no checksum from which to derive the outer checksum")
     out = _ExactBuffer(tmpl.len, b"")
     written = xg_template_apply(out.start, out.start + tmpl.len, tmpl, &packet, mark, inner_sum)
     if not written:
-        raise ValueError(f"no template of this layout has {tmpl.len} bytes of headers")
+        raise ValueError(f"the template is invalid: its headers cannot have {tmpl.len} bytes")
     return <bytes>out.start[:tmpl.len] + bytes(view[packet.l3_offset:])

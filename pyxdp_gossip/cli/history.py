@@ -35,8 +35,8 @@ def parse_time(words: str) -> datetime:
             return now - timedelta(**{UNITS[ago[2]]: int(ago[1])})
         moment = datetime.fromisoformat(text).astimezone().replace(tzinfo=None)
     except (ValueError, OverflowError):
-        what = "no time like 14:00, 2026-05-17 14:00 or 30m"
-        raise click.BadParameter(f"{words!r} is {what}") from None
+        forms = "14:00, 2026-05-17 14:00 or 30m"
+        raise click.BadParameter(f"{words!r} is not a valid time; examples: {forms}") from None
     return moment - timedelta(days=1) if is_time_of_day and moment > now else moment
 
 
@@ -53,9 +53,10 @@ def parse_time(words: str) -> datetime:
 def history_command(
     client: str, since: datetime | None, config: Path | None, socket: Path | None, as_json: bool
 ) -> None:
-    """The agent queries all hosts. The output shows which of them forwarded the connections and
-    why, how the connections ended, and a verdict for each. The history records only anomalies.
-    Exit status 1: no anomaly is recorded for this client.
+    """The agent collects the client's history from all hosts. For each connection, the output shows
+    which hosts forwarded its packets, how it ended, and the cause of any reset. Connections that
+    were never forwarded and closed normally are not recorded. The exit status is 1 if nothing is
+    recorded for the client.
     """
     address, port = parse_client(client)
     since_s = since.timestamp() if since else 0
@@ -64,7 +65,8 @@ def history_command(
     )
     lines = format_timeline(found, format_time)
     if not lines:
-        lines = [f"no anomaly of {client} is known; `pyxdp-gossip owner` shows its owner", ""]
+        hint = "run `pyxdp-gossip owner` to see which host has its open sessions"
+        lines = [f"no events are recorded for {client}; {hint}", ""]
     show(found, "\n".join([*lines, *coverage_lines(found, since_s)]), as_json)
     sys.exit(0 if any("client" in one for host in found["hosts"] for one in host["events"]) else 1)
 
@@ -77,8 +79,10 @@ def format_time(seconds: float) -> str:
 def coverage_lines(found: Mapping[str, Any], since_s: float) -> list[str]:
     """Returns one line per host, which states when its history begins or that it did not reply."""
     lines = [
-        f"host {host['host']} knows since {local_time(host['begins'])}"
-        + ", which is later than asked" * (since_s > 0 and host["begins"] > since_s)
+        f"the history of host {host['host']} begins at {local_time(host['begins'])}"
+        + ", which is later than --since" * (since_s > 0 and host["begins"] > since_s)
         for host in found["hosts"]
     ]
-    return lines + [f"host {host} does not answer" for host in found["mute"]]
+    return lines + [
+        f"host {host} did not reply, so its events may be missing" for host in found["mute"]
+    ]

@@ -596,7 +596,7 @@ class Dataplane:
             HostError: The kernel rejected the socket query.
         """
         query_fd = self.program_fd("xg_question")
-        return explain_live(frame, self.forwarder(), query_fd, self.link.index)
+        return explain_live(frame, self.forwarder(), query_fd, self.link.index, self.maps.by_name)
 
     def program_fd(self, name: str) -> int:
         """Returns the descriptor of a program in the XDP object."""

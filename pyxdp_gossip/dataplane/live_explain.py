@@ -1,19 +1,37 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Explains a frame's verdict from a running host's tables and its kernel's sockets."""
+"""Explains a frame's verdict from a running host's tables and its kernel's sockets.
+
+The forwarder floods every miss. The XDP program first applies the reset rules of
+csrc/packet/reset_rules.h, which depend on the client's earlier packets and on the time. `LiveState`
+runs the same rules on a copy of the program's state, and writes to no map.
+"""
 
 from __future__ import annotations
 
+import time
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Final, cast
 
-from pyxdp_gossip._native import FloodList
+from pyxdp_gossip._native import (
+    HEARTBEAT_LIMIT_NS,
+    ConfigStruct,
+    FloodList,
+    explain_miss,
+    session_hash,
+)
 from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
+from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
 from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.programs import udp_egress
-from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.forward.explanation import Explanation, explain
+from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings
+from pyxdp_gossip.event_records import ResetCause
+from pyxdp_gossip.forward.explanation import Action, Explanation, Step, explain
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services
+from pyxdp_gossip.forward.live_steps import live_step
+from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
 from pyxdp_gossip.session import KernelView
 
 VIEWS: Final = {  # Maps the XDP action that xg_question returns to its meaning.
@@ -21,6 +39,12 @@ VIEWS: Final = {  # Maps the XDP action that xg_question returns to its meaning.
     "tx": KernelView.TRANSIENT,
     "drop": KernelView.ABSENT,
 }
+LIMIT_NEW, LIMIT_SEEN = 0, 1  # XG_LIMIT_NEW and XG_LIMIT_SEEN in csrc/packet/map_layout.h
+FLOOD_STEPS: Final = ("flood_headers", "flood_no_headers")
+# The XDP program has its own code for the packets with these steps, without the reset rules.
+OTHER_PATHS: Final = frozenset(("tunnel", "icmp_error", "taker"))
+ORDINARY_MISS_RULES: Final = ("policy_lapsed", "lost_needs_query")
+FINAL_RULES: Final = {"lost_rst": "miss_waits", "lost_expired": "passed_lost"}
 
 
 def live_forwarder(
@@ -65,8 +89,10 @@ def kernel_view(query_fd: int, frame: bytes, ifindex: int) -> KernelView:
     return VIEWS.get(run.action, KernelView.UNCONFIRMED)
 
 
-def explain_live(frame: bytes, forwarder: Forwarder, query_fd: int, ifindex: int) -> Explanation:
-    """Explains the verdict of this host's XDP program for a frame, ignoring the flood rate limits.
+def explain_live(
+    frame: bytes, forwarder: Forwarder, query_fd: int, ifindex: int, maps: Mapping[str, BpfMap]
+) -> Explanation:
+    """Explains the verdict of this host's XDP program for a frame that arrives now.
 
     The kernel's sockets are only queried if the verdict depends on them. The query is a test run
     (BPF_PROG_TEST_RUN) of xg_question. It changes no counter, and sends no packet or event.
@@ -74,9 +100,122 @@ def explain_live(frame: bytes, forwarder: Forwarder, query_fd: int, ifindex: int
     Args:
         forwarder: A forwarder over the live tables.
         query_fd: The descriptor of the program xg_question.
+        maps: The running program's maps, by name.
     """
     found = explain(frame, forwarder)
     if found.asks_kernel:
         view = kernel_view(query_fd, found.question, ifindex)
-        return explain(frame, forwarder, kernel_knows=view >= KernelView.TRANSIENT)
-    return found
+        found = explain(frame, forwarder, kernel_knows=view >= KernelView.TRANSIENT)
+    return LiveState(maps).complete(found, frame, forwarder)
+
+
+class LiveState:
+    """Reads the XDP program's maps for the explanation of one frame.
+
+    Args:
+        maps: The running program's maps, by name.
+    """
+
+    def __init__(self, maps: Mapping[str, BpfMap]) -> None:
+        self._maps = maps
+        self._raw_config = self._element("config")
+        self._config = ConfigStruct.unpack(self._raw_config)
+
+    def complete(self, found: Explanation, frame: bytes, forwarder: Forwarder) -> Explanation:
+        """Returns the XDP program's verdict for a frame, given the forwarder's explanation."""
+        names = [step.name for step in found.steps]
+        sends = [at for at, name in enumerate(names) if name in (*FLOOD_STEPS, "owner_headers")]
+        if not sends or OTHER_PATHS.intersection(names):
+            return found
+        before, sending = list(found.steps[: sends[0]]), found.steps[sends[0] :]
+        if self._is_for_other_mac(frame):
+            return _ended(found, frame, [*before, live_step("other_mac")], "passed_other_host")
+        if "observes" in names:
+            return found
+        if sending[0].name not in FLOOD_STEPS:
+            return replace(found, steps=(*found.steps, *self._stray_caveats(found)))
+        verdict, steps = self._apply_reset_rules(frame, forwarder, found.owner is not None)
+        if verdict:
+            return _ended(found, frame, before + steps, verdict)
+        caveats = self._flood_caveats(found, steps[-1])
+        return replace(found, steps=(*before, *steps, *sending, *caveats))
+
+    def _apply_reset_rules(
+        self, frame: bytes, forwarder: Forwarder, has_entry: bool
+    ) -> tuple[str | None, list[Step]]:
+        """Returns the verdict for a miss, or None if it is flooded, and the steps to it."""
+        lost, cause = explain_miss(
+            forwarder,
+            frame,
+            self._client,
+            config=self._raw_config,
+            has_entry=has_entry,
+            complete_ns=self._number("complete_as_of"),
+            probed_ns=self._number("probed"),
+            now=time.monotonic_ns(),
+        )
+        steps = []
+        if lost:
+            owner, failure, rule = lost
+            steps = [live_step(ResetCause(failure).name.lower(), owner), live_step(rule)]
+            if rule in FINAL_RULES:
+                return FINAL_RULES[rule], steps
+            if rule not in ORDINARY_MISS_RULES:
+                if not self._is_over_limit(LIMIT_NEW if rule == "grace" else LIMIT_SEEN):
+                    return None, steps
+                verdict = "miss_waits" if rule == "grace" else "miss_over_budget_seen"
+                return verdict, [*steps, live_step("over_limit")]
+        if cause:
+            return "passed_unowned", [*steps, live_step(ResetCause(cause).name.lower())]
+        return None, [*steps, live_step("searching")]
+
+    def _flood_caveats(self, found: Explanation, last_rule: Step) -> list[Step]:
+        caveats = []
+        if last_rule.name == "searching" and any(map(self._is_over_limit, (LIMIT_NEW, LIMIT_SEEN))):
+            caveats.append(live_step("maybe_over_limit"))
+        if found.ending == "miss_flooded" and self._config.flood_template == NO_TEMPLATE:
+            caveats.append(live_step("maybe_relayed"))
+        return caveats
+
+    def _stray_caveats(self, found: Explanation) -> list[Step]:
+        if self._config.is_replay or not found.tcp_flags:
+            return []
+        if found.ending == "syn_forwarded":
+            return [live_step("maybe_repeated_syn")]
+        heartbeat_ns = int.from_bytes(self._raw_config[:8], "little")
+        is_stopped = time.monotonic_ns() - heartbeat_ns >= HEARTBEAT_LIMIT_NS
+        return [live_step("maybe_repeated_data")] if is_stopped else []
+
+    def _is_for_other_mac(self, frame: bytes) -> bool:
+        mac = frame[:6]
+        others = self._maps["other_macs"]
+        return mac != self._config.mac and others.lookup(mac + bytes(2)) is not None
+
+    def _is_over_limit(self, limit: int) -> bool:
+        """Returns whether a rate limit has no token left (rate_limit_allows() in the program)."""
+        backlog_ns = self._number("rate_limits", limit) - time.monotonic_ns()
+        return self._config.rate_interval_ns[limit] > 0 and backlog_ns > self._config.rate_burst_ns
+
+    def _client(self, family: int, key: bytes) -> bytes | None:
+        hashed = session_hash(hash_key(self._maps, family), key)
+        return self._maps["lost_clients"].lookup(hashed.to_bytes(8, "little"))
+
+    def _number(self, name: str, index: int = 0) -> int:
+        return int.from_bytes(self._element(name, index), "little")
+
+    def _element(self, name: str, index: int = 0) -> bytes:
+        value = self._maps[name].lookup(index.to_bytes(4, "little"))
+        assert value is not None  # An array lookup succeeds for every index.
+        return value
+
+
+def _ended(found: Explanation, frame: bytes, steps: list[Step], verdict: str) -> Explanation:
+    """Returns the explanation of a frame that is passed or dropped instead of being sent."""
+    return replace(
+        found,
+        ending=verdict,
+        action=cast(Action, VERDICTS[verdict]),
+        sentence=SENTENCES[verdict],
+        steps=tuple(steps),
+        output=bytes(frame),
+    )

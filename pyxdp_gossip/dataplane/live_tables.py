@@ -29,7 +29,7 @@ from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, BpfObject
 from pyxdp_gossip.dataplane.live_explain import explain_live
 from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes, read_outcomes
-from pyxdp_gossip.dataplane.maps.pins import MapPins, check_stamp, pinned_map, read_stamp
+from pyxdp_gossip.dataplane.maps.pins import CACHES, MapPins, check_stamp, pinned_map, read_stamp
 from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.dataplane.programs import link_pins
@@ -47,7 +47,7 @@ from pyxdp_gossip.session import Address, Service
 
 @dataclass(frozen=True, slots=True)
 class LiveTables:
-    """A snapshot of a host's tables. Socket queries still go to the running kernel.
+    """A snapshot of a host's tables. Sockets and the clients' state are read when needed.
 
     Attributes:
         host: The host id.
@@ -74,14 +74,15 @@ class LiveTables:
     hand_off: HandOffRules
     _query_fd: int
     _ifindex: int
+    _maps: Mapping[str, BpfMap]
 
     def explain(self, frame: bytes) -> Explanation:
-        """Explains the XDP program's verdict for a frame, ignoring the flood rate limits.
+        """Explains the XDP program's verdict for a frame that arrives now.
 
         Raises:
             HostError: The kernel rejected the socket query.
         """
-        return explain_live(frame, self.forwarder, self._query_fd, self._ifindex)
+        return explain_live(frame, self.forwarder, self._query_fd, self._ifindex, self._maps)
 
 
 def is_live(pins: Path) -> bool:
@@ -161,7 +162,8 @@ def _read(
     link = next(link_pins.links(pins), None)
     if link is None:
         raise HostError(
-            f"{pins}: no program is attached any more: start the agent, or `pyxdp-gossip detach`"
+            f"{pins}: the XDP program is no longer attached; start the agent, "
+            "or run `pyxdp-gossip detach` to remove the pinned maps"
         )
     stack.callback(link.close)
     sizes = {"sessions4": stamp.buckets4 + 1, "sessions6": stamp.buckets6 + 1}
@@ -210,6 +212,7 @@ def _read(
         hand_off=hand_off,
         _query_fd=program.program_fd("xg_question"),
         _ifindex=link.ifindex,
+        _maps={**maps, **{name: stack.enter_context(pinned_map(pins, name)) for name in CACHES}},
     )
 
 

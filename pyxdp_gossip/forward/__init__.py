@@ -14,6 +14,7 @@ the verdicts.
 
     forwarder.py        forwards bursts of frames, and packs session keys and services
     explanation.py      explains the steps that lead to one frame's verdict
+    live_steps.py       holds the text of the steps that only a running host has
     hand_off.py         holds the rules by which new connections go to other hosts
     stats.py            holds a snapshot of the counters
     templates.py        builds header templates, and the payloads of probes and socket queries

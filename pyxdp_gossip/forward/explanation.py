@@ -33,283 +33,279 @@ class Wording(NamedTuple):
 
 
 TUNNEL: Final = "Is it a tunnel packet for this host?"
-SENDER: Final = "Is its sender an active host?"
-COOKIE: Final = "Does its cookie match?"
-FORMAT: Final = "Is it written as this POP does?"
-PURPOSE: Final = "What is it sent for?"
-INNER: Final = "Can the packet inside be read?"
-READ: Final = "Can the frame be read?"
-SERVICE: Final = "Is its destination a service?"
-FORWARDS: Final = "Does the service forward?"
+SENDER: Final = "Is the sender a known host?"
+COOKIE: Final = "Is the authentication cookie correct?"
+FORMAT: Final = "Is the tunnel header valid?"
+PURPOSE: Final = "Why was it sent here?"
+INNER: Final = "Can the inner packet be parsed?"
+READ: Final = "Can the frame be parsed?"
+SERVICE: Final = "Is the destination a configured service?"
+FORWARDS: Final = "Is forwarding enabled for the service?"
 KIND: Final = "What kind of packet is it?"
-TABLE: Final = "Whose session is it by the table?"
-KERNEL: Final = "Does this host's kernel know the session?"
-ID: Final = "Whose connection is it by its QUIC connection id?"
-HEADERS: Final = "Which headers lead to the owner?"
-FLOOD: Final = "Which headers lead to all hosts?"
-SIZE: Final = "Does it fit with the outer headers?"
-HOP: Final = "Was it sent to a wrong host before?"
-WANTED: Final = "Does this host serve new connections?"
+TABLE: Final = "Which host owns it in the session table?"
+KERNEL: Final = "Does this host have a socket for the session?"
+ID: Final = "Which host does the QUIC connection id name?"
+HEADERS: Final = "Is there a tunnel to the destination host?"
+FLOOD: Final = "Can it be flooded to the other hosts?"
+SIZE: Final = "Does it fit into the tunnel?"
+HOP: Final = "Was it already forwarded to a wrong host once?"
+WANTED: Final = "Does this host accept new connections?"
 TAKER: Final = "Which other host gets the connection?"
-ECN: Final = "What becomes of the ECN mark?"
+ECN: Final = "What happens to the ECN field?"
 ELSEWHERE: Final = "Another host should serve the connection."
+HOSTS_ONLY: Final = "Tunnel packets are accepted only from hosts of the POP."
+ANSWERED: Final = "The XDP program replies, even while the agent is down."
+NOT_ANSWERED: Final = "It is not answered."
+NO_PORTS: Final = "No session can be looked up, so the local stack handles it."
+BY_PORTS: Final = "Its addresses and ports identify the session."
+BY_QUOTE: Final = "It belongs to the session of the packet that it quotes."
+BY_TABLE: Final = "The session table decides instead."
 
 WORDINGS: Final[Mapping[str, Wording]] = {
     "tunnel": Wording(
-        TUNNEL, "Yes, {format} from {sender}.", "Another host of the POP may have sent it here."
+        TUNNEL, "Yes, {format} from {sender}.", "It is checked before it is decapsulated."
     ),
-    "tunnel_cut": Wording(FORMAT, "Its headers are cut.", "There is nothing to check."),
-    "sender": Wording(SENDER, "Yes, host {value}.", "Only hosts of the POP may send here."),
-    "no_sender": Wording(SENDER, "No.", "Only hosts of the POP may send here."),
-    "cookie": Wording(COOKIE, "Yes.", "An address can be forged, the cookie not."),
+    "tunnel_cut": Wording(FORMAT, "No, it is truncated.", "The packet is not decapsulated."),
+    "sender": Wording(SENDER, "Yes, host {value}.", HOSTS_ONLY),
+    "no_sender": Wording(SENDER, "No.", HOSTS_ONLY),
+    "cookie": Wording(COOKIE, "Yes.", "The cookie protects against forged source addresses."),
     "cookie_no_room": Wording(
-        COOKIE, "The format has no room for one.", "The outer source must do."
+        COOKIE, "This tunnel format has no cookie.", "Only the source address is checked."
     ),
     "wrong_cookie": Wording(
-        COOKIE, "No.", "It is of neither the present nor the previous key, or of another direction."
+        COOKIE,
+        "No.",
+        "It matches neither the current nor the previous key for this sender and destination.",
     ),
-    "sound": Wording(FORMAT, "Yes.", "Nothing of it must be guessed."),
-    "unsound": Wording(FORMAT, "No.", "What would have to be guessed is not read."),
+    "sound": Wording(FORMAT, "Yes.", "It has the format that this POP uses."),
+    "unsound": Wording(FORMAT, "No.", "It is malformed, or the sender uses other tunnel settings."),
     "probe_to_group": Wording(
-        FORMAT, "It is a probe to the flood group.", "A group cannot be the source of an answer."
+        FORMAT, "No, it is a probe to the flood group.", "Probes must be sent to a single host."
     ),
-    "probe": Wording(
-        PURPOSE,
-        "It asks whether this host lives.",
-        "It is answered, also while the agent is down.",
-    ),
+    "probe": Wording(PURPOSE, "It is a liveness probe.", ANSWERED),
     "probe_malformed": Wording(
-        PURPOSE,
-        "It asks whether this host lives, in another length.",
-        "What would have to be guessed is not answered.",
+        PURPOSE, "It is a liveness probe with a wrong length.", NOT_ANSWERED
     ),
     "path_probe": Wording(
         PURPOSE,
-        "It shows what size the way between the two hosts carries.",
-        "This host's agent tells its sender which of these probes do not come.",
+        "It is a path probe, which tests the tunnel and its MTU.",
+        "This host's agent reports missing probes to their sender.",
     ),
     "question": Wording(
-        PURPOSE,
-        "It asks whether this host's kernel knows a session.",
-        "It is answered, also while the agent is down.",
+        PURPOSE, "It is a query for whether this host has a socket for a session.", ANSWERED
     ),
     "question_refused": Wording(
-        PURPOSE,
-        "It asks for a session that cannot be read, or of no service of this host.",
-        "What would have to be guessed is not answered.",
+        PURPOSE, "It is a socket query that is malformed or names an unknown service.", NOT_ANSWERED
     ),
     "flooded": Wording(
         PURPOSE,
-        "It is a flood of host {value}.",
-        "The one host whose kernel knows the session takes it; a flood is never sent on.",
+        "Host {value} flooded it to find the session's owner.",
+        "Only the host with the session's socket accepts it, and no host sends it on.",
     ),
     "relayed": Wording(
         PURPOSE,
         "Host {value} could not flood it.",
-        "This host floods it for the sender, unless its kernel knows the session.",
+        "This host floods it instead, unless the session is local.",
     ),
     "sent_here": Wording(
-        PURPOSE, "By host {value} it is this host's.", "The sender's table may be wrong."
+        PURPOSE,
+        "Host {value} forwarded it, because its session table names this host as the owner.",
+        "That table may be out of date.",
     ),
     "handed_here": Wording(
         PURPOSE,
-        "Host {value} has handed its connection to this host.",
-        "If this host cannot serve a new connection, it returns the packet.",
+        "Host {value} handed off a new connection to this host.",
+        "If this host does not accept new connections, it sends the packet back.",
     ),
     "returned_here": Wording(
         PURPOSE,
-        "Host {value} has returned it.",
-        "It goes to the local stack, unless a running host has another taker to try.",
+        "Host {value} refused it and sent it back.",
+        "The local stack gets it, unless the XDP program can hand it off to another host, which "
+        "is not checked here.",
     ),
-    "inner_unread": Wording(INNER, "No.", "A host of the POP would not send it."),
+    "inner_unread": Wording(INNER, "No.", "Hosts of the POP do not send such packets."),
     "inner_fragment": Wording(
         INNER,
-        "It is a later fragment.",
-        "It has no ports; a running host delivers it if it delivered its first one.",
+        "It is a non-first fragment, so it has no ports.",
+        "The XDP program delivers it if it delivered the first fragment, which is not checked "
+        "here.",
     ),
-    "inner_error": Wording(
-        INNER,
-        "It is an ICMP error that quotes IP protocol {value}.",
-        "It is for the host that owns the session of the quoted packet.",
+    "inner_error": Wording(INNER, "Yes: an ICMP error about IP protocol {value}.", BY_QUOTE),
+    "inner_parsed": Wording(INNER, "Yes: IP protocol {value}, {bound} bytes.", BY_PORTS),
+    "inner_no_service": Wording(
+        SERVICE, "No.", "Only packets for a service are accepted from the tunnel."
     ),
-    "inner_parsed": Wording(
-        INNER, "Yes: IP protocol {value}, {bound} bytes.", "Addresses and ports name its session."
-    ),
-    "inner_no_service": Wording(SERVICE, "No.", "The tunnel is no way around the router."),
     "not_ip": Wording(
-        READ, "It is neither IPv4 nor IPv6.", "ARP, LLDP and the like are not ours."
-    ),
-    "truncated": Wording(
-        READ, "It is cut.", "Without ports there is no session; the stack judges by itself."
-    ),
-    "bad_header": Wording(
         READ,
-        "A length in its headers is impossible.",
-        "Without ports there is no session; the stack judges by itself.",
+        "No, it is neither IPv4 nor IPv6.",
+        "The local stack handles ARP, LLDP and other protocols.",
     ),
+    "truncated": Wording(READ, "No, it is truncated.", NO_PORTS),
+    "bad_header": Wording(READ, "No, a length field in its headers is invalid.", NO_PORTS),
     "not_transport": Wording(
-        READ,
-        "It is neither TCP nor UDP, or has too many extension headers.",
-        "Without ports there is no session; the stack judges by itself.",
+        READ, "No, it is neither TCP nor UDP, or has too many IPv6 extension headers.", NO_PORTS
     ),
     "fragment": Wording(
-        READ, "It is a later fragment.", "It has no ports; a running host sends it after its first."
+        READ,
+        "It is a non-first fragment, so it has no ports.",
+        "The XDP program sends it to the same host as the first fragment, which is not checked "
+        "here.",
     ),
     "tiny_fragment": Wording(
         READ,
-        "It is a first fragment that ends before its ports do.",
-        "No stack sends it; put together, it could be a segment of a session elsewhere.",
+        "No, it is a first fragment that is too short to hold the ports.",
+        "It is dropped, because after reassembly it could belong to another host's session.",
     ),
-    "echo": Wording(READ, "It is a ping.", "Each host answers for itself."),
+    "echo": Wording(READ, "Yes, it is a ping.", "Each host replies to pings itself."),
     "icmp": Wording(
-        READ, "It is ICMP that quotes no TCP and no UDP of the VIP.", "It is of no session."
-    ),
-    "icmp_error": Wording(
         READ,
-        "It is an ICMP error that quotes IP protocol {value}.",
-        "It is for the host that owns the session of the quoted packet.",
+        "It is ICMP, but not an error about a TCP or UDP packet from the VIP.",
+        "It belongs to no session.",
     ),
-    "parsed": Wording(
-        READ, "Yes: IP protocol {value}, {bound} bytes.", "Addresses and ports name its session."
+    "icmp_error": Wording(READ, "Yes: an ICMP error about IP protocol {value}.", BY_QUOTE),
+    "parsed": Wording(READ, "Yes: IP protocol {value}, {bound} bytes.", BY_PORTS),
+    "no_service": Wording(SERVICE, "No.", "Only packets for a service are forwarded."),
+    "service": Wording(
+        SERVICE, "Yes, the service in slot {value}.", "Its sessions may be on any host of the POP."
     ),
-    "no_service": Wording(SERVICE, "No.", "What is no service is not ours to redirect."),
-    "service": Wording(SERVICE, "Yes, slot {value}.", "The POP answers for it on every host."),
     "no_flags": Wording(
-        KIND,
-        "TCP with none of SYN, ACK and RST.",
-        "No stack sends it; it proves nothing about a session.",
+        KIND, "A TCP segment without a SYN, ACK or RST flag.", "No TCP stack sends such a segment."
     ),
     "flooded_syn": Wording(
-        KIND, "A SYN.", "A flood never opens a session, or every host would."
+        KIND, "A SYN.", "A flooded SYN is dropped, or every host would open a connection."
     ),
-    "opens": Wording(KIND, "A SYN.", "It opens a session, unless one lives already."),
+    "opens": Wording(KIND, "A SYN.", "It opens a new session, unless the session already exists."),
     "segment": Wording(
-        KIND, "A segment of a session.", "A stack that does not know it could only reset it."
+        KIND,
+        "A TCP segment of an existing connection.",
+        "A host without its socket would reset the connection.",
     ),
     "datagram": Wording(
-        KIND, "UDP.", "If it is of no session, it may open one: an unconnected socket cannot tell."
+        KIND, "A UDP datagram.", "If it belongs to no known session, it may open a new session."
     ),
     "goes_on": Wording(
         KIND,
-        "QUIC of a connection that a server has answered.",
-        "A server that does not know it could only reset it.",
+        "A QUIC packet of an existing connection.",
+        "A server that does not have the connection might reset it.",
     ),
     "absent": Wording(
-        TABLE, "It is not in the table.", "No host claimed it, or its owner is not active."
+        TABLE, "None.", "No host has claimed the session, or its owner is no longer active."
     ),
-    "unowned": Wording(
-        TABLE,
-        "It is marked as unowned.",
-        "No host has the session, so the local stack may answer.",
+    "unowned": Wording(TABLE, "None: it is marked as unowned.", "The local stack handles it."),
+    "own": Wording(TABLE, "This host (host {value}).", "The session should be local."),
+    "other": Wording(
+        TABLE, "Host {value}.", "The packet is forwarded there, unless the session is local."
     ),
-    "own": Wording(TABLE, "This host's, {value}.", "Its socket should be here."),
-    "other": Wording(TABLE, "Host {value}'s.", "It goes to its owner, unless it is here by now."),
     "other_closed": Wording(
-        TABLE, "Host {value}'s, and closed.", "Its client uses the port again: a new session."
+        TABLE,
+        "Host {value}, but the session is closed.",
+        "The client is reusing its port for a new session.",
     ),
-    "kernel_not_asked": Wording(
-        KERNEL,
-        "It was not asked; taken as no.",
-        "The forwarder gets only what the XDP program has asked about already.",
-    ),
+    "kernel_not_asked": Wording(KERNEL, "Assumed no.", "The kernel's sockets were not checked."),
     "kernel_assumed": Wording(
         KERNEL,
-        "It was not asked; taken as yes, as the table says.",
-        "Without a kernel, what the table says of this host's own sessions is believed.",
+        "Assumed yes, because the table names this host.",
+        "The kernel's sockets were not checked.",
     ),
     "kernel_knows": Wording(
-        KERNEL, "Yes.", "The socket is the truth: a stale entry must not steal a live session."
+        KERNEL, "Yes.", "A local socket takes precedence over the session table."
     ),
-    "kernel_unknown": Wording(
-        KERNEL, "No.", "A packet of a live session is never passed to a stack that lacks it."
-    ),
-    "hop_before": Wording(HOP, "Yes.", "It is dropped: no packet may circle."),
-    "first_hop": Wording(HOP, "No.", "It is flooded, once."),
+    "kernel_unknown": Wording(KERNEL, "No.", "Another host may have the session."),
+    "hop_before": Wording(HOP, "Yes.", "It is dropped to prevent a forwarding loop."),
+    "first_hop": Wording(HOP, "No.", "It is flooded once to find the owner."),
     "id_other": Wording(
-        ID, "Host {value}'s.", "The client's address changed, or no host claimed the session."
+        ID, "Host {value}.", "The connection id takes precedence over the session table."
     ),
-    "id_here": Wording(ID, "This host's, {value}.", "Its server knows the id."),
-    "id_no_way": Wording(
-        ID,
-        "Host {value}'s, which is not active, or has no template.",
-        "There is no way to its owner: the table's word holds.",
-    ),
+    "id_here": Wording(ID, "This host (host {value}).", "The local server issued the id."),
+    "id_no_way": Wording(ID, "Host {value}, which is inactive or unreachable.", BY_TABLE),
     "id_nobody": Wording(
-        ID, "It names no host.", "A new connection, or another layout: the table's word holds."
+        ID, "None: the connection is new, or the id matches no [[quic]] layout.", BY_TABLE
     ),
     "wanted": Wording(WANTED, "Yes.", "The local stack gets the connection."),
     "refused_off": Wording(
-        WANTED, "Not those of other hosts: `hand_off` is off.", "The packet is returned."
+        WANTED, "Not from other hosts, because `hand_off` is off.", "The packet is sent back."
     ),
     "refused_draining": Wording(WANTED, "No, it is draining.", ELSEWHERE),
-    "refused_check": Wording(WANTED, "No, the service's health check fails.", ELSEWHERE),
-    "refused_no_vip": Wording(WANTED, "No, the VIP is not local.", ELSEWHERE),
-    "refused_no_listener": Wording(WANTED, "No, the service has no listener.", ELSEWHERE),
-    "refused_busy": Wording(WANTED, "No, the listener's accept queue is long.", ELSEWHERE),
+    "refused_check": Wording(WANTED, "No, the service's health check is failing.", ELSEWHERE),
+    "refused_no_vip": Wording(WANTED, "No, the VIP is not configured on this host.", ELSEWHERE),
+    "refused_no_listener": Wording(WANTED, "No, nothing listens on the service's port.", ELSEWHERE),
+    "refused_busy": Wording(WANTED, "No, the listener's accept queue is too long.", ELSEWHERE),
     "exempt": Wording(
-        TAKER, "None: the client is exempt.", "A health checker must see this host's own state."
+        TAKER,
+        "None: the client is listed in `hand_off_exempt`.",
+        "A health checker must see this host's own state.",
     ),
     "no_taker": Wording(
-        TAKER, "None offers the service.", "The local stack gets it, as without pyxdp-gossip."
+        TAKER,
+        "None: no other host offers the service.",
+        "The local stack gets the connection, as it would without pyxdp-gossip.",
     ),
     "taker": Wording(
-        TAKER, "Host {value}.", "The flow's hash chooses among the hosts that offer the service."
+        TAKER,
+        "Host {value}.",
+        "A hash of the flow selects it among the hosts that offer the service.",
     ),
     "owner_headers": Wording(
-        HEADERS, "Template {value}.", "The owner's kernel decides what becomes of it."
+        HEADERS, "Yes, with header template {value}.", "The packet is encapsulated for that host."
     ),
     "owner_no_headers": Wording(
         HEADERS,
-        "None: there is no way to the owner.",
-        "A SYN is passed, since a flooded one is dropped everywhere; the rest is flooded.",
+        "No, the owner is unreachable.",
+        "A SYN is passed to the local stack, and any other packet is treated as a miss.",
     ),
     "owner_empty_headers": Wording(
-        HEADERS, "Template {value}, which is empty.", "It is dropped: there is no way to the owner."
+        HEADERS, "No, header template {value} is empty.", "The packet is dropped."
     ),
     "flood_headers": Wording(
         FLOOD,
-        "Template {value}, the flood group's; without a group, the first host's.",
-        "The one host whose kernel knows the session takes it, the others drop it.",
+        "Yes, with header template {value}.",
+        "The host with the session's socket accepts it, and the others drop it.",
     ),
     "flood_no_headers": Wording(
-        FLOOD, "None is set.", "It is dropped: the stack could only reset the session."
+        FLOOD,
+        "No, there is no flood group or reachable host to send it to.",
+        "It is dropped, because the local stack could reset a live session.",
     ),
-    "fits": Wording(SIZE, "{value} bytes, the path takes {bound}.", "It is sent."),
+    "fits": Wording(
+        SIZE, "Yes: {value} bytes with tunnel headers, and the MTU is {bound}.", "It is sent."
+    ),
     "fragmented": Wording(
         SIZE,
-        "{value} bytes, the path takes {bound}.",
-        "It is sent in fragments, which the owner's kernel puts together.",
+        "No: {value} bytes with tunnel headers, but the MTU is {bound}.",
+        "It is sent in fragments, which the owner's kernel reassembles.",
     ),
     "too_big": Wording(
         SIZE,
-        "{value} bytes, the path takes {bound}.",
-        "It would vanish on the way: its sender is told, if it may be; else it is only counted.",
+        "No: {value} bytes with tunnel headers, but the MTU is {bound}.",
+        "It is discarded, and its sender gets an ICMP error if one is allowed.",
     ),
     "no_checksum": Wording(
         SIZE,
-        "There is no checksum to derive the outer one from.",
-        "UDP over IPv6 carries one, and the packet inside has none that covers it.",
+        "It cannot be encapsulated, because it has no checksum that covers all of it.",
+        "A UDP tunnel over IPv6 derives its own checksum from that checksum.",
     ),
     "no_headroom": Wording(
-        SIZE, "There is no room in front of the frame.", "The driver's doing; counted."
+        SIZE,
+        "No, the driver left no room for the tunnel headers in front of the frame.",
+        "It is dropped.",
     ),
     "observes": Wording(
         FORWARDS,
-        "No, it only observes.",
-        "What would be done is counted, and the packet is passed as without pyxdp-gossip.",
+        "No, the service is in observe mode.",
+        "The packet is counted and passed to the local stack unchanged.",
     ),
     "ecn_kept": Wording(
-        ECN, "It stays {value}.", "The packet inside is stripped and passed, as it was sent."
+        ECN, "It stays {value}.", "The packet is decapsulated and passed to the local stack."
     ),
     "ecn_changed": Wording(
         ECN,
-        "It was {bound} and becomes {value}.",
-        "The outer one is not lost (RFC 6040); the packet inside is stripped and passed.",
+        "It changes from {bound} to {value}, to keep the outer header's mark (RFC 6040).",
+        "The packet is decapsulated and passed to the local stack.",
     ),
     "ecn_lost": Wording(
         ECN,
-        "Congestion is marked outside, and inside there is no ECN.",
-        "It is dropped (RFC 6040): its sender would never learn of the congestion.",
+        "The outer header has a congestion mark, but the inner packet does not support ECN.",
+        "It is dropped, so that its sender detects the congestion (RFC 6040).",
     ),
 }  # fmt: skip
 """Maps each step's name to its text. The steps are the rows of docs/decision-table.md."""

@@ -107,7 +107,7 @@ class Statistics(Mapping[str, int], CounterAttributes):
             ValueError: the number of counters is wrong.
         """
         if len(values) != len(NAMES):
-            raise ValueError(f"{len(values)} counters, expected {len(NAMES)}")
+            raise ValueError(f"got {len(values)} counters, expected {len(NAMES)}")
         return cls._of(tuple(map(sum, values)), services)
 
     @classmethod
@@ -139,10 +139,10 @@ class Statistics(Mapping[str, int], CounterAttributes):
         return f"Statistics({shown})"
 
     def __setattr__(self, name: str, value: object) -> NoReturn:
-        raise FrozenInstanceError(f"cannot assign to {name!r}: a snapshot does not change")
+        raise FrozenInstanceError(f"cannot assign to {name!r}: Statistics is read-only")
 
     def __delattr__(self, name: str) -> NoReturn:
-        raise FrozenInstanceError(f"cannot delete {name!r}: a snapshot does not change")
+        raise FrozenInstanceError(f"cannot delete {name!r}: Statistics is read-only")
 
     def __reduce__(self) -> tuple[type[Statistics], tuple[object, ...]]:
         return Statistics, (self.as_dict(), dict(self._services))
@@ -184,7 +184,7 @@ ACTIONS: Final[Mapping[str, str]] = {
     "pass": "The frame is passed to the stack.",
     "drop": "The frame is dropped.",
     "tx": "The frame is sent.",
-    "": "Ends no frame.",
+    "": "This counter is not a verdict.",
 }
 
 

@@ -223,10 +223,14 @@ class ResetWanted:
         is_lost: whether the session's owner has failed, and the client's packets arrive at a host
             without an agent. There may be thousands of such clients, so the agent sends their
             resets in batches.
+        cause: the `ResetCause` for the history.
+        host: the host that the cause names, or 65535.
     """
 
     record: bytes
     is_lost: bool = False
+    cause: int = 0
+    host: int = 0xFFFF
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from pyxdp_gossip.event_records import CloseReason, EventKind
+from pyxdp_gossip.event_records import CloseReason, EventKind, ResetCause
 from pyxdp_gossip.gossip.wire.messages import Anomaly
 from pyxdp_gossip.session import PROTOCOL_NUMBERS, format_endpoint
 
@@ -31,12 +31,25 @@ CLOSE_REASON_NAMES: Final = {
     CloseReason.ABORTED: "killed",
     CloseReason.DISOWNED: "lost_by_client",
 }
+RESET_CAUSE_NAMES: Final = {
+    ResetCause.OWNER_DOWN: "owner_down",
+    ResetCause.OWNER_UNREACHABLE: "owner_unreachable",
+    ResetCause.OWNER_RESTARTED: "owner_restarted",
+    ResetCause.UNCLAIMED: "unclaimed",
+    ResetCause.NO_AGENT: "no_agent",
+    ResetCause.DENIED: "no_socket",
+    ResetCause.NO_REPLY: "no_reply",
+    ResetCause.OUT_OF_WINDOW: "out_of_window",
+}
+# These causes name a host that was queried for the session, and that need not be its owner.
+QUERY_CAUSES: Final = (ResetCause.NO_REPLY, ResetCause.OUT_OF_WINDOW)
 
 
 def anomaly_dict(event: Anomaly) -> dict[str, Any]:
     """Returns the anomaly's time in seconds since 1970, its name, and the fields of its kind.
 
-    An unknown kind or close reason, from a later release, gets its number as its name.
+    An unknown kind, close reason or cause, from a later release, gets its number as its name. A
+    reset that an earlier release recorded has neither a cause nor an owner.
     """
     kind, number = event.kind, event.number
     found: dict[str, Any] = {"at": event.at_ms / 1000, "event": _name(NAMES, kind)}
@@ -51,6 +64,10 @@ def anomaly_dict(event: Anomaly) -> dict[str, Any]:
     elif kind == EventKind.ENDED:
         found["how"] = _name(CLOSE_REASON_NAMES, event.detail)
         found["strayed_s"] = number / 1000
+    elif kind == EventKind.RESET and event.detail:
+        found["cause"] = _name(RESET_CAUSE_NAMES, event.detail)
+        if event.host != NO_HOST:
+            found["queried" if event.detail in QUERY_CAUSES else "owner"] = event.host
     elif kind == EventKind.CHANGE:
         found["sessions"] = number
     elif kind == EventKind.GAP:

@@ -138,7 +138,7 @@ def _as_host_error(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise HostError(f"no history: {path}: {error.strerror}") from None
+        raise HostError(f"cannot use the history file {path}: {error.strerror}") from None
 
 
 def event(kind: EventKind, *, host: int = 0xFFFF, number: int = 0, at: int | None = None) -> bytes:
@@ -257,7 +257,7 @@ def _to_anomaly(record: EventRecord, slots: Mapping[int, Service], ahead_ns: int
         at_ms=(record.at - ahead_ns) // NS_PER_MS,
         kind=record.kind,
         number=record.strayed_ms if is_end else record.seq,
-        detail=record.seq & 0xFF if is_end or record.kind == EventKind.STRAYED else 0,
+        detail=_detail(record),
         host=record.host,
         client_port=record.client_port,
         port=service.port if service else 0,
@@ -265,3 +265,9 @@ def _to_anomaly(record: EventRecord, slots: Mapping[int, Service], ahead_ns: int
         vip=service.vip if service else NO_ADDRESS,
         protocol=PROTOCOL_NUMBERS[service.protocol] if service else 0,
     )
+
+
+def _detail(record: EventRecord) -> int:
+    if record.kind == EventKind.RESET:
+        return record.reset_cause
+    return record.seq & 0xFF if record.kind in (EventKind.ENDED, EventKind.STRAYED) else 0

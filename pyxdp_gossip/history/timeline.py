@@ -13,9 +13,8 @@ from typing import Any, Final
 POP_WIDE_EVENTS: Final = ("next_hops_changed", "host_gone", "host_back")
 # Different hosts may record the same event at times that differ by up to this much.
 SAME_EVENT_WINDOW_S: Final = 3.0
-CAUSE_WINDOW_S: Final = (
-    120.0  # An event up to this long before a session's end may have caused the end.
-)
+# An event up to this long before a session's end may have caused the end.
+CAUSE_WINDOW_S: Final = 120.0
 RESET_CLOSE_REASONS: Final = ("reset_by_client", "lost_by_client", "client_silent")
 """The close reasons that an owner records after another host has reset the client."""
 CLOSE_REASON_TEXTS: Final = {
@@ -23,11 +22,26 @@ CLOSE_REASON_TEXTS: Final = {
     "closed_by_client": "the client closed it",
     "reset_by_client": "the client reset it",
     "reset_by_proxy": "the proxy reset it",
-    "reset_with_unread_data": "the proxy reset it: its socket was closed with unread data",
-    "client_silent": "it timed out: the client was not heard any more",
-    "killed": "it was killed from outside the proxy, as by `ss -K`",
-    "lost_by_client": "the client had no such connection any more, as after a reset by another "
-    "host, and said so when the proxy sent more",
+    "reset_with_unread_data": "the proxy closed it with unread data, which causes a reset",
+    "client_silent": "it timed out because the client stopped responding",
+    "killed": "its socket was killed from outside the proxy, for example by `ss -K`",
+    "lost_by_client": "the client had already lost the connection, and replied with a reset",
+}
+RESET_CAUSE_TEXTS: Final = {
+    "owner_down": "the session's owner, host {owner}, was down or had left the POP",
+    "owner_unreachable": "the session's owner, host {owner}, was unreachable from host {host}",
+    "owner_restarted": "the session's owner, host {owner}, restarted or rejoined without it",
+    "unclaimed": "its packets were flooded to all hosts, and no host claimed the session",
+    "no_agent": "the client kept retransmitting, and no agent was running to find its owner",
+    "no_socket": "no reachable host had a socket for the session",
+    "no_reply": "no owner was found, and host {queried} did not reply to the query",
+    "out_of_window": "its segments were outside the TCP window of the socket on host {queried}",
+}
+FAILED_OWNER_CAUSES: Final = ("owner_down", "owner_restarted")
+RESET_ADVICE: Final = {
+    "owner_unreachable": "Check the network between them, and see `pyxdp-gossip status`.",
+    "no_agent": "Start the agent on host {host}.",
+    "no_reply": "Check host {queried} and the network path to it.",
 }
 
 Event = Mapping[str, Any]
@@ -92,54 +106,75 @@ def _line(event: Event) -> str:
     host, by = event["host"], event.get("by")
     match event["event"]:  # An event that matches no case comes from a later release.
         case "strayed":
-            why = ", which asked all for its owner" if event["searched"] else ""
-            return f"its packets begin to come by host {by}{why}; host {host} has it"
+            why = " (flooded at first, to find the owner)" if event["searched"] else ""
+            return f"host {by} began forwarding its packets to the owner, host {host}{why}"
         case "handed_off":
-            return f"host {by} handed the new connection to host {host}"
+            return f"host {by} handed off the new connection to host {host}"
         case "moved":
-            return f"they come by host {by} now"
+            return f"host {by} now forwards its packets"
         case "ended":
             return f"ended on host {host}: {CLOSE_REASON_TEXTS.get(event['how'], event['how'])}"
         case "told":
-            what = "told" if event.get("service", "").startswith("udp") else "reset"
-            return f"host {host} {what} the client: no host had the session"
+            return f"host {host} {_reset_action(event)}: {_reset_cause(event)}"
         case "next_hops_changed":
-            return f"the router's next hops changed: {event['sessions']:,} sessions strayed"
+            moved = f"{event['sessions']:,} sessions began to need forwarding"
+            return f"the router's next hops changed: {moved}"
         case "host_gone":
-            return f"host {by} died or left"
+            return f"host {by} went down or left the POP"
         case "host_back":
             return f"host {by} is back"
         case "gap":
-            return f"host {host} noted nothing for {event['seconds']:,} s: no agent ran there"
+            gap = f"nothing was recorded there in the previous {event['seconds']:,} s"
+            return f"the agent on host {host} started; {gap}"
     return ""
 
 
+def _reset_action(event: Event) -> str:
+    if event.get("service", "").startswith("udp"):
+        return "passed the client's datagrams to its local server"
+    return "reset the client"
+
+
+def _reset_cause(event: Event) -> str:
+    """Describes the recorded cause of a reset."""
+    if "cause" not in event:
+        return "the cause is unknown, because an earlier version did not record it"
+    text = RESET_CAUSE_TEXTS.get(event["cause"], "the cause ({cause}) is unknown to this version")
+    return _filled(text, event)
+
+
+def _filled(text: str, event: Event) -> str:
+    """Fills in an event's fields. Another host sent the event, so a field may be missing."""
+    return text.format_map({"owner": "?", "queried": "?", **event})
+
+
 def verdict(own: Sequence[Event], common: Sequence[Event]) -> str:
-    """Returns one sentence on the session's outcome, based on its last event."""
+    """Returns a summary of the session's outcome, based on its last event."""
     last = own[-1]
     match last["event"]:
         case "ended":
-            if (host := _reset_by(own)) is not None:
-                return f"Host {host} reset the client, though host {last['host']} had the session."
+            if (reset := _reset_before(own)) is not None:
+                had_it = f"Host {last['host']} still had the session."
+                return f"{_reset_summary(reset, common)} {had_it}"
             how = str(CLOSE_REASON_TEXTS.get(last["how"], last["how"]))
             return f"{how[0].upper()}{how[1:]}.{_kept(own)}"
         case "told":
-            return _explain_missing_owner(last["at"], common)
+            return _reset_summary(last, common)
         case "strayed" | "handed_off" | "moved":
             host, by = last["host"], last["by"]
-            return f"Nothing says that it ended: host {host} has it, by way of host {by}."
-    return "What became of it only a later release can say."
+            return f"No end is recorded. It was last seen on host {host}, forwarded by host {by}."
+    return "The last event is unknown to this version."
 
 
-def _reset_by(own: Sequence[Event]) -> int | None:
-    """Returns the host that ended the session by resetting its client, or None."""
+def _reset_before(own: Sequence[Event]) -> Event | None:
+    """Returns the reset with which another host ended the session, or None."""
     end = own[-1]
     if end["how"] not in RESET_CLOSE_REASONS:
         return None
     resets = [
         one for one in own if one["event"] == "told" and end["at"] - one["at"] <= CAUSE_WINDOW_S
     ]
-    return resets[-1]["host"] if resets else None
+    return resets[-1] if resets else None
 
 
 def _kept(own: Sequence[Event]) -> str:
@@ -148,15 +183,19 @@ def _kept(own: Sequence[Event]) -> str:
         return ""
     if "by" not in end or end["how"] in ("client_silent", "lost_by_client"):
         return ""
-    return f" It had been kept for {end['strayed_s']:,.0f} s by forwarding."
+    return f" Forwarding had kept it alive for {end['strayed_s']:,.0f} s."
 
 
-def _explain_missing_owner(at: float, common: Sequence[Event]) -> str:
+def _reset_summary(reset: Event, common: Sequence[Event]) -> str:
+    """States who reset the client and why, and what the operator can do."""
+    summary = f"Host {reset['host']} {_reset_action(reset)}: {_reset_cause(reset)}."
+    if advice := RESET_ADVICE.get(reset.get("cause", "")):
+        return f"{summary} {_filled(advice, reset)}"
     gone = [
         one["by"]
         for one in common
-        if one["event"] == "host_gone" and 0 <= at - one["at"] <= CAUSE_WINDOW_S
+        if one["event"] == "host_gone" and 0 <= reset["at"] - one["at"] <= CAUSE_WINDOW_S
     ]
-    if gone:
-        return f"It ended with its host: host {gone[-1]} had gone shortly before."
-    return "No host had it: it had ended before, or the proxy was started anew."
+    if gone and reset.get("cause") not in FAILED_OWNER_CAUSES:
+        return f"{summary} Host {gone[-1]} had gone down or left shortly before."
+    return summary

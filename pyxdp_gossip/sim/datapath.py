@@ -12,10 +12,10 @@ from pyxdp_gossip.sim.host import HEARTBEAT_LIMIT_NS, MS, Host, key_of
 from pyxdp_gossip.sim.network import RECOVERY_NS, Network
 
 # The time from a flood until the owner's claim is in the table. The value is that of CLAIM_DELAY_NS
-# in csrc/bpf/lib/lost_clients.h.
+# in csrc/packet/reset_rules.h.
 CLAIM_DELAY_NS = 400 * MS
 # The time after a probe during which the probing agent is assumed to handle the retransmissions
-# that arrive at the probed host. The value is that of PROBED_NS in csrc/bpf/lib/retransmits.h.
+# that arrive at the probed host. The value is that of XG_PROBED_NS in packet/reset_rules.h.
 PROBED_NS = 2000 * MS
 
 

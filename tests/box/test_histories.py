@@ -67,8 +67,10 @@ def test_history_shows_a_next_hop_change_and_the_death_of_a_host(
     reset_client = names(events(box, 1, client), "told")[0]["client"]
     status, text = run(box, 2, reset_client, "--since", "5m")
     assert status == 0
-    assert "It ended with its host: host 3 had gone shortly before." in text
-    assert "host 3 does not answer" in text
+    (reset, *_) = names(events(box, 2, reset_client), "told")
+    assert (reset["cause"], reset["owner"]) == ("owner_down", 3)
+    assert "owner, host 3," in text
+    assert "host 3 did not reply" in text
 
 
 def test_history_survives_a_killed_agent(make_box: MakeBox) -> None:
@@ -79,7 +81,7 @@ def test_history_survives_a_killed_agent(make_box: MakeBox) -> None:
         box.set_next_hops([1])
         before = wait_for(lambda: events(box, 1, client)[2], "strays")
         box.kill_agent(2)
-        assert "host 2 does not answer" in run(box, 1, client)[1]
+        assert "host 2 did not reply" in run(box, 1, client)[1]
         box.start_agent(2, SETTINGS)
         after = wait_for(lambda: events(box, 1, client).get(2), "its answer")
         assert after[: len(before)] == before
@@ -98,9 +100,9 @@ def test_history_query_does_not_disturb_a_host_with_the_released_version(
     with Crowd(box, CONNECTIONS, seed=1) as crowd:
         crowd.wait_ready()
         box.set_next_hops([1])
-        assert "host 2 does not answer" in run(box, 1, CLIENT[False])[1]
+        assert "host 2 did not reply" in run(box, 1, CLIENT[False])[1]
         box.set_next_hops([2])
-        assert "host 2 does not answer" in run(box, 1, CLIENT[False])[1]
+        assert "host 2 did not reply" in run(box, 1, CLIENT[False])[1]
         assert crowd.finish().broken == 0
     assert box.agent_stats(2)["gossip"]["malformed_section"] == 0
     assert box.agent_stats(1)["members"] == {"2": "alive"}

@@ -18,7 +18,7 @@ from scapy.layers.l2 import Ether
 from pyxdp_gossip._native import QUEUE_BYTES, UNOWNED, QueueStruct, StampStruct
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.dataplane.maps.adoption import AdoptedHost
-from pyxdp_gossip.dataplane.maps.pins import MAPS
+from pyxdp_gossip.dataplane.maps.pins import CACHES, MAPS
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD as FLOODS
 from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.forward.stats import Statistics
@@ -287,6 +287,7 @@ def test_all_maps_are_pinned_except_the_transient_ones(restarted: Restarted) -> 
     assert names == {*MAPS, *udp_egress.NAMES, *NOT_ADOPTED}
     assert {path.name for path in pinned(restarted.host, "").iterdir()} == {
         *MAPS,
+        *CACHES,
         *udp_egress.NAMES,
     }
 
@@ -321,7 +322,7 @@ def unpin(name: str) -> Callable[[HostUnderTest], None]:
 
 def unpin_all(host: HostUnderTest) -> None:
     """Removes all map pins, as if the previous agent had pinned only its links."""
-    for name in (*MAPS, *udp_egress.NAMES):
+    for name in (*MAPS, *CACHES, *udp_egress.NAMES):
         pinned(host, name).unlink()
     pinned(host, "").rmdir()
 

@@ -22,7 +22,7 @@ from tests.golden_world import CLIENTS, PEER, State
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.model import Entry
 
-CLAIM_DELAY_NS = 400_000_000  # From csrc/bpf/lib/lost_clients.h
+CLAIM_DELAY_NS = 400_000_000  # From csrc/packet/reset_rules.h
 GRACE_PERIOD_S = 1
 # Linux's clock of initial sequence numbers advances by this much in a second.
 LATER_SEQ = 16_000_000

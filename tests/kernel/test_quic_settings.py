@@ -70,4 +70,4 @@ def test_packet_is_explained_by_the_live_layouts(working: HostUnderTest) -> None
         encapsulated(TO_PEER, ROUTES[PEER]),
     )
     assert [step.name for step in explanation.steps][4:] == ["id_other", "owner_headers", "fits"]
-    assert "Whose connection is it by its QUIC connection id? Host 4's." in str(explanation)
+    assert "Host 4" in explanation.steps[4].answer

@@ -90,6 +90,10 @@ def test_packet_is_explained_alike(tmp_path: Path, owner: int) -> None:
     if owner != 3:  # The release sends the packet with an outer UDP checksum of 0.
         sent = bytes.fromhex(new["output"])
         new["output"] = (sent[:40] + bytes(2) + sent[42:]).hex()
+    for one in (old, new):  # Sentences for people may be reworded, but their keys stay.
+        one["sentence"] = type(one["sentence"])
+        for step in one["steps"]:
+            step.update({key: type(step[key]) for key in ("question", "answer", "reason")})
     assert old == new
 
 

@@ -44,7 +44,7 @@ from tests.model import Entry
 
 loaded, answering = test_udp_clients.loaded, test_udp_clients.answering
 
-CLAIM_DELAY_S: Final = 0.4  # CLAIM_DELAY_NS of csrc/bpf/lib/lost_clients.h
+CLAIM_DELAY_S: Final = 0.4  # XG_CLAIM_DELAY_NS of csrc/packet/reset_rules.h
 DATAGRAM: Final = short(SERVER_ID)
 PATIENCE_S: Final = 30
 SERVER_PORT: Final = 8443  # The server's port behind the NAT rule.

@@ -61,7 +61,8 @@ def test_released_pickles_load_with_equal_values(path: Path) -> None:
     pickled, current = kept.pop("explanation"), made.pop("explanation")
     # The releases sent an outer UDP checksum of 0.
     current = replace(current, output=current.output[:40] + bytes(2) + current.output[42:])
-    assert replace(pickled, steps=current.steps) == current  # the texts of the steps may change
+    # The texts of the steps and of the verdict may change.
+    assert replace(pickled, steps=current.steps, sentence=current.sentence) == current
     error = made.pop("error")
     assert (type(kept["error"]), kept.pop("error").args) == (type(error), error.args)
     # A preset's values may change between releases. A pickled preset keeps its own values.

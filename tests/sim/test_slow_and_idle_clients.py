@@ -74,7 +74,7 @@ def test_simulator_detects_the_reset_of_a_slow_client(
         if now - check.since < self._grace_ns:
             self._schedule_retry(check, now)
         else:
-            self._reset_client(check)
+            self._reset_client(check, query)
 
     monkeypatch.setitem(owner_checker._STEPS, (CheckState.RETRANSMITTING, finding), give_up)
     pop = pop_with_session()

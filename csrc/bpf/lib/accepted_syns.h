@@ -120,18 +120,6 @@ static __always_inline int is_passed_for_reset(const struct xg_packet *packet, _
 	       packet->seq - ((__u32)entry & PASSED_SEQ) + ~PASSED_SEQ <= 3 * ~PASSED_SEQ;
 }
 
-/* The largest distance, in either direction, between a segment's sequence number and the recorded
- * one. The limit must cover a retransmission, which lags by as much as the client had in flight. It
- * is a constant, because there is no local socket to read the window from. A client that reuses its
- * port after a quarter of a second starts beyond this distance, because Linux increments initial
- * sequence numbers every 64 ns (net/core/secure_seq.c). */
-#define SEQ_DISTANCE_MAX (4u << 20)
-
-static __always_inline int is_same_session(const struct xg_packet *packet, __u32 last_seq)
-{
-	return packet->seq - last_seq + SEQ_DISTANCE_MAX <= 2 * SEQ_DISTANCE_MAX;
-}
-
 /* Returns whether the segment acknowledges a SYN cookie of this kernel, for any listener. */
 static __always_inline int is_valid_syncookie_ack(struct xdp_md *ctx,
 						  const struct xg_packet *packet)
@@ -178,7 +166,7 @@ static __always_inline int matches_accepted_syn(struct xdp_md *ctx, const struct
 		 * check is more exact than the one below, so its result stands. */
 		return 0;
 	if (entry & SYN_ESTABLISHED ?
-		    !is_same_session(packet, entry) :
+		    !xg_is_same_session(packet, entry) :
 		    packet->seq != (__u32)entry + 1 || ((sock_state & XG_SOCK_OPENING) &&
 							!is_valid_syncookie_ack(ctx, packet)))
 		return 0;

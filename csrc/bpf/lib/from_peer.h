@@ -63,7 +63,7 @@ static __always_inline int send_back(struct xdp_md *ctx, const struct xg_config 
 	struct xg_owner_state *sender = owner_state(tunnel->host);
 	__u16 index = sender ? load_owner(sender).template_index : XG_NO_TEMPLATE;
 
-	if (index == XG_NO_TEMPLATE || !has_marks(cfg) || inner->fragment)
+	if (index == XG_NO_TEMPLATE || !xg_has_marks(cfg) || inner->fragment)
 		return otherwise;
 	return encapsulate(ctx, inner, index, mark,
 			   inner->protocol == XG_PROTO_UDP ? XG_COUNT_udp_returned :

@@ -14,8 +14,6 @@
 #include "packet/stats.h"
 #include "packet/xg_types.h"
 
-#define HEARTBEAT_LIMIT_NS 1000000000ull
-
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -131,7 +129,7 @@ static __always_inline int agent_alive(const struct xg_config *cfg)
 {
 	/* The age may be negative, because the agent may write the heartbeat on another CPU after
 	 * the clock is read. So the comparison is signed. */
-	return (__s64)(bpf_ktime_get_ns() - cfg->heartbeat_ns) < (__s64)HEARTBEAT_LIMIT_NS;
+	return (__s64)(bpf_ktime_get_ns() - cfg->heartbeat_ns) < (__s64)XG_HEARTBEAT_LIMIT_NS;
 }
 
 #endif

@@ -17,11 +17,6 @@
 #include "bpf/lib/accepted_syns.h"
 #include "bpf/lib/notify.h"
 
-/* The offset of the TCP header's data offset field. The flags and the window follow it. */
-#define XG_TCP_WORDS_AT 12
-/* A payload of up to this size is a keep-alive or a zero window probe, and does not count as
- * data. */
-#define XG_PROBE_BYTES 1
 #define TICKS(ns) ((ns) >> 24)	/* Converts nanoseconds to ticks of 17 ms. */
 /* The shortest delay (0.1 s) after which a repeated segment counts as a retransmission timeout. A
  * segment that is repeated sooner is a fast retransmission or a duplicate ACK. */
@@ -29,9 +24,6 @@
 /* The delay (1 s) after which one retransmission counts as two. A client that waits this long had
  * already backed off before its segments began to arrive at this host. */
 #define WAITED_TICKS 60u
-/* How long after a liveness probe the probing host's agent is assumed to handle this host's
- * retransmissions. The value is four probe intervals. */
-#define PROBED_NS 2000000000ull
 #define FLOW_SHIFT 40	/* A flow's tag is the upper 24 bits of its hash. */
 
 /* A client's last segment, in one 64-bit entry that a CPU stores atomically. The agent reads these
@@ -117,16 +109,6 @@ enum retransmit {
 	RETRANSMIT_ACCEPT_SYN, /* The owner did not reply to a SYN, so this host accepts it. */
 };
 
-/* Returns whether the segment carries data, SYN or FIN, which its receiver must acknowledge.
- * `header` points to the four bytes at XG_TCP_WORDS_AT. */
-static __always_inline int has_data(const struct xg_packet *packet, const __u8 *header)
-{
-	__u32 headers = (__u32)packet->l4_offset - packet->l3_offset;
-
-	return (packet->tcp_flags & (XG_TCP_SYN | XG_TCP_FIN)) ||
-	       packet->ip_len > headers + (header[0] >> 4) * 4 + XG_PROBE_BYTES;
-}
-
 /* Records a liveness probe from `host`. The probe is ignored if that host counts as dead. This host
  * sends no packets to a dead host, so the agent there would never see this host's
  * retransmissions. */
@@ -140,14 +122,12 @@ static __always_inline void record_probe(__u16 host)
 		bpf_map_update_elem(&probed, &zero, &now, BPF_ANY);
 }
 
-/* Returns whether another host's agent handles this host's retransmissions. That needs a recent
- * probe, and a tunnel format that can carry the mark. */
 static __always_inline int has_remote_agent(const struct xg_config *cfg)
 {
 	__u32 zero = 0;
 	__u64 *at = bpf_map_lookup_elem(&probed, &zero);
 
-	return has_marks(cfg) && at && *at && bpf_ktime_get_coarse_ns() - *at < PROBED_NS;
+	return at && xg_has_remote_agent(cfg, *at, bpf_ktime_get_coarse_ns());
 }
 
 /* Returns the action for a repeated segment. Healthy connections repeat keep-alives, window probes
@@ -187,7 +167,7 @@ __noinline int track_retransmit(struct xdp_md *ctx, struct xg_packet *packet, __
 	header += XG_MASKED(packet->l4_offset, 0x7ff) + XG_TCP_WORDS_AT;
 	if ((void *)(header + 4) > end)
 		return RETRANSMIT_FORWARD;
-	data = has_data(packet, header);
+	data = xg_has_data(packet, header);
 	ticks = TICKS(bpf_ktime_get_coarse_ns());
 	at = find_retransmit_slot(hash, data, ticks);
 	if (!at)
@@ -233,7 +213,7 @@ __noinline int notify_retransmit(struct xdp_md *ctx, struct xg_packet *packet, _
 	if (!packet || packet->protocol != XG_PROTO_TCP || (packet->tcp_flags & XG_TCP_RST) ||
 	    bpf_xdp_load_bytes(ctx, packet->l4_offset + XG_TCP_WORDS_AT, header, sizeof(header)))
 		return 0;
-	data = has_data(packet, header);
+	data = xg_has_data(packet, header);
 	packet->seq -= !data;
 	notify_agent(packet, XG_EVENT_RETRANSMIT_REMOTE, slot, host, 0);
 	packet->seq += !data;

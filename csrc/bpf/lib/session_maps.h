@@ -8,6 +8,7 @@
 
 #include "bpf/lib/maps.h"
 #include "packet/encapsulation.h"
+#include "packet/reset_rules.h"
 #include "packet/session_lookup.h"
 
 #define RECENT_HOT_MS 100	/* The shortest interval between two events for one flow. */
@@ -170,12 +171,6 @@ static __always_inline __u16 template_of_active(__u32 host)
 		return XG_NO_TEMPLATE;
 	state = load_owner(slot);
 	return state.flags & XG_OWNER_ACTIVE ? state.template_index : XG_NO_TEMPLATE;
-}
-
-/* Returns whether the tunnel's format carries the XG_MARK_* flags. */
-static __always_inline int has_marks(const struct xg_config *cfg)
-{
-	return cfg->encapsulation == XG_GUE || cfg->encapsulation == XG_GENEVE;
 }
 
 /* Stores a meta word in `found` if its owner's state shows that the entry is valid. */

@@ -124,7 +124,7 @@ static __always_inline int can_share_clients(void)
 {
 	struct xg_config *cfg = the_config();
 
-	return cfg && has_marks(cfg) && !cfg->only_loops_send;
+	return cfg && xg_has_marks(cfg) && !cfg->only_loops_send;
 }
 
 /* Returns whether a datagram opens a QUIC connection that should bypass its draining owner. */

@@ -7,7 +7,7 @@ from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.reset.packets import ClientPackets
 from pyxdp_gossip.agent.reset.resetter import ClientResetter
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
-from pyxdp_gossip.event_records import slot_in
+from pyxdp_gossip.event_records import reset_record, slot_in
 from pyxdp_gossip.gossip.events import OwnerFound, ResetWanted
 
 
@@ -50,8 +50,9 @@ class Resets:
             return
         if event.is_lost:
             self._batch.append(event.record)
-        elif self._resetter.pass_to_stack(event.record, service, now):
-            self._done.append(event.record)
+        elif not self._resetter.pass_to_stack(event.record, service, now):
+            return
+        self._done.append(reset_record(event.record, event.cause, event.host))
 
     def on_owner_found(self, event: OwnerFound) -> None:
         """Cancels a client's reset, because a host has its session after all."""
@@ -61,6 +62,6 @@ class Resets:
         """Sends the batched resets, and returns the records of all resets since the last call."""
         if batch := b"".join(self._batch):
             self._resetter.reset_many(batch, self._services)
-        done = b"".join(self._done) + batch
+        done = b"".join(self._done)
         self._batch, self._done = [], []
         return done

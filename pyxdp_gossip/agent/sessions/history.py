@@ -125,12 +125,9 @@ class HistoryRecorder:
                 self._errors.log_once(error)
 
     def record_resets(self, records: bytes) -> None:
-        """Records that the agent has reset the clients of these `struct xg_event` records."""
+        """Appends the agent's `struct xg_event` records of kind RESET, with the current time."""
         at = store.tai_ns()
-        resets = (
-            one._replace(kind=EventKind.RESET, host=0, at=at) for one in unpack_records(records)
-        )
-        self._append(b"".join(one.pack() for one in resets))
+        self._append(b"".join(one._replace(at=at).pack() for one in unpack_records(records)))
 
     def on_member_changed(self, event: MemberChanged) -> None:
         """Records that another host has died, left or returned."""

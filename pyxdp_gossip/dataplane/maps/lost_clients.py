@@ -17,7 +17,7 @@ TAG: Final = 0xFFFF_FFFC_0000_0000
 PASS_FOR_RESET: Final = 1 << 33
 PASSED_SEQ: Final = 0xFFFF_0000
 HASH_KEY: Final = slice(16, 32)  # The position of the hash key in struct xg_table_header.
-FLAGS_AT: Final = 15  # The offset of the flag bits in struct lost_client.
+FLAGS_AT: Final = 15  # The offset of the flag bits in struct xg_lost_client.
 IS_DONE, IS_RESET, HAS_DATA = 1, 2, 4
 LAST_MISS: Final = struct.Struct("=I8xII")  # The tag, seq and ack of struct event_dedup.
 FIRST: Final = bytes(4)  # The key of an array's first element.

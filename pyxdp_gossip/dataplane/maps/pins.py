@@ -34,6 +34,9 @@ MAPS: Final = (
 The list omits the event rings, whose contents were meant for the previous agent, and the caches
 whose entries soon expire."""
 
+CACHES: Final = ("lost_clients", "complete_as_of", "probed", "other_macs")
+"""The maps that are pinned only so that `explain` can read them. No agent adopts them."""
+
 STAMP_SHAPE: Final = MapShape(2, 4, StampStruct.size, 1, 0)  # BPF_MAP_TYPE_ARRAY
 
 
@@ -146,7 +149,7 @@ class MapPins:
         self.in_use = False
         self.remove()
         self._folder.mkdir(mode=0o700)
-        self.pin((*MAPS, *udp_egress.NAMES), maps)
+        self.pin((*MAPS, *CACHES, *udp_egress.NAMES), maps)
 
     def pin(self, names: Iterable[str], maps: Mapping[str, BpfMap]) -> None:
         """Pins the named maps, replacing any existing pins with the same names."""
@@ -155,7 +158,7 @@ class MapPins:
 
     def pin_missing(self, maps: Mapping[str, BpfMap]) -> bool:
         """Restores the pins that another tool removed, and returns whether any were missing."""
-        names = (*MAPS, *udp_egress.NAMES)
+        names = (*MAPS, *CACHES, *udp_egress.NAMES)
         missing = [name for name in names if not (self._folder / name).exists()]
         if missing:
             self._folder.mkdir(mode=0o700, exist_ok=True)
@@ -164,6 +167,8 @@ class MapPins:
 
     def write_stamp(self, maps: Mapping[str, BpfMap]) -> None:
         """Writes the stamp, which allows the next agent to adopt these maps."""
+        self._folder.mkdir(mode=0o700, exist_ok=True)
+        self.pin(CACHES, maps)  # The attached program now uses this agent's caches.
         if not self.in_use:
             maps["stamp"].update(bytes(4), self._stamp.pack())
             self.in_use = True

@@ -53,5 +53,6 @@ that is briefly unreachable the time to come back.
 `GossipCore` calls two entry classes. `OwnerChecker` decides for single clients, and keeps the state
 of each in an `OwnerCheck` (`owner_check.py`). `FailedHosts` decides once for all clients of a host.
 Neither sends a packet to a client: they emit the events `ResetWanted`, `RetransmitWanted`,
-`SessionsLost` and `TablesComplete`, on which the agent acts.
+`SessionsLost` and `TablesComplete`, on which the agent acts. `cause.py` determines the cause that
+the history records for a reset.
 """

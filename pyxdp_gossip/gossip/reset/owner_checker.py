@@ -23,6 +23,7 @@ from pyxdp_gossip.gossip.events import OwnerFound, ResetWanted, RetransmitWanted
 from pyxdp_gossip.gossip.membership.join import Join
 from pyxdp_gossip.gossip.replication.peer_logs import PeerLogs
 from pyxdp_gossip.gossip.replication.service_map import serves
+from pyxdp_gossip.gossip.reset.cause import reset_cause
 from pyxdp_gossip.gossip.reset.completeness import Completeness
 from pyxdp_gossip.gossip.reset.overflow import QueryOverflow
 from pyxdp_gossip.gossip.reset.owner_check import RETRY_FIRST_NS, CheckState, OwnerCheck
@@ -272,7 +273,8 @@ class OwnerChecker:
             return
         if policy != HOLD:
             self._counters.add("clients_told")
-            self._emit(ResetWanted(packet.pack(), is_lost=True))
+            cause, host = reset_cause(self._tables[packet.family], packet.key)
+            self._emit(ResetWanted(packet.pack(), is_lost=True, cause=cause, host=host))
         elif len(self._checks) < CHECKS_MAX:  # The owner may still come back.
             check = self._checks[packet.key] = OwnerCheck.for_retransmit(
                 packet, now, arrives_locally=False
@@ -424,13 +426,13 @@ class OwnerChecker:
         # because the table may have had no free slot for the session.
         self._emit(OwnerFound(query.record.pack()))
 
-    def _not_found(self, check: OwnerCheck, _inquiry: SocketQuery, now: int) -> None:
+    def _not_found(self, check: OwnerCheck, query: SocketQuery, now: int) -> None:
         """Resets the client, or retries the query if a host with the session may still return."""
         if self._join.synced and now >= self._members.settled_at and not check.is_served:
             self._counters.add("sessions_unowned")
-            self._reset_client(check)
+            self._reset_client(check, query)
         elif now - check.since >= self._grace_ns:
-            self._reset_client(check)
+            self._reset_client(check, query)
         else:
             self._schedule_retry(check, now)
 
@@ -451,7 +453,7 @@ class OwnerChecker:
             # made progress earlier and is now just idle.
             self._drop(check.packet.key)
         else:
-            self._reset_client(check)
+            self._reset_client(check, query)
 
     def _remaining_hosts_failed(self, query: SocketQuery, now: int) -> bool:
         """Returns whether all hosts that did not reply were unreachable for the grace period."""
@@ -467,7 +469,7 @@ class OwnerChecker:
         if now - check.since >= ASSUME_LOST_NS:
             self._emit(RetransmitWanted(check.packet._replace(seq=check.progress.oldest).pack()))
 
-    def _reset_client(self, check: OwnerCheck) -> None:
+    def _reset_client(self, check: OwnerCheck, query: SocketQuery) -> None:
         """Ends a check, and orders a reset.
 
         The reset uses the sequence numbers of the client's last segment. If that segment was
@@ -475,7 +477,8 @@ class OwnerChecker:
         """
         self._drop(check.packet.key)
         self._counters.add("clients_told")
-        self._emit(ResetWanted(check.packet.pack()))
+        cause, host = reset_cause(self._tables[check.packet.family], check.packet.key, query)
+        self._emit(ResetWanted(check.packet.pack(), cause=cause, host=host))
 
     # ---- state RETRANSMITTING: did the owner receive the retransmitted segment? ----
 

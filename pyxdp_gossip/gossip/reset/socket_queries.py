@@ -33,7 +33,7 @@ class SocketQuery:
         waiting: maps the nonce of each unanswered query to its host.
         holder: a host whose kernel has a socket that accepts the packet.
         view: the reply of `holder`.
-        is_out_of_window: whether a kernel has a socket that does not accept the packet.
+        unconfirmed_by: a host whose kernel has a socket that does not accept the packet.
     """
 
     record: EventRecord
@@ -43,7 +43,12 @@ class SocketQuery:
     tries: int = 1
     holder: Member | None = None
     view: KernelView = KernelView.ABSENT
-    is_out_of_window: bool = False
+    unconfirmed_by: int | None = None
+
+    @property
+    def is_out_of_window(self) -> bool:
+        """Whether a kernel has a socket that does not accept the packet."""
+        return self.unconfirmed_by is not None
 
 
 class SocketQueries:
@@ -108,7 +113,8 @@ class SocketQueries:
         for other in [one for one, queried in query.waiting.items() if queried is member]:
             del query.waiting[other], self._waiting[other]
             self._in_flight_by_host[member.host] -= 1
-        query.is_out_of_window |= view is KernelView.UNCONFIRMED
+        if view is KernelView.UNCONFIRMED:
+            query.unconfirmed_by = member.host
         if view in HAS_SESSION:
             query.holder, query.view = member, view
         elif query.waiting:

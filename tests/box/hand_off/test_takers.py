@@ -58,7 +58,7 @@ def test_hand_offs_need_no_flood_and_are_not_counted_as_kept(pop):
         pop.command(1, "status").stdout
     )
     history = pop.command(1, "history", names.client_address(1).ipv4).stdout
-    assert "host 1 handed the new connection to host 2" in history
+    assert "host 1 handed off the new connection to host 2" in history
     assert "kept" not in history
 
 

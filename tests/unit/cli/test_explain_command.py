@@ -46,7 +46,7 @@ def test_explain_describes_a_hex_packet_in_words(commands: Commands, state: Path
     output = commands.done("explain", STRAY.hex(), "--state", state).splitlines()
     assert output[0].startswith(f"Based on {state},")
     assert output[1] == "tcp 203.0.113.9:50003 -> 198.51.100.1:443"
-    assert output[-1] == "tx: stray_forwarded. A stray, encapsulated to the owner."
+    assert output[-1].startswith("tx: stray_forwarded. ")
 
 
 @pytest.mark.parametrize(

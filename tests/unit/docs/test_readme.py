@@ -42,7 +42,7 @@ def test_snippets_run_and_give_their_documented_results(
         for expression, result in results(snippet):
             assert repr(eval(expression, scope)) == result, expression
     assert sum(len(results(snippet)) for snippet in others) >= 5
-    assert capsys.readouterr().out.endswith("A stray, encapsulated to the owner.\n")
+    assert capsys.readouterr().out.splitlines()[-1].startswith("tx: stray_forwarded. ")
 
 
 @pytest.mark.parametrize("page", PAGES)

@@ -181,7 +181,7 @@ def test_the_longest_packet_fits_and_one_byte_more_does_not(flavour: Flavour) ->
     head = Ether(dst=OWN_MAC.hex(":")) / IPv6(src="2001:db8::1", dst="2001:db8::2") / TCP()
     longest = LONGEST + WIDEST - flavour.overhead
     assert len(one.apply(bytes(head / Raw(bytes(longest))))) == one.l2_len + 9000
-    with pytest.raises(ValueError, match="9001 bytes, the path takes 9000"):
+    with pytest.raises(ValueError, match=r"9001 bytes, .* 9000"):
         one.apply(bytes(head / Raw(bytes(longest + 1))))
 
 

@@ -121,10 +121,10 @@ def test_apply_refuses_what_it_cannot_send() -> None:
     size = parse(row.frame).length + templates.overhead("gue", 4)
     built = template(ROUTES[PEER])
     assert built.with_mtu(size).apply(row.frame)
-    with pytest.raises(ValueError, match=f"{size} bytes, the path takes {size - 1}"):
+    with pytest.raises(ValueError, match=f"{size} bytes, .* MTU is {size - 1}"):
         built.with_mtu(size - 1).apply(row.frame)
     for cut in (b"", row.frame[:13], row.frame[:40]):
-        with pytest.raises(ValueError, match="no TCP or UDP packet"):
+        with pytest.raises(ValueError, match="TCP or UDP packet"):
             built.apply(cut)
     for mark in (-1, 256):
         with pytest.raises(ValueError, match=r"expected 0\.\.255"):

@@ -118,11 +118,8 @@ def test_explanation_of_a_tunnel_packet_has_the_expected_text() -> None:
     frame = tunnelled(ip(4) / tcp(State.ABSENT, "S"), tos=1)
     text = str(xg.explain(frame, receiving_forwarder())).splitlines()
     assert text[0] == "tcp 203.0.113.9:50000 -> 198.51.100.1:443"
-    assert text[1] == (
-        "  Is it a tunnel packet for this host? Yes, gue from 10.8.0.14. "
-        "Another host of the POP may have sent it here."
-    )
-    assert text[-1] == "pass: delivered_syn. A SYN from another host, without its outer headers."
+    assert "gue from 10.8.0.14" in text[1]
+    assert text[-1].startswith("pass: delivered_syn. ")
     assert len(text) == 11
 
 

@@ -495,7 +495,7 @@ def test_all_hosts_join_despite_losing_a_third_of_the_datagrams() -> None:
 def test_partial_event_record_raises_value_error() -> None:
     host = ScriptedPop().start(1)
     for wrong in (SocketEvents(b"x"), Misses(b"x"), Misdirected(b"x")):
-        with pytest.raises(ValueError, match="no multiple of 40"):
+        with pytest.raises(ValueError, match="multiple of 40"):
             host.core.handle_event(wrong, 0)
 
 

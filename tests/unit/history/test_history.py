@@ -15,12 +15,17 @@ import pytest
 from pyxdp_gossip.agent.sessions.history import HistoryRecorder
 from pyxdp_gossip.cli.history import coverage_lines, format_time, parse_time
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.event_records import CloseReason, EventKind, EventRecord
+from pyxdp_gossip.event_records import CloseReason, EventKind, EventRecord, ResetCause, reset_record
 from pyxdp_gossip.history import store
-from pyxdp_gossip.history.json_view import CLOSE_REASON_NAMES, NAMES, anomaly_dict
+from pyxdp_gossip.history.json_view import (
+    CLOSE_REASON_NAMES,
+    NAMES,
+    RESET_CAUSE_NAMES,
+    anomaly_dict,
+)
 from pyxdp_gossip.history.rehash import RehashDetector
 from pyxdp_gossip.history.store import HistoryWriter, search, tai_ns
-from pyxdp_gossip.history.timeline import CLOSE_REASON_TEXTS, format_timeline
+from pyxdp_gossip.history.timeline import CLOSE_REASON_TEXTS, RESET_CAUSE_TEXTS, format_timeline
 from pyxdp_gossip.log.adapter import ErrorThrottle
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
@@ -129,7 +134,7 @@ def test_invalid_history_file_is_set_aside(path: Path, content: bytes) -> None:
 
 def test_unwritable_history_path_raises_host_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(HostError, match=r"no history: .*Not a directory"):
+    with pytest.raises(HostError, match=r"1\.history: Not a directory"):
         HistoryWriter(tmp_path / "file" / "1.history", SERVICES)
 
 
@@ -196,19 +201,17 @@ def test_timeline_of_a_session_kept_by_forwarding() -> None:
     )
     assert text.splitlines() == [
         "203.0.113.9:5000 -> 198.51.100.1:443",
-        "  1  the router's next hops changed: 50 sessions strayed",
-        "  2  its packets begin to come by host 2; host 1 has it",
-        "  5  they come by host 3 now",
+        "  1  the router's next hops changed: 50 sessions began to need forwarding",
+        "  2  host 2 began forwarding its packets to the owner, host 1",
+        "  5  host 3 now forwards its packets",
         "  9  ended on host 1: the client closed it",
-        "  The client closed it. It had been kept for 7 s by forwarding.",
+        "  The client closed it. Forwarding had kept it alive for 7 s.",
     ]
 
 
 def test_timeline_of_a_session_reset_by_the_proxy() -> None:
     text = timeline(h1=[record(EventKind.ENDED, seq=CloseReason.UNREAD, host=0xFFFF)])
-    assert text.splitlines()[-1] == (
-        "  The proxy reset it: its socket was closed with unread data."
-    )
+    assert "unread data" in text.splitlines()[-1]
 
 
 @pytest.mark.parametrize(
@@ -217,22 +220,66 @@ def test_timeline_of_a_session_reset_by_the_proxy() -> None:
 def test_a_client_is_not_blamed_for_the_reset_that_another_host_sent(how: CloseReason) -> None:
     reset = record(EventKind.RESET, at=7 * NS_PER_S)
     ended = record(EventKind.ENDED, at=9 * NS_PER_S, seq=how, ack=1)
-    assert timeline(h1=[ended], h2=[reset]).splitlines()[-1] == (
-        "  Host 2 reset the client, though host 1 had the session."
-    )
+    summary = timeline(h1=[ended], h2=[reset]).splitlines()[-1]
+    assert summary.startswith("  Host 2 reset the client")
+    assert "Host 1 still had" in summary
     of_another_day = record(EventKind.ENDED, at=900 * NS_PER_S, seq=how, ack=1)
     assert "Host 2" not in timeline(h1=[of_another_day], h2=[reset])
 
 
-def test_timeline_of_a_session_that_died_with_its_host() -> None:
+def test_timeline_does_not_guess_a_cause_that_was_not_recorded() -> None:
     gone = store.event(EventKind.HOST_DOWN, host=3, at=5 * NS_PER_S)
     reset = record(EventKind.RESET, at=7 * NS_PER_S)
     text = timeline(
         h1=[gone, reset], h2=[store.event(EventKind.HOST_DOWN, host=3, at=6 * NS_PER_S)]
     )
-    assert text.count("host 3 died or left") == 1
-    assert "It ended with its host: host 3 had gone shortly before." in text
-    assert "No host had it" in timeline(h1=[reset])
+    assert text.count("host 3 went down") == 1
+    assert "cause is unknown" in text.splitlines()[-1]
+    assert "Host 3" in text.splitlines()[-1]
+
+
+def reset_in_file(path: Path, reset: bytes) -> dict[str, Any]:
+    """Returns the JSON keys about the cause, for a reset that is written to a file and read."""
+    HistoryWriter(path, SERVICES).append(reset)
+    (found,) = map(anomaly_dict, search(path, CLIENT4).events)
+    assert found["event"] == "told"
+    return {key: found[key] for key in found.keys() - {"at", "event", "client", "service"}}
+
+
+@pytest.mark.parametrize(
+    ("cause", "host", "keys"),
+    [
+        (ResetCause.OWNER_UNREACHABLE, 2, {"cause": "owner_unreachable", "owner": 2}),
+        (ResetCause.OWNER_DOWN, 0, {"cause": "owner_down", "owner": 0}),
+        (ResetCause.NO_REPLY, 3, {"cause": "no_reply", "queried": 3}),
+        (ResetCause.DENIED, 0xFFFF, {"cause": "no_socket"}),
+        (99, 2, {"cause": "99", "owner": 2}),
+    ],
+)
+def test_reset_is_stored_with_its_cause_and_host(
+    path: Path, cause: int, host: int, keys: dict[str, Any]
+) -> None:
+    miss = record(EventKind.MISS, seq=1000, ack=2000)
+    assert reset_in_file(path, reset_record(miss, cause, host)) == keys
+
+
+@pytest.mark.parametrize(("seq", "ack"), [(0, 0), (2, 77), (0x1234_5602, 0)])
+def test_reset_of_an_earlier_release_has_no_cause(path: Path, seq: int, ack: int) -> None:
+    """Its XDP program wrote zeros, and its agent wrote the numbers of the client's segment."""
+    assert reset_in_file(path, record(EventKind.RESET, host=0, seq=seq, ack=ack)) == {}
+
+
+@pytest.mark.parametrize("host", [7, 0xFFFF])
+@pytest.mark.parametrize("cause", ResetCause, ids=lambda cause: cause.name)
+def test_timeline_names_the_recorded_host_of_a_reset(cause: ResetCause, host: int) -> None:
+    summary = timeline(h1=[reset_record(record(), cause, host)]).splitlines()[-1]
+    has_host = cause not in (ResetCause.UNCLAIMED, ResetCause.NO_AGENT, ResetCause.DENIED)
+    assert ("host 7" in summary) == (has_host and host == 7)
+    assert "unknown" not in summary
+
+
+def test_timeline_shows_the_number_of_a_later_releases_cause() -> None:
+    assert "(99)" in timeline(h1=[reset_record(record(), 99, 2)]).splitlines()[-1]
 
 
 def test_timeline_separates_udp_and_tcp_sessions() -> None:
@@ -240,11 +287,11 @@ def test_timeline_separates_udp_and_tcp_sessions() -> None:
     text = timeline(h1=both)
     assert "203.0.113.9:5000 -> 198.51.100.1:443\n" in text
     assert "203.0.113.9:5000 -> udp 198.51.100.1:443\n" in text
-    assert "host 1 told the client: no host had the session" in text
+    assert "host 1 passed the client's datagrams" in text
 
 
 def test_timeline_of_a_live_session() -> None:
-    assert "host 1 has it, by way of host 2" in timeline(h1=[record()]).splitlines()[-1]
+    assert "on host 1, forwarded by host 2" in timeline(h1=[record()]).splitlines()[-1]
 
 
 def test_timeline_tolerates_events_of_a_later_release() -> None:
@@ -264,6 +311,8 @@ def test_every_event_kind_and_close_reason_has_a_text() -> None:
     assert set(NAMES) == anomalies | {EventKind.HANDED_OFF}
     assert set(CLOSE_REASON_NAMES) == set(CloseReason)
     assert set(CLOSE_REASON_TEXTS) == set(CLOSE_REASON_NAMES.values())
+    assert set(RESET_CAUSE_NAMES) == set(ResetCause)
+    assert set(RESET_CAUSE_TEXTS) == set(RESET_CAUSE_NAMES.values())
 
 
 # ---- the command ----
@@ -285,21 +334,19 @@ NO_TIMES = (
 
 @pytest.mark.parametrize("text", NO_TIMES)
 def test_invalid_time_is_refused(text: str) -> None:
-    with pytest.raises(click.BadParameter, match="is no time like 14:00"):
+    with pytest.raises(click.BadParameter, match="not a valid time"):
         parse_time(text)
 
 
 def test_coverage_lists_hosts_with_a_short_history_or_no_reply() -> None:
     found = {"hosts": [{"host": 1, "begins": 100.0}, {"host": 2, "begins": 300.0}], "mute": [3]}
     first, second, third = coverage_lines(found, 200.0)
-    assert not first.endswith("later than asked")
-    assert second.endswith("later than asked")
-    assert third == "host 3 does not answer"
+    assert not first.endswith("--since")
+    assert second.endswith("--since")
+    assert third.startswith("host 3 did not reply")
 
 
 @pytest.mark.parametrize("seconds", [1e18, 1e300, -1e18, float("inf")])
 def test_time_out_of_range_does_not_break_the_timeline(seconds: float) -> None:
     assert format_time(seconds) == "9999-12-31 23:59:59.999"
-    assert coverage_lines({"hosts": [{"host": 1, "begins": seconds}], "mute": []}, 0)[0].startswith(
-        "host 1"
-    )
+    assert "host 1" in coverage_lines({"hosts": [{"host": 1, "begins": seconds}], "mute": []}, 0)[0]
