@@ -98,22 +98,49 @@ class BuildAll(build_ext):
         super().copy_extensions_to_source()
 
 
-def layout_digest() -> int:
+C_STRING = r'"(?:\\.|[^"\\\n])*"'
+
+
+def c_tokens(source: str) -> list[str]:
+    """Splits C source into tokens, without its comments and white space.
+
+    White space has a meaning in two places, which are kept: the newline that ends a preprocessor
+    directive, and the lack of a space between a macro's name and its parameters.
+    """
+    source = re.sub(
+        rf"({C_STRING})|/\*.*?\*/|//[^\n]*",
+        lambda found: found[1] or " ",
+        source.replace("\\\n", ""),
+        flags=re.DOTALL,
+    )
+    tokens = []
+    for line in source.splitlines():
+        tokens += re.findall(rf"{C_STRING}|define\s+\w+\(|\w+|\S", line)
+        if line.lstrip().startswith("#"):
+            tokens.append("\n")
+    return [re.sub(r"^define\s+", "define ", token) for token in tokens]
+
+
+def layout_digest(csrc: Path = ROOT / "csrc") -> int:
     """Returns a 64-bit hash of the headers that define the layout of the BPF maps.
 
     A build can take over the maps of another build that has the same hash. The list of headers is
-    deliberately generous, because rebuilding the maps unnecessarily costs little.
+    deliberately generous, because rebuilding the maps unnecessarily costs little. Comments, white
+    space and the counters' descriptions are ignored.
     """
     shared = (
         "xg_types.h", "map_layout.h", "stats.h", "services.h", "session_lookup.h", "siphash.h",
-        "header_template.h", "encapsulation.h", "quic_lb.h", "hand_off.h",
+        "header_template.h", "encapsulation.h", "quic_lb.h", "hand_off.h", "reset_rules.h",
     )  # fmt: skip
     digest = hashlib.sha256()
     for path in (
-        *(ROOT / "csrc" / "packet" / name for name in shared),
-        *sorted((ROOT / "csrc" / "bpf").rglob("*.h")),
+        *(csrc / "packet" / name for name in shared),
+        *sorted((csrc / "bpf").rglob("*.h")),
     ):
-        text = path.read_bytes()
+        tokens = c_tokens(path.read_text(encoding="utf-8"))
+        if path.name == "stats.h":
+            tokens = [token for token in tokens if not token.startswith('"')]
+        text = " ".join(tokens).encode()
         digest.update(f"{path.name} {len(text)}\n".encode() + text)
     return int.from_bytes(digest.digest()[:8], "big")
 

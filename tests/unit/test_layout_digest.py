@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that the digest of the maps' layout follows the headers' code, and not their wording."""
+
+from __future__ import annotations
+
+import runpy
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from pyxdp_gossip.forward.stats import SENTENCES
+
+ROOT = Path(__file__).resolve().parents[2]
+ChangesDigest = Callable[[str, str, str], bool]
+
+
+@pytest.fixture
+def changes_digest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ChangesDigest:
+    """Returns a function that edits a copy of a header, and returns whether the digest changed."""
+    monkeypatch.setattr("setuptools.setup", lambda **_: None)
+    layout_digest = runpy.run_path(str(ROOT / "setup.py"))["layout_digest"]
+    csrc = shutil.copytree(ROOT / "csrc", tmp_path / "csrc")
+
+    def edit(header: str, old: str, new: str) -> bool:
+        text = (csrc / header).read_text()
+        assert old in text
+        (csrc / header).write_text(text.replace(old, new, 1))
+        return bool(layout_digest(csrc) != layout_digest())
+
+    return edit
+
+
+@pytest.mark.parametrize(
+    ("header", "old", "new"),
+    [
+        ("packet/stats.h", SENTENCES["passed_own"], r"Other \"words\" /* here."),
+        ("packet/stats.h", SENTENCES["tx_refused"], "Other words."),
+        ("packet/stats.h", "\tX(passed_own,", "\t\\\n\tX(passed_own,"),
+        ("packet/xg_types.h", "struct xg_key4 {", '/* A "new\n * comment. */\nstruct xg_key4\n{'),
+        ("bpf/lib/maps.h", '} config SEC(".maps");', '}  config SEC( ".maps" ); // A comment.'),
+    ],
+    ids=["verdict", "side counter", "continued line", "comment", "white space"],
+)
+def test_rewording_keeps_the_digest(
+    changes_digest: ChangesDigest, header: str, old: str, new: str
+) -> None:
+    assert not changes_digest(header, old, new)
+
+
+@pytest.mark.parametrize(
+    ("header", "old", "new"),
+    [
+        ("packet/stats.h", "\tX(passed_own,", '\tX(added, PASS, "New.") \\\n\tX(passed_own,'),
+        ("packet/xg_types.h", "__u32 waiting;", "__u16 waiting;"),
+        ("packet/reset_rules.h", "__u8 loss;", "__u16 loss;"),
+        ("packet/map_layout.h", "XG_PEERS 1024", "XG_PEERS 2048"),
+        ("packet/map_layout.h", "XG_PEERS 1024\n", "XG_PEERS\n1024\n"),
+        ("bpf/lib/retransmits.h", "#define TICKS(ns)", "#define TICKS (ns)"),
+        ("bpf/lib/maps.h", '".maps"', '".data"'),
+    ],
+    ids=["counter", "field", "map value", "size", "end of a macro", "macro parameter", "section"],
+)
+def test_changed_layout_changes_the_digest(
+    changes_digest: ChangesDigest, header: str, old: str, new: str
+) -> None:
+    assert changes_digest(header, old, new)
