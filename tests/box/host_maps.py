@@ -116,7 +116,7 @@ class HostMaps:
             session_hash(header[16:32], session_key(session)) % self._maps["flow_slots"].max_entries
         )
         self._maps["flow_slots"].update(
-            index.to_bytes(4, "little"), b"\x55" * 4 + b"\x50" * 4 + bytes(8)
+            index.to_bytes(4, "little"), b"\x55" * 4 + b"\x50" * 4 + bytes(24)
         )
 
     def add_unreachable_owner(self, host: int) -> None:

@@ -16,13 +16,16 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.golden_world import CLIENTS, OWN_HOST, PEER
+from pyxdp_gossip._native import session_hash
+from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
+from tests.golden_world import CLIENTS, OWN_HOST, PEER, session_key
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest, Pair, host_under_test
 from tests.kernel.live_connection import Connection, connected, numbers
 from tests.model import Entry
 
 UNIT = 1 << 16  # A mark reaches between three and four of these units ahead.
 MISSING_S = 0.3  # This is more than MISSING_TICKS in csrc/bpf/lib/open_sockets.h.
+SLOT = struct.Struct("=4Q")  # struct flow_slot
 _ports = itertools.count(43000)
 
 
@@ -34,7 +37,7 @@ class Session:
         self.segments = {
             (flags, ahead): connection.segment(flags, ack=(self.sent + ahead) % 2**32)
             for flags in ("A", "FA", "RA")
-            for ahead in (0, 1, 3 * UNIT, 4 * UNIT, -(2**20), 2**31)
+            for ahead in (0, 1, 3 * UNIT, 4 * UNIT, 6 * UNIT, -(2**20), 2**31)
         }
 
     def verdict(self, ahead: int, flags: str = "A") -> str:
@@ -67,7 +70,25 @@ def live(pair: Pair, host: HostUnderTest, request: pytest.FixtureRequest) -> Ite
 
 
 def test_mark_passes_segments_a_little_ahead(live: Session) -> None:
-    assert [live.verdict(1), live.verdict(3 * UNIT), live.verdict(1, "FA")] == ["passed_own"] * 3
+    assert [live.verdict(1), live.verdict(1, "FA"), live.verdict(3 * UNIT)] == ["passed_own"] * 3
+
+
+def test_mark_follows_the_acknowledgements_of_a_download(live: Session) -> None:
+    assert [live.verdict(3 * UNIT), live.verdict(6 * UNIT)] == ["passed_own"] * 2
+
+
+@pytest.mark.parametrize("others", [1, 2, 3])
+def test_mark_shares_its_slot_and_replaces_another_only_in_a_full_one(
+    pair: Pair, host: HostUnderTest, others: int
+) -> None:
+    slots = host.plane.maps.by_name["flow_slots"]
+    with own_session(pair, host, 4) as session:
+        hashed = session_hash(hash_key(host.plane.maps.by_name, 4), session_key(*session.key))
+        index = (hashed % slots.max_entries).to_bytes(4, "little")
+        foreign = [(hashed >> 40 ^ n) << 8 for n in range(1, others + 1)]  # Only the tags are set.
+        slots.update(index, SLOT.pack(0, *foreign, *[0] * (3 - others)))
+        assert [session.verdict(0), session.verdict(1)] == ["passed_own"] * 2
+        assert len(set(SLOT.unpack(slots.lookup(index))) & set(foreign)) == min(others, 2)
 
 
 def test_resets_and_distant_acknowledgements_cause_a_lookup(live: Session) -> None:

@@ -4,8 +4,8 @@
  * socket lookup. With many sockets, the cache misses of that lookup cost more than all other steps.
  *
  * The sockops program sets a mark when a connection opens, and clears it when the socket closes.
- * The XDP program sets or advances a mark whenever a lookup finds the socket. A connection without
- * a mark, for example because another one has taken its slot, only costs a lookup.
+ * The XDP program sets a mark whenever a lookup finds the socket. A connection without a mark, for
+ * example because others have filled its slot, only costs a lookup.
  *
  * A mark may be stale, because a close can be missed. So it is never trusted alone:
  *
@@ -13,9 +13,12 @@
  *   kernel's sockets, and another host's claim overrides the entry.
  * - If the table lacks the session, the mark counts only for MISSING_TICKS. That is the time that
  *   the agent needs to enter a new session. After it, a lookup claims the session.
- * - The segment's acknowledgement must be at most 256 KiB ahead of one that matched the socket.
- *   For another host's connection with the same addresses and ports, the chance is 1 in 16,384,
- *   because each kernel derives its initial sequence numbers from its own secret (RFC 6528).
+ * - The segment's acknowledgement must be at most 256 KiB ahead of the previous one. For another
+ *   host's connection with the same addresses and ports, the chance is 1 in 16,384, because each
+ *   kernel derives its initial sequence numbers from its own secret (RFC 6528).
+ *
+ * A mark follows the acknowledgements that it passes, so a download needs no lookups. This adds no
+ * risk: the stack resets a connection at the first segment that a stale mark passes by mistake.
  */
 #ifndef XG_BPF_OPEN_SOCKETS_H
 #define XG_BPF_OPEN_SOCKETS_H
@@ -30,6 +33,8 @@
  * the agent, which adds new sessions to the table every 100 ms. */
 #define MISSING_TICKS 4
 #define NO_FORWARDER XG_HOST_UNOWNED
+/* With a million connections, 2 % find their slot full. With one mark in a slot, 36 % would. */
+#define MARKS_PER_SLOT 3
 
 /* The mark of one open connection. It is one word, which a CPU loads and stores atomically. */
 union open_mark {
@@ -37,7 +42,7 @@ union open_mark {
 		/* The time in ticks when the connection was first marked or last claimed. */
 		__u32 since : 8;
 		__u32 tag : 24;		/* The upper bits of the session's keyed hash. */
-		/* The upper 16 bits of an acknowledgement number that matched the socket. */
+		/* The upper 16 bits of the last acknowledgement number. */
 		__u16 ack;
 		/* The host that was last recorded as forwarding this session's strays, or
 		 * NO_FORWARDER. */
@@ -46,11 +51,11 @@ union open_mark {
 	__u64 word;
 };
 
-/* The two cached words of a session. Most packets read one or the other, so the words share a cache
- * line and one prefetch serves both. */
+/* The cached words of the sessions that hash to one slot. Most packets read either the accepted SYN
+ * or the marks, so they share a cache line and one prefetch serves both. */
 struct flow_slot {
 	__u64 accepted_syn;	/* accepted_syns.h describes this word. */
-	__u64 open_mark;
+	__u64 open_marks[MARKS_PER_SLOT];
 };
 
 struct {
@@ -73,12 +78,31 @@ static __always_inline __u8 current_tick(void)
 	return (__u8)(bpf_ktime_get_coarse_ns() >> 26);
 }
 
-/* Loads the slot's mark, and returns whether it belongs to the session with this hash. */
-static __always_inline int load_mark(const struct flow_slot *slot, __u64 hash,
-				     union open_mark *mark)
+/* Returns where the slot has the mark of the session with this hash, and loads it. Returns NULL if
+ * the session has no mark. */
+static __always_inline volatile __u64 *find_mark(struct flow_slot *slot, __u64 hash,
+						 union open_mark *mark)
 {
-	mark->word = *(volatile const __u64 *)&slot->open_mark;
-	return mark->word && mark->tag == hash >> 40;
+	volatile __u64 *marks = slot->open_marks;
+
+	for (int i = 0; i < MARKS_PER_SLOT; i++) {
+		mark->word = marks[i];
+		if (mark->word && mark->tag == hash >> 40)
+			return &marks[i];
+	}
+	return NULL;
+}
+
+/* Returns the place for a new mark. In a full slot, the victim rotates with the time, so that a
+ * stale mark cannot stay for good. */
+static __always_inline volatile __u64 *place_for_mark(struct flow_slot *slot, __u8 now)
+{
+	volatile __u64 *marks = slot->open_marks;
+
+	for (int i = 0; i < MARKS_PER_SLOT; i++)
+		if (!marks[i])
+			return &marks[i];
+	return &marks[(now * MARKS_PER_SLOT) >> 8];
 }
 
 /* Marks a session whose socket accepts `ack`. `is_missing` means that the table lacks the session.
@@ -89,19 +113,23 @@ static __always_inline int mark_open(__u64 hash, __u32 ack, __u16 forwarder, int
 	struct flow_slot *slot = flow_slot_of(hash);
 	__u8 now = current_tick();
 	union open_mark mark;
+	volatile __u64 *at;
 	int is_overdue;
 
 	if (!slot)
 		return 0;
-	if (!load_mark(slot, hash, &mark))
+	at = find_mark(slot, hash, &mark);
+	if (!at) {
+		at = place_for_mark(slot, now);
 		mark.since = now;
+	}
 	is_overdue = is_missing && (__u8)(now - mark.since) >= MISSING_TICKS;
 	if (is_overdue)
 		mark.since = now;
 	mark.tag = hash >> 40;
 	mark.ack = ack >> 16;
 	mark.forwarder = forwarder;
-	*(volatile __u64 *)&slot->open_mark = mark.word;
+	*at = mark.word;
 	return is_overdue;
 }
 
@@ -109,20 +137,33 @@ static __always_inline void mark_closed(__u64 hash)
 {
 	struct flow_slot *slot = flow_slot_of(hash);
 	union open_mark mark;
+	volatile __u64 *at = slot ? find_mark(slot, hash, &mark) : NULL;
 
-	if (slot && load_mark(slot, hash, &mark))
-		*(volatile __u64 *)&slot->open_mark = 0;
+	if (at)
+		*at = 0;
 }
 
-/* Returns whether a segment continues a marked connection, and then leaves the mark in `mark`. */
-static __always_inline int matches_mark(const struct xg_packet *packet, __u64 hash,
-					union open_mark *mark)
+/* Returns whether a segment continues a marked connection. If so, it advances the mark, and leaves
+ * a copy in `mark`. */
+static __always_inline int follow_mark(const struct xg_packet *packet, __u64 hash,
+				       union open_mark *mark)
 {
 	struct flow_slot *slot = flow_slot_of(hash);
+	volatile __u64 *at;
+	__u16 ahead;
 
-	return slot && load_mark(slot, hash, mark) && packet->protocol == XG_PROTO_TCP &&
-	       (packet->tcp_flags & (XG_TCP_SYN | XG_TCP_RST | XG_TCP_ACK)) == XG_TCP_ACK &&
-	       (__u16)((packet->ack >> 16) - mark->ack) < ACK_UNITS_AHEAD;
+	if (!slot || packet->protocol != XG_PROTO_TCP ||
+	    (packet->tcp_flags & (XG_TCP_SYN | XG_TCP_RST | XG_TCP_ACK)) != XG_TCP_ACK)
+		return 0;
+	at = find_mark(slot, hash, mark);
+	ahead = (packet->ack >> 16) - mark->ack;
+	if (!at || ahead >= ACK_UNITS_AHEAD)
+		return 0;
+	if (ahead) {
+		mark->ack += ahead;
+		*at = mark->word;
+	}
+	return 1;
 }
 
 /* Returns whether a segment from the router may be passed without a socket lookup. `decision` is
@@ -131,7 +172,7 @@ static __always_inline int is_marked_open(const struct xg_packet *packet, __u64 
 {
 	union open_mark mark;
 
-	if (decision == XG_DECIDE_STRAY || !matches_mark(packet, hash, &mark))
+	if (decision == XG_DECIDE_STRAY || !follow_mark(packet, hash, &mark))
 		return 0;
 	return decision == XG_DECIDE_OWN || (__u8)(current_tick() - mark.since) < MISSING_TICKS;
 }
@@ -147,7 +188,7 @@ __noinline int is_marked_stray(const struct xg_packet *packet, __u16 slot, __u16
 	if (!cfg || !packet)
 		return 0;
 	hash_and_prefetch(packet, slot, &found);
-	if (!matches_mark(packet, found.hash, &mark) || mark.forwarder != forwarder)
+	if (!follow_mark(packet, found.hash, &mark) || mark.forwarder != forwarder)
 		return 0;
 	find_session(packet, slot, &found);
 	return found.meta && xg_meta_owner(found.meta) == cfg->host;

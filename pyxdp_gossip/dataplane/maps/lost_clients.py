@@ -50,7 +50,7 @@ class LostClientMaps:
         """
         syns, hashed = self._maps["flow_slots"], session_hash(self._hash_keys[family], key)
         entry = hashed & TAG | PASS_FOR_RESET | seq & PASSED_SEQ | now >> 30 & 0xFFFF
-        # `entry` fills `accepted_syn` of struct flow_slot, and the padding clears `open_mark`.
+        # `entry` fills `accepted_syn` of struct flow_slot, and the padding clears `open_marks`.
         slot = entry.to_bytes(syns.value_size, "little")
         syns.update((hashed % syns.max_entries).to_bytes(4, "little"), slot)
 
