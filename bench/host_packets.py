@@ -1,17 +1,16 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Compares the XDP program's per-packet cost on a busy host with that of the newest release.
+"""Measures the XDP program's cost for each kind of packet on a host with many open sockets.
 
-The host has many open sockets. Each packet belongs to a different session, and the sessions come in
-random order. The current program and the released one read the same session table, and are measured
-alternately.
+Each packet belongs to a different session, and the sessions come in random order. The kinds take
+turns, and each is compared with a forwarded stray, which needs nothing but the session table.
 """
 
 from __future__ import annotations
 
 import random
 import struct
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections import Counter
+from contextlib import closing
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from socket import htons
@@ -22,18 +21,14 @@ from bench.lookup import headers_to
 from bench.machine import alone, interleaved_order, paired
 from pyxdp_gossip._native import pack_key4
 from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
-from tests.released import build
 
 OWN_HOST, OTHER_HOST = 1, 2
 OTHER_ADDRESS: Final = IPv4Address("192.0.2.2")
-RELEASE: Final = build.NEWEST[:7]
-OURS, NOTHING = "ours", "nothing"
 PROGRAM: Final = "xg_redirect"
-SHARED_MAPS: Final = ("config", "services", "sessions4", "owners", "templates", "peers")
+OURS, NOTHING = range(2)  # The indexes in the map `measured`.
 FRAME_LEN, ETH_LEN, OUTER_LEN = 104, 14, 44
 FEED: Final = struct.Struct(f"<{FRAME_LEN}s5I4x")  # struct feed
 SESSION: Final = struct.Struct("<4sHxx")  # struct session
@@ -44,46 +39,59 @@ OWN, FOREIGN, NEW = range(3)
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One kind of packet, with the verdict counter and the XDP action that are expected for it."""
+    """One kind of packet.
+
+    Attributes:
+        verdict: the counter that each packet must raise.
+        step: the bytes by which a session's acknowledgement number advances with each packet.
+    """
 
     what: str
     group: int
     verdict: str
-    action: str
+    step: int = 2896  # Two full-sized segments.
 
 
-OWN_SEGMENT: Final = Kind("segment of an own session", OWN, "passed_own", "pass")
-RECEIVED: Final = Kind("received stray", OWN, "delivered_stray", "pass")
-FORWARDED: Final = Kind("forwarded stray", FOREIGN, "stray_forwarded", "tx")
-NEW_SYN: Final = Kind("SYN of a new session", NEW, "passed_syn", "pass")
-CHECKED_SYN: Final = Kind("SYN of a new session, with hand_off", NEW, "passed_syn", "pass")
-KINDS: Final = (OWN_SEGMENT, RECEIVED, FORWARDED, NEW_SYN, CHECKED_SYN)
+FORWARDED: Final = Kind("forwarded stray", FOREIGN, "stray_forwarded")
+RECEIVED: Final = Kind("received stray", OWN, "delivered_stray")
+OWN_SEGMENT: Final = Kind("own connection, ACK of two segments", OWN, "passed_own")
+OWN_DOWNLOAD: Final = Kind("own connection, ACK of 64 KiB", OWN, "passed_own", step=1 << 16)
+NEW_SYN: Final = Kind("SYN", NEW, "passed_syn")
+CHECKED_SYN: Final = Kind("SYN, with hand_off", NEW, "passed_syn")
+KINDS: Final = (FORWARDED, RECEIVED, OWN_SEGMENT, OWN_DOWNLOAD, NEW_SYN, CHECKED_SYN)
 
 
-class Scene:
-    """The loaded programs, and `count` sessions of each group."""
+class Feeder:
+    """Feeds the XDP program with the packets of `count` sessions of each group."""
 
-    def __init__(self, plane: Dataplane, feeder: BpfObject, names: list[str], count: int) -> None:
-        self._plane, self._feeder, self._count = plane, feeder, count
-        self.names = names
-        self._round = 0
+    def __init__(self, plane: Dataplane, count: int, seed: int) -> None:
+        self._plane, self._count = plane, count
+        self._acked: Counter[int] = Counter()
+        self._object = programs.load("host_packets", {"order": 3 * count})
+        self.close = self._object.close
+        with memoryview(self._object.maps["order"].memory()) as order:
+            order[: 3 * count * SESSION.size] = fill(plane, count, seed)
+        fds = plane.program_fd(PROGRAM), self._object.program_fd("bench_nothing")
+        for index, fd in enumerate(fds):
+            self._object.maps["measured"].update(struct.pack("I", index), struct.pack("I", fd))
 
-    def time(self, name: str, kind: Kind, frame: bytes) -> float:
-        """Sends one segment of each session to a program, and returns its ns per segment."""
-        ip_offset = ETH_LEN + OUTER_LEN * (kind is RECEIVED)
+    def time(self, kind: Kind, frame: bytes) -> float:
+        """Sends one packet of each session, and returns the ns per packet without the feeding."""
         self._plane.maps.hand_off.switch(kind is CHECKED_SYN)
-        self._round += name == OURS
-        values = ip_offset, kind.group * self._count, self.names.index(name), self._round, 0
-        self._feeder.maps["feed"].update(bytes(4), FEED.pack(frame, *values))
+        self._acked[kind.group] += kind.step
         before = self._plane.statistics()[kind.verdict]
-        fd = self._feeder.program_fd("bench_feed")
-        run = libbpf.run_program(fd, bytes(FRAME_LEN), repeat=self._count)
+        whole, feeding = (self._run(program, kind, frame) for program in (OURS, NOTHING))
         counted = self._plane.statistics()[kind.verdict] - before
-        if name != NOTHING and (run.action != kind.action or (name == OURS) != bool(counted)):
-            raise RuntimeError(f"{kind.what}: {name} ended with {run.action}")
-        if name == OURS and counted != self._count:
+        if counted != self._count:
             raise RuntimeError(f"{kind.what}: {counted} of {self._count} runs ended as they should")
-        return float(run.duration_ns)
+        return max(1.0, whole - feeding)
+
+    def _run(self, program: int, kind: Kind, frame: bytes) -> int:
+        ip_offset = ETH_LEN + OUTER_LEN * (kind is RECEIVED)
+        values = ip_offset, kind.group * self._count, program, self._acked[kind.group], 0
+        self._object.maps["feed"].update(bytes(4), FEED.pack(frame, *values))
+        fd = self._object.program_fd("bench_feed")
+        return libbpf.run_program(fd, bytes(FRAME_LEN), repeat=self._count).duration_ns
 
 
 def fill(plane: Dataplane, count: int, seed: int) -> bytes:
@@ -101,24 +109,6 @@ def fill(plane: Dataplane, count: int, seed: int) -> bytes:
     return b"".join(order)
 
 
-@contextmanager
-def scene_of(plane: Dataplane, count: int, seed: int) -> Iterator[Scene]:
-    """Loads the programs. The released program is left out if the Git history lacks its commit."""
-    with ExitStack() as stack:
-        feeder = stack.enter_context(closing(programs.load("host_packets", {"order": 3 * count})))
-        with memoryview(feeder.maps["order"].memory()) as order:
-            order[: 3 * count * SESSION.size] = fill(plane, count, seed)
-        fds = {OURS: plane.program_fd(PROGRAM), NOTHING: feeder.program_fd("bench_nothing")}
-        if not build.missing(build.NEWEST):
-            path = build.released(build.NEWEST) / "pyxdp_gossip" / "bpf" / "redirect"
-            shared = {name: plane.maps.by_name[name] for name in SHARED_MAPS}
-            released = BpfObject(str(path), shared=shared, multi_buffer=PROGRAM)
-            fds[RELEASE] = stack.enter_context(closing(released)).program_fd(PROGRAM)
-        for index, fd in enumerate(fds.values()):
-            feeder.maps["measured"].update(index.to_bytes(4, "little"), fd.to_bytes(4, "little"))
-        yield Scene(plane, feeder, list(fds), count)
-
-
 def measure(
     plane: Dataplane, segment: bytes, syn: bytes, *, count: int, rounds: int, seed: int
 ) -> list[dict[str, Any]]:
@@ -127,22 +117,21 @@ def measure(
         source=OTHER_ADDRESS, destination=plane.settings.address, source_mac=bytes(6),
         destination_mac=bytes(6), mtu=1500, cookie=bytes(8), tunnel_port=6080,
     )  # fmt: skip
-    frames = (segment, to_this_host.apply(segment), segment, syn, syn)
-    with scene_of(plane, count, seed) as scene:
-        return [
-            {"what": kind.what, "entries": count, **row_of(scene, kind, frame, rounds)}
-            for kind, frame in zip(KINDS, frames, strict=True)
-        ]
-
-
-def row_of(scene: Scene, kind: Kind, frame: bytes, rounds: int) -> dict[str, Any]:
-    """Measures one kind of packet. The first pass, in which sessions are new, is not counted."""
-    raw: dict[str, list[float]] = {name: [] for name in scene.names}
-    for name in interleaved_order(scene.names, rounds + 1):
-        raw[name].append(scene.time(name, kind, frame))
-    net = {
-        name: [max(1.0, whole - less) for whole, less in zip(times, raw[NOTHING], strict=True)][1:]
-        for name, times in raw.items()
-    }
-    figures = paired(net[OURS], RELEASE, net[RELEASE]) if RELEASE in net else alone(net[OURS])
-    return {"unit": "ns per packet", **figures, "rounds": rounds}
+    received = to_this_host.apply(segment)
+    frames = dict(zip(KINDS, (segment, received, segment, segment, syn, syn), strict=True))
+    times: dict[Kind, list[float]] = {kind: [] for kind in KINDS}
+    with closing(Feeder(plane, count, seed)) as feeder:
+        for kind in KINDS:  # The first pass, in which the sessions are new, is not counted.
+            feeder.time(kind, frames[kind])
+        for kind in interleaved_order(KINDS, rounds):
+            times[kind].append(feeder.time(kind, frames[kind]))
+    return [
+        {
+            "what": kind.what,
+            "entries": count,
+            "unit": "ns per packet",
+            **(alone(ns) if kind is FORWARDED else paired(ns, FORWARDED.what, times[FORWARDED])),
+            "rounds": rounds,
+        }
+        for kind, ns in times.items()
+    ]

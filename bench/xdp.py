@@ -45,18 +45,18 @@ class Effort:
             number of program runs in each measurement.
         sessions, rounds: The number of sessions and rounds for strays. Each measurement has one
             run per session.
-        own: The number of the host's own connections, for the rows of `bench/host_packets.py`.
+        own: The numbers of the host's own connections, for the rows of `bench/host_packets.py`.
     """
 
     repeats: int = 7
     runs: int = 1_000_000
     sessions: int = 1_000_000
     rounds: int = 15
-    own: int = 100_000
+    own: tuple[int, ...] = (100_000, 1_000_000)
 
 
 FULL = Effort()
-QUICK: Final = Effort(repeats=2, runs=1000, sessions=1000, rounds=2, own=1000)
+QUICK: Final = Effort(repeats=2, runs=1000, sessions=1000, rounds=2, own=(1000,))
 
 
 def frame(port: int, flags: int) -> bytes:
@@ -68,7 +68,7 @@ def frame(port: int, flags: int) -> bytes:
     return (bytes(12) + b"\x08\x00" + ip + tcp).ljust(60, b"\0")
 
 
-def settings(pins: Path) -> DataplaneSettings:
+def settings(pins: Path, sessions: int = 1_000_000) -> DataplaneSettings:
     """Returns the settings for a host on the loopback interface of its own namespace."""
     service, datagrams = Service(VIP, PORT, "tcp"), Service(VIP, PORT, "udp", sessions="quic")
     config = Config.lan(
@@ -79,7 +79,7 @@ def settings(pins: Path) -> DataplaneSettings:
         insecure=True,
         tables={
             "dataplane": {"plane": "xdp", "mode": "skb", "pins": str(pins)},
-            "table": {"sessions_v4": 1_000_000, "sessions_v6": 1_000},
+            "table": {"sessions_v4": sessions, "sessions_v6": 1_000},
         },
     )
     unlimited = replace(
@@ -127,22 +127,26 @@ def measure(pins: Path, seed: int, effort: Effort) -> list[dict[str, Any]]:
         of_udp = answers.measure(plane, (VIP, PORT), CLIENT, effort.repeats, effort.runs)
         frames = {stray.SYN: frame(PORT, SYN), stray.SEGMENT: frame(PORT, ACK)}
         rows = passed(plane, effort) + of_udp + strays(plane, frames, 0, seed, effort)
-    with (
-        Dataplane(settings(pins)) as plane,
-        socket.create_server((str(VIP), PORT)),
-        own_sockets.opened(VIP, PORT, effort.own),
-    ):
-        plane.owners.activate(1)
-        plane.heartbeat(1 << 62)
-        plane.set_tracked(False)
-        rows += host_packets.measure(
-            plane, frame(PORT, ACK), frame(PORT, SYN), count=effort.own, rounds=effort.rounds,
-            seed=seed,
-        )  # fmt: skip
+    for count in effort.own:
+        rows += busy_host(pins, count, seed, effort.rounds)
     with Dataplane(settings(pins)) as plane:
         plane.heartbeat(1 << 62)
         measured = strays(plane, {stray.DATAGRAM: datagram()}, 1, seed, effort)
         return rows + [row for row in measured if row["what"] != stray.HASH]
+
+
+def busy_host(pins: Path, count: int, seed: int, rounds: int) -> list[dict[str, Any]]:
+    """Returns the rows for a host that has `count` connections, and whose peer has as many."""
+    with (
+        Dataplane(settings(pins, max(1_000_000, 2 * count))) as plane,
+        socket.create_server((str(VIP), PORT)),
+        own_sockets.opened(VIP, PORT, count),
+    ):
+        plane.owners.activate(1)
+        plane.heartbeat(1 << 62)
+        plane.set_tracked(False)
+        segment, syn = frame(PORT, ACK), frame(PORT, SYN)
+        return host_packets.measure(plane, segment, syn, count=count, rounds=rounds, seed=seed)
 
 
 def datagram() -> bytes:

@@ -13,15 +13,13 @@
 
 /* The length of every frame. It fits an encapsulated segment; a plain segment is padded to it. */
 #define FRAME_LEN 104
-/* The bytes by which a session's ACK number advances in each round: two full-sized segments. */
-#define ACK_STEP 2896
 
 struct feed {
 	__u64 frame[FRAME_LEN / 8];
 	__u32 ip_offset;	/* The offset of the client's IP header in `frame`. */
 	__u32 first;		/* The index of the first session in `order`. */
 	__u32 program;		/* The index in `measured` of the program to tail-call. */
-	__u32 round;		/* The number of earlier segments of each session. */
+	__u32 acked;		/* The bytes that each session acknowledges in this round. */
 	__u32 next;
 };
 
@@ -34,7 +32,7 @@ struct {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_PROG_ARRAY);
-	__uint(max_entries, 3);
+	__uint(max_entries, 2);
 	__type(key, __u32);
 	__type(value, __u32);
 } measured SEC(".maps");
@@ -53,10 +51,10 @@ static __always_inline int write_frame(struct xdp_md *ctx, const struct feed *f,
 		data[i] = f->frame[i];
 	ip->source_be = session->client_be;
 	tcp->source_port_be = session->port_be;
-	/* The product repeats a session's socket lookup after its ACK number has crossed several
-	 * 64 KiB boundaries (csrc/bpf/lib/open_sockets.h). An offset that is derived from the port
-	 * makes the sessions cross these boundaries in different rounds. */
-	tcp->seq_be = tcp->ack_be = XG_BE32(session->port_be * 16 + f->round * ACK_STEP);
+	/* The product updates a session's mark when its ACK number crosses a 64 KiB boundary
+	 * (csrc/bpf/lib/open_sockets.h). An offset that is derived from the port makes the sessions
+	 * cross these boundaries in different rounds. */
+	tcp->seq_be = tcp->ack_be = XG_BE32(session->port_be * 16 + f->acked);
 	return 0;
 }
 

@@ -10,7 +10,6 @@ import pytest
 from bench import host_packets, machine, planes, report, report_sections, result_file, stray, xdp
 from bench.result_file import Result
 from tests.kernel.test_bench import stale_resources
-from tests.released import build
 
 WHATS = [stray.SYN, stray.SEGMENT, stray.HASH]
 
@@ -41,10 +40,10 @@ def test_strays_are_compared_with_a_lookup_in_the_kernels_lru_hash(
     assert len(result_file.identities(rows)) == len(rows)
 
 
-def test_packets_of_a_busy_host_are_compared_with_the_release(rows: list[dict[str, Any]]) -> None:
-    peer = None if build.missing(build.NEWEST) else host_packets.RELEASE
+def test_packets_of_a_busy_host_are_compared_with_a_stray(rows: list[dict[str, Any]]) -> None:
     found = {row["what"]: (row.get("peer"), row["entries"]) for row in rows}
-    assert {found[kind.what] for kind in host_packets.KINDS} == {(peer, xdp.QUICK.own)}
+    forwarded, *others = (kind.what for kind in host_packets.KINDS)
+    assert {found[what] for what in others} == {(forwarded, *xdp.QUICK.own)}
 
 
 def test_planes_are_compared_by_cpu_time() -> None:
