@@ -152,11 +152,9 @@ bench-setup: udp-servers
 	$(call install_debian,$(DEBIAN_BENCH))
 
 bench: bench-setup
-	for name in lookup sharing instructions xdp forward planes sweep formats python \
-			overhead gossip; do \
+	for name in overhead xdp forward planes formats gossip lookup python; do \
 		$(SUDO) $(BIN)/python -m bench $$name --json bench/results/$$name.json || exit 1; \
 	done
-	$(BIN)/python -m pytest -q bench/micro --benchmark-json=bench/results/micro.json
 
 # What a host pays in a POP of any size; writes docs/measurements/scaling.md. Takes twenty minutes.
 SIMULATE ?= 20,50,100,200

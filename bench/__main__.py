@@ -17,27 +17,17 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from bench import (
-    busy,
-    compare,
-    formats,
-    forward,
-    gossip,
-    gossip_figures,
-    instructions,
-    lookup,
-    machine,
-    overhead,
-    planes,
-    python,
-    result_file,
-    scaling,
-    sharing,
-    sweep,
-    xdp,
-)
-from bench.report_sections import COLUMNS, HEADLINES, PARTS, SECTIONS, cells, name_of
-from bench.result_file import Result, ResultError, Row, distinguishing_keys
+from bench.gossip import figures as gossip_figures
+from bench.gossip import suite as gossip
+from bench.harness import compare, machine, result_file
+from bench.harness.result_file import Result, ResultError, Row, distinguishing_keys
+from bench.host import busy, overhead
+from bench.library import python
+from bench.packet import xdp
+from bench.page.cells import COLUMNS, PARTS, cells, name_of
+from bench.scaling import suite as scaling
+from bench.table import instructions, lookup, sharing
+from bench.veth import formats, forward, planes, sweep
 
 BENCHMARKS: Final[dict[str, Callable[..., list[dict[str, Any]]]]] = {
     "busy": busy.run,
@@ -81,32 +71,16 @@ def wide_console() -> Console:
     return Console(width=max(Console().width, COMPARISON_COLUMNS_MIN))
 
 
-def show(console: Console, name: str, rows: list[Row]) -> None:
-    """Prints the rows as a table, followed by a one-sentence summary."""
+def show(console: Console, rows: list[Row]) -> None:
+    """Prints the rows as a table."""
     table = Table()
     for column in COLUMNS:
-        is_word = column in ("what", "unit", "peer")
+        is_word = column in ("what", "unit", "compared with")
         table.add_column(column, justify="left" if is_word else "right", overflow="fold")
     differing = [key for key in distinguishing_keys(rows) if key in PARTS] or PARTS[:3]
     for row in rows:
         table.add_row(*cells(name_of(row, differing), row))
     console.print(table)
-    console.print(summary_sentence(name, rows))
-
-
-def summary_sentence(name: str, rows: list[Row]) -> str:
-    """Returns a one-sentence summary of the rows.
-
-    The sentence states the first ratio from `HEADLINES` that was measured. If there is none, the
-    sentence names the benchmark's bottleneck.
-    """
-    for headline in HEADLINES:
-        found = next(filter(headline.is_in, rows), None) if headline.benchmark == name else None
-        if found and found.get("ratio"):
-            _, ours, unit, peer, theirs, ratio = cells(headline.what, found)
-            what = headline.what[0].upper() + headline.what[1:]
-            return f"{what}: {ours} {unit}, {ratio} times the {theirs} of {peer}."
-    return SECTIONS[name].bound_by if name in SECTIONS else "With --json a file has the rest."
 
 
 @click.group()
@@ -145,7 +119,7 @@ def benchmark(name: str) -> click.Command:
             pin_to_cpus(pin)
         described = machine.describe()  # Read the load average before the benchmark raises it.
         rows = BENCHMARKS[name](seed, **more)
-        show(Console(width=min(Console().width, TABLE_COLUMNS_MAX)), name, rows)
+        show(Console(width=min(Console().width, TABLE_COLUMNS_MAX)), rows)
         if path:
             command = command_of(name, {"seed": seed, "pin": pin, **more})
             result_file.write(path, Result(name, described, command, seed, rows))
@@ -219,8 +193,8 @@ def compare_command(old: Path, new: Path, least: float) -> None:
 
 @main.command("report")
 def report_command() -> None:
-    """Writes docs/measurements/benchmarks.md and its plots from bench/results/*.json."""
-    from bench import report  # Importing matplotlib takes a second, and only `report` needs it.
+    """Writes docs/measurements/benchmarks.md and its plot from bench/results/*.json."""
+    from bench.page import report
 
     def work() -> bool:
         click.echo(f"{report.write(report.RESULTS, report.DOCS)} is written")

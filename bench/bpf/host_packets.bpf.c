@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Feeds the XDP program with the segments of many sessions, for bench/host_packets.py.
+ * Feeds the XDP program with the segments of many sessions, for bench/packet/host_packets.py.
  *
  * BPF_PROG_TEST_RUN does not restore the frame between repeats. So each run rewrites the whole
  * frame for the next session, and then tail-calls the measured program.

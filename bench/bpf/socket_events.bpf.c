@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Writes socket events into an agent's ring as the sockops program does, for bench/busy.py.
+ * Writes socket events into an agent's ring as the sockops program does, for bench/host/busy.py.
  *
  * The programs stand in for more sockets than one machine can open. Connections are numbered, use
  * IPv4 and IPv6 in turn, and close in the order in which they opened. They are tc programs, because

@@ -70,7 +70,7 @@ static void swap_macs(uint8_t *frame)
 }
 
 /* Runs one iteration, and returns the number of frames that it sent back. The function is never
- * inlined, so that bench/instructions.py can count its instructions by its name. */
+ * inlined, so that bench/table/instructions.py can count its instructions by its name. */
 static __attribute__((noipa)) uint32_t plain_turn(struct forwarder *f)
 {
 	uint32_t from, to, count;

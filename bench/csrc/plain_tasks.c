@@ -2,7 +2,7 @@
 /*
  * Receives, sends or echoes frames on one queue with libxdp, as the C baseline for Python.
  *
- * bench/xsk_tasks.py does the same tasks in Python. This file is built as a library, so that the
+ * xsk_tasks.py does the same tasks in Python. This file is built as a library, so that the
  * same timing code measures both.
  */
 #include <errno.h>

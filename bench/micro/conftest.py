@@ -9,10 +9,10 @@ from typing import Any, Final
 import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from bench import machine, result_file
-from bench.result_file import Result, Row
+from bench.harness import machine, result_file
+from bench.harness.result_file import Result, Row
 
-COMMAND: Final = "pytest bench/micro --benchmark-json=bench/results/micro.json"
+COMMAND: Final = "pytest bench/micro --benchmark-json=micro.json"
 SEED: Final = 1
 # The reference workload (`machine.yardstick`) runs this many times before and after a benchmark.
 YARDSTICK_RUNS: Final = 10

@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Iterator
 from typing import Any, Final
 
-from bench.gossip_codec import OPEN4, RECORDS_PER_DATAGRAM, bodies_of
+from bench.gossip.codec import OPEN4, RECORDS_PER_DATAGRAM, bodies_of
 from bench.micro.conftest import Timed
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.gossip.sealing import Envelope

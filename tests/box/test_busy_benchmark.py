@@ -3,7 +3,7 @@
 
 import pytest
 
-from bench import busy
+from bench.host import busy
 
 
 @pytest.mark.full

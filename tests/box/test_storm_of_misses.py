@@ -15,9 +15,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from bench import programs
-from bench.sender import Sender, send_method
-from bench.world import call_inside
+from bench.harness import programs
+from bench.harness.world import call_inside
+from bench.veth.sender import Sender, send_method
 from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.crowd import Crowd

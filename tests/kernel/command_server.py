@@ -16,7 +16,7 @@ from typing import Final
 
 import click
 
-from bench.world import enter
+from bench.harness.world import enter
 from pyxdp_gossip.cli import cli
 
 OFTEN_STARTED: Final = ("run", "doctor", "status", "keygen", "detach", "explain")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from bench.world import Result, call_inside
+from bench.harness.world import Result, call_inside
 from tests.waiting import WAIT_TIMEOUT_S
 
 

@@ -11,21 +11,15 @@ from typing import Any
 
 import pytest
 
-from bench import (
-    formats,
-    forward,
-    gossip,
-    gossip_figures,
-    gossip_latency,
-    instructions,
-    lookup,
-    machine,
-    overhead,
-    python,
-    sharing,
-    udp_echo,
-)
-from bench.world import NETNS_ROOT, PIN_ROOT, RUN_ROOT, names_in
+from bench.gossip import figures as gossip_figures
+from bench.gossip import latency as gossip_latency
+from bench.gossip import suite as gossip
+from bench.harness import machine
+from bench.harness.world import NETNS_ROOT, PIN_ROOT, RUN_ROOT, names_in
+from bench.host import overhead
+from bench.library import python, udp_echo
+from bench.table import instructions, lookup, sharing
+from bench.veth import formats, forward
 from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from tests.kernel.cases import IPV6_SUFFICES, full, only

@@ -13,10 +13,12 @@ from typing import Any
 import pytest
 from rich.progress import Progress
 
-from bench import conntrack_states, conntrackd, forward, gossip_figures, kernel_vxlan, sweep
-from bench.forward import Bench
-from bench.link import HOST, SENDER, VIP
-from bench.world import NETNS_ROOT, World, names_in
+from bench.gossip import conntrack_states, conntrackd
+from bench.gossip import figures as gossip_figures
+from bench.harness.world import NETNS_ROOT, World, names_in
+from bench.veth import forward, kernel_vxlan, sweep
+from bench.veth.forward import Bench
+from bench.veth.link import HOST, SENDER, VIP
 from pyxdp_gossip._native import XskLoop
 from pyxdp_gossip.afxdp import plane as xsk_plane
 from pyxdp_gossip.afxdp.xsk import XskSocket
@@ -102,16 +104,16 @@ def test_conntrackd_carries_states_to_its_peer_and_again_after_a_restart(mode: s
     assert conntrackd.missing() is None
     result = conntrackd.Measured()
     conntrackd.theirs(mode, STATES, conntrack_states.prepared(STATES), result)
-    assert result.per_s[0] > 0
+    assert result.receiver_us[0] > 0
     assert result.bytes_per_state[0] > 40, "two addresses and two ports, twice, in a message each"
     assert result.resync_ms[0] > 0
     assert not [name for name in names_in(NETNS_ROOT) if str(os.getpid()) in name]
 
 
 def test_rows_without_conntrackd_have_our_figures_and_a_note() -> None:
-    ours = conntrackd.Measured([1.0], [2.0], [3.0], [4.0], [5.0])
+    ours = conntrackd.Measured([1.0], [2.0], [3.0])
     rows = conntrackd.rows_of({conntrackd.OURS: ours}, STATES, "it is not here")
-    assert [row["value"] for row in rows] == [1.0, 1.0, 2.0, 2.0, 3.0, 3.0, 4.0, 4.0, 5.0, 5.0]
+    assert [row["value"] for row in rows] == [1.0, 1.0, 2.0, 2.0, 3.0, 3.0]
     assert {(row["note"], row["ratio"], row["theirs"]) for row in rows} == {
         ("it is not here", None, None)
     }

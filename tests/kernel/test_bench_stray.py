@@ -2,13 +2,14 @@
 """Tests that the stray benchmark measures the right thing, but not how fast that is."""
 
 import os
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from bench import host_packets, machine, planes, report, report_sections, result_file, stray, xdp
-from bench.result_file import Result
+from bench.harness import result_file
+from bench.packet import host_packets, stray, xdp
+from bench.page.sections import PACKETS
+from bench.veth import planes
 from tests.kernel.test_bench import stale_resources
 
 WHATS = [stray.SYN, stray.SEGMENT, stray.HASH]
@@ -51,15 +52,8 @@ def test_planes_are_compared_by_cpu_time() -> None:
     assert row["ratio"] == pytest.approx(row["value"] / row["theirs"], rel=0.05)
 
 
-def test_report_has_a_plot_of_the_stray_benchmark(
-    rows: list[dict[str, Any]], tmp_path: Path
-) -> None:
-    described = machine.describe()
-    result_file.write(tmp_path / "xdp.json", Result("xdp", described, "made up", 3, rows))
-    page = report.write(tmp_path, tmp_path / "docs").read_text()
-    assert "benchmarks/xdp.svg" in page
-    assert [what for what in report_sections.XDP if f"\n| {what} |" not in page] == []
-    assert stray.SEGMENT in (tmp_path / "docs" / "benchmarks" / "xdp.svg").read_text()
+def test_page_names_only_packets_that_are_measured(rows: list[dict[str, Any]]) -> None:
+    assert {line["what"] for line in PACKETS.lines.values()} <= {row["what"] for row in rows}
 
 
 @pytest.mark.full

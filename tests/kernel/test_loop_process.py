@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.world import enter
+from bench.harness.world import enter
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden import plain_rows
 from tests.golden_world import OWN_MAC

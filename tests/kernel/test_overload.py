@@ -16,9 +16,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench import programs
-from bench.forwarders import fill, settings
-from bench.link import (
+from bench.harness import programs
+from bench.harness.world import World
+from bench.veth.forwarders import fill, settings
+from bench.veth.link import (
     EXPECTED,
     FIRST_CLIENT,
     HOST,
@@ -33,8 +34,7 @@ from bench.link import (
     VIP,
     make_frame,
 )
-from bench.sender import XSK, Sender, send_method
-from bench.world import World
+from bench.veth.sender import XSK, Sender, send_method
 from pyxdp_gossip._native import QUEUE_BYTES, QueueStruct
 from pyxdp_gossip.bpf.libbpf import BpfObject, possible_cpus
 from pyxdp_gossip.dataplane.dataplane import Dataplane

@@ -13,10 +13,11 @@ from contextlib import closing
 
 import pytest
 
-from bench import programs, sender
-from bench.link import FIRST_CLIENT, HOST, HOST_DEVICE, SENDER, SENDER_DEVICE, make_frame
-from bench.sender import LIVE, XSK, Sender
-from bench.world import World
+from bench.harness import programs
+from bench.harness.world import World
+from bench.veth import sender
+from bench.veth.link import FIRST_CLIENT, HOST, HOST_DEVICE, SENDER, SENDER_DEVICE, make_frame
+from bench.veth.sender import LIVE, XSK, Sender
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from tests.waiting import WAIT_TIMEOUT_S

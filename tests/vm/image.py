@@ -23,7 +23,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final
 
-from bench import programs
+from bench.harness import programs
 from tests.vm import cpio, rows, xdp_tools
 from tests.vm.cpio import Archive
 from tests.vm.packages import CACHE, ROOT, CannotRunError, Parts

@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bench.machine import describe, interleaved_order, paired
+from bench.harness.machine import describe, interleaved_order, paired
 from tests.kernel.namespaces import Namespace
 from tests.vm.packages import CannotRunError
 from tests.vm.pair.world import PATIENCE_S, QUEUES, VIP, VIP_PORT, Host, single

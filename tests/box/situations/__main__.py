@@ -24,7 +24,7 @@ from typing import Final
 
 import click
 
-from bench import machine
+from bench.harness import machine
 from tests.box.situations.catalogue import GROUPS, NOT_PLAYED, SITUATIONS
 from tests.box.situations.measured import Play
 from tests.box.situations.page import PAGE, lines_of, page

@@ -10,7 +10,7 @@ import time
 from contextlib import suppress
 from typing import Any, Final
 
-from bench.world import enter
+from bench.harness.world import enter
 from pyxdp_gossip.popbox import names
 from tests.box.situations.lwip import LwipSocket
 from tests.box.situations.measured import LIMIT_S, Clock, Outcome, UntimedClock

@@ -80,7 +80,7 @@ def page(
         groups: Maps the title of each table to its situations.
         failures: Maps a situation's name to the reason why it had no result in this run.
         not_played: Maps each situation that a box cannot reproduce to the reason.
-        machine: The result of `bench.machine.describe`.
+        machine: The result of `bench.harness.machine.describe`.
         earlier: The previous page's rows from `lines_of`, for situations not played in this run.
     """
     lines = dict(earlier or {}) | {

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from bench import compare
 from bench.__main__ import main
-from bench.compare import Verdict
+from bench.harness import compare
+from bench.harness.compare import Verdict
 from tests.unit.bench.bench_results import forward_row, lookup_row, samples, write
 
 Rows = list[dict[str, Any]]

@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench import __main__ as command
-from bench import machine, result_file
+from bench.harness import machine, result_file
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -149,7 +149,7 @@ def test_all_micro_benchmarks_run() -> None:
 
 
 @pytest.mark.full
-def test_the_micro_benchmarks_write_what_the_report_reads(tmp_path: Path) -> None:
+def test_micro_benchmarks_write_a_result_file(tmp_path: Path) -> None:
     path = tmp_path / "micro.json"
     run_micro(
         "bench/micro/test_datagrams.py", "-k", "decode", f"--benchmark-json={path}",

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from bench import report, result_file, scaling_page
 from bench.__main__ import main
-from bench.scaling import DEVIATION_MAX, HOSTS, Options, cost
-from bench.scaling_formulas import (
+from bench.harness import result_file
+from bench.page import report
+from bench.scaling import page as scaling_page
+from bench.scaling.formulas import (
     COLD_BYTES,
     FULL,
     PENDING_MAX,
@@ -27,7 +28,8 @@ from bench.scaling_formulas import (
     snapshot_datagrams,
     table_bytes,
 )
-from bench.scaling_sim import Case, computed, deviation_percent, simulated
+from bench.scaling.sim import Case, computed, deviation_percent, simulated
+from bench.scaling.suite import DEVIATION_MAX, HOSTS, Options, cost
 from pyxdp_gossip._native import SessionTable, buckets_for
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind

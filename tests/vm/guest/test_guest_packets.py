@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from bench import xsk_tasks
-from bench.machine import interleaved_order, paired
+from bench.harness.machine import interleaved_order, paired
+from bench.library import xsk_tasks
 from pyxdp_gossip import HostError, XskSocket
 from tests.kernel.xsk_link import FAR, NEAR, Pair, payload
 

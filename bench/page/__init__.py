@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Turns result rows into tables, and into docs/measurements/benchmarks.md."""

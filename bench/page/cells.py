@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Formats a result row as the cells of a table, for the page and for the terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from bench.harness.result_file import Row, is_number
+
+# Values from this one up are rounded to integers. Smaller values are shown with two decimals.
+WHOLE_FROM: Final = 10
+TENTH: Final = 0.1  # Values below this are shown with two significant digits.
+
+COLUMNS: Final = ("what", "ours", "unit", "compared with", "theirs", "ratio", "range")
+"""The columns of every table, on a page or in a terminal. Other keys appear only in the file."""
+COMPARISON: Final = ("theirs", "ratio", "ratio_min", "ratio_max")
+DISPLAY_NAMES: Final = {
+    "ours-xdp": "XDP program",
+    "ours-xdp-crowded": "XDP program, beside 100,000 open connections",
+    "ours-xsk": "AF_XDP loop",
+    "ours-xsk-loop": "AF_XDP loop alone",
+    "xdp-macswap": "MAC addresses swapped in XDP",
+    "xdpsock-like": "plain AF_XDP loop",
+    "kernel-vxlan": "kernel's VXLAN device",
+    "kernel-vxlan-rps": "kernel's VXLAN device with RPS",
+    "wire_bytes": "size on the wire",
+    "end_to_end": "from one host's events to another's table",
+    "idle": "an agent at rest",
+    "nothing": "no XDP program",
+    "XDP_PASS": "empty XDP program",
+    "busy_poll on": "busy polling",
+}
+"""Maps the names in a result file to the names that are shown to the reader."""
+MEASURES: Final = {
+    "entries": "{:,} sessions",
+    "sessions": "{:,} sessions",
+    "hit_percent": "{} % hits",
+    "frame_bytes": "{} bytes",
+    "hosts": "{} hosts",
+    "percent": "{} % lost",
+    "queues": "queues: {}",
+}
+"""The terminal's format for each numeric key that distinguishes rows."""
+PARTS: Final = ("what", "forwarder", "variant", "case", "order", "family", *MEASURES)
+"""The keys from whose values a row's name is built for terminal output."""
+FORMATS: Final = {"gue": "GUE", "geneve": "Geneve", "vxlan": "VXLAN", "ipip": "IP-in-IP"}
+
+
+def display_name(name: str) -> str:
+    """Returns the readable form of a name from a result file."""
+    plain, _, end = name.partition("-ipv6")
+    family = ", IPv6" + end if plain != name else ""
+    rest, _, tunnel = plain.rpartition("-")
+    if plain not in DISPLAY_NAMES and rest in DISPLAY_NAMES and tunnel in FORMATS:
+        return f"{DISPLAY_NAMES[rest]}, {FORMATS[tunnel]}{family}"
+    return DISPLAY_NAMES.get(plain, plain) + family
+
+
+def name_of(row: Row, keys: Iterable[str]) -> str:
+    """Returns a row's name, built from its values for `keys`, which distinguish the rows."""
+    words = []
+    for key in keys:
+        value = row.get(key)
+        if value is not None:
+            measure = "IPv{}" if key == "family" else MEASURES.get(key)
+            words.append(measure.format(value) if measure else display_name(str(value)))
+    return ", ".join(words)
+
+
+def short(value: Any) -> str:
+    """Formats a number with the precision that suits its size. Text is returned unchanged."""
+    if not is_number(value):
+        return "" if value is None else str(value)
+    if abs(value) >= WHOLE_FROM or isinstance(value, int):
+        return f"{value:,.0f}"
+    return f"{value:.2f}" if abs(value) >= TENTH else f"{value:.2g}"
+
+
+def cells(name: str, row: Row) -> tuple[str, ...]:
+    """Returns the cells of one table row, in the order of `COLUMNS`."""
+    peer = display_name(str(row["peer"])) if row.get("peer") else ""
+    ours = row.get("ours", row.get("value"))  # A benchmark uses either key.
+    theirs, ratio, low, high = (short(row.get(key)) for key in COMPARISON)
+    spread = f"{low} to {high}" if ratio and low and high else ""
+    return name, short(ours), str(row.get("unit", "")), peer, theirs, ratio, spread

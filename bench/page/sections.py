@@ -1,0 +1,186 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Defines which results docs/measurements/benchmarks.md shows, and how each was measured."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from bench.harness.result_file import Row
+
+MILLION: Final = 1_000_000
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """One table of the page.
+
+    Attributes:
+        benchmark: the name of the benchmark whose rows the table shows.
+        lines: maps the name of each line to the values that identify its row.
+        method: the paragraph below the table, on the set-up and on what limits the results.
+    """
+
+    title: str
+    benchmark: str
+    lines: Mapping[str, Mapping[str, Any]]
+    method: str
+
+    def named(self, rows: Sequence[Row]) -> Iterator[tuple[str, Row]]:
+        """Yields each line that was measured, with its row."""
+        for name, wanted in self.lines.items():
+            matches = (row for row in rows if all(row.get(key) == wanted[key] for key in wanted))
+            if row := next(matches, None):
+                yield name, row
+
+
+def _load(what: str, variant: str = "ours-xdp", peer: str = "XDP_PASS") -> dict[str, str]:
+    return {"what": what, "variant": variant, "peer": peer}
+
+
+def _forwarder(name: str, peer: str) -> dict[str, Any]:
+    return {"forwarder": name, "peer": peer, "queues": 1}
+
+
+def _lookup(family: int, entries: int, hit_percent: int) -> dict[str, Any]:
+    return {"what": "look up", "family": family, "entries": entries, "hit_percent": hit_percent}
+
+
+def _case(what: str, case: str | None = None) -> dict[str, str | None]:
+    return {"what": what, "case": case}
+
+
+OWN_TRAFFIC: Final = Section(
+    "Cost for the host's own traffic",
+    "overhead",
+    {
+        "requests on open connections": _load("requests"),
+        "requests, beside 100,000 idle connections": _load("requests", "ours-xdp-crowded"),
+        "HTTP/2 requests": _load("HTTP/2 requests"),
+        "HTTP/3 requests": _load("HTTP/3 requests"),
+        "bulk transfers": _load("bulk"),
+        "new connections that close at once": _load("connections"),
+        "the same, compared with no XDP program": _load("connections", peer="nothing"),
+        "new connections that stay open for 0.3 s": _load("announced connections"),
+        "new HTTPS connections": _load("HTTPS connections"),
+        "new HTTPS connections, resumed": _load("resumed HTTPS connections"),
+        "new connections, under `assess` alone": _load("connections", "assess", "nothing"),
+    },
+    "A higher ratio is better. Each rate is what one core would reach, computed from the CPU time "
+    "of client, nginx, agent and veth together. Connections that close at once end before the "
+    "agent announces them; those that stay open enter the table and the gossip. About a quarter of "
+    "the cost of a new connection is a tc filter that only a veth needs, and not a real NIC. The "
+    "POP has one host: [scaling.md](scaling.md) has what each further host adds.",
+)
+PACKETS: Final = Section(
+    "One packet in the XDP program",
+    "xdp",
+    {
+        f"{what}; {count:,} sockets": {"what": what, "entries": count}
+        for count in (100_000, MILLION)
+        for what in (
+            "own connection, ACK of two segments",
+            "own connection, ACK of 64 KiB",
+            "received stray",
+            "SYN",
+            "SYN, with hand_off",
+        )
+    }
+    | {"forwarded stray; 1,000,000 sessions": {"what": "segment of a stray", "order": "random"}},
+    "A lower ratio is better. Cache misses limit these times, because each packet belongs to "
+    "another session. A stray costs one host the forwarding, and its owner the receiving. With "
+    "`hand_off`, a SYN also costs a lookup of its listener. The last line compares all the work of "
+    "forwarding with a single lookup in the kernel's LRU hash map.",
+)
+FORWARDING: Final = Section(
+    "Forwarding over a veth",
+    "forward",
+    {
+        "XDP program": _forwarder("ours-xdp", "xdp-macswap"),
+        "XDP program, VXLAN": _forwarder("ours-xdp-vxlan", "kernel-vxlan"),
+        "AF_XDP loop, compared with DPDK": _forwarder("ours-xsk-loop", "testpmd"),
+        "AF_XDP loop, compared with plain C": _forwarder("ours-xsk-loop", "xdpsock-like"),
+        "AF_XDP loop, VXLAN": _forwarder("ours-xsk-vxlan", "kernel-vxlan-rps"),
+    },
+    "A higher ratio is better. Ours looks up each frame among a million sessions, and the others "
+    "look nothing up. A veth runs the XDP program on the sender's core, and has no zero-copy mode.",
+)
+PLANES: Final = Section(
+    "CPU time of the two planes",
+    "planes",
+    {
+        f"AF_XDP loop, {rate:,} strays a second": {"what": f"AF_XDP loop, {rate:,} strays a second"}
+        for rate in (1_000, 27_000, 100_000)
+    },
+    "A lower ratio is better. Wake-ups limit the loop at a low rate, and copy mode at a high one. "
+    "The time includes the veth, the sender's system call and the sink.",
+)
+FORMATS: Final = Section(
+    "Tunnel formats",
+    "formats",
+    {
+        f"{plane_name}, {format_name}": {"forwarder": f"ours-{plane}-{name}"}
+        for plane, plane_name in (("xdp", "XDP program"), ("xsk", "AF_XDP loop"))
+        for name, format_name in (
+            ("gue", "GUE"),
+            ("geneve", "Geneve"),
+            ("vxlan", "VXLAN"),
+            ("gue-ipv6", "GUE over IPv6"),
+        )
+    },
+    "A higher ratio is better. The set-up is that of [forwarding](#forwarding-over-a-veth).",
+)
+GOSSIP: Final = Section(
+    "Gossip",
+    "gossip",
+    {
+        "first response after a change of next hops, median": _case("change"),
+        "the same for a connection that has just opened": _case("change", "opened a moment ago"),
+        "a new connection is in all 8 hosts' tables, p99": _case("latency"),
+        "the same with 1 % packet loss, p99.9": _case("loss"),
+        "a killed host is declared dead, median": _case("death"),
+        "a joining host has loaded a million sessions": _case("join"),
+        "an idle agent among 100 hosts": _case("idle"),
+        "size of a session on the wire": _case("conntrackd", "size, FTFW"),
+        "receiver's CPU time for a session": _case("conntrackd", "receiver's CPU, FTFW"),
+        "a starting host has loaded 100,000 sessions": _case("conntrackd", "full state, FTFW"),
+    },
+    "A lower figure is better. All agents share the machine's processors with the programs that "
+    "measure them. Until a new connection is in the tables, its strays reach the owner by a flood. "
+    "The senders are not compared, because conntrackd reads its states from the kernel, while ours "
+    "gets prepared records here; [scaling.md](scaling.md) has the cost with real connections.",
+)
+LOOKUPS: Final = Section(
+    "Lookups in the session table",
+    "lookup",
+    {
+        f"IPv{family}, {entries:,} sessions, {percent} % hits": _lookup(family, entries, percent)
+        for family, entries in ((4, MILLION), (6, MILLION), (4, 100 * MILLION))
+        for percent in (100, 0)
+    },
+    "A lower ratio is better. Both tables look up bursts of keys, as the AF_XDP loop does. Memory "
+    "limits them: each lookup reads a cache line at a random place.",
+)
+BURSTS, SPARSE = "UDP echo in bursts of 128", "UDP echo at 1,000 a second"
+PYTHON: Final = Section(
+    "AF_XDP from Python",
+    "python",
+    {
+        "receive in bursts": _case("receive", "bursts"),
+        "send in bursts": _case("send", "bursts"),
+        "drain a backlog in bursts": _case("take", "bursts"),
+        "drain a backlog packet by packet": _case("take", "packets"),
+        "busy UDP echo server, `bursts()`, asyncio": _case(BURSTS, "bursts(), asyncio"),
+        "busy UDP echo server, `datagrams()`, asyncio": _case(BURSTS, "datagrams(), asyncio"),
+        "busy UDP echo server, `datagrams()`, uvloop": _case(BURSTS, "datagrams(), uvloop"),
+        "the same at 1,000 a second, asyncio": _case(SPARSE, "datagrams(), asyncio"),
+        "the same at 1,000 a second, uvloop": _case(SPARSE, "datagrams(), uvloop"),
+        "the same with 16 queues, uvloop": _case(f"{SPARSE}, 16 queues", "datagrams(), uvloop"),
+    },
+    "A higher ratio is better for a rate, and a lower one for a time. Copy mode and the sender on "
+    "the other core limit the rates. Only the UDP echo servers read the packets' contents, and a "
+    "busy one gets bursts of 128. The kernel receives in the client's time, which favours the "
+    "ordinary socket.",
+)
+SECTIONS: Final = (OWN_TRAFFIC, PACKETS, FORWARDING, PLANES, FORMATS, GOSSIP, LOOKUPS, PYTHON)

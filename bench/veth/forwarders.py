@@ -1,0 +1,299 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Provides a context manager that runs each forwarder: ours, and those it is compared with."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import socket
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, replace
+from ipaddress import IPv6Address
+from pathlib import Path
+from typing import Any, Final
+
+from bench.harness import programs
+from bench.harness.world import STOP_TIMEOUT_S, World
+from bench.veth.link import (
+    FIRST_CLIENT,
+    HOST,
+    HOST_ADDRESS,
+    HOST_DEVICE,
+    HOST_MAC,
+    LINK_MTU,
+    PEER_ADDRESS,
+    PORT,
+    PORTS_PER_CLIENT,
+    SENDER_MAC,
+    TUNNEL_PORT,
+    VIP,
+    client_keys,
+)
+from pyxdp_gossip import netlink
+from pyxdp_gossip._native import OwnershipLog
+from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
+from pyxdp_gossip.forward.encapsulation import ETH_LEN, overhead
+from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.session import Service
+
+OWN_HOST, PEER = 1, 2
+OPEN4: Final = 0x10  # XG_SECTION_OPEN4
+COOKIE: Final = bytes(range(8))
+# How far in the future the agent's heartbeat timestamp is set. No agent runs to refresh it, but the
+# BPF programs must treat the agent as alive during the whole run.
+HEARTBEAT_AHEAD_NS: Final = 3600 * 10**9
+
+
+@dataclass(frozen=True, slots=True)
+class Running:
+    """A handle to a running forwarder.
+
+    Attributes:
+        drops: returns the number of frames that the forwarder has counted as dropped.
+        looped: returns the number of frames handed to its AF_XDP loop, or 0 if it has no loop.
+        check: raises an exception if the forwarder has exited.
+    """
+
+    drops: Callable[[], int] = lambda: 0
+    looped: Callable[[], int] = lambda: 0
+    check: Callable[[], None] = lambda: None
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """The environment in which a forwarder runs.
+
+    Attributes:
+        cpu: the CPU for a forwarder that has its own thread. An XDP program runs on the CPU of the
+            NAPI poll instead.
+        cpus: the CPUs for a forwarder with one thread per queue, if there are several queues.
+        sessions: the number of sessions that the sender uses, which is a power of two.
+    """
+
+    world: World
+    traffic: BpfObject
+    cpu: int
+    sessions: int
+    cpus: tuple[int, ...] = ()
+
+    @property
+    def queues(self) -> int:
+        """The number of queues of the forwarder's interface."""
+        return len(self.cpus) or 1
+
+
+Start = Callable[[Setting], AbstractContextManager[Running]]
+
+
+@dataclass(frozen=True, slots=True)
+class Forwarder:
+    """Describes one forwarder: its name in the rows, its expected output, and how to start it.
+
+    Attributes:
+        outer_len: the length of the headers that replace the Ethernet header, or 0 if the
+            forwarder does not encapsulate.
+        missing: returns the reason why the forwarder cannot run on this machine, or None.
+    """
+
+    name: str
+    sink: str
+    start: Start
+    missing: Callable[[], str | None] = lambda: None
+    outer_len: int = 0
+
+
+@contextmanager
+def macswap(setting: Setting) -> Iterator[Running]:
+    """Runs a trivial XDP program that swaps the MAC addresses and returns XDP_TX."""
+    world = setting.world
+    index = world.call(HOST, socket.if_nametoindex, HOST_DEVICE)
+    attach = programs.attached(setting.traffic.program_fd("bench_macswap"), index)
+    world.call(HOST, attach.__enter__)
+    try:
+        yield Running()
+    finally:
+        attach.__exit__(None, None, None)
+
+
+@contextmanager
+def _process(setting: Setting, name: str, argv: list[str]) -> Iterator[Running]:
+    """Runs a forwarder that is a separate process.
+
+    `ip netns exec` hides the BPF file system, so libxdp pins nothing that would outlive the
+    process.
+    """
+    world = setting.world
+    inside = ["ip", "netns", "exec", world.namespace(HOST), *argv]
+    process = world.start(HOST, name, inside, setting.cpu, world.cgroup)
+
+    def check() -> None:
+        status = process.popen.poll()
+        if status is not None:
+            raise RuntimeError(f"{name} ended with status {status}: {process.log_tail()}")
+
+    try:
+        yield Running(check=check)
+    finally:
+        process.stop(signal.SIGTERM, STOP_TIMEOUT_S)
+
+
+def testpmd(setting: Setting) -> AbstractContextManager[Running]:
+    """Runs DPDK's testpmd over net_af_xdp with one queue. Its main thread only sleeps."""
+    lcores = f"0@{setting.cpu},1@{setting.cpu}"
+    argv = [
+        "env", f"RUNTIME_DIRECTORY={setting.world.folder}",  # Leave no files in /run/dpdk.
+        "dpdk-testpmd", f"--lcores={lcores}", "--no-pci", "--no-huge", "-m", "512",
+        "--iova-mode=va", "--no-shconf", "--no-telemetry",
+        f"--vdev=net_af_xdp0,iface={HOST_DEVICE},start_queue=0,queue_count=1",
+        "--", "--forward-mode=macswap", "--auto-start", "--nb-cores=1", "--stats-period=3600",
+        "--total-num-mbufs=16384",  # Four times the rings' capacity. The default needs 340 MB.
+    ]  # fmt: skip
+    return _process(setting, "testpmd", argv)
+
+
+def xdpsock_like(setting: Setting) -> AbstractContextManager[Running]:
+    """Runs a plain AF_XDP loop that is written in C."""
+    return _process(setting, "xdpsock-like", [str(programs.forwarder()), HOST_DEVICE])
+
+
+def no_testpmd() -> str | None:
+    """Returns the reason why testpmd cannot run on this machine, or None."""
+    found = shutil.which("dpdk-testpmd", path=f"{os.environ.get('PATH', '')}:/usr/bin")
+    plugin = list(Path("/usr/lib").glob("*/dpdk/pmds-*/librte_net_af_xdp.so*"))
+    if found and plugin:
+        return None
+    return "DPDK's testpmd or its net_af_xdp is not installed: make bench-setup"
+
+
+# ---- ours ----
+
+
+ADDRESSES: Final = {
+    4: (HOST_ADDRESS, PEER_ADDRESS),
+    6: (IPv6Address("fd08::1"), IPv6Address("fd08::2")),
+}
+
+
+def settings(
+    world: World, sessions: int, extra: dict[str, Any], version: int = 4
+) -> DataplaneSettings:
+    """Returns the settings of our data path on the forwarder's interface, without flood limits.
+
+    `extra` overrides keys of the [dataplane] section.
+    """
+    service = Service(VIP, PORT, "tcp")
+    config = Config.lan(
+        host_id=OWN_HOST,
+        interface=HOST_DEVICE,
+        services=[service],
+        group="239.192.7.1:7946",
+        insecure=True,
+        tables={"table": {"sessions_v4": sessions, "sessions_v6": 1000}},
+    )
+    chosen = {
+        "plane": "xdp",
+        "mode": "native",
+        "tunnel_port": TUNNEL_PORT,
+        "pins": world.pins / "ours",
+        "cgroup": world.cgroup,
+        "flood_rate_pps": 0,
+        "flood_new_rate_pps": 0,
+        "too_big_rate_pps": 0,
+    }
+    dataplane = replace(config.dataplane, **(chosen | extra))
+    return DataplaneSettings(
+        replace(config, dataplane=dataplane),
+        ADDRESSES[version][0],
+        {service: 0},
+    )
+
+
+def fill(plane: Dataplane, sessions: int) -> None:
+    """Inserts all of the sender's sessions as if the other host had claimed them by gossip."""
+    plane.owners.activate(OWN_HOST)
+    plane.owners.activate(PEER)
+    log = OwnershipLog(plane.table4, plane.table6, OWN_HOST)
+    suffixes = [key + bytes(2) for key in client_keys()]
+    first = int(FIRST_CLIENT)
+    body = b"".join(
+        client.to_bytes(4, "big") + port
+        for client in range(first, first + sessions // PORTS_PER_CLIENT)
+        for port in suffixes
+    )
+    moment = {"clock": 1, "position": 1, "now_ms": 1}
+    result = log.apply(PEER, OPEN4, body, bytes(2), **moment)
+    if result.applied != sessions:
+        raise RuntimeError(f"{result.applied} of {sessions} sessions are in the table")
+    address = plane.settings.address
+    template = plane.settings.config.dataplane.tunnel.headers(
+        address,
+        ADDRESSES[address.version][1],
+        source_mac=HOST_MAC,
+        destination_mac=SENDER_MAC,
+        cookie=COOKIE,
+        mtu=LINK_MTU,
+    )
+    plane.set_template(PEER, template)
+
+
+def ours(extra: dict[str, Any], version: int = 4) -> Start:
+    """Returns a function that starts our data path with `extra` settings, over IPv4 or IPv6.
+
+    A socket listens on the service's port, as on a real host. The kernel socket lookup for each
+    stray therefore finds that listener.
+    """
+
+    @contextmanager
+    def start(setting: Setting) -> Iterator[Running]:
+        world = setting.world
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(world.call(HOST, socket.create_server, (str(VIP), PORT)))
+            chosen = {"cpus": setting.cpus, **extra} if extra.get("plane") == "xsk" else extra
+            plane_settings = settings(world, setting.sessions, chosen, version)
+            plane = world.call(HOST, Dataplane, plane_settings)
+            stack.callback(plane.close)
+            stack.callback(world.call, HOST, plane.detach)
+            fill(plane, setting.sessions)
+            plane.heartbeat(time.monotonic_ns() + HEARTBEAT_AHEAD_NS)
+            plane.set_tracked(world.call(HOST, netlink.tracked_connections) > 0)
+            world.call(HOST, _attach, plane, setting.cpus or (setting.cpu,))
+
+            def drops() -> int:
+                found = plane.statistics()
+                return sum(found[name] for name, action in VERDICTS.items() if action == "drop")
+
+            def looped() -> int:
+                return plane.statistics()["handed_over"]
+
+            yield Running(drops, looped)
+
+    return start
+
+
+def _attach(plane: Dataplane, cpus: Sequence[int]) -> None:
+    """Attaches the programs. Threads that start during the attach inherit the affinity `cpus`."""
+    os.sched_setaffinity(0, set(cpus))
+    plane.attach_packets()
+
+
+def tunnelling(name: str, encapsulation: str = "gue", version: int = 4, **extra: Any) -> Forwarder:
+    """Returns our forwarder for one tunnel format."""
+    outer_len = ETH_LEN + overhead(encapsulation, version)
+    start = ours({"encapsulation": encapsulation, **extra}, version)
+    return Forwarder(name, "bench_sink_tunnel", start, outer_len=outer_len)
+
+
+FORWARDERS: Final = (
+    Forwarder("xdp-macswap", "bench_sink_plain", macswap),
+    tunnelling("ours-xdp", plane="xdp"),
+    Forwarder("testpmd", "bench_sink_plain", testpmd, no_testpmd),
+    Forwarder("xdpsock-like", "bench_sink_plain", xdpsock_like),
+    tunnelling("ours-xsk", plane="xsk"),
+)

@@ -1,0 +1,167 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Manages the veth pair between the frame senders and a forwarder, and counts its traffic."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import socket
+import struct
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+from typing import Final
+
+from bench.harness import programs
+from bench.harness.world import World
+from bench.veth.sender import Sender
+from pyxdp_gossip.bpf.libbpf import BpfObject, possible_cpus
+
+SENDER, HOST = "send", "host"  # The names of the two namespaces.
+SENDER_DEVICE, HOST_DEVICE = "sn0", "xg0"
+SENDER_MAC, HOST_MAC = bytes.fromhex("02000a080002"), bytes.fromhex("02000a080001")
+HOST_ADDRESS, PEER_ADDRESS = IPv4Address("10.8.0.1"), IPv4Address("10.8.0.2")
+VIP, PORT = IPv4Address("198.51.100.1"), 443
+TUNNEL_PORT: Final = 6080
+FIRST_CLIENT: Final = IPv4Address("11.0.0.0")
+PORTS_PER_CLIENT: Final = 16  # This must match csrc/sending.h.
+FIRST_PORT: Final = 1024
+LINK_MTU: Final = 1600
+
+DRAIN_S: Final = 0.2
+
+EXPECTED: Final = struct.Struct("<6sH4s")  # struct expected
+PER_CPU: Final = struct.Struct("<Q")
+
+
+def client_keys() -> list[bytes]:
+    """Returns each client port as the 2 bytes that follow the client's address in a session key."""
+    return [struct.pack("!H", FIRST_PORT + number) for number in range(PORTS_PER_CLIENT)]
+
+
+def make_frame() -> tuple[bytes, int]:
+    """Returns a 60-byte TCP ACK to the VIP, and the sum of its IP header's 16-bit words.
+
+    The sender fills in the client's address and port, and computes the IP checksum from the sum.
+    """
+    ip = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 40, 0, 0, 64, 6, 0, bytes(4), VIP.packed)
+    tcp = struct.pack("!HHIIBBHHH", 0, PORT, 1, 1, 0x50, 0x10, 0xFFFF, 0, 0)
+    frame = HOST_MAC + SENDER_MAC + b"\x08\x00" + ip + tcp
+    return frame.ljust(programs.FRAME_BYTES, b"\0"), sum(struct.unpack("!10H", ip))
+
+
+@dataclass(frozen=True, slots=True)
+class Counts:
+    """The counters of both ends since the link was created.
+
+    Attributes:
+        at_s: the time of the reading, on the monotonic clock.
+        cpu_s: the CPU time of the sending threads, which includes the sink and an XDP forwarder.
+        sent: the number of frames that the senders put into the veth.
+        good: the number of frames that came back as expected.
+        other: the number of all other frames that came back.
+    """
+
+    at_s: float
+    cpu_s: float
+    sent: int
+    good: int
+    other: int
+
+
+class Link:
+    """A veth pair between the senders and a forwarder.
+
+    At the senders' end, a sink program counts the frames that the forwarder sends back.
+
+    Args:
+        traffic: a BPF object for each sender. The sink comes from the first object.
+        cpus: the CPU of each sender. The link has one queue per sender, and a frame's RX queue is
+            its sender's CPU number modulo the number of queues.
+    """
+
+    def __init__(self, world: World, traffic: Sequence[BpfObject], cpus: Sequence[int]) -> None:
+        self.world = world
+        self._traffic = traffic[0]
+        self.queues = len(cpus)
+        self._senders = [
+            Sender(world.namespace(SENDER), one, cpu, self.queues)
+            for one, cpu in zip(traffic, cpus, strict=True)
+        ]
+
+    @contextmanager
+    def up(self, sink: str, sessions: int, seed: int, outer_len: int) -> Iterator[None]:
+        """Creates the pair and attaches the sink. On exit, the pair and its programs are removed.
+
+        Args:
+            outer_len: the expected length in bytes of the outer headers on returned frames.
+        """
+        world = self.world
+        host = world.namespace(HOST)
+        like = f"mtu {LINK_MTU} numtxqueues {self.queues} numrxqueues {self.queues}"
+        pair = f"link add {SENDER_DEVICE} address {SENDER_MAC.hex(':')} {like} type veth"
+        peer = f"peer name {HOST_DEVICE} address {HOST_MAC.hex(':')} {like} netns {host}"
+        world.ip(SENDER, f"{pair} {peer}")
+        try:
+            for short, device in ((SENDER, SENDER_DEVICE), (HOST, HOST_DEVICE)):
+                world.ip(short, f"link set {device} up")
+            world.ip(HOST, f"addr add {HOST_ADDRESS}/24 dev {HOST_DEVICE}")
+            index = world.call(SENDER, socket.if_nametoindex, SENDER_DEVICE)
+            self._prepare(index, sessions, seed, outer_len)
+            attach = programs.attached(self._traffic.program_fd(sink), index)
+            world.call(SENDER, attach.__enter__)
+            try:
+                yield
+            finally:
+                attach.__exit__(None, None, None)
+        finally:
+            world.ip(SENDER, f"link del {SENDER_DEVICE}")
+
+    def _prepare(self, ifindex: int, sessions: int, seed: int, outer_len: int) -> None:
+        frame, ip_sum = make_frame()
+        state = seed * 2654435761
+        for number, sender in enumerate(self._senders):
+            sender.prepare(ifindex, sessions, state + number, int(FIRST_CLIENT), frame, ip_sum)
+        want = EXPECTED.pack(SENDER_MAC, outer_len, VIP.packed)
+        self._traffic.maps["expected"].update(bytes(4), want)
+        empty = bytes(PER_CPU.size * possible_cpus())
+        for which in (0, 1):
+            self._traffic.maps["sunk"].update(which.to_bytes(4, "little"), empty)
+
+    def counts(self) -> Counts:
+        """Returns the current counters."""
+        sunk = []
+        at_s = time.monotonic()
+        cpu_s = sum(sender.cpu_s for sender in self._senders)
+        sent = sum(sender.sent for sender in self._senders)
+        for which in (0, 1):
+            size = PER_CPU.size * possible_cpus()
+            values = self._traffic.maps["sunk"].lookup(which.to_bytes(4, "little"), size)
+            sunk.append(sum(value for (value,) in PER_CPU.iter_unpack(values or b"")))
+        return Counts(at_s, cpu_s, sent, *sunk)
+
+    @contextmanager
+    def sending(self, rate_pps: float | None) -> Iterator[None]:
+        """Sends from one thread per queue, at `rate_pps` in total, or at full speed if None."""
+        interval_ns = int(1e9 * self.queues / rate_pps) if rate_pps else 0
+        with contextlib.ExitStack() as stack:
+            for sender in self._senders:
+                stack.callback(sender.stop)
+                sender.start(interval_ns)
+            yield
+
+    def device_statistics(self) -> dict[str, int]:
+        """Returns the kernel's counters for the forwarder's interface (`ethtool -S`)."""
+        lines = self.world.exec(HOST, f"ethtool -S {HOST_DEVICE}").splitlines()
+        pairs = (line.rpartition(":") for line in lines)
+        return {name.strip(): int(value) for name, _, value in pairs if value.strip().isdigit()}
+
+    def tx_dropped(self) -> int:
+        """Returns how many forwarded frames the kernel dropped because the sender's ring was full.
+
+        The count covers both XDP_TX and AF_XDP sockets.
+        """
+        shown = json.loads(self.world.exec(HOST, f"ip -j -s link show {HOST_DEVICE}"))
+        return int(shown[0]["stats64"]["tx"]["dropped"])
