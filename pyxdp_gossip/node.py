@@ -149,7 +149,7 @@ class Node:
         """
         agent = self._runner.agent
         if agent is None and self.config.host.id == AUTO_ID:
-            raise RuntimeError("the node picks its id when it starts")
+            raise RuntimeError("the host id is automatic, and is not set until the node starts")
         return (agent.config if agent else self.config).host.id
 
     @property
@@ -188,7 +188,7 @@ class Node:
         if runner.failure:
             raise runner.failure
         if not runner.joined.done():
-            raise TimeoutError(f"not synced within {timeout_s} s")
+            raise TimeoutError(f"the node did not sync within {timeout_s} s")
         if runner.synced is None:
             raise RuntimeError("the node has stopped")
         return not runner.synced.partial
@@ -343,7 +343,7 @@ class Node:
         self._runner.check_running()
         agent = self._runner.agent
         if agent is not None and session.service not in agent.services():
-            raise ConfigError(f"{session.service} is no service of this host")
+            raise ConfigError(f"{session.service} is not a service of this host")
         if self._claims.put(session):
             self._runner.post(self._apply_claims)
 
@@ -625,6 +625,6 @@ class Node:
 
 def _require_session(session: Session | str) -> Session:
     if not isinstance(session, Session) and "->" not in str(session):
-        hint = "find() has the sessions of a client, and their owners"
+        hint = "use find() to look up a client's sessions and their owners"
         raise ValueError(f"{session!r}: expected {SESSION_TEXT}; {hint}")
     return session_of(session)

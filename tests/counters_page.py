@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Generates the end of docs/troubleshooting.md from csrc/packet/stats.h and the exported metrics.
+"""Generates the tables of problems, counters and metrics in docs/troubleshooting.md.
 
-`make docs` runs it.
+Their sources are pyxdp_gossip/problems.py, csrc/packet/stats.h and the exporter. `make docs` runs
+this module.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -15,9 +17,11 @@ from prometheus_client.core import Metric
 from pyxdp_gossip.cli.export.collector import HostCollector
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes
 from pyxdp_gossip.forward.stats import COUNTERS, Statistics
+from pyxdp_gossip.problems import KINDS
 from pyxdp_gossip.session import Service
 
 PAGE = Path(__file__).resolve().parents[1] / "docs" / "troubleshooting.md"
+PROBLEMS_HEAD = "| code | severity | what is wrong, and what to do |\n|---|---|---|\n"
 COUNTERS_HEAD = """\
 ## Counters
 
@@ -26,12 +30,12 @@ SIGUSR1 makes the agent write the counters to a file ([signals](operating.md#sig
 
 Every frame that the XDP program receives raises exactly one counter whose *frame* column says what
 happened to the frame. The others count events. [decision-table.md](decision-table.md) has the rule
-behind each counter. The words:
+behind each counter. Terms:
 
 * A *stray* is a packet of a live session that arrived at a host that does not own the session.
 * A *miss* is a TCP packet, not a SYN, whose session is neither in the table nor in this kernel.
 * A *flood* is a miss that is sent to all hosts. Only the host that has the session accepts it.
-* The *budget* limits the floods a second, so that an attack cannot overload the hosts.
+* The *budget* is the rate limit for floods, so that an attack cannot overload the hosts.
 * The *loop* is the agent's AF_XDP thread for an RX queue, which sends strays.
 
 | counter | frame | what it counts | what to do |
@@ -73,7 +77,7 @@ COUNTER_ADVICE: Final = {
     "flood_unknown": "Nothing: all hosts but the owner drop a flood.",
     "fragment_forwarded": NOTHING,
     "fragment_no_frames": MTU,
-    "fragment_over_budget": "As for `miss_over_budget_seen`.",
+    "fragment_over_budget": "See `miss_over_budget_seen`.",
     "fragment_refused": HASHING,
     "fragment_unknown": HASHING,
     "fragmented": f"Nothing. A larger MTU between the hosts avoids it {MTU_PAGE}.",
@@ -94,7 +98,7 @@ COUNTER_ADVICE: Final = {
     "look at `pyxdp_gossip_table_used_ratio`: sessions beyond a full table are flooded.",
     "miss_no_flood": "If it keeps rising, look for missing hosts in `pyxdp-gossip status`.",
     "miss_over_budget_new": "Nothing during an attack with random packets: a live client "
-    "retransmits, and then has another budget. If it rises after next hops changed, raise "
+    "retransmits, which has a separate rate limit. If it rises after next hops changed, raise "
     "`[dataplane] flood_new_rate_pps`, and `[table]` if it is full.",
     "miss_over_budget_seen": "Live clients may be waiting. Raise `[dataplane] flood_rate_pps`, and "
     "`[table]` if it is full.",
@@ -110,14 +114,15 @@ COUNTER_ADVICE: Final = {
     "odd_events_lost": "Nothing: connections are kept, but `connections_kept` and the history miss "
     "some.",
     "overtaken": "Nothing: clients retransmit.",
-    "packet_events_lost": "Nothing, if it is rare: it costs floods. If it keeps rising, the agent "
-    "gets too little CPU time.",
+    "packet_events_lost": "Nothing, if it is rare: it only causes extra floods. If it keeps "
+    "rising, the agent gets too little CPU time.",
     "passed_echo": NOTHING,
     "passed_fragment": NOTHING,
     "passed_icmp": NOTHING,
     "passed_icmp_own": NOTHING,
     "passed_known": NOTHING,
-    "passed_lost": "Nothing: the client is reset, because its host is gone.",
+    "passed_lost": "The client is reset. If `pyxdp-gossip status` reports its host as "
+    "dead or unreachable, repair that.",
     "passed_no_service": "If it counts a service that the POP should protect, add its "
     "`[[service]]`.",
     "passed_not_ip": NOTHING,
@@ -127,7 +132,7 @@ COUNTER_ADVICE: Final = {
     "passed_stale_entry": NOTHING,
     "passed_syn": NOTHING,
     "passed_udp_new": "Nothing. If clients lose UDP sessions, see [quic.md](quic.md).",
-    "passed_unowned": "Nothing: no host has the session, so this one answers as it would alone.",
+    "passed_unowned": "Nothing, unless `status` reports `unowned_strays`.",
     "passed_unparsed": NOTHING,
     "path_probed": NOTHING,
     "probe_answered": NOTHING,
@@ -137,10 +142,10 @@ COUNTER_ADVICE: Final = {
     "CPU time.",
     "stray_forwarded": "Nothing: these packets kept a connection of another host alive.",
     "syn_forwarded": NOTHING,
-    "syn_returned": "Nothing: a client has used its port again, or this host could not take a "
-    "hand-off. The host at which it arrived places it.",
-    "handed_off": "If it lasts, look at this host's proxy; `status` names the reason.",
-    "passed_no_taker": "Set `hand_off` on all hosts, and look at their proxies: "
+    "syn_returned": "Nothing: a client reused its port, or this host could not accept a "
+    "hand-off. The host that first received the SYN handles it.",
+    "handed_off": "If it keeps rising, `status` has the reason: check the proxy.",
+    "passed_no_taker": "Set `hand_off` on all hosts, and check their proxies: "
     "[hand-off.md](hand-off.md).",
     "passed_exempt": NOTHING,
     "udp_returned": "Nothing, unless `status` reports `no_listener`.",
@@ -148,9 +153,9 @@ COUNTER_ADVICE: Final = {
     "too_big_answered": MTU,
     "tunnel_bad_cookie": "Compare the key files: `pyxdp-gossip doctor` names the host that "
     "differs.",
-    "tunnel_bad_source": "Start this host's agent if it is down: it does not know hosts that "
-    "joined meanwhile. Otherwise somebody else sends to the tunnel's port: block it at the border, "
-    "unless another tunnel of this host uses the same port.",
+    "tunnel_bad_source": "Start this host's agent if it is down: the XDP program rejects "
+    "hosts that joined since. Otherwise block the tunnel's port at the network border, unless "
+    "another tunnel on this host uses it.",
     "tunnel_ecn_dropped": "Look for a congested link between the hosts.",
     "tunnel_malformed": "Set the same `[dataplane] encapsulation` and `vni` on all hosts.",
     "tunnel_no_service": "Configure the same services on all hosts.",
@@ -161,28 +166,28 @@ COUNTER_ADVICE: Final = {
 METRIC_ADVICE: Final = {
     "agent_up": "0: start the agent. Forwarding continues, but new sessions are not announced.",
     "attached": "0: start the agent; strays are not forwarded.",
-    "budget_used_ratio": "Near 1: as for `miss_over_budget_seen`, before packets are dropped.",
+    "budget_used_ratio": "Near 1: packets will soon be dropped; see `miss_over_budget_seen`.",
     "build_info": NOTHING,
-    "clients_udp": "Near `[table] clients_udp`: raise that, or the clients idle for longest are "
-    "forgotten.",
+    "clients_udp": "Near `[table] clients_udp`: raise that setting, or the least recently active "
+    "clients are evicted.",
     "clients_waiting": "Start the host that died, or repair the path to it.",
     "clock_offset_seconds": "Beyond 0.5 in either direction: repair the host's time service.",
-    "config_stale": "1: run `pyxdp-gossip reload`, which names what needs a restart.",
-    "connections_handed_off": "If it lasts, look at this host's proxy; `status` names the reason.",
+    "config_stale": "1: run `pyxdp-gossip reload`, which lists changes that need a restart.",
+    "connections_handed_off": "If it keeps rising, `status` has the reason: check the proxy.",
     "connections_taken": NOTHING,
     "connections_kept": "Nothing: without pyxdp-gossip, these connections would have been reset.",
     "draining": "1: run `pyxdp-gossip undrain` when the host may serve new clients again.",
     "events": "See the counters above without a *frame*, by the label `event`.",
     "frames": "See the counters above, by the label `ending`.",
     "members": "Start the hosts in state `dead`, and the agents of those in state `silent`.",
-    "problem": "Look the code up in [problem codes](#problem-codes).",
+    "problem": "Look up the code in [problem codes](#problem-codes).",
     "ready": "0: `pyxdp-gossip status` gives the reason.",
     "service_forwards": "0: set `forward` when you want to keep connections.",
-    "service_misses": "As for `miss_flooded`.",
+    "service_misses": "See `miss_flooded`.",
     "service_strays": "Nothing: it shows how often next hops change.",
     "sessions": NOTHING,
     "sessions_max": "Compare it with the sum of `pyxdp_gossip_sessions` over all hosts.",
-    "table_used_ratio": "Above 0.9: raise `[table]` on all hosts, and restart one after the other.",
+    "table_used_ratio": "Above 0.9: raise `[table]` on all hosts, and restart each agent in turn.",
     "vip_resets": "If it rises without a change of next hops: `pyxdp-gossip history CLIENT` gives "
     "the reason ([what happened to this client](#what-happened-to-this-client)).",
 }
@@ -228,9 +233,21 @@ def lines() -> Iterator[str]:
 ACTION_TEXTS: Final = {"pass": "passed to the stack", "drop": "dropped", "tx": "sent", "": ""}
 
 
+def problem_rows() -> Iterator[str]:
+    """Yields a row for each problem. Placeholders appear in capitals, and a host's id as N."""
+    for kind in KINDS:
+        sentences = [kind.text] if kind.remedy == "{remedy}" else [kind.text, kind.remedy]
+        text = " ".join([*(f"{one[0].upper()}{one[1:]}." for one in sentences), kind.note])
+        row = f"| `{kind.code}` | {kind.severity.value} | {text.strip()} |\n"
+        yield re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), row.replace("{host}", "N"))
+
+
 def page() -> str:
-    """Returns the whole page. The handwritten part before the counters is kept unchanged."""
+    """Returns the whole page. The handwritten sections are kept unchanged."""
     written = PAGE.read_text().partition("## Counters\n")[0]
+    before, _, table_and_rest = written.partition(PROBLEMS_HEAD)
+    after = table_and_rest.partition("\n## ")[2]
+    written = f"{before}{PROBLEMS_HEAD}{''.join(problem_rows())}\n## {after}"
     return written.rstrip() + "\n\n" + "\n".join(lines()).replace("|  |", "| |") + "\n"
 
 

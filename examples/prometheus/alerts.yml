@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: BSD-2-Clause
-# Rules for Prometheus over what `pyxdp-gossip export` gives. Each looks at one host alone, so a job may
-# have several POPs; and a scrape each minute, Prometheus' default, is enough.
+# Rules for Prometheus on the metrics of `pyxdp-gossip export`. Each rule examines a single host, so one
+# job may cover several POPs. The default scrape interval of one minute is enough.
 
 groups:
   - name: pyxdp-gossip
@@ -11,27 +11,33 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} drops packets of unknown sessions"
-          description: "Live clients may wait. Next hops changed with full tables, or an attack runs: docs/troubleshooting.md, over_budget."
+          description: "Live clients may stall. Either next hops changed while the session tables were full, or the host is under attack. See over_budget in docs/troubleshooting.md."
       - alert: SessionTableFull
         expr: pyxdp_gossip_table_used_ratio > 0.9
         labels: {severity: page}
         annotations:
           summary: "The {{ $labels.family }} session table of {{ $labels.instance }} is nearly full"
-          description: "Sessions beyond it are flooded. Raise [table] on all hosts, and restart one after the other."
+          description: "Strays of sessions that do not fit are flooded. Raise the [table] sizes on all hosts, and restart the agents one by one."
       - alert: HostsDisagree
         expr: pyxdp_gossip_problem{code=~"alone|unheard|hosts_missing|host_dead_.*|agent_down_.*"} == 1
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} misses other hosts of its POP: {{ $labels.code }}"
-          description: "`pyxdp-gossip status` on any host says who is missing, and what to do."
+          summary: "{{ $labels.instance }} receives no gossip from some hosts of its POP: {{ $labels.code }}"
+          description: "Run `pyxdp-gossip status` on any host to see which hosts are missing, and what to do."
+      - alert: ConnectionsNotProtected
+        expr: pyxdp_gossip_problem{code=~"no_services|unowned_strays|clients_unseen"} == 1
+        labels: {severity: warn}
+        annotations:
+          summary: "Connections on {{ $labels.instance }} break when next hops change: {{ $labels.code }}"
+          description: "Look up the code in docs/troubleshooting.md. The agent's log has the details."
       - alert: ProxyDown
         expr: pyxdp_gossip_problem{code=~"proxy_down|not_announced"} == 1
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} does not announce all its VIPs, or only as the last resort"
-          description: "`pyxdp-gossip status` there says which, and what the check found: docs/bgp.md."
+          summary: "{{ $labels.instance }} fails a health check, or cannot announce a VIP"
+          description: "Run `pyxdp-gossip status` on that host for the VIP and the reason. See docs/bgp.md."
       - alert: ResetsAboveTheUsual
         expr: |
           sum by (instance, service) (rate(pyxdp_gossip_vip_resets_total[5m])) > 1
@@ -41,8 +47,8 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} resets five times as many clients of {{ $labels.service }} as in the last day"
-          description: "A host that had them died, or the proxy does not listen or closes them: `pyxdp-gossip history CLIENT` says which."
+          summary: "{{ $labels.instance }} resets five times as many clients of {{ $labels.service }} as its daily average"
+          description: "A host has failed, or the proxy is down or is resetting connections. Run `pyxdp-gossip history CLIENT` for the cause."
       - alert: AgentDown
         expr: |
           pyxdp_gossip_agent_up == 0
@@ -50,15 +56,15 @@ groups:
         for: 5m
         labels: {severity: warn}
         annotations:
-          summary: "No agent answers on {{ $labels.instance }}, or its exporter is gone"
-          description: "Without an agent the programs go on, but learn of no new session. Without the exporter no other alert of this host comes."
+          summary: "The agent or the exporter on {{ $labels.instance }} is down"
+          description: "Without the agent, forwarding continues but new sessions are not replicated. Without the exporter, no other alert fires for this host."
       - alert: ClockOff
         expr: pyxdp_gossip_problem{code="clock"} == 1
         for: 5m
         labels: {severity: warn}
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the other hosts by 0.5 s or more"
-          description: "Look at its time service."
+          description: "Check its NTP client."
       - alert: Unreadable
         expr: |
           pyxdp_gossip_problem{code=~"unknown_key|bad_seal"} == 1
@@ -73,12 +79,12 @@ groups:
         for: 10m
         labels: {severity: warn}
         annotations:
-          summary: "Strays of {{ $labels.instance }} do not fit with their outer headers"
+          summary: "Strays on {{ $labels.instance }} are too big for the tunnel"
           description: "Raise the MTU between the hosts, or set [dataplane] mss: docs/network.md."
       - alert: AnyProblem
         expr: pyxdp_gossip_problem == 1
         for: 15m
         labels: {severity: warn}
         annotations:
-          summary: "{{ $labels.instance }} has had a problem for a quarter of an hour: {{ $labels.code }}"
-          description: "`pyxdp-gossip status` on any host says it in words, with what to do."
+          summary: "{{ $labels.instance }} has had a problem for 15 minutes: {{ $labels.code }}"
+          description: "Run `pyxdp-gossip status` on any host for the description and the remedy."

@@ -30,6 +30,7 @@ from pyxdp_gossip.agent.reload import ServiceChanges
 from pyxdp_gossip.agent.reset.resets import Resets
 from pyxdp_gossip.agent.sessions.history import HistoryRecorder, PendingHistoryQuery
 from pyxdp_gossip.agent.sessions.sessions import Sessions
+from pyxdp_gossip.agent.unowned_strays import MissTotals, UnownedStraysCheck
 from pyxdp_gossip.config.announce import AnnounceConfig, validate_checks
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
@@ -128,6 +129,7 @@ class Agent:
             )
             self._reload = ServiceChanges(context, sessions)
             self._lookups = MissingLookups(context, self._reload, sessions.events.behind_nat)
+            self._unowned = UnownedStraysCheck(self._miss_totals)
             checks: list[HealthCheck] = [
                 lambda _: self._lookups.problems(),
                 lambda view: self.hand_off.problems(view.now),
@@ -291,7 +293,9 @@ class Agent:
             ConfigError: `keys` is empty, or this POP does not encrypt its gossip.
         """
         if not keys or self.config.gossip.insecure:
-            raise ConfigError("[gossip] key_file: keys change only where there are some")
+            raise ConfigError(
+                "changing the keys needs at least one key, and [gossip] insecure = false"
+            )
         self.core.handle_event(KeysChanged(tuple(keys)), time.monotonic_ns())
         self.network.change_keys(keys)
         if self.health.change_keys(tuple(keys)):
@@ -341,9 +345,11 @@ class Agent:
         """
         state = self.network.peers.states.get(host)
         if state is None and host != self.config.host.id:
-            raise ConfigError(f"host {host} is not known here: `pyxdp-gossip members` lists them")
+            raise ConfigError(
+                f"host {host} is not a member: `pyxdp-gossip members` lists all members"
+            )
         if state is None or state.active:
-            raise ConfigError(f"host {host} still runs: drain it and shut it down first")
+            raise ConfigError(f"host {host} is still running: drain it and shut it down first")
         self.core.handle_event(ForgetMember(host), now := time.monotonic_ns())
         self._handle_core_events(now)
 
@@ -418,6 +424,9 @@ class Agent:
         self.health.housekeeping(now)
         self.sessions.set_unusable(self.health.unusable_vips(now), self.health.failing_udp(), now)
         self.sessions.housekeeping(now)
+        xdp_resets = self.sessions.history.xdp_resets
+        if clients := self._unowned.check(xdp_resets, self.sessions.count, now):
+            self.health.on_unowned_strays(clients, now)
         self.hand_off.housekeeping(now)
         if underlay.needs_refresh and underlay.may_refresh(now):
             self._refresh_underlay(now)
@@ -427,6 +436,11 @@ class Agent:
         if now >= self._reattach_at:
             self._reattach_at = now + REATTACH_INTERVAL_NS
             self._reattach(now)
+
+    def _miss_totals(self) -> MissTotals:
+        return MissTotals(
+            self.core.counters.misses_dropped, self.dataplane.statistics().passed_lost
+        )
 
     def _reattach(self, now: int) -> None:
         """Reattaches the BPF programs that another tool has detached.
@@ -440,8 +454,8 @@ class Agent:
             if missing := self.dataplane.reattach():
                 self.sessions.events.resync_soon()
                 self._context.errors.log_once(
-                    f"something took off {', '.join(missing)}: the agent put that back; "
-                    "`pyxdp-gossip leave` takes everything off"
+                    f"another program removed {', '.join(missing)}, which the agent has restored; "
+                    "to remove the BPF programs permanently, run `pyxdp-gossip leave`"
                 )
         except HostError as error:
             self._context.errors.log_once(error)
@@ -492,6 +506,14 @@ class Agent:
         if event.closed is None:
             self._resets.tickles.on_host_returned(event.host)
 
+    def _on_sessions_lost(self, event: SessionsLost, now: int) -> None:
+        self._resets.tickles.on_sessions_lost(event, now)
+        self._unowned.on_sessions_lost(now)
+
+    def _on_reset_wanted(self, event: ResetWanted, now: int) -> None:
+        self._resets.on_reset_wanted(event, now)
+        self._unowned.on_reset_wanted(event, now)
+
     def _on_synced(self, event: Synced, now: int) -> None:
         self._attach_xdp()
         self.synced = event
@@ -524,8 +546,8 @@ class Agent:
 
     def _on_rollback(self, _event: VmRolledBack, _now: int) -> None:
         self._failure = HostError(
-            "this virtual machine was set back to a snapshot: the agent must start anew, which "
-            "systemd does by itself"
+            "this virtual machine was restored from a snapshot, so the agent must restart; "
+            "systemd does that automatically"
         )
 
 
@@ -534,7 +556,7 @@ HANDLERS: Final[dict[type, Callable[[Agent, Any, int], object]]] = {
     MemberForgotten: Agent._on_member_forgotten,
     OffersChanged: lambda agent, event, _: agent.hand_off.on_offers_changed(event),
     ReachabilityChanged: Agent._on_reachability_changed,
-    SessionsLost: lambda agent, event, now: agent._resets.tickles.on_sessions_lost(event, now),
+    SessionsLost: Agent._on_sessions_lost,
     PathProbesWanted: lambda agent, event, _: agent.network.probes.send_path_probes(event.hosts),
     PathMtuChanged: lambda agent, event, _: agent.network.peers.on_path_mtu_changed(event),
     ProbeWanted: lambda agent, event, _: agent.network.probes.send(event),
@@ -542,7 +564,7 @@ HANDLERS: Final[dict[type, Callable[[Agent, Any, int], object]]] = {
     SocketQueryWanted: lambda agent, event, _: agent.network.probes.send_query(
         event, agent._context.services
     ),
-    ResetWanted: lambda agent, event, now: agent._resets.on_reset_wanted(event, now),
+    ResetWanted: Agent._on_reset_wanted,
     SegmentsLost: lambda agent, _, now: agent.health.on_segments_lost(now),
     OwnerFound: lambda agent, event, _: agent._resets.on_owner_found(event),
     RetransmitWanted: lambda agent, event, _: agent._resets.tickles.on_retransmit_wanted(event),

@@ -10,20 +10,20 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from pyxdp_gossip import netlink
+from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.reload import ServiceChanges
 from pyxdp_gossip.bpf.kfuncs import Obstacle
-from pyxdp_gossip.dataplane.checks.faults import Faults
 from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.netlink.conntrack import translated_services
 from pyxdp_gossip.netlink.socket import NoModuleError
+from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
 from pyxdp_gossip.units import NS_PER_S
 
-NO_CONNTRACK: Final = "conntrack_unavailable"
-NO_MODULE: Final = "module_missing"
+NO_CONNTRACK: Final = problems.CONNTRACK_UNAVAILABLE.code
+NO_MODULE: Final = problems.MODULE_MISSING.code
 # Until the next check finds a new NAT rule, the cache of accepted SYNs keeps its connections local.
 INTERVAL_NS: Final = 5 * NS_PER_S
 # The most conntrack entries that one check reads, which takes about 10 ms.
@@ -91,16 +91,14 @@ class MissingLookups:
         if services := self._held_for(NO_CONNTRACK):
             # Without an obstacle, the programs were loaded again after they had one.
             obstacle = plane.maps.redirect.conntrack_obstacle or Obstacle.NOT_LOADED
-            text = f"{services} is behind NAT, and is only observed: {obstacle.reason}"
-            found[NO_CONNTRACK] = text, obstacle.remedy
+            found |= problems.CONNTRACK_UNAVAILABLE.faults(
+                services=services, reason=obstacle.reason, remedy=obstacle.remedy
+            )
         for uplink in plane.uplinks:
             if modules := plane.attached_on(uplink).missing_modules:
                 services = self._held_for(NO_MODULE)
-                effect = f"{services} is only observed" if services else "floods are not received"
-                found[NO_MODULE] = (
-                    f"{effect}: the kernel cannot load the modules for a tc filter",
-                    f"run `modprobe -a {modules}`, and restart the agent",
-                )
+                kind = problems.MODULE_MISSING if services else problems.MODULE_MISSING_FOR_FLOODS
+                found |= kind.faults(services=services, modules=modules)
         return found
 
     def _held_for(self, code: str) -> str:

@@ -59,7 +59,9 @@ class ServiceChanges:
         added = [service for service in wanted if service not in self._slots]
         unlisted = [service for service in self._services.values() if service not in wanted]
         if len(wanted) + (0 if remove else len(unlisted)) > SERVICES_MAX:
-            raise ConfigError(f"[[service]]: at most {SERVICES_MAX}, those that stay included")
+            raise ConfigError(
+                f"[[service]]: at most {SERVICES_MAX} are allowed, including existing services"
+            )
         if added:
             check_services(self._config, added)
         self._change_forwarding(

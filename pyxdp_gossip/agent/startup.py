@@ -43,11 +43,12 @@ def dataplane_settings(config: Config, services: Mapping[Service, int]) -> Datap
     _check_interfaces(config)
     gossip = config.gossip
     address = underlay_address(config)
+    same_family = f"must be in the same address family as this host's address, {address}"
     if gossip.group and gossip.group.version != address.version:
-        raise ConfigError(f"[gossip] group is {gossip.group}, expected one of {address}'s family")
+        raise ConfigError(f"[gossip] group is {gossip.group}, but {same_family}")
     for member in gossip.members:
         if member.version != address.version:
-            raise ConfigError(f"[gossip] members is {member}, expected one of {address}'s family")
+            raise ConfigError(f"[gossip] members has {member}, which {same_family}")
     check_services(config, services)
     return DataplaneSettings(config, address, services)
 
@@ -76,9 +77,10 @@ def _check_interfaces(config: Config) -> None:
             raise ConfigError(f"{fault}: {remedy}")
     devices = [netlink.device_of(link).name for link in links]
     if len(set(devices)) < len(devices):
-        raise ConfigError(f"[host] interfaces: several are on {max(devices, key=devices.count)}")
+        shared = max(devices, key=devices.count)
+        raise ConfigError(f"[host] interfaces: several are on the device {shared}; list only one")
     if len({link.vrf for link in links}) > 1:
-        raise ConfigError("[host] interfaces: they are in several VRFs, expected one")
+        raise ConfigError("[host] interfaces: all interfaces must be in the same VRF")
 
 
 def _link(config: Config, name: str) -> netlink.Link:
@@ -89,7 +91,7 @@ def _link(config: Config, name: str) -> netlink.Link:
         if not new_name:
             raise
         remedy = interface_hint.advice_to_use(new_name, config.host.uplinks)
-        raise HostError(f"{error}; it seems to be {new_name}: {remedy}") from None
+        raise HostError(f"{error}; it may have been renamed to {new_name}: {remedy}") from None
 
 
 def make_core(
@@ -138,7 +140,7 @@ def make_core(
 def warn_of_settings_without_effect(config: Config, log: Any) -> None:
     """Warns of the settings that this version accepts but ignores."""
     if config.peers:
-        text = "[[peer]] has no effect on a running agent: it follows the kernel's routes"
+        text = "[[peer]] has no effect, because the agent uses the kernel's routes"
         log.warning("config warning", text=text)
 
 
@@ -147,8 +149,8 @@ def warn_of_observed_services(config: Config, log: Any) -> None:
     observed = [str(one) for one in config.services if one.forward == "observe"]
     if observed:
         text = (
-            f"{len(observed)} of {len(config.services)} services only observe: their strays are "
-            "counted, but not forwarded ([dataplane] forward)"
+            f"{len(observed)} of {len(config.services)} services are only observed: their strays "
+            'are counted, but not forwarded; to protect them, set forward = "on"'
         )
         log.warning("only observing", text=text, services=observed)
 
@@ -168,13 +170,13 @@ def log_attachment(plane: Dataplane, uplink: Uplink, log: Any) -> None:
     name, device, attached = uplink.name, uplink.device, plane.attached_on(uplink)
     log.info("attached", interface=name, mode=attached.mode, forwarding=plane.forwarding)
     if attached.replaced_pins:
-        text = f"this program takes the place of {attached.replaced_pins.name}'s on {name}"
+        text = f"replaced the XDP program on {name}, which was pinned in {attached.replaced_pins}"
         log.info("program replaced", text=text, interface=name)
     if attached.is_dispatched:
         programs = libbpf.attached_names(device.index)
         log.info("in libxdp's dispatcher", interface=name, programs=programs)
     if missing := plane.loops.missing if plane.loops else None:
-        text = f"only the XDP program forwards: {missing.reason}"
+        text = f"AF_XDP is not in use, so only the XDP program forwards: {missing.reason}"
         (log.info if missing.is_inherent else log.warning)("no AF_XDP", text=text, interface=name)
     if attached.refused_native:
         text = f"the XDP program runs in generic mode, which is slower: {attached.refused_native}"

@@ -98,7 +98,9 @@ class AgentThread:
             RuntimeError: the caller is a forked child.
         """
         if self.is_forked:
-            raise RuntimeError("a Node belongs to the process that made it; make one after fork")
+            raise RuntimeError(
+                "a Node cannot be used in a forked process; create it after the fork"
+            )
 
     def start(self) -> None:
         """Starts the thread; returns once everything is loaded and the join has begun."""
@@ -110,7 +112,7 @@ class AgentThread:
         If the agent cannot start, the future raises the error.
         """
         if self.thread:
-            raise RuntimeError("the node was started already")
+            raise RuntimeError("the node has already been started")
         started: Future[None] = Future()
         self.thread = threading.Thread(
             target=self._run, args=(started,), name="pyxdp-gossip", daemon=True
@@ -132,13 +134,13 @@ class AgentThread:
             self.thread.join(STOP_TIMEOUT_S)
             if self.thread.is_alive():
                 raise HostError(
-                    f"the agent did not stop in {STOP_TIMEOUT_S:.0f} s; end the process, "
-                    "its programs stay attached for the next start"
+                    f"the agent did not stop in {STOP_TIMEOUT_S:.0f} s; terminate the process "
+                    "(the BPF programs stay attached for the next start)"
                 )
         if self._stop_requested and self.agent and self.failure:
             raise HostError(
-                f"the agent ended, but not in order: {self.failure}; "
-                "`pyxdp-gossip detach` takes off what it left attached"
+                f"the agent did not shut down cleanly: {self.failure}; "
+                "run `pyxdp-gossip detach` to remove its BPF programs"
             ) from self.failure
 
     def abandon(self) -> None:
@@ -146,7 +148,7 @@ class AgentThread:
         if self.is_forked or self.thread is None or self.stopping:
             return
         self.request_stop(False)
-        warnings.warn("a running Node was forgotten; use `with` or stop()", ResourceWarning, 2)
+        warnings.warn("a Node was never stopped; use `with` or stop()", ResourceWarning, 2)
 
     def request_stop(self, stay_attached: bool) -> None:
         """Makes the agent stop, and does not wait for it."""
@@ -158,7 +160,9 @@ class AgentThread:
     def call(self, function: Callable[[Agent], Result]) -> Result:
         """Runs a function in the agent's thread, and returns its result or raises its exception."""
         if threading.current_thread() is self.thread:
-            raise RuntimeError("the agent cannot wait for itself: its log must not ask the node")
+            raise RuntimeError(
+                "Node methods cannot be called from the agent's thread or its logger"
+            )
         future = self.post(function)
         try:
             return future.result(CALL_TIMEOUT_S)

@@ -6,6 +6,7 @@ The VIP of a dead proxy is therefore withdrawn even while the agent is busy.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -13,7 +14,8 @@ from pyxdp_gossip.announce.checker import Checker
 from pyxdp_gossip.announce.policy import Announcement, AnnouncerView, announcement
 from pyxdp_gossip.announce.routes import reconcile, sorted_routes, withdraw_all
 from pyxdp_gossip.config.announce import AnnounceConfig, Target
-from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.errors import HostError, abbreviate_list
+from pyxdp_gossip.netlink.table_routes import TableRoute
 from pyxdp_gossip.session import Address, Service
 
 
@@ -50,6 +52,10 @@ class Announcer(Checker):
             if target := config.target(service):
                 self._targets[service.vip].append(target)
         self._announcements = {vip: Announcement(vip, existing.get(vip)) for vip in self._targets}
+        # The routes that were in the table after the last update.
+        self._installed: set[TableRoute] = set()
+        self._restored: tuple[Address, ...] = ()
+        self._restored_at = 0
         self.view = AnnouncerView(tuple(self._announcements.values()))
         super().__init__(config, services, vrf, log, previous)
 
@@ -114,14 +120,27 @@ class Announcer(Checker):
                 "announced", vip=vip, metric=current.metric, reason=reason
             )
 
-    def _apply(self) -> None:
+    def _update_routes(self) -> str:
+        """Makes the table match the announcements, and returns why that failed, or ""."""
         wanted = {
             vip: one.metric for vip, one in self._announcements.items() if one.metric is not None
         }
+        before, self._installed = self._installed, set()
         try:
-            route_error = reconcile(self.config.table, wanted)
+            added, conflict = reconcile(self.config.table, wanted)
         except HostError as error:
-            route_error = str(error)
+            return str(error)
+        if not conflict:
+            self._installed = {TableRoute(vip, metric) for vip, metric in wanted.items()}
+        if deleted := {route.address for route in added & before}:
+            self._restored = tuple(vip for vip in wanted if vip in deleted)
+            self._restored_at = time.monotonic_ns()
+            vips = abbreviate_list(self._restored)
+            self._log.warning("routes restored", table=self.config.table, vips=vips)
+        return conflict
+
+    def _apply(self) -> None:
+        route_error = self._update_routes()
         healths = self._target_health.values()
         self.view = AnnouncerView(
             tuple(self._announcements.values()),
@@ -129,4 +148,6 @@ class Announcer(Checker):
             is_failing=any(one.is_failing for one in self._announcements.values()),
             is_health_unconfirmed=any(health.failure or not health.is_up for health in healths),
             route_error=route_error,
+            restored=self._restored,
+            restored_at=self._restored_at,
         )

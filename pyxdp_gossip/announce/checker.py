@@ -91,7 +91,7 @@ class Checker:
                 start takes over the routes.
         """
         if not self._thread.is_alive():
-            raise RuntimeError("the thread of the health checks has ended")
+            raise RuntimeError("the health check thread has stopped")
         if inputs != self._inputs:
             self._inputs = inputs
             self._wake()

@@ -15,7 +15,7 @@ from pyxdp_gossip.config.announce import HTTP_PORTS, Target
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
 from pyxdp_gossip.session import format_endpoint
 
-NO_HTTP: Final = "no HTTP answer"
+NO_HTTP: Final = "the response is not HTTP"
 HEALTHY_STATUSES: Final = range(200, 400)
 TIMEOUT_STEPS: Final = 10
 
@@ -37,11 +37,11 @@ async def run_check(target: Target, timeout_s: float, vrf: int) -> str | None:
     try:
         return await _within(timeout_s, _probe(target, sock))
     except TimeoutError:
-        return f"{target}: no answer in {timeout_s:g} s"
+        return f"{target}: no response within {timeout_s:g} s"
     except ConnectionRefusedError:
-        return f"{target}: nobody listens"
+        return f"{target}: connection refused"
     except ssl.SSLError as error:
-        return f"{target}: TLS fails ({error.reason})"
+        return f"{target}: TLS error ({error.reason})"
     except OSError as error:
         return f"{target}: {os.strerror(error.errno) if error.errno else error}"
     except ValueError:  # The status line exceeds the reader's limit.

@@ -27,7 +27,7 @@ Such a route is the last resort for clients: it exists only while no other host 
 class Stage(Enum):
     """The agent's lifecycle stage, independent of the health checks."""
 
-    JOINING = "joins the other hosts"
+    JOINING = "joining"
     WAITING = "not ready"
     READY = "ready"
     DRAINING = "draining"
@@ -91,6 +91,8 @@ class AnnouncerView:
         is_health_unconfirmed: Whether any service is not up, or has failed its last check. One
             failed check sets this flag, whereas `is_failing` needs several.
         route_error: Why the routes could not be installed in the kernel, or "".
+        restored: The VIPs whose routes another program deleted most recently.
+        restored_at: When those routes were restored, in ns of CLOCK_MONOTONIC.
     """
 
     announcements: tuple[Announcement, ...] = ()
@@ -98,6 +100,8 @@ class AnnouncerView:
     is_failing: bool = False
     is_health_unconfirmed: bool = False
     route_error: str = ""
+    restored: tuple[Address, ...] = ()
+    restored_at: int = 0
 
 
 def announcement(
@@ -120,9 +124,9 @@ def announcement(
     vip, stage = before.vip, inputs.stage
     # While a restarted agent joins, the VIP keeps its route: a restart is no reason to withdraw it.
     if stage is Stage.JOINING:
-        return Announcement(vip, before.metric, "this host joins the others")
+        return Announcement(vip, before.metric, "this host is joining the POP")
     if stage is Stage.WAITING:
-        return Announcement(vip, None, f"this host waits for {inputs.waits_for}")
+        return Announcement(vip, None, f"this host is waiting for {inputs.waits_for}")
     if stage is Stage.DRAINING and before.metric is None:
         return Announcement(vip, None, "this host is draining")
     if is_up is None and stage is Stage.READY:

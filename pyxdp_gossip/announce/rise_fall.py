@@ -54,5 +54,7 @@ class RiseFall:
         """The reason why the target is not up, or "" if it is up."""
         if self.is_up:
             return ""
-        begins = "its checks have just begun"
-        return self.failure or (begins if self.is_up is None else "it has not been up for long")
+        begins = "the health checks have just started"
+        return self.failure or (
+            begins if self.is_up is None else "the proxy has only just recovered"
+        )

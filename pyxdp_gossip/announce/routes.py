@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from pyxdp_gossip.netlink.table_routes import TableRoute, add_route, remove_route, routes_of
 from pyxdp_gossip.session import Address
@@ -14,7 +15,19 @@ def sorted_routes(table: int) -> list[TableRoute]:
     return sorted(routes_of(table), key=lambda one: one.metric)
 
 
-def reconcile(table: int, wanted: Mapping[Address, int]) -> str:
+class Reconciled(NamedTuple):
+    """The result of `reconcile`.
+
+    Attributes:
+        added: The routes that were missing, and are now in the table.
+        conflict: Describes another program's route that prevents a wanted route, or is "".
+    """
+
+    added: set[TableRoute]
+    conflict: str
+
+
+def reconcile(table: int, wanted: Mapping[Address, int]) -> Reconciled:
     """Makes the table match the wanted routes.
 
     New routes are added before old ones are removed, so a VIP keeps a route while its metric
@@ -23,20 +36,18 @@ def reconcile(table: int, wanted: Mapping[Address, int]) -> str:
     Args:
         wanted: Maps each VIP to its metric.
 
-    Returns:
-        A description of another program's conflicting route, or "".
-
     Raises:
         HostError: The kernel refused a request.
     """
     existing = set(routes_of(table))
     routes = {TableRoute(vip, metric) for vip, metric in wanted.items()}
-    conflicts = [route.address for route in routes - existing if not add_route(table, route)]
+    added = {route for route in routes - existing if add_route(table, route)}
     for route in existing - routes:
         remove_route(table, route)
-    if not conflicts:
-        return ""
-    return f"another program has a route to {conflicts[0]} in the table {table}"
+    if refused := routes - existing - added:
+        vip = refused.pop().address
+        return Reconciled(added, f"another program has a route to {vip} in table {table}")
+    return Reconciled(added, "")
 
 
 def withdraw_all(table: int) -> bool:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from pyxdp_gossip.announce.routes import withdraw_all
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.errors import format_count
 from pyxdp_gossip.netlink.table_routes import ROUTE_PROTOCOL, routes_of
 
 
@@ -59,7 +60,8 @@ def still_announced(config: Config) -> str:
         f"ip -{family} route flush table {table} proto {ROUTE_PROTOCOL}"
         for family in sorted({vip.version for vip in vips})
     ]
-    return f"{len(vips)} VIPs stay announced; to withdraw: {'; '.join(commands)}"
+    count = format_count(len(vips), "VIP")
+    return f"{count} still announced; to withdraw, run: {'; '.join(commands)}"
 
 
 def _record_path(config: Config) -> Path:

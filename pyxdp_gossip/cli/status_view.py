@@ -25,7 +25,7 @@ REFUSALS: Final = {
     "check_failed": "its health check fails",
     "no_vip": "its VIP is not local",
     "no_listener": "it has no listener",
-    "busy": "its accept queue is long",
+    "busy": "its accept queue is backed up",
 }
 SERVICES_SHOWN: Final = 20
 WIDTH_MAX: Final = 100
@@ -58,7 +58,7 @@ def format_status(status: Mapping[str, Any]) -> str:
     lines += _service_table(status["services"])
     lines += _hand_off(status["services"])
     if not status["ready"]:
-        lines += ["", f"Not ready: waits for {status['waits_for']}."]
+        lines += ["", f"Not ready: waiting for {status['waits_for']}."]
     lines += _lacking(status["services"])
     lines += _announced(status.get("announced", ()))
     for problem in problems_of(status):
@@ -80,7 +80,8 @@ def _waiting(members: Sequence[Mapping[str, Any]]) -> list[str]:
     """
     lost = [one for one in members if one.get("waiting")]
     lines = [
-        f"{one['waiting']:,} clients of host {one['host']} wait here for it, or for their reset"
+        f"host {one['host']}: {format_count(one['waiting'], 'client')} waiting here until it "
+        "returns or they are reset"
         for one in lost
     ]
     return ["", *lines] if lost else []
@@ -132,7 +133,7 @@ def _summarized(
 def _lacking(services: Sequence[Mapping[str, Any]]) -> list[str]:
     """Lists the services that some hosts do not have."""
     groups = _summarized([one for one in services if one["hosts"] < one["of"]], "hosts")
-    lines = [f"{name}: {one['hosts']} of {one['of']} hosts have it" for name, (one, *_) in groups]
+    lines = [f"{name}: {one['hosts']} of {one['of']} hosts serve it" for name, (one, *_) in groups]
     more = [f"and {len(lines) - SERVICES_SHOWN} more"] if len(lines) > SERVICES_SHOWN else []
     return ["", *lines[:SERVICES_SHOWN], *more] if lines else []
 
@@ -160,7 +161,7 @@ def _service_table(services: Sequence[Mapping[str, Any]]) -> list[str]:
 
 
 def _hand_off(services: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Says which services' new connections this host hands off now, and how many it has so far."""
+    """Lists the services whose new connections are being handed off, and the totals so far."""
     lines = []
     refused = [
         {**one, "state": (one["refusal"], len(one["takers"]))}
@@ -169,14 +170,18 @@ def _hand_off(services: Sequence[Mapping[str, Any]]) -> list[str]:
     ]
     for name, (one, *_) in _summarized(refused, "state")[:SERVICES_SHOWN]:
         reason, takers = REFUSALS.get(one["refusal"], one["refusal"]), len(one["takers"])
-        fate = f"go to {format_count(takers, 'other host')}" if takers else "have no other host"
+        fate = (
+            f"go to {format_count(takers, 'other host')}"
+            if takers
+            else "stay here: no other host can take them"
+        )
         lines.append(f"{name}: {reason}; new connections {fate}")
     sent, taken = (
         sum(one.get(f"connections_{name}", 0) for one in services)
         for name in ("handed_off", "taken")
     )
     if sent or taken:
-        lines.append(f"New connections: {sent:,} handed off, {taken:,} taken from other hosts")
+        lines.append(f"New connections: {sent:,} handed off, {taken:,} received from other hosts")
     return ["", *lines] if lines else []
 
 

@@ -66,9 +66,9 @@ class UnreachableReason(Enum):
     * `FOREIGN`: the host uses a different encapsulation.
     """
 
-    UNHEARD = "it answers nothing"
-    DEAF = "nothing of the tunnel comes to it, though the gossip does"
-    FOREIGN = "it has another tunnel format"
+    UNHEARD = "it does not answer probes"
+    DEAF = "it receives gossip, but no tunnel packets"
+    FOREIGN = "it uses a different tunnel format"
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,8 +184,9 @@ class IncompatibleHost:
 
     def __str__(self) -> str:
         return (
-            f"host {self.host} at {self.address[0]} speaks version {self.theirs} of the gossip, "
-            f"this one {self.ours}: it is not taken in; upgrade by way of a release that reads both"
+            f"host {self.host} at {self.address[0]} cannot join: it uses gossip version "
+            f"{self.theirs}, and this host uses version {self.ours}; first upgrade to a release "
+            "that supports both"
         )
 
 

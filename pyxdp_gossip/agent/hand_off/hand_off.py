@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final
 
-from pyxdp_gossip import netlink
+from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.hand_off.evidence import Evidence, Server
 from pyxdp_gossip.agent.hand_off.suspension import Suspensions
@@ -17,12 +17,12 @@ from pyxdp_gossip.agent.hand_off.takers import Takers
 from pyxdp_gossip.agent.health.health import Health
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.config.dataplane import check_hand_off
-from pyxdp_gossip.dataplane.checks.faults import Faults
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.forward.hand_off import Refusal
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import OffersChanged, OffersUpdated
 from pyxdp_gossip.netlink.listeners import listener_devices
+from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address, Prefix, Service
 from pyxdp_gossip.units import NS_PER_S
 
@@ -279,8 +279,7 @@ class HandOff:
         ]
         if not down:
             return {}
-        text = f"the health check of {abbreviate_list(down)} fails: {failing[down[0]]}"
-        return {"proxy_down": (text, "look at the proxy and its log; if it works, at `check`")}
+        return problems.PROXY_DOWN.faults(services=abbreviate_list(down), reason=failing[down[0]])
 
     def _last_hand_off(self, slot: int, now: int) -> tuple[int, int]:
         count = self._context.plane.maps.outcomes.handed_off(slot)
@@ -293,9 +292,7 @@ class HandOff:
             return {}
         hosts = abbreviate_list(sorted({f"host {host}" for _, host in suspended}))
         services = abbreviate_list(sorted({str(self._services[slot]) for slot, _ in suspended}))
-        text = f"clients of {services} that were handed to {hosts} got no reply"
-        remedy = "check the firewall there, and that the VIP's replies can reach the clients"
-        return {"taker_failing": (text, remedy)}
+        return problems.TAKER_FAILING.faults(services=services, hosts=hosts)
 
     def _small_paths(self) -> Faults:
         """Reports that a draining host keeps its connections only because of the MTU."""
@@ -306,15 +303,4 @@ class HandOff:
             and not self._rules.takers(slot)
             and self._takers.are_all_narrow(slot, evidence)
         ]
-        if not stuck:
-            return {}
-        text = (
-            f"new connections to {abbreviate_list(stuck)} are not handed off, because full-sized "
-            "packets do not fit into the tunnel"
-        )
-        return {
-            "hand_off_mtu": (
-                text,
-                'raise the MTU between the hosts; without NAT, mss = "auto" also helps',
-            )
-        }
+        return problems.HAND_OFF_MTU.faults(services=abbreviate_list(stuck)) if stuck else {}

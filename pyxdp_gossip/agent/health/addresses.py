@@ -6,10 +6,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
-from pyxdp_gossip import netlink
+from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.config.host import HostConfig
-from pyxdp_gossip.dataplane.checks.faults import Faults, duplicate, no_address
+from pyxdp_gossip.dataplane.checks.faults import duplicate, no_address
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address
 from pyxdp_gossip.units import NS_PER_S
 
@@ -110,7 +111,9 @@ class AddressCheck:
             # happens to an IPv6 address while its interface is down, or after duplicate address
             # detection has failed.
             return
-        raise HostError(f"{interface} has the address {address}, not {self._address}: start anew")
+        raise HostError(
+            f"{interface} now has the address {address}, not {self._address}: restart the agent"
+        )
 
     def problems(self, is_translated: Callable[[Address], bool] = lambda _: False) -> Faults:
         """Returns the current faults, by problem code.
@@ -120,15 +123,9 @@ class AddressCheck:
         """
         found: Faults = {}
         if self._lost_at is not None:
-            found["address_gone"] = no_address(self._address, self._host.interface)
+            found[problems.ADDRESS_GONE.code] = no_address(self._address, self._host.interface)
         if self._duplicates:
-            found["address_duplicate"] = duplicate(sorted(self._duplicates, key=int))
+            found[problems.ADDRESS_DUPLICATE.code] = duplicate(sorted(self._duplicates, key=int))
         if gone := sorted((vip for vip in self._gone_since if not is_translated(vip)), key=int):
-            named = " and ".join(map(str, gone))
-            found["vip_gone"] = (
-                f"{named} {'are' if len(gone) > 1 else 'is'} no longer local: this host "
-                "cannot serve its connections, and other hosts reset them",
-                "keep a route for each VIP that outlives the address: `ip route add local VIP dev "
-                "lo metric 2048` (docs/bgp.md)",
-            )
+            found |= problems.VIP_GONE.faults(vips=" and ".join(map(str, gone)))
         return found

@@ -6,6 +6,8 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from pyxdp_gossip import problems
+from pyxdp_gossip.agent.health.monitor import TRANSIENT_NS
 from pyxdp_gossip.agent.health.readiness import Readiness
 from pyxdp_gossip.announce.policy import (
     LAST_RESORT,
@@ -17,10 +19,11 @@ from pyxdp_gossip.announce.policy import (
 from pyxdp_gossip.announce.stale_routes import record_table, withdraw_replaced
 from pyxdp_gossip.config.announce import CHECKS_ONLY, AnnounceConfig
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.checks.faults import OWN_TABLE, Faults, foreign_routes
+from pyxdp_gossip.dataplane.checks.faults import foreign_routes
 from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.netlink.table_routes import routes_of
+from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Service
 
 if TYPE_CHECKING:
@@ -50,7 +53,7 @@ class Announcing:
         self._settings: object = None
         self._served: Sequence[Service] = config.services
         if old := withdraw_replaced(config):
-            text = "withdrawn: [announce] has another table now"
+            text = f"[announce] table has changed, so the routes in table {old} were removed"
             log.warning("announce table changed", text=text, table=old)
         self.change(config.announce, config.services)
 
@@ -157,19 +160,21 @@ class Announcing:
         stage = _stage(readiness, is_synced)
         self._checker.update(AnnounceInputs(stage, others, readiness.waits_for))
 
-    def problems(self) -> Faults:
-        """Returns the current faults, by problem code."""
+    def problems(self, now: int) -> Faults:
+        """Returns the current faults, by problem code; `now` is in ns of CLOCK_MONOTONIC."""
         view = self.view
         found: Faults = {}
         if view.route_error:
-            found["not_announced"] = (view.route_error, OWN_TABLE)
+            found |= problems.NOT_ANNOUNCED.faults(reason=view.route_error)
         failing = [one for one in view.announcements if one.is_failing]
         if failing:
             vips = abbreviate_list([one.vip for one in failing])
             is_kept = failing[0].metric == LAST_RESORT
-            action = "announced as the last resort" if is_kept else "withdrawn"
-            remedy = "look at the proxy and its log; if it works, at [announce] check"
-            found["proxy_down"] = (f"{vips} {action}: {failing[0].reason}", remedy)
+            kind = problems.PROXY_DOWN_LAST_RESORT if is_kept else problems.PROXY_DOWN_WITHDRAWN
+            found |= kind.faults(vips=vips, reason=failing[0].reason)
+        if self._announcer and view.restored and now < view.restored_at + TRANSIENT_NS:
+            table = self._announcer.config.table
+            found |= problems.ROUTE_DELETED.faults(vips=abbreviate_list(view.restored), table=table)
         return found
 
     def status(self) -> list[dict[str, Any]]:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from itertools import filterfalse
 from typing import Final
 
+from pyxdp_gossip import problems
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.health import pop_checks
 from pyxdp_gossip.agent.health.addresses import AddressCheck
@@ -21,7 +22,7 @@ from pyxdp_gossip.agent.health.host_checks import (
     descriptors_exhausted,
 )
 from pyxdp_gossip.agent.health.load import Load, LoadSampler
-from pyxdp_gossip.agent.health.lost_replies import LOST_REPLIES, LostRepliesCheck
+from pyxdp_gossip.agent.health.lost_replies import LostRepliesCheck
 from pyxdp_gossip.agent.health.monitor import HealthCheck, HealthMonitor, HostView
 from pyxdp_gossip.agent.health.nat_ingress import NatIngressCheck
 from pyxdp_gossip.agent.health.readiness import Readiness
@@ -106,7 +107,7 @@ class Health:
             lambda view: {} if view.synced_at is None else nat_ingress.problems(view.now),
             lambda view: replies.problems(view.now),
             lambda _: self.addresses.problems(listeners.translated_vips(context.slots)),
-            lambda _: self.announcing.problems(),
+            lambda view: self.announcing.problems(view.now),
         ]
 
     def close(self) -> None:
@@ -124,9 +125,13 @@ class Health:
     def on_datagram_refused(self, event: DatagramRefused, now: int) -> None:
         """Reports that this host cannot read another host's gossip."""
         self.readiness.saw_unreadable_peer(now)
-        cause, remedy = pop_checks.REFUSALS[event.reason]
-        text = f"the host at {event.address[0]} {cause}, so its gossip is ignored"
-        self._monitor.raise_transient(event.reason, text, remedy, now, time.time())
+        faults = problems.REFUSALS[event.reason].faults(address=event.address[0])
+        self._monitor.raise_transient(faults, now, time.time())
+
+    def on_unowned_strays(self, clients: int, now: int) -> None:
+        """Reports that many active clients were reset because no member owns them."""
+        faults = problems.UNOWNED_STRAYS.faults(count=clients)
+        self._monitor.raise_transient(faults, now, time.time())
 
     def on_segments_lost(self, now: int) -> None:
         """Handles a client whose segments do not reach their owner.
@@ -137,12 +142,7 @@ class Health:
         plane, tunnel = self._context.plane, self._context.config.dataplane.tunnel
         if self._sampler.has_risen("too_big_answered", plane.statistics().too_big_answered):
             mtu = CLIENT_MTU + tunnel.overhead(plane.settings.address.version)
-            text = (
-                "clients stall: their packets are too big for the way to their host, and they "
-                "receive no ICMP"
-            )
-            remedy = f'set the MTU to {mtu} or more on all hosts, or [dataplane] mss = "auto"'
-            self._monitor.raise_transient("too_big", text, remedy, now, time.time())
+            self._monitor.raise_transient(problems.TOO_BIG.faults(mtu=mtu), now, time.time())
 
     def change_keys(self, keys: tuple[Key, ...]) -> bool:
         """Schedules a report of the keys to the other hosts, and returns whether they changed."""
@@ -162,7 +162,7 @@ class Health:
         """Updates the readiness, and runs the checks that are due."""
         self.update(now)
         if self._lost_replies.check(now):
-            self._monitor.raise_transient("answers_lost", *LOST_REPLIES, now, time.time())
+            self._monitor.raise_transient(problems.ANSWERS_LOST.faults(), now, time.time())
 
     def unusable_vips(self, now: int) -> frozenset[Address]:
         """Returns the VIPs whose sessions this host can no longer serve, as they are not local.

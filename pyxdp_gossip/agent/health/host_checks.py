@@ -10,8 +10,8 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, Final
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.dataplane.checks.faults import Fault, Faults, no_listener
+from pyxdp_gossip import netlink, problems
+from pyxdp_gossip.dataplane.checks.faults import no_listener
 from pyxdp_gossip.dataplane.checks.host_settings import Check, SettingFault, Setup, checks_of
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.programs import udp_egress
@@ -19,6 +19,7 @@ from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.event_records import EventKind, unpack_records
 from pyxdp_gossip.netlink.listeners import Listeners
+from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Address, Service
 from pyxdp_gossip.units import NS_PER_S
 
@@ -26,10 +27,6 @@ INTERVAL_NS: Final = 4 * NS_PER_S  # the minimum time between two checks
 # A service is reported if this many datagrams get no reply in one interval. A port scan sends fewer
 # datagrams, so it causes no report.
 UNANSWERED_MIN: Final = 100
-UNSEEN_REPLIES_REMEDY: Final = (
-    "name the interface by which answers leave in [host] interfaces; "
-    'if the service answers nobody, set its `sessions = "none"`'
-)
 
 
 class UdpReplyCheck:
@@ -61,17 +58,18 @@ class UdpReplyCheck:
             for service, count in self._counts.items()
             if count - before.get(service, count) >= UNANSWERED_MIN
         ]
-        self._found = {"answers_unseen": self._describe(unseen)} if unseen else {}
+        self._found = self._describe(unseen) if unseen else {}
         return self._found
 
-    def _describe(self, services: list[Service]) -> Fault:
+    def _describe(self, services: list[Service]) -> Faults:
         named = abbreviate_list(services)
-        text = f"no answer of {named} leaves by this host's interfaces: no session is kept"
         for uplink in self._plane.uplinks:
             with suppress(HostError):  # the interface is gone
                 if remedy := udp_egress.obstacle(uplink.device.index):
-                    return text, f"on {uplink.name}, {remedy}"
-        return text, UNSEEN_REPLIES_REMEDY
+                    return problems.ANSWERS_UNSEEN_BEHIND_FILTER.faults(
+                        services=named, interface=uplink.name, remedy=remedy
+                    )
+        return problems.ANSWERS_UNSEEN.faults(services=named)
 
 
 CLIENT_PACKET_COUNTERS: Final = (
@@ -152,22 +150,13 @@ class IngressCheck:
 def clients_unseen(plane: Dataplane, index: int) -> Faults:
     """Describes clients that the XDP program does not see. `index` is their route's interface."""
     names = " or ".join(one.name for one in plane.uplinks)
-    text = f"clients do not come by {names}: after a change of next hops they are reset"
     if plane.uplink_at(index):
-        remedy = (
-            "set [host] interface to the one by which they come; if it is that, its driver "
-            'does not run the XDP program: [dataplane] mode = "skb"'
-        )
-        return {"clients_unseen": (text, remedy)}
+        return problems.CLIENTS_UNSEEN_ON_UPLINK.faults(interfaces=names)
     try:
         name = socket.if_indextoname(index)
     except OSError:  # The interface was deleted after the route lookup.
-        name = "the other one"
-    remedy = (
-        f'set [host] interface = "{name}"; if the other hosts are not reached by that, name '
-        "both in interfaces"
-    )
-    return {"clients_unseen": (text, remedy)}
+        name = "NAME"
+    return problems.CLIENTS_UNSEEN.faults(interfaces=names, name=name)
 
 
 # `HostSettingsCheck` caches its warnings for this long, because the `top` command requests them
@@ -268,7 +257,7 @@ class ListenerCheck:
                 for one in unserved
                 if one in self._had_listener or self._has_reset_clients(services[one])
             ]
-        return {"no_listener": no_listener(unserved)} if unserved else {}
+        return {problems.NO_LISTENER.code: no_listener(unserved)} if unserved else {}
 
     def translated_vips(self, services: Mapping[Service, int]) -> Callable[[Address], bool]:
         """Returns a function that checks whether all services of a VIP are behind NAT rules."""
@@ -301,6 +290,5 @@ def descriptors_exhausted() -> Faults:
     try:
         os.close(os.open(os.devnull, os.O_RDONLY))
     except OSError as error:
-        text = f"the agent can open no more files and sockets: {error.strerror}"
-        return {"no_descriptors": (text, "raise LimitNOFILE= of its service, and restart it")}
+        return problems.NO_DESCRIPTORS.faults(reason=error.strerror)
     return {}

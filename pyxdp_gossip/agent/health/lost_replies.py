@@ -25,12 +25,6 @@ INTERVAL_NS: Final = 4 * NS_PER_S  # the minimum time between two samples
 SAMPLE_SIZE: Final = 32
 STALLED_MIN: Final = 3
 TIMEOUTS_MIN: Final = 2
-LOST_REPLIES: Final = (
-    "connections stall after a change of next hops: the answers to packets that came "
-    "through another host are lost",
-    "if a stateful firewall is in front of this host, exclude the services' ports from its "
-    'connection tracking; or set [dataplane] forward = "observe" on all hosts',
-)
 
 
 class LostRepliesCheck:

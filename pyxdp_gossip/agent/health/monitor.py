@@ -10,9 +10,9 @@ from typing import Any, Final
 from pyxdp_gossip.agent.health.load import Load
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
-from pyxdp_gossip.dataplane.checks.faults import Faults
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
+from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 
@@ -67,10 +67,11 @@ class HealthMonitor:
         self._problems: dict[str, Problem] = {}
         self._transient_until: dict[str, int] = {}
 
-    def raise_transient(self, code: str, text: str, remedy: str, now: int, wall: float) -> None:
+    def raise_transient(self, faults: Faults, now: int, wall: float) -> None:
         """Adds a problem that an event revealed, and that the periodic checks cannot detect."""
-        self._transient_until[code] = now + TRANSIENT_NS
-        self._add(code, wall, text, remedy)
+        for code, fault in faults.items():
+            self._transient_until[code] = now + TRANSIENT_NS
+            self._add(code, wall, *fault)
 
     def run(self, view: HostView, wall: float) -> list[Problem]:
         """Runs all checks, and returns the current problems, oldest first.

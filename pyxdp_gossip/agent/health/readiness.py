@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from pyxdp_gossip.errors import format_count
 from pyxdp_gossip.units import NS_PER_S
 
 PEER_TIMEOUT_NS: Final = 60 * NS_PER_S
@@ -50,7 +51,7 @@ class Readiness:
         self.was_announced = False
         self.may_announce = False
         self.is_ready = False
-        self.waits_for = "the others' sessions"
+        self.waits_for = "the other hosts' sessions"
 
     def saw_unreadable_peer(self, now: int) -> None:
         """Records that a datagram from a POP host arrived, and could not be read."""
@@ -77,7 +78,7 @@ class Readiness:
         if self.is_draining:
             return "the end of its drain"
         if not is_synced:
-            return "the others' sessions"
+            return "the other hosts' sessions"
         # A host that was ready stays ready if it loses its peers or its link.
         if self._is_forced or self.may_announce:
             return ""
@@ -88,5 +89,5 @@ class Readiness:
         may_wait = now < self._peer_deadline and not self.was_announced
         needed = (self.expect or 1 + self._has_configured_peers) - 1
         if others < needed and may_wait:
-            return f"{needed - others} more hosts"
+            return format_count(needed - others, "more host")
         return ""

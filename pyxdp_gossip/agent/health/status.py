@@ -19,6 +19,7 @@ from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.sealing import fingerprint
 from pyxdp_gossip.gossip.state.member import AGENT_RUNNING
 from pyxdp_gossip.gossip.wire.messages import HostReport, Problem
+from pyxdp_gossip.problems import AGENT_DOWN, AGENT_DOWN_ABOUT_THIS_HOST, HOST_DEAD, UNNAMED
 from pyxdp_gossip.release import RELEASE, VERSION
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_MS
@@ -146,7 +147,7 @@ def pop_problems(host: int, own: Iterable[Problem], members: Iterable[MemberView
         host: this host's id. A peer may report this host as down or dead, although this agent is
             running. Such a report is reworded to say that the peer receives no gossip from here.
     """
-    missed = (f"agent_down_{host}", f"host_dead_{host}")
+    missed = [kind.code.format(host=host) for kind in (AGENT_DOWN, HOST_DEAD)]
     found = {(one.host, one.code): one for one in own}
     for member in members:
         if member.report is None or member.state not in AGENT_RUNNING:
@@ -154,12 +155,11 @@ def pop_problems(host: int, own: Iterable[Problem], members: Iterable[MemberView
         report = member.report
         for one in report.details or ():
             if one.code in missed:
-                text = f"host {member.host} receives no gossip from this host, whose agent runs"
-                remedy = f"check the firewall and the network between host {member.host} and this"
+                text, remedy = AGENT_DOWN_ABOUT_THIS_HOST.describe(peer=member.host)
                 one = replace(one, text=text, remedy=remedy)
             found.setdefault((one.host, one.code), one)
         if report.details is None and report.problems:
-            text, remedy = f"{report.problems} problems", "`pyxdp-gossip status` there names them"
-            since = report.wall_ms / 1000
-            found[member.host, "unnamed"] = Problem("unnamed", text, remedy, since, member.host)
+            text, remedy = UNNAMED.describe(count=report.problems)
+            unnamed = Problem(UNNAMED.code, text, remedy, report.wall_ms / 1000, member.host)
+            found[member.host, unnamed.code] = unnamed
     return list(found.values())

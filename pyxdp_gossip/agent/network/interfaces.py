@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 
-from pyxdp_gossip import netlink
+from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.agent.network.sockets import GossipSocket
 from pyxdp_gossip.dataplane.checks import interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -179,10 +179,14 @@ class InterfaceMonitor:
         """Returns the description and remedy of a setting that would make the next start fail."""
         uplinks = self._dataplane.settings.config.host.uplinks
         if self._uplink.name != self.name:
-            remedy = interface_hint.advice_to_use(link.name, uplinks)
-            return f"{self.name} is called {link.name} now", f"{remedy}, for the next start"
-        text, remedy = interface_hint.why_unusable(link, uplinks)
-        return text, remedy and f"{remedy}, and start the agent anew"
+            advice = interface_hint.advice_to_use(link.name, uplinks)
+            return problems.INTERFACE_RENAMED.describe(
+                interface=self.name, name=link.name, advice=advice
+            )
+        reason, advice = interface_hint.why_unusable(link, uplinks)
+        if not reason:
+            return "", ""
+        return problems.INTERFACE_IS_PORT.describe(reason=reason, advice=advice)
 
     def _set_state(self, state: InterfaceState) -> None:
         if state is not self.state:
@@ -214,9 +218,5 @@ class InterfaceMonitor:
             try:
                 self._dataplane.attach_packets(self._uplink, is_stepwise=True)
             except HostError:
-                self.fault = (
-                    f"the XDP program cannot be attached to {self.name}: this host resets strays",
-                    "`pyxdp-gossip doctor` names what is in its way; once that is off, the agent "
-                    "attaches it by itself",
-                )
+                self.fault = problems.INTERFACE_WRONG.describe(interface=self.name)
                 raise

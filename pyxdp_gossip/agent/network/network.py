@@ -105,7 +105,7 @@ class Network:
         if found := self._discovery.poll():
             self.peers.configure(found.addresses)
             for line in found.errors:
-                text = f"{line}; the members that are known stay"
+                text = f"{line}; the current members are kept"
                 self._context.log.warning("member list", text=text)
 
     def _interface_changed(self, event: InterfaceChanged) -> None:

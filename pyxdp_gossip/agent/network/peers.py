@@ -7,12 +7,13 @@ from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Any
 
+from pyxdp_gossip import problems
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.agent.network.sockets import GossipSocket
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.checks.faults import Faults
 from pyxdp_gossip.dataplane.settings import mss_fits
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip.events import (
     MemberChanged,
@@ -21,6 +22,7 @@ from pyxdp_gossip.gossip.events import (
     ReachabilityChanged,
     UnreachableReason,
 )
+from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address
 
 
@@ -105,26 +107,31 @@ class Peers:
             self._unreachable[event.host] = event.closed
         if event.closed is UnreachableReason.DEAF:
             text = (
-                f"host {event.host} gets nothing that is sent to its tunnel port, though it hears "
-                f"the gossip: open UDP {self._plane.tunnel_port} between the hosts"
+                f"host {event.host} receives gossip, but no tunnel packets: allow {self._tunnel} "
+                "between the hosts"
             )
             self._log.error("tunnel port closed", text=text, peer=event.host)
         elif event.closed is UnreachableReason.FOREIGN:
             text = (
-                f"host {event.host} has another tunnel format: give all hosts the same [dataplane] "
-                f'encapsulation; here it is "{self._plane.encapsulation}"'
+                f"host {event.host} uses a different tunnel format: set the same [dataplane] "
+                f'encapsulation on all hosts; this host uses "{self._plane.encapsulation}"'
             )
             self._log.error("tunnel differs", text=text, peer=event.host)
+
+    @property
+    def _tunnel(self) -> str:
+        """The traffic that a firewall must allow for the tunnel."""
+        name, port = self._plane.encapsulation, self._plane.tunnel_port
+        return f"UDP port {port}" if ENCAPSULATIONS[name].has_udp else f"{name.upper()} packets"
 
     def problems(self) -> Faults:
         """Describes the active hosts that packets do not reach."""
         found: Faults = {}
         for host, reason in self._unreachable.items():
             if self.reachable(host):
-                found[f"way_to_{host}"] = (
-                    f"packets do not reach host {host}: {reason.value}",
-                    f"open UDP {self._plane.tunnel_port} between the hosts",
-                )
+                is_foreign = reason is UnreachableReason.FOREIGN
+                kind = problems.WAY_TO_OTHER_ENCAPSULATION if is_foreign else problems.WAY_TO
+                found |= kind.faults(host=host, reason=reason.value, tunnel=self._tunnel)
         return found
 
     def on_path_mtu_changed(self, event: PathMtuChanged) -> None:
@@ -136,7 +143,7 @@ class Peers:
             self._log.info("path", peer=event.host, mtu=mtu)
         else:
             text = (
-                f"packets of more than {mtu} bytes do not reach host {event.host}: something "
+                f"packets of more than {mtu} bytes do not reach host {event.host}: a device "
                 f"between the hosts has a smaller MTU than {self._interface}"
             )
             self._log.warning("path too small", text=text, peer=event.host, mtu=mtu)

@@ -305,9 +305,9 @@ class Routing:
         if hop is not None and uplink is None:
             names = " or ".join(one.name for one in self._dataplane.uplinks)
             self.error = (
-                f"host {host} at {peer.address} is not reached by {names}: its packets are "
-                "flooded; beside the interface by which clients come, name the one that leads to "
-                "the other hosts: [host] interfaces"
+                f"the route to host {host} at {peer.address} does not use {names}, so its strays "
+                "are flooded; list both the clients' interface and the interface to the other "
+                "hosts in [host] interfaces"
             )
         elif hop is not None and uplink is not None and peer.is_reachable:
             template = self._template(

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.dataplane.checks.faults import Fault, no_af_xdp
+from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.problems import Fault
 from pyxdp_gossip.units import NS_PER_S
 
 # rtnetlink sends no notification when the queue count or a ring size changes, so the agent polls.
@@ -66,7 +66,8 @@ class RxQueueMonitor:
         has_group = self._dataplane.settings.config.gossip.flood_group is not None
         if missing is None or (missing.is_inherent and has_group):
             return None
-        return no_af_xdp(missing.reason, missing.remedy, has_flood_group=has_group)
+        kind = problems.NO_AF_XDP if has_group else problems.NO_AF_XDP_WITHOUT_MULTICAST
+        return kind.describe(reason=missing.reason, remedy=missing.remedy)
 
     def poll_soon(self) -> None:
         """Makes the next `check` read the device's settings, because they may have changed."""

@@ -96,7 +96,7 @@ class GossipSocket:
             link = netlink.link(interface)
         except HostError:
             raise HostError(
-                f"interface {interface!r} does not exist; `ip link` lists those that do"
+                f"interface {interface!r} does not exist; `ip link` lists the interfaces"
             ) from None
         self.vrf, self._index = link.vrf, link.index
         try:
@@ -109,7 +109,8 @@ class GossipSocket:
             self.close()
             where = format_endpoint(address, port)
             raise HostError(
-                f"gossip socket {where} on {interface}: {error.strerror}; {_advice(error)}"
+                f"cannot open the gossip socket {where} on {interface}: {error.strerror}; "
+                f"{_advice(error)}"
             ) from None
 
     def _open(self, address: Address, port: int) -> socket.socket:
@@ -170,7 +171,7 @@ class GossipSocket:
                 self._join(self._multicast, index, self._group)
             self._index = index
         except OSError as error:
-            message = f"gossip socket on {interface}: {error.strerror}; {_advice(error)}"
+            message = f"cannot use {interface} for gossip: {error.strerror}; {_advice(error)}"
             raise HostError(message) from None
 
     def _leave(self, opened: socket.socket, index: int, group: Address) -> None:
@@ -214,7 +215,7 @@ class GossipSocket:
             try:
                 opened.setsockopt(socket.SOL_SOCKET, SO_ATTACH_BPF, program_fd)
             except OSError as error:
-                raise HostError(f"filter of the gossip socket: {error.strerror}") from None
+                raise HostError(f"cannot filter the gossip socket: {error.strerror}") from None
 
     def set_destinations(self, addresses: Iterable[Address]) -> None:
         """Sets the addresses to which a datagram for all hosts is sent by unicast.
@@ -299,14 +300,14 @@ def bind_local(opened: socket.socket, address: Address, port: int) -> None:
 
 def _advice(error: OSError) -> str:
     advice = {
-        errno.EADDRINUSE: "another program has this port (`ss -lunp` names it; MetalLB, Serf and "
-        "Docker Swarm use 7946): stop it, or give all hosts another [gossip] port",
+        errno.EADDRINUSE: "another program uses this port (see `ss -lunp`; MetalLB, Serf and "
+        "Docker Swarm use 7946): stop it, or change [gossip] port on all hosts",
         errno.EADDRNOTAVAIL: "the interface does not have this address: check [host] address",
-        errno.ENODEV: "the interface cannot do multicast: choose another one in [host]",
-        errno.EACCES: "run it as root",
-        errno.EPERM: "run it as root",
+        errno.ENODEV: "the interface does not support multicast: change [host] interface",
+        errno.EACCES: "run the agent as root",
+        errno.EPERM: "run the agent as root",
     }
-    return advice.get(error.errno or 0, "check [host] and [gossip] of the configuration")
+    return advice.get(error.errno or 0, "check [host] and [gossip] in the configuration")
 
 
 MTU_DISCOVER = {4: (socket.IPPROTO_IP, 10), 6: (socket.IPPROTO_IPV6, 23)}  # linux/in.h, in6.h
@@ -353,7 +354,7 @@ class ProbeSocket:
         except OSError as error:
             self.close()
             raise HostError(
-                f"probe socket on {address}: {error.strerror}; {_advice(error)}"
+                f"cannot open the probe socket on {address}: {error.strerror}; {_advice(error)}"
             ) from None
 
     def fileno(self) -> int:

@@ -7,12 +7,14 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
+from pyxdp_gossip import problems
 from pyxdp_gossip.agent.network.interfaces import InterfaceMonitor, InterfaceState
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.agent.network.rx_queues import RxQueueMonitor
-from pyxdp_gossip.dataplane.checks.faults import Faults, interfaces_down
+from pyxdp_gossip.dataplane.checks.faults import interfaces_down
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.log.adapter import ErrorThrottle
+from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address
 
 REFRESH_SHARE: Final = 10
@@ -93,8 +95,8 @@ class Underlay:
         for interface in self._interfaces:
             if interface.lacks_program:
                 self._errors.log_once(
-                    f"the XDP program is no longer on {interface.name}: the agent attaches it "
-                    "again; `pyxdp-gossip leave` takes it off for good"
+                    f"the XDP program was detached from {interface.name}, so the agent reattaches "
+                    "it; to remove it permanently, run `pyxdp-gossip leave`"
                 )
             try:
                 any_exists |= interface.check()
@@ -125,17 +127,13 @@ class Underlay:
         down = [one.name for one in others if one.state is InterfaceState.DOWN]
         gone = [one.name for one in others if one.state is InterfaceState.GONE]
         if misconfigured:
-            found["interface_wrong"] = misconfigured[0]
+            found[problems.INTERFACE_WRONG.code] = misconfigured[0]
         if gone:
-            found["interface_down"] = (
-                f"{' and '.join(gone)} {'are' if len(gone) > 1 else 'is'} deleted, or made again "
-                "without an address",
-                "make it again with its address: the agent uses it at once",
-            )
+            found |= problems.INTERFACE_DELETED.faults(interfaces=" and ".join(gone))
         elif down:
-            found["interface_down"] = interfaces_down(down)
+            found[problems.INTERFACE_DOWN.code] = interfaces_down(down)
         elif fault := next(filter(None, (one.fault for one in self._queues)), None):
-            found["no_af_xdp"] = fault
+            found[problems.NO_AF_XDP.code] = fault
         return found
 
     def report(self) -> dict[str, Any]:

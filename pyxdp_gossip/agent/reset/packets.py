@@ -64,7 +64,9 @@ class ClientPackets:
                 bind_to_vrf(self._sockets[version], vrf)
         except OSError as error:
             self.close()
-            raise HostError(f"raw socket: {error.strerror}; run it as root") from None
+            raise HostError(
+                f"cannot open a raw socket: {error.strerror}; run the agent as root"
+            ) from None
 
     def tickle_all(
         self, family: int, keys: bytes | bytearray, services: bytes, share: int = 0, shares: int = 1

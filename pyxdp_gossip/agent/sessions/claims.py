@@ -83,7 +83,9 @@ def claimable(session: Session | str) -> Session:
     """Parses a session, and raises ValueError unless an application may claim it."""
     claimed = session_of(session)
     if claimed.protocol != "udp":
-        raise ValueError(f"{claimed}: the kernel's sockets show who owns a session of TCP")
+        raise ValueError(
+            f"{claimed}: only UDP sessions can be claimed; TCP is tracked automatically"
+        )
     return claimed
 
 

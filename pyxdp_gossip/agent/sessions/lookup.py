@@ -67,7 +67,7 @@ class SessionLookup:
     def _record(self, session: Session, kind: EventKind, now: int) -> EventRecord:
         slot = self._slots.get(session.service)
         if slot is None:
-            raise ConfigError(f"{session.service} is no service of this host")
+            raise ConfigError(f"{session.service} is not a service of this host")
         return EventRecord(
             kind=kind,
             family=session.family,
@@ -103,7 +103,9 @@ class SessionLookup:
         slots = dict(self._slots)  # The agent's thread may change the services meanwhile.
         services = [one for one in slots if one.vip.version == client.version]
         if port is None and len(services) > SERVICES_SEARCHED:
-            raise ConfigError(f"name the client's port: there are {len(services)} services")
+            raise ConfigError(
+                f"specify the client's port: {len(services)} services are too many to search"
+            )
         ports = range(1, PORT_MAX + 1) if port is None else (port,)
         table, address = self._tables[client.version], client.packed.ljust(16, b"\0")
         found = []

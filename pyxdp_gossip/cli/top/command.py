@@ -27,12 +27,12 @@ def top_command(config: Path | None, socket: Path | None, every: float) -> None:
     no packet counters.
     """
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise HostError("top needs a terminal: for a script there is `pyxdp-gossip status --json`")
+        raise HostError("top needs a terminal: in scripts, use `pyxdp-gossip status --json`")
     # These imports are deferred so that the other commands work without libxdp or curses.
     try:
         from pyxdp_gossip.cli.top.terminal import run
     except ImportError as error:
-        raise HostError(f"this Python has no curses ({error}): use `status --watch`") from None
+        raise HostError(f"Python lacks the curses module ({error}): use `status --watch`") from None
     from pyxdp_gossip.cli.top.sample import Sampler
 
     run(Sampler(find_socket(socket, config)), every)

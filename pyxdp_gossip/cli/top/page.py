@@ -17,7 +17,7 @@ from pyxdp_gossip.units import NS_PER_S
 TABLE_LINES_MIN: Final = 2
 UNKNOWN: Final = "-"
 KEYS: Final = "q quit   p pause   sort hosts by: h host  s sessions  t strays"
-NO_AGENT: Final = "no agent answers; its programs go on, and what they count is shown"
+NO_AGENT: Final = "the agent does not respond; showing only the counters of its BPF programs"
 HARMLESS_DROPS: Final = frozenset({"flood_unknown", "path_probed"})
 """The drops that lose no client traffic: flood copies meant for another host, and path probes."""
 DROP_CAUSES: Final = tuple(
@@ -75,7 +75,7 @@ def page(before: Sample, now: Sample, order: str, width: int, height: int) -> li
             _queues(before, now, seconds),
         ]
     else:
-        head.append(f"no packets are shown: {now.counters_error}")
+        head.append(f"packet counters are unavailable: {now.counters_error}")
     tables = [table for table in tables if table.rows]
     lines = head
     for table, max_lines in zip(
@@ -100,7 +100,7 @@ def _allocate_lines(tables: Sequence[Table], max_lines: int) -> list[int]:
 
 def _head(now: Sample, delta: Statistics | None, seconds: float) -> list[str]:
     status = now.status
-    state = "ready" if status["ready"] else f"not ready, waits for {status['waits_for']}"
+    state = "ready" if status["ready"] else f"not ready, waiting for {status['waits_for']}"
     lines = [
         f"host {status['host']}, {status['address']}: {'draining' if status['draining'] else state}"
     ]
@@ -112,7 +112,7 @@ def _head(now: Sample, delta: Statistics | None, seconds: float) -> list[str]:
     if not now.agent_replied:
         lines.append(NO_AGENT)
     elif codes := [problem["code"] for problem in status["problems"]]:
-        lines.append(f"wrong: {', '.join(codes)}; `pyxdp-gossip status` says what to do")
+        lines.append(f"problems: {', '.join(codes)}; run `pyxdp-gossip status` for details")
     return lines
 
 

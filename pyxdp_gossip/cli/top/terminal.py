@@ -54,7 +54,9 @@ def run(source: Sampler, interval_s: float) -> None:
     except curses.error:
         has_cursor_addressing = None
     if not has_cursor_addressing:
-        raise HostError("this terminal cannot place text: use `pyxdp-gossip status`, or set TERM")
+        raise HostError(
+            "this terminal cannot position the cursor: set TERM, or use `pyxdp-gossip status`"
+        )
     with _ended_by_signals():
         curses.wrapper(_Screen(source, interval_s).run)
 

@@ -121,7 +121,7 @@ def offloads(setup: Setup) -> Iterator[SettingFault]:
     below = lowest_devices(device.index) if mode == "skb" else ()
     if merging := [one for one in below if has_gro(one)]:
         yield SettingFault(
-            f"packets are merged before {name} gets them, so large strays are lost",
+            f"GRO merges packets on a device below {name}, so large strays are lost",
             "; ".join(f"ethtool -K {quote(one)} gro off" for one in merging),
         )
     is_one_of_several = setup.config is not None and len(setup.config.host.uplinks) > 1
@@ -130,7 +130,7 @@ def offloads(setup: Setup) -> Iterator[SettingFault]:
     elif is_one_of_several and mode == "native" and has_xdp_xmit(device.index) is False:
         yield SettingFault(
             f"strays that arrive on another interface and leave on {name} are lost, because its "
-            "driver does not send them",
+            "driver cannot send redirected XDP frames",
             'set [dataplane] mode = "skb"',
         )
 
@@ -143,7 +143,7 @@ def _peer_checksum_offload(uplink: Uplink) -> Iterator[SettingFault]:
     peer = veth_peer_of(uplink.device)
     if peer.has_checksum_offload:  # It is None if the peer is in a namespace that cannot be seen.
         yield SettingFault(
-            f"packets arrive on {uplink.name} without checksums, so strays are lost",
+            f"packets arrive on {uplink.name} with incomplete checksums, so strays are lost",
             f"{peer.command}ethtool -K {quote(peer.name)} tx off",
         )
 
@@ -159,7 +159,7 @@ def veth_peer(setup: Setup) -> Iterator[SettingFault]:
     if device.kind == "veth" and has_xdp_xmit(device.index) is False:
         peer = veth_peer_of(device)
         yield SettingFault(
-            f"floods and answers to probes that the XDP program sends on {name} are lost",
+            f"the veth peer of {name} drops the XDP program's floods and probe replies",
             f"{peer.command}ethtool -K {quote(peer.name)} gro on",
         )
 
@@ -215,7 +215,7 @@ def reverse_path_filter(setup: Setup) -> Iterator[SettingFault]:
     name = setup.uplink.name
     if max(_sysctl(f"conf/{one}/rp_filter") or 0 for one in ("all", name)) == 1:
         yield SettingFault(
-            f"strict reverse path filtering drops packets of clients that {name} has no route to",
+            f"strict reverse path filtering drops packets from clients not routed through {name}",
             f"sysctl -w {quote(f'net/ipv4/conf/{name}/rp_filter=2')}",
         )
 
@@ -224,7 +224,7 @@ def syn_cookies(_setup: Setup) -> Iterator[SettingFault]:
     """Checks that SYN cookies are enabled."""
     if _sysctl("tcp_syncookies") == 0:
         yield SettingFault(
-            "SYN cookies are off, so a SYN flood closes the services",
+            "SYN cookies are off, so a SYN flood can make the services unreachable",
             "sysctl -w net.ipv4.tcp_syncookies=1",
         )
 
@@ -239,14 +239,17 @@ def _sysctl(name: str) -> int | None:
 def private_mounts(setup: Setup) -> Iterator[SettingFault]:
     """Checks whether the pins disappear with this process, as they do under `ip netns exec`."""
     if setup.config is not None and is_private(setup.config.dataplane.pins):
-        yield SettingFault("if the agent is killed, its programs stop as well", OWN_MOUNTS)
+        yield SettingFault(
+            "the mount is private to this process, so forwarding stops if the agent is killed",
+            OWN_MOUNTS,
+        )
 
 
 CHECKS: Final = (
     Check(
         "mtu", mtu, "small MTU", ("mtu",), ok_text="clients' largest packets fit", needs_config=True
     ),
-    Check("offloads", offloads, "packets lost", ok_text="none loses strays"),
+    Check("offloads", offloads, "packets lost", ok_text="no offload setting causes packet loss"),
     Check("far end", veth_peer, "packets lost"),
     Check("driver", driver, "link resets"),
     Check("jumbo frames", hidden_headers, "packets lost", breaks_connections=True),

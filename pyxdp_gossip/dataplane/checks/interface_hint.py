@@ -16,7 +16,7 @@ from pyxdp_gossip.errors import HostError
 def advice_to_use(name: str, uplinks: Collection[str] = ()) -> str:
     """Returns the advice to configure the interface `name`, given the current `uplinks`."""
     if len(uplinks) > 1:
-        return f'put "{name}" into its place in [host] interfaces'
+        return f'replace it with "{name}" in [host] interfaces'
     return f'set [host] interface = "{name}"'
 
 

@@ -54,7 +54,7 @@ def test_rates_are_computed_between_two_samples() -> None:
     assert ["10", "2", "60", "12", "17", "on", "tcp", "198.51.100.1:443"] in cells
     assert ["5", "30", "too_big"] in cells  # probes do not count as drops
     assert ["0", "4", "1", "18"] in cells
-    assert "wrong: clock" in text
+    assert "problems: clock" in text
     assert (len(lines), lines[-1]) == (24, KEYS)
 
 
@@ -67,10 +67,10 @@ def test_hosts_are_sorted(order: str, hosts: str) -> None:
 
 def test_page_explains_missing_data() -> None:
     gone = "\n".join(page(sample(1), sample(2, answers=False), "h", 79, 24))
-    assert "no agent" in gone
+    assert "not respond" in gone
     assert "too_big" in gone
     blind = "\n".join(page(sample(1), sample(2, blind="for root"), "h", 79, 24))
-    assert "no packets are shown: for root" in blind
+    assert "unavailable: for root" in blind
     assert "10.8.0.3" in blind
 
 

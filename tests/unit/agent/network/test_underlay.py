@@ -79,6 +79,6 @@ def test_deleted_interface_is_reported_as_deleted_not_down(
 ) -> None:
     assert underlay.problems() == {}
     ways.state = InterfaceState.DOWN
-    assert underlay.problems()["interface_down"][0] == "eth0 is down"
+    assert "down on eth0" in underlay.problems()["interface_down"][0]
     ways.state = InterfaceState.GONE
-    assert underlay.problems()["interface_down"][0].startswith("eth0 is deleted")
+    assert "eth0 was deleted" in underlay.problems()["interface_down"][0]

@@ -118,5 +118,5 @@ def test_tcp_session_cannot_be_claimed_or_released() -> None:
         services=["198.51.100.1:443"],
     )  # fmt: skip
     for method in (Node(config).claim, Node(config).release):
-        with pytest.raises(ValueError, match="show who owns a session of TCP"):
+        with pytest.raises(ValueError, match="only UDP"):
             method("tcp 203.0.113.9:51000 -> 198.51.100.1:443")

@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Detects that hosts outside this POP serve its VIPs, as when multicast does not cross racks.
+
+When next hops change, the connections of such hosts arrive here, and are reset because no member
+owns them. The check counts these resets in a short window, and rules out their other causes:
+
+* Port scans and ACK floods carry no data, so only clients that sent data count.
+* A flood with data exceeds the rate limit for socket queries, and never retransmits. Each miss
+  above that limit therefore cancels one reset by the agent. Real clients above the limit do
+  retransmit, and count when the XDP program resets them.
+* A few clients always send on connections that ended long ago, so the resets must amount to a
+  share of this host's own sessions.
+* The clients of a failed host have no owner either, so nothing counts for a while after a failure.
+
+A slow stream of forged data can still look like real clients. The agent therefore only reports the
+problem, and takes no action.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from pyxdp_gossip.event_records import needs_agent_in
+from pyxdp_gossip.gossip.events import ResetWanted
+from pyxdp_gossip.units import NS_PER_S
+
+WINDOW_NS: Final = 5 * NS_PER_S
+CLIENTS_MIN: Final = 10
+SESSIONS_PER_CLIENT_MAX: Final = 20  # The resets must be at least 5 % of this host's sessions.
+# A client of a failed host retransmits within this time, which is Linux's TCP_RTO_MAX.
+AFTER_FAILURE_NS: Final = 120 * NS_PER_S
+
+
+class MissTotals(NamedTuple):
+    """Counters that only increase.
+
+    Attributes:
+        unqueried: the misses that exceeded the rate limit for socket queries.
+        lost: the packets of failed hosts' sessions that the XDP program passed on for a reset.
+    """
+
+    unqueried: int
+    lost: int
+
+
+class UnownedStraysCheck:
+    """Counts the active clients that no member owns. Times are in ns of CLOCK_MONOTONIC.
+
+    A window begins with a reset, so the check reads no counter while no client is reset.
+
+    Args:
+        read_totals: returns the current counters.
+    """
+
+    def __init__(self, read_totals: Callable[[], MissTotals]) -> None:
+        self._read_totals = read_totals
+        self._totals = read_totals()
+        self._agent_resets = 0
+        self._xdp_resets_before = 0
+        self._window_ends_at: int | None = None
+        # The clock starts at boot, and a reboot also leaves this host's clients without an owner.
+        self._failed_at = 0
+
+    def on_sessions_lost(self, now: int) -> None:
+        """Suspends the check, because a host has failed."""
+        self._failed_at = now
+
+    def on_reset_wanted(self, event: ResetWanted, now: int) -> None:
+        """Counts a client that the agent resets, if the client has sent data."""
+        self._agent_resets += not (event.is_lost or needs_agent_in(event.record))
+        self._window_ends_at = self._window_ends_at or now + WINDOW_NS
+
+    def check(self, xdp_resets: int, sessions: int, now: int) -> int:
+        """Returns the number of unowned clients if a window has ended with too many, or else 0.
+
+        Args:
+            xdp_resets: the number of clients that the XDP program has reset so far.
+            sessions: the number of sessions that this host owns.
+        """
+        if xdp_resets > self._xdp_resets_before:
+            self._window_ends_at = self._window_ends_at or now + WINDOW_NS
+        if self._window_ends_at is None or now < self._window_ends_at:
+            return 0
+        clients = self._end_window(xdp_resets)
+        if now < self._failed_at + AFTER_FAILURE_NS:
+            return 0
+        return clients if clients >= max(CLIENTS_MIN, sessions // SESSIONS_PER_CLIENT_MAX) else 0
+
+    def _end_window(self, xdp_resets: int) -> int:
+        before, self._totals = self._totals, self._read_totals()
+        by_agent = self._agent_resets - (self._totals.unqueried - before.unqueried)
+        by_xdp = xdp_resets - self._xdp_resets_before - (self._totals.lost - before.lost)
+        self._agent_resets, self._xdp_resets_before, self._window_ends_at = 0, xdp_resets, None
+        return max(0, by_agent) + max(0, by_xdp)

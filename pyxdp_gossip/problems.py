@@ -1,0 +1,441 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Declares each problem that a host can report: its code, severity, text and remedy.
+
+A health check selects a problem and supplies the values for the placeholders. `make docs` writes
+the table of docs/troubleshooting.md from `KINDS`. Scripts match the codes, so a released code never
+changes. A problem is only a report: it does not affect readiness or routes.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+from enum import Enum
+from typing import Final, Self
+
+Fault = tuple[str, str]
+"""A description of what is wrong, and its remedy."""
+Faults = dict[str, Fault | tuple[str, str, int]]
+"""Faults by problem code. A fault of another host has that host's id as its third element."""
+
+
+class Severity(Enum):
+    """How serious a problem is."""
+
+    ERROR = "error"
+    """The host cannot serve or keep connections until an operator acts. `doctor` fails."""
+    WARNING = "warning"
+    """Some connections may be affected, or the POP has less redundancy."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProblemKind:
+    """One row of the table. `code`, `text` and `remedy` are templates for `str.format`.
+
+    Attributes:
+        code: may end in `{host}`, so that each of several hosts can have the problem.
+        note: further help in Markdown, which only the manual shows.
+    """
+
+    code: str
+    severity: Severity
+    text: str
+    remedy: str
+    note: str = ""
+
+    def describe(self, **values: object) -> Fault:
+        """Returns the text and the remedy."""
+        return self.text.format(**values), self.remedy.format(**values)
+
+    def faults(self, **values: object) -> Faults:
+        """Returns the result of a health check that has found this problem on this host."""
+        return {self.code.format(**values): self.describe(**values)}
+
+    def faults_of(self, host: int, **values: object) -> Faults:
+        """Returns the result of a health check that has found this problem on another host."""
+        return {self.code.format(host=host): (*self.describe(host=host, **values), host)}
+
+    def variant(self, text: str = "", remedy: str = "") -> Self:
+        """Returns the same problem with the wording for a special case."""
+        return replace(self, text=text or self.text, remedy=remedy or self.remedy)
+
+
+KINDS: Final[list[ProblemKind]] = []
+"""All problems, in the order of the manual."""
+
+
+def kind_of(code: str) -> ProblemKind | None:
+    """Returns the problem with this code, or None if only a later release has the code."""
+    template = re.sub(r"_\d+$", "_{host}", code)
+    return next((kind for kind in KINDS if kind.code in (code, template)), None)
+
+
+def _declare(code: str, severity: Severity, text: str, remedy: str, note: str = "") -> ProblemKind:
+    KINDS.append(kind := ProblemKind(code, severity, text, remedy, note))
+    return kind
+
+
+ERROR, WARNING = Severity.ERROR, Severity.WARNING
+
+# ---- the POP keeps no connections ----
+
+NO_SERVICES: Final = _declare(
+    "no_services",
+    ERROR,
+    "no service is configured, so this host protects no connections",
+    "add a [[service]] and run `pyxdp-gossip reload`; on Kubernetes, annotate a Service with "
+    "pyxdp-gossip/keep=true",
+)
+UNOWNED_STRAYS: Final = _declare(
+    "unowned_strays",
+    ERROR,
+    "{count} active connections were reset because no member owns them: hosts outside this POP "
+    "probably serve the same VIP",
+    "check that `pyxdp-gossip members` lists all other hosts; if multicast does not reach them, "
+    "replace [gossip] group with [gossip] members",
+    "Listed for a minute after the resets.",
+)
+CLIENTS_UNSEEN: Final = _declare(
+    "clients_unseen",
+    ERROR,
+    "client packets do not arrive on {interfaces}, so their connections break when next hops "
+    "change",
+    'set [host] interface = "{name}"; if the other hosts are on a different interface, list both '
+    "in [host] interfaces",
+)
+CLIENTS_UNSEEN_ON_UPLINK: Final = CLIENTS_UNSEEN.variant(
+    remedy="set [host] interface to the interface on which they arrive; if it is already correct, "
+    'its driver does not run the XDP program: set [dataplane] mode = "skb"'
+)
+
+# ---- membership ----
+
+ALONE: Final = _declare(
+    "alone",
+    WARNING,
+    "this host receives no gossip from any other host",
+    "check the key file, and that the network allows {path}; if this is the only host, set "
+    "[gossip] expect = 1",
+)
+HOST_DEAD: Final = _declare(
+    "host_dead_{host}",
+    WARNING,
+    "host {host} at {address} is dead",
+    "start it; if it was removed permanently, run `pyxdp-gossip forget {host}`",
+)
+AGENT_DOWN: Final = _declare(
+    "agent_down_{host}",
+    WARNING,
+    "the agent of host {host} at {address} sends no gossip, but its XDP program still forwards",
+    "start the agent; if it is running, check that the network allows {path}",
+)
+AGENT_DOWN_ABOUT_THIS_HOST: Final = AGENT_DOWN.variant(
+    "host {peer} receives no gossip from this host, although this host's agent is running",
+    "check the firewall and the network between this host and host {peer}",
+)
+UNHEARD: Final = _declare(
+    "unheard",
+    WARNING,
+    "no gossip arrives from the {count} other hosts, although they answer probes",
+    "check that the network allows {path}",
+)
+HOSTS_MISSING: Final = _declare(
+    "hosts_missing",
+    WARNING,
+    "the POP has {count} of the {expected} expected hosts",
+    "start the missing hosts, or correct [gossip] expect and reload",
+)
+WAY_TO: Final = _declare(
+    "way_to_{host}",
+    WARNING,
+    "forwarded packets do not reach host {host}: {reason}",
+    "allow {tunnel} between the hosts",
+)
+WAY_TO_OTHER_ENCAPSULATION: Final = WAY_TO.variant(
+    remedy="set the same [dataplane] encapsulation on all hosts"
+)
+SERVICE_MISSING: Final = _declare(
+    "service_missing",
+    WARNING,
+    "this host does not serve {services}",
+    "add the service to the configuration and reload; if those hosts belong to another POP, give "
+    "each POP its own [gossip] group",
+    "At least half of the hosts, and at least two, serve it.",
+)
+FLOOD_GROUP_DIFFERS: Final = _declare(
+    "flood_group_differs",
+    WARNING,
+    "flooded packets do not reach host {hosts}: its [gossip] flood_group is not {group}",
+    "set the same flood_group on all hosts, and restart their agents",
+)
+CLOCK: Final = _declare(
+    "clock",
+    WARNING,
+    "this host's clock is {offset} ms {direction} {others}",
+    "run an NTP client",
+    "The limit is 500 ms. In a POP of two, both hosts report it.",
+)
+UNNAMED: Final = _declare(
+    "unnamed",
+    WARNING,
+    "the host runs an earlier release, which reports only the number of its problems ({count})",
+    "run `pyxdp-gossip status` on that host",
+)
+
+# ---- keys ----
+
+REFUSALS: Final = {
+    code: _declare(code, WARNING, f"gossip from {{address}} is ignored: {cause}", remedy)
+    for code, cause, remedy in (
+        ("unknown_key", "it is encrypted with an unknown key", "give all hosts the same key file"),
+        (
+            "bad_seal",
+            "it cannot be decrypted with this host's key of the same id",
+            "give all hosts the same key file and [gossip] cipher, and give each new key a new id",
+        ),
+        (
+            "plain_refused",
+            "it is not encrypted",
+            "set [gossip] key_file on that host, or insecure = true on all hosts",
+        ),
+        (
+            "sealed_refused",
+            "it is encrypted, and this host has no key",
+            "set [gossip] key_file on this host",
+        ),
+        (
+            "wrong_site",
+            "that host has a different [gossip] site",
+            "give each POP its own [gossip] group",
+        ),
+    )
+}
+"""The problems for rejected gossip, by `PeerError.reason`."""
+KEYS_DIFFER: Final = _declare(
+    "keys_differ",
+    WARNING,
+    "the key file differs from that of host {hosts}",
+    "copy the same key file to all hosts, and run `pyxdp-gossip reload` on each",
+)
+KEYS_MANY: Final = _declare(
+    "keys_many",
+    WARNING,
+    "the key file has {count} keys, but forwarded packets are accepted only with the first two",
+    "remove the old keys before you move another key to the first line",
+)
+
+# ---- interfaces and addresses ----
+
+INTERFACE_DOWN: Final = _declare(
+    "interface_down",
+    ERROR,
+    "the link is down on {interfaces}",
+    "run {commands}, and check the cable or peer device",
+    "Also reported for a deleted interface.",
+)
+INTERFACE_DELETED: Final = INTERFACE_DOWN.variant(
+    "interface {interfaces} was deleted, or was recreated without an address",
+    "recreate the interface with its address; the agent then uses it without a restart",
+)
+INTERFACE_WRONG: Final = _declare(
+    "interface_wrong",
+    ERROR,
+    "the XDP program cannot be attached to {interface}, so this host resets strays",
+    "run `pyxdp-gossip doctor` to find the cause; the agent retries automatically",
+    "Also reported if the interface was renamed, or became a port of a bridge or bond.",
+)
+INTERFACE_RENAMED: Final = INTERFACE_WRONG.variant(
+    "{interface} was renamed to {name}", "{advice} before the agent's next start"
+)
+INTERFACE_IS_PORT: Final = INTERFACE_WRONG.variant("{reason}", "{advice}, and restart the agent")
+ADDRESS_GONE: Final = _declare(
+    "address_gone",
+    ERROR,
+    "no interface has the address {address}, so the other hosts cannot reach this host",
+    "run `ip addr add {address}/LENGTH dev {interface}`, or change [host] address",
+    "Without that setting, the agent exits after 5 s if the interface has a new address.",
+)
+ADDRESS_DUPLICATE: Final = _declare(
+    "address_duplicate",
+    ERROR,
+    "the kernel has disabled {addresses}, because duplicate address detection found another host "
+    "with the same address",
+    "add VIPs to lo, or add them with `nodad`",
+)
+VIP_GONE: Final = _declare(
+    "vip_gone",
+    ERROR,
+    "this host no longer has the VIP {vips}, so the other hosts reset its connections",
+    "add a route that stays when the address is removed: `ip route add local VIP dev lo metric "
+    "2048`",
+    "See [bgp.md](bgp.md#if-you-announce-the-address-itself).",
+)
+
+# ---- the proxy and the announcements ----
+
+NO_LISTENER: Final = _declare(
+    "no_listener",
+    WARNING,
+    "no program listens on {services}, so this host cannot serve those clients",
+    "start the proxy, or remove the service and reload",
+    "With `[announce]`, see `proxy_down`. With NAT rules, reported only after a client is refused.",
+)
+PROXY_DOWN: Final = _declare(
+    "proxy_down",
+    WARNING,
+    "the health check of {services} fails: {reason}",
+    "check the proxy and its log; if the proxy works, correct the service's `check` setting",
+    "See [checks](bgp.md#checks). Without `[announce]`, not reported while other hosts offer the "
+    "service and no client has arrived for a minute.",
+)
+PROXY_DOWN_WITHDRAWN: Final = PROXY_DOWN.variant(
+    "{vips} withdrawn because a health check fails: {reason}",
+    "check the proxy and its log; if the proxy works, correct [announce] check",
+)
+PROXY_DOWN_LAST_RESORT: Final = PROXY_DOWN_WITHDRAWN.variant(
+    "{vips} announced as the last resort, although a health check fails: {reason}"
+)
+NOT_ANNOUNCED: Final = _declare(
+    "not_announced",
+    WARNING,
+    "a VIP cannot be announced: {reason}",
+    "remove other programs' routes from the table, or set [announce] table to an unused table",
+)
+ROUTE_DELETED: Final = _declare(
+    "route_deleted",
+    WARNING,
+    "another program deleted the route of {vips} from table {table}, and the agent restored it",
+    "stop that program from deleting routes; for systemd-networkd, set ManageForeignRoutes=no in "
+    "networkd.conf",
+    "The VIP was withdrawn for about a second. Listed for a minute.",
+)
+READY_FILE: Final = _declare(
+    "ready_file",
+    WARNING,
+    "--ready-file {path} cannot be written, so this host does not appear ready: {reason}",
+    "make the directory writable, free some space, or choose another path",
+    "Also reported if the file cannot be removed.",
+)
+READY_FILE_STAYS: Final = READY_FILE.variant(
+    "--ready-file {path} cannot be removed, so this host may still be announced: {reason}",
+    "remove the file or withdraw the route manually",
+)
+TAKER_FAILING: Final = _declare(
+    "taker_failing",
+    WARNING,
+    "clients of {services} got no reply after they were handed off to {hosts}",
+    "check that host's firewall, and its route to the clients",
+    "[Hand-offs](hand-off.md) to that host pause.",
+)
+HAND_OFF_MTU: Final = _declare(
+    "hand_off_mtu",
+    WARNING,
+    "new connections to {services} are not handed off, because full-sized packets do not fit "
+    "into the tunnel",
+    'raise the MTU between the hosts; without NAT, [dataplane] mss = "auto" also works',
+)
+
+# ---- forwarding ----
+
+TOO_BIG: Final = _declare(
+    "too_big",
+    WARNING,
+    "connections stall: their packets are too big for the tunnel, and the clients do not receive "
+    "the ICMP errors",
+    'set the MTU to {mtu} or more on all hosts, or set [dataplane] mss = "auto"',
+    "See [MTU](network.md#mtu).",
+)
+ANSWERS_LOST: Final = _declare(
+    "answers_lost",
+    WARNING,
+    "connections stall after next hops change, because this host's replies to forwarded packets "
+    "are lost",
+    "exclude the services' ports from connection tracking in any firewall in front of this host, "
+    'or set [dataplane] forward = "observe" on all hosts',
+)
+ANSWERS_UNSEEN: Final = _declare(
+    "answers_unseen",
+    WARNING,
+    "no reply from {services} leaves through a configured interface, so its UDP sessions are not "
+    "protected",
+    "add the replies' interface to [host] interfaces; if the service never replies, set its "
+    '`sessions = "none"`',
+    "Another [tc filter](quic.md#the-egress-program) can also cause this.",
+)
+ANSWERS_UNSEEN_BEHIND_FILTER: Final = ANSWERS_UNSEEN.variant(remedy="on {interface}, {remedy}")
+TABLE_FULL: Final = {
+    family: _declare(
+        f"table_full_{family}",
+        WARNING,
+        f"the IPv{family} session table is {{percent}} % full",
+        f"raise [table] sessions_v{family}",
+    )
+    for family in (4, 6)
+}
+OVER_BUDGET: Final = _declare(
+    "over_budget",
+    WARNING,
+    "the flood rate limit dropped {count} packets of unknown sessions in 5 s",
+    "unless this is an attack, raise [dataplane] flood_rate_pps",
+)
+NO_HEADROOM: Final = _declare(
+    "no_headroom",
+    WARNING,
+    "strays on {interface} are dropped, because its driver leaves no headroom for tunnel headers",
+    'set [dataplane] mode = "skb"',
+)
+NO_AF_XDP: Final = _declare(
+    "no_af_xdp",
+    WARNING,
+    "AF_XDP is not in use, so this host cannot fragment strays: {reason}",
+    "{remedy}",
+    "The XDP program still forwards; without multicast, it floods through another host. A bond, or "
+    "`hv_netvsc` with accelerated networking, reports this only without multicast. See "
+    "[zero-copy mode](network.md#zero-copy-mode).",
+)
+NO_AF_XDP_WITHOUT_MULTICAST: Final = NO_AF_XDP.variant(
+    "AF_XDP is not in use, so this host cannot fragment strays, and needs another host to send "
+    "its floods: {reason}"
+)
+CONNTRACK_UNAVAILABLE: Final = _declare(
+    "conntrack_unavailable",
+    WARNING,
+    "{services} is behind NAT, and is only observed, not protected: {reason}",
+    "{remedy}",
+    "[CAP_SYS_ADMIN](../SECURITY.md#capabilities), `nf_conntrack` or its BTF was missing at the "
+    "agent's start.",
+)
+MODULE_MISSING: Final = _declare(
+    "module_missing",
+    WARNING,
+    "{services} is only observed, not protected: the kernel cannot load the modules for a tc "
+    "filter",
+    "run `modprobe -a {modules}`, and restart the agent",
+    "A veth also needs these [modules](install.md#kernel-modules) to receive floods.",
+)
+MODULE_MISSING_FOR_FLOODS: Final = MODULE_MISSING.variant(
+    "floods are not received: the kernel cannot load the modules for a tc filter"
+)
+NO_DESCRIPTORS: Final = _declare(
+    "no_descriptors",
+    WARNING,
+    "the agent cannot open more files or sockets: {reason}",
+    "raise LimitNOFILE= in its systemd unit, and restart the agent",
+)
+
+# ---- Kubernetes ----
+
+SERVICE_SKIPPED: Final = _declare(
+    "service_skipped",
+    WARNING,
+    "{services} is not protected: {reason}",
+    "change the Service, or remove its annotation",
+    "Only in the node's [Lease](kubernetes.md).",
+)
+UNKNOWN_DATA_PLANE: Final = _declare(
+    "unknown_data_plane",
+    WARNING,
+    "this node has no kube-proxy rules, so its connections may not be protected",
+    "run kube-proxy in iptables or nftables mode",
+    "Only in the node's Lease.",
+)

@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that `status` and `doctor` report a POP that runs, but does not protect its connections."""
+
+from __future__ import annotations
+
+import json
+import time
+
+from pyxdp_gossip.agent.unowned_strays import WINDOW_NS
+from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox.crowd import Crowd
+from pyxdp_gossip.problems import NO_SERVICES, ROUTE_DELETED, UNOWNED_STRAYS
+from pyxdp_gossip.units import NS_PER_S
+from tests.box.control import request
+from tests.box.kept import MakeBox
+from tests.box.test_operators_hands import command
+from tests.box.test_several_networks import problems
+from tests.box.traffic import start_storm
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+TWO_RACKS = """
+table bridge racks {
+  chain between {
+    type filter hook forward priority 0
+    iifname { h1, h2 } oifname { h3, h4 } ip daddr 224.0.0.0/4 drop
+    iifname { h3, h4 } oifname { h1, h2 } ip daddr 224.0.0.0/4 drop
+  }
+}
+"""
+
+
+def doctor_remedies(box: Box, host: int, state: str) -> list[str]:
+    findings = json.loads(command(box, host, "doctor", "--json").stdout)["findings"]
+    return [one["remedy"] for one in findings if one["state"] == state]
+
+
+def test_host_without_services_reports_it_and_stays_ready(make_box: MakeBox) -> None:
+    box = make_box(hosts=2)
+    box.start_agents(settings={"service": []})
+    assert set(problems(box, 1)) == {"no_services"}
+    assert request(box, 1, "status")["ready"]
+    assert command(box, 1, "status").returncode == 1
+    assert doctor_remedies(box, 1, "problem") == [NO_SERVICES.remedy]
+
+    box.stop_agent(2)
+    assert doctor_remedies(box, 2, "problem") == [NO_SERVICES.remedy]
+
+    config = box.agent(1).config
+    service = f'service = [{{vip = "{names.VIP4}", port = {names.VIP_PORT}}}]'
+    config.write_text(config.read_text().replace("service = []", service))
+    assert request(box, 1, "reload").get("added")
+    assert "no_services" not in problems(box, 1)
+
+
+def test_two_pops_behind_one_vip_are_reported(make_box: MakeBox) -> None:
+    box = make_box(hosts=4)
+    box.run_in(box.router_namespace(), ["nft", "-f", "-"], TWO_RACKS)
+    box.start_agents()
+    box.set_next_hops([3, 4])
+    with Crowd(box, connections=60, seed=1) as crowd:
+        crowd.wait_ready()
+        assert problems(box, 1) == {}
+        box.set_next_hops([1])
+        wait_for(lambda: "unowned_strays" in problems(box, 1), "the problem", poll_s=0.2)
+        assert crowd.finish().broken
+    assert "[gossip] members" in problems(box, 1)["unowned_strays"]["remedy"]
+    assert doctor_remedies(box, 1, "problem") == [UNOWNED_STRAYS.remedy]
+    status = request(box, 1, "status")
+    assert (status["ready"], {one["forward"] for one in status["services"]}) == (True, {"on"})
+
+
+def test_scan_and_failed_host_are_not_reported_as_a_second_pop(make_box: MakeBox) -> None:
+    def outlast_window() -> None:
+        time.sleep(WINDOW_NS / NS_PER_S + 1)
+        assert "unowned_strays" not in problems(box, 1)
+
+    box = make_box(hosts=3)
+    box.start_agents()
+    box.set_next_hops([1])
+    start_storm(box, 1, 200).popen.wait(WAIT_TIMEOUT_S)
+    wait_for(lambda: box.agent_stats(1)["gossip"]["clients_told"] >= 50, "the resets of the scan")
+    outlast_window()
+
+    box.set_next_hops([3])
+    with Crowd(box, connections=60, seed=1) as crowd:
+        crowd.wait_ready()
+        box.kill_host(3)
+        box.set_next_hops([1])
+        wait_for(lambda: crowd.broken_so_far() >= 30, "the resets of the failed host's clients")
+        outlast_window()
+
+
+def test_deleted_route_is_restored_logged_and_reported(make_box: MakeBox) -> None:
+    def routes() -> str:
+        return box.run_in(
+            box.host_namespace(1),
+            ["ip", "route", "show", "table", "all", "proto", "88", "type", "blackhole"],
+        )
+
+    box = make_box(hosts=2)
+    box.start_agents(settings={"announce": {"table": 7946}})
+    announced = wait_for(routes, "the route")
+    request(box, 1, "drain")
+    wait_for(lambda: "metric 200" in routes(), "the drain")
+    request(box, 1, "undrain")
+    wait_for(lambda: routes() == announced, "the end of the drain")
+    assert problems(box, 1) == {}
+
+    box.run_in(box.host_namespace(1), ["ip", "route", "flush", "table", "7946"])
+    wait_for(lambda: "route_deleted" in problems(box, 1), "the problem", poll_s=0.1)
+    assert routes() == announced
+    assert names.VIP4 in problems(box, 1)["route_deleted"]["text"]
+    assert request(box, 1, "status")["ready"]
+    assert ROUTE_DELETED.remedy in doctor_remedies(box, 1, "warning")
+    wait_for(lambda: "event='routes restored'" in box.agent(1).log.read_text(), "the log line")
