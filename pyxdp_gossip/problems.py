@@ -114,8 +114,8 @@ ALONE: Final = _declare(
     "alone",
     WARNING,
     "this host receives no gossip from any other host",
-    "check the key file, and that the network allows {path}; if this is the only host, set "
-    "[gossip] expect = 1",
+    "check the key file, and that the network allows {gossip_traffic}; if this is the only host, "
+    "set [gossip] expect = 1",
 )
 HOST_DEAD: Final = _declare(
     "host_dead_{host}",
@@ -127,7 +127,7 @@ AGENT_DOWN: Final = _declare(
     "agent_down_{host}",
     WARNING,
     "the agent of host {host} at {address} sends no gossip, but its XDP program still forwards",
-    "start the agent; if it is running, check that the network allows {path}",
+    "start the agent; if it is running, check that the network allows {gossip_traffic}",
 )
 AGENT_DOWN_ABOUT_THIS_HOST: Final = AGENT_DOWN.variant(
     "host {peer} receives no gossip from this host, although this host's agent is running",
@@ -137,19 +137,19 @@ UNHEARD: Final = _declare(
     "unheard",
     WARNING,
     "no gossip arrives from the {count} other hosts, although they answer probes",
-    "check that the network allows {path}",
+    "check that the network allows {gossip_traffic}",
 )
 HOSTS_MISSING: Final = _declare(
     "hosts_missing",
     WARNING,
-    "the POP has {count} of the {expected} expected hosts",
+    "the POP has {count} of the {total} expected hosts",
     "start the missing hosts, or correct [gossip] expect and reload",
 )
 WAY_TO: Final = _declare(
     "way_to_{host}",
     WARNING,
     "forwarded packets do not reach host {host}: {reason}",
-    "allow {tunnel} between the hosts",
+    "allow {tunnel_traffic} between the hosts",
 )
 WAY_TO_OTHER_ENCAPSULATION: Final = WAY_TO.variant(
     remedy="set the same [dataplane] encapsulation on all hosts"
@@ -165,13 +165,13 @@ SERVICE_MISSING: Final = _declare(
 FLOOD_GROUP_DIFFERS: Final = _declare(
     "flood_group_differs",
     WARNING,
-    "flooded packets do not reach host {hosts}: its [gossip] flood_group is not {group}",
+    "flooded packets do not reach host {ids}: its [gossip] flood_group is not {group}",
     "set the same flood_group on all hosts, and restart their agents",
 )
 CLOCK: Final = _declare(
     "clock",
     WARNING,
-    "this host's clock is {offset} ms {direction} {others}",
+    "this host's clock is {offset} ms {ahead_or_behind}, compared with the other hosts",
     "run an NTP client",
     "The limit is 500 ms. In a POP of two, both hosts report it.",
 )
@@ -214,7 +214,7 @@ REFUSALS: Final = {
 KEYS_DIFFER: Final = _declare(
     "keys_differ",
     WARNING,
-    "the key file differs from that of host {hosts}",
+    "the key file differs from that of host {ids}",
     "copy the same key file to all hosts, and run `pyxdp-gossip reload` on each",
 )
 KEYS_MANY: Final = _declare(
@@ -265,7 +265,7 @@ ADDRESS_DUPLICATE: Final = _declare(
 VIP_GONE: Final = _declare(
     "vip_gone",
     ERROR,
-    "this host no longer has the VIP {vips}, so the other hosts reset its connections",
+    "this host no longer has the VIP {address}, so the other hosts reset its connections",
     "add a route that stays when the address is removed: `ip route add local VIP dev lo metric "
     "2048`",
     "See [bgp.md](bgp.md#if-you-announce-the-address-itself).",
@@ -342,7 +342,7 @@ TOO_BIG: Final = _declare(
     WARNING,
     "connections stall: their packets are too big for the tunnel, and the clients do not receive "
     "the ICMP errors",
-    'set the MTU to {mtu} or more on all hosts, or set [dataplane] mss = "auto"',
+    'set the MTU to {size} or more on all hosts, or set [dataplane] mss = "auto"',
     "See [MTU](network.md#mtu).",
 )
 ANSWERS_LOST: Final = _declare(

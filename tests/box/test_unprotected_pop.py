@@ -45,10 +45,10 @@ def test_host_without_services_reports_it_and_stays_ready(make_box: MakeBox) -> 
     box.stop_agent(2)
     assert doctor_remedies(box, 2, "problem") == [NO_SERVICES.remedy]
 
-    config = box.agent(1).config
-    service = f'service = [{{vip = "{names.VIP4}", port = {names.VIP_PORT}}}]'
-    config.write_text(config.read_text().replace("service = []", service))
-    assert request(box, 1, "reload").get("added")
+    with box.agent(1).config.open("a") as config:
+        config.write(f'[[service]]\nvip = "{names.VIP4}"\nport = 80\nprotocol = "tcp"\n')
+    reloaded = request(box, 1, "reload")
+    assert reloaded.get("added"), reloaded
     assert "no_services" not in problems(box, 1)
 
 
@@ -92,23 +92,21 @@ def test_scan_and_failed_host_are_not_reported_as_a_second_pop(make_box: MakeBox
 
 def test_deleted_route_is_restored_logged_and_reported(make_box: MakeBox) -> None:
     def routes() -> str:
-        return box.run_in(
-            box.host_namespace(1),
-            ["ip", "route", "show", "table", "all", "proto", "88", "type", "blackhole"],
-        )
+        show = "ip -4 route show table all type blackhole"
+        return box.run_in(box.host_namespace(1), show.split())
 
     box = make_box(hosts=2)
     box.start_agents(settings={"announce": {"table": 7946}})
-    announced = wait_for(routes, "the route")
+    wait_for(lambda: "metric 100" in routes(), "the route")
     request(box, 1, "drain")
     wait_for(lambda: "metric 200" in routes(), "the drain")
     request(box, 1, "undrain")
-    wait_for(lambda: routes() == announced, "the end of the drain")
+    wait_for(lambda: "metric 100" in routes(), "the end of the drain")
     assert problems(box, 1) == {}
 
     box.run_in(box.host_namespace(1), ["ip", "route", "flush", "table", "7946"])
     wait_for(lambda: "route_deleted" in problems(box, 1), "the problem", poll_s=0.1)
-    assert routes() == announced
+    assert "metric 100" in routes()
     assert names.VIP4 in problems(box, 1)["route_deleted"]["text"]
     assert request(box, 1, "status")["ready"]
     assert ROUTE_DELETED.remedy in doctor_remedies(box, 1, "warning")

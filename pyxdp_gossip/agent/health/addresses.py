@@ -127,5 +127,5 @@ class AddressCheck:
         if self._duplicates:
             found[problems.ADDRESS_DUPLICATE.code] = duplicate(sorted(self._duplicates, key=int))
         if gone := sorted((vip for vip in self._gone_since if not is_translated(vip)), key=int):
-            found |= problems.VIP_GONE.faults(vips=" and ".join(map(str, gone)))
+            found |= problems.VIP_GONE.faults(address=" and ".join(map(str, gone)))
         return found

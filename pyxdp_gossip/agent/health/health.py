@@ -142,7 +142,7 @@ class Health:
         plane, tunnel = self._context.plane, self._context.config.dataplane.tunnel
         if self._sampler.has_risen("too_big_answered", plane.statistics().too_big_answered):
             mtu = CLIENT_MTU + tunnel.overhead(plane.settings.address.version)
-            self._monitor.raise_transient(problems.TOO_BIG.faults(mtu=mtu), now, time.time())
+            self._monitor.raise_transient(problems.TOO_BIG.faults(size=mtu), now, time.time())
 
     def change_keys(self, keys: tuple[Key, ...]) -> bool:
         """Schedules a report of the keys to the other hosts, and returns whether they changed."""

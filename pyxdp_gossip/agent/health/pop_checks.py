@@ -45,10 +45,10 @@ def silent_agents(view: HostView) -> Faults:
     path = _gossip_path(view)
     silent = _undrained(view, MemberState.SILENT)
     if len(silent) > 1 and not any(one.state in AGENT_RUNNING for one in view.members):
-        return problems.UNHEARD.faults(count=len(silent), path=path)
+        return problems.UNHEARD.faults(count=len(silent), gossip_traffic=path)
     found: Faults = {}
     for one in silent:
-        found |= problems.AGENT_DOWN.faults_of(one.host, address=one.address, path=path)
+        found |= problems.AGENT_DOWN.faults_of(one.host, address=one.address, gossip_traffic=path)
     return found
 
 
@@ -68,9 +68,9 @@ def missing_hosts(view: HostView) -> Faults:
     """Checks that this host is not alone, and that the POP has the expected number of hosts."""
     expect, hosts = view.config.gossip.expect, 1 + len(view.active)
     if view.synced_at is not None and hosts == 1 and expect != 1:
-        return problems.ALONE.faults(path=_gossip_path(view))
+        return problems.ALONE.faults(gossip_traffic=_gossip_path(view))
     if expect and hosts < expect:
-        return problems.HOSTS_MISSING.faults(count=hosts, expected=expect)
+        return problems.HOSTS_MISSING.faults(count=hosts, total=expect)
     return {}
 
 
@@ -81,11 +81,8 @@ def clock_skew(view: HostView) -> Faults:
     if not skewed or 2 * len(skewed) < 1 + len(ahead_ms):
         return {}
     smallest = min(skewed, key=abs)
-    return problems.CLOCK.faults(
-        offset=abs(smallest),
-        direction="behind" if smallest > 0 else "ahead of",
-        others="most other hosts" if len(ahead_ms) > 1 else "the other host",
-    )
+    direction = "behind" if smallest > 0 else "ahead"
+    return problems.CLOCK.faults(offset=abs(smallest), ahead_or_behind=direction)
 
 
 def too_many_keys(view: HostView) -> Faults:
@@ -103,7 +100,7 @@ def other_keys(view: HostView) -> Faults:
     """Finds the hosts whose keys differ from this host's keys, in content or in order."""
     own = fingerprint(view.keys)
     hosts = [str(one.host) for one in view.active if one.report and one.report.keys not in (0, own)]
-    return problems.KEYS_DIFFER.faults(hosts=", ".join(hosts)) if hosts else {}
+    return problems.KEYS_DIFFER.faults(ids=", ".join(hosts)) if hosts else {}
 
 
 def full_tables(view: HostView) -> Faults:
@@ -135,7 +132,7 @@ def other_flood_groups(view: HostView) -> Faults:
     ]
     if not own or not hosts:
         return {}
-    return problems.FLOOD_GROUP_DIFFERS.faults(hosts=", ".join(hosts), group=own)
+    return problems.FLOOD_GROUP_DIFFERS.faults(ids=", ".join(hosts), group=own)
 
 
 def no_services(view: HostView) -> Faults:

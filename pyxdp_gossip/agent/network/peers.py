@@ -131,7 +131,7 @@ class Peers:
             if self.reachable(host):
                 is_foreign = reason is UnreachableReason.FOREIGN
                 kind = problems.WAY_TO_OTHER_ENCAPSULATION if is_foreign else problems.WAY_TO
-                found |= kind.faults(host=host, reason=reason.value, tunnel=self._tunnel)
+                found |= kind.faults(host=host, reason=reason.value, tunnel_traffic=self._tunnel)
         return found
 
     def on_path_mtu_changed(self, event: PathMtuChanged) -> None:

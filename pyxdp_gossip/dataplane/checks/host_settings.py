@@ -159,7 +159,7 @@ def veth_peer(setup: Setup) -> Iterator[SettingFault]:
     if device.kind == "veth" and has_xdp_xmit(device.index) is False:
         peer = veth_peer_of(device)
         yield SettingFault(
-            f"the veth peer of {name} drops the XDP program's floods and probe replies",
+            f"the veth peer of {name} drops floods and probe replies that XDP sends",
             f"{peer.command}ethtool -K {quote(peer.name)} gro on",
         )
 

@@ -97,7 +97,7 @@ def test_broken_multicast_is_reported_by_all_hosts() -> None:
     ("ahead_ms", "text"),
     [
         ([0, 10_000], ""),  # of the three hosts, another host has the wrong clock
-        ([-10_000, -10_010], "10000 ms ahead of"),
+        ([-10_000, -10_010], "10000 ms ahead"),
         ([10_000], "10000 ms behind"),
         ([400, -400], ""),
         ([], ""),
