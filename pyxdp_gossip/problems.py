@@ -428,14 +428,14 @@ NO_DESCRIPTORS: Final = _declare(
 SERVICE_SKIPPED: Final = _declare(
     "service_skipped",
     WARNING,
-    "{services} is not protected: {reason}",
+    "the Service {name} is not protected: {reason}",
     "change the Service, or remove its annotation",
     "Only in the node's [Lease](kubernetes.md).",
 )
 UNKNOWN_DATA_PLANE: Final = _declare(
     "unknown_data_plane",
     WARNING,
-    "this node has no kube-proxy rules, so its connections may not be protected",
+    "no kube-proxy rules were found on this node, so connections may still break",
     "run kube-proxy in iptables or nftables mode",
     "Only in the node's Lease.",
 )
