@@ -20,6 +20,7 @@ PYTHON = {
     "_native": set(),
     "errors": set(),
     "log": set(),
+    "problems": set(),
     "release": set(),
     "units": set(),
     "session": {"_compat"},
@@ -33,16 +34,16 @@ PYTHON = {
     "announce": {"config", "errors", "netlink", "session"},
     "dataplane": {
         "_native", "afxdp", "bpf", "config", "errors", "event_records", "forward", "netlink",
-        "session", "units",
+        "problems", "session", "units",
     },
     "history": {"errors", "event_records", "gossip", "session", "units"},
     "capabilities": {"_compat", "afxdp", "bpf", "dataplane", "errors", "netlink"},
     "sim": {"_native", "config", "errors", "event_records", "gossip", "session"},
     "popbox": {"bpf", "config", "errors"},
-    "kubernetes": {"config", "errors", "session"},
+    "kubernetes": {"config", "errors", "problems", "session"},
     "agent": {
         "_native", "afxdp", "announce", "bpf", "config", "dataplane", "errors", "event_records",
-        "forward", "gossip", "history", "log", "netlink", "release", "session", "units",
+        "forward", "gossip", "history", "log", "netlink", "problems", "release", "session", "units",
     },
     "control": {"agent", "config", "errors", "session"},
     "node": {"agent", "bpf", "config", "control", "errors", "forward", "gossip", "log", "session"},
@@ -63,7 +64,8 @@ LAYERS = {
     ],
     "agent": [
         {"context", "loop", "startup"}, {"network", "reset"}, {"node_events", "sessions"},
-        {"health", "reload"}, {"hand_off", "missing_lookups"}, {"agent"}, {"thread"},
+        {"health", "reload", "unowned_strays"}, {"hand_off", "missing_lookups"}, {"agent"},
+        {"thread"},
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12

@@ -29,6 +29,7 @@ from pyxdp_gossip.kubernetes.mirror import (
     status_of,
 )
 from pyxdp_gossip.kubernetes.reports import Pod, Reports
+from pyxdp_gossip.problems import SERVICE_SKIPPED, UNKNOWN_DATA_PLANE
 from pyxdp_gossip.session import Address, Service
 
 STEP_S: Final = 1.0  # The agent's state is polled at this interval.
@@ -313,13 +314,12 @@ class Controller:
         problems = [f"{one['code']}: {one['text']}" for one in status.get("problems", ())]
         problems += [text for step, text in self._problems.items() if step != "_update_lease"]
         if skipped := [one for one in self._selected if one.obstacle]:
-            text = f"the Service {skipped[0]} is not protected: {skipped[0].obstacle}"
+            text, _ = SERVICE_SKIPPED.describe(name=skipped[0], reason=skipped[0].obstacle)
             if skipped[1:]:
                 text += f" (also skipped: {abbreviate_list(skipped[1:])})"
-            problems.append(f"service_skipped: {text}")
+            problems.append(f"{SERVICE_SKIPPED.code}: {text}")
         if self._has_unknown_data_plane:
-            text = "no kube-proxy rules were found on this node, so connections may still break"
-            problems.append(f"unknown_data_plane: {text}")
+            problems.append(f"{UNKNOWN_DATA_PLANE.code}: {UNKNOWN_DATA_PLANE.text}")
         await self._reports.update_lease(
             is_ready=bool(status.get("ready")),
             sessions=status.get("sessions", 0),

@@ -101,7 +101,7 @@ def test_bgp_routes_follow_drain_death_and_return_of_a_host(make_box: MakeBox) -
     wait_hops(bgp, 1, 3)
     status = command(box, 2, "status")
     assert status.returncode == 1
-    assert "198.51.100.1 is not announced: tcp 198.51.100.1:80: nobody listens" in status.stdout
+    assert "198.51.100.1 is not announced: tcp 198.51.100.1:80: " in status.stdout
     assert "proxy_down" in status.stdout
     box.start_on_host(2, "nginx", nginx)
     wait_hops(bgp, 1, 2, 3)
@@ -121,7 +121,7 @@ def test_bgp_routes_follow_drain_death_and_return_of_a_host(make_box: MakeBox) -
     command(box, 1, "leave", "--withdraw")
     wait_hops(bgp, 2)
     box.kill_agent(2)
-    assert "2 VIPs stay announced" in command(box, 2, "detach").stdout
+    assert "2 VIPs" in command(box, 2, "detach").stdout
     wait_hops(bgp, 2)
 
 

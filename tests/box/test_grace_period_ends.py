@@ -117,7 +117,7 @@ def test_client_is_reset_if_the_tunnel_is_filtered(keep_pop: KeepPop) -> None:
     assert connection.ask() == owner
     with dropped(pop.box, owner, TUNNEL):
         assert is_reset(connection)
-        message = "gets nothing that is sent to its tunnel port"
+        message = "tunnel port closed"
         wait_for(lambda: message in log_of(pop.box, other), "it is noticed")
     again, owner, other = stray(pop)
     assert again.ask() == owner

@@ -44,9 +44,9 @@ def test_clients_of_a_dead_host_are_reset_without_a_query_for_each() -> None:
             status = request(stage.box, host, "status")
             (dead,) = [one for one in status["members"] if one["host"] == 4]
             waiting.append(dead["waiting"])
-            assert (
-                f"{dead['waiting']:,} clients of host 4 wait here" in format_status(status)
-            ) == (dead["waiting"] > 0)
+            assert (f"host 4: {dead['waiting']:,} client" in format_status(status)) == (
+                dead["waiting"] > 0
+            )
             assert exported(status) == ({"4": dead["waiting"]} if dead["waiting"] else {})
 
     (killed,) = [one for one in SITUATIONS if one.name == "real size: host killed"]

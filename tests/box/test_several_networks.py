@@ -71,7 +71,7 @@ def test_interface_without_client_traffic_is_reported(make_box: MakeBox) -> None
     with connections(box):
         wait_for(lambda: "clients_unseen" in problems(box, 1), "the problem")
     found = problems(box, 1)["clients_unseen"]
-    assert found["text"].startswith("clients do not come by eth1")
+    assert "eth1" in found["text"]
     assert 'interface = "eth0"' in found["remedy"]
 
 

@@ -78,14 +78,14 @@ def test_top_keeps_running_while_the_agent_is_down(box: Box) -> None:
     with Terminal(top(box)) as terminal:
         terminal.wait_for(shown("ready"), "the page")
         box.freeze_agent(1)
-        terminal.wait_for(shown("no agent answers"), "that it is frozen")
+        terminal.wait_for(shown("not respond"), "that it is frozen")
         box.thaw_agent(1)
-        terminal.wait_for(lambda lines: not shown("no agent")(lines), "that it goes on")
+        terminal.wait_for(lambda lines: not shown("not respond")(lines), "that it goes on")
         box.kill_agent(1)
-        terminal.wait_for(shown("no agent answers"), "that it is gone")
+        terminal.wait_for(shown("not respond"), "that it is gone")
         assert shown("packets/s")(terminal.lines)
         box.start_agent(1)
-        terminal.wait_for(lambda lines: not shown("no agent")(lines), "that it is back")
+        terminal.wait_for(lambda lines: not shown("not respond")(lines), "that it is back")
 
 
 def test_top_exits_with_one_line_in_a_dumb_terminal(box: Box) -> None:

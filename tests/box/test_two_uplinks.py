@@ -74,7 +74,7 @@ def test_transfers_survive_an_uplink_failure(box: Box, crowd: Crowd) -> None:
         )
     socket = Config.load(box.agent(1).config, with_keys=False).control_socket
     problems = {one["host"]: one["text"] for one in send_request(socket, "status")["problems"]}
-    assert problems[1] == "eth1 is down"
+    assert problems[1].endswith("down on eth1")
     set_second_uplinks(box, "up")
     two_uplinks.route_hosts(box, BOTH)
     two_uplinks.route_clients(box, BOTH, box.host_ids[:2])

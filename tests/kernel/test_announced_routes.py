@@ -56,7 +56,7 @@ def test_change_of_metric_never_leaves_a_vip_without_a_route(host: Namespace) ->
     with monitor:
         monitor.bind((0, 0x40 | 0x400))  # RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE
         for metric in (100, 200):
-            assert host.run(reconcile, TABLE, dict.fromkeys(VIPS, metric)) == ""
+            assert host.run(reconcile, TABLE, dict.fromkeys(VIPS, metric)).conflict == ""
         kinds = [int.from_bytes(monitor.recv(4096)[4:6], "little") for _ in range(6)]
     assert kinds == [24, 24, 24, 24, 25, 25], "RTM_NEWROUTE of all before RTM_DELROUTE"
     assert shown(host) == [
@@ -70,7 +70,8 @@ def test_routes_of_other_programs_are_never_touched(host: Namespace) -> None:
     host.ip(f"route add blackhole 198.51.100.9 table {TABLE} proto bird")
     before = shown(host)
     trouble = host.run(reconcile, TABLE, {VIPS[0]: 100})
-    assert trouble == "another program has a route to 198.51.100.1 in the table 7946"
+    assert "198.51.100.1" in trouble.conflict
+    assert not trouble.added
     assert not host.run(withdraw_all, TABLE)
     assert shown(host) == before
     assert len(host.run(lambda: routes_of(TABLE, marked=False))) == 2
@@ -150,7 +151,7 @@ def test_http_check_sends_the_name_in_sni_and_host_header(tmp_path: Path) -> Non
         PORTS.append(port)
         named = parse_url(f"https://www.example.com:{port}/health", HERE)
         assert failure(named) == ""
-        assert failure(parse_url(f"https://127.0.0.1:{port}/health")).startswith("TLS fails")
+        assert failure(parse_url(f"https://127.0.0.1:{port}/health")).startswith("TLS")
     assert fake_check == ["www.example.com", None]
     with http_server(Named) as port:
         PORTS.append(port)
@@ -165,10 +166,10 @@ def test_failed_check_reports_the_reason() -> None:
         assert failure(parse_url(f"{url}/204")) == ""
         assert failure(parse_url(f"{url}/302")) == ""
         assert failure(parse_url(f"{url}/503")) == "status 503"
-        assert failure(parse_url(f"https://127.0.0.1:{port}/")).startswith("TLS fails")
+        assert failure(parse_url(f"https://127.0.0.1:{port}/")).startswith("TLS")
         assert failure(Target("tcp", HERE, silent)) == "", "its kernel takes connections"
-        assert failure(parse_url(f"http://127.0.0.1:{silent}/")) == "no answer in 0.5 s"
-    assert failure(Target("tcp", HERE, port)) == "nobody listens"
+        assert failure(parse_url(f"http://127.0.0.1:{silent}/")).endswith(" 0.5 s")
+    assert failure(Target("tcp", HERE, port)) == "connection refused"
 
 
 # ---- routes and checks together ----
@@ -180,11 +181,16 @@ class Log:
     def __init__(self) -> None:
         self.announced: list[tuple[str, int | None]] = []
         self.errors: list[str] = []
+        self.restored: list[str] = []
 
     def info(self, event: str, *, vip: str, metric: int | None = None, reason: str = "") -> None:
         self.announced.append((vip, metric))
 
-    warning = info
+    def warning(self, event: str, **values: Any) -> None:
+        if event == "routes restored":
+            self.restored.append(values["vips"])
+        else:
+            self.info(event, **values)
 
     def error(self, event: str, *, reason: str) -> None:
         self.errors.append(reason)
@@ -222,6 +228,7 @@ def test_vip_is_withdrawn_with_its_service_and_flushed_routes_come_back(
     one, two = map(str, VIPS)
     assert sorted(log.announced[:2]) == [(one, 100), (two, 100)]
     assert log.announced[2:] == [(one, None), (one, 100)]
+    assert log.restored == [two]
 
 
 def test_draining_host_runs_no_checks(host: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -345,7 +352,7 @@ def test_vips_stay_announced_after_stop_and_detach(lone_agent: AgentHost) -> Non
     done = run_command("detach", *config, namespace=host.name)
     assert shown(host) == before
     message, _, commands = done.stdout.splitlines()[1].partition(": ")
-    assert message == "1 VIPs stay announced; to withdraw"
+    assert message.startswith("1 VIP ")
     for typed in commands.split("; "):
         host.exec(typed)
     assert shown(host) == []

@@ -96,7 +96,7 @@ def test_event_loop_keeps_running_while_the_agent_is_busy(
 def test_wait_synced_times_out_and_can_be_awaited_again(host: AgentHost) -> None:
     async def work(node: Node) -> None:
         async with node as started:
-            with pytest.raises(TimeoutError, match=r"not synced within 0\.01 s"):
+            with pytest.raises(TimeoutError, match=r"within 0\.01 s"):
                 await started.wait_synced(0.01)
             waiting = asyncio.create_task(started.wait_synced())
             await asyncio.sleep(0.01)

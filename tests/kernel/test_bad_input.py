@@ -63,7 +63,7 @@ WRONG_SETTINGS: list[tuple[str, dict[str, Any], str, str]] = [
     ("host", {"interface": "gone0"}, "'gone0'", f"there are: lo, {DEVICE}"),
     ("host", {"interface": "gone0", "address": "10.8.0.11"}, "'gone0'", "there are: lo"),
     ("host", {"interface": "lo"}, "no global IPv4 address", "[host] address"),
-    ("host", {"address": "fd08::11"}, "[gossip] group is 239.", "one of fd08::11's family"),
+    ("host", {"address": "fd08::11"}, "[gossip] group is 239.", "fd08::11"),
     ("host", {"address": "10.9.9.9"}, "10.9.9.9", "check [host] address"),
     ("dataplane", {"pins": "/run/xg-no-bpffs"}, "not on a BPF file system", "mount -t bpf"),
     ("dataplane", {"cgroup": "/sys/fs/cgroup/none"}, "cgroup", "set [dataplane] cgroup"),

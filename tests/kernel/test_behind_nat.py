@@ -275,7 +275,7 @@ def test_listener_behind_nat_is_not_missing_until_a_client_is_refused(
 
     assert check() == check() == ""
     resets[1] += 1
-    assert check() == f"nobody listens on tcp {VIPS[4]}:{PORT + 1}: this host cannot serve clients"
+    assert f" on tcp {VIPS[4]}:{PORT + 1}, so" in check()
     tracked.add(1)
     assert check() == ""
     proxy = host.namespace.run(socket.create_server, (str(VIPS[4]), PORT + 1))

@@ -239,7 +239,7 @@ def test_start_with_a_new_host_id_replaces_the_old_program(
     assert host.xdp_program() not in (None, program)
     assert not host.pins.exists()
     successor.send_signal(signal.SIGTERM)
-    assert "takes the place of host-1's on xg0" in successor.communicate(timeout=WAIT_TIMEOUT_S)[1]
+    assert "program replaced" in successor.communicate(timeout=WAIT_TIMEOUT_S)[1]
     assert host.attached() == []
 
 

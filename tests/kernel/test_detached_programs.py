@@ -34,7 +34,7 @@ def test_xdp_program_is_attached_again(lone_agent: AgentHost, plane: str) -> Non
     agent = host.start_synced()
     detach_program(host)
     assert agent.stderr
-    assert any("the XDP program is no longer on" in line for line in agent.stderr)
+    assert any("XDP program was detached" in line for line in agent.stderr)
     wait_for(lambda: host.attached() == EVERYTHING, "the XDP program")
     assert "interface_wrong" not in problems(host)
     host.stop(agent)

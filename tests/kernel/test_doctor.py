@@ -127,7 +127,7 @@ def configured(table: str, **keys: str | int) -> Callable[[AgentHost], None]:
         (configured("dataplane", mode="zero-copy"), "problem", "af-xdp-zero-copy",
          'set [dataplane] mode = "auto"'),
         (nothing, "warning", "mtu",
-         'set its MTU to 1544 or more, or [dataplane] mss = "auto" (1416 over IPv4, 1396 over'),
+         '1544 or more, or set [dataplane] mss = "auto" (1416 over IPv4, 1396 over'),
         (configured("dataplane", mss=1460), "warning", "mtu", "1544"),
         (nothing, "warning", "listener", "start the proxy"),
         (nothing, "warning", "offloads", f"far ethtool -K {DEVICE} tx off"),
@@ -165,8 +165,8 @@ def test_mtu_check_covers_the_path_to_each_member(host: AgentHost) -> None:
     host.namespace.ip(f"link set {DEVICE} mtu 1600")
     host.namespace.ip(f"route add 10.8.0.12 dev {DEVICE} mtu 1400")
     path, missing = lines(host, "mtu", "warning")
-    assert "the path to 10.8.0.12 takes 1400, 1356" in path
-    assert "[dataplane] mss = 1296: docs" in path
+    assert "the path to 10.8.0.12 has an MTU of 1400" in path
+    assert "[dataplane] mss = 1296;" in path
     assert "no route to 10.99.0.1" in missing
 
 

@@ -32,7 +32,7 @@ def test_doctor_shows_the_problems_of_the_running_agent(hosts: nodes.Pair) -> No
     there.start_synced()
     wait_for(lambda: bool(lines(here, "others", "ok")), "the other host")
     there.namespace.ip(f"link set {DEVICE} down")
-    wait_for(lambda: "is down" in str(lines(there, "agent says", "warning")), "what it knows")
+    wait_for(lambda: "down on" in str(lines(there, "agent says", "problem")), "what it knows")
 
 
 def test_doctor_shows_what_other_hosts_report_about_this_host(hosts: nodes.Pair) -> None:
@@ -77,8 +77,8 @@ def lower_mtu_there(_here: AgentHost, there: AgentHost) -> None:
 @pytest.mark.parametrize(
     ("spoil", "state", "expected"),
     [
-        (another_secret, "problem", "has another secret under the same key id"),
-        full(another_key, "problem", "encrypts with a key that this host does not have"),
+        (another_secret, "problem", "key of the same id"),
+        full(another_key, "problem", "unknown key"),
         (block_gossip_there, "problem", "host 2 at 10.8.0.12 sends gossip"),
         full(same_id, "problem", "host 2 at 10.8.0.12 has this host's id"),
         (lower_mtu_there, "warning", "packets of 1500 bytes do not reach it"),

@@ -65,9 +65,9 @@ def work(claims: xg.Node | xg.RemoteClaims) -> None:
     for session in (QUIC4, QUIC6, *MANY):
         claims.claim(session)
     claims.release(MANY[-1])
-    with pytest.raises(xg.ConfigError, match="no service of this host"):
+    with pytest.raises(xg.ConfigError, match="not a service"):
         claims.claim("udp 203.0.113.9:1 -> 198.51.100.1:53")
-    with pytest.raises(ValueError, match="session of TCP"):
+    with pytest.raises(ValueError, match="only UDP"):
         claims.claim("203.0.113.9:1 -> 198.51.100.1:80")
 
 

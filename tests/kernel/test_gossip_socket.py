@@ -191,7 +191,7 @@ def test_port_in_use_is_reported_in_one_line(netns: Callable[[str], Any]) -> Non
     arguments = ("lo", ip_address("127.0.0.1"), None, PORT)
     with (
         namespace.run(GossipSocket, *arguments),
-        pytest.raises(HostError, match="another program has this port"),
+        pytest.raises(HostError, match="ss -lunp"),
     ):
         namespace.run(GossipSocket, *arguments)
 

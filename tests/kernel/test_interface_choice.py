@@ -68,12 +68,12 @@ def test_running_agent_reports_that_its_interface_was_renamed(lone_agent: AgentH
     rename(lone_agent)
     assert agent.stderr is not None  # It is a pipe.
     # The line comes promptly, without waiting for the agent's next periodic check.
-    line = next(one for one in agent.stderr if "is called" in one)
-    assert f"{DEVICE} is called {RENAMED} now" in line
+    line = next(one for one in agent.stderr if "was renamed" in one)
+    assert f"{DEVICE} was renamed to {RENAMED}" in line
     assert USE_RENAMED in line
     assert lone_agent.counters(agent)["interface"] == "up"
     agent.send_signal(signal.SIGTERM)
-    assert "is called" not in agent.communicate(timeout=WAIT_TIMEOUT_S)[1]
+    assert "was renamed" not in agent.communicate(timeout=WAIT_TIMEOUT_S)[1]
 
 
 def test_alternative_name_of_any_length_names_the_interface(lone_agent: AgentHost) -> None:

@@ -23,7 +23,7 @@ def test_hosts_added_to_the_members_file_join_and_stay_without_it(hosts: nodes.P
     wait_for(lambda: one.ready.exists() and two.ready.exists(), "both")
     (one.folder / "members").unlink()
     assert agents[0].stderr is not None  # It is a pipe.
-    line = next(one for one in agents[0].stderr if "the members that are known stay" in one)
+    line = next(one for one in agents[0].stderr if "member list" in one)
     assert "[gossip] members_file" in line
     assert "No such file or directory" in line
     (member,) = status(one)["members"]

@@ -43,7 +43,7 @@ def test_gro_remedy_is_in_the_log_and_in_doctor_until_it_is_applied(host: AgentH
     (line,) = lines(host, "offloads", "warning")
     assert line.endswith(f"; {typed}")
     host.namespace.exec(typed)
-    assert "are merged" not in log_of_a_start(host)
+    assert "GRO merges" not in log_of_a_start(host)
     assert lines(host, "offloads", "warning") == []
 
 

@@ -93,7 +93,7 @@ def test_node_starts_once_stops_repeatedly_and_serves_only_in_between(host: Agen
             call(node)
     node.stop()
     host.namespace.run(node.start)
-    with pytest.raises(RuntimeError, match="started already"):
+    with pytest.raises(RuntimeError, match="already"):
         node.start()
     node.stop()
     node.stop()
@@ -102,7 +102,7 @@ def test_node_starts_once_stops_repeatedly_and_serves_only_in_between(host: Agen
     for call in CALLS:
         with pytest.raises(RuntimeError, match="not running"):
             call(node)
-    with pytest.raises(RuntimeError, match="started already"):
+    with pytest.raises(RuntimeError, match="already"):
         node.start()
 
 

@@ -105,7 +105,7 @@ def test_call_to_the_node_from_its_log_is_refused_at_once(
     host.namespace.run(node.start)
     assert node.wait_synced(WAIT_TIMEOUT_S)
     node.stop()
-    assert "the agent cannot wait for itself: its log must not ask the node" in refused
+    assert any("agent's thread" in error for error in refused)
 
 
 def test_signal_handler_may_stop_the_node_in_the_middle_of_a_claim(
@@ -140,7 +140,7 @@ def test_stop_raises_if_the_node_cannot_detach_everything(
 
     with monkeypatch.context() as unprivileged:
         unprivileged.setattr(Dataplane, "detach", refuse)
-        with pytest.raises(HostError, match=r"not permitted; `pyxdp-gossip detach` takes off"):
+        with pytest.raises(HostError, match=r"not permitted; .*`pyxdp-gossip detach`"):
             node.stop()
     with running(host):
         pass

@@ -127,7 +127,7 @@ def test_forked_child_cannot_use_the_node_but_the_parent_can(host: AgentHost) ->
         try:
             use(node)
         except RuntimeError as error:
-            return str(error) == "a Node belongs to the process that made it; make one after fork"
+            return "fork" in str(error)
         return False
 
     with running(host) as node:
@@ -235,7 +235,7 @@ def test_unreferenced_node_stops_by_itself(host: AgentHost) -> None:
         assert process.poll() is None
         status, stderr = end(process)
         assert status == 0
-        assert "a running Node was forgotten" in stderr
+        assert "Node was never stopped" in stderr
     assert_nothing_is_left(host)
 
 

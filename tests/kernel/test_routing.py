@@ -303,7 +303,7 @@ def test_peer_routed_over_another_interface_is_reported_and_has_no_path(
         return beside.routing.error is not None
 
     wait_for(has_error, "a complaint")
-    assert f"host {HOST} at {PEER} is not reached by {DEVICE}" in (beside.routing.error or "")
+    assert f"host {HOST} at {PEER} does not use {DEVICE}" in (beside.routing.error or "")
     assert (beside.next_hop(), beside.routing.complete) == (None, False)
     inside.ip(f"route del {PEER} via 10.77.0.2")
     wait_for(beside.is_complete, "the way to the peer")

@@ -57,7 +57,7 @@ def test_failed_call_raises_in_the_caller_and_the_node_keeps_running(
 ) -> None:
     node, _ = two_nodes
     for call in (node.owner, node.claim, node.release):
-        with pytest.raises(ConfigError, match=r"198\.51\.100\.1:444 is no service"):
+        with pytest.raises(ConfigError, match=r"198\.51\.100\.1:444 is not a service"):
             call(NO_SERVICE)
     node.claim(QUIC4)
     assert (node.owner(QUIC4), node.failure) == (1, None)

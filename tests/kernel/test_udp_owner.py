@@ -269,7 +269,7 @@ def test_udp_server_is_reported_missing_only_if_it_had_a_socket(pair: Pair) -> N
     with bound(pair[0], VIPS[4], PORT):
         assert check() == ""
     assert check() == ""  # The server may be restarting.
-    assert f"nobody listens on udp {VIPS[4]}:{PORT}" in check()
+    assert f"listens on udp {VIPS[4]}:{PORT}" in check()
 
 
 # ---- the health check fails ----

@@ -70,4 +70,4 @@ def test_peer_in_an_unnamed_namespace_is_not_found(far: Namespace) -> None:
         faults = far.run(
             lambda: [one for check in checks_of(is_first=True) for one in check.find(setup)]
         )
-        assert not [one for one in faults if "without checksums" in one.text]
+        assert not [one for one in faults if "incomplete checksums" in one.text]

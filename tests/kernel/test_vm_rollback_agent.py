@@ -42,7 +42,7 @@ def test_agent_exits_on_a_duplicate_message_and_can_start_again(
         duplicate = encode_message(Duplicate(1, decode_header(data).incarnation))
         envelope = Envelope(2, incarnation=1, salt=1, keys=[KEY])
         other.sendto(envelope.seal(DatagramType.MEMBERSHIP, duplicate), agent)
-        assert lone_agent.exit_message(process).startswith("this virtual machine was set back")
+        assert lone_agent.exit_message(process).startswith("this virtual machine")
         assert lone_agent.attached() == EVERYTHING
         restarted = lone_agent.start_synced()
         other.sendto(envelope.seal(DatagramType.MEMBERSHIP, duplicate), agent)

@@ -49,7 +49,7 @@ def test_agent_without_multicast_gets_its_loop_once_the_queue_is_free(
     with Umem(4) as umem, host.namespace.run(XskSocket, umem, DEVICE):
         agent = host.start_synced()
         assert "resource busy" in problem(host)
-        assert "floods only through another host" in problem(host)
+        assert "floods" in problem(host)
     wait_for(lambda: not problem(host), "the end of the problem")
     assert host.counters(agent)["mode"] == "copy"
     host.stop(agent)

@@ -47,7 +47,7 @@ def wait_synced(host: AgentHost, agent: subprocess.Popen[str]) -> None:
     def answers() -> bool:
         assert agent.poll() is None, agent.communicate()[1]
         try:
-            return bool(status(host)["waits_for"] != "the others' sessions")
+            return bool(status(host)["waits_for"] != "the other hosts' sessions")
         except HostError:
             return False
 
@@ -70,7 +70,7 @@ def test_host_with_another_key_waits_and_names_the_host_it_cannot_decrypt(hosts:
     )
     assert not two.ready.exists()
     assert "bad_seal" in codes(two)
-    assert f"the host at {one.address} has another secret" in log_of(agent)
+    assert f"gossip from {one.address}" in log_of(agent)
 
 
 def filter_gossip(host: AgentHost) -> None:
@@ -90,13 +90,13 @@ def test_behind_a_filter_a_host_that_expects_others_waits(hosts: Pair) -> None:
     two.configure({"gossip": {"expect": 2}})
     agent = two.start()
     wait_synced(two, agent)
-    assert status(two)["waits_for"] == "1 more hosts"
+    assert status(two)["waits_for"] == "1 more host"
     assert not two.ready.exists()
     wait_for(lambda: "alone" in codes(two), "the problem")
     send_request(two.folder / "control.sock", "ready")  # The operator overrides the wait.
     wait_for(two.ready.exists, "the ready file")
     log = log_of(agent)
-    assert "check the key, UDP 7946 and multicast on xg0" in log
+    assert "7946 and multicast on xg0" in log
 
 
 @pytest.mark.full
@@ -106,7 +106,7 @@ def test_members_that_do_not_exist_are_waited_for(hosts: Pair) -> None:
     agent = one.start()
     wait_synced(one, agent)
     assert not one.ready.exists()
-    assert status(one)["waits_for"] == "1 more hosts"
+    assert status(one)["waits_for"] == "1 more host"
 
 
 def test_without_a_link_no_host_is_announced(hosts: Pair) -> None:
@@ -142,7 +142,7 @@ def test_any_host_reports_the_problems_of_another_host(hosts: Pair) -> None:
         lambda: any(of_one.items() <= row.items() for row in status(one)["services"]),
         "the other host's services",
     )
-    assert "tcp 198.51.100.1:80: 1 of 2 hosts have it" in format_status(status(one))
+    assert "tcp 198.51.100.1:80: 1 of 2 hosts" in format_status(status(one))
     wait_for(
         lambda: pop_problems(one) == pop_problems(two) == [],
         "both hosts to find nothing wrong",

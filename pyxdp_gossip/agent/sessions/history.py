@@ -83,6 +83,7 @@ class HistoryRecorder:
         self._path = path
         self._ring = ring
         self._errors = errors
+        self.xdp_resets = 0  # The number of clients that the XDP program has reset.
         self._notify_core = notify_core
         self._rehashes = RehashDetector()
         self._gone: set[int] = set()
@@ -109,6 +110,7 @@ class HistoryRecorder:
             if records:
                 kinds = records[:: EVENT.size]
                 self._rehashes.add(kinds.count(EventKind.STRAYED), now)
+                self.xdp_resets += kinds.count(EventKind.RESET)
                 self._append(records)
             if len(records) < EVENTS_PER_READ * EVENT.size:
                 break

@@ -28,6 +28,7 @@ from pyxdp_gossip.netlink.device import query_state
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.netlink.unsupported_services import served_elsewhere
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
+from pyxdp_gossip.problems import NO_SERVICES
 from pyxdp_gossip.session import Address, Service, format_endpoint
 
 
@@ -154,6 +155,8 @@ def services(context: CheckContext) -> Iterator[Finding]:
     """Checks that each VIP is a local address, and that each service has a listener."""
     if context.config is None:
         return
+    if not context.config.services:
+        yield Finding("services", "problem", *NO_SERVICES.describe())
     link = context.link
     vrf = link.vrf if link else 0
     vips = dict.fromkeys(one.vip for one in context.config.services)

@@ -12,9 +12,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from pyxdp_gossip.agent.health.pop_checks import CLOCK_SKEW_MAX_MS, REFUSALS
+from pyxdp_gossip.agent.health.pop_checks import CLOCK_SKEW_MAX_MS
 from pyxdp_gossip.agent.network.sockets import GossipSocket
-from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
+from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding, State
 from pyxdp_gossip.cli.doctor.mtu_probe import probe_mtu
 from pyxdp_gossip.cli.doctor.network import agent_runs
 from pyxdp_gossip.config.config import Config
@@ -26,6 +26,7 @@ from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import Heartbeat, Hello, HostReport, HostState, Welcome
+from pyxdp_gossip.problems import NO_SERVICES, REFUSALS, Severity, kind_of
 from pyxdp_gossip.session import Address
 from pyxdp_gossip.units import NS_PER_MS
 
@@ -87,10 +88,12 @@ def others(context: CheckContext) -> Iterator[Finding]:
         # Some problems of this host, such as packets that do not arrive, are seen only by peers.
         for problem in status["pop_problems"]:
             if problem in status["problems"] or problem["host"] == config.host.id:
-                yield Finding("agent says", "warning", problem["text"], problem["remedy"])
+                kind = kind_of(problem["code"])
+                state: State = "problem" if kind and kind.severity is Severity.ERROR else "warning"
+                if kind is not NO_SERVICES or config.services:  # Otherwise `services` reports it.
+                    yield Finding("agent says", state, problem["text"], problem["remedy"])
     for address, reason in replies.refused.items():
-        what, remedy = REFUSALS[reason]
-        yield Finding("others", "problem", f"the host at {address} {what}", remedy)
+        yield Finding("others", "problem", *REFUSALS[reason].describe(address=address))
     for host, reply in sorted(replies.hosts.items()):
         yield _evaluate_peer(config, host, reply, link.vrf, link.mtu, own)
     replied = {reply.address for reply in replies.hosts.values()} | set(replies.refused)

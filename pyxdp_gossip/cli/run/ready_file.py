@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.problems import READY_FILE, READY_FILE_STAYS
 
-CODE: Final = "ready_file"
+CODE: Final = READY_FILE.code
 
 
 class ReadyFile:
@@ -75,11 +76,8 @@ def announce(ready_file: Path) -> None:
         except OSError:  # If the file system is full, creating an empty file may still succeed.
             ready_file.touch()
     except OSError as error:
-        raise HostError(
-            f"--ready-file {ready_file} cannot be written, so this host does not appear ready: "
-            f"{error.strerror}; make the directory writable, free some space, or choose another "
-            "path"
-        ) from None
+        fault = READY_FILE.describe(path=ready_file, reason=error.strerror)
+        raise HostError("; ".join(fault)) from None
 
 
 def withdraw(ready_file: Path) -> None:
@@ -87,10 +85,8 @@ def withdraw(ready_file: Path) -> None:
     try:
         ready_file.unlink(missing_ok=True)
     except OSError as error:
-        raise HostError(
-            f"--ready-file {ready_file} cannot be removed, so this host may still be announced: "
-            f"{error.strerror}; remove the file or withdraw the route manually"
-        ) from None
+        fault = READY_FILE_STAYS.describe(path=ready_file, reason=error.strerror)
+        raise HostError("; ".join(fault)) from None
 
 
 def write_atomically(path: Path, text: str) -> None:

@@ -284,10 +284,10 @@ def test_the_journal_gets_priorities_and_no_second_time_stamp(
             fail("no such file")
         journal.seek(0)
         assert journal.read().splitlines() == [
-            "<7>level='debug' event='ready' text='this host may be announced'",
-            "<6>level='info' event='ready' text='this host may be announced'",
-            "<4>level='warning' event='ready' text='this host may be announced'",
-            "<3>level='error' event='ready' text='this host may be announced'",
+            "<7>level='debug' event='ready' text='this host is ready to be announced'",
+            "<6>level='info' event='ready' text='this host is ready to be announced'",
+            "<4>level='warning' event='ready' text='this host is ready to be announced'",
+            "<3>level='error' event='ready' text='this host is ready to be announced'",
             "<3>pyxdp-gossip: no such file",
         ]
 

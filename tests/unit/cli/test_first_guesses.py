@@ -99,8 +99,8 @@ def test_a_table_needs_only_the_number_of_sessions() -> None:
         (lambda: xg.Service.tcp("198.51.100.1"), "expected ADDRESS:PORT"),
         (lambda: xg.Service.tcp(ip_address("198.51.100.1")), "port is missing"),
         (lambda: xg.Service.tcp("198.51.100.1:80", 443), "80 and 443"),
-        (lambda: xg.Node(lan(id=3)).owner("203.0.113.9"), r"find\(\) has the sessions of a client"),
-        (lambda: xg.Node(lan(id=3)).owner(("203.0.113.9", 5)), r"find\(\) has the sessions"),
+        (lambda: xg.Node(lan(id=3)).owner("203.0.113.9"), r"find\(\)"),
+        (lambda: xg.Node(lan(id=3)).owner(("203.0.113.9", 5)), r"find\(\)"),
         (lambda: lan(id=3, insecure=False), "key_file=.* keys=.* insecure=True"),
         (lambda: xg.session_keys(["10.0.0.1:1 -> x"], WEB), "expected ADDRESS:PORT"),
         (

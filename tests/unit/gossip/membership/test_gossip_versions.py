@@ -50,7 +50,10 @@ def test_incompatible_host_is_refused_and_reported_once(
     assert first.states(2) == []
     assert first.owner(2) is None
     text = str(next(row for row in first.events if isinstance(row, IncompatibleHost)))
-    assert text.startswith("host 2 at 10.8.0.2 speaks version 2..2 of the gossip, this one 1..1:")
+    assert text.startswith(
+        "host 2 at 10.8.0.2 cannot join: it uses gossip version 2..2, and this host uses "
+        "version 1..1"
+    )
     assert "\n" not in text
 
 
