@@ -88,10 +88,10 @@ class Guest:
             self._accept()
         except TimeoutError:
             raise HostError(
-                f"{self._interface} already has an XDP program, and no agent responded. If it is "
-                "the agent's program, start the agent, and run as root or as the agent's user. If "
-                "it belongs to another process's XskSockets, run with CAP_SYS_ADMIN. Otherwise "
-                "pass its socket map as xskmap="
+                f"{self._interface} already has an XDP program, and no agent responded. If the "
+                "agent attached that program, start the agent, and run this process as root or as "
+                "the agent's user. If another process's XskSockets attached it, run with "
+                "CAP_SYS_ADMIN. For any other program, pass its socket map as xskmap="
             ) from None
         self._listener.settimeout(None)
 

@@ -32,7 +32,10 @@ def choose_mode(link: netlink.Link, path: ReceivePath | None, mode: str) -> str:
 def _zero_copy_fault(link: netlink.Link, *, is_receiving: bool) -> str:
     needs_program = not is_receiving and link.kind in zero_copy.NEEDS_PROGRAM_TO_SEND
     if needs_program and libbpf.attached_mode(link.index) != "native":
-        return f"{link.kind} sends only while a native XDP program is attached"
+        return (
+            f"the {link.kind} driver sends in zero-copy mode only while a native XDP program is "
+            "attached"
+        )
     return zero_copy.harm_to_host(link, running_release())
 
 

@@ -54,8 +54,8 @@ HINTS: Final[Mapping[int, str]] = {
     errno.EPERM: "needs CAP_NET_RAW, and CAP_IPC_LOCK if the UMEM exceeds `ulimit -l`: run as root",
     errno.EACCES: "needs CAP_NET_RAW: run as root",
     errno.EAFNOSUPPORT: "this kernel was built without AF_XDP (CONFIG_XDP_SOCKETS)",
-    errno.EBADF: "the interface of the Umem's first socket was removed: close all of the Umem's "
-    "sockets, and reopen them",
+    errno.EBADF: "this Umem was first bound to an interface that no longer exists: close all of "
+    "the Umem's sockets, and reopen them",
     errno.EBUSY: "the queue already has an AF_XDP socket: stop the program that holds it",
     errno.ENOBUFS: NO_MEMORY,
     errno.ENOMEM: NO_MEMORY,
@@ -65,8 +65,8 @@ HINTS: Final[Mapping[int, str]] = {
     errno.EOPNOTSUPP: 'the driver does not support zero-copy on this interface: use mode "copy" '
     'or "auto"',
     errno.EINVAL: "the driver rejects this queue, or the frames are too small for the MTU",
-    errno.ETIMEDOUT: "the kernel accepted no packet for a second: the link has no carrier, or "
-    "there is no TX queue with this number",
+    errno.ETIMEDOUT: "sending made no progress for one second: the link has no carrier, or the "
+    "interface has no TX queue with this number",
     errno.ENOENT: 'the driver cannot reset a single queue, which zero-copy needs: use mode "copy"',
 }
 
@@ -79,9 +79,9 @@ PROGRAM_HINTS: Final[Mapping[int, str]] = {
     errno.ENOMEM: failures.ATTACH_HINTS[errno.ENOMEM],
     **dict.fromkeys(
         failures.OCCUPIED_ERRNOS,
-        "another XDP program is attached: detach it, or pass its socket map as xskmap=. To share "
-        "the interface with an agent, pass udp=, tcp= or ether_type=. To share it with other "
-        "sockets, pass the same filter as they do",
+        "another XDP program is attached: detach it, or pass its socket map as xskmap=. If an "
+        "agent attached the program, pass udp=, tcp= or ether_type=. If other sockets attached it, "
+        "pass the same filter as they do",
     ),
 }
 
@@ -270,8 +270,8 @@ class Umem:
         inside = 0 <= address < self.size and length > 0
         if not inside or address % self.frame_size + length > self.frame_size:
             raise ValueError(
-                f"the range {address}+{length} is not within one frame (frames have "
-                f"{self.frame_size} bytes, and the Umem has {self.size})"
+                f"the {length} bytes at address {address} are not within one frame (frames have "
+                f"{self.frame_size} bytes, and the Umem has {self.size} bytes)"
             )
         return memory[address : address + length]
 

@@ -406,8 +406,8 @@ class XskSocket(PacketIo, Closing):
             )
         if self._queue_id == registration.first:
             raise HostError(
-                f"{self.interface}, queue {self.queue} is busy: the kernel keeps the Umem's first "
-                "socket bound to it until the Umem's other sockets are closed"
+                f"{self.interface}, queue {self.queue} is busy: the Umem's first socket used this "
+                "queue, and the kernel releases it only after all of the Umem's sockets are closed"
             )
         umem_mode = "zero-copy" if registration.zero_copy else "copy"
         wanted = "copy" if mode == "skb" else mode
@@ -612,7 +612,10 @@ class XskSocket(PacketIo, Closing):
     def _warn_of_drops(self) -> None:
         stats = self.statistics()
         if stats.lost:
-            why = "the program read them too slowly: open the socket with a larger frames="
+            why = (
+                "the program read them too slowly: pass a larger frames= value when opening the "
+                "socket"
+            )
             if not stats.rx_ring_full and not stats.rx_fill_ring_empty:
                 why = f"they were longer than {frame_capacity(self._umem.frame_size)} bytes"
             what = f"{self.interface}, queue {self.queue}: {stats.lost} packets were lost"

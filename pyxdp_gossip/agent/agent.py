@@ -292,10 +292,10 @@ class Agent:
         Raises:
             ConfigError: `keys` is empty, or this POP does not encrypt its gossip.
         """
-        if not keys or self.config.gossip.insecure:
-            raise ConfigError(
-                "changing the keys needs at least one key, and [gossip] insecure = false"
-            )
+        if not keys:
+            raise ConfigError("cannot change the keys: at least one key is required")
+        if self.config.gossip.insecure:
+            raise ConfigError("cannot change the keys, because [gossip] insecure = true is set")
         self.core.handle_event(KeysChanged(tuple(keys)), time.monotonic_ns())
         self.network.change_keys(keys)
         if self.health.change_keys(tuple(keys)):
@@ -454,8 +454,8 @@ class Agent:
             if missing := self.dataplane.reattach():
                 self.sessions.events.resync_soon()
                 self._context.errors.log_once(
-                    f"another program removed {', '.join(missing)}, which the agent has restored; "
-                    "to remove the BPF programs permanently, run `pyxdp-gossip leave`"
+                    f"another program removed {', '.join(missing)}; the agent has undone this. To "
+                    "remove the BPF programs permanently, run `pyxdp-gossip leave`"
                 )
         except HostError as error:
             self._context.errors.log_once(error)

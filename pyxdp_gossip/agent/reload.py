@@ -60,7 +60,8 @@ class ServiceChanges:
         unlisted = [service for service in self._services.values() if service not in wanted]
         if len(wanted) + (0 if remove else len(unlisted)) > SERVICES_MAX:
             raise ConfigError(
-                f"[[service]]: at most {SERVICES_MAX} are allowed, including existing services"
+                f"[[service]]: at most {SERVICES_MAX} services are allowed, counting both the new "
+                "and the existing services"
             )
         if added:
             check_services(self._config, added)

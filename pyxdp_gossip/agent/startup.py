@@ -78,7 +78,10 @@ def _check_interfaces(config: Config) -> None:
     devices = [netlink.device_of(link).name for link in links]
     if len(set(devices)) < len(devices):
         shared = max(devices, key=devices.count)
-        raise ConfigError(f"[host] interfaces: several are on the device {shared}; list only one")
+        raise ConfigError(
+            f"[host] interfaces: several interfaces use the same device, {shared}; list only one "
+            "of them"
+        )
     if len({link.vrf for link in links}) > 1:
         raise ConfigError("[host] interfaces: all interfaces must be in the same VRF")
 
@@ -170,13 +173,18 @@ def log_attachment(plane: Dataplane, uplink: Uplink, log: Any) -> None:
     name, device, attached = uplink.name, uplink.device, plane.attached_on(uplink)
     log.info("attached", interface=name, mode=attached.mode, forwarding=plane.forwarding)
     if attached.replaced_pins:
-        text = f"replaced the XDP program on {name}, which was pinned in {attached.replaced_pins}"
+        text = (
+            f"replaced another agent's XDP program on {name} (its pins were in "
+            f"{attached.replaced_pins})"
+        )
         log.info("program replaced", text=text, interface=name)
     if attached.is_dispatched:
         programs = libbpf.attached_names(device.index)
         log.info("in libxdp's dispatcher", interface=name, programs=programs)
     if missing := plane.loops.missing if plane.loops else None:
-        text = f"AF_XDP is not in use, so only the XDP program forwards: {missing.reason}"
+        text = (
+            f"AF_XDP is not in use, so the XDP program forwards all strays itself: {missing.reason}"
+        )
         (log.info if missing.is_inherent else log.warning)("no AF_XDP", text=text, interface=name)
     if attached.refused_native:
         text = f"the XDP program runs in generic mode, which is slower: {attached.refused_native}"

@@ -61,7 +61,7 @@ def still_announced(config: Config) -> str:
         for family in sorted({vip.version for vip in vips})
     ]
     count = format_count(len(vips), "VIP")
-    return f"{count} still announced; to withdraw, run: {'; '.join(commands)}"
+    return f"{count} still announced; to remove the routes, run: {'; '.join(commands)}"
 
 
 def _record_path(config: Config) -> Path:

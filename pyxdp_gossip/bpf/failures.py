@@ -14,9 +14,9 @@ from pyxdp_gossip.errors import KernelError
 
 OTHER_PROGRAM: Final = (
     "another XDP program is attached. If it belongs to another agent, stop that agent. Otherwise "
-    "detach it with `ip link set dev IF xdp off`, `xdpgeneric off` or `bpftool link detach id "
-    "ID`. To run both programs, load it with `xdp-loader`, or set [dataplane] next_program to its "
-    "pin"
+    "detach the program with `ip link set dev IF xdp off`, `xdpgeneric off` or `bpftool link "
+    "detach id ID`. To run both programs, load the other program with `xdp-loader`, or set "
+    "[dataplane] next_program to the path where it is pinned"
 )
 
 # Maps each errno of the bpf() system call to a hint for the operator.
@@ -38,8 +38,8 @@ HINTS: Final[Mapping[int, str]] = {
 SOCKOPS_HINTS: Final[Mapping[int, str]] = {
     **HINTS,
     errno.EPERM: "another tool's sockops program is attached exclusively to this cgroup or a "
-    "parent: find it with `bpftool cgroup tree`, and detach it or reattach it with the flag "
-    "`multi`",
+    "parent: find that program with `bpftool cgroup tree`, then detach it, or reattach it with the "
+    "flag `multi`",
 }
 
 ATTACH_HINTS: Final[Mapping[int, str]] = {

@@ -49,7 +49,7 @@ class Obstacle(Enum):
     )
     NO_PRIVILEGE = (
         "the agent needs CAP_SYS_ADMIN at startup to use the module nf_conntrack",
-        "use the unit file or the chart of this version, or add the capability as SECURITY.md "
+        "use this version's systemd unit or Helm chart, or add the capability as SECURITY.md "
         "describes",
     )
     NO_BTF = (

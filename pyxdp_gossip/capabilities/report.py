@@ -378,5 +378,6 @@ def _auto(facts: DeviceFacts, found: tuple[Feature, ...]) -> tuple[str, str]:
     if state["af-xdp-zero-copy"] == "no":
         return "copy", "the driver has no zero-copy"
     return "copy", (
-        f"in zero-copy mode {facts.driver} would copy every packet that goes to the host's stack"
+        f"in zero-copy mode, the {facts.driver} driver would copy every packet that goes to the "
+        "host's stack"
     )

@@ -122,8 +122,8 @@ class AnnounceConfig:
     )
     if_all_fail: str = key(
         choice("stay", "withdraw"),
-        'If a check fails while no other host is ready: "stay" keeps the VIP announced, "withdraw" '
-        "withdraws it.",
+        'What happens to the VIP if its check fails while no other host is ready: "stay" keeps it '
+        'announced, "withdraw" does not.',
         '"stay" keeps clients from failing over to other POPs; "withdraw" takes the service down '
         "if the check itself is wrong.",
         example='"withdraw"',

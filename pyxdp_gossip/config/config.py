@@ -52,7 +52,7 @@ class TableConfig:
     sessions_v4: int = key(
         integer(1, SESSIONS_MAX),
         "Maximum number of IPv4 sessions in the whole POP.",
-        "40 bytes of memory each. Sessions that do not fit have their strays flooded to all hosts.",
+        "40 bytes of memory each. If a session does not fit, its strays are sent to all hosts.",
         default=INITIAL_SESSIONS[4],
         default_is=f"{INITIAL_SESSIONS[4]} at first, growing as needed",
     )
@@ -107,8 +107,8 @@ TABLES: Final = {
     ),
     "dataplane": Table("How packets are received and forwarded.", config_dataplane.KEYS),
     "table": Table(
-        "Limits of the session tables, which hold the sessions of all hosts. Without limits, the "
-        "tables grow to an eighth of the machine's memory, or a quarter of the cgroup's limit.",
+        "Size limits of the session tables, which hold all hosts' sessions. By default, the tables "
+        "may use an eighth of the machine's memory, or a quarter of the cgroup's limit.",
         keys_of(TableConfig),
     ),
     "control": Table(
@@ -123,8 +123,8 @@ TABLES: Final = {
             ),
             "group": Setting(
                 TEXT,
-                "Unix group whose members may use the socket without root. This includes `drain` "
-                "and `reload`.",
+                "Unix group whose members may run commands without root, including `drain` and "
+                "`reload`.",
                 example='"adm"',
                 default=None,
                 default_is="root",
@@ -137,8 +137,8 @@ TABLES: Final = {
         is_list=True,
     ),
     "announce": Table(
-        "With this table, the agent keeps a route for each VIP in a kernel table, from which BIRD "
-        "or FRR announces it: [bgp.md](bgp.md). `pyxdp-gossip reload` applies changes at once.",
+        "If `[announce]` is present, the agent keeps a route for each VIP in a kernel table, for "
+        "BIRD or FRR to announce: [bgp.md](bgp.md). `pyxdp-gossip reload` applies changes at once.",
         config_announce.KEYS,
     ),
     "metrics": Table(
@@ -155,8 +155,8 @@ TABLES: Final = {
         },
     ),
     "peer": Table(
-        "Another host, for `explain` and `replay` without a running agent. The agent ignores this "
-        "table.",
+        "Describes another host for `explain` and `replay` when no agent is running. The agent "
+        "ignores this table.",
         config_peer.KEYS,
         is_list=True,
     ),
@@ -374,7 +374,10 @@ class Config:
         dataplane = config_dataplane.read(plane, host.name)
         services = read_services(top.tables("service", SERVICES_MAX), dataplane.forward)
         if host.id == config_host.AUTO_ID and any(service.quic for service in services):
-            what = "a fixed id is required with `quic = true`, because connection ids encode it"
+            what = (
+                "a fixed id is required with `quic = true`, because QUIC connection ids contain "
+                "the host id"
+            )
             raise top.table("host", optional=True).reject("id", what)
         announce = top.table("announce", optional=True)
         layout_tables = top.tables("quic", config_quic.LAYOUTS_MAX)
@@ -383,10 +386,16 @@ class Config:
             what = f"{gossip.port} is also the gossip's port; use two different ports"
             raise plane.reject("tunnel_port", what)
         if gossip.group is None and dataplane.plane == "xdp":
-            what = '"xdp" needs multicast to flood packets; use "xsk" with [gossip] members'
+            what = (
+                '"xdp" needs multicast to send packets to all hosts; use "xsk" with [gossip] '
+                "members"
+            )
             raise plane.reject("plane", what)
         if gossip.group is None and not ENCAPSULATIONS[dataplane.encapsulation].is_marked:
-            what = 'needs multicast to flood packets; use "gue" or "geneve" with [gossip] members'
+            what = (
+                'needs multicast to send packets to all hosts; use "gue" or "geneve" with [gossip] '
+                "members"
+            )
             raise plane.reject("encapsulation", f'"{dataplane.encapsulation}" {what}')
         simple = {
             name: top.table(name, optional=True).values(TABLES[name].keys)

@@ -55,9 +55,8 @@ class DataplaneConfig:
 
     plane: str = key(
         choice("xsk", "xdp"),
-        "What forwards strays, the packets of sessions that another host owns: AF_XDP sockets "
-        '("xsk") or the XDP program alone ("xdp"). See '
-        "[network.md](network.md#which-plane).",
+        'How strays (packets of another host\'s sessions) are forwarded: by AF_XDP sockets ("xsk") '
+        'or by the XDP program alone ("xdp"). See [network.md](network.md#which-plane).',
         '"xdp" uses less CPU time, but cannot fragment packets, and needs multicast.',
         example='"xdp"',
         default="xsk",
@@ -68,8 +67,8 @@ class DataplaneConfig:
         'refuses; "copy" or "native": the same, but startup fails without native XDP; '
         '"zero-copy": native XDP with AF_XDP in zero-copy mode; "skb": generic XDP, with any '
         "driver. See [network.md](network.md#which-mode).",
-        'With "zero-copy", the driver copies each of the host\'s own packets. "skb" turns GRO off, '
-        "so the TCP stack processes many more packets.",
+        'With "zero-copy", the driver copies every packet for the local stack. "skb" turns GRO '
+        "off, so the TCP stack processes many more packets.",
         example='"skb"',
         default="auto",
     )
@@ -94,27 +93,27 @@ class DataplaneConfig:
     )
     flood_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
-        "Rate limit in packets per second for flooding packets of previously seen clients.",
-        "Higher: more load on all hosts during an attack. Lower: live clients wait longer after "
-        "next hops change.",
+        "Maximum packets per second sent to all hosts (flooded) because their owner is unknown, "
+        "for flows seen before.",
+        "Higher: more load on all hosts during an attack. Lower: clients stall longer after a "
+        "routing change.",
         default=50_000,
     )
     flood_new_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
-        "Rate limit in packets per second for flooding packets of clients not seen before.",
+        "Like `flood_rate_pps`, but for flows not seen before.",
         default=10_000,
     )
     too_big_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
-        "Rate limit in packets per second for ICMP errors to clients whose packets exceed the MTU "
-        "between the hosts.",
+        "Maximum ICMP errors per second to clients whose packets exceed the MTU between the hosts.",
         default=1000,
     )
     mss: int | Literal["auto"] | None = key(
         integer_or_auto(MSS_MIN, MSS_MAX),
         'Largest TCP segment that the services accept from clients, in bytes. "auto": the largest '
-        "that fits with the outer headers. See [network.md](network.md#mtu).",
-        "Lower: more packets for each upload.",
+        "that fits into the tunnel. See [network.md](network.md#mtu).",
+        "Lower: uploads need more packets.",
         example='"auto"',
         default=None,
         default_is="the MSS that the kernel announces",
@@ -154,7 +153,7 @@ class DataplaneConfig:
     )
     silence_s: int = key(
         integer(1, GRACE_PERIOD_MAX_S),
-        "Seconds until a client is reset if no reachable host has its session.",
+        "Seconds to wait before resetting a connection that no reachable host owns.",
         "Higher: connections survive longer outages between hosts. Lower: clients of a crashed "
         "host are reset sooner.",
         default=GRACE_PERIOD_S,
@@ -162,7 +161,7 @@ class DataplaneConfig:
     )
     next_program: Path | None = key(
         PATH,
-        "Pinned XDP program that runs on the packets that the agent's program passes: "
+        "Path of a pinned XDP program that receives the packets that the agent's program passes: "
         "[network.md](network.md#other-xdp-programs).",
         example='"/sys/fs/bpf/filter"',
         default=None,
@@ -175,7 +174,7 @@ class DataplaneConfig:
         "A few ns per packet. `xdp-loader unload --all` also detaches this program.",
         example="50",
         default=None,
-        default_is="50 if the interface already has a dispatcher; otherwise none is used",
+        default_is="50 if the interface already has a dispatcher; otherwise no dispatcher",
     )
     forward: Forward = key(
         FORWARD,
@@ -189,11 +188,10 @@ class DataplaneConfig:
     )
     reset_idle_after_s: int | None = key(
         integer(1, RESET_IDLE_MAX_S),
-        "Seconds after a host is declared dead until its idle clients are reset, but at least "
-        "`silence_s`. Set it on all hosts. It must exceed the time that the router needs to "
-        "withdraw a host.",
-        "If the host returns later, it has lost idle connections that would have survived without "
-        "pyxdp-gossip.",
+        "Seconds to wait before resetting a dead host's idle connections; the wait is at least "
+        "`silence_s`. Choose more than the router needs to withdraw a host, and set it on all "
+        "hosts.",
+        "If the host was only unreachable, its idle connections are reset needlessly.",
         example="10",
         default=None,
         default_is="idle clients are not reset",
@@ -201,10 +199,10 @@ class DataplaneConfig:
     )
     hand_off: bool = key(
         FLAG,
-        "Hands new connections to another host while the proxy here is stopped, fails its health "
-        "check, is overloaded or drains: [hand-off.md](hand-off.md). Set it on all hosts.",
-        "A health check that probes the VIP from outside no longer sees a dead proxy, unless its "
-        "source is in `hand_off_exempt`.",
+        "Hands new connections to another host while the local proxy is stopped, unhealthy, "
+        "overloaded or draining: [hand-off.md](hand-off.md). Set it on all hosts.",
+        "External health checks of the VIP no longer detect a dead proxy, unless their source is "
+        "in `hand_off_exempt`.",
         example="true",
         default=False,
         after="forward",
@@ -252,7 +250,10 @@ def read(table: TableReader, host_name: str) -> DataplaneConfig:
         if values["plane"] == "xdp" and table.has(name):
             raise table.reject(name, 'applies only to `plane = "xsk"`, not to "xdp"; remove it')
     if values["next_program"] and values["run_priority"]:
-        what = "cannot be combined with `run_priority`; load that program with libxdp instead"
+        what = (
+            "cannot be combined with `run_priority`; remove the key, and load the other XDP "
+            "program with `xdp-loader`"
+        )
         raise table.reject("next_program", what)
     if mistake := _hand_off_mistake(
         values["encapsulation"], values["hand_off"], values["hand_off_exempt"]

@@ -42,8 +42,11 @@ DEFAULT_GROUPS: Final[dict[int, Address]] = {
     4: IPv4Address("239.192.7.1"),  # organization-local scope, RFC 2365 section 6.2
     6: IPv6Address("ff05::7:1"),  # site-local scope, RFC 4291 section 2.7
 }
-# Do not reword this warning: it is also the former name of a log event (`log.events.former_name`).
-INSECURE_WARNING: Final = "gossip is not sealed (insecure = true): any host in reach can control it"
+# `log.events.former_name` recognizes this warning by "(insecure = true)".
+INSECURE_WARNING: Final = (
+    "gossip is not encrypted (insecure = true): anyone who can reach the gossip port can take over "
+    "connections"
+)
 NO_KEY_REMEDY: Final = "copy it from another host, or create it with `pyxdp-gossip keygen`"
 FORGET_AFTER_S: Final = 3600
 FORGET_AFTER_MAX_S: Final = 30 * 86_400
@@ -73,7 +76,7 @@ class GossipConfig:
         "Addresses or names of other hosts, for networks without multicast. List at least two that "
         "are always up; the others are discovered through them. The list may include this host. "
         "Names are resolved every 30 s, to IPv4 unless `[host] address` is IPv6.",
-        "Each datagram and each flood is sent to each host separately.",
+        "Gossip and packets with an unknown owner are sent to each host separately.",
         example='["10.8.0.11", "proxy-2.example.net"]',
         default=(),
         default_is="none: the hosts use multicast",
@@ -86,7 +89,7 @@ class GossipConfig:
     )
     flood_group: Address | None = key(  # type: ignore[misc]
         ADDRESS,
-        "Multicast group to which packets with an unknown owner are flooded.",
+        "Multicast group for sending packets with an unknown owner to all hosts.",
         example='"239.192.7.2"',
         default_is="the address after `group`",
     )
@@ -108,7 +111,7 @@ class GossipConfig:
     site: int = key(
         integer(0, SITE_MAX),
         f"Number of the POP, 0 to {SITE_MAX}, the same on all its hosts. It separates POPs that "
-        "share a group by mistake.",
+        "accidentally share a multicast group.",
         example="7",
         default=0,
     )
@@ -122,8 +125,8 @@ class GossipConfig:
     timing: Timing = PRESETS["lan"]
     idle_timeout_s: int = key(
         integer(0, IDLE_TIMEOUT_MAX_S),
-        "Seconds after which a UDP session ends if it is idle or its host is draining. With 0, "
-        "sessions that a program has claimed never expire, and the others expire after 300 s.",
+        "Seconds until an idle UDP session expires; a draining host's UDP sessions also end after "
+        "this time. 0 means 300, except that sessions claimed by an application never expire.",
         example="60",
         default=IDLE_TIMEOUT_S,
     )
@@ -140,8 +143,8 @@ class GossipConfig:
     member_names: tuple[str, ...] = ()
     members_file: Path | None = key(
         PATH,
-        "File that lists `members`, one per line. It is read every second; while it is missing, "
-        "its last content applies. The path is relative to the configuration file.",
+        "File that lists `members`, one per line. It is read every second; if it is missing, the "
+        "members stay unchanged. The path is relative to the configuration file.",
         example='"/run/pop/members"',
         default=None,
         default_is="none",
@@ -149,8 +152,8 @@ class GossipConfig:
     )
     forget_after_s: int = key(
         integer(60, FORGET_AFTER_MAX_S),
-        "Seconds after which a host that died or left is forgotten, so that it is no longer listed "
-        "or reported. `pyxdp-gossip forget` does that at once.",
+        "Seconds until a host that died or left is no longer listed or reported. `pyxdp-gossip "
+        "forget` removes a host at once.",
         default=FORGET_AFTER_S,
         after="expect",
     )
@@ -176,9 +179,9 @@ KEYS: Final = keys_of(
     ),
     flush_interval_ms=Setting(
         integer(0, 1000),
-        "Batching delay in milliseconds, 0 to 1000: the longest that a new session waits before it "
-        "is announced to the other hosts.",
-        "Higher: less CPU. Lower: fewer flooded packets after next hops change.",
+        "Maximum delay in milliseconds, 0 to 1000, before a new session is announced to the other "
+        "hosts.",
+        "Higher: less CPU. Lower: fewer packets are sent to all hosts after a routing change.",
         example="20",
         default=PRESETS["lan"].calm_interval_ms,
         default_is="100, or until the next heartbeat if that is sooner",
@@ -207,7 +210,8 @@ def read(
         raise table.error("flood_group", str(flood_group), "a multicast address")
     if group is not None and flood_group is None:
         if int(group) + 1 == 2**group.max_prefixlen or not (group + 1).is_multicast:
-            raise table.reject("group", f"{group} is the last multicast address; set `flood_group`")
+            what = "is the last multicast address, so `flood_group` has no default; set that key"
+            raise table.reject("group", f"{group} {what}")
         flood_group = group + 1
     if group and flood_group and (flood_group == group or group.version != flood_group.version):
         what = f"an IPv{group.version} multicast address other than `group` ({group})"

@@ -62,7 +62,7 @@ class HostConfig:
     interfaces: tuple[str, ...] = key(
         INTERFACES,
         "All interfaces of a host with several uplinks: [network.md](network.md#several-uplinks).",
-        "Strays are forwarded by the XDP program alone.",
+        "AF_XDP is not used: the XDP program forwards all strays.",
         example='["eth0", "eth1"]',
         default=(),
         default_is="`interface` alone",
@@ -129,14 +129,16 @@ def read(table: TableReader) -> HostConfig:
     interface = values["interface"] or next(iter(names), "")
     values["id"] = AUTO_ID if values["id"] in (None, "auto") else values["id"]
     if names and interface not in names:
-        what = f"does not include [host] interface; add {interface} to the list"
+        what = f"must include the value of [host] interface; add {interface} to the list"
         raise table.reject("interfaces", what)
     values["interface"] = interface
     ordered = tuple(sorted(names, key=lambda name: name != interface))
     values["interfaces"] = ordered if len(ordered) > 1 else ()
     host = HostConfig(**values)
     if host.interfaces and host.address is None:
-        what = "required with several interfaces; set an address that is reachable through each"
+        what = (
+            "required with several interfaces; set an address that is reachable through all of them"
+        )
         raise table.reject("address", what)
     if host.address is not None and not _is_usable(host.address):
         what = "a unicast address of this host that is not link-local (fe80::)"

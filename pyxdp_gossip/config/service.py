@@ -71,9 +71,9 @@ KEYS: Final = {
     ),
     "check": Setting(
         CHECK,
-        "Health check of this service, with the same values as `[announce] check`, which it "
-        "overrides. It also works without `[announce]`. While it fails, new connections go to "
-        "other hosts if `[dataplane] hand_off` is on.",
+        "Health check of this service; overrides `[announce] check`, takes the same values, and "
+        "also works without `[announce]`. With `[dataplane] hand_off`, other hosts take new "
+        "connections while the check fails.",
         example='"http://127.0.0.1:8080/health"',
         default_is="`[announce] check`, or no check without that table",
         is_live=True,
@@ -126,7 +126,7 @@ def read_services(tables: Sequence[TableReader], forward: Forward) -> tuple[Serv
         for service, listing in _expand(table):
             listings[service].append(listing)
         if len(listings) > SERVICES_MAX:
-            raise _too_many(table, "this table brings the total to", len(listings))
+            raise _too_many(table, "with this entry, the file has", len(listings))
     return tuple(_merge(service, found, forward) for service, found in listings.items())
 
 
@@ -145,7 +145,8 @@ def _expand(table: TableReader) -> Iterator[tuple[Service, _Listing]]:
     count = sum(prefix.num_addresses for prefix in collapse(prefixes)) * len(ports) * len(protocols)
     if count > SERVICES_MAX:
         vips = abbreviate_list(list(map(format_prefix, prefixes)))
-        raise _too_many(table, f"{vips} with these ports and protocols makes", count)
+        cause = f"{vips} with these ports and protocols expands to"
+        raise _too_many(table, cause, count)
     options = {name: values[name] for name in OPTIONS if table.has(name)}
     widths: dict[Address, int] = {}
     for prefix in prefixes:

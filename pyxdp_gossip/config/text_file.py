@@ -119,7 +119,7 @@ def _hint(text: str, error: tomllib.TOMLDecodeError) -> str:
         if character in line.partition("#")[0]:
             return f"; the line contains {name}; replace it with the ASCII character"
     if "twice" in str(error):
-        return "; move the keys to the first table of that name"
+        return "; merge the tables that have the same name"
     hints = (hint for form, hint in SYNTAX_HINTS.items() if re.match(rf"[\s\w]+{form}", line))
     return next((f"; {hint}" for hint in hints), "")
 

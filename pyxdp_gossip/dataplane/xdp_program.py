@@ -142,7 +142,7 @@ class XdpProgram:
         # program. It then cannot tail-call the next program, which has an attach type.
         if self._config.next_program:
             raise HostError(
-                "[dataplane] next_program cannot be used together with libxdp's dispatcher: load "
-                "that program with `xdp-loader load`, and remove the setting"
+                "[dataplane] next_program cannot be used together with libxdp's dispatcher: remove "
+                "the setting, and load the other XDP program with `xdp-loader load`"
             )
         return self._maps.load_for_dispatcher()

@@ -185,8 +185,8 @@ class IncompatibleHost:
     def __str__(self) -> str:
         return (
             f"host {self.host} at {self.address[0]} cannot join: it uses gossip version "
-            f"{self.theirs}, and this host uses version {self.ours}; first upgrade to a release "
-            "that supports both"
+            f"{self.theirs}, and this host uses version {self.ours}; first upgrade the older hosts "
+            "to a release that supports both versions"
         )
 
 

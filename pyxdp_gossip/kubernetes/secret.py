@@ -38,8 +38,8 @@ def key_of(secret: Secret | None, in_use: str) -> str:
     keys = parse_keys(text, LABEL)
     if in_use and set(keys).isdisjoint(parse_keys(in_use, LABEL)):
         raise ConfigError(
-            f"{LABEL} is ignored, because it has none of the keys in use; delete it, and the "
-            "agents will recreate it with their keys"
+            f"{LABEL} is ignored, because it has none of the keys in use; delete the Secret, and "
+            "the agents will recreate it with their keys"
         )
     return text
 

@@ -9,35 +9,42 @@ from typing import Any, Final
 EVENTS: Final = {
     "API request failed": "the API server did not respond, or refused a request: the agent "
     "keeps its last known state",
-    "Kubernetes step failed": "the key, services, node label or status cannot be updated",
+    "Kubernetes step failed": "the agent cannot update the gossip key, the services, the node "
+    "label or its status in Kubernetes",
     "NOTIFY_SOCKET takes nothing": "the service manager does not accept the agent's messages",
     "announce table changed": "[announce] table has changed, so the routes in the "
     "old `table` were removed",
     "announced": "a VIP is announced",
-    "announcing failed, and begins again": "the health checks restart after an unexpected error: "
-    "the routes stay",
+    "announcing failed, and begins again": "the health checks restart after an unexpected error; "
+    "the VIPs' routes are kept",
     "attached": "the XDP program is attached to an interface",
-    "busy polling": "each AF_XDP loop keeps a CPU busy; `text` names interface settings to change",
+    "busy polling": "each AF_XDP loop keeps a CPU busy; `text` lists any interface settings to "
+    "change",
     "changed at the next start only": "these settings need a restart of the agent",
     "config warning": "a setting is risky or has no effect: see `text`",
-    "control group refused": "only root may use the control socket",
+    "control group refused": "[control] group cannot be applied, so only root may use the control "
+    "socket",
     "counters": "all counters, as JSON",
     "counters not written": "the file with the counters cannot be written",
     "duplicate host id": "another host has this host's id: give each host its own [host] id",
     "ended": "the agent has exited",
-    "foreign routes": "[announce] table has routes of other programs, which may be announced too",
+    "foreign routes": "other programs have routes in [announce] table, and these may be announced "
+    "too",
     "forwarding changed": "the `forward` setting of these services has changed",
-    "generic mode": "the XDP program is slower than it could be: `text` has the reason",
+    "generic mode": "the XDP program runs in generic mode, which is slower: see `text`",
     "host error": "a kernel or file operation failed, or another tool removed a BPF program: "
     "the agent continues and retries",
     "id not stored": "[host] id_file cannot be written, so this host's id may change at a restart",
-    "id taken": "another host has the id that this host picked, so this host picks a new id",
-    "in libxdp's dispatcher": "the interface has several XDP programs, which run in this order",
-    "incompatible host": "the versions of another host and this one are too far apart",
+    "id taken": "this host picks a new id, because another host already uses its id",
+    "in libxdp's dispatcher": "the interface has several XDP programs; `programs` lists them in "
+    "running order",
+    "incompatible host": "another host cannot join, because its gossip version is incompatible",
     "interface": "an interface is up, down or gone",
     "joining": "the agent is joining the POP",
-    "keys changed": "the agent uses the new key file: the first key encrypts, all decrypt",
-    "leaving with sessions": "the agent is leaving the POP with open sessions: drain first",
+    "keys changed": "the agent uses the new keys: it encrypts with the first key, and decrypts "
+    "with any",
+    "leaving with sessions": "the agent is leaving the POP with open sessions; next time, drain "
+    "the host first",
     "link resets": "this interface loses its link whenever the agent starts or stops",
     "maps adopted": "the agent reuses the previous agent's session tables",
     "maps rebuilt": "the agent reads all sessions from the kernel again, because it cannot use the "
@@ -45,7 +52,7 @@ EVENTS: Final = {
     "member": "member state changed",
     "member forgotten": "a host that died or left is no longer listed",
     "member list": "a member's name cannot be resolved, or the members file cannot be read",
-    "no AF_XDP": "only the XDP program forwards, because AF_XDP cannot be used: see `text`",
+    "no AF_XDP": "AF_XDP cannot be used, so the XDP program forwards all strays itself: see `text`",
     "no control socket": "commands such as status and drain cannot reach the agent",
     "no counters": "the counters cannot be read from the agent",
     "no listener": "a service has no listener in the interface's VRF, so its connections break",
@@ -61,8 +68,8 @@ EVENTS: Final = {
     "problem over": "a problem is resolved",
     "program replaced": "the XDP program has replaced another agent's program",
     "queues": "RX queue count changed",
-    "queues lent": "another program has bound or released AF_XDP sockets on the queues: while "
-    "it holds them, only the XDP program forwards",
+    "queues lent": "another program has taken or released the AF_XDP queues; while it holds them, "
+    "the XDP program forwards all strays itself",
     "ready": "this host is ready to be announced",
     "resets not counted": "the kernel does not let the agent count TCP resets",
     "routes restored": "another program deleted routes from [announce] table, and the agent has "
@@ -72,11 +79,11 @@ EVENTS: Final = {
     "small MTU": "the MTU between the hosts is too small for clients' largest packets",
     "started": "the agent's process has started",
     "synced": "the session table is complete",
-    "synced partly": "synced partly: the sessions of some members did not arrive in time",
-    "sysctl": "a kernel setting may drop clients' packets: `text` has the command",
+    "synced partly": "the session table is incomplete: some hosts' sessions did not arrive in time",
+    "sysctl": "a kernel setting may cause packet loss: `text` has the fix",
     "table grown": "a session table was enlarged",
     "tunnel differs": "another host has a different [dataplane] encapsulation",
-    "tunnel port closed": "packets to another host's tunnel port do not arrive there",
+    "tunnel port closed": "another host does not receive this host's tunnel packets",
     "withdrawn": "a VIP is no longer announced",
 }
 """Maps each event name to its meaning, which is also the default `text` of its log line.
@@ -84,6 +91,9 @@ EVENTS: Final = {
 Scripts match the event names, so the names stay the same across releases. docs/operating.md has
 the same table.
 """
+
+FORMER_INSECURE: Final = "gossip is not sealed (insecure = true): any host in reach can control it"
+"""The former event name of the warning about unencrypted gossip. It must not be reworded."""
 
 
 def with_text(event: str, values: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -97,8 +107,9 @@ def former_name(event: str, values: Mapping[str, object]) -> str | None:
     The former names were whole sentences. Scripts may match either name, so the line of such an
     event is logged a second time under the former name.
     """
+    text = str(values.get("text"))
     return {
-        "config warning": str(values.get("text")),
+        "config warning": FORMER_INSECURE if "(insecure = true)" in text else text,
         "synced partly": "synced partly: the sessions of some members did not arrive in time",
         "announce table changed": "withdrawn: [announce] has another table now",
     }.get(event)

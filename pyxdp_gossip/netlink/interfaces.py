@@ -507,8 +507,8 @@ def join_group_address(interface_index: int, group: Address) -> None:
             if row.flags & IFA_F_MCAUTOJOIN:
                 return
             raise HostError(
-                f"cannot {what}: the interface already has this address without the flag "
-                "autojoin; remove the address"
+                f"cannot {what}: the interface already has this address, but without the "
+                "`autojoin` flag; remove the address from the interface"
             )
 
 

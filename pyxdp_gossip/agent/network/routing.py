@@ -305,9 +305,9 @@ class Routing:
         if hop is not None and uplink is None:
             names = " or ".join(one.name for one in self._dataplane.uplinks)
             self.error = (
-                f"the route to host {host} at {peer.address} does not use {names}, so its strays "
-                "are flooded; list both the clients' interface and the interface to the other "
-                "hosts in [host] interfaces"
+                f"the route to host {host} at {peer.address} does not use {names}, so packets for "
+                "that host are sent to all hosts; in [host] interfaces, list both the interface to "
+                "the clients and the interface to the other hosts"
             )
         elif hop is not None and uplink is not None and peer.is_reachable:
             template = self._template(

@@ -104,7 +104,8 @@ class SessionLookup:
         services = [one for one in slots if one.vip.version == client.version]
         if port is None and len(services) > SERVICES_SEARCHED:
             raise ConfigError(
-                f"specify the client's port: {len(services)} services are too many to search"
+                f"specify the client's port: searching all client ports for {len(services)} "
+                "services would take too long"
             )
         ports = range(1, PORT_MAX + 1) if port is None else (port,)
         table, address = self._tables[client.version], client.packed.ljust(16, b"\0")

@@ -129,8 +129,8 @@ def offloads(setup: Setup) -> Iterator[SettingFault]:
         yield from _peer_checksum_offload(setup.uplink)
     elif is_one_of_several and mode == "native" and has_xdp_xmit(device.index) is False:
         yield SettingFault(
-            f"strays that arrive on another interface and leave on {name} are lost, because its "
-            "driver cannot send redirected XDP frames",
+            f"the driver of {name} cannot send redirected XDP frames, so strays that arrive on "
+            f"another interface and leave on {name} are lost",
             'set [dataplane] mode = "skb"',
         )
 
@@ -159,7 +159,8 @@ def veth_peer(setup: Setup) -> Iterator[SettingFault]:
     if device.kind == "veth" and has_xdp_xmit(device.index) is False:
         peer = veth_peer_of(device)
         yield SettingFault(
-            f"the veth peer of {name} drops floods and probe replies that XDP sends",
+            f"the veth peer of {name} drops the packets that the XDP program sends, such as probe "
+            "replies",
             f"{peer.command}ethtool -K {quote(peer.name)} gro on",
         )
 
@@ -180,7 +181,7 @@ def hidden_headers(setup: Setup) -> Iterator[SettingFault]:
         if (command := disable_striding(device)) and private_flags(device.name).get(STRIDING):
             yield SettingFault(
                 f"at an MTU of {device.mtu}, the XDP program cannot read the packets of "
-                f"{device.name}, so strays are reset",
+                f"{device.name}, so other hosts' connections that arrive here are reset",
                 command,
             )
 
@@ -215,7 +216,8 @@ def reverse_path_filter(setup: Setup) -> Iterator[SettingFault]:
     name = setup.uplink.name
     if max(_sysctl(f"conf/{one}/rp_filter") or 0 for one in ("all", name)) == 1:
         yield SettingFault(
-            f"strict reverse path filtering drops packets from clients not routed through {name}",
+            "strict reverse path filtering drops a client's packets unless the route back to the "
+            f"client uses {name}",
             f"sysctl -w {quote(f'net/ipv4/conf/{name}/rp_filter=2')}",
         )
 
@@ -240,7 +242,8 @@ def private_mounts(setup: Setup) -> Iterator[SettingFault]:
     """Checks whether the pins disappear with this process, as they do under `ip netns exec`."""
     if setup.config is not None and is_private(setup.config.dataplane.pins):
         yield SettingFault(
-            "the mount is private to this process, so forwarding stops if the agent is killed",
+            "the BPF file system is mounted only for this process, so forwarding stops if the "
+            "agent is killed",
             OWN_MOUNTS,
         )
 

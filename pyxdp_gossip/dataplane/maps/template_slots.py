@@ -67,7 +67,9 @@ class TemplateSlots:
             HostError: No slot is free.
         """
         if not self._free:
-            raise HostError("too many hosts in the POP: the template array is full")
+            raise HostError(
+                "too many hosts in the POP: the array of tunnel header templates is full"
+            )
         slot = self._free.pop()
         self._generation += 1
         self._row(slot)[:] = template.pack(self._generation & 0xFFFFFFFF)

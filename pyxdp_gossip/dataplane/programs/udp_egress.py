@@ -150,8 +150,8 @@ def obstacle(index: int) -> str:
         return "replace the `ingress` qdisc, which has no egress hook, with `clsact`"
     if earlier := netlink.earlier_egress_filters(index):
         return (
-            "an earlier egress filter may keep packets from the agent's filter: move "
-            f"{', '.join(earlier)} after it"
+            "an earlier egress filter may prevent the agent's filter from seeing packets: move "
+            f"{', '.join(earlier)} after the agent's filter"
         )
     return ""
 
