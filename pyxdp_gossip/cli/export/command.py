@@ -16,6 +16,7 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.release import VERSION
+from pyxdp_gossip.session import format_endpoint
 
 DEFAULT_LISTEN: Final = (ip_address("127.0.0.1"), 9469)
 STOP_SIGNALS: Final = frozenset((signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
@@ -50,7 +51,7 @@ def export_command(config: Path) -> None:
         raise HostError(
             f"cannot listen on {address} port {port}: {error.strerror}; change [metrics] listen"
         ) from None
-    click.echo(f"http://{address}:{port}/metrics", err=True)
+    click.echo(f"http://{format_endpoint(address, port)}/metrics", err=True)
     try:
         signal.sigwait(STOP_SIGNALS)
     finally:
