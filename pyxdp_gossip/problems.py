@@ -89,23 +89,23 @@ NO_SERVICES: Final = _declare(
 UNOWNED_STRAYS: Final = _declare(
     "unowned_strays",
     ERROR,
-    "{count} active connections were reset because no member owns them: hosts outside this POP "
-    "probably serve the same VIP",
+    "{count} active connections were reset because no known host owns them; hosts missing from "
+    "this POP probably serve the same VIP",
     "check that `pyxdp-gossip members` lists all other hosts; if multicast does not reach them, "
     "replace [gossip] group with [gossip] members",
-    "Listed for a minute after the resets.",
+    "Stays listed for a minute.",
 )
 CLIENTS_UNSEEN: Final = _declare(
     "clients_unseen",
     ERROR,
-    "client packets do not arrive on {interfaces}, so their connections break when next hops "
+    "client packets bypass the XDP program on {interfaces}, so connections break when next hops "
     "change",
     'set [host] interface = "{name}"; if the other hosts are on a different interface, list both '
     "in [host] interfaces",
 )
 CLIENTS_UNSEEN_ON_UPLINK: Final = CLIENTS_UNSEEN.variant(
-    remedy="set [host] interface to the interface on which they arrive; if it is already correct, "
-    'its driver does not run the XDP program: set [dataplane] mode = "skb"'
+    remedy="set [host] interface to the interface that receives client packets; if it is already "
+    'correct, the driver skips XDP, so set [dataplane] mode = "skb"'
 )
 
 # ---- membership ----
@@ -158,14 +158,14 @@ SERVICE_MISSING: Final = _declare(
     "service_missing",
     WARNING,
     "this host does not serve {services}",
-    "add the service to the configuration and reload; if those hosts belong to another POP, give "
-    "each POP its own [gossip] group",
-    "At least half of the hosts, and at least two, serve it.",
+    "add the service and reload; if the hosts that serve it belong to another POP, give each POP "
+    "its own [gossip] group",
+    "Reported if at least half of the hosts (and at least two) serve it.",
 )
 FLOOD_GROUP_DIFFERS: Final = _declare(
     "flood_group_differs",
     WARNING,
-    "flooded packets do not reach host {ids}: its [gossip] flood_group is not {group}",
+    "packets sent to all hosts do not reach host {ids}, whose [gossip] flood_group is not {group}",
     "set the same flood_group on all hosts, and restart their agents",
 )
 CLOCK: Final = _declare(
@@ -173,7 +173,7 @@ CLOCK: Final = _declare(
     WARNING,
     "this host's clock is {offset} ms {ahead_or_behind}, compared with the other hosts",
     "run an NTP client",
-    "The limit is 500 ms. In a POP of two, both hosts report it.",
+    "Reported above 500 ms. With two hosts, both report it.",
 )
 UNNAMED: Final = _declare(
     "unnamed",
@@ -253,7 +253,7 @@ ADDRESS_GONE: Final = _declare(
     ERROR,
     "no interface has the address {address}, so the other hosts cannot reach this host",
     "run `ip addr add {address}/LENGTH dev {interface}`, or change [host] address",
-    "Without that setting, the agent exits after 5 s if the interface has a new address.",
+    "If `[host] address` is unset and the interface's address changes, the agent exits after 5 s.",
 )
 ADDRESS_DUPLICATE: Final = _declare(
     "address_duplicate",
@@ -265,9 +265,8 @@ ADDRESS_DUPLICATE: Final = _declare(
 VIP_GONE: Final = _declare(
     "vip_gone",
     ERROR,
-    "this host no longer has the VIP {address}, so the other hosts reset its connections",
-    "add a route that stays when the address is removed: `ip route add local VIP dev lo metric "
-    "2048`",
+    "the VIP {address} was removed from this host, so other hosts reset this host's clients",
+    "keep the VIP local with a permanent route: `ip route add local VIP dev lo metric 2048`",
     "See [bgp.md](bgp.md#if-you-announce-the-address-itself).",
 )
 
@@ -278,22 +277,23 @@ NO_LISTENER: Final = _declare(
     WARNING,
     "no program listens on {services}, so this host cannot serve those clients",
     "start the proxy, or remove the service and reload",
-    "With `[announce]`, see `proxy_down`. With NAT rules, reported only after a client is refused.",
+    "With `[announce]`, see `proxy_down`. Behind NAT, reported only after a client is refused.",
 )
 PROXY_DOWN: Final = _declare(
     "proxy_down",
     WARNING,
     "the health check of {services} fails: {reason}",
     "check the proxy and its log; if the proxy works, correct the service's `check` setting",
-    "See [checks](bgp.md#checks). Without `[announce]`, not reported while other hosts offer the "
-    "service and no client has arrived for a minute.",
+    "See [checks](bgp.md#checks). Without `[announce]`, reported only if clients arrived in the "
+    "last minute or no other host offers the service.",
 )
 PROXY_DOWN_WITHDRAWN: Final = PROXY_DOWN.variant(
-    "{vips} withdrawn because a health check fails: {reason}",
+    "this host has withdrawn {vips}, because a health check fails: {reason}",
     "check the proxy and its log; if the proxy works, correct [announce] check",
 )
 PROXY_DOWN_LAST_RESORT: Final = PROXY_DOWN_WITHDRAWN.variant(
-    "{vips} announced as the last resort, although a health check fails: {reason}"
+    "this host still announces {vips} as the router's last choice, although a health check fails: "
+    "{reason}"
 )
 NOT_ANNOUNCED: Final = _declare(
     "not_announced",
@@ -325,7 +325,7 @@ TAKER_FAILING: Final = _declare(
     WARNING,
     "clients of {services} got no reply after they were handed off to {hosts}",
     "check that host's firewall, and its route to the clients",
-    "[Hand-offs](hand-off.md) to that host pause.",
+    "[Hand-offs](hand-off.md) to that host are paused.",
 )
 HAND_OFF_MTU: Final = _declare(
     "hand_off_mtu",
@@ -356,10 +356,10 @@ ANSWERS_LOST: Final = _declare(
 ANSWERS_UNSEEN: Final = _declare(
     "answers_unseen",
     WARNING,
-    "no reply from {services} leaves through a configured interface, so its UDP sessions are not "
-    "protected",
-    "add the replies' interface to [host] interfaces; if the service never replies, set its "
-    '`sessions = "none"`',
+    "UDP sessions of {services} are not protected, because their replies leave through no "
+    "configured interface",
+    "add the outgoing interface to [host] interfaces; if the service never replies, set `sessions "
+    '= "none"`',
     "Another [tc filter](quic.md#the-egress-program) can also cause this.",
 )
 ANSWERS_UNSEEN_BEHIND_FILTER: Final = ANSWERS_UNSEEN.variant(remedy="on {interface}, {remedy}")
@@ -375,7 +375,8 @@ TABLE_FULL: Final = {
 OVER_BUDGET: Final = _declare(
     "over_budget",
     WARNING,
-    "the flood rate limit dropped {count} packets of unknown sessions in 5 s",
+    "{count} packets of unknown sessions were dropped in 5 s, because searches for owners are "
+    "rate-limited",
     "unless this is an attack, raise [dataplane] flood_rate_pps",
 )
 NO_HEADROOM: Final = _declare(
@@ -389,13 +390,12 @@ NO_AF_XDP: Final = _declare(
     WARNING,
     "AF_XDP is not in use, so this host cannot fragment strays: {reason}",
     "{remedy}",
-    "The XDP program still forwards; without multicast, it floods through another host. A bond, or "
-    "`hv_netvsc` with accelerated networking, reports this only without multicast. See "
-    "[zero-copy mode](network.md#zero-copy-mode).",
+    "The XDP program still forwards. With a bond or accelerated `hv_netvsc`, reported only if "
+    "multicast is unavailable. See [zero-copy mode](network.md#zero-copy-mode).",
 )
 NO_AF_XDP_WITHOUT_MULTICAST: Final = NO_AF_XDP.variant(
-    "AF_XDP is not in use, so this host cannot fragment strays, and needs another host to send "
-    "its floods: {reason}"
+    "this host cannot fragment strays, and needs another host's help to send a packet to all "
+    "hosts, because AF_XDP is not in use: {reason}"
 )
 CONNTRACK_UNAVAILABLE: Final = _declare(
     "conntrack_unavailable",
@@ -411,10 +411,11 @@ MODULE_MISSING: Final = _declare(
     "{services} is only observed, not protected: the kernel cannot load the modules for a tc "
     "filter",
     "run `modprobe -a {modules}`, and restart the agent",
-    "A veth also needs these [modules](install.md#kernel-modules) to receive floods.",
+    "A veth also needs these [modules](install.md#kernel-modules).",
 )
 MODULE_MISSING_FOR_FLOODS: Final = MODULE_MISSING.variant(
-    "floods are not received: the kernel cannot load the modules for a tc filter"
+    "this host does not receive packets that are sent to all hosts, because the kernel cannot "
+    "load the modules for a tc filter"
 )
 NO_DESCRIPTORS: Final = _declare(
     "no_descriptors",
@@ -430,12 +431,12 @@ SERVICE_SKIPPED: Final = _declare(
     WARNING,
     "the Service {name} is not protected: {reason}",
     "change the Service, or remove its annotation",
-    "Only in the node's [Lease](kubernetes.md).",
+    "Reported only in the node's [Lease](kubernetes.md).",
 )
 UNKNOWN_DATA_PLANE: Final = _declare(
     "unknown_data_plane",
     WARNING,
     "no kube-proxy rules were found on this node, so connections may still break",
     "run kube-proxy in iptables or nftables mode",
-    "Only in the node's Lease.",
+    "Reported only in the node's Lease.",
 )

@@ -201,7 +201,7 @@ def describe_shortage(error: Exception) -> str | None:
         return "cannot start a thread: stop some processes, or raise the process limit"
     if isinstance(error, OSError) and error.errno in SHORTAGES:
         where = f" ({error.filename})" if error.filename else ""
-        return f"{SHORTAGES[error.errno]}{where}: free some, or raise the limit"
+        return f"{SHORTAGES[error.errno]}{where}: reduce the usage, or raise the limit"
     return None
 
 

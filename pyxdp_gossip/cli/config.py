@@ -111,8 +111,8 @@ def _notes(services: Iterable[Service]) -> Iterator[str]:
             by_protocol[SESSIONLESS_PORTS[service.port]].append(service)
     for protocol, group in by_protocol.items():
         yield (
-            f"packets for {abbreviate_list(group)} are not forwarded to a client's previous host, "
-            f'because `sessions = "none"` is the default for {protocol} (docs/quic.md)'
+            f"clients of {abbreviate_list(group)} are not kept on one host, because "
+            f'`sessions = "none"` is the default for {protocol} (docs/quic.md)'
         )
 
 

@@ -204,5 +204,5 @@ def reload_command(config: Path | None, socket: Path | None, as_json: bool) -> N
     if tables:
         text += f"; restart the agent to apply: {', '.join(tables)}"
     if services:
-        text += f"; still served until the agent restarts: {abbreviate_list(services)}"
+        text += f"; restart the agent to stop serving {abbreviate_list(services)}"
     show(done, text, as_json)

@@ -40,20 +40,22 @@ def _measures(phase: PhaseResult) -> dict[str, int | None]:
     has_kill, has_agents = phase.victim is not None, bool(phase.mode)
     return {
         "connections": clients.connections,
-        "broken by the changes": clients.broken,
-        "a host is killed: its own broken": clients.broken_owner_died if has_kill else None,
-        "a host is killed: others broken": phase.broken_by_withdrawal if has_kill else None,
-        "proxies restart: new connections": restarts.opened if restarts else None,
-        "proxies restart: failed": restarts.failed if restarts else None,
+        "connections broken by ECMP changes": clients.broken,
+        "connections lost on the killed host": clients.broken_owner_died if has_kill else None,
+        "other connections broken by the kill": phase.broken_by_withdrawal if has_kill else None,
+        "new connections during proxy restarts": restarts.opened if restarts else None,
+        "failed connections during proxy restarts": restarts.failed if restarts else None,
         "HTTP/3 connections": http3.connections if http3 else None,
-        "HTTP/3, broken by the changes": http3.broken if http3 else None,
-        "HTTP/3, a host is killed: its own broken": http3.broken_owner_died if http3 else None,
-        "HTTP/3, a host is killed: others broken": http3.broken_by_withdrawal if http3 else None,
-        "kept by forwarding": phase.kept if has_agents else None,
+        "HTTP/3 connections broken by ECMP changes": http3.broken if http3 else None,
+        "HTTP/3 connections lost on the killed host": http3.broken_owner_died if http3 else None,
+        "other HTTP/3 connections broken by the kill": (
+            http3.broken_by_withdrawal if http3 else None
+        ),
+        "connections kept by forwarding": phase.kept if has_agents else None,
         "connections with wrong bytes": clients.wrong_bytes,
         "strays forwarded": phase.strays_forwarded if has_agents else None,
-        "flooded": phase.flooded if has_agents else None,
-        "misdelivered": observed.misdelivered,
+        "packets sent to all hosts": phase.flooded if has_agents else None,
+        "packets misdelivered": observed.misdelivered,
         "resets seen": observed.resets,
     }
 

@@ -94,12 +94,15 @@ def fate_of_new_connections(status: Status) -> str:
         if status.get("announced")
         else "until you withdraw this host's route"
     )
-    served = f"are still served here {until}"
     if not status.get("hand_off"):
-        return f"new connections {served}; `hand_off = true` would send them to other hosts"
+        return (
+            f"new connections are still served here {until}; set `hand_off = true` to send them "
+            "to other hosts"
+        )
     if staying:
         return (
-            f"no other host accepts new connections to {abbreviate_list(staying)}, so they {served}"
+            f"no other host accepts new connections to {abbreviate_list(staying)}, so they are "
+            f"still served here {until}"
         )
     return "new connections that still arrive here are handed to other hosts"
 
@@ -142,10 +145,10 @@ VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
     None: "do not stop the proxy or the machine until this host's route is withdrawn",
     (False, False): "new connections still arrive: withdraw this host's route before you stop the "
     "proxy",
-    (True, False): "the proxy may stop, but not the machine: it still forwards other hosts' "
-    "connections, until you withdraw its route",
+    (True, False): "the proxy may stop, but not the machine: this host still forwards packets to "
+    "other hosts, so withdraw its route first",
     (True, True): f"the proxy may stop; no packet has arrived for {QUIET_S:g} s, so the machine "
-    "may stop too if the router has no route to it",
+    "may stop too, once its route is withdrawn",
 }
 
 

@@ -133,7 +133,7 @@ def _network_lines(interface: str | None, version: int, notes: list[str]) -> Ite
         CLIENT_MTU + defaults.dataplane.tunnel.overhead(version),
     )
     if mtu < needed:
-        yield f"# Leaves room for the tunnel headers. Not needed with an MTU of {needed} or more."
+        yield f"# `mss` leaves room for tunnel headers. Remove it if the MTU is {needed} or more."
         yield 'mss = "auto"'
         notes.append(
             f"{interface} has an MTU of {mtu}, so the file lowers the TCP MSS to leave room for "

@@ -16,7 +16,9 @@ from pyxdp_gossip.log.handler import Log
 
 
 @click.command()
-@click.option("--uninstall", is_flag=True, help="Delete the agents and all labels, and then exit.")
+@click.option(
+    "--uninstall", is_flag=True, help="Delete the agents and their node labels, and exit."
+)
 @click.option("--hook", metavar="JOB", help="Do nothing unless Helm has created this Job.")
 def janitor_command(uninstall: bool, hook: str | None) -> None:
     """The Helm chart runs this command in a separate pod."""

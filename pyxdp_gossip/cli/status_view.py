@@ -80,8 +80,8 @@ def _waiting(members: Sequence[Mapping[str, Any]]) -> list[str]:
     """
     lost = [one for one in members if one.get("waiting")]
     lines = [
-        f"host {one['host']}: {format_count(one['waiting'], 'client')} waiting here until it "
-        "returns or they are reset"
+        f"host {one['host']}: {format_count(one['waiting'], 'client')} waiting for that host to "
+        "return, and not reset yet"
         for one in lost
     ]
     return ["", *lines] if lost else []

@@ -42,13 +42,13 @@ READ: Final = "Can the frame be parsed?"
 SERVICE: Final = "Is the destination a configured service?"
 FORWARDS: Final = "Is forwarding enabled for the service?"
 KIND: Final = "What kind of packet is it?"
-TABLE: Final = "Which host owns it in the session table?"
+TABLE: Final = "Which host does the session table list as the owner?"
 KERNEL: Final = "Does this host have a socket for the session?"
 ID: Final = "Which host does the QUIC connection id name?"
 HEADERS: Final = "Is there a tunnel to the destination host?"
-FLOOD: Final = "Can it be flooded to the other hosts?"
+FLOOD: Final = "Can the packet be sent to all other hosts?"
 SIZE: Final = "Does it fit into the tunnel?"
-HOP: Final = "Was it already forwarded to a wrong host once?"
+HOP: Final = "Was the packet misdirected before it came here?"
 WANTED: Final = "Does this host accept new connections?"
 TAKER: Final = "Which other host gets the connection?"
 ECN: Final = "What happens to the ECN field?"
@@ -56,14 +56,14 @@ ELSEWHERE: Final = "Another host should serve the connection."
 HOSTS_ONLY: Final = "Tunnel packets are accepted only from hosts of the POP."
 ANSWERED: Final = "The XDP program replies, even while the agent is down."
 NOT_ANSWERED: Final = "It is not answered."
-NO_PORTS: Final = "No session can be looked up, so the local stack handles it."
+NO_PORTS: Final = "The packet's session cannot be identified, so the local stack gets the packet."
 BY_PORTS: Final = "Its addresses and ports identify the session."
-BY_QUOTE: Final = "It belongs to the session of the packet that it quotes."
+BY_QUOTE: Final = "The error belongs to the session of the packet that caused it."
 BY_TABLE: Final = "The session table decides instead."
 
 WORDINGS: Final[Mapping[str, Wording]] = {
     "tunnel": Wording(
-        TUNNEL, "Yes, {format} from {sender}.", "It is checked before it is decapsulated."
+        TUNNEL, "Yes, {format} from {sender}.", "The packet is validated before decapsulation."
     ),
     "tunnel_cut": Wording(FORMAT, "No, it is truncated.", "The packet is not decapsulated."),
     "sender": Wording(SENDER, "Yes, host {value}.", HOSTS_ONLY),
@@ -75,12 +75,15 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "wrong_cookie": Wording(
         COOKIE,
         "No.",
-        "It matches neither the current nor the previous key for this sender and destination.",
+        "The cookie was made with neither the current nor the previous key, or for other "
+        "addresses.",
     ),
     "sound": Wording(FORMAT, "Yes.", "It has the format that this POP uses."),
     "unsound": Wording(FORMAT, "No.", "It is malformed, or the sender uses other tunnel settings."),
     "probe_to_group": Wording(
-        FORMAT, "No, it is a probe to the flood group.", "Probes must be sent to a single host."
+        FORMAT,
+        "No, the packet is a probe that was sent to all hosts.",
+        "Probes must be sent to a single host.",
     ),
     "probe": Wording(PURPOSE, "It is a liveness probe.", ANSWERED),
     "probe_malformed": Wording(
@@ -89,46 +92,46 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "path_probe": Wording(
         PURPOSE,
         "It is a path probe, which tests the tunnel and its MTU.",
-        "This host's agent reports missing probes to their sender.",
+        "If such probes stop arriving, this host's agent notifies their sender.",
     ),
     "question": Wording(
-        PURPOSE, "It is a query for whether this host has a socket for a session.", ANSWERED
+        PURPOSE, "The sender is checking whether this host has a socket for a session.", ANSWERED
     ),
     "question_refused": Wording(
         PURPOSE, "It is a socket query that is malformed or names an unknown service.", NOT_ANSWERED
     ),
     "flooded": Wording(
         PURPOSE,
-        "Host {value} flooded it to find the session's owner.",
-        "Only the host with the session's socket accepts it, and no host sends it on.",
+        "Host {value} sent the packet to all hosts to find the session's owner.",
+        "Only the host with the session's socket accepts the packet. No host forwards it again.",
     ),
     "relayed": Wording(
         PURPOSE,
-        "Host {value} could not flood it.",
-        "This host floods it instead, unless the session is local.",
+        "Host {value} could not send the packet to all hosts itself.",
+        "This host sends the packet to all hosts, unless the session is local.",
     ),
     "sent_here": Wording(
         PURPOSE,
-        "Host {value} forwarded it, because its session table names this host as the owner.",
+        "The session table of host {value} lists this host as the owner.",
         "That table may be out of date.",
     ),
     "handed_here": Wording(
         PURPOSE,
         "Host {value} handed off a new connection to this host.",
-        "If this host does not accept new connections, it sends the packet back.",
+        "The packet is sent back if this host does not accept new connections.",
     ),
     "returned_here": Wording(
         PURPOSE,
-        "Host {value} refused it and sent it back.",
-        "The local stack gets it, unless the XDP program can hand it off to another host, which "
-        "is not checked here.",
+        "Host {value} refused the packet and sent it back.",
+        "The local stack gets the packet. A running host may hand it off to another host instead, "
+        "which `explain` does not predict.",
     ),
     "inner_unread": Wording(INNER, "No.", "Hosts of the POP do not send such packets."),
     "inner_fragment": Wording(
         INNER,
         "It is a non-first fragment, so it has no ports.",
-        "The XDP program delivers it if it delivered the first fragment, which is not checked "
-        "here.",
+        "On a running host, this fragment is delivered only if the first fragment was. `explain` "
+        "does not track fragments.",
     ),
     "inner_error": Wording(INNER, "Yes: an ICMP error about IP protocol {value}.", BY_QUOTE),
     "inner_parsed": Wording(INNER, "Yes: IP protocol {value}, {bound} bytes.", BY_PORTS),
@@ -148,18 +151,19 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "fragment": Wording(
         READ,
         "It is a non-first fragment, so it has no ports.",
-        "The XDP program sends it to the same host as the first fragment, which is not checked "
-        "here.",
+        "On a running host, this fragment goes to the same host as the first fragment. `explain` "
+        "does not track fragments.",
     ),
     "tiny_fragment": Wording(
         READ,
         "No, it is a first fragment that is too short to hold the ports.",
-        "It is dropped, because after reassembly it could belong to another host's session.",
+        "The fragment is dropped, because the reassembled packet could belong to another host's "
+        "session.",
     ),
     "echo": Wording(READ, "Yes, it is a ping.", "Each host replies to pings itself."),
     "icmp": Wording(
         READ,
-        "It is ICMP, but not an error about a TCP or UDP packet from the VIP.",
+        "It is an ICMP message, but not an error about a TCP or UDP packet that the VIP sent.",
         "It belongs to no session.",
     ),
     "icmp_error": Wording(READ, "Yes: an ICMP error about IP protocol {value}.", BY_QUOTE),
@@ -172,16 +176,23 @@ WORDINGS: Final[Mapping[str, Wording]] = {
         KIND, "A TCP segment without a SYN, ACK or RST flag.", "No TCP stack sends such a segment."
     ),
     "flooded_syn": Wording(
-        KIND, "A SYN.", "A flooded SYN is dropped, or every host would open a connection."
+        KIND,
+        "A SYN.",
+        "This SYN was sent to all hosts. It is dropped, because otherwise every host would open "
+        "the connection.",
     ),
-    "opens": Wording(KIND, "A SYN.", "It opens a new session, unless the session already exists."),
+    "opens": Wording(
+        KIND,
+        "A SYN.",
+        "A SYN opens a new session, unless a session with these addresses and ports exists.",
+    ),
     "segment": Wording(
         KIND,
         "A TCP segment of an existing connection.",
-        "A host without its socket would reset the connection.",
+        "A host that has no socket for the connection would reply with a reset.",
     ),
     "datagram": Wording(
-        KIND, "A UDP datagram.", "If it belongs to no known session, it may open a new session."
+        KIND, "A UDP datagram.", "A datagram that matches no known session may open a new session."
     ),
     "goes_on": Wording(
         KIND,
@@ -191,20 +202,28 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "absent": Wording(
         TABLE, "None.", "No host has claimed the session, or its owner is no longer active."
     ),
-    "unowned": Wording(TABLE, "None: it is marked as unowned.", "The local stack handles it."),
+    "unowned": Wording(
+        TABLE,
+        "No host: the table marks the session as having no owner.",
+        "The local stack handles it.",
+    ),
     "own": Wording(TABLE, "This host (host {value}).", "The session should be local."),
     "other": Wording(
-        TABLE, "Host {value}.", "The packet is forwarded there, unless the session is local."
+        TABLE,
+        "Host {value}.",
+        "The packet is forwarded to the owner, unless this host has a socket for the session.",
     ),
     "other_closed": Wording(
         TABLE,
-        "Host {value}, but the session is closed.",
+        "The table lists host {value}, but marks that session as closed.",
         "The client is reusing its port for a new session.",
     ),
-    "kernel_not_asked": Wording(KERNEL, "Assumed no.", "The kernel's sockets were not checked."),
+    "kernel_not_asked": Wording(
+        KERNEL, "This host is assumed to have no socket.", "The kernel's sockets were not checked."
+    ),
     "kernel_assumed": Wording(
         KERNEL,
-        "Assumed yes, because the table names this host.",
+        "This host is assumed to have a socket, because the session table lists it as the owner.",
         "The kernel's sockets were not checked.",
     ),
     "kernel_knows": Wording(
@@ -212,18 +231,26 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     ),
     "kernel_unknown": Wording(KERNEL, "No.", "Another host may have the session."),
     "hop_before": Wording(HOP, "Yes.", "It is dropped to prevent a forwarding loop."),
-    "first_hop": Wording(HOP, "No.", "It is flooded once to find the owner."),
+    "first_hop": Wording(HOP, "No.", "The packet is sent to all hosts once, to find the owner."),
     "id_other": Wording(
         ID, "Host {value}.", "The connection id takes precedence over the session table."
     ),
-    "id_here": Wording(ID, "This host (host {value}).", "The local server issued the id."),
-    "id_no_way": Wording(ID, "Host {value}, which is inactive or unreachable.", BY_TABLE),
+    "id_here": Wording(
+        ID, "This host (host {value}).", "The QUIC server on this host issued the connection id."
+    ),
+    "id_no_way": Wording(
+        ID, "The id names host {value}, but that host is inactive or unreachable.", BY_TABLE
+    ),
     "id_nobody": Wording(
-        ID, "None: the connection is new, or the id matches no [[quic]] layout.", BY_TABLE
+        ID,
+        "The id names no host: either the connection is new, or the id matches no [[quic]] layout.",
+        BY_TABLE,
     ),
     "wanted": Wording(WANTED, "Yes.", "The local stack gets the connection."),
     "refused_off": Wording(
-        WANTED, "Not from other hosts, because `hand_off` is off.", "The packet is sent back."
+        WANTED,
+        "This host accepts no connections from other hosts, because `hand_off` is off.",
+        "The packet is sent back.",
     ),
     "refused_draining": Wording(WANTED, "No, it is draining.", ELSEWHERE),
     "refused_check": Wording(WANTED, "No, the service's health check is failing.", ELSEWHERE),
@@ -232,18 +259,18 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "refused_busy": Wording(WANTED, "No, the listener's accept queue is too long.", ELSEWHERE),
     "exempt": Wording(
         TAKER,
-        "None: the client is listed in `hand_off_exempt`.",
-        "A health checker must see this host's own state.",
+        "No other host gets it, because the client is listed in `hand_off_exempt`.",
+        "Health checks must test this host, so they are never handed off.",
     ),
     "no_taker": Wording(
         TAKER,
-        "None: no other host offers the service.",
+        "No other host is available for this service.",
         "The local stack gets the connection, as it would without pyxdp-gossip.",
     ),
     "taker": Wording(
         TAKER,
         "Host {value}.",
-        "A hash of the flow selects it among the hosts that offer the service.",
+        "The host is chosen by a hash of the flow, from the hosts that offer the service.",
     ),
     "owner_headers": Wording(
         HEADERS, "Yes, with header template {value}.", "The packet is encapsulated for that host."
@@ -251,7 +278,7 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "owner_no_headers": Wording(
         HEADERS,
         "No, the owner is unreachable.",
-        "A SYN is passed to the local stack, and any other packet is treated as a miss.",
+        "A SYN goes to the local stack. Any other packet is handled as if its owner were unknown.",
     ),
     "owner_empty_headers": Wording(
         HEADERS, "No, header template {value} is empty.", "The packet is dropped."
@@ -259,30 +286,34 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "flood_headers": Wording(
         FLOOD,
         "Yes, with header template {value}.",
-        "The host with the session's socket accepts it, and the others drop it.",
+        "The host with the session's socket accepts the packet, and the other hosts drop it.",
     ),
     "flood_no_headers": Wording(
         FLOOD,
-        "No, there is no flood group or reachable host to send it to.",
-        "It is dropped, because the local stack could reset a live session.",
+        "No, this host has neither a multicast group nor a reachable host to send the packet to.",
+        "The packet is dropped, because the local stack might reset a connection that is alive on "
+        "another host.",
     ),
     "fits": Wording(
-        SIZE, "Yes: {value} bytes with tunnel headers, and the MTU is {bound}.", "It is sent."
+        SIZE,
+        "Yes, the packet has {value} bytes with tunnel headers, and the MTU is {bound}.",
+        "It is sent.",
     ),
     "fragmented": Wording(
         SIZE,
-        "No: {value} bytes with tunnel headers, but the MTU is {bound}.",
+        "No, the packet has {value} bytes with tunnel headers, but the MTU is {bound}.",
         "It is sent in fragments, which the owner's kernel reassembles.",
     ),
     "too_big": Wording(
         SIZE,
-        "No: {value} bytes with tunnel headers, but the MTU is {bound}.",
-        "It is discarded, and its sender gets an ICMP error if one is allowed.",
+        "No, the packet has {value} bytes with tunnel headers, but the MTU is {bound}.",
+        "The packet is dropped. Its sender gets an ICMP error, if such an error may be sent.",
     ),
     "no_checksum": Wording(
         SIZE,
-        "It cannot be encapsulated, because it has no checksum that covers all of it.",
-        "A UDP tunnel over IPv6 derives its own checksum from that checksum.",
+        "No, the packet has no checksum that the tunnel can use.",
+        "Over IPv6, the tunnel's UDP checksum is mandatory, and is computed from the inner "
+        "packet's checksum.",
     ),
     "no_headroom": Wording(
         SIZE,
@@ -299,15 +330,16 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     ),
     "ecn_changed": Wording(
         ECN,
-        "It changes from {bound} to {value}, to keep the outer header's mark (RFC 6040).",
+        "The ECN field changes from {bound} to {value}, to preserve the outer header's mark (RFC "
+        "6040).",
         "The packet is decapsulated and passed to the local stack.",
     ),
     "ecn_lost": Wording(
         ECN,
         "The outer header has a congestion mark, but the inner packet does not support ECN.",
-        "It is dropped, so that its sender detects the congestion (RFC 6040).",
+        "The packet is dropped to signal the congestion to its sender (RFC 6040).",
     ),
-}  # fmt: skip
+}
 """Maps each step's name to its text. The steps are the rows of docs/decision-table.md."""
 
 STEP_NO_SOCKET_LOOKUP: Final = "kernel_not_asked"

@@ -10,36 +10,47 @@ from pyxdp_gossip.forward.explanation import Step, Wording
 
 FAILED: Final = "Has the session's owner failed?"
 RESETS: Final = "Is the client reset now?"
-UNOWNED: Final = "Has the search for an owner ended?"
-LIMIT: Final = "Does the flood rate limit allow it?"
-CERTAIN: Final = "Could the XDP program decide differently?"
-TIMED: Final = "The rest depends on timing, and shows the verdict for a packet that arrives now."
-LATER: Final = "It is flooded, and a later packet may cause the reset."
-AS_MISS: Final = "The packet is treated as a miss."
+UNOWNED: Final = "Has the search for the session's owner ended?"
+LIMIT: Final = "Does the rate limit allow sending the packet to all hosts?"
+CERTAIN: Final = "Could the real verdict differ from this explanation?"
+TIMED: Final = "The next steps depend on timing. They apply to a packet that arrives now."
+LATER: Final = "The packet is sent to all hosts. A later packet may cause a reset."
+AS_MISS: Final = "The packet is handled as if its owner were unknown."
 
 LIVE_WORDINGS: Final[Mapping[str, Wording]] = {
     "other_mac": Wording(
         "Is the frame addressed to this host?",
         "No, it has the MAC address of another host or a router.",
-        "A switch flooded it, so it is not forwarded.",
+        "A switch sent the frame to all its ports, so this host does not forward it.",
     ),
     "owner_down": Wording(FAILED, "Yes, host {host} is down or has left the POP.", TIMED),
     "owner_unreachable": Wording(FAILED, "Yes, host {host} is unreachable from here.", TIMED),
     "owner_restarted": Wording(
-        FAILED, "Yes, host {host} restarted or rejoined without the session.", TIMED
+        FAILED,
+        "Yes, host {host} has restarted or rejoined the POP, and no longer has the session.",
+        TIMED,
     ),
     "policy_lapsed": Wording(
-        RESETS, "Not because of that failure, since this host's agent is not running.", AS_MISS
+        RESETS,
+        "The owner's failure causes no reset while this host's agent is not running.",
+        AS_MISS,
     ),
     "lost_needs_query": Wording(
-        RESETS, "Not because of that failure, since a host may still serve the client.", AS_MISS
+        RESETS,
+        "The owner's failure alone causes no reset, because some host may still serve the client.",
+        AS_MISS,
     ),
     "lost_rst": Wording(RESETS, "No, the packet is itself a reset.", "It needs no reply."),
-    "lost_first": Wording(RESETS, "No, this is its first packet here since the failure.", LATER),
+    "lost_first": Wording(
+        RESETS,
+        "No, this is the client's first packet to arrive here since the owner failed.",
+        LATER,
+    ),
     "lost_no_data": Wording(
         RESETS,
         "No, the segment has no data.",
-        "A host may still serve the client, so only retransmitted data causes a reset.",
+        "Some host may still serve the client, so this host waits for retransmitted data before "
+        "it resets the client.",
     ),
     "lost_too_early": Wording(RESETS, "No, another host may still claim the session.", LATER),
     "grace_unreachable": Wording(
@@ -53,44 +64,48 @@ LIVE_WORDINGS: Final[Mapping[str, Wording]] = {
     ),
     "unclaimed": Wording(
         UNOWNED,
-        "Yes, no host claimed the session after an earlier packet was flooded.",
+        "Yes, an earlier packet was sent to all hosts, and no host claimed the session.",
         "The local stack gets the packet, and resets a TCP client.",
     ),
     "no_agent": Wording(
         UNOWNED,
-        "Yes, the client keeps retransmitting, and no agent is running to query the hosts.",
+        "Yes. The client's retransmissions went unanswered, and the search cannot continue "
+        "without a running agent.",
         "The local stack gets the segment, and resets the client.",
     ),
     "searching": Wording(
         UNOWNED,
-        "Not yet, but this depends on timing.",
-        "If no host claims the session, a later packet goes to the local stack (passed_unowned, "
-        "or passed_known just after the agent has reset the client).",
+        "Not yet: a host may still claim the session.",
+        "If no host claims the session, a later packet goes to the local stack. It is counted as "
+        "passed_unowned, or as passed_known if the agent has just reset the client.",
     ),
     "over_limit": Wording(
-        LIMIT, "No, the limit is reached at this moment.", "It is dropped, and the client waits."
+        LIMIT,
+        "No, the rate limit is currently reached.",
+        "The packet is dropped, and the client is not reset.",
     ),
     "maybe_over_limit": Wording(
         CERTAIN,
-        "Yes, a flood rate limit is reached at this moment.",
-        "The packet is dropped if that limit applies to its flow (miss_over_budget_new or "
-        "miss_over_budget_seen), which is not checked here.",
+        "Yes, a rate limit for packets that are sent to all hosts is currently reached.",
+        "If that limit applies to this flow, the packet is dropped and counted as "
+        "miss_over_budget_new or miss_over_budget_seen.",
     ),
     "maybe_relayed": Wording(
         CERTAIN,
-        "Yes, because there is no flood group.",
-        "Unless an AF_XDP loop is running to send the copies, another host floods the packet "
-        "(miss_relayed).",
+        "Yes, because there is no multicast group through which to reach all hosts.",
+        "An AF_XDP loop sends a copy to each host. If no loop is running, another host is asked "
+        "to send the copies (miss_relayed).",
     ),
     "maybe_repeated_syn": Wording(
         CERTAIN,
-        "Yes, if the SYN is a retransmission, which is not checked here.",
-        "This host then accepts the connection itself (passed_syn).",
+        "Yes, if this SYN is a retransmission. `explain` cannot detect that.",
+        "This host accepts a retransmitted SYN itself (passed_syn).",
     ),
     "maybe_repeated_data": Wording(
         CERTAIN,
-        "Yes, if the client keeps retransmitting this segment, which is not checked here.",
-        "This host's agent is not running, so the segment is then flooded (miss_flooded).",
+        "Yes, if the client keeps retransmitting this segment. `explain` cannot detect that.",
+        "While this host's agent is not running, such a segment is sent to all hosts "
+        "(miss_flooded).",
     ),
 }
 """Maps each step's name to its text. An answer may contain the placeholder {host}."""

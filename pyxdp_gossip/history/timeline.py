@@ -30,16 +30,16 @@ CLOSE_REASON_TEXTS: Final = {
 RESET_CAUSE_TEXTS: Final = {
     "owner_down": "the session's owner, host {owner}, was down or had left the POP",
     "owner_unreachable": "the session's owner, host {owner}, was unreachable from host {host}",
-    "owner_restarted": "the session's owner, host {owner}, restarted or rejoined without it",
-    "unclaimed": "its packets were flooded to all hosts, and no host claimed the session",
-    "no_agent": "the client kept retransmitting, and no agent was running to find its owner",
+    "owner_restarted": "the session's owner, host {owner}, lost it by restarting or rejoining",
+    "unclaimed": "no host claimed the session, although its packets were sent to all hosts",
+    "no_agent": "retransmissions went unanswered, and no agent was running to find the owner",
     "no_socket": "no reachable host had a socket for the session",
     "no_reply": "no owner was found, and host {queried} did not reply to the query",
-    "out_of_window": "its segments were outside the TCP window of the socket on host {queried}",
+    "out_of_window": "the client's segments were outside the TCP window on host {queried}",
 }
 FAILED_OWNER_CAUSES: Final = ("owner_down", "owner_restarted")
 RESET_ADVICE: Final = {
-    "owner_unreachable": "Check the network between them, and see `pyxdp-gossip status`.",
+    "owner_unreachable": "Check the network between the two hosts, and run `pyxdp-gossip status`.",
     "no_agent": "Start the agent on host {host}.",
     "no_reply": "Check host {queried} and the network path to it.",
 }
@@ -106,25 +106,25 @@ def _line(event: Event) -> str:
     host, by = event["host"], event.get("by")
     match event["event"]:  # An event that matches no case comes from a later release.
         case "strayed":
-            why = " (flooded at first, to find the owner)" if event["searched"] else ""
-            return f"host {by} began forwarding its packets to the owner, host {host}{why}"
+            why = ", after searching all hosts for the owner" if event["searched"] else ""
+            return f"host {by} began forwarding the client's packets to the owner, host {host}{why}"
         case "handed_off":
             return f"host {by} handed off the new connection to host {host}"
         case "moved":
-            return f"host {by} now forwards its packets"
+            return f"host {by} now forwards the client's packets"
         case "ended":
             return f"ended on host {host}: {CLOSE_REASON_TEXTS.get(event['how'], event['how'])}"
         case "told":
             return f"host {host} {_reset_action(event)}: {_reset_cause(event)}"
         case "next_hops_changed":
-            moved = f"{event['sessions']:,} sessions began to need forwarding"
+            moved = f"{event['sessions']:,} sessions now arrive at the wrong host"
             return f"the router's next hops changed: {moved}"
         case "host_gone":
             return f"host {by} went down or left the POP"
         case "host_back":
             return f"host {by} is back"
         case "gap":
-            gap = f"nothing was recorded there in the previous {event['seconds']:,} s"
+            gap = f"its history has no record of the previous {event['seconds']:,} s"
             return f"the agent on host {host} started; {gap}"
     return ""
 
@@ -162,8 +162,11 @@ def verdict(own: Sequence[Event], common: Sequence[Event]) -> str:
             return _reset_summary(last, common)
         case "strayed" | "handed_off" | "moved":
             host, by = last["host"], last["by"]
-            return f"No end is recorded. It was last seen on host {host}, forwarded by host {by}."
-    return "The last event is unknown to this version."
+            return (
+                "The session's end is not recorded. "
+                f"Host {by} last forwarded its packets to host {host}."
+            )
+    return "This version of pyxdp-gossip does not recognize the session's last event."
 
 
 def _reset_before(own: Sequence[Event]) -> Event | None:
@@ -183,7 +186,7 @@ def _kept(own: Sequence[Event]) -> str:
         return ""
     if "by" not in end or end["how"] in ("client_silent", "lost_by_client"):
         return ""
-    return f" Forwarding had kept it alive for {end['strayed_s']:,.0f} s."
+    return f" Forwarding had kept the session alive for {end['strayed_s']:,.0f} s."
 
 
 def _reset_summary(reset: Event, common: Sequence[Event]) -> str:

@@ -156,8 +156,8 @@ def summary(assessment: Assessment, elapsed_s: float) -> str:
     )
     return (
         f"{elapsed_s / size:.3g} {unit}: {assessment.at_changes} connections killed by "
-        f"{len(assessment.changes)} changes of the next hops; {assessment.others} more unknown "
-        "connections were seen at other times"
+        f"{len(assessment.changes)} changes of the next hops; at other times, packets arrived for "
+        f"{assessment.others} connections that this host did not have"
     )
 
 

@@ -22,7 +22,7 @@ CAPABILITIES: Final = {
 # Every host needs these kernel features. AF_XDP is required only with plane = "xsk".
 REQUIRED_FEATURES: Final = ("xdp", "tcp-lookup", "sockops", "ring-buffer", "mmapable-arrays", "btf")
 FALLBACKS: Final = {
-    "socket-ends": "`init` fails, and the agent does not notice a missing listener",
+    "socket-ends": "`pyxdp-gossip init` will fail, and the agent cannot detect a missing listener",
     "native-xdp": "the slower generic XDP mode is used",
     "managed-neighbours": "the agent refreshes neighbour entries itself",
 }
@@ -129,10 +129,10 @@ def bpf_file_system(context: CheckContext) -> Iterator[Finding]:
     elif is_mounted:
         yield Finding("BPF file system", "ok", f"{path} is on a bpffs mount")
     elif CAP_SYS_ADMIN in context.capabilities:
-        yield Finding("BPF file system", "ok", f"the agent will mount it at {mounts.BPFFS}")
+        yield Finding("BPF file system", "ok", f"the agent will mount bpffs at {mounts.BPFFS}")
     else:
         remedy = f"mount -t bpf bpf {mounts.BPFFS}"
-        text = "not mounted, and mounting it requires CAP_SYS_ADMIN"
+        text = "bpffs is not mounted, and this process needs CAP_SYS_ADMIN to mount it"
         yield Finding("BPF file system", "problem", text, remedy)
 
 
@@ -142,6 +142,6 @@ def clock(context: CheckContext) -> Iterator[Finding]:
     if now < CLOCK_MIN_S:
         date = time.strftime("%Y-%m-%d", time.gmtime(now))
         remedy = "set the clock, and run an NTP client"
-        yield Finding("clock", "problem", f"the date {date} is in the past", remedy)
+        yield Finding("clock", "problem", f"the clock shows {date}, a past date", remedy)
     else:
         yield Finding("clock", "ok", time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(now)))

@@ -273,7 +273,7 @@ def program(context: CheckContext) -> Iterator[Finding]:
     elif _is_ours(config.dataplane.pins, link.index):
         yield Finding("XDP program", "ok", f"{text}, attached by this host's agent")
     elif _is_left_by_another_id(config.dataplane.pins, link.index):
-        text = f"{text}, left by an agent with another [host] id; the next start replaces it"
+        text = f"{text} was left by an agent with another [host] id; the agent will replace it"
         yield Finding("XDP program", "ok", text)
     elif not context.capabilities:
         text = f"{text}; run as root to check whether it belongs to pyxdp-gossip"

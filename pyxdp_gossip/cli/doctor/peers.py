@@ -140,7 +140,9 @@ def _evaluate_peer(
         remedy = (
             f"allow UDP port {port} from this host to that host, and use the same key file on both"
         )
-        return Finding("others", "problem", f"{name} sends gossip, but does not answer", remedy)
+        return Finding(
+            "others", "problem", f"{name} sends gossip, but does not answer this host", remedy
+        )
     summary = f"{name} answers" + (f", key {reply.key}" if reply.key else "")
     if reply.clock_ms is not None:
         summary += (

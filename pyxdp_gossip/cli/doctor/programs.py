@@ -67,14 +67,13 @@ def _load(config: Config, allowed: frozenset[str] | None) -> list[Finding]:
         with closing(HostMaps(settings)) as maps:
             BpfObject("gossip_wakeup").close()
             return [
-                Finding(CHECK, "ok", f"they load with the capabilities of {whose}"),
+                Finding(CHECK, "ok", f"the programs load with the capabilities of {whose}"),
                 *_reset_counters(maps),
                 *_conntrack(maps.redirect.conntrack_obstacle),
             ]
     except HostError as error:
-        return [
-            Finding(CHECK, "problem", f"they do not load with the capabilities of {whose}: {error}")
-        ]
+        text = f"the programs do not load with the capabilities of {whose}: {error}"
+        return [Finding(CHECK, "problem", text)]
 
 
 def _reset_counters(maps: HostMaps) -> Iterator[Finding]:

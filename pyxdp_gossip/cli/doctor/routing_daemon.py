@@ -53,7 +53,10 @@ def announced(context: CheckContext) -> Iterator[Finding]:
     routes = routes_of(table)
     names = " and ".join(sorted({NAMES[one.name] for one in daemons}))
     if not routes:
-        text = f"{names} is running; routing table {table} has no VIP, so the import is not checked"
+        text = (
+            f"{names} is running; whether it imports routing table {table} cannot be checked while "
+            "the table has no VIP"
+        )
         yield Finding("announce", "ok", text)
     elif any(_has_route(one, routes[0]) for one in daemons):
         text = f"{names} imports routing table {table}: {len(routes)} VIPs"

@@ -116,7 +116,7 @@ def _service_metrics(counters: Statistics) -> Iterator[Metric]:
 def _outcome_metrics(outcomes: Mapping[Service, Outcomes]) -> Iterator[Metric]:
     kept = CounterMetricFamily(
         f"{PREFIX}_connections_kept",
-        "Connections of this host whose packets other hosts have forwarded.",
+        "Local connections that were kept alive by forwarding.",
         labels=["service"],
     )
     resets = CounterMetricFamily(
@@ -142,7 +142,7 @@ def _outcome_metrics(outcomes: Mapping[Service, Outcomes]) -> Iterator[Metric]:
 
 def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     """Yields the metrics that come from the agent's status."""
-    yield _gauge("ready", "Whether the host may be announced.", status["ready"])
+    yield _gauge("ready", "Whether the host is ready to attract traffic.", status["ready"])
     yield _gauge("draining", "Whether the host is draining.", status["draining"])
     yield _gauge("sessions", "Open sessions of this host.", status["sessions"])
     text = "Clients with UDP sessions on this host. They are included in `sessions`."
@@ -158,7 +158,8 @@ def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     if "config_stale" in status:  # A program that embeds a Node may have no configuration file.
         text = "Whether the configuration file differs from the configuration in effect."
         yield _gauge("config_stale", text, status["config_stale"])
-    yield _gauge("budget_used_ratio", "Fraction of the flood rate limit in use.", status["budget"])
+    text = "Used fraction of the rate limit for packets sent to all hosts."
+    yield _gauge("budget_used_ratio", text, status["budget"])
     table = GaugeMetricFamily(
         f"{PREFIX}_table_used_ratio", "Fraction of the session table in use.", labels=["family"]
     )
@@ -174,8 +175,8 @@ def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield members
     waiting = GaugeMetricFamily(
         f"{PREFIX}_clients_waiting",
-        "Clients of a dead or unreachable peer that this host has not reset yet. Only peers with "
-        "such clients have a series.",
+        "Clients whose host is dead or unreachable, and that have not been reset yet. Zero values "
+        "are omitted.",
         labels=["peer"],
     )
     for member in status["members"]:

@@ -136,7 +136,9 @@ def explain_command(
         if len(found) > 1:
             click.echo(f"\nPacket {index} of {len(found)}:")
         if packet.is_truncated:
-            click.echo(f"Only {len(packet.frame)} of its {packet.wire_len} bytes were captured.")
+            click.echo(
+                f"The capture has {len(packet.frame)} of the frame's {packet.wire_len} bytes."
+            )
         click.echo(str(one))
 
 
@@ -280,8 +282,8 @@ def dump_command(config: Path, most: int) -> None:
 @state_option
 @sessions_option
 @no_sockets_option
-@click.option("--sent", type=FILE, help="Write only the sent frames to this capture file.")
-@click.option("--each", is_flag=True, help="Print a line for each frame before the table.")
+@click.option("--sent", type=FILE, help="Write the frames that the host sends to this pcap file.")
+@click.option("--each", is_flag=True, help="Print each frame's verdict before the summary.")
 @json_option
 def replay_command(
     capture: Path,

@@ -60,9 +60,9 @@ WRONG_CONFIG: Final = 78  # This is EX_CONFIG from sysexits.h, which systemd dis
     is_flag=True,
     envvar="PYXDP_GOSSIP_DROP_SYS_ADMIN",
     show_envvar=True,
-    help="Use CAP_SYS_ADMIN only to open the BTF of nf_conntrack, and then drop it. If that "
-    "module is loaded later and a service needs it, the agent exits so that its service "
-    "manager restarts it.",
+    help="Drop CAP_SYS_ADMIN after opening the BTF of nf_conntrack at startup. If nf_conntrack "
+    "is loaded later and a service behind NAT needs it, the agent exits, to be restarted with the "
+    "capability.",
 )
 def run_command(
     path: Path | None,

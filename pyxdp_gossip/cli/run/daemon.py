@@ -137,7 +137,7 @@ class Daemon:
         if sessions:
             lost = format_count(sessions, "session")
             text = (
-                f"leaving the POP on {name} with {lost} still open: connections that are routed "
+                f"received {name}, and leaving the POP with {lost} still open: connections routed "
                 "through other hosts will break; next time, run `pyxdp-gossip drain --wait` "
                 'first, or set [host] on_stop = "stay"'
             )

@@ -44,7 +44,7 @@ class ServiceManager:
                 to = "\0" + address[1:] if address[0] == "@" else address
                 sock.sendto("\n".join(states).encode(), to)
         except OSError as error:
-            reason = error.strerror or "the service manager does not read the socket"
+            reason = error.strerror or "the service manager is not reading its notification socket"
             self._log.warning("NOTIFY_SOCKET takes nothing", socket=address, reason=reason)
 
     def reloading(self) -> None:

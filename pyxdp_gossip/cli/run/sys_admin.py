@@ -36,8 +36,8 @@ class LateConntrack:
         with suppress(OSError, RuntimeError):  # The agent is busy, or has ended.
             if any(one["code"] == NO_CONNTRACK for one in node.status()["problems"]):
                 raise HostError(
-                    "a service is now behind NAT, and nf_conntrack was loaded after the agent "
-                    "started: the agent exits, so that its service manager restarts it"
+                    "exiting to be restarted: a service behind NAT needs nf_conntrack, which was "
+                    "loaded after the agent started"
                 )
 
 
