@@ -116,7 +116,7 @@ def test_agent_exits_attached_if_it_needs_a_module_that_loaded_later(setup: Setu
     redirect(host)
     with ExitStack() as stack:
         client, server = connect(setup, stack)
-        assert "its service manager restarts it" in host.exit_message(agent)
+        assert "exiting to be restarted" in host.exit_message(agent)
         assert host.xdp_program()
         host.start_synced(environment=DROP)
         client.sendall(b"?")

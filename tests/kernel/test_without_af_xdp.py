@@ -36,7 +36,7 @@ def test_agent_runs_without_loops_and_names_the_reason(
     counters = host.counters(agent)
     assert (counters["attached"], counters["mode"]) == ("native", "xdp")
     assert reason in problem(host)
-    assert "floods" not in problem(host)
+    assert "all hosts" not in problem(host)
     host.stop(agent)
     assert host.attached() == []
 
@@ -49,7 +49,7 @@ def test_agent_without_multicast_gets_its_loop_once_the_queue_is_free(
     with Umem(4) as umem, host.namespace.run(XskSocket, umem, DEVICE):
         agent = host.start_synced()
         assert "resource busy" in problem(host)
-        assert "floods" in problem(host)
+        assert "all hosts" in problem(host)
     wait_for(lambda: not problem(host), "the end of the problem")
     assert host.counters(agent)["mode"] == "copy"
     host.stop(agent)

@@ -92,8 +92,8 @@ def test_history_names_the_host_that_receives_http3_strays(pop: Pop) -> None:
         "the change",
     )
     assert output.startswith(f"{client} -> {SERVICE}\n")
-    assert "began forwarding its packets to the owner, host 1" in output
-    assert "last seen on host 1" in output
+    assert "packets to the owner, host 1" in output
+    assert "last forwarded its packets to host 1" in output
 
 
 def explained(pop: Pop, client: str) -> dict[str, Any]:

@@ -135,7 +135,7 @@ def test_library_refuses_to_only_send_in_zero_copy_mode_without_a_program(
     host: SimpleNamespace, driver: str
 ) -> None:
     """The drivers' *_xsk_wakeup() fail without an XDP program."""
-    with pytest.raises(HostError, match="sends only while a native XDP program is attached"):
+    with pytest.raises(HostError, match="only while a native XDP program is attached"):
         choose_mode(device(driver), None, "zero-copy")
     assert choose_mode(device("virtio_net"), None, "zero-copy") == "zero-copy"
     host.attached = "native"

@@ -233,7 +233,7 @@ def test_auto_mode_falls_back_to_copy_but_a_forced_mode_does_not(
         (errno.ENETDOWN, "`ip link set IF up`"),
         (errno.ENODEV, "the interface is gone"),
         (errno.EPERM, "needs CAP_NET_RAW"),
-        (errno.EBADF, "first socket"),
+        (errno.EBADF, "first bound"),
     ],
 )
 def test_error_that_copy_mode_cannot_fix_is_raised_without_fallback(

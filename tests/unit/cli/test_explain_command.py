@@ -70,7 +70,7 @@ def test_explain_reads_a_frame_from_a_capture(
     by = ["--state", state, "--pcap", capture, "--number"]
     assert "tx: miss_flooded" in commands.done("explain", *by, 101)
     cut = commands.done("explain", *by, 102)
-    assert f"40 of its {len(MISS6)} bytes" in cut
+    assert f"40 of the frame's {len(MISS6)} bytes" in cut
     assert "pass: passed_unparsed" in cut
     output = commands.refused("explain", *by, 103)
     assert "only 102 frames" in output

@@ -109,7 +109,7 @@ def test_settings_that_conflict_with_members_are_refused(
 def test_insecure_is_a_warning() -> None:
     config = Config.from_dict(minimal_config())
     assert config.gossip.keys == ()
-    assert "not sealed" in config.warnings[0]
+    assert "insecure = true" in config.warnings[0]
 
 
 def test_idle_clients_are_reset_only_if_that_is_configured() -> None:

@@ -60,7 +60,7 @@ def test_configuration_key_and_members_are_read_in_any_encoding(saved: str, tmp_
         (CONFIG.replace("id = 3", "id = True # it\u2019s").encode(), "lower case"),
         (CONFIG.replace('"198.51.100.1"', "198.51.100.1").encode(), "in quotes"),
         (CONFIG.replace('"eth0"', "eth0").encode(), "in quotes"),
-        (f"{CONFIG}[gossip]\n".encode(), "first table"),
+        (f"{CONFIG}[gossip]\n".encode(), "merge the tables"),
         (b"#" * (CONFIG_MAX + 1), f"is larger than {CONFIG_MAX} bytes"),
     ],
 )

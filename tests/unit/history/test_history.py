@@ -201,11 +201,11 @@ def test_timeline_of_a_session_kept_by_forwarding() -> None:
     )
     assert text.splitlines() == [
         "203.0.113.9:5000 -> 198.51.100.1:443",
-        "  1  the router's next hops changed: 50 sessions began to need forwarding",
-        "  2  host 2 began forwarding its packets to the owner, host 1",
-        "  5  host 3 now forwards its packets",
+        "  1  the router's next hops changed: 50 sessions now arrive at the wrong host",
+        "  2  host 2 began forwarding the client's packets to the owner, host 1",
+        "  5  host 3 now forwards the client's packets",
         "  9  ended on host 1: the client closed it",
-        "  The client closed it. Forwarding had kept it alive for 7 s.",
+        "  The client closed it. Forwarding had kept the session alive for 7 s.",
     ]
 
 
@@ -291,7 +291,7 @@ def test_timeline_separates_udp_and_tcp_sessions() -> None:
 
 
 def test_timeline_of_a_live_session() -> None:
-    assert "on host 1, forwarded by host 2" in timeline(h1=[record()]).splitlines()[-1]
+    assert "Host 2 last forwarded its packets to host 1" in timeline(h1=[record()]).splitlines()[-1]
 
 
 def test_timeline_tolerates_events_of_a_later_release() -> None:

@@ -161,10 +161,10 @@ def test_the_table_shows_both_phases() -> None:
     assert max(map(len, lines)) <= 80
     assert "with pyxdp-gossip (xdp)" in lines[1]
     rows = [re.split("  +", line) for line in lines]
-    assert ["broken by the changes", "300", "0"] in rows
-    assert ["a host is killed: its own broken", "9", "9"] in rows
-    assert ["kept by forwarding", "-", "7"] in rows
-    assert ["misdelivered", "900", "0"] in rows
+    assert ["connections broken by ECMP changes", "300", "0"] in rows
+    assert ["connections lost on the killed host", "9", "9"] in rows
+    assert ["connections kept by forwarding", "-", "7"] in rows
+    assert ["packets misdelivered", "900", "0"] in rows
 
 
 def phase(
@@ -183,7 +183,7 @@ def test_demo_reports_surviving_http3_connections_or_why_none_ran() -> None:
         "Of 60 HTTP/3 connections, the changes broke 0 with pyxdp-gossip and 45 without."
     )
     rows = [re.split("  +", line) for line in result_table(result)]
-    assert ["HTTP/3, broken by the changes", "45", "0"] in rows
+    assert ["HTTP/3 connections broken by ECMP changes", "45", "0"] in rows
     assert result.as_json()["gossip"]["http3"] == {
         "connections": 60, "broken": 0, "broken_owner_died": 14, "broken_by_withdrawal": 0,
     }  # fmt: skip

@@ -135,7 +135,7 @@ def test_a_host_with_another_flood_group_is_named() -> None:
         for one, group in zip(pop(ALIVE, ALIVE, ALIVE, DEAD), groups, strict=True)
     ]
     ((text, *_),) = pop_checks.other_flood_groups(view(members, flood_group=own)).values()
-    assert "do not reach host 3:" in text
+    assert "do not reach host 3," in text
     assert not pop_checks.other_flood_groups(view(members[:1], flood_group=own))
     assert not pop_checks.other_flood_groups(view(members, members=["10.8.0.2"], port=7946))
 
