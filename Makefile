@@ -134,10 +134,10 @@ test-full: test-setup lint guest udp-servers released
 	@echo "demo: in each of its forms"
 	@$(SUDO) bash tests/demo_matrix.sh
 
-# Installs the chart on three real clusters at once. Takes 15 minutes.
+# Installs the chart on three real clusters, two at a time. Takes 20 minutes.
 test-cluster: test-setup cluster-programs image
 	$(call install_debian,containerd runc containernetworking-plugins iptables openssl)
-	@$(SUDO) $(RUN) -m pytest -n 3 -rP --tb=short tests/cluster
+	@$(SUDO) $(RUN) -m pytest -n 2 -rP --tb=short tests/cluster
 
 cluster-programs: setup
 	@echo "Kubernetes, etcd, Helm and Traefik: fetched if they are not there, and not installed"

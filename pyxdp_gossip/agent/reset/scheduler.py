@@ -171,13 +171,16 @@ class TickleScheduler:
             yield pause
 
     def _tickle_orphans(self, records: list[bytes], services: bytes) -> Job:
-        """Tickles each client twice, in case the first tickle is lost."""
-        for pause in (DELAYS_NS[0] / NS_PER_S, 0):
+        """Tickles each client three times.
+
+        The first replies may reach a host whose table still has the session, and are then dropped.
+        """
+        for pause_ns in (*DELAYS_NS, 0):
             for family in self._tables:
                 send = partial(self._packets.tickle_all, family, services=services)
                 keys = (key_in(one) for one in records if one[1] == family)
                 yield from paced(send, keys, TICKLES_PER_S)
-            yield pause
+            yield pause_ns / NS_PER_S
 
     def _tickle_idle(
         self, keys: Mapping[int, Iterator[bytes]], services: bytes, senders: list[int]

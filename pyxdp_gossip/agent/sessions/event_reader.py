@@ -215,12 +215,12 @@ class EventReader:
             self.resync_soon()
 
     def _on_orphans(self, records: bytes) -> None:
-        """Prompts the clients whose packets other hosts have forwarded to a backend that is gone.
+        """Tickles the clients of a backend that is gone.
 
-        Those hosts would have reset them. A client that only receives may never send again.
+        A client that only receives may never send again. Its last acknowledgement may have been
+        forwarded to this host, where the host that received it would have reset the client.
         """
-        has_strayed = self._dataplane.maps.outcomes.has_strayed
-        self._tickles.on_orphans(list(filter(has_strayed, each_record(records))))
+        self._tickles.on_orphans(list(each_record(records)))
         self._dataplane.unmark_closed(records)
 
     def resync_soon(self) -> None:

@@ -114,10 +114,6 @@ class OutcomeCounter:
         for one in EventStruct.iter_unpack(records):
             self._strayed.delete(_key_of(one))
 
-    def has_strayed(self, record: bytes) -> bool:
-        """Returns whether another host has forwarded a packet of the session of an xg_event."""
-        return self._strayed.lookup(_key_of(EventStruct.unpack(record))) is not None
-
 
 def _key_of(event: EventStruct) -> bytes:
     return _KEY.pack(event.address, event.client_port.to_bytes(2, "big"), event.slot, event.family)
