@@ -294,3 +294,10 @@ def test_clients_of_an_observed_service_are_left_alone(survivor: Make, is_observ
     host.run(60)
     has_rows = {any(call.kwargs["services"]) for call in host.packets.method_calls}
     assert has_rows <= {False} if is_observed else has_rows == {True}
+
+
+def test_each_client_of_a_gone_backend_gets_three_tickles(survivor: Make) -> None:
+    host = survivor()
+    host.scheduler.on_orphans([record_of_key(4, KEYS[0], 0, 0), record_of_key(6, KEY6, 0, 0)])
+    host.run(5)
+    assert host.tickled_idle() == sorted([KEYS[0], KEY6] * 3)
