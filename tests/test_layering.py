@@ -142,6 +142,18 @@ def test_large_packages_have_few_files_per_folder() -> None:
     assert not [name_of(folder) for folder, count in files.items() if count > FILES_PER_FOLDER_MAX]
 
 
+def test_no_module_imports_a_test_module() -> None:
+    """Code that several tests share belongs in a support module or in a conftest.py."""
+    paths = sorted((ROOT / "tests").rglob("*.py"))
+    tests = {name_of(path)[:-3].replace("/", ".") for path in paths if path.match("test_*.py")}
+    assert not [
+        f"{name_of(path)}: {name}"
+        for path in paths
+        for name in imports_of(path)
+        if {name, name.rpartition(".")[0]} & tests
+    ]
+
+
 def test_c_includes_follow_the_layers() -> None:
     for path in sorted(CSRC.rglob("*.[ch]")):
         text, name = path.read_text(), name_of(path)

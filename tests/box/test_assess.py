@@ -17,6 +17,7 @@ from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.processes import Process, python_command
 from pyxdp_gossip.session import format_endpoint
 from pyxdp_gossip.units import NS_PER_S
+from tests.box.host_state import has_assess_filter
 from tests.box.http3 import servers
 from tests.box.http3.pop import crowd, start_servers
 from tests.box.kept import MakeBox
@@ -26,12 +27,6 @@ def start_assess(box: Box, host: int, *options: str, service: str = "") -> Proce
     service = service or format_endpoint(ip_address(box.vip), box.port)
     argv = python_command("pyxdp_gossip", "assess", "--interface", "eth0", service, *options)
     return box.start_on_host(host, "assess", argv)
-
-
-def has_assess_filter(box: Box, host: int, direction: str = "egress") -> bool:
-    command = ["tc", "filter", "show", "dev", "eth0", direction]
-    shown = box.run_in(box.host_namespace(host), command)
-    return "xg_resets" in shown or "xg_quic_clients" in shown
 
 
 def results(box: Box, watching: dict[int, Process]) -> list[dict[str, Any]]:

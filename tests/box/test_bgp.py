@@ -9,22 +9,19 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
-from pathlib import Path
 
 import pytest
 
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.bgp import TABLE, Bgp, host_config
+from tests.box.bgp_hosts import ANNOUNCE, EXAMPLES, VIPS, stop_proxy, wait_hops
 from tests.box.control import request
+from tests.box.host_commands import command
 from tests.box.kept import MakeBox
-from tests.box.test_operators_hands import command
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "examples" / "bgp"
-ANNOUNCE = {"announce": {"table": TABLE, "hold_down_s": 1}}
 LOCAL_ROUTE = "dev lo metric 2048"  # docs/bgp.md has the same.
-VIPS = (names.VIP4, names.VIP6)
 
 
 def pop(box: Box) -> Bgp:
@@ -35,11 +32,6 @@ def pop(box: Box) -> Bgp:
     box.start_agents(settings=ANNOUNCE)
     wait_hops(bgp, *box.host_ids)
     return bgp
-
-
-def wait_hops(bgp: Bgp, *hosts: int) -> None:
-    for vip in VIPS:
-        bgp.wait_next_hops(hosts, vip)
 
 
 def metrics(box: Box, host: int) -> list[int]:
@@ -66,16 +58,6 @@ def unmoved(box: Box) -> Iterator[None]:
     monitor.reap()
     assert "bird" not in monitor.log.read_text()
     monitor.log.unlink()
-
-
-def stop_proxy(box: Box, host: int) -> list[str]:
-    """Stops a host's nginx, and returns the command that starts it again."""
-    (found,) = [one for one in box.processes_on(host) if one.name.startswith("nginx")]
-    argv = Path(f"/proc/{found.pid}/cmdline").read_text()
-    found.stop(signal.SIGTERM)
-    config = box.host_folder(host) / "nginx.conf"
-    assert str(config) in argv
-    return ["nginx", "-p", str(config.parent), "-c", str(config), "-e", "stderr"]
 
 
 @pytest.mark.full

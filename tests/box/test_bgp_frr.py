@@ -12,9 +12,9 @@ import pytest
 
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.bgp import Bgp
+from tests.box.bgp_hosts import ANNOUNCE, EXAMPLES, wait_hops
+from tests.box.host_commands import command
 from tests.box.kept import MakeBox
-from tests.box.test_bgp import ANNOUNCE, EXAMPLES, wait_hops
-from tests.box.test_operators_hands import command
 from tests.waiting import wait_for
 
 DAEMONS = Path("/usr/lib/frr")

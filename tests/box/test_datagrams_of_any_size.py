@@ -16,16 +16,15 @@ import pytest
 
 from pyxdp_gossip._native import pack_key4
 from pyxdp_gossip.popbox import names
+from tests.box.bulk_pop import MTU
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, RunningPop
-from tests.box.test_odd_packets import udp_socket
-from tests.box.test_too_big import MTU
 from tests.box.traffic import VIPS, session_of
+from tests.box.udp_sockets import IP_MTU_DISCOVER, IP_PMTUDISC_DONT, udp_socket
 from tests.waiting import wait_for
 
 OWNER, OTHER = 1, 2
 UDP_SLOT: Final = 0
-IP_MTU_DISCOVER, IP_PMTUDISC_DONT = 10, 0  # From linux/in.h; the socket module lacks them.
 # The sizes are just below and above what fits the stray path, and what fits one and two fragments
 # on the client's link. The largest size makes three fragments.
 SIZES: Final = (1400, 1428, 1429, 1472, 1473, 2000, 2952, 2953, 4000)

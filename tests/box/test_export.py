@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -14,13 +13,12 @@ import pytest
 
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.crowd import Crowd
-from pyxdp_gossip.popbox.processes import Process, python_command
+from pyxdp_gossip.popbox.processes import python_command
+from tests.box.exporter import fetch, figures, start_export
 from tests.box.kept import KeepPop, MakeBox
 from tests.waiting import wait_for
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples" / "prometheus"
-URL = "http://127.0.0.1:9469/metrics"
-FETCH = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], timeout=5).read().decode())"
 SETTINGS = """
 global: {{scrape_interval: 1s, evaluation_interval: 1s}}
 rule_files: ["{rules}"]
@@ -28,26 +26,6 @@ scrape_configs:
   - job_name: pop
     static_configs: [{{targets: ["127.0.0.1:9469"]}}]
 """
-
-
-def fetch(box: Box, url: str) -> str:
-    """Fetches a URL from host 1. Returns an empty string while no server responds."""
-    try:
-        return box.run_in(box.host_namespace(1), [sys.executable, "-c", FETCH, url])
-    except Exception:
-        return ""
-
-
-def figures(box: Box) -> dict[str, float]:
-    """Returns the value of every exported sample, keyed by its name with labels."""
-    lines = fetch(box, URL).splitlines()
-    rows = (line.rpartition(" ") for line in lines if line and not line.startswith("#"))
-    return {name: float(value) for name, _, value in rows}
-
-
-def start_export(box: Box) -> Process:
-    argv = python_command("pyxdp_gossip", "export", "--config", str(box.agent(1).config))
-    return box.start_on_host(1, "export", argv)
 
 
 def query_prometheus(box: Box, query: str) -> list[Any]:

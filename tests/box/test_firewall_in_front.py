@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
+from tests.box.host_state import problems
 from tests.box.situations.catalogue import SITUATIONS
 from tests.box.situations.events import next_hops
 from tests.box.situations.situation import BUSY, Event
 from tests.box.situations.stage import Stage, play
-from tests.box.test_several_networks import problems
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("no_box")

@@ -23,8 +23,8 @@ from tests.box.families import ipv4_first, ipv6_first
 from tests.box.host_maps import session_key
 from tests.box.kept import KeepPop
 from tests.box.pop import RunningPop, nothing_misdelivered
-from tests.box.test_odd_packets import udp_socket
 from tests.box.traffic import VIPS, WINDOW, RawClient, hide_raw_ports, session_of
+from tests.box.udp_sockets import udp_socket
 from tests.waiting import wait_for
 
 HOSTS = 4

@@ -12,8 +12,8 @@ import pytest
 
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.crowd import Crowd, Tally
+from tests.box.host_commands import done
 from tests.box.kept import MakeBox
-from tests.box.test_operators_hands import done
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 

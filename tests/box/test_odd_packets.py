@@ -16,8 +16,8 @@ from tests.box.host_maps import session_key
 from tests.box.kept import KeepPop
 from tests.box.pop import AGENTS, NO_AGENT, RunningPop, nothing_misdelivered
 from tests.box.static_host import services
-from tests.box.traffic import FAMILIES, VIPS, Connection, inside, session_of
-from tests.waiting import WAIT_TIMEOUT_S
+from tests.box.traffic import VIPS, Connection, session_of
+from tests.box.udp_sockets import udp_socket
 
 OWNER, OTHER = 1, 2
 DATAGRAM_BYTES = 4000  # This makes three fragments at the client's MTU of 1500.
@@ -27,14 +27,6 @@ PART_BYTES = 20_000
 
 
 # ---- UDP in fragments ----
-
-
-def udp_socket(namespace: str, family: int, address: str, port: int) -> socket.socket:
-    with inside(namespace):
-        made = socket.socket(FAMILIES[family], socket.SOCK_DGRAM)
-    made.settimeout(WAIT_TIMEOUT_S)
-    made.bind((address, port))
-    return made
 
 
 @pytest.fixture

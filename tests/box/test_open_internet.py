@@ -15,10 +15,10 @@ from contextlib import ExitStack, closing
 import pytest
 
 from pyxdp_gossip.popbox import Box, names
+from tests.box.bgp_hosts import stop_proxy
 from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, NO_AGENT, RunningPop
-from tests.box.test_bgp import stop_proxy
 from tests.box.traffic import (
     Connection,
     RawClient,

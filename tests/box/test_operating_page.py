@@ -23,11 +23,11 @@ from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.processes import Process
+from tests.box.exporter import URL, fetch
+from tests.box.host_commands import announcer
+from tests.box.host_state import has_assess_filter
 from tests.box.kept import MakeBox
 from tests.box.terminal import Terminal
-from tests.box.test_assess import has_assess_filter
-from tests.box.test_export import URL, fetch
-from tests.box.test_operators_hands import announcer
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 

@@ -4,9 +4,7 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,50 +14,11 @@ from typing import Any
 import pytest
 
 from pyxdp_gossip.popbox import Box
-from pyxdp_gossip.popbox.commands import in_namespace
-from pyxdp_gossip.popbox.processes import python_command
+from tests.box.host_commands import COMMAND_S, announcer, command, done
 from tests.box.kept import KeepPop, MakeBox
 
 CLIENTS = 30
-COMMAND_S = 120.0
 CLIENT = Path(__file__).with_name("short_lives.py")
-
-
-def command(box: Box, host: int, *words: str) -> subprocess.CompletedProcess[str]:
-    """Runs `pyxdp-gossip WORDS` on a host."""
-    argv = python_command("pyxdp_gossip", *words, "--config", str(box.agent(host).config))
-    return subprocess.run(
-        [*in_namespace(box.host_namespace(host)), *argv],
-        capture_output=True, text=True, check=False, timeout=COMMAND_S,
-    )  # fmt: skip
-
-
-def done(box: Box, host: int, *words: str) -> str:
-    ran = command(box, host, *words)
-    assert ran.returncode == 0, ran.stderr + ran.stdout
-    return ran.stdout
-
-
-@contextmanager
-def announcer(box: Box) -> Iterator[None]:
-    """Keeps the router's next hops equal to the hosts whose ready file exists."""
-    ended = threading.Event()
-
-    def announce() -> None:
-        before: list[int] = []
-        while not ended.wait(0.05):
-            hosts = [host for host in box.live_hosts() if box.agent(host).ready.exists()]
-            if hosts and hosts != before:
-                box.set_next_hops(hosts)
-                before = hosts
-
-    thread = threading.Thread(target=announce)
-    thread.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        thread.join()
 
 
 @contextmanager

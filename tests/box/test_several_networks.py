@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip.popbox import Box, names
-from tests.box.control import request
+from tests.box.host_state import problems
 from tests.box.kept import MakeBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
@@ -55,12 +55,6 @@ def connections(box: Box) -> Iterator[list[Connection]]:
         made = [stack.enter_context(closing(Connection(box).connect())) for _ in range(CONNECTIONS)]
         assert {one.ask() for one in made} == {1}
         yield made
-
-
-def problems(box: Box, host: int) -> dict[str, Any]:
-    """Returns the problems that a host's `status` reports, keyed by code."""
-    found = request(box, host, "status")["problems"]
-    return {problem["code"]: problem for problem in found}
 
 
 def test_interface_without_client_traffic_is_reported(make_box: MakeBox) -> None:

@@ -10,23 +10,21 @@ import termios
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
-from pyxdp_gossip.popbox.processes import Process, is_listening
-from tests.box import bulk
-from tests.box.bulk import BULK_BYTES, READY, content, receive
+from tests.box import bulk_pop
+from tests.box.bulk import BULK_BYTES, content, receive
+from tests.box.bulk_pop import MTU, OTHER, stray_connection
 from tests.box.control import request
 from tests.box.families import ipv4_first, ipv6_first
-from tests.box.kept import KeepPop
-from tests.box.pop import AGENTS, NO_AGENT, RunningPop, nothing_misdelivered
-from tests.box.traffic import Connection, lost, session_of
+from tests.box.pop import NO_AGENT, RunningPop, nothing_misdelivered
+from tests.box.traffic import Connection, lost
 from tests.waiting import wait_for
 
-OWNER, OTHER = 1, 2
-MTU: Final = 1500
+make_pop = bulk_pop.make_pop
+
 LONGER_THAN_GRACE_PERIOD_S = 5
 STRAYS_MIN: Final = BULK_BYTES // MTU
 # These nftables matches drop the ICMP errors that report the path MTU to the client.
@@ -34,37 +32,6 @@ ICMP_TOO_BIG: Final = {
     4: "icmp type destination-unreachable",
     6: "icmpv6 type packet-too-big",
 }
-
-
-def start_server(box: Box, host: int) -> Process:
-    """Starts a host's bulk server for both VIPs."""
-    argv = [sys.executable, bulk.__file__, names.VIP4, names.VIP6, str(names.VIP_PORT)]
-    return box.start_on_host(host, "bulk", argv)
-
-
-@pytest.fixture
-def make_pop(keep_pop: KeepPop) -> Callable[..., RunningPop]:
-    """Returns a factory for two hosts with bulk servers. Its keywords are `[dataplane]` keys."""
-
-    def make(mode: str = AGENTS, **dataplane: Any) -> RunningPop:
-        pop = keep_pop(mode, {"dataplane": dataplane}, hosts=2, proxy="none", mtu=MTU)
-        servers = [start_server(pop.box, host) for host in pop.box.host_ids]
-        for server in servers:
-            wait_for(partial(is_listening, server.pid, names.VIP_PORT), "the server listens")
-        return pop
-
-    return make
-
-
-def stray_connection(pop: RunningPop, family: int, kind: bytes) -> Connection:
-    """Opens a connection to the owner's bulk server, and routes its packets to the other host."""
-    pop.box.set_next_hops([OWNER])
-    connection = Connection(pop.box, family).connect()
-    connection.socket.sendall(kind)
-    assert receive(connection.socket, len(READY)) == READY
-    pop.wait_owner(session_of(connection.port, family), OWNER)
-    pop.box.set_next_hops([OTHER])
-    return connection
 
 
 def upload(connection: Connection) -> None:

@@ -12,9 +12,9 @@ from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.problems import NO_SERVICES, ROUTE_DELETED, UNOWNED_STRAYS
 from pyxdp_gossip.units import NS_PER_S
 from tests.box.control import request
+from tests.box.host_commands import command
+from tests.box.host_state import problems
 from tests.box.kept import MakeBox
-from tests.box.test_operators_hands import command
-from tests.box.test_several_networks import problems
 from tests.box.traffic import start_storm
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 

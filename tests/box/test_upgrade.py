@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import time
 from contextlib import nullcontext
-from pathlib import Path
 from signal import SIGHUP
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.crowd import Crowd
+from tests.box.host_state import runs_release
 from tests.box.http3 import pop as http3
 from tests.box.http3 import servers
 from tests.box.kept import MakeBox
@@ -20,13 +20,6 @@ from tests.released import build
 
 CONNECTIONS = 100
 LONG_GRACE_PERIOD = {"dataplane": {"silence_s": 30}}  # A busy machine takes long to start an agent.
-
-
-def runs_release(box: Box, host: int, release: str = build.FIRST) -> bool:
-    """Returns whether the agent's process has mapped the extension of the released version."""
-    process = box.agent(host).process
-    assert process is not None
-    return f"{build.folder_of(release).resolve()}/" in Path(f"/proc/{process.pid}/maps").read_text()
 
 
 @pytest.mark.skipif(build.missing() is not None, reason=build.missing() or "")

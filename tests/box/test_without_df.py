@@ -10,13 +10,13 @@ from contextlib import closing
 
 import pytest
 
-from tests.box import test_too_big
+from tests.box import bulk_pop
 from tests.box.bulk import content, receive
+from tests.box.bulk_pop import OTHER, OWNER, stray_connection
 from tests.box.pop import RunningPop, nothing_misdelivered
-from tests.box.test_datagrams_of_any_size import IP_MTU_DISCOVER, IP_PMTUDISC_DONT
-from tests.box.test_too_big import OTHER, OWNER, stray_connection
+from tests.box.udp_sockets import IP_MTU_DISCOVER, IP_PMTUDISC_DONT
 
-make_pop = test_too_big.make_pop
+make_pop = bulk_pop.make_pop
 
 
 @pytest.mark.full

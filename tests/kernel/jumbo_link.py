@@ -9,9 +9,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from scapy.packet import Raw
+
 from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink, attach_xdp
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
-from tests.golden_world import OWN_MAC, PEER, ROUTES, TUNNEL_PORT
+from tests.golden import ethernet, ip, tcp
+from tests.golden_world import OWN_MAC, PEER, ROUTES, TUNNEL_PORT, State
 from tests.kernel.dataplane_fixture import (
     DEVICE,
     OUTSIDE,
@@ -31,6 +34,8 @@ ETH_P_ALL = 0x0003
 RECEIVE_BYTES = 8 << 20
 WITH_LOOP = "native, with a loop"
 ROUTE = replace(ROUTES[PEER], mtu=MTU)
+SIZES = (2000, 3300, 3450, 3700, 3840, 3850, 7600, 7680, 8840)
+"""Payload sizes around the capacity of one buffer and of two, with and without a loop."""
 
 
 class JumboLink:
@@ -111,3 +116,8 @@ def jumbo_link(how: str) -> Iterator[JumboLink]:
             assert attached == mode
             with outside.run(passing_program), outside.run(packet_socket) as far:
                 yield JumboLink(inside, host, far)
+
+
+def long_stray(family: int, size: int) -> bytes:
+    payload = bytes(number % 251 for number in range(size))
+    return bytes(ethernet() / ip(family) / tcp(State.OTHER) / Raw(payload))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Builds a foreign XDP program, such as another tool would attach."""
+"""Defines a foreign XDP program and tc filter, such as another tool would attach."""
 
 from __future__ import annotations
 
@@ -13,6 +13,9 @@ PASS_ALL = """
 __attribute__((section("xdp"), used)) int pass_all(struct xdp_md *context) { return XDP_PASS; }
 char _license[] __attribute__((section("license"), used)) = "GPL";
 """
+BPF_PROG_TYPE_SCHED_CLS = 3
+# Another program's filter, which matches every packet.
+OTHERS = "u32 match u32 0 0 classid 1:1"
 
 
 def pass_all(folder: Path) -> Path:

@@ -13,7 +13,7 @@ from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.dataplane.maps.pins import FolderLock
 from pyxdp_gossip.errors import HostError
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 
 Maker = Callable[[str], Namespace]
 

@@ -14,7 +14,7 @@ import pytest
 
 from tests.kernel.agent_host import DEVICE, AgentHost, agent_host
 from tests.kernel.cases import full
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 from tests.kernel.others_program import pass_all
 from tests.waiting import wait_for
 

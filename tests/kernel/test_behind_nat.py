@@ -19,17 +19,14 @@ from pyxdp_gossip.agent.health.host_checks import ListenerCheck
 from pyxdp_gossip.agent.sessions.nat import NatSessions
 from pyxdp_gossip.netlink import conntrack, has_dnat_rules
 from pyxdp_gossip.netlink.conntrack import (
-    DESTROYED,
-    NETLINK_NETFILTER,
     ConntrackListener,
     tracked_connections,
 )
 from pyxdp_gossip.netlink.nat_rules import may_have_kube_proxy
-from pyxdp_gossip.netlink.socket import HEADER, NLM_F_ACK, NLM_F_REQUEST, NetlinkSocket
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.session import KernelView, Service
 from tests.golden_world import CLIENTS, OWN_HOST, PEER, PORT, VIPS
-from tests.kernel.conftest import Namespace, connect
+from tests.kernel.conntrack_table import flush_conntrack
 from tests.kernel.dataplane_fixture import (
     TCP_SLOTS,
     Event,
@@ -40,7 +37,8 @@ from tests.kernel.dataplane_fixture import (
     unpacked,
 )
 from tests.kernel.live_connection import WAIT_TIMEOUT_S, numbers, segment
-from tests.kernel.test_socket_queries_bpf import socket_query
+from tests.kernel.namespaces import Namespace, connect
+from tests.kernel.peer_messages import socket_query
 from tests.model import Entry
 from tests.waiting import wait_for
 
@@ -109,13 +107,6 @@ def test_conntrack_entry_copied_from_another_host_is_not_a_session(
 def send_request(connection: socket.socket) -> bytes:
     connection.sendall(b"?")
     return connection.recv(100)
-
-
-def flush_conntrack() -> None:
-    """Flushes the conntrack table, by IPCTNL_MSG_CT_DELETE without a tuple."""
-    with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-        flags = NLM_F_REQUEST | NLM_F_ACK
-        netlink.request(HEADER.pack(20, DESTROYED, flags, 1, 0) + bytes([socket.AF_INET, 0, 0, 0]))
 
 
 @pytest.mark.parametrize("layout", ["usual", "unusual"])

@@ -15,27 +15,15 @@ from bench.gossip import figures as gossip_figures
 from bench.gossip import latency as gossip_latency
 from bench.gossip import suite as gossip
 from bench.harness import machine
-from bench.harness.world import NETNS_ROOT, PIN_ROOT, RUN_ROOT, names_in
 from bench.host import overhead
 from bench.library import python, udp_echo
 from bench.table import instructions, lookup, sharing
 from bench.veth import formats, forward
-from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from tests.kernel.cases import IPV6_SUFFICES, full, only
 from tests.kernel.commands import ROOT
+from tests.kernel.leftovers import stale_resources
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
-
-
-def stale_resources(pid: int) -> list[str]:
-    """Returns the namespaces, pins, folders and cgroups left by the benchmark with this PID."""
-    places = (NETNS_ROOT, PIN_ROOT, RUN_ROOT, mounts.cgroup2_mount())
-    return [
-        f"{place}/{name}"
-        for place in places
-        for name in names_in(place)
-        if name.split("-")[0] == f"xgbench{pid}"
-    ]
 
 
 def assert_compared(row: dict[str, Any]) -> None:

@@ -10,7 +10,7 @@ from bench.harness import result_file
 from bench.packet import host_packets, stray, xdp
 from bench.page.sections import PACKETS
 from bench.veth import planes
-from tests.kernel.test_bench import stale_resources
+from tests.kernel.leftovers import stale_resources
 
 WHATS = [stray.SYN, stray.SEGMENT, stray.HASH]
 

@@ -18,8 +18,8 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.cli.replay.pcap import Capture, Captured
+from tests.kernel.dissection import dissect
 from tests.kernel.namespaces import Namespace
-from tests.kernel.test_tshark import dissect
 from tests.unit.cli.golden_files import (
     MISS,
     MISS6,

@@ -18,7 +18,7 @@ from tests import bpf_builds, c_programs
 from tests.golden import ethernet, ip, tcp
 from tests.golden_world import CLIENTS, PEER, VLAN_PEER, State
 from tests.kernel.dataplane_fixture import HOUR_NS, TCP_SLOTS, HostUnderTest
-from tests.kernel.test_failed_hosts import fail_peer
+from tests.kernel.peer_messages import fail_peer
 from tests.model import Entry
 
 _ports = itertools.count(52_000)

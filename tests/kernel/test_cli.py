@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -19,30 +18,17 @@ from pyxdp_gossip.bpf.failures import checked
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.config.key_file import parse_keys
-from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost, agent_host
+from tests.kernel import linked_host
+from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.cases import full
 from tests.kernel.commands import run_command
-from tests.kernel.conftest import Namespace
-from tests.kernel.namespaces import command
+from tests.kernel.linked_host import FAR_DEVICE
+from tests.kernel.namespaces import Namespace, command
 from tests.released import surface
 from tests.waiting import wait_for
 
-MakeNamespace = Callable[[str], Namespace]
-FAR_DEVICE = "far0"
-
-
-@pytest.fixture
-def far(netns: MakeNamespace) -> Namespace:
-    """Returns the namespace that holds the veth peer of the host's interface."""
-    return netns("far")
-
-
-@pytest.fixture
-def host(netns: MakeNamespace, far: Namespace, tmp_path: Path) -> Iterator[AgentHost]:
-    """Yields a host on which an agent can run."""
-    with agent_host(netns("h"), tmp_path) as made:
-        made.connect(far, FAR_DEVICE)
-        yield made
+far = linked_host.far
+host = linked_host.host
 
 
 def test_keygen_prints_one_valid_line_with_a_new_secret_each_time() -> None:

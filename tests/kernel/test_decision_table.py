@@ -39,10 +39,28 @@ from tests.kernel.live_connection import (
     numbers,
     segment,
 )
+from tests.kernel.socket_state_cases import (
+    WINDOW,
+    in_time_wait,
+    test_half_open_socket_accepts_a_reset_only_with_the_next_seq,
+    test_half_open_socket_refuses_any_other_acknowledgement,
+    test_last_ack_of_the_handshake_is_known,
+    test_retransmitted_last_fin_is_known_in_time_wait,
+    test_time_wait_refuses_acks_of_unsent_data,
+    test_time_wait_refuses_numbers_outside_its_window,
+)
 from tests.model import Entry, parse
 
-WINDOW = 65536  # XG_WINDOW_MIN
-TIME_WAIT_ACK_WINDOW = 0xFFFF  # XG_TIMEWAIT_WINDOW
+# test_locked_down.py also runs these tests.
+__all__ = [
+    "test_half_open_socket_accepts_a_reset_only_with_the_next_seq",
+    "test_half_open_socket_refuses_any_other_acknowledgement",
+    "test_last_ack_of_the_handshake_is_known",
+    "test_retransmitted_last_fin_is_known_in_time_wait",
+    "test_time_wait_refuses_acks_of_unsent_data",
+    "test_time_wait_refuses_numbers_outside_its_window",
+]
+
 ACCEPTED_SYN_WINDOW = 4 << 20
 EVENT_INTERVAL_S = 0.1  # RECENT_HOT_MS
 MISSING_S = 0.3  # This is more than MISSING_TICKS in csrc/bpf/lib/open_sockets.h.
@@ -123,46 +141,6 @@ def test_last_fin_of_a_connection_in_fin_wait_2_is_known(
     assert host.knows(live.segment("PA", seq=received, ack=sent))
 
 
-def in_time_wait(live: Connection) -> tuple[int, int]:
-    """Closes the host's end, then the client's, and returns (snd_nxt, rcv_nxt) in TIME_WAIT."""
-    real = numbers(live.server)
-    live.server.close()
-    live.wait_for_state("FIN-WAIT-2")
-    live.client.close()
-    live.wait_for_state("TIME-WAIT")
-    return real.write_seq + 1, real.rcv_nxt + 1
-
-
-def test_retransmitted_last_fin_is_known_in_time_wait(
-    host: HostUnderTest, live: Connection
-) -> None:
-    snd_nxt, rcv_nxt = in_time_wait(live)
-    assert host.knows(live.segment("FA", seq=rcv_nxt - 1, ack=snd_nxt))
-    assert host.knows(live.segment("A", seq=rcv_nxt, ack=snd_nxt))
-    assert host.knows(live.segment("R", seq=rcv_nxt, ack=0))
-
-
-def test_time_wait_refuses_numbers_outside_its_window(
-    host: HostUnderTest, live: Connection
-) -> None:
-    snd_nxt, rcv_nxt = in_time_wait(live)
-    assert host.knows(live.segment("A", seq=rcv_nxt + WINDOW, ack=snd_nxt))
-    assert not host.knows(live.segment("A", seq=rcv_nxt + WINDOW + 1, ack=snd_nxt))
-    assert host.knows(live.segment("A", seq=rcv_nxt - WINDOW, ack=snd_nxt))
-    assert not host.knows(live.segment("A", seq=rcv_nxt - WINDOW - 1, ack=snd_nxt))
-    assert not host.knows(live.segment("A", seq=rcv_nxt + 2**31, ack=snd_nxt))
-    oldest = snd_nxt - TIME_WAIT_ACK_WINDOW
-    assert host.knows(live.segment("A", seq=rcv_nxt, ack=oldest))
-    assert not host.knows(live.segment("A", seq=rcv_nxt, ack=oldest - 1))
-    assert not host.knows(live.segment("R", seq=rcv_nxt + WINDOW + 1, ack=0))
-
-
-def test_time_wait_refuses_acks_of_unsent_data(host: HostUnderTest, live: Connection) -> None:
-    snd_nxt, rcv_nxt = in_time_wait(live)
-    assert not host.knows(live.segment("A", seq=rcv_nxt, ack=snd_nxt + 1))
-    assert not host.knows(live.segment("A", seq=rcv_nxt, ack=snd_nxt + 2**31))
-
-
 def test_time_wait_gives_no_claim(host: HostUnderTest, live: Connection) -> None:
     snd_nxt, rcv_nxt = in_time_wait(live)
     host.packet_events()
@@ -172,30 +150,6 @@ def test_time_wait_gives_no_claim(host: HostUnderTest, live: Connection) -> None
 
 
 # ---- half-open, listener, SYN cookie ----
-
-
-def test_last_ack_of_the_handshake_is_known(host: HostUnderTest, half_open: HalfOpen) -> None:
-    right = half_open.host_isn + 1
-    assert host.knows(half_open.segment("A", ack=right))
-    assert host.knows(half_open.segment("PA", ack=right))
-    assert host.knows(half_open.segment("RA", ack=right))
-
-
-def test_half_open_socket_refuses_any_other_acknowledgement(
-    host: HostUnderTest, half_open: HalfOpen
-) -> None:
-    for ack in (half_open.host_isn, half_open.host_isn + 2, 0):
-        assert not host.knows(half_open.segment("A", ack=ack))
-        assert not host.knows(half_open.segment("RA", ack=ack))
-
-
-def test_half_open_socket_accepts_a_reset_only_with_the_next_seq(
-    host: HostUnderTest, half_open: HalfOpen
-) -> None:
-    isn = half_open.CLIENT_ISN
-    assert host.knows(half_open.segment("R", seq=isn + 1, ack=0))
-    for seq in (isn, isn + 2, 0):
-        assert not host.knows(half_open.segment("R", seq=seq, ack=0))
 
 
 def test_half_open_socket_gives_no_claim(host: HostUnderTest, half_open: HalfOpen) -> None:

@@ -9,7 +9,8 @@ import pytest
 
 from tests.kernel.agent_host import DEVICE, EVERYTHING, AgentHost
 from tests.kernel.cases import full
-from tests.kernel.commands import ROOT, run_command
+from tests.kernel.commands import ROOT
+from tests.kernel.host_commands import detach
 from tests.kernel.namespaces import Namespace, command
 
 ALL = "removed: the XDP program, the sockops program, the tc filter, the group 239.192.7.2\n"
@@ -18,13 +19,6 @@ ALL = "removed: the XDP program, the sockops program, the tc filter, the group 2
 @pytest.fixture
 def host(lone_agent: AgentHost) -> AgentHost:
     return lone_agent
-
-
-def detach(host: AgentHost, namespace: Namespace | None = None) -> tuple[int, str, str]:
-    """Runs `detach`, and returns its exit status, standard output and standard error."""
-    where = namespace or host.namespace
-    done = run_command("detach", "--config", str(host.config), namespace=where.name)
-    return done.returncode, done.stdout, done.stderr
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, full(signal.SIGHUP)])

@@ -11,9 +11,9 @@ import pytest
 from pyxdp_gossip.control.client import send_request
 from tests.kernel.agent_host import DEVICE, EVERYTHING, AgentHost
 from tests.kernel.cases import full
+from tests.kernel.host_commands import detach
 from tests.kernel.namespaces import command
 from tests.kernel.others_program import pass_all
-from tests.kernel.test_detach import detach
 from tests.waiting import wait_for
 
 

@@ -6,10 +6,8 @@ from __future__ import annotations
 import json
 import signal
 import socket
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,7 +15,8 @@ from pyxdp_gossip.afxdp.xsk import XskProgram
 from pyxdp_gossip.cli.status_view import format_status
 from pyxdp_gossip.control.client import send_request
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_host
-from tests.kernel.commands import ROOT, run_command
+from tests.kernel.commands import ROOT
+from tests.kernel.host_commands import doctor, lines
 from tests.kernel.namespaces import Namespace, command
 from tests.waiting import wait_for
 
@@ -32,24 +31,6 @@ def host(netns: MakeNamespace, tmp_path: Path) -> Iterator[AgentHost]:
         made.connect(netns("far"))
         made.namespace.ip(f"addr add {VIP}/32 dev lo")
         yield made
-
-
-def doctor(
-    host: AgentHost, *words: str, through: tuple[str, ...] = ()
-) -> subprocess.CompletedProcess[str]:
-    words = ("doctor", "--config", str(host.config), *words)
-    return run_command(*words, namespace=host.namespace.name, through=through)
-
-
-def lines(host: AgentHost, check: str, state: str, **how: Any) -> list[str]:
-    """Runs `doctor`, and returns the lines of one check that have this state.
-
-    Also asserts that the exit status is 0 or 1, and that standard error is empty.
-    """
-    done = doctor(host, **how)
-    assert (done.returncode in (0, 1), done.stderr) == (True, ""), done.stderr
-    assert ("problem " in done.stdout) == (done.returncode == 1), done.stdout
-    return [one for one in done.stdout.splitlines() if one.startswith(f"{state:<8} {check}: ")]
 
 
 def test_healthy_host_has_no_problem(host: AgentHost, tmp_path: Path) -> None:

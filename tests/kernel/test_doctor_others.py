@@ -11,7 +11,7 @@ import pytest
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.cases import full
-from tests.kernel.test_doctor import lines
+from tests.kernel.host_commands import lines
 from tests.waiting import wait_for
 
 hosts = nodes.hosts

@@ -14,9 +14,9 @@ import pytest
 from tests.golden_formats import FLAVOURS, Flavour, in_family
 from tests.golden_world import OWN_MAC, PEER, ROUTES, underlay
 from tests.kernel.cases import GENEVE_IPV4, GUE_IPV6, only
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 from tests.many_flows import BUCKETS, KINDS, chi_square, flow_frames
-from tests.unit.forward.test_golden_formats import built, name_of
+from tests.unit.forward.tunnel_formats import built, name_of
 from tests.waiting import WAIT_TIMEOUT_S
 
 # With an even spread, one run in a thousand exceeds this limit in any of the roughly 40 cases.

@@ -21,13 +21,13 @@ from pyxdp_gossip.bpf import tcx
 from pyxdp_gossip.dataplane.programs import udp_egress
 from tests.golden_world import CLIENTS, PORT, VIPS
 from tests.kernel import agent_host
+from tests.kernel.agent_settings import NEW, configure
 from tests.kernel.dataplane_fixture import DEVICE, make_pair
+from tests.kernel.host_commands import detach
 from tests.kernel.namespaces import Namespace, connect
-from tests.kernel.test_detach import detach
-from tests.kernel.test_service_reload import NEW, configure
-from tests.kernel.test_tc_filter import BPF_PROG_TYPE_SCHED_CLS, OTHERS
-from tests.kernel.test_udp_clients import Answering, answering_host
-from tests.kernel.test_udp_owner import bound
+from tests.kernel.others_program import BPF_PROG_TYPE_SCHED_CLS, OTHERS
+from tests.kernel.plain_sockets import bound
+from tests.kernel.udp_host import Answering, answering_host
 from tests.waiting import wait_for
 
 # r0 = TC_ACT_OK; exit. This verdict ends the chain.

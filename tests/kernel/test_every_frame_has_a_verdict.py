@@ -11,13 +11,13 @@ from collections import Counter
 
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden_world import QUIC_SESSIONS_PORT, golden_world
-from tests.kernel import test_golden_loop
-from tests.kernel.test_golden_loop import HANDED_OVER, ROWS, Link
+from tests.kernel import golden_link
+from tests.kernel.golden_link import HANDED_OVER, ROWS, Link
 from tests.model import NotReadableError, World, parse, run
 from tests.mutations import ETHERNET_BYTES, fuzzed_frames
 from tests.waiting import wait_for
 
-link = test_golden_loop.link
+link = golden_link.link
 
 FRAMES = 6000
 # This is less than any ring on the path holds, so no frame is lost before the program sees it.

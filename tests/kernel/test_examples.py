@@ -16,7 +16,6 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import libbpf
 from tests.kernel import nodes
 from tests.kernel.cases import full
-from tests.kernel.conftest import Namespace
 from tests.kernel.example_programs import (
     EXAMPLES,
     LINK_EXAMPLES,
@@ -25,6 +24,7 @@ from tests.kernel.example_programs import (
     serve_through_proxy,
     start,
 )
+from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, Pair, make_pair
 from tests.waiting import WAIT_TIMEOUT_S
 

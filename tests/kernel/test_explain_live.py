@@ -24,10 +24,10 @@ from tests.golden_tunnel import flooded, tunnel_rows, tunnelled
 from tests.golden_world import DEAD_PEER, PEER
 from tests.kernel.agent_host import AgentHost
 from tests.kernel.commands import run_command
-from tests.kernel.conftest import command
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
+from tests.kernel.linked_host import far, host
 from tests.kernel.live_connection import Connection
-from tests.kernel.test_cli import far, host
+from tests.kernel.namespaces import command
 from tests.unit.cli.golden_files import (
     ROWS,
     golden_sessions,

@@ -20,6 +20,7 @@ from tests.golden import ethernet, ip, tcp
 from tests.golden_tunnel import FLOOD_MARK, NO_AGENT_MARK, RETRANSMIT_MARK, flooded
 from tests.golden_world import CLIENTS, PEER, State
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
+from tests.kernel.peer_messages import fail_peer
 from tests.model import Entry
 
 CLAIM_DELAY_NS = 400_000_000  # From csrc/packet/reset_rules.h
@@ -62,12 +63,6 @@ def send(host: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Send]:
     host.remembers_misses = False
     host.plane.owners.regain(PEER)
     host.plane.maps.publish(before)
-
-
-def fail_peer(host: HostUnderTest, policy: int) -> None:
-    """Marks the peer as failed, with the given reset policy for its clients."""
-    host.plane.owners.lose(PEER)
-    host.plane.owners.set_fate(PEER, policy)
 
 
 def heartbeat(host: HostUnderTest, after_ns: int = 0) -> None:

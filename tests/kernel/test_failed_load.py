@@ -13,7 +13,7 @@ from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.errors import KernelError
 from tests.kernel.agent_host import AgentHost
-from tests.kernel.test_doctor import lines
+from tests.kernel.host_commands import lines
 
 CAP_PERFMON = 38
 NEEDED = "cap_net_admin cap_net_raw cap_perfmon cap_bpf"

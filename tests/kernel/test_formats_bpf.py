@@ -14,13 +14,13 @@ import pytest
 from tests.golden import Golden
 from tests.golden_formats import Flavour, flavoured_world, format_rows
 from tests.kernel.cases import FLAVOURS, FORMATS, GENEVE_IPV4, GUE_IPV6, only
-from tests.kernel.conftest import connect
 from tests.kernel.dataplane_fixture import HostUnderTest, host_under_test, make_pair, own_namespaces
-from tests.kernel.test_golden_bpf import check_golden
-from tests.kernel.test_golden_loop import HANDED_OVER, linked
+from tests.kernel.golden_check import check_golden
+from tests.kernel.golden_link import HANDED_OVER, linked
+from tests.kernel.namespaces import connect
 from tests.model import run
 from tests.mutations import fuzzed_frames
-from tests.unit.forward.test_golden_formats import name_of
+from tests.unit.forward.tunnel_formats import name_of
 
 MUTATIONS = 1500
 

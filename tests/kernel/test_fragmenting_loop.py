@@ -7,12 +7,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
-from scapy.layers.inet import IP, defragment, fragment
+from scapy.layers.inet import IP, defragment
 from scapy.packet import Raw
 
 from pyxdp_gossip.dataplane.live_tables import live_snapshot
 from pyxdp_gossip.forward.explanation import Explanation
-from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden import encapsulated, ethernet, ip, tcp, udp
 from tests.golden_formats import FLAVOURS, Flavour, flavoured_world
 from tests.golden_fragmenting import fragmented_rows
@@ -30,10 +29,16 @@ from tests.golden_world import (
 )
 from tests.kernel.cases import GUE_IPV6, full, only
 from tests.kernel.dataplane_fixture import Pair, host_under_test
-from tests.kernel.test_golden_loop import Link, linked
+from tests.kernel.golden_link import (
+    Link,
+    client_fragments,
+    linked,
+    receive_later,
+    send,
+    verdict_counts,
+)
 from tests.model import run
-from tests.unit.forward.test_golden_formats import name_of
-from tests.waiting import wait_for
+from tests.unit.forward.tunnel_formats import name_of
 
 INNER = 14 + 20 + 8 + 16  # The offset of the inner packet in an untagged tunnel frame.
 
@@ -45,23 +50,6 @@ def link(request: pytest.FixtureRequest) -> Iterator[Link]:
         made.host.set_flood()
         made.host.set_agent(True)
         yield made
-
-
-def send(link: Link, *frames: bytes) -> dict[str, int]:
-    """Sends the frames one by one, and returns the counter increases after the last verdict."""
-    before = link.host.plane.statistics()
-    for number, frame in enumerate(frames, 1):
-        link.far.send(frame)
-        wait_for(
-            lambda due=number: link.host.plane.statistics().since(before).frames >= due,
-            f"{number} frames end",
-        )
-    risen = link.host.plane.statistics().since(before)
-    return {name: count for name, count in risen.counters.items() if count}
-
-
-def verdict_counts(risen: dict[str, int]) -> dict[str, int]:
-    return {name: count for name, count in risen.items() if name in VERDICTS}
 
 
 def test_without_a_loop_the_sender_gets_an_icmp_error_and_explain_agrees(pair: Pair) -> None:
@@ -93,22 +81,6 @@ def test_with_a_loop_each_golden_packet_leaves_in_its_fragments(link: Link) -> N
         found = [link.far.receive_tunnelled(OWN_MAC) for _ in row.outputs[:1]]
         found += [receive_later(link) for _ in row.outputs[1:]]
         assert found == list(row.outputs), row.description
-
-
-def receive_later(link: Link) -> bytes:
-    """Returns the host's next frame, skipping the multicast that its kernel sends by itself."""
-    while True:
-        frame = link.far.receive()
-        assert frame is not None, "no frame came"
-        is_kernels = frame[0] & 1 and frame[:6] != FLOOD.destination_mac  # IGMP, MLD
-        if frame[6:12] == OWN_MAC and not is_kernels:
-            return frame
-
-
-def client_fragments(size: int, mtu: int, state: State) -> list[bytes]:
-    """Returns the Ethernet frames into which a client with this MTU fragments a datagram."""
-    whole = ip(4, id=77) / udp(state) / Raw(bytes(at % 251 for at in range(size)))
-    return [bytes(ethernet() / one) for one in fragment(IP(bytes(whole)), mtu - 20)]
 
 
 def test_client_fragments_are_fragmented_again_and_stay_in_order(

@@ -11,11 +11,8 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from tests.golden import Golden, plain_rows
 from tests.golden_observed import ALL_SLOTS, observed_rows
-from tests.golden_quic import quic_rows
 from tests.golden_too_big import too_big_rows
-from tests.golden_tunnel import tunnel_rows
 from tests.golden_world import (
     OWN_MAC,
     PEER,
@@ -23,17 +20,17 @@ from tests.golden_world import (
     ROUTES,
     golden_world,
 )
-from tests.kernel.conftest import connect
 from tests.kernel.dataplane_fixture import (
     HostUnderTest,
     host_under_test,
     make_pair,
     own_namespaces,
 )
+from tests.kernel.golden_check import ROWS, check_golden
+from tests.kernel.namespaces import connect
 from tests.model import World, run
 from tests.mutations import ETHERNET_BYTES, fuzzed_frames
 
-ROWS = plain_rows() + too_big_rows() + tunnel_rows() + quic_rows()
 SHORT = [row.frame for row in ROWS if 30 < len(row.frame) < 1000]
 MUTATIONS = 4000
 
@@ -56,19 +53,6 @@ def groupless() -> Iterator[HostUnderTest]:
             inside.run(host.plane.set_own_mac, OWN_MAC)
             inside.run(host.plane.set_flood_copies, [PEER, PEER_WITHOUT_TEMPLATE])
             yield host
-
-
-def check_golden(host: HostUnderTest, rows: Sequence[Golden]) -> None:
-    """Asserts that each frame gets the verdict and the output bytes of its row."""
-    differences = []
-    for golden, verdict in zip(rows, host.run_all([row.frame for row in rows]), strict=True):
-        if verdict.ending != golden.ending:
-            differences.append(f"{golden.description}: {golden.ending}, BPF: {verdict.ending}")
-        elif verdict.action != "drop" and verdict.frame != golden.output:
-            differences.append(
-                f"{golden.description}: {verdict.frame.hex()}, expected {golden.output.hex()}"
-            )
-    assert differences == []
 
 
 def check_with_model(host: HostUnderTest, world: World, frames: Sequence[bytes]) -> Counter[str]:

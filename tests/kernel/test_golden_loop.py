@@ -3,88 +3,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
-from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden import Golden, encapsulated, plain_rows
-from tests.golden_quic import quic_rows
+from tests.golden import Golden, encapsulated
 from tests.golden_too_big import too_big_rows
-from tests.golden_tunnel import tunnel_rows
 from tests.golden_world import OWN_MAC, PEER, ROUTES, VLAN_PEER
-from tests.kernel.cases import full
-from tests.kernel.dataplane_fixture import HostUnderTest
-from tests.kernel.wire import Wire, wired_host
-from tests.model import World, parse
+from tests.kernel import golden_link
+from tests.kernel.golden_link import HANDED_OVER, ROWS, Link, gets_icmp_error, linked
+from tests.model import parse
 from tests.mutations import ETHERNET_BYTES
 from tests.waiting import wait_for
 
-ALL_ROWS = plain_rows() + too_big_rows() + tunnel_rows() + quic_rows()
-ROWS = [row for row in ALL_ROWS if row.flood]
-HANDED_OVER = ("stray_forwarded", "quic_forwarded")
+link = golden_link.link
+
 FLOODED = ("miss_flooded", "misdirected_flooded")
 MARK_AT = 13  # The offset of the mark from the start of the outer UDP header.
 UDP_AND_GUE = 8 + 16
-MTU = 1700  # The largest golden packet already has outer headers.
-
-
-class Link:
-    """A host's data path at one end of a link, and a wire at the other."""
-
-    def __init__(self, host: HostUnderTest, far: Wire) -> None:
-        self.host = host
-        self.far = far
-
-    def counted(self, before: dict[str, int], description: str) -> dict[str, int]:
-        """Waits until at least one frame has a verdict, and returns the counter increases."""
-        risen: dict[str, int] = {}
-
-        def has_ended() -> bool:
-            now = self.host.plane.statistics().counters
-            risen.update(
-                {name: now[name] - before[name] for name in now if now[name] > before[name]}
-            )
-            return any(name in VERDICTS for name in risen)
-
-        wait_for(has_ended, f"the end of the frame: {description}", poll_s=0)
-        return risen
-
-    def check(self, row: Golden) -> dict[str, int]:
-        """Sends one frame over the link, and checks its verdict and the bytes that come back."""
-        self.host.forget_misses()  # The rows share a client, which would soon count as unclaimed.
-        before = dict(self.host.plane.statistics().counters)
-        self.far.send(row.frame)
-        risen = self.counted(before, row.description)
-        endings = {name: count for name, count in risen.items() if name in VERDICTS}
-        assert endings == {row.ending: 1}, f"{row.description}: {risen}"
-        if VERDICTS[row.ending] == "tx":
-            receive = (
-                self.far.receive_too_big if gets_icmp_error(row) else self.far.receive_tunnelled
-            )
-            frame = receive(OWN_MAC)
-            assert frame == row.output, f"{row.description}: {frame.hex()}"
-        return risen
-
-
-@contextmanager
-def linked(mode: str = "copy", world: World | None = None, **changes: Any) -> Iterator[Link]:
-    """Yields a link to a host whose loop runs in this mode."""
-    with wired_host(world, mtu=MTU, mode=mode, **changes) as (host, far):
-        host.namespace.run(host.plane.attach_packets)
-        assert host.plane.forwarding == mode
-        yield Link(host, far)
-
-
-@pytest.fixture(scope="module", params=["copy", full("skb")])
-def link(request: pytest.FixtureRequest) -> Iterator[Link]:
-    """Yields one link for all golden packets, with the loop in each mode that a veth supports."""
-    with linked(request.param) as made:
-        made.host.set_flood()
-        yield made
 
 
 @pytest.mark.parametrize("alive", [True, False], ids=["agent alive", "agent dead"])
@@ -102,11 +38,6 @@ def is_big_stray(row: Golden) -> bool:
     """Returns whether the row is a stray that turns out too big when it is encapsulated."""
     is_big = row.ending == "too_big" or gets_icmp_error(row)
     return is_big and "flood" not in row.description.lower() and "SYN" not in row.description
-
-
-def gets_icmp_error(row: Golden) -> bool:
-    """Returns whether the row's output is an ICMP error rather than a tunnel packet."""
-    return row.ending == "too_big_answered"
 
 
 def copy_for(row: Golden, host: int) -> bytes:

@@ -11,7 +11,7 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 
 GROUP = IPv4Address("239.192.7.2")
 

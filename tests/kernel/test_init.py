@@ -4,19 +4,10 @@
 from __future__ import annotations
 
 import socket
-import subprocess
 import tomllib
 
-from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost
-from tests.kernel.commands import start_command
-
-
-def init(host: AgentHost) -> tuple[int, str]:
-    words = ["init", "--folder", str(host.folder / "etc")]
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    process = start_command(*words, namespace=host.namespace.name, **pipes)
-    output = process.communicate(timeout=WAIT_TIMEOUT_S)[0]
-    return process.returncode, output
+from tests.kernel.agent_host import DEVICE, AgentHost
+from tests.kernel.host_commands import init
 
 
 def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> None:

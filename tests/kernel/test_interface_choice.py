@@ -9,7 +9,7 @@ import pytest
 
 from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.cases import full
-from tests.kernel.test_doctor import lines
+from tests.kernel.host_commands import lines
 
 BRIDGED = f"{DEVICE} belongs to the bridge br0"
 USE_BRIDGE = 'set [host] interface = "br0"'

@@ -15,7 +15,7 @@ from pyxdp_gossip.agent.agent import HANDLERS, Agent
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.cases import full
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import Pair, assert_nothing_is_left, running
 from tests.waiting import wait_for
 

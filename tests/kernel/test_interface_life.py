@@ -11,7 +11,7 @@ import pytest
 
 from tests.kernel.agent_host import DEVICE, EVERYTHING, AgentHost, agent_host
 from tests.kernel.cases import full
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 from tests.waiting import wait_for
 
 MakeNamespace = Callable[[str], Namespace]

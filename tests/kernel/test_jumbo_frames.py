@@ -16,25 +16,27 @@ from tests.golden import encapsulated, ethernet, ip, tcp, udp
 from tests.golden_tunnel import tunnelled
 from tests.golden_world import CLIENTS, PORT, VIPS, State
 from tests.kernel.cases import full
-from tests.kernel.jumbo_link import MTU, ROUTE, WAIT_TIMEOUT_S, WITH_LOOP, JumboLink, jumbo_link
+from tests.kernel.jumbo_link import (
+    MTU,
+    ROUTE,
+    SIZES,
+    WAIT_TIMEOUT_S,
+    WITH_LOOP,
+    JumboLink,
+    jumbo_link,
+    long_stray,
+)
 from tests.kernel.live_connection import FAMILIES
 from tests.model_formats import checksum
 from tests.waiting import wait_for
 
 ICMP = {4: 1, 6: 58}
-SIZES = (2000, 3300, 3450, 3700, 3840, 3850, 7600, 7680, 8840)
-"""Payload sizes around the capacity of one buffer and of two, with and without a loop."""
 
 
 @pytest.fixture(scope="module", params=["native", full("skb"), WITH_LOOP, full("skb, with a loop")])
 def link(request: pytest.FixtureRequest) -> Iterator[JumboLink]:
     with jumbo_link(request.param) as made:
         yield made
-
-
-def long_stray(family: int, size: int) -> bytes:
-    payload = bytes(number % 251 for number in range(size))
-    return bytes(ethernet() / ip(family) / tcp(State.OTHER) / Raw(payload))
 
 
 @pytest.mark.parametrize("size", SIZES)

@@ -10,8 +10,7 @@ import pytest
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden import encapsulated
 from tests.kernel.cases import full
-from tests.kernel.jumbo_link import ROUTE, WITH_LOOP, JumboLink, jumbo_link
-from tests.kernel.test_jumbo_frames import SIZES, long_stray
+from tests.kernel.jumbo_link import ROUTE, SIZES, WITH_LOOP, JumboLink, jumbo_link, long_stray
 from tests.waiting import wait_for
 
 MANY = 5000  # These frames need several times more buffers than the loop has.

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Any
@@ -17,9 +16,9 @@ from tests.golden import ethernet, ip, udp
 from tests.golden_formats import Flavour, flavoured_world, in_family
 from tests.golden_world import CLIENTS, OWN_MAC, PEER, PORT, VIPS, State, mac, underlay
 from tests.kernel.cases import IPV4_SUFFICES, full
-from tests.kernel.conftest import Namespace
 from tests.kernel.dataplane_fixture import DEVICE, host_under_test
-from tests.kernel.live_connection import WAIT_TIMEOUT_S
+from tests.kernel.namespaces import Namespace
+from tests.kernel.plain_sockets import opened, raw
 from tests.waiting import wait_for
 
 VNI, VXLAN_PORT = 42, 4789
@@ -83,20 +82,6 @@ def tunnel(
     ours, kernel = netns("o"), netns("k")
     veth(ours, DEVICE, kernel, "k0")
     return Tunnel(ours, kernel, request.param)
-
-
-def opened(family: int, where: str, port: int) -> socket.socket:
-    made = socket.socket(socket.AF_INET if family == 4 else socket.AF_INET6, socket.SOCK_DGRAM)
-    made.settimeout(WAIT_TIMEOUT_S)
-    made.bind((where, port))
-    return made
-
-
-def raw(device: str) -> socket.socket:
-    made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
-    made.settimeout(WAIT_TIMEOUT_S)
-    made.bind((device, 0))
-    return made
 
 
 @pytest.mark.parametrize("family", [4, 6])

@@ -16,7 +16,7 @@ import pytest
 from pyxdp_gossip.bpf import libbpf
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
 from tests.kernel.live_connection import HalfOpen
-from tests.kernel.test_decision_table import (
+from tests.kernel.socket_state_cases import (
     test_half_open_socket_accepts_a_reset_only_with_the_next_seq,
     test_half_open_socket_refuses_any_other_acknowledgement,
     test_last_ack_of_the_handshake_is_known,

@@ -22,9 +22,9 @@ from pyxdp_gossip.errors import HostError
 from tests.golden import plain_rows
 from tests.golden_world import OWN_MAC
 from tests.kernel.cases import full
-from tests.kernel.conftest import Namespace
 from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest
-from tests.kernel.test_loop_process import Site
+from tests.kernel.loop_site import Site
+from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import Wire, wired_host
 from tests.kernel.xsk_link import give, number_of, payload, until
 from tests.waiting import WAIT_TIMEOUT_S

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from tests.kernel import nodes
-from tests.kernel.test_wrong_setups import status
+from tests.kernel.agent_settings import status
 from tests.waiting import wait_for
 
 hosts = nodes.hosts

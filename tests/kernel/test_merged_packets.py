@@ -11,8 +11,8 @@ import pytest
 
 from pyxdp_gossip import netlink
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_host
+from tests.kernel.host_commands import lines
 from tests.kernel.namespaces import Namespace
-from tests.kernel.test_doctor import lines
 
 MakeNamespace = Callable[[str], Namespace]
 

@@ -18,8 +18,8 @@ import pytest
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
 from pyxdp_gossip.control.client import send_request
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_host
+from tests.kernel.host_commands import lines
 from tests.kernel.namespaces import Namespace
-from tests.kernel.test_doctor import lines
 from tests.waiting import wait_for
 
 VIP = "198.51.100.1"

@@ -16,11 +16,17 @@ from tests.golden_fragmenting import fragmented_rows
 from tests.golden_tunnel import tunnelled
 from tests.golden_world import State, golden_world
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
+from tests.kernel.golden_link import (
+    Link,
+    client_fragments,
+    linked,
+    receive_later,
+    send,
+    verdict_counts,
+)
 from tests.kernel.odd_buffers import META_MAX, run_with_layout
-from tests.kernel.test_fragmenting_loop import client_fragments, receive_later, send, verdict_counts
-from tests.kernel.test_golden_loop import Link, linked
 from tests.model import run
-from tests.unit.dataplane.test_native_mode import rows_of
+from tests.unit.dataplane.driver_tables import rows_of
 from tests.waiting import wait_for
 
 SENT = ("stray_forwarded", "miss_flooded", "icmp_forwarded", "icmp_flooded")

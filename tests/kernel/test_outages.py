@@ -17,10 +17,10 @@ import pytest
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.errors import HostError
 from tests.kernel.agent_host import EVERYTHING, WAIT_TIMEOUT_S, AgentHost
+from tests.kernel.agent_settings import UNIT_CAPABILITIES
 from tests.kernel.cases import full
 from tests.kernel.commands import run_command, start_command
 from tests.kernel.namespaces import command
-from tests.kernel.test_wrong_setups import UNIT_CAPABILITIES
 from tests.waiting import wait_for
 
 

@@ -23,13 +23,12 @@ from tests.golden_tunnel import tunnelled
 from tests.golden_world import PEER, ROUTES, TUNNEL_PORT, State, mac
 from tests.kernel.cases import GUE_IPV6, only
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test, own_namespaces
+from tests.kernel.golden_link import Link, linked, receive_later, send, verdict_counts
 from tests.kernel.namespaces import connect
-from tests.kernel.test_fragmenting_loop import receive_later, send, verdict_counts
-from tests.kernel.test_golden_loop import Link, linked
-from tests.kernel.test_kernel_vxlan import opened, raw
+from tests.kernel.plain_sockets import opened, raw
 from tests.model import World
 from tests.model_formats import FLAVOURS, GUE_IPV4
-from tests.unit.forward.test_golden_formats import name_of
+from tests.unit.forward.tunnel_formats import name_of
 
 SUMMED = [flavour for flavour in FLAVOURS if flavour.is_summed]
 PAYLOAD = Raw(b"an odd number of bytes.")

@@ -12,7 +12,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.health.addresses import LOST_AFTER_NS, AddressCheck
 from pyxdp_gossip.config.host import HostConfig
 from pyxdp_gossip.errors import HostError
-from tests.kernel.conftest import Namespace, connect
+from tests.kernel.namespaces import Namespace, connect
 from tests.waiting import wait_for
 
 ADDRESS, OTHER = ip_address("10.8.0.11"), ip_address("10.8.0.51")

@@ -17,13 +17,13 @@ from pathlib import Path
 import pytest
 
 from packages import deb
-from tests.kernel import nodes, test_install
+from tests.kernel import nodes, source_distribution
 from tests.kernel.example_programs import LINK_EXAMPLES, run_unprivileged, serve_through_proxy
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import make_pair
 
 hosts = nodes.hosts
-sdist = test_install.sdist
+sdist = source_distribution.sdist
 VERSIONS = deb.PYTHONS
 START = "from pyxdp_gossip.__main__ import main; main()"
 

@@ -22,7 +22,6 @@ from tests.golden import plain_rows
 from tests.golden_fragmenting import fragmented_rows
 from tests.kernel.agent_host import DEVICE as NODE_DEVICE
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, agent_host
-from tests.kernel.conftest import Namespace
 from tests.kernel.dataplane_fixture import (
     DEVICE,
     OUTSIDE,
@@ -31,6 +30,7 @@ from tests.kernel.dataplane_fixture import (
     make_pair,
     own_namespaces,
 )
+from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import running
 from tests.kernel.wire import FRAME_SIZE, FRAMES, Wire
 from tests.kernel.xsk_link import until

@@ -13,8 +13,8 @@ from pyxdp_gossip.forward.templates import path_payload
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16
 from tests.golden_world import OWN_ADDRESS, OWN_MAC, TUNNEL_PORT
-from tests.kernel import test_routing
-from tests.kernel.test_routing import (
+from tests.kernel import routed_underlay
+from tests.kernel.routed_underlay import (
     FAR_PEER,
     HOST,
     OLDER_SECRET,
@@ -27,7 +27,7 @@ from tests.kernel.test_routing import (
     new_routing,
 )
 
-shared_underlay, underlay = test_routing.shared_underlay, test_routing.underlay
+shared_underlay, underlay = routed_underlay.shared_underlay, routed_underlay.underlay
 NEW = 22
 REPLACED = 30
 

@@ -25,11 +25,11 @@ from tests.golden import ethernet, ip, tcp
 from tests.golden_formats import FLAVOURS, Flavour, flavoured_world, tunnelled
 from tests.golden_world import CLIENTS, OWN_MAC, VIPS, State
 from tests.kernel.cases import GENEVE_IPV4, GUE_IPV6, only
-from tests.kernel.conftest import Namespace
-from tests.kernel.conftest import connect as link_up
 from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest, host_under_test
+from tests.kernel.namespaces import Namespace
+from tests.kernel.namespaces import connect as link_up
 from tests.model import Entry
-from tests.unit.forward.test_golden_formats import name_of
+from tests.unit.forward.tunnel_formats import name_of
 from tests.waiting import wait_for
 
 Address = IPv4Address | IPv6Address

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import signal
 import subprocess
-from typing import Any
 
 import pytest
 
@@ -14,15 +13,9 @@ from pyxdp_gossip.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.forward.forwarder import unpack_services
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
+from tests.kernel.agent_settings import NEW, configure
 
 OLD = {"vip": "198.51.100.1", "port": 80, "protocol": "tcp"}
-NEW = {"vip": "198.51.100.1", "port": 443, "protocol": "tcp"}
-
-
-def configure(host: AgentHost, *services: dict[str, Any], **changes: Any) -> None:
-    host.tables["service"] = list(services)
-    host.tables["table"] |= changes
-    host.configure({})
 
 
 def reload(host: AgentHost, process: subprocess.Popen[str]) -> None:

@@ -8,22 +8,10 @@ from contextlib import suppress
 import pytest
 
 from pyxdp_gossip.session import KernelView
-from tests.golden_tunnel import CONTROL, COOKIES, QUERY, gue, outer
 from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.kernel.live_connection import FAMILIES, Connection, HalfOpen, numbers
+from tests.kernel.peer_messages import socket_query
 from tests.waiting import wait_for
-
-MARK_AT = 14 + 20 + 8 + 5  # The offset of the mark in the GUE header, after Ethernet, IPv4 and UDP.
-ETHERNET_AND_IP = {4: 14 + 20, 6: 14 + 40}
-
-
-def socket_query(host: HostUnderTest, frame: bytes, family: int) -> KernelView:
-    """Sends a peer's socket query about the frame's session, and returns the reply."""
-    segment = frame[14 : ETHERNET_AND_IP[family] + 20]
-    header = gue(QUERY, COOKIES.unicast[0], first=CONTROL, mark={4: 4, 6: 41}[family])
-    answer = host.run(outer(header + b"the-nonc" + segment.ljust(60, b"\0")))
-    assert answer.ending == "probe_answered"
-    return KernelView(answer.frame[MARK_AT])
 
 
 @pytest.mark.parametrize("family", FAMILIES)

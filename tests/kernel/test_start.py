@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
-from tests.unit.agent.test_agent_imports import NOT_FOR_AGENTS
+from tests.unit.agent.unwanted_modules import NOT_FOR_AGENTS
 
 
 def test_agent_imports_no_unneeded_modules(lone_agent: AgentHost) -> None:

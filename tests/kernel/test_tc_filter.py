@@ -13,14 +13,11 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
+from tests.kernel.others_program import BPF_PROG_TYPE_SCHED_CLS, OTHERS
 
-BPF_PROG_TYPE_SCHED_CLS = 3
 TC_ACT_UNSPEC = -1
 # r0 = TC_ACT_UNSPEC; exit
 PROGRAM = struct.pack("=BBhi", 0xB7, 0, 0, TC_ACT_UNSPEC) + struct.pack("=BBhi", 0x95, 0, 0, 0)
-
-# Another program's filter, which matches every packet.
-OTHERS = "u32 match u32 0 0 classid 1:1"
 
 
 @pytest.fixture

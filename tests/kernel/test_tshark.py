@@ -5,8 +5,6 @@ from __future__ import annotations
 
 import select
 import socket
-import struct
-import subprocess
 from collections.abc import Callable, Iterator
 from ipaddress import ip_address
 from pathlib import Path
@@ -21,13 +19,16 @@ from pyxdp_gossip.gossip.wire.codec import PAYLOAD_MAX, encode_message
 from pyxdp_gossip.gossip.wire.header import DATAGRAM_MAX, DatagramType
 from pyxdp_gossip.gossip.wire.messages import Batch, Leaving
 from tests.kernel.cases import full
+from tests.kernel.dissection import (
+    FRAME_MAX,
+    GOOD,
+    dissect,
+    write_capture,
+)
 from tests.waiting import WAIT_TIMEOUT_MS
 
 PORT = 7946
-LINK_ETHERNET, LINK_RAW = 1, 101  # These are LINKTYPE_ values of the pcap format.
-FRAME_MAX = 65_535
 KEYS = (Key(1, bytes(range(32))),)
-GOOD, NOT_THERE = "1", "3"  # These are values of tshark's `checksum.status`.
 ALL_PROTOCOLS = socket.htons(3)  # ETH_P_ALL
 
 
@@ -45,26 +46,6 @@ FAMILIES = {
     4: Family("10.72.0.1", "10.72.0.2", "239.192.7.1", "/24", "01:00:5e:40:07:01"),
     6: Family("fd72::1", "fd72::2", "ff15::7946", "/64", "33:33:00:00:79:46"),
 }
-
-
-def write_capture(path: Path, frames: list[bytes], link: int = LINK_ETHERNET) -> None:
-    """Writes the frames in the classic little-endian pcap format, with zero timestamps."""
-    head = struct.pack("<IHHiIII", 0xA1B2C3D4, 2, 4, 0, 0, FRAME_MAX, link)
-    rows = (struct.pack("<IIII", 0, 0, len(frame), len(frame)) + frame for frame in frames)
-    path.write_bytes(head + b"".join(rows))
-
-
-def dissect(path: Path, *names: str) -> list[dict[str, str]]:
-    """Returns these fields of every frame as tshark reads them, with "" for a missing field."""
-    command = ["tshark", "-n", "-r", str(path), "-T", "fields", "-E", "separator=|"]
-    for option in ("ip.check_checksum", "udp.check_checksum", "tcp.check_checksum"):
-        command += ["-o", f"{option}:TRUE"]
-    for name in names:
-        command += ["-e", name]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    lines = done.stdout.splitlines()
-    return [dict(zip(names, line.split("|"), strict=True)) for line in lines]
 
 
 def tap(device: str) -> socket.socket:

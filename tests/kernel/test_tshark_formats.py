@@ -11,9 +11,9 @@ import pytest
 from tests.golden_formats import Flavour, flavoured_world, format_rows
 from tests.golden_world import CLIENTS, OWN_MAC, TUNNEL_PORT, VIPS
 from tests.kernel.cases import FLAVOURS, GENEVE_IPV4, VXLAN_IPV6, only
-from tests.kernel.test_tshark import GOOD, NOT_THERE, write_capture
+from tests.kernel.dissection import GOOD, NOT_THERE, write_capture
 from tests.model import parse
-from tests.unit.forward.test_golden_formats import has_full_checksum, name_of
+from tests.unit.forward.tunnel_formats import has_full_checksum, name_of
 
 ILLEGAL = "4"  # This is tshark's status for a zero UDP checksum over IPv6 (RFC 6935).
 # These dissectors are selected by port. Tshark has no dissector for GUE.

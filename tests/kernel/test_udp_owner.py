@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import random
-import socket
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -26,11 +25,12 @@ from tests.golden_tunnel import (
     tunnelled,
 )
 from tests.golden_world import CLIENTS, FLOOD, OWN_HOST, PEER, PORT, ROUTES, VIPS, State
-from tests.kernel import test_udp_clients
+from tests.kernel import udp_host
+from tests.kernel.conntrack_table import flush_conntrack
 from tests.kernel.dataplane_fixture import Pair, make_pair
 from tests.kernel.namespaces import Namespace, connect
-from tests.kernel.test_behind_nat import flush_conntrack
-from tests.kernel.test_udp_clients import (
+from tests.kernel.plain_sockets import PATIENCE_S, bound
+from tests.kernel.udp_host import (
     CLIENT_ID,
     ID_INTERVAL_S,
     SERVER_ID,
@@ -42,21 +42,11 @@ from tests.kernel.test_udp_clients import (
 )
 from tests.model import Entry
 
-loaded, answering = test_udp_clients.loaded, test_udp_clients.answering
+loaded, answering = udp_host.loaded, udp_host.answering
 
 CLAIM_DELAY_S: Final = 0.4  # XG_CLAIM_DELAY_NS of csrc/packet/reset_rules.h
 DATAGRAM: Final = short(SERVER_ID)
-PATIENCE_S: Final = 30
 SERVER_PORT: Final = 8443  # The server's port behind the NAT rule.
-
-
-def bound(namespace: Namespace, address: Any, port: int) -> socket.socket:
-    """Returns a bound UDP socket in the namespace."""
-    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    made = namespace.run(socket.socket, family, socket.SOCK_DGRAM)
-    made.bind((str(address), port))
-    made.settimeout(PATIENCE_S)
-    return made
 
 
 def owned_by_peer(host: Answering) -> int:

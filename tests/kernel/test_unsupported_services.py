@@ -7,8 +7,8 @@ import signal
 from collections.abc import Callable
 
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
+from tests.kernel.host_commands import lines
 from tests.kernel.namespaces import Namespace, connect
-from tests.kernel.test_doctor import lines
 from tests.waiting import wait_for
 
 ROUTED = "the VIP is routed out through c0 (`ip route get 198.51.100.1`)"

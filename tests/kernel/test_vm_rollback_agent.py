@@ -15,7 +15,7 @@ from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType, decode_header
 from pyxdp_gossip.gossip.wire.messages import Duplicate
 from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 
 KEY: Final = Key(1, bytes(range(32)))  # This is the default key of `agent_host`.
 OTHER: Final = "10.8.0.99"

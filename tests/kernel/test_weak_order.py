@@ -18,7 +18,7 @@ import pytest
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from tests import bpf_builds
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
-from tests.kernel.test_golden_bpf import ROWS, check_golden
+from tests.kernel.golden_check import ROWS, check_golden
 
 # The load of a session table's `moves`, which is at offset 32 of the header.
 LOAD_OF_MOVES = r"r\d = \*\(u64 \*\)\(r\d \+32\)"

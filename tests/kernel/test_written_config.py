@@ -16,10 +16,9 @@ from pyxdp_gossip.config.config import Config
 from tests.golden import ethernet, ip, tcp
 from tests.golden_world import PORT, VIPS, State
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost
-from tests.kernel.conftest import connect
 from tests.kernel.dataplane_fixture import host_under_test, make_pair, own_namespaces
-from tests.kernel.namespaces import Namespace
-from tests.kernel.test_init import init
+from tests.kernel.host_commands import init
+from tests.kernel.namespaces import Namespace, connect
 
 GOSSIP = {"gossip": {"insecure": True}}
 

@@ -14,6 +14,7 @@ from pyxdp_gossip.cli.status_view import format_status
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.errors import HostError
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost
+from tests.kernel.agent_settings import UNIT_CAPABILITIES, status
 from tests.kernel.cases import full
 from tests.kernel.commands import run_command
 from tests.kernel.nodes import Pair, hosts
@@ -22,11 +23,6 @@ from tests.waiting import wait_for
 __all__ = ["hosts"]
 UNIT = Path(__file__).parents[2] / "examples" / "systemd" / "pyxdp-gossip.service"
 MEMBERS = {"group": None, "port": 7946}
-
-
-def status(host: AgentHost) -> dict[str, Any]:
-    found: dict[str, Any] = send_request(host.folder / "control.sock", "status")
-    return found
 
 
 def pop_problems(host: AgentHost) -> list[dict[str, Any]]:
@@ -163,9 +159,6 @@ def test_systemd_accepts_the_example_unit(tmp_path: Path) -> None:
         ["systemd-analyze", "verify", tmp_path / UNIT.name], capture_output=True
     )
     assert (verified.returncode, verified.stderr) == (0, b"")
-
-
-UNIT_CAPABILITIES = "+bpf,+perfmon,+net_admin,+net_raw,+ipc_lock,+dac_read_search,+chown"
 
 
 @pytest.mark.parametrize("plane", ["xsk", full("xdp")])

@@ -16,7 +16,7 @@ from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.errors import HostError
 from tests.descriptors import descriptors
 from tests.kernel.cases import full
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import (
     FAR,
     NEAR,

@@ -19,7 +19,7 @@ from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.errors import HostError
 from tests.kernel.commands import ROOT
-from tests.kernel.conftest import Namespace
+from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, Pair, end, make_pair, payload, receive, send
 
 

@@ -38,21 +38,9 @@ from pyxdp_gossip.sim.network import MS
 from pyxdp_gossip.sim.pop import Simulation
 from pyxdp_gossip.sim.run import simulate
 from tests.released import surface
+from tests.sim.joined_pop import PROPAGATION_NS, pop_of
 
 FULL = pytest.mark.full
-PROPAGATION_NS = 305 * MS  # enough for an idle agent to read the event and wake the other agents
-"""The time after which a socket event has reached all hosts."""
-
-
-def pop_of(count: int) -> Simulation:
-    """Returns a simulated POP of `count` hosts that have all joined."""
-    pop = Simulation(Random(1), (Key(1, bytes(32)),))
-    for number in range(1, count + 1):
-        pop.hosts[number] = Host(number)
-        pop.start_agent(pop.hosts[number])
-    pop.run_until(1500 * MS)
-    assert pop.violations == []
-    return pop
 
 
 @pytest.mark.parametrize("gap_ms", [0, 500])

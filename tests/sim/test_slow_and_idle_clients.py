@@ -15,7 +15,7 @@ from pyxdp_gossip.sim.host import record
 from pyxdp_gossip.sim.network import MS
 from pyxdp_gossip.sim.pop import Simulation
 from pyxdp_gossip.sim.run import simulate
-from tests.sim.test_simulator import PROPAGATION_NS, pop_of
+from tests.sim.joined_pop import PROPAGATION_NS, pop_of
 
 CLIENT = 1
 

@@ -16,11 +16,11 @@ from scapy.layers.l2 import Ether
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.processes import python_command
+from tests.box.exporter import figures, start_export
 from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, PatientCrowd, crowd, start_servers
 from tests.box.kept import KEEPER
 from tests.box.terminal import Terminal
-from tests.box.test_export import figures, start_export
 from tests.waiting import wait_for
 
 HOSTS: Final = 3

@@ -11,13 +11,7 @@ import sys
 
 import pytest
 
-NOT_FOR_AGENTS = {
-    "pyxdp_gossip.announce.announcer", "pyxdp_gossip.cli.doctor", "pyxdp_gossip.popbox",
-    "pyxdp_gossip.cli.replay", "pyxdp_gossip.sim", "pyxdp_gossip.cli.top",
-    "asyncio", "decimal", "difflib", "multiprocessing", "prometheus_client", "pyroute2", "random",
-    "rich", "scapy", "shutil", "ssl", "statistics", "structlog", "subprocess", "tempfile",
-}  # fmt: skip
-"""The modules that an agent with the default configuration never loads."""
+from tests.unit.agent.unwanted_modules import NOT_FOR_AGENTS
 
 
 @pytest.mark.parametrize(

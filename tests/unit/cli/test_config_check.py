@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.config.test_config import KEY_LINE, MINIMAL_TOML
+from tests.unit.config.sample_toml import KEY_LINE, MINIMAL_TOML
 
 
 def check(*words: str | Path) -> subprocess.CompletedProcess[str]:

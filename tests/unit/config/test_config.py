@@ -14,22 +14,7 @@ from pyxdp_gossip.config.key_file import Key, generate_key_line, parse_keys
 from pyxdp_gossip.config.timing import PRESETS, Timing
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Service
-
-SECRET = bytes(range(32))
-KEY_LINE = generate_key_line(lambda size: SECRET[:size])
-
-MINIMAL_TOML = """
-[host]
-id = 3
-interface = "eth0"
-[gossip]
-group = "239.192.7.1:7946"
-key_file = "gossip.key"
-[[service]]
-vip = "198.51.100.1"
-port = 443
-protocol = "tcp"
-"""
+from tests.unit.config.sample_toml import KEY_LINE, MINIMAL_TOML, PEER, SECRET, SERVICE, UDP
 
 
 def minimal_config() -> dict[str, Any]:
@@ -140,10 +125,6 @@ def test_a_preset_and_the_flush_interval_choose_the_timing() -> None:
     assert timing.suspect_after == PRESETS["loopback"].suspect_after
 
 
-SERVICE = {"vip": "198.51.100.1", "port": 443, "protocol": "tcp"}
-PEER = {"id": 4, "address": "10.8.0.14", "mac": "02:00:00:00:00:0a"}
-
-UDP = {"vip": "198.51.100.1", "port": 443, "protocol": "udp"}
 WRONG = [
     ("service", [UDP | {"sessions": "tcp"}], "sessions is 'tcp', expected"),
     ("service", [UDP | {"protocol": "tcp", "sessions": "quic"}], "sessions: .*UDP"),

@@ -20,7 +20,7 @@ from pyxdp_gossip.cli.replay.session_file import SESSIONS_MAX, read_sessions
 from pyxdp_gossip.config.member_list import MemberList
 from pyxdp_gossip.config.text_file import CONFIG_MAX
 from tests.unit.cli.golden_files import Commands, commands, golden_sessions, session_rows
-from tests.unit.config.test_config import MINIMAL_TOML
+from tests.unit.config.sample_toml import MINIMAL_TOML
 
 __all__ = ["commands"]  # a fixture
 

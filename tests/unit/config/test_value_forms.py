@@ -19,7 +19,7 @@ from pyxdp_gossip.config.schema import to_toml
 from pyxdp_gossip.config.text_file import read_text
 from pyxdp_gossip.config.value_types import PATH
 from pyxdp_gossip.errors import ConfigError
-from tests.unit.config.test_config import KEY_LINE, PEER, SERVICE, UDP
+from tests.unit.config.sample_toml import KEY_LINE, PEER, SERVICE, UDP
 
 PREFIX = "198.51.100.0/30"
 URL = "http://127.0.0.1:8080/Health"

@@ -5,9 +5,7 @@ from __future__ import annotations
 
 import errno
 import mmap
-import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -20,14 +18,7 @@ from pyxdp_gossip.dataplane.drivers.quirks import (
     resets_link,
 )
 from pyxdp_gossip.netlink import Link
-
-DEVICES = Path(quirks.__file__).with_name("README.md")
-
-
-def rows_of(table: int) -> dict[str, str]:
-    """Returns the table rows by driver name, from the section with this index."""
-    section = DEVICES.read_text().split("\n## ")[1 + table]
-    return dict(re.findall(r"^\| `(\w+)` \|(.*)$", section, re.M))
+from tests.unit.dataplane.driver_tables import rows_of
 
 
 def link(driver: str, *, mtu: int = 1500, queues: int = 4, queues_max: int = 8) -> Link:

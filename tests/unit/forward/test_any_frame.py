@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from pyxdp_gossip.forward.explanation import explain
 from tests.examples import examples
-from tests.unit.forward.test_explanation import agrees
-from tests.unit.forward.test_golden_forwarder import golden_forwarder, rows_without_tunnel
+from tests.unit.forward.explanation_check import agrees
+from tests.unit.forward.golden_forwarding import golden_forwarder, rows_without_tunnel
 
 FORWARDER = golden_forwarder(flood=False)
 FRAMES = list({row.frame: None for row in rows_without_tunnel() if len(row.frame) < 400})

@@ -18,7 +18,7 @@ from tests.golden import OVERHEAD, ethernet, ip, udp
 from tests.golden_fragmenting import PATHS, fragmented_rows
 from tests.golden_world import State, golden_world
 from tests.model import parse, run, run_untunnelled
-from tests.unit.forward.test_golden_forwarder import golden_forwarder
+from tests.unit.forward.golden_forwarding import golden_forwarder
 
 FORWARDER = golden_forwarder()
 OUTER = 14 + OVERHEAD  # the bytes before the inner packet, without a VLAN tag

@@ -17,7 +17,7 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
-from pyxdp_gossip.forward.templates import HeaderTemplate, overhead
+from pyxdp_gossip.forward.templates import overhead
 from tests import c_programs
 from tests.examples import examples
 from tests.golden import plain_rows
@@ -34,13 +34,9 @@ from tests.model import (
     parse_ipv6,
     run,
 )
-from tests.model_formats import checksum, has_checksum, read_shim
+from tests.model_formats import checksum, read_shim
 from tests.templates_of_routes import template
-
-
-def name_of(flavour: Flavour) -> str:
-    """Returns the pytest id of a tunnel format."""
-    return f"{flavour.name}-IPv{flavour.version}" + ("-checksum" if flavour.checksum else "")
+from tests.unit.forward.tunnel_formats import built, has_full_checksum, name_of
 
 
 @pytest.mark.parametrize("flavour", FLAVOURS, ids=name_of)
@@ -59,26 +55,10 @@ def test_model_agrees_with_the_golden_packets_of_each_format(flavour: Flavour) -
 # ---- header templates: the same C code, called from Python and under AddressSanitizer ----
 
 
-def built(flavour: Flavour, route: Route) -> HeaderTemplate:
-    """Returns the header template for a golden route in this tunnel format."""
-    world = flavoured_world(flavour)
-    if route is FLOOD:
-        assert world.flood is not None
-        return template(world.flood, world)
-    host = next(host for host, one in ROUTES.items() if one is route)
-    return template(world.routes[host], world)
-
-
 def strays() -> list[bytes]:
     """Returns the forwarded or flooded golden frames, which all have a transport header."""
     rows = [row for row in plain_rows() if row.ending in ("stray_forwarded", "miss_flooded")]
     return list({row.frame: None for row in rows})
-
-
-def has_full_checksum(frame: bytes) -> bool:
-    """Returns whether the packet has a transport checksum that covers all of it."""
-    packet = parse(frame)
-    return has_checksum(frame[packet.l3 : packet.l3 + packet.length], packet)
 
 
 @pytest.mark.parametrize("flavour", FLAVOURS, ids=name_of)

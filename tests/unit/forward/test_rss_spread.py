@@ -16,7 +16,7 @@ from tests.golden_formats import FLAVOURS, Flavour
 from tests.golden_world import PEER, ROUTES
 from tests.many_flows import BUCKETS, KINDS, chi_square, flow_frames
 from tests.model import NoTransportError, parse
-from tests.unit.forward.test_golden_formats import built, name_of
+from tests.unit.forward.tunnel_formats import built, name_of
 
 # The key and vectors of the "RSS hash verification suite" in Microsoft's NDIS documentation.
 KEY: Final = bytes.fromhex(

@@ -18,10 +18,10 @@ from tests.golden_tunnel import RELAY_MARK, decapsulated, flooded, tunnel_rows, 
 from tests.golden_world import PEER, State, golden_world, underlay
 from tests.model import run
 from tests.mutations import mutated
+from tests.unit.forward.explanation_check import agrees
+from tests.unit.forward.golden_forwarding import forwarded, rows_without_tunnel
 from tests.unit.forward.golden_receiver import receiver_of_world, receiving_forwarder
-from tests.unit.forward.test_explanation import agrees
-from tests.unit.forward.test_golden_formats import name_of
-from tests.unit.forward.test_golden_forwarder import forwarded, rows_without_tunnel
+from tests.unit.forward.tunnel_formats import name_of
 
 MUTATIONS = 3000
 

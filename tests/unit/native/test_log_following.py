@@ -12,7 +12,7 @@ from pyxdp_gossip._native import ApplyResult, FollowResult, OwnershipLog
 from pyxdp_gossip.event_records import NO_SLOT, RECORD_BYTES
 from pyxdp_gossip.gossip.wire.codec import HEARTBEAT_NUMBERS, encode_message, encode_section
 from pyxdp_gossip.gossip.wire.messages import Batch, Heartbeat, HostState
-from tests.unit.native.test_record_codec import KINDS, SAME_SLOTS, Host
+from tests.unit.native.record_host import KINDS, SAME_SLOTS, Host
 
 SENDER, OTHER = 2, 3
 BEFORE, CLOCK, LATEST = 7, 100, 1000

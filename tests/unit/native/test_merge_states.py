@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from pyxdp_gossip.gossip.state.batch_window import Arrival, BatchWindow
-from tests.unit.native.test_merge import CLOSE, LINGER, ONE, OPEN, Observer, OwnerRecord, key_of
+from tests.unit.native.merge_observer import CLOSE, LINGER, ONE, OPEN, Observer, OwnerRecord, key_of
 
 BITMAP = b"\xff\xff"  # all 16 buckets
 HEARTBEATS = 3  # enough rounds of heartbeat and pull to remove all differences

@@ -16,7 +16,7 @@ from tests.kernel import agent_host
 from tests.kernel.agent_host import AgentHost, wait_for
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace, command
-from tests.vm.guest.test_dispatcher import FILTER, names, xdp_filter
+from tests.vm.guest.filter_program import FILTER, names, xdp_filter
 
 DEVICE = agent_host.DEVICE
 BOTH = f"{FILTER}, xg_entry"

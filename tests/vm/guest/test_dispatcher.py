@@ -28,21 +28,14 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.session import Address
 from tests.golden_world import CLIENTS
 from tests.kernel.dataplane_fixture import DEVICE, host_under_test, successor
-from tests.kernel.namespaces import Namespace, command
+from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import until
-from tests.vm import xdp_tools
+from tests.vm.guest.filter_program import FILTER, names, xdp_filter
 from tests.vm.guest.host_link import Ends, Link, first, linked
 
-FILTER: Final = "xdpfilt_alw_all"
 FIRST: Final = 5  # This priority runs before that of xdp-filter, which is 10.
 MANY: Final = 50  # A number of frames.
 PAUSE_S: Final = 0.002
-
-
-def xdp_filter(host: Namespace, *words: str) -> str:
-    """Runs xdp-filter in a host's network namespace, with the guest's BPF file system."""
-    enter = ["nsenter", f"--net=/run/netns/{host.name}"]
-    return command(*enter, str(xdp_tools.BINARIES / "xdp-filter"), *words)
 
 
 @contextmanager
@@ -90,12 +83,6 @@ def filtered(host_link: Ends) -> Iterator[Ends]:
     yield host_link
     xdp_filter(inside, "unload", DEVICE)
     assert libbpf.attached_mode(inside.run(netlink.link, DEVICE).index) is None
-
-
-def names(host: Namespace) -> str:
-    """Returns the programs on the host's interface, in the order in which they run."""
-    index = host.run(netlink.link, DEVICE).index
-    return str(host.run(libbpf.attached_names, index))
 
 
 def program_on(host: Namespace) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
@@ -37,7 +37,8 @@ from tests.kernel.wire import WAIT_S
 from tests.kernel.xsk_link import until
 from tests.model_formats import FLAVOURS, GUE_IPV4, Flavour
 from tests.vm.guest.host_link import Ends, Link, first, linked
-from tests.vm.rows import Row, golden_rows, more_rows, rows_of
+from tests.vm.guest61.golden_verdicts import check
+from tests.vm.rows import golden_rows, more_rows, rows_of
 
 OBJECTS = sorted(path.name.removesuffix(".bpf.o") for path in OBJECT_DIR.glob("*.bpf.o"))
 PROGRAMS = {
@@ -52,7 +53,6 @@ PROGRAMS = {
     "gossip_wakeup": ("xg_gossip_call",),
     "udp_egress": ("xg_answers",),
 }
-ETHERNET_BYTES = 14
 NEW = ("delivered_syn", "delivered_udp", "passed_syn", "passed_udp_new", "stray_forwarded")
 
 
@@ -88,19 +88,6 @@ def weakly_ordered_objects() -> Iterator[None]:
 @pytest.mark.parametrize("name", ORDERED)
 def test_verifier_accepts_the_programs_for_weakly_ordered_cpus(name: str) -> None:
     test_verifier_accepts_every_program(name)
-
-
-def check(host: HostUnderTest, rows: Sequence[Row]) -> None:
-    """Asserts that each golden packet gets its verdict and output through BPF_PROG_TEST_RUN."""
-    differences = []
-    rows = [row for row in rows if len(row.frame) >= ETHERNET_BYTES]
-    assert rows
-    for row, verdict in zip(rows, host.run_all([row.frame for row in rows]), strict=True):
-        if verdict.ending != row.ending:
-            differences.append(f"{row.description}: {row.ending}, here {verdict.ending}")
-        elif verdict.action != "drop" and verdict.frame != row.output:
-            differences.append(f"{row.description}: {verdict.frame.hex()}")
-    assert differences == []
 
 
 def test_golden_packets_get_their_verdicts(host_link: Ends) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from tests.kernel.dataplane_fixture import host_under_test
 from tests.vm.guest.host_link import Ends
-from tests.vm.guest61.test_linux61 import check
+from tests.vm.guest61.golden_verdicts import check
 from tests.vm.rows import golden_rows
 
 LOCKDOWN = Path("/sys/kernel/security/lockdown")

@@ -11,7 +11,7 @@ from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.gossip.events import Misses, TablesComplete
 from pyxdp_gossip.gossip.wire.header import DatagramType, decode_header
 from pyxdp_gossip.session import KernelView
-from tests.unit.gossip.reset.test_socket_queries import miss, settled
+from tests.unit.gossip.reset.settled_pop import miss, settled
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
 
 STORM = range(100_000, 101_000)

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.gossip.events import (
     Leave,
@@ -18,20 +17,11 @@ from pyxdp_gossip.gossip.events import (
 from pyxdp_gossip.gossip.reset import owner_checker
 from pyxdp_gossip.gossip.reset.owner_checker import DATA_QUERIES_BURST
 from pyxdp_gossip.session import KernelView
+from tests.unit.gossip.reset.settled_pop import miss, settled
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
 
 CLAIM, OPEN = EventKind.CLAIM, EventKind.OPEN
 AT_ONCE_MS = 60  # Even an immediate reset first waits for a claim that the flood may trigger.
-
-
-def settled(*ids: int, timing: Timing | None = None) -> tuple[ScriptedPop, list[ScriptedHost]]:
-    """Returns hosts that have been members for a whole grace period."""
-    pop = ScriptedPop(timing)
-    hosts = pop.start_all(*ids)
-    for host in hosts:
-        host.kernel = {}
-    pop.run(pop.timing.silence_ms)
-    return pop, hosts
 
 
 def reset_count(host: ScriptedHost) -> int:
@@ -42,11 +32,6 @@ def reset_count(host: ScriptedHost) -> int:
 def query_count(host: ScriptedHost) -> int:
     """Returns the number of socket queries that the host has sent to other hosts."""
     return sum(isinstance(row, SocketQueryWanted) for row in host.events)
-
-
-def miss(pop: ScriptedPop, host: ScriptedHost, client: int) -> None:
-    record = event(EventKind.MISS, client)
-    host.core.handle_event(Misses(record.pack()), pop.now)
 
 
 @pytest.mark.parametrize(
