@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-# Everything a newcomer types. `make setup` is quick when there is nothing to do.
+# Builds, tests and packages the project. `make help` prints the `##` comment above each target.
 
 PYTHON ?= python3
 VENV := .venv
@@ -19,28 +19,30 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 	$(wildcard pyxdp_gossip/_native/*.p*) \
 	setup.py pyproject.toml
 
-.PHONY: help setup demo test test-setup test-full test-zerocopy guest udp-servers released sim \
-	lint stubs pictures docs bench bench-setup report scaling situations chaos wheel deb image \
-	test-systems test-servers test-cluster cluster-programs manifest fuzz clean
+.PHONY: help setup demo test test-unit test-kernel test-first-day test-setup test-full \
+	test-zerocopy guest udp-servers released sim lint stubs pictures docs bench bench-setup \
+	report scaling situations chaos wheel deb image test-systems test-servers test-cluster \
+	cluster-programs manifest fuzz clean
 
+## List the targets.
 help:
-	@echo "make setup | demo | test | test-zerocopy | test-servers | test-cluster |" \
-		"test-full | sim | bench | report | scaling | situations | chaos | wheel | deb |" \
-		"image | test-systems | fuzz | lint | docs | manifest | stubs | pictures | clean"
+	@awk -F: '/^## / { text = substr($$0, 4) } \
+		/^[a-z-]+:/ && text { printf "%-17s %s\n", $$1, text; text = "" }' Makefile
 
-# Bytecode of the sources as they are now: where PYTHONDONTWRITEBYTECODE is set, as on many CI
-# machines, each process would compile them anew.
+# The bytecode is compiled here because many CI machines set PYTHONDONTWRITEBYTECODE. Each process
+# would then compile the sources again.
+## Install the dependencies, and compile C, Cython and BPF if they changed.
 setup: $(VENV)/.built
-	@$(BIN)/python -m compileall -q pyxdp_gossip bench tests
+	@$(BIN)/python -m compileall -q pyxdp_gossip bench tests tools
 
-# Installs those of $(1) that are missing. Asks dpkg, not a stamp: a stamp would outlive a package
-# that was removed.
+# Installs the missing Debian packages among $(1). It queries dpkg, because a stamp file would
+# outlive a package that was removed.
 define install_debian
 @missing=""; for package in $(1); do \
 	dpkg-query -W -f='$${Status}' $$package 2>/dev/null | grep -q 'ok installed' \
 		|| missing="$$missing $$package"; done; \
 if [ -n "$$missing" ]; then \
-	echo "installing Debian packages, and starting none of their services:$$missing"; \
+	echo "installing Debian packages without starting their services:$$missing"; \
 	mkdir -p build; $(SUDO) sh packages/install.sh $$missing > build/apt.log 2>&1 \
 		|| { cat build/apt.log; exit 1; }; fi
 endef
@@ -50,7 +52,7 @@ debian:
 	$(call install_debian,$(DEBIAN_BUILD) $(DEBIAN_DEMO))
 
 $(VENV)/.packages: pyproject.toml | debian
-	@echo "Python packages, into $(VENV)"
+	@echo "installing Python packages into $(VENV)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@$(PIP) install --upgrade "pip>=24" "setuptools>=77" "cython>=3.1,<4" "cffi>=1.16"
 	@$(BIN)/python -c 'import tomllib; \
@@ -61,45 +63,62 @@ $(VENV)/.packages: pyproject.toml | debian
 	@touch $@
 
 $(VENV)/.built: $(VENV)/.packages $(NATIVE_SOURCES) | debian
-	@echo "compiling C, Cython and BPF: a minute or two"
+	@echo "compiling C, Cython and BPF, which takes a minute or two"
 	@$(PIP) install --no-build-isolation --no-deps -e .
 	@touch $@
 
+## Show in network namespaces how connections survive a change of next hops.
 demo: setup
 	$(SUDO) $(BIN)/pyxdp-gossip demo
 
-# Proxies, clients and tools beside those of the demo; and the tests' bytecode as pytest has it, or
-# each of its processes would compile them.
+# The collection caches pytest's rewritten bytecode, which each worker would otherwise compile.
+## Install the proxies, clients and tools that the tests need.
 test-setup: setup
 	$(call install_debian,$(DEBIAN_TEST))
 	@test -e build/collected || { mkdir -p build && $(SUDO) $(RUN) -m pytest --collect-only -q \
 		tests > build/collect.log && mv build/collect.log build/collected; }
 
 RUN := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python
-# Many tests wait more than they compute: four processes take turns on two processors.
+# Many tests wait more than they compute, so there are two workers per CPU, and at most four.
 WORKERS := $(shell expr $$(nproc) \* 2)
 PYTEST := -m pytest -n $(WORKERS) --maxprocesses 4 --no-loadscope-reorder
 
 # Selects the tests in guests: "all", "core", "oldest" (the core ones on Linux 6.1) or "off".
 ZEROCOPY ?=
-test: ZEROCOPY := $(or $(ZEROCOPY),core)
+test test-kernel: ZEROCOPY := $(or $(ZEROCOPY),core)
 test-zerocopy test-full: ZEROCOPY := $(or $(ZEROCOPY),all)
 
-# Most examples that a property gets in `make test`.
+# The maximum number of examples per property test in `make test`.
 EXAMPLES := 50
+REGRESSION = $(SUDO) env ZEROCOPY=$(ZEROCOPY) EXAMPLES=$(EXAMPLES) $(RUN) $(PYTEST) \
+	-m "not full" --durations=10
 
-# Each promise once, on each way through the code; `test-full` runs every test that there is.
+# This does the work of lint, test-unit, test-kernel and test-first-day. It uses a single pytest
+# run, so that the unit tests fill the time in which workers would wait for the slow tests.
+## Run lint, the tests that are not marked `full`, and test-first-day.
 test: test-setup lint guest udp-servers released
-	@echo "tests: those that are not marked full, and the slowest ten at the end"
-	@$(SUDO) env ZEROCOPY=$(ZEROCOPY) EXAMPLES=$(EXAMPLES) $(RUN) $(PYTEST) \
-		-m "not full" --durations=10 tests
-	@$(if $(filter off,$(ZEROCOPY)),echo "ZEROCOPY=off: the servers are left out", \
-		$(MAKE) --no-print-directory test-servers SERVERS="--first-day bookworm")
+	@echo "running the tests that are not marked full"
+	@$(REGRESSION) tests
+	@$(if $(filter off,$(ZEROCOPY)),echo "ZEROCOPY=off: skipping the emulated servers", \
+		$(MAKE) --no-print-directory test-first-day)
 
-# Boots three whole servers for each system, installs the package as the README says, and writes
+## Run the unit tests of `make test`.
+test-unit: test-setup
+	@$(REGRESSION) tests/unit
+
+## Run the other tests of `make test`: kernel, box, guests, simulator, releases.
+test-kernel: test-setup guest udp-servers released
+	@$(REGRESSION) --ignore=tests/unit tests
+
+## Install the package on three emulated Debian 12 servers, and move connections.
+test-first-day:
+	@$(MAKE) --no-print-directory test-servers SERVERS="--first-day bookworm"
+
+# Boots three servers for each system, installs the package as the README describes, and writes
 # docs/measurements/systems.md. SERVERS=trixie tests one system.
 SERVERS ?= bookworm trixie backports container arm64
 FOR_SERVERS := $(MAKE) --no-print-directory DIST=build/servers/packages
+## Test the package and the image on emulated servers of each supported system.
 test-servers: test-setup
 	$(call install_debian,$(DEBIAN_SERVERS) $(if $(filter arm64,$(SERVERS)),qemu-user-static))
 	@$(if $(filter-out arm64,$(SERVERS)), \
@@ -107,90 +126,96 @@ test-servers: test-setup
 	@$(if $(filter arm64,$(SERVERS)),$(FOR_SERVERS) deb ARCH=arm64)
 	@$(SUDO) $(RUN) -m tests.servers $(SERVERS)
 
-# The version that hosts are upgraded from, out of the repository's history.
+## Build the release that the upgrade tests start from, out of git's history.
 released: test-setup
-	@echo "released version: built if it is not there"
+	@echo "building the released version, unless it is cached"
 	@$(SUDO) $(BIN)/python -m tests.released.build
 
+## Run all tests in the emulated guests, whose drivers support zero-copy.
 test-zerocopy: guest
 	$(SUDO) env ZEROCOPY=$(ZEROCOPY) $(BIN)/python -m pytest tests/vm
 
-# The guest's kernel, QEMU and image: fetched and built if they are not there.
+## Download the guests' kernels and QEMU, and build their images.
 guest: test-setup
-	@echo "guest: its kernel, QEMU and image, fetched and built if they are not there"
+	@echo "preparing the guests' kernels, QEMU and images, unless they are cached"
 	@$(SUDO) env ZEROCOPY=$(ZEROCOPY) $(BIN)/python -m tests.vm
 
-# HTTP/3, WireGuard, IKE, SIP and DNS, as packages bring them; Debian 12 has no HTTP/3 server.
+# These come from newer Debian releases, because Debian 12 has no HTTP/3 server.
+## Download the HTTP/3, WireGuard, IKE, SIP and DNS programs for the tests.
 udp-servers: test-setup
-	@echo "servers of UDP: fetched if they are not there, and not installed"
-	@$(SUDO) $(BIN)/python -m tests.box.http3.programs
+	@echo "downloading the UDP servers into build/, unless they are cached"
+	@$(SUDO) $(BIN)/python -m tools.udp_programs
 
+## Run lint and every test, with the clusters and all servers (hours).
 test-full: test-setup lint guest udp-servers released
 	$(call install_debian,podman runc chromium)
 	@$(MAKE) --no-print-directory test-cluster test-servers
-	@echo "tests: all others, and the slowest fifty at the end"
+	@echo "running all other tests"
 	@$(SUDO) env ZEROCOPY=$(ZEROCOPY) $(RUN) $(PYTEST) --durations=50 \
 		--ignore=tests/cluster tests
-	@echo "demo: in each of its forms"
+	@echo "running each variant of the demo"
 	@$(SUDO) bash tests/demo_matrix.sh
 
-# Installs the chart on three real clusters, two at a time. Takes 20 minutes.
+## Test the Helm chart on three real Kubernetes clusters, two at a time (20 minutes).
 test-cluster: test-setup cluster-programs image
 	$(call install_debian,containerd runc containernetworking-plugins iptables openssl)
 	@$(SUDO) $(RUN) -m pytest -n 2 -rP --tb=short tests/cluster
 
+## Download Kubernetes, etcd, Helm and Traefik for the cluster tests.
 cluster-programs: setup
-	@echo "Kubernetes, etcd, Helm and Traefik: fetched if they are not there, and not installed"
-	@$(BIN)/python -m tests.cluster.programs
+	@echo "downloading Kubernetes, etcd, Helm and Traefik into build/, unless they are cached"
+	@$(BIN)/python -m tools.cluster_programs
 
-# Writes charts/pyxdp-gossip.yaml; run it after a change of the chart.
+## Generate charts/pyxdp-gossip.yaml from the Helm chart.
 manifest: cluster-programs
-	$(BIN)/python -m tests.cluster.manifest
+	$(BIN)/python -m tools.manifest
 
-# The systems that the benchmarks compare with.
+## Install the software that the benchmarks compare with.
 bench-setup: udp-servers
 	$(call install_debian,$(DEBIAN_BENCH))
 
+## Run the benchmarks, and write their results to bench/results/.
 bench: bench-setup
 	for name in overhead xdp forward planes formats gossip lookup python; do \
 		$(SUDO) $(BIN)/python -m bench $$name --json bench/results/$$name.json || exit 1; \
 	done
 
-# What a host pays in a POP of any size; writes docs/measurements/scaling.md. Takes twenty minutes.
 SIMULATE ?= 20,50,100,200
+## Measure a host's costs by POP size for docs/measurements/scaling.md (20 minutes).
 scaling: setup
 	$(BIN)/python -m bench scaling --simulate $(SIMULATE) --json bench/results/scaling.json
 	$(SUDO) $(BIN)/python -m bench busy --json bench/results/busy.json
 	$(BIN)/python -m bench report
 
-# Writes docs/measurements/benchmarks.md and its plots from bench/results/; measures nothing.
+## Generate docs/measurements/benchmarks.md and its plots from bench/results/.
 report: setup
 	$(BIN)/python -m bench report
 
-# libFuzzer over what reads packets and gossip, ten minutes each; ONLY=tunnel,records.
+# ONLY=tunnel,records selects targets.
 FUZZ_SECONDS ?= 600
+## Run libFuzzer on each packet and gossip parser for ten minutes.
 fuzz: test-setup
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(if $(ONLY),--only "$(ONLY)")
 
-# The gossip in virtual time, with faults, over many seeds.
 SEEDS ?= 1000
 FIRST ?= 0
+## Simulate the gossip protocol with random faults, once for each of SEEDS seeds.
 sim: setup
 	$(BIN)/pyxdp-gossip sim --seconds 6 --seed $(FIRST) --seeds $(SEEDS) --jobs $$(nproc)
 
-# Plays each situation of a POP without and with agents; writes docs/measurements/reliability.md.
-# ONLY=words plays those whose names contain one of the words, which commas separate.
+# ONLY=words selects the situations whose names contain one of the comma-separated words.
 ONLY ?=
+## Run each POP scenario with and without agents; write the reliability page.
 situations: test-setup
 	$(SUDO) $(BIN)/python -m tests.box.situations --only "$(ONLY)"
 
-# Random faults, several at once, drawn from each seed: SEED="3 8 20-99". tests/README.md says how
-# to read the report.
+# tests/README.md explains how to read the report.
 SEED ?= 1
 SECONDS ?= 60
 AT_ONCE ?= 2
 FAULTS ?=
 WITHOUT ?=
+## Inject random, overlapping faults into a POP: SEED="3 8 20-99".
 chaos: test-setup
 	$(SUDO) $(BIN)/python -m tests.box.chaos $(SEED) --seconds $(SECONDS) --at-once $(AT_ONCE) \
 		--faults "$(FAULTS)" --without "$(WITHOUT)"
@@ -218,17 +243,18 @@ $(error ARCH=$(ARCH): a cross build supports only the Python of $(VENV), so leav
 endif
 endif
 
-# An sdist, and a wheel for each of $(PYTHONS) that needs neither compiler nor libxdp. The stable
-# ABI would make one for all; its look-ups take 1.3 times as long. They replace the earlier
-# packages for ARCH in DIST, whose other files stay. A cross build uses the tools in $(VENV),
+# There is a wheel for each of $(PYTHONS), which needs neither a compiler nor libxdp. A single wheel
+# with the stable ABI would make lookups 1.3 times as slow. The new packages replace the earlier
+# ones for ARCH in DIST, whose other files are kept. A cross build uses the tools in $(VENV),
 # because pip would fill an isolated environment with tools for the target.
+## Build the source distribution and the wheels into DIST.
 wheel: setup
 	$(call install_debian,$(if $(CROSS),gcc-aarch64-linux-gnu libc6-dev-arm64-cross))
 	@rm -rf build/wheels && mkdir -p build/wheels "$(DIST)"
-	@echo "source distribution"
+	@echo "building the source distribution"
 	@$(BIN)/python -m build --sdist --outdir build/wheels . > build/sdist.log
 	@for python in $(PYTHONS); do \
-		echo "wheel for $$($$python --version) on $(ARCH)"; \
+		echo "building the wheel for $$($$python --version) on $(ARCH)"; \
 		$(CROSS) $(PIP) --python $$(command -v $$python) wheel --no-deps -w build/wheels \
 			$(if $(CROSS),--no-build-isolation) build/wheels/*.tar.gz || exit 1; done
 	@PATH="$$PWD/$(BIN):$$PATH" $(CROSS) $(BIN)/auditwheel repair --strip \
@@ -238,47 +264,51 @@ wheel: setup
 	@mv build/wheels/*.tar.gz build/wheels/repaired/*.whl "$(DIST)"
 	@ls "$(DIST)"/pyxdp_gossip-*.tar.gz $(WHEELS)
 
-# A Debian package for the Pythons of several releases: its wheel has the stable ABI.
+# Its wheel uses the stable ABI, so that it works with the Python of several Debian releases.
+## Build the Debian package into DIST.
 deb: export XG_STABLE_ABI := 1
 deb: wheel
 	@$(BIN)/python packages/deb.py $(WHEELS)
 
-# A container image of that package, in this machine's own storage: examples/kubernetes.
+## Build the container image for examples/kubernetes into buildah's local storage.
 image: deb
 	$(call install_debian,buildah debootstrap)
-	@echo "container image of Debian and the package: a few minutes"
+	@echo "building the container image, which takes a few minutes"
 	@$(SUDO) sh examples/kubernetes/image.sh "$(DIST)"/pyxdp-gossip_*_$(NATIVE_ARCH).deb \
 		$(BIN)/python > build/image.log 2>&1 || { cat build/image.log; exit 1; }
 	@$(SUDO) buildah images --filter reference=pyxdp-gossip
 
-# Builds the project on Debian 12, 13 and testing, each made from nothing in a folder, and writes
-# docs/measurements/builds.md. Takes half an hour; SYSTEMS=trixie tests one of them.
+# Writes docs/measurements/builds.md. SYSTEMS=trixie tests one system.
 SYSTEMS ?= bookworm,trixie,testing
+## Build the project on fresh Debian 12, 13 and testing systems (30 minutes).
 test-systems: setup
 	$(call install_debian,debootstrap)
 	$(SUDO) $(BIN)/python -m tests.systems --only "$(SYSTEMS)"
 
+## Check the style with ruff and the types with mypy.
 lint: setup
-	@echo "lint: style and types"
+	@echo "checking style and types"
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 
-# The README's pictures of `status` and `top`, of a real run in the demo's POP.
+## Render the README's pictures of `status` and `top` from a run of the demo's POP.
 pictures: setup
-	$(SUDO) $(BIN)/python -m tests.box.pictures
+	$(SUDO) $(BIN)/python -m tools.pictures
 
-# The types of what is made at run time; after a change of csrc/packet/stats.h.
+## Generate the counters' type stub from csrc/packet/stats.h.
 stubs: setup
-	$(BIN)/python -m tests.counters_stub
+	$(BIN)/python -m tools.counters_stub
 
-# The API reference, of the docstrings.
+## Generate the manual's reference tables, and the API reference in build/api.
 docs: setup
-	$(BIN)/python -m tests.configuration_page
-	$(BIN)/python -m tests.counters_page
+	$(BIN)/python -m tools.configuration_page
+	$(BIN)/python -m tools.problems_page
+	$(BIN)/python -m tools.counters_page
 	$(BIN)/python -W error -m pdoc --docformat google -t docs/reference -o $(API) \
 		pyxdp_gossip '!pyxdp_gossip.' pyxdp_gossip.gossip '!pyxdp_gossip.gossip.'
 
+## Remove the virtual environment, the downloads and all build products.
 clean:
 	rm -rf build dist bench/build $(VENV) *.egg-info
 	find pyxdp_gossip \( -name '*.so' -o -name '*.c' -o -name '*.o' \) -delete

@@ -15,6 +15,7 @@ import pytest
 
 from pyxdp_gossip.bpf import libbpf
 from tests import c_programs
+from tools.paths import ROOT
 
 # The flags of setup.py, without the one that depends on the target.
 FLAGS: Final = (
@@ -24,7 +25,7 @@ FLAGS: Final = (
 )  # fmt: skip
 WEAK_ORDER: Final = "-DXG_WEAK_ORDER"
 # The objects for weakly ordered CPUs are kept below tests/, from where a guest's image takes them.
-WEAK_FOLDER: Final = c_programs.ROOT / "tests" / "build" / "weak-order"
+WEAK_FOLDER: Final = ROOT / "tests" / "build" / "weak-order"
 # The objects that include csrc/bpf/lib/ordering.h.
 ORDERED: Final = ("redirect", "sessions", "sent_resets", "udp_egress")
 

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final
 
 from tests.examples import LIMIT_VARIABLE
+from tools.paths import ROOT
 
-ROOT: Final = Path(__file__).parents[1]
 NOT_COPIED: Final = (".git", ".venv", "dist", "__pycache__", ".*_cache", "vm", "released-*")
 C_TEST: Final = (
     "tests/unit/native/test_c_frames.py::test_c_test_passes_under_asan_and_ubsan[{}-gcc]"
@@ -132,7 +132,7 @@ CHANGES: Final = (
         "csrc/bpf/lib/retransmits.h",
         "if (!data || seen->times < 2)",
         "if (seen->times < 2)",
-        "tests/kernel/test_retransmits.py",
+        "tests/kernel/xdp/test_retransmits.py",
         rebuild=True,
     ),
     Change(
@@ -140,7 +140,7 @@ CHANGES: Final = (
         "csrc/io/tickle.c",
         "#define WINDOW 0xffff",
         "#define WINDOW 0",
-        "tests/kernel/test_tickles.py",
+        "tests/kernel/sessions/test_tickles.py",
         rebuild=True,
     ),
     Change(
@@ -156,7 +156,7 @@ CHANGES: Final = (
         "csrc/packet/decide.h",
         "XG_COUNT_passed_syn : XG_DECIDE_MISS",
         "XG_COUNT_passed_syn : XG_COUNT_passed_known",
-        "tests/kernel/test_golden_bpf.py",
+        "tests/kernel/xdp/test_golden_bpf.py",
         rebuild=True,
     ),
     Change(
@@ -164,28 +164,28 @@ CHANGES: Final = (
         "pyxdp_gossip/agent/health/announcing.py",
         "self._checker.stop()",
         "self._checker.close(withdraw=True)",
-        "tests/kernel/test_announced_routes.py",
+        "tests/kernel/network/test_announced_routes.py",
     ),
     Change(
         "a reload takes no key file that would cut the host off",
         "pyxdp_gossip/cli/run/daemon.py",
         "if self._keys and not set(self._keys) & set(keys):",
         "if False:",
-        "tests/kernel/test_key_rotation.py",
+        "tests/kernel/agent/test_key_rotation.py",
     ),
     Change(
         "a log that cannot be written ends no agent",
         "pyxdp_gossip/log/writer.py",
         "self._lines.put_nowait(line)",
         "self._write(line.encode())",
-        "tests/kernel/test_outages.py",
+        "tests/kernel/agent/test_outages.py",
     ),
     Change(
         "a datagram that no host claims goes to the local server",
         "csrc/packet/reset_rules.h",
         "if (now - client->flooded_ns < XG_CLAIM_DELAY_NS)",
         "if (now)",
-        "tests/kernel/test_udp_owner.py",
+        "tests/kernel/sessions/test_udp_owner.py",
         rebuild=True,
     ),
     Change(

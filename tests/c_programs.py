@@ -12,7 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-ROOT: Final = Path(__file__).parents[1]
+from tools.paths import ROOT
+
 CSRC: Final = ROOT / "csrc"
 PROGRAMS: Final = ROOT / "tests" / "c"
 CACHE: Final = ROOT / "build" / "tests"  # The object files of the most recently compiled sources.

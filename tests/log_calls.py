@@ -7,7 +7,9 @@ import ast
 import re
 from pathlib import Path
 
-PACKAGE = Path(__file__).resolve().parents[1] / "pyxdp_gossip"
+from tools.paths import ROOT
+
+PACKAGE = ROOT / "pyxdp_gossip"
 WRITES = re.compile(r"log\.(debug|info|warning|error)\b")
 
 

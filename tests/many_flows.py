@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
-from tests.golden import ethernet, ip
-from tests.golden_world import PORT
+from tests.golden.packets import ethernet, ip
+from tests.golden.world import PORT
 
 BUCKETS: Final = 64
 FLOWS: Final = 6400

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from tests import c_programs, examples
-from tests.c_programs import CSRC, ROOT
+from tests.c_programs import CSRC
+from tools.paths import ROOT
 
 NATIVE: Final = ROOT / "pyxdp_gossip" / "_native"
 # The compiler flags for the C files that Cython generates. Those files are large, so optimizing

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parent.parent
+from tools.paths import ROOT
+
 PACKAGE = ROOT / "pyxdp_gossip"
 CSRC = ROOT / "csrc"
 
@@ -69,6 +70,13 @@ LAYERS = {
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12
+
+# Maps each top-level folder to those that it must not import. The tests may import all of them.
+FORBIDDEN_IMPORTS = {
+    "pyxdp_gossip": {"tools", "bench", "tests"},
+    "tools": {"bench", "tests"},
+    "bench": {"tests"},
+}
 
 # Maps each folder of csrc to the folders whose headers it may include.
 C = {
@@ -152,6 +160,15 @@ def test_no_module_imports_a_test_module() -> None:
         for name in imports_of(path)
         if {name, name.rpartition(".")[0]} & tests
     ]
+
+
+@pytest.mark.parametrize("folder", FORBIDDEN_IMPORTS)
+def test_top_level_folders_import_each_other_in_one_direction(folder: str) -> None:
+    paths = sorted((ROOT / folder).rglob("*.py"))
+    assert paths
+    for path in paths:
+        imported = {name.split(".")[0] for name in imports_of(path)}
+        assert not imported & FORBIDDEN_IMPORTS[folder], name_of(path)
 
 
 def test_c_includes_follow_the_layers() -> None:

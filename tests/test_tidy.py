@@ -6,8 +6,8 @@ import subprocess
 from pathlib import Path
 
 from tests.broken_promises import CHANGES
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parent.parent
 COLUMNS = 100
 SOURCE_SUFFIXES = {".py", ".pyi", ".pyx", ".pxd", ".pxi", ".c", ".h", ".sh"}
 DEBUG_MARKERS = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b|\bprint\(.*debug|breakpoint\(\)|\bpdb\b")

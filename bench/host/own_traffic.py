@@ -15,7 +15,7 @@ from typing import Final
 from bench.harness.world import World
 from pyxdp_gossip.popbox.certificate import write_certificate
 from pyxdp_gossip.popbox.processes import Process, is_listening
-from tests.box.http3 import programs
+from tools import udp_programs
 
 CLIENT: Final = "client"
 DEVICE: Final = "eth0"  # The interface name on every host.
@@ -88,7 +88,7 @@ class Load:
         """
         if self.is_http3:
             urls = f"{self.url(vip)}?[1-{seconds * HTTP3_REQUESTS_PER_S}]"
-            return [*programs.debian_command("bin/curl"), *HTTP3, str(self.connections), urls]
+            return [*udp_programs.debian_command("bin/curl"), *HTTP3, str(self.connections), urls]
         size = ("-t1", f"-c{self.connections}")
         if self.streams:
             return ["h2load", *size, f"-m{self.streams}", f"-D{seconds}", self.url(vip)]
@@ -215,7 +215,7 @@ def start_nginx(scene: Scene, host: Host) -> None:
     own = run_nginx(scene, host, "nginx", ["nginx"], tcp_servers(host.vip))
     own.wait_until(lambda: is_listening(own.pid, PORT), "listening", READY_TIMEOUT_S)
     quic = f"  server {{ listen {host.vip}:{TLS_PORT} quic; }}"
-    newer = run_nginx(scene, host, "nginx3", programs.debian_command("sbin/nginx"), quic)
+    newer = run_nginx(scene, host, "nginx3", udp_programs.debian_command("sbin/nginx"), quic)
     show = f"ss -Hunl sport = :{TLS_PORT}"
     newer.wait_until(
         lambda: "UNCONN" in scene.world.exec(host.name, show), "listening", READY_TIMEOUT_S

@@ -8,8 +8,9 @@ from pathlib import Path
 
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.bgp import TABLE, Bgp
+from tools.paths import ROOT
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "examples" / "bgp"
+EXAMPLES = ROOT / "examples" / "bgp"
 ANNOUNCE = {"announce": {"table": TABLE, "hold_down_s": 1}}
 VIPS = (names.VIP4, names.VIP6)
 

@@ -19,8 +19,8 @@ from typing import Any, Final, Self
 from pyxdp_gossip.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import cgroups
 from pyxdp_gossip.popbox.commands import in_namespace
-from tests.cluster.programs import BIN
 from tests.waiting import wait_for
+from tools.cluster_programs import BIN
 
 HERE: Final = Path(__file__).resolve().parent
 IMAGE: Final = "localhost/pyxdp-gossip:latest"

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from tests.cluster.manifest import ROOT
+from tools.paths import ROOT
 
 
 @pytest.hookimpl(wrapper=True)

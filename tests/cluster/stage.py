@@ -20,10 +20,10 @@ from typing import Any
 from pyxdp_gossip.kubernetes.desired import KEEP
 from pyxdp_gossip.kubernetes.labels import READY
 from pyxdp_gossip.popbox.certificate import write_certificate
-from tests.cluster import manifest
 from tests.cluster.cluster import HERE, IMAGE, Cluster
 from tests.cluster.traffic import CLIENTS, Broken, Traffic
 from tests.waiting import wait_for
+from tools import manifest
 
 LOCAL, CLUSTER, LOCAL_TWIN, CLUSTER_TWIN, LATE = (f"198.51.100.{n}" for n in range(1, 6))
 KEPT, TWINS = (LOCAL, CLUSTER), (LOCAL_TWIN, CLUSTER_TWIN)

@@ -8,8 +8,8 @@ import subprocess
 import pytest
 import yaml
 
-from tests.cluster.manifest import CHART
-from tests.cluster.programs import BIN
+from tools.cluster_programs import BIN
+from tools.manifest import CHART
 
 pytestmark = pytest.mark.full
 

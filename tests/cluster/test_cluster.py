@@ -24,7 +24,6 @@ import pytest
 from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.kubernetes.desired import KEEP
 from pyxdp_gossip.kubernetes.labels import READY
-from tests.cluster import manifest
 from tests.cluster.cluster import IMAGE, Cluster, address_of
 from tests.cluster.server import DRAIN_S
 from tests.cluster.stage import (
@@ -58,6 +57,7 @@ from tests.cluster.stage import (
 from tests.cluster.traffic import CLIENTS, Clients, Traffic
 from tests.kernel.namespaces import call_inside
 from tests.waiting import wait_for
+from tools import manifest
 
 pytestmark = pytest.mark.full
 

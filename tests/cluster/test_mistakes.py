@@ -18,7 +18,7 @@ from contextlib import closing
 import pytest
 
 from pyxdp_gossip.kubernetes.desired import KEEP
-from tests.cluster import manifest, traefik
+from tests.cluster import traefik
 from tests.cluster.cluster import IMAGE, address_of
 from tests.cluster.stage import (
     CHART,
@@ -50,6 +50,7 @@ from tests.cluster.traefik import WEB, WEB_TWIN
 from tests.cluster.traffic import CLIENTS, Traffic
 from tests.kernel.namespaces import call_inside
 from tests.waiting import wait_for
+from tools.paths import ROOT
 
 pytestmark = pytest.mark.full
 
@@ -64,8 +65,8 @@ TCP = ["tcp"]
 def cluster():
     with started("nftables") as made:
         archive = f"git archive {RELEASED} charts | tar -x -C {made.folder}"
-        subprocess.run(archive, shell=True, cwd=manifest.ROOT, check=True)
-        install(made, CHART.replace(str(manifest.ROOT), str(made.folder)))
+        subprocess.run(archive, shell=True, cwd=ROOT, check=True)
+        install(made, CHART.replace(str(ROOT), str(made.folder)))
         yield made
 
 

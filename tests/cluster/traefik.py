@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from pyxdp_gossip.kubernetes.desired import KEEP
 from tests.cluster.cluster import IMAGE, ROUTER, Cluster, address_of
-from tests.cluster.programs import BIN
 from tests.cluster.stage import avoiding, daemon_set, name_of, service, wait_for_hops
+from tools.cluster_programs import BIN
 
 WEB, WEB_TWIN = "198.51.100.21", "198.51.100.22"
 NODES: Final = (1, 2, 3)

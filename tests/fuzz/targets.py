@@ -12,9 +12,9 @@ from scapy.layers.inet6 import ICMPv6DestUnreach, IPv6
 
 from tests import c_programs
 from tests.c_programs import CODEC, FORWARD
-from tests.golden import plain_rows
-from tests.golden_quic import quic_rows
-from tests.golden_tunnel import PATH, PROBE, QUERY
+from tests.golden.packets import plain_rows
+from tests.golden.quic import quic_rows
+from tests.golden.tunnel import PATH, PROBE, QUERY
 
 GUE_OFFSET = 42  # The GUE header follows the Ethernet, IPv4 and UDP headers.
 HERE = Path(__file__).parent

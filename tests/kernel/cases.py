@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.model_formats import FLAVOURS, Flavour
+from tests.model.formats import FLAVOURS, Flavour
 
 
 def full(*values: Any, name: str | None = None) -> Any:

@@ -29,7 +29,9 @@ from tests.kernel.live_connection import Connection, HalfOpen, connected
 from tests.kernel.namespaces import Namespace, connect
 
 # pytest shows the values of a failed `assert` only in the modules that it rewrites.
-pytest.register_assert_rewrite("tests.kernel.golden_check", "tests.kernel.socket_state_cases")
+pytest.register_assert_rewrite(
+    "tests.kernel.xdp.golden_check", "tests.kernel.xdp.socket_state_cases"
+)
 
 # The client ports for live connections. The golden session table uses none of these ports.
 _live_ports = itertools.count(45000)

@@ -23,7 +23,8 @@ from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
 from pyxdp_gossip.session import KernelView, Service
-from tests.golden_world import (
+from tests.golden.templates_of_routes import template
+from tests.golden.world import (
     ACTIVE,
     CLIENTS,
     ENTRIES,
@@ -41,8 +42,7 @@ from tests.golden_world import (
     session_key,
 )
 from tests.kernel.namespaces import Namespace
-from tests.model import Entry, NotReadableError, Peer, World, parse
-from tests.templates_of_routes import template
+from tests.model.data_path import Entry, NotReadableError, Peer, World, parse
 
 _numbers = itertools.count(1)
 

@@ -24,8 +24,9 @@ from tests.kernel import nodes
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, Pair
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tools.paths import ROOT
 
-EXAMPLES: Final = Path(__file__).resolve().parents[2] / "examples"
+EXAMPLES: Final = ROOT / "examples"
 COUNT: Final = 500
 IDLE_POLLS: Final = (
     20  # A process is idle if it sleeps at this many consecutive polls, 10 ms apart.

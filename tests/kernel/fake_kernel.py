@@ -9,7 +9,7 @@ from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventKind, EventRecord
 from pyxdp_gossip.session import KernelView
-from tests.golden_world import CLIENTS, OWN_HOST, PORT, VIPS
+from tests.golden.world import CLIENTS, OWN_HOST, PORT, VIPS
 
 SLOTS = {4: 0, 6: 2}
 SERVICES = {(VIPS[family], PORT): slot for family, slot in SLOTS.items()}

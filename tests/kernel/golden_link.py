@@ -12,19 +12,15 @@ from scapy.layers.inet import IP, fragment
 from scapy.packet import Raw
 
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden import Golden, ethernet, ip, plain_rows, udp
-from tests.golden_quic import quic_rows
-from tests.golden_too_big import too_big_rows
-from tests.golden_tunnel import tunnel_rows
-from tests.golden_world import (
-    FLOOD,
-    OWN_MAC,
-    State,
-)
+from tests.golden.packets import Golden, ethernet, ip, plain_rows, udp
+from tests.golden.quic import quic_rows
+from tests.golden.too_big import too_big_rows
+from tests.golden.tunnel import tunnel_rows
+from tests.golden.world import FLOOD, OWN_MAC, State
 from tests.kernel.cases import full
 from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.kernel.wire import Wire, wired_host
-from tests.model import World
+from tests.model.data_path import World
 from tests.waiting import wait_for
 
 ALL_ROWS = plain_rows() + too_big_rows() + tunnel_rows() + quic_rows()

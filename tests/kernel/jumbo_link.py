@@ -9,12 +9,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from scapy.packet import Raw
-
 from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink, attach_xdp
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
-from tests.golden import ethernet, ip, tcp
-from tests.golden_world import OWN_MAC, PEER, ROUTES, TUNNEL_PORT, State
+from tests.golden.templates_of_routes import template
+from tests.golden.world import OWN_MAC, PEER, ROUTES, TUNNEL_PORT
 from tests.kernel.dataplane_fixture import (
     DEVICE,
     OUTSIDE,
@@ -24,8 +22,7 @@ from tests.kernel.dataplane_fixture import (
     own_namespaces,
 )
 from tests.kernel.namespaces import connect
-from tests.model import NotReadableError, parse
-from tests.templates_of_routes import template
+from tests.model.data_path import NotReadableError, parse
 from tests.waiting import WAIT_TIMEOUT_S as WAIT_TIMEOUT_S
 
 MTU = 9000
@@ -34,8 +31,6 @@ ETH_P_ALL = 0x0003
 RECEIVE_BYTES = 8 << 20
 WITH_LOOP = "native, with a loop"
 ROUTE = replace(ROUTES[PEER], mtu=MTU)
-SIZES = (2000, 3300, 3450, 3700, 3840, 3850, 7600, 7680, 8840)
-"""Payload sizes around the capacity of one buffer and of two, with and without a loop."""
 
 
 class JumboLink:
@@ -116,8 +111,3 @@ def jumbo_link(how: str) -> Iterator[JumboLink]:
             assert attached == mode
             with outside.run(passing_program), outside.run(packet_socket) as far:
                 yield JumboLink(inside, host, far)
-
-
-def long_stray(family: int, size: int) -> bytes:
-    payload = bytes(number % 251 for number in range(size))
-    return bytes(ethernet() / ip(family) / tcp(State.OTHER) / Raw(payload))

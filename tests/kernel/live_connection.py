@@ -13,8 +13,8 @@ from typing import Any, Final
 from scapy.layers.inet import TCP
 from scapy.layers.l2 import Ether
 
-from tests.golden import ethernet, ip
-from tests.golden_world import CLIENTS, OWN_MAC, PORT, VIPS
+from tests.golden.packets import ethernet, ip
+from tests.golden.world import CLIENTS, OWN_MAC, PORT, VIPS
 from tests.kernel.dataplane_fixture import OUTSIDE
 from tests.waiting import WAIT_TIMEOUT_S as WAIT_TIMEOUT_S
 from tests.waiting import wait_for

@@ -4,14 +4,8 @@
 from __future__ import annotations
 
 from pyxdp_gossip.session import KernelView
-from tests.golden_tunnel import (
-    CONTROL,
-    COOKIES,
-    QUERY,
-    gue,
-    outer,
-)
-from tests.golden_world import PEER
+from tests.golden.tunnel import CONTROL, COOKIES, QUERY, gue, outer
+from tests.golden.world import PEER
 from tests.kernel.dataplane_fixture import HostUnderTest
 
 MARK_AT = 14 + 20 + 8 + 5  # The offset of the mark in the GUE header, after Ethernet, IPv4 and UDP.

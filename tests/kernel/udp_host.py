@@ -16,9 +16,9 @@ from scapy.packet import Raw
 from pyxdp_gossip.bpf.libbpf import run_program
 from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.session import Service, Sessions
-from tests.golden import ethernet, ip
-from tests.golden_quic import HANDSHAKE, INITIAL, V1, long
-from tests.golden_world import CLIENTS, PORT, SERVICES, VIPS
+from tests.golden.packets import ethernet, ip
+from tests.golden.quic import HANDSHAKE, INITIAL, V1, long
+from tests.golden.world import CLIENTS, PORT, SERVICES, VIPS
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
 
 CLIENT_ID, SERVER_ID = b"client-1", bytes.fromhex("5ce7000102030405060708090a0b0c0d0e0f1011")

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
-from tests.golden_world import TUNNEL_PORT
+from tests.golden.world import TUNNEL_PORT
 from tests.kernel.dataplane_fixture import (
     DEVICE,
     LINK_MTU,
@@ -25,7 +25,7 @@ from tests.kernel.dataplane_fixture import (
 )
 from tests.kernel.namespaces import connect
 from tests.kernel.xsk_link import give
-from tests.model import NoTransportError, NotReadableError, World, parse
+from tests.model.data_path import NoTransportError, NotReadableError, World, parse
 from tests.waiting import WAIT_TIMEOUT_S
 
 FRAMES: Final = 4096

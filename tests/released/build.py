@@ -11,7 +11,8 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-ROOT: Final = Path(__file__).resolve().parents[2]
+from tools.paths import ROOT
+
 FIRST: Final = "1f737ca30606792abb6fb7fccbc7382b53ccb62c"
 NEWEST: Final = "b8376504316c56ed9da4f92238da2776060825f1"
 QUICK: Final = {"CFLAGS": "-O0 -fno-lto", "LDFLAGS": "-fno-lto"}

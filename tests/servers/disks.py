@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.vm.packages import ROOT, CannotRunError
+from tools.debian_packages import CannotRunError
+from tools.paths import ROOT
 
 WORK: Final = ROOT / "build" / "servers"
 FILES: Final = Path(__file__).with_name("files")

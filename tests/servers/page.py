@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from tests.servers.systems import ALL_STEPS, SYSTEMS, Step, System
-from tests.vm.packages import ROOT
+from tools.paths import ROOT
 
 PAGE: Final = ROOT / "docs" / "measurements" / "systems.md"
 BEGIN, END = "<!-- make test-servers writes from here -->\n", "<!-- to here -->\n"

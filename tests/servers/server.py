@@ -14,8 +14,8 @@ from typing import Any, Final
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.commands import in_namespace
 from tests.servers.disks import Disk
-from tests.vm import packages
 from tests.waiting import wait_for
+from tools import debian_packages
 
 # The limit of a boot or a command. It only ends a test that hangs.
 TIMEOUT_S: Final = 900.0
@@ -65,7 +65,7 @@ class Server:
             "-oControlMaster=auto", "-oControlPersist=600", "-oServerAliveInterval=30",
             f"-oControlPath={self._folder.name}/ssh",
         ]  # fmt: skip
-        emulator = packages.emulator(disk.architecture)
+        emulator = debian_packages.emulator(disk.architecture)
         console = CONSOLES[disk.architecture]
         nic = f"mac={names.host_address(number).mac},mq=on,vectors={2 * QUEUES + 2},romfile="
         drives = [f"file={one},format=raw,if=virtio,snapshot=on" for one in (disk.image, *images)]

@@ -23,8 +23,8 @@ from tests.released.build import NEWEST
 from tests.servers.clients import Clients, refused_during
 from tests.servers.pop import Pop, add_firewall, move_behind_nat
 from tests.servers.server import POLL_S, TIMEOUT_S, Server
-from tests.vm.packages import ROOT
 from tests.waiting import wait_for
+from tools.paths import ROOT
 
 UNIT: Final = "pyxdp-gossip.service"
 OWN_UNIT: Final = f"/etc/systemd/system/{UNIT}"

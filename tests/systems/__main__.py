@@ -15,13 +15,12 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from tests.systems import page
 from tests.systems.tree import FailedError, Tree
+from tools.paths import ROOT
 
-ROOT: Final = Path(__file__).resolve().parents[2]
 WORK: Final = ROOT / "build" / "systems"
 APT: Final = "apt-get install -y --no-install-recommends"
 WITH_FRR: Final = ("trixie", "testing")
@@ -77,8 +76,8 @@ def examples(tree: Tree, _: dict[str, str]) -> None:
     """Runs the library's examples with this system's Python and an installed wheel."""
     tree.run(
         f"{APT} procps; cd /root/pyxdp-gossip; ip link set lo up;"
-        ".venv/bin/python -m pytest tests/kernel/test_pythons.py -k examples | tee -a /dev/stderr |"
-        "grep '1 passed'", 1800
+        ".venv/bin/python -m pytest tests/kernel/packaging/test_pythons.py -k examples |"
+        "tee -a /dev/stderr | grep '1 passed'", 1800
     )  # fmt: skip
 
 
@@ -86,7 +85,7 @@ def frr(tree: Tree) -> None:
     """Tests the FRR example. The FRR version in Debian 12 is too old for it."""
     tree.run(
         f"{APT} frr; cd /root/pyxdp-gossip; make test-setup;"
-        ".venv/bin/python -m pytest tests/box/test_bgp_frr.py | tee -a /dev/stderr |"
+        ".venv/bin/python -m pytest tests/box/network/test_bgp_frr.py | tee -a /dev/stderr |"
         "grep '1 passed'"
     )
 

@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 from itertools import takewhile
-from pathlib import Path
 from typing import Final
 
-PAGE: Final = Path(__file__).resolve().parents[2] / "docs" / "measurements" / "builds.md"
+from tools.paths import ROOT
+
+PAGE: Final = ROOT / "docs" / "measurements" / "builds.md"
 COLUMNS: Final = {
     "Debian": "system",
     "release": "release",

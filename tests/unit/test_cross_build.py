@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from packages import cross
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 LIBRARIES = Path("usr/lib") / cross.TRIPLET
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip.forward.stats import SENTENCES
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 ChangesDigest = Callable[[str, str, str], bool]
 
 

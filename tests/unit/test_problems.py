@@ -11,8 +11,8 @@ from pyxdp_gossip import problems
 from pyxdp_gossip.forward.stats import NAMES
 from pyxdp_gossip.gossip.wire.codec import PROBLEM_LINE, PROBLEMS_BYTES
 from pyxdp_gossip.problems import KINDS, ProblemKind, kind_of
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 TABLE = Path(problems.__file__)
 SOURCES = [path for path in TABLE.parent.rglob("*.py") if path != TABLE]
 RELEASED = (

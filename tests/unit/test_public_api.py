@@ -20,8 +20,8 @@ import pytest
 import pyxdp_gossip as xg
 from pyxdp_gossip import _native, gossip
 from pyxdp_gossip._native import rings
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 STUB = ROOT / "pyxdp_gossip" / "_native" / "__init__.pyi"
 
 # The names that mypy's stubtest cannot compare. Constructors of Cython classes have no signature at

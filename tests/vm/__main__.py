@@ -6,8 +6,9 @@ from __future__ import annotations
 import os
 import sys
 
-from tests.vm import image, packages
-from tests.vm.packages import CannotRunError
+from tests.vm import image
+from tools import debian_packages
+from tools.debian_packages import CannotRunError
 
 
 def main() -> str | None:
@@ -19,8 +20,11 @@ def main() -> str | None:
     try:
         # Maps each ZEROCOPY value that selects only core tests to the kernels that they need. No
         # core test needs the large kernel, which has the drivers for real NICs.
-        few = {"core": packages.SUITES, "oldest": (packages.OLDEST,)}
-        guests = [packages.parts(kernel) for kernel in few.get(choice or "", packages.KERNELS)]
+        few = {"core": debian_packages.SUITES, "oldest": (debian_packages.OLDEST,)}
+        guests = [
+            debian_packages.parts(kernel)
+            for kernel in few.get(choice or "", debian_packages.KERNELS)
+        ]
         for parts in guests:
             image.build(parts)
     except CannotRunError as error:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from tests.conftest import SUMMARY_KEY
-from tests.vm.packages import NICS, OLDEST, SUITE
+from tools.debian_packages import NICS, OLDEST, SUITE
 
 if TYPE_CHECKING:
     from tests.vm.guest_run import GuestRun

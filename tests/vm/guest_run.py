@@ -8,9 +8,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from tests.vm import image, packages, xdp_tools
+from tests.vm import image, xdp_tools
 from tests.vm.machine import GuestError, Machine, hub_nics, real_nics
-from tests.vm.packages import NICS, OLDEST, ROOT, SUITE, CannotRunError
+from tools import debian_packages
+from tools.debian_packages import NICS, OLDEST, SUITE, CannotRunError
+from tools.paths import ROOT
 
 PORT: Final = "/dev/ttyS1"
 # The timeout of one test in the guest. It is long enough for a busy machine.
@@ -30,7 +32,7 @@ class GuestRun:
 
     def __init__(self, nodeids: list[str], kernel: str = SUITE) -> None:
         self._nodeids = nodeids
-        self._kernel = kernel  # A key of packages.KERNELS.
+        self._kernel = kernel  # A key of debian_packages.KERNELS.
         self._nics = real_nics() if kernel == NICS else hub_nics()
         # The oldest kernel runs with this machine's libxdp, and the newest with the newest libxdp.
         self._libraries = str(xdp_tools.LIBRARIES) if kernel != OLDEST else ""
@@ -51,7 +53,7 @@ class GuestRun:
         return f"{self._versions or 'none'}{self._booted}; {took:.0f} s"
 
     def _start(self) -> None:
-        parts = packages.parts(self._kernel)
+        parts = debian_packages.parts(self._kernel)
         self._versions = str(parts)
         job = {
             "arguments": [*ARGUMENTS, *self._nodeids],

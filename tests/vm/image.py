@@ -26,8 +26,9 @@ from typing import Final
 from bench.harness import programs
 from tests.vm import cpio, rows, xdp_tools
 from tests.vm.cpio import Archive
-from tests.vm.packages import CACHE, ROOT, CannotRunError, Parts
 from tests.vm.rows import PLACE
+from tools.debian_packages import CACHE, CannotRunError, Parts
+from tools.paths import ROOT
 
 MODULES: Final = (
     "virtio_pci", "virtio_net", "igb", "vmxnet3", "e1000e",
@@ -43,8 +44,10 @@ LEFT_OUT: Final = re.compile(
     r"|site-packages|dist-packages|config-3[^/]*)/"
     r"|/_(test|tkinter)[^/]*\.so$|\.(a|h|whl)$|\.opt-\d\.pyc$"
 )
-PROJECT: Final = ("pyxdp_gossip", "tests", "bench")
+PROJECT: Final = ("pyxdp_gossip", "tests", "bench", "tools")
 PROJECT_SUFFIXES: Final = {".py", ".pyc", ".so", ".o"}
+# The golden packets are serialized again after a change of one of these files.
+GOLDEN_SOURCES: Final = ("tests/golden/*.py", "tests/model/*.py", "tests/*.py", "tests/vm/rows.py")
 KEPT_IMAGES: Final = 4
 
 
@@ -57,7 +60,7 @@ def build(parts: Parts) -> list[Path]:
     # The *.o files are libxdp's BPF programs. Without them, the guest would have no dispatcher.
     system = [*_python_files(), *tools, *Path("/usr/lib").glob("*/bpf/*.o"), *xdp_tools.files()]
     project = list(_project_files())
-    golden = [*sorted((ROOT / "tests").glob("*.py")), Path(rows.__file__)]
+    golden = [path for pattern in GOLDEN_SOURCES for path in sorted(ROOT.glob(pattern))]
     return [
         _cached(folder, "kernel", modules, lambda archive: _fill_kernel(archive, modules)),
         _cached(folder, "system", system, lambda archive: _fill_system(archive, system)),

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from tests.vm.cpio import Archive
-from tests.vm.packages import CACHE, CannotRunError, Parts
+from tools.debian_packages import CACHE, CannotRunError, Parts
 
 MEMORY: Final = "1G"
 CPUS: Final = "2"

@@ -19,9 +19,9 @@ from typing import Final, NamedTuple
 
 from bench.harness.machine import describe, interleaved_order, paired
 from tests.kernel.namespaces import Namespace
-from tests.vm.packages import CannotRunError
 from tests.vm.pair.world import PATIENCE_S, QUEUES, VIP, VIP_PORT, Host, single
 from tests.vm.remote import DEVICE
+from tools.debian_packages import CannotRunError
 
 BASE: Final = "copy"
 MODES: Final = (BASE, "zero-copy", "skb")

@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from tests.model_formats import FLAVOURS, Flavour
+from tests.model.formats import FLAVOURS, Flavour
 
 PLACE: Final = "/golden.json"
 LENGTHS: Final = (0, 1, 99, 1200)
@@ -18,7 +18,7 @@ LENGTHS: Final = (0, 1, 99, 1200)
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """The fields of a row of tests/golden.py that link tests need. `ending` is the verdict."""
+    """The fields of a golden packet that link tests need. `ending` is the verdict."""
 
     description: str
     frame: bytes
@@ -32,11 +32,11 @@ def written() -> bytes:
 
     This function needs scapy, so it runs on the host and not in the guest.
     """
-    from tests.golden import plain_rows
-    from tests.golden_formats import format_rows
-    from tests.golden_quic import quic_rows
-    from tests.golden_too_big import too_big_rows
-    from tests.golden_tunnel import tunnel_rows
+    from tests.golden.formats import format_rows
+    from tests.golden.packets import plain_rows
+    from tests.golden.quic import quic_rows
+    from tests.golden.too_big import too_big_rows
+    from tests.golden.tunnel import tunnel_rows
 
     return json.dumps(
         {
@@ -59,8 +59,8 @@ def _data(rows: Iterable[Any]) -> list[Any]:
 def _openings(family: int) -> list[str]:
     from scapy.packet import Raw
 
-    from tests.golden import ip, tcp, udp
-    from tests.golden_world import State
+    from tests.golden.packets import ip, tcp, udp
+    from tests.golden.world import State
 
     return [
         bytes(ip(family, tos=tos) / transport / Raw((bytes(range(256)) * 5)[:length])).hex()

@@ -14,10 +14,12 @@ from typing import Any
 import pytest
 
 from tests.kernel.cases import full
-from tests.vm import guest_run, image, packages, xdp_tools
+from tests.vm import guest_run, image, xdp_tools
 from tests.vm.guest_run import GuestRun
 from tests.vm.machine import GuestError
-from tests.vm.packages import BACKPORTS, NEWER, ROOT, SERVERS, SUITE, CannotRunError
+from tools import debian_packages
+from tools.debian_packages import BACKPORTS, NEWER, SERVERS, SUITE, CannotRunError
+from tools.paths import ROOT
 
 DEB822 = """\
 # a mirror of ours
@@ -48,7 +50,7 @@ deb-src http://mirror.example/debian bookworm main
 
 
 def test_apt_suite_comes_from_the_machines_own_mirror() -> None:
-    main, added, source, security = packages._stanzas(DEB822, "bookworm")
+    main, added, source, security = debian_packages._stanzas(DEB822, "bookworm")
     assert "Suites: bookworm bookworm-updates" in main
     assert f"Suites: {SUITE} {BACKPORTS} {SERVERS}\n" in added
     assert "URIs: http://mirror.example/debian\n" in added
@@ -59,7 +61,7 @@ def test_apt_suite_comes_from_the_machines_own_mirror() -> None:
 
 
 def test_apt_sources_in_one_line_format_are_read() -> None:
-    assert packages._lines(ONE_LINE, "bookworm") == [
+    assert debian_packages._lines(ONE_LINE, "bookworm") == [
         "deb [signed-by=/k.gpg ] http://mirror.example/debian bookworm main contrib",
         f"deb [signed-by=/k.gpg ] http://mirror.example/debian {SUITE} main",
         f"deb [signed-by=/k.gpg ] http://mirror.example/debian {BACKPORTS} main",
@@ -71,8 +73,8 @@ def test_apt_sources_in_one_line_format_are_read() -> None:
 
 
 def test_apt_sources_are_empty_on_another_distribution() -> None:
-    assert packages._stanzas(DEB822, "") == []
-    assert packages._lines(ONE_LINE, "noble") == []
+    assert debian_packages._stanzas(DEB822, "") == []
+    assert debian_packages._lines(ONE_LINE, "noble") == []
 
 
 def test_unsupported_machine_fails_each_test_with_the_reason(
@@ -81,7 +83,7 @@ def test_unsupported_machine_fails_each_test_with_the_reason(
     def refuse(_: str) -> None:
         raise CannotRunError("the guest is x86_64, and this machine is not")
 
-    monkeypatch.setattr(packages, "parts", refuse)
+    monkeypatch.setattr(debian_packages, "parts", refuse)
     run = GuestRun(["a", "b"])
     for nodeid in ("a", "b"):
         [report] = run.reports(nodeid)
@@ -114,7 +116,7 @@ def test_guest_is_booted_again_once_if_its_emulator_aborts(
             """Does nothing, because the fake starts no process."""
 
     monkeypatch.setattr(guest_run, "Machine", Emulator)
-    monkeypatch.setattr(packages, "parts", lambda _kernel: "parts")
+    monkeypatch.setattr(debian_packages, "parts", lambda _kernel: "parts")
     monkeypatch.setattr(image, "build", lambda _parts: [])
     run = GuestRun(["a"])
     assert [report["outcome"] for report in run.reports("a")] == [outcome]
@@ -124,10 +126,10 @@ def test_guest_is_booted_again_once_if_its_emulator_aborts(
 def test_missing_apt_is_reported_in_one_line(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(packages, "CACHE", tmp_path)
+    monkeypatch.setattr(debian_packages, "CACHE", tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(CannotRunError, match=r"there is no apt-get|the guest is x86_64"):
-        packages.parts()
+        debian_packages.parts()
 
 
 def test_tools_built_for_another_checkout_are_built_again(tmp_path: Path) -> None:

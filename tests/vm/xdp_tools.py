@@ -12,8 +12,8 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from tests.vm import packages
-from tests.vm.packages import CACHE, CannotRunError
+from tools import debian_packages
+from tools.debian_packages import CACHE, CannotRunError
 
 PACKAGE: Final = "xdp-tools"
 TREE: Final = CACHE / PACKAGE
@@ -34,7 +34,7 @@ def files() -> list[Path]:
         missing = [name for name in NEEDED if shutil.which(name) is None]
         if missing:
             raise CannotRunError(f"{PACKAGE} is built here: run apt-get install {missing[0]}")
-        source = packages.fetch_source(PACKAGE)
+        source = debian_packages.fetch_source(PACKAGE)
         _build(source)
         stamp.write_text(json.dumps({"source": source.name, "tree": str(TREE)}))
     return [LIBRARIES / "libxdp.so.1", *LIBRARIES.glob("bpf/*.o"), *BINARIES.iterdir()]
@@ -54,10 +54,10 @@ def _build(source: Path) -> None:
     for folder in (work, TREE):
         shutil.rmtree(folder, ignore_errors=True)
     work.mkdir()
-    packages.run("tar", "-xf", str(source), "-C", str(work), "--strip-components=1")
+    debian_packages.run("tar", "-xf", str(source), "-C", str(work), "--strip-components=1")
     here = ("env", "-C", str(work), f"PREFIX={TREE}", "PRODUCTION=1", "FORCE_SYSTEM_LIBBPF=1")
-    packages.run(*here, "sh", "configure")
-    packages.run(*here, "make", "libxdp_install")
+    debian_packages.run(*here, "sh", "configure")
+    debian_packages.run(*here, "make", "libxdp_install")
     for name in BUILT:
-        packages.run(*here, "make", "-C", name, "install")
+        debian_packages.run(*here, "make", "-C", name, "install")
     shutil.rmtree(work)

@@ -27,8 +27,8 @@ from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, situa
 from tests.box.situations.judge import delays, harm
 from tests.box.situations.measured import Play
 from tests.box.situations.stage import Stage, play
+from tools.paths import ROOT
 
-ROOT: Final = Path(__file__).resolve().parents[3]
 LOGS: Final = ROOT / "build" / "chaos"
 GOOD, BROKEN, NOT_PLAYED = 0, 1, 2
 """The exit statuses."""

@@ -10,7 +10,7 @@ from typing import Final
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.certificate import write_certificate
 from tests import c_programs
-from tests.box.http3 import programs
+from tools import udp_programs
 
 PORT: Final = 443
 NAME: Final = "popbox"  # The server name in the certificate.
@@ -59,7 +59,12 @@ http {{
 }}
 """)
     words = ["-p", str(folder), "-c", str(file), "-e", str(log)]
-    return ["env", f"LD_PRELOAD={_same_cookie()}", *programs.debian_command("sbin/nginx"), *words]
+    return [
+        "env",
+        f"LD_PRELOAD={_same_cookie()}",
+        *udp_programs.debian_command("sbin/nginx"),
+        *words,
+    ]
 
 
 def _same_cookie() -> Path:
@@ -93,7 +98,7 @@ frontend vip
   http-request return status 200 content-type text/plain string "{BODY}" hdr x-host {host}
 """)
     more = [word for one in folder.glob("more*.cfg") for word in ("-f", str(one))]
-    return [*programs.debian_command("sbin/haproxy"), "-db", "-f", str(file), *more]
+    return [*udp_programs.debian_command("sbin/haproxy"), "-db", "-f", str(file), *more]
 
 
 def caddy(folder: Path, host: int) -> list[str]:
@@ -113,7 +118,7 @@ https://{NAME}:{PORT} {{
   respond "{BODY}"
 }}
 """)
-    words = ["env", f"HOME={folder}", f"XDG_DATA_HOME={folder}", programs.caddy()]
+    words = ["env", f"HOME={folder}", f"XDG_DATA_HOME={folder}", udp_programs.caddy()]
     return [*words, "run", "--config", str(file), "--adapter", "caddyfile"]
 
 
@@ -123,7 +128,7 @@ def envoy(folder: Path, host: int) -> list[str]:
     Its reset tokens use no key, so a client accepts such a reset from the Envoy of any host.
     """
     (folder / "envoy.yaml").write_text(envoy_configuration(folder, host))
-    return [programs.envoy(), "-c", str(folder / "envoy.yaml"), *ENVOY_OPTIONS]
+    return [udp_programs.envoy(), "-c", str(folder / "envoy.yaml"), *ENVOY_OPTIONS]
 
 
 def envoy_configuration(folder: Path, host: int) -> str:

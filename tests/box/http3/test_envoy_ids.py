@@ -12,11 +12,13 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from tests.box.http3 import programs, servers
+from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, change_hops, crowd, start_servers
 from tests.box.kept import MakeBox
+from tools import udp_programs
+from tools.paths import ROOT
 
-PAGE: Final = Path(__file__).resolve().parents[3] / "docs/quic.md"
+PAGE: Final = ROOT / "docs/quic.md"
 SECTION: Final = "### Envoy\n"
 KEY: Final = "8f95f09245765f80256934e50c66207f"
 
@@ -44,7 +46,7 @@ def envoy(folder: Path, host: int) -> list[str]:
     whole["static_resources"]["secrets"] = example["secrets"]
     whole["static_resources"]["listeners"][0]["udp_listener_config"]["quic_options"] = options
     file.write_text(yaml.safe_dump(whole))
-    return [programs.envoy(), "-c", str(file), *servers.ENVOY_OPTIONS]
+    return [udp_programs.envoy(), "-c", str(file), *servers.ENVOY_OPTIONS]
 
 
 @pytest.mark.full

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip.popbox import Box, names
-from tests.box.http3 import programs, servers
+from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, start_servers
 from tests.box.kept import MakeBox
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tools import udp_programs
 
 CLIENTS = 16  # About half of the clients clear the fixed bit.
 DELAY_S = 5  # The delay between the handshake and the request.
@@ -22,7 +23,7 @@ def gtlsserver(folder: Path, _host: int) -> list[str]:
     (folder / "file").write_text(servers.BODY)
     keys = [str(folder.parent / name) for name in ("tls.key", "tls.pem")]
     words = ["-q", "-d", str(folder), names.VIP4, str(servers.PORT), *keys]
-    return [*programs.debian_command("sbin/gtlsserver"), *words]
+    return [*udp_programs.debian_command("sbin/gtlsserver"), *words]
 
 
 def downloads(box: Box, next_hops: list[int], *options: str) -> int:
@@ -33,7 +34,11 @@ def downloads(box: Box, next_hops: list[int], *options: str) -> int:
         folder.mkdir()
         words = [f"--delay-stream={DELAY_S}s", f"--timeout={DELAY_S + 4}s", f"--download={folder}"]
         words += [*options, "--exit-on-all-streams-close", names.VIP4, str(servers.PORT)]
-        argv = [*programs.debian_command("bin/gtlsclient"), *words, f"https://{servers.NAME}/file"]
+        argv = [
+            *udp_programs.debian_command("bin/gtlsclient"),
+            *words,
+            f"https://{servers.NAME}/file",
+        ]
         clients[folder / "file"] = box.start_on_client(1, f"gtlsclient-{number}", argv)
     for client in clients.values():
         wait_for(lambda client=client: "has been confirmed" in client.log.read_text(), "handshake")

@@ -20,8 +20,8 @@ from tests.box.exporter import figures, start_export
 from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, PatientCrowd, crowd, start_servers
 from tests.box.kept import KEEPER
-from tests.box.terminal import Terminal
 from tests.waiting import wait_for
+from tools.terminal import Terminal
 
 HOSTS: Final = 3
 CLIENTS: Final = 40

@@ -12,9 +12,9 @@ import pytest
 
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.processes import Process
-from tests.box.http3 import programs
 from tests.box.kept import MakeBox
 from tests.waiting import wait_for
+from tools import udp_programs
 
 HOSTS: Final = 3
 TUNNELS: Final = 5
@@ -26,7 +26,7 @@ SERVICE: Final = {"vip": names.VIP4, "port": PORT, "protocol": "udp"}
 
 def wg(*words: str, stdin: str = "") -> str:
     """Runs the `wg` tool, and returns its output."""
-    argv = [*programs.debian_command("bin/wg"), *words]
+    argv = [*udp_programs.debian_command("bin/wg"), *words]
     return subprocess.run(argv, input=stdin, check=True, capture_output=True, text=True).stdout
 
 
@@ -42,7 +42,7 @@ def set_up(box: Box, process: Process, space: str, name: str, settings: str, add
     process.wait_until(socket.exists, "a tunnel", START_S)
     file = box.folder / f"{name}.conf"
     file.write_text(settings)
-    tool = " ".join(programs.debian_command("bin/wg"))
+    tool = " ".join(udp_programs.debian_command("bin/wg"))
     commands = (
         f"{tool} setconf {name} {file}; ip addr add {address} dev {name}; ip link set {name} up"
     )
@@ -51,7 +51,7 @@ def set_up(box: Box, process: Process, space: str, name: str, settings: str, add
 
 def start_hosts(box: Box, server: tuple[str, str], peers: list[tuple[str, str]], tag: str) -> None:
     """Starts a WireGuard server on each host, all with the same key and the same peers."""
-    command = programs.wireguard()
+    command = udp_programs.wireguard()
     settings = f"[Interface]\nPrivateKey = {server[0]}\nListenPort = {PORT}\n" + "".join(
         f"[Peer]\nPublicKey = {public}\nAllowedIPs = {INSIDE}.{10 + number}/32\n"
         for number, (_, public) in enumerate(peers)
@@ -69,7 +69,7 @@ def start_clients(
     box: Box, server: tuple[str, str], peers: list[tuple[str, str]], tag: str
 ) -> None:
     """Starts a client tunnel for each peer in one namespace, each with its own routing table."""
-    command, space = programs.wireguard(), box.client_namespace(1)
+    command, space = udp_programs.wireguard(), box.client_namespace(1)
     for number, (private, _) in enumerate(peers):
         name, address = f"wc{tag}{number}", f"{INSIDE}.{10 + number}"
         process = box.start_on_client(1, name, [*command, name])
@@ -85,7 +85,7 @@ def start_clients(
 
 def alive(box: Box) -> int:
     """Returns the number of tunnels through which a ping gets a reply within a second."""
-    ping = " ".join(programs.debian_command("bin/ping"))
+    ping = " ".join(udp_programs.debian_command("bin/ping"))
     pings = "".join(
         f"({ping} -c1 -W1 -I {INSIDE}.{10 + number} {INSIDE}.1 >/dev/null 2>&1 && echo ok) & "
         for number in range(TUNNELS)

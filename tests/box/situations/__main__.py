@@ -30,8 +30,8 @@ from tests.box.situations.measured import Play
 from tests.box.situations.page import PAGE, lines_of, page
 from tests.box.situations.row import Row
 from tests.box.situations.situation import Situation
+from tools.paths import ROOT
 
-ROOT: Final = Path(__file__).resolve().parents[3]
 PLAY_TIMEOUT_S: Final = 600
 LINE: Final = "{:<60} {:>7} {:>16} {:>16}   {:>7} {:>16} {:>16}  {}"
 

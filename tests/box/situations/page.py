@@ -5,15 +5,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Any, Final
 
 from tests.box.situations.judge import ALLOWED_DELAY_S
 from tests.box.situations.measured import LIMIT_S
 from tests.box.situations.row import Row
 from tests.box.situations.situation import MIX, Situation
+from tools.paths import ROOT
 
-PAGE: Final = Path(__file__).resolve().parents[3] / "docs" / "measurements" / "reliability.md"
+PAGE: Final = ROOT / "docs" / "measurements" / "reliability.md"
 MIX_TABLE: Final = "\n".join([
     "| " + " | ".join(group.name for group in MIX) + " |",
     "|--:" * len(MIX) + "|",

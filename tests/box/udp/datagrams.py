@@ -13,18 +13,9 @@ from functools import partial
 from typing import Final, Literal
 
 from pyxdp_gossip.popbox.processes import Process
-from tests.box.http3 import programs
-from tests.box.udp.pop import (
-    DATAGRAM_MAX,
-    PATIENCE_S,
-    POLL_S,
-    REPLY_GAP_S,
-    VIP,
-    Count,
-    Counts,
-    Pop,
-)
+from tests.box.udp.pop import DATAGRAM_MAX, PATIENCE_S, POLL_S, REPLY_GAP_S, VIP, Count, Counts, Pop
 from tests.waiting import wait_for
+from tools import udp_programs
 
 CLIENTS: Final = 45
 ECHO_PORT: Final = 7000  # This port has no default of its own for `sessions`.
@@ -138,7 +129,7 @@ registerWebHandler("/health", function(request, response)
 end)
 """)
     words = ["--supervised", "--disable-syslog", "--config", str(file)]
-    argv = [*programs.service_command("bin/dnsdist"), *words]
+    argv = [*udp_programs.service_command("bin/dnsdist"), *words]
     return pop.start_server(host, "dnsdist", argv, DNS_PORT)
 
 

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.popbox.processes import Process
-from tests.box.http3 import programs
 from tests.box.udp.pop import PATIENCE_S, POLL_S, REPLY_GAP_S, VIP, Count, Counts, Pop
+from tools import udp_programs
 
 CLIENTS: Final = 24
 PORTS: Final = (500, 4500)
@@ -87,7 +87,7 @@ swanctl {{
         self.swanctl("--load-all", "--file", str(folder / "swanctl.conf"))
 
     def _command(self, program: str) -> list[str]:
-        return ["env", f"STRONGSWAN_CONF={self._settings}", *programs.service_command(program)]
+        return ["env", f"STRONGSWAN_CONF={self._settings}", *udp_programs.service_command(program)]
 
     def swanctl(self, *words: str) -> str:
         return self._run([*self._command("sbin/swanctl"), *words])

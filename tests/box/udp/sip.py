@@ -11,9 +11,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from tests.box.http3 import programs
 from tests.box.udp.datagrams import exchange
 from tests.box.udp.pop import PATIENCE_S, REPLY_GAP_S, VIP, Count, Counts, Pop
+from tools import udp_programs
 
 PHONES: Final = 30
 SIP_PORT: Final = 5060
@@ -24,7 +24,7 @@ RTP: Final = b"\x80\0\0\1" + bytes(8) + b"\xff" * 160  # 20 ms of silence in PCM
 def sipp(scenario: str, address: str, *words: object) -> list[str]:
     """Returns the command that plays one of SIPp's built-in scenarios on port 5060."""
     words = ("-sn", scenario, "-i", address, "-ci", "127.0.0.1", "-p", SIP_PORT, "-nostdin", *words)
-    return [*programs.service_command("bin/sipp"), *map(str, words)]
+    return [*udp_programs.service_command("bin/sipp"), *map(str, words)]
 
 
 def call(pop: Pop, phones: list[str]) -> dict[str, int]:

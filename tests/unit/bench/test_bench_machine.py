@@ -16,8 +16,7 @@ from click.testing import CliRunner
 
 from bench import __main__ as command
 from bench.harness import machine, result_file
-
-ROOT = Path(__file__).resolve().parents[3]
+from tools.paths import ROOT
 
 
 def fake_measurement(values: Iterable[float]) -> tuple[Callable[[], float], list[float]]:

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -14,8 +13,6 @@ from pyxdp_gossip.cli.doctor.checks import effective_capabilities
 from pyxdp_gossip.dataplane.drivers.kernel_support import needed_for
 from pyxdp_gossip.dataplane.drivers.quirks import release
 from pyxdp_gossip.netlink.device import AttachedProgram, NetdevFeatures, parse_netdev_features
-
-ROOT = Path(__file__).resolve().parents[3]
 
 # Replies of Linux 6.18 to NETDEV_CMD_DEV_GET, starting at the nlmsghdr.
 LOOPBACK = bytes.fromhex(

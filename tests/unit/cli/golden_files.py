@@ -18,8 +18,8 @@ from pyxdp_gossip import cli
 from pyxdp_gossip.cli.replay.session_file import KnownSession
 from pyxdp_gossip.cli.replay.state_file import PopState, state_of_dict
 from pyxdp_gossip.session import Session, format_endpoint
-from tests.golden import ethernet, ip, plain_rows, tcp
-from tests.golden_world import (
+from tests.golden.packets import ethernet, ip, plain_rows, tcp
+from tests.golden.world import (
     ACTIVE,
     CLIENTS,
     DEAD_PEER,
@@ -38,7 +38,7 @@ from tests.golden_world import (
     State,
     underlay,
 )
-from tests.model import UNOWNED
+from tests.model.data_path import UNOWNED
 
 STRAY = bytes(ethernet() / ip(4) / tcp(State.OTHER))
 MISS = bytes(ethernet() / ip(4) / tcp(State.ABSENT))

@@ -22,8 +22,7 @@ from pyxdp_gossip.cli.config import example_lines
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.client import parse_client
 from pyxdp_gossip.errors import HostError
-
-ROOT = Path(__file__).resolve().parents[3]
+from tools.paths import ROOT
 
 
 def refusal(

@@ -17,9 +17,9 @@ from pyxdp_gossip.cli.replay.session_file import read_sessions
 from pyxdp_gossip.cli.replay.state_file import load_state
 from pyxdp_gossip.cli.replay.text_input import FRAME_MAX, frames_of
 from pyxdp_gossip.errors import ConfigError
-from tests.golden import ethernet, ip, tcp
-from tests.golden_tunnel import decapsulated, tunnelled
-from tests.golden_world import PEER, State
+from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.tunnel import decapsulated, tunnelled
+from tests.golden.world import PEER, State
 from tests.unit.cli.golden_files import (
     MISS6,
     STRAY,
@@ -31,6 +31,7 @@ from tests.unit.cli.golden_files import (
     write_capture,
     write_state,
 )
+from tools.paths import ROOT
 
 __all__ = ["commands"]  # a fixture
 
@@ -222,7 +223,7 @@ def test_state_is_the_same_in_toml_json_and_csv(tmp_path: Path) -> None:
 
 
 def test_the_state_file_of_the_documentation_can_be_read(tmp_path: Path) -> None:
-    text = (Path(__file__).resolve().parents[3] / "docs" / "decision-table.md").read_text()
+    text = (ROOT / "docs" / "decision-table.md").read_text()
     path = tmp_path / "state.toml"
     path.write_text(text.partition("```toml\n")[2].partition("```")[0])
     table = tmp_path / "sessions.csv"

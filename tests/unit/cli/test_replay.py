@@ -32,10 +32,10 @@ from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16
 from tests.examples import examples
-from tests.golden import OVERHEAD, Golden, encapsulated, ethernet, ip, tcp, udp
-from tests.golden_tunnel import decapsulated, tunnel_rows, tunnelled
-from tests.golden_world import OWN_ADDRESS, PEER, ROUTES, State, underlay
-from tests.model import MARK_FLOOD, MARK_HOP
+from tests.golden.packets import OVERHEAD, Golden, encapsulated, ethernet, ip, tcp, udp
+from tests.golden.tunnel import decapsulated, tunnel_rows, tunnelled
+from tests.golden.world import OWN_ADDRESS, PEER, ROUTES, State, underlay
+from tests.model.data_path import MARK_FLOOD, MARK_HOP
 from tests.unit.cli.golden_files import (
     MISS,
     ROWS,

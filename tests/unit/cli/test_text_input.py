@@ -14,8 +14,8 @@ import pytest
 from pyxdp_gossip.cli.replay.pcap import CaptureWriter
 from pyxdp_gossip.cli.replay.text_input import frames_of
 from pyxdp_gossip.errors import ConfigError
-from tests.golden import ethernet, ip, tcp
-from tests.golden_world import State
+from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.world import State
 
 FRAMES = [
     bytes(ethernet() / ip(family) / tcp(state) / payload)

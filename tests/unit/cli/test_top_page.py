@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import re
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,8 +16,8 @@ from pyxdp_gossip.cli.top.page import HOST_COLUMNS, KEYS, ORDERS, SERVICE_COLUMN
 from pyxdp_gossip.cli.top.sample import Sample
 from pyxdp_gossip.forward.stats import NAMES, ServiceCounts, Statistics
 from pyxdp_gossip.session import Service
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 WEB = Service(ip_address("198.51.100.1"), 443, "tcp")
 SECOND = 1_000_000_000
 

@@ -16,7 +16,7 @@ from pyxdp_gossip.cli import cli
 from pyxdp_gossip.cli.config import example_lines
 from pyxdp_gossip.config.config import TABLES, Config
 from pyxdp_gossip.config.key_file import parse_keys
-from tests.configuration_page import PAGE, page
+from tools.configuration_page import PAGE, page
 
 
 def test_configuration_page_matches_the_code() -> None:

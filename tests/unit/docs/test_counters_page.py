@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that the counters page lists each counter and metric as the code defines it."""
+"""Tests that the troubleshooting page lists problems, counters and metrics as in the code."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from pathlib import Path
 
 from pyxdp_gossip.cli.export import collector
 from pyxdp_gossip.forward.stats import NAMES
-from tests.counters_page import COUNTER_ADVICE, METRIC_ADVICE, PAGE, page
+from tools import problems_page
+from tools.counters_page import COUNTER_ADVICE, METRIC_ADVICE, PAGE, page
 
 
 def test_counters_page_matches_the_code() -> None:
-    assert PAGE.read_text() == page(), "run `make docs`"
+    assert PAGE.read_text() == page() == problems_page.page(), "run `make docs`"
 
 
 def test_counters_page_describes_exactly_the_existing_counters() -> None:

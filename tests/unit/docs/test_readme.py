@@ -7,17 +7,16 @@ Each example that needs no privileges must give the results that its comments st
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
 import pyxdp_gossip as xg
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 PAGES = {
     page: re.findall(
         r"^```python\n(.*?)^```", (ROOT / page).read_text().partition("## AF_XDP\n")[0], re.M | re.S
-    )  # The rest of the page needs root: see tests/kernel/test_af_xdp_page.py.
+    )  # The rest of the page needs root: see tests/kernel/afxdp/test_af_xdp_page.py.
     for page in ("docs/python.md", "tests/released/snippets.md")
 }
 RESULT = re.compile(r"^(?P<expression>\S.*?)\s+# → (?P<result>.+)$")

@@ -8,10 +8,11 @@ from collections.abc import Sequence
 
 from pyxdp_gossip._native import Forwarder, OwnerStates, SessionTable
 from pyxdp_gossip.forward.forwarder import pack_layouts
-from tests.golden import Golden, plain_rows
-from tests.golden_quic import quic_rows
-from tests.golden_too_big import too_big_rows
-from tests.golden_world import (
+from tests.golden.packets import Golden, plain_rows
+from tests.golden.quic import quic_rows
+from tests.golden.templates_of_routes import template
+from tests.golden.too_big import too_big_rows
+from tests.golden.world import (
     ACTIVE,
     CLIENTS,
     ENTRIES,
@@ -27,7 +28,6 @@ from tests.golden_world import (
     mapped,
     session_key,
 )
-from tests.templates_of_routes import template
 
 BURST = 64
 BUCKETS = 64

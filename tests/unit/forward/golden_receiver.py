@@ -7,7 +7,8 @@ from pyxdp_gossip._native import Forwarder, OwnerStates, SessionTable
 from pyxdp_gossip.forward.forwarder import pack_layouts, pack_services
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies, TunnelReceiver
 from pyxdp_gossip.session import Service
-from tests.golden_world import (
+from tests.golden.templates_of_routes import template
+from tests.golden.world import (
     ACTIVE,
     CLIENTS,
     ENTRIES,
@@ -20,8 +21,7 @@ from tests.golden_world import (
     golden_world,
     session_key,
 )
-from tests.model import World
-from tests.templates_of_routes import template
+from tests.model.data_path import World
 
 
 def receiver_of_world(world: World) -> TunnelReceiver:

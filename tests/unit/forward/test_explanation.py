@@ -6,7 +6,6 @@ from __future__ import annotations
 import re
 from dataclasses import FrozenInstanceError
 from ipaddress import IPv4Address
-from pathlib import Path
 
 import pytest
 
@@ -14,15 +13,15 @@ import pyxdp_gossip as xg
 from pyxdp_gossip import _native
 from pyxdp_gossip.forward.explanation import WORDINGS
 from pyxdp_gossip.forward.stats import SENTENCES
-from tests.golden import ethernet, ip, tcp
-from tests.golden_observed import ALL_SLOTS, observed_rows
-from tests.golden_odd import error, quoted
-from tests.golden_world import CLIENTS, ENTRIES, OWN_HOST, PORT, VIPS, State
-from tests.model import UNOWNED
+from tests.golden.observed import ALL_SLOTS, observed_rows
+from tests.golden.odd import error, quoted
+from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.world import CLIENTS, ENTRIES, OWN_HOST, PORT, VIPS, State
+from tests.model.data_path import UNOWNED
 from tests.unit.forward.explanation_check import LEADS_TO, agrees
 from tests.unit.forward.golden_forwarding import golden_forwarder, rows_without_tunnel
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
 ROWS = [row for row in rows_without_tunnel() if row.flood and row.agent_alive]
 FORWARDER = golden_forwarder()
 SESSION = xg.Session.tcp("203.0.113.9:50000", "198.51.100.1:443")

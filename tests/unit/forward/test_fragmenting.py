@@ -14,10 +14,10 @@ from scapy.packet import Raw
 
 from pyxdp_gossip.forward.explanation import explain
 from tests.examples import examples
-from tests.golden import OVERHEAD, ethernet, ip, udp
-from tests.golden_fragmenting import PATHS, fragmented_rows
-from tests.golden_world import State, golden_world
-from tests.model import parse, run, run_untunnelled
+from tests.golden.fragmenting import PATHS, fragmented_rows
+from tests.golden.packets import OVERHEAD, ethernet, ip, udp
+from tests.golden.world import State, golden_world
+from tests.model.data_path import parse, run, run_untunnelled
 from tests.unit.forward.golden_forwarding import golden_forwarder
 
 FORWARDER = golden_forwarder()

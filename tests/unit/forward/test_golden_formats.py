@@ -20,10 +20,11 @@ from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.templates import overhead
 from tests import c_programs
 from tests.examples import examples
-from tests.golden import plain_rows
-from tests.golden_formats import FLAVOURS, Flavour, encapsulated, flavoured_world, format_rows
-from tests.golden_world import FLOOD, OWN_MAC, PEER, ROUTES, VLAN_PEER
-from tests.model import (
+from tests.golden.formats import FLAVOURS, Flavour, encapsulated, flavoured_world, format_rows
+from tests.golden.packets import plain_rows
+from tests.golden.templates_of_routes import template
+from tests.golden.world import FLOOD, OWN_MAC, PEER, ROUTES, VLAN_PEER
+from tests.model.data_path import (
     NoTransportError,
     NotReadableError,
     Packet,
@@ -34,8 +35,7 @@ from tests.model import (
     parse_ipv6,
     run,
 )
-from tests.model_formats import checksum, read_shim
-from tests.templates_of_routes import template
+from tests.model.formats import checksum, read_shim
 from tests.unit.forward.tunnel_formats import built, has_full_checksum, name_of
 
 

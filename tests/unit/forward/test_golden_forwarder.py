@@ -9,11 +9,9 @@ from dataclasses import replace
 
 import pytest
 
-from tests.golden_observed import ALL_SLOTS, observed_rows
-from tests.golden_world import (
-    golden_world,
-)
-from tests.model import run_untunnelled
+from tests.golden.observed import ALL_SLOTS, observed_rows
+from tests.golden.world import golden_world
+from tests.model.data_path import run_untunnelled
 from tests.mutations import mutated
 from tests.unit.forward.golden_forwarding import (
     BURST,

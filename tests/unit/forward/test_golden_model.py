@@ -5,19 +5,17 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
-from tests.golden import plain_rows
-from tests.golden_observed import ALL_SLOTS, observed_rows
-from tests.golden_quic import quic_rows
-from tests.golden_too_big import too_big_rows
-from tests.golden_tunnel import tunnel_rows
-from tests.golden_world import golden_world
-from tests.model import run
-
-ROOT = Path(__file__).parents[3]
+from tests.golden.observed import ALL_SLOTS, observed_rows
+from tests.golden.packets import plain_rows
+from tests.golden.quic import quic_rows
+from tests.golden.too_big import too_big_rows
+from tests.golden.tunnel import tunnel_rows
+from tests.golden.world import golden_world
+from tests.model.data_path import run
+from tools.paths import ROOT
 
 # The verdicts that no golden packet can produce. They need a local socket, an earlier fragment, an
 # exhausted rate limit, a frame without headroom, a failed host, a retransmitting client, another
@@ -47,8 +45,8 @@ NEED_A_KERNEL = {
     "loop_lost",
     "chain_refused",
 }
-OF_OTHER_FORMATS = {"no_checksum"}  # tests/golden_formats.py
-NEED_A_LOOP = {"fragmented"}  # tests/golden_fragmenting.py
+OF_OTHER_FORMATS = {"no_checksum"}  # tests/golden/formats.py
+NEED_A_LOOP = {"fragmented"}  # tests/golden/fragmenting.py
 
 
 ROWS = {

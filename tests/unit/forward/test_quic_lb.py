@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from pyxdp_gossip import _native
 from pyxdp_gossip.forward.forwarder import pack_layouts, unpack_layouts
 from pyxdp_gossip.forward.quic_lb import QuicLb, decrypt_id, encrypt_id
-from tests.model_quic import host_named
+from tests.model.quic import host_named
 
 KEY = bytes.fromhex("8f95f09245765f80256934e50c66207f")
 EXAMPLE_KEY = bytes.fromhex("fdf726a9893ec05c0632d3956680baf0")

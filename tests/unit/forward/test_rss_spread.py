@@ -12,10 +12,10 @@ from typing import Final
 
 import pytest
 
-from tests.golden_formats import FLAVOURS, Flavour
-from tests.golden_world import PEER, ROUTES
+from tests.golden.formats import FLAVOURS, Flavour
+from tests.golden.world import PEER, ROUTES
 from tests.many_flows import BUCKETS, KINDS, chi_square, flow_frames
-from tests.model import NoTransportError, parse
+from tests.model.data_path import NoTransportError, parse
 from tests.unit.forward.tunnel_formats import built, name_of
 
 # The key and vectors of the "RSS hash verification suite" in Microsoft's NDIS documentation.

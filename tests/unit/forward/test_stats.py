@@ -9,7 +9,6 @@ import pickle
 import re
 from dataclasses import FrozenInstanceError
 from ipaddress import ip_address
-from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -24,9 +23,10 @@ from pyxdp_gossip.forward.stats import (
     Statistics,
 )
 from pyxdp_gossip.session import Service
-from tests.counters_stub import STUB, stub
+from tools.counters_stub import STUB, stub
+from tools.paths import ROOT
 
-HEADER = Path(__file__).parents[3] / "csrc" / "packet" / "stats.h"
+HEADER = ROOT / "csrc" / "packet" / "stats.h"
 U64 = st.integers(0, 2**64 - 1)
 ROWS = st.integers(1, 4).flatmap(
     lambda cpus: st.lists(

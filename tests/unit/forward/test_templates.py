@@ -12,10 +12,10 @@ from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.forward import templates
 from pyxdp_gossip.forward.templates import HeaderTemplate, multicast_mac
-from tests.golden import ethernet, ip, patched, plain_rows, tcp
-from tests.golden_world import OWN_ADDRESS, ROUTES, TUNNEL_PORT, VLAN_PEER, State
-from tests.model import parse
-from tests.templates_of_routes import template
+from tests.golden.packets import ethernet, ip, patched, plain_rows, tcp
+from tests.golden.templates_of_routes import template
+from tests.golden.world import OWN_ADDRESS, ROUTES, TUNNEL_PORT, VLAN_PEER, State
+from tests.model.data_path import parse
 
 PEER = 4
 

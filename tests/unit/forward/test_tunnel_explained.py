@@ -12,11 +12,11 @@ import pytest
 import pyxdp_gossip as xg
 from pyxdp_gossip._native import Forwarder, step_names
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden import Golden, ip, tcp, udp
-from tests.golden_formats import FLAVOURS, Flavour, flavoured_world, format_rows
-from tests.golden_tunnel import RELAY_MARK, decapsulated, flooded, tunnel_rows, tunnelled
-from tests.golden_world import PEER, State, golden_world, underlay
-from tests.model import run
+from tests.golden.formats import FLAVOURS, Flavour, flavoured_world, format_rows
+from tests.golden.packets import Golden, ip, tcp, udp
+from tests.golden.tunnel import RELAY_MARK, decapsulated, flooded, tunnel_rows, tunnelled
+from tests.golden.world import PEER, State, golden_world, underlay
+from tests.model.data_path import run
 from tests.mutations import mutated
 from tests.unit.forward.explanation_check import agrees
 from tests.unit.forward.golden_forwarding import forwarded, rows_without_tunnel

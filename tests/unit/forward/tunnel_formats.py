@@ -4,14 +4,11 @@
 from __future__ import annotations
 
 from pyxdp_gossip.forward.templates import HeaderTemplate
-from tests.golden_formats import Flavour, flavoured_world
-from tests.golden_world import FLOOD, ROUTES
-from tests.model import (
-    Route,
-    parse,
-)
-from tests.model_formats import has_checksum
-from tests.templates_of_routes import template
+from tests.golden.formats import Flavour, flavoured_world
+from tests.golden.templates_of_routes import template
+from tests.golden.world import FLOOD, ROUTES
+from tests.model.data_path import Route, parse
+from tests.model.formats import has_checksum
 
 
 def name_of(flavour: Flavour) -> str:

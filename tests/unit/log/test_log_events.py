@@ -3,12 +3,11 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from pyxdp_gossip.log.events import EVENTS
 from tests import log_calls
+from tools.paths import ROOT
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "operating.md"
+PAGE = ROOT / "docs" / "operating.md"
 
 
 def test_every_log_call_uses_a_listed_event() -> None:

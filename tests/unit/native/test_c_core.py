@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests import c_programs
-
-ROOT = Path(__file__).resolve().parents[3]
+from tools.paths import ROOT
 
 
 def readers_beside_the_writer(flags: tuple[str, ...], *arguments: str) -> str:

@@ -8,10 +8,10 @@ import struct
 from collections.abc import Sequence
 
 from tests import c_programs
-from tests.golden import plain_rows
-from tests.golden_too_big import too_big_rows
-from tests.golden_tunnel import tunnel_rows
-from tests.model import NotReadableError, Packet, parse
+from tests.golden.packets import plain_rows
+from tests.golden.too_big import too_big_rows
+from tests.golden.tunnel import tunnel_rows
+from tests.model.data_path import NotReadableError, Packet, parse
 from tests.mutations import mutated
 
 # The values of enum xg_parse_reason. For an unreadable frame, the model gives only a verdict.

@@ -37,7 +37,7 @@ def test_property_tests_pass_without_a_sanitizer_report(tmp_path: Path) -> None:
 @pytest.mark.skipif(os.geteuid() != 0, reason="AF_XDP sockets and nodes need root")
 def test_calls_in_any_order_pass_without_a_sanitizer_report(tmp_path: Path) -> None:
     extension = sanitized_native.build(tmp_path)
-    done = sanitized_native.run_pytest(extension, "tests/kernel/test_any_order.py")
+    done = sanitized_native.run_pytest(extension, "tests/kernel/afxdp/test_any_order.py")
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-4000:]
     assert "3 passed in " in done.stdout.splitlines()[-1], "none failed, none skipped"
 

@@ -16,13 +16,13 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
 from pyxdp_gossip.forward.encapsulation import inner_mac
-from tests.formats_world import flavoured_world, in_family
-from tests.golden_world import OWN_MAC, PEER, PEERS, TUNNEL_PORT, mac, underlay
+from tests.golden.formats_world import flavoured_world, in_family
+from tests.golden.world import OWN_MAC, PEER, PEERS, TUNNEL_PORT, mac, underlay
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE
 from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import WAIT_S
-from tests.model import NotReadableError, parse
-from tests.model_formats import ETHERTYPES, Flavour
+from tests.model.data_path import NotReadableError, parse
+from tests.model.formats import ETHERTYPES, Flavour
 
 ETH_P_ALL: Final = 3
 PACKET_OUTGOING: Final = 4  # linux/if_packet.h

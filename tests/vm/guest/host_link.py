@@ -13,7 +13,7 @@ from typing import Any, Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk import XskSocket
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden_world import OWN_MAC
+from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE, HostUnderTest, host_under_test
 from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import WAIT_S, Wire, wire

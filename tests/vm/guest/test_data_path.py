@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from pyxdp_gossip.forward.stats import VERDICTS, Statistics
-from tests.golden_world import OWN_MAC
+from tests.golden.world import OWN_MAC
 from tests.kernel.xsk_link import until
 from tests.vm.guest.host_link import Ends, Link, first, linked, producer
 from tests.vm.rows import golden_rows

@@ -26,7 +26,7 @@ from pyxdp_gossip.cli.doctor.network import program
 from pyxdp_gossip.dataplane.detach import detach_all
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.session import Address
-from tests.golden_world import CLIENTS
+from tests.golden.world import CLIENTS
 from tests.kernel.dataplane_fixture import DEVICE, host_under_test, successor
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import until

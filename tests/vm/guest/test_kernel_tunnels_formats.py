@@ -14,12 +14,12 @@ from contextlib import closing
 import pytest
 
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.formats_world import flavoured_world
-from tests.golden_world import OWN_MAC, PEER, VIPS, mac, mapped
+from tests.golden.formats_world import flavoured_world
+from tests.golden.world import OWN_MAC, PEER, VIPS, mac, mapped
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE, HostUnderTest, host_under_test
 from tests.kernel.xsk_link import until
-from tests.model import parse
-from tests.model_formats import ETHERTYPES, FLAVOURS, Flavour
+from tests.model.data_path import parse
+from tests.model.formats import ETHERTYPES, FLAVOURS, Flavour
 from tests.vm.guest.far_devices import (
     ETHERNET_BYTES,
     FarDevices,

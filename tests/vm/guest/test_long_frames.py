@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.golden_world import State
+from tests.golden.world import State
 from tests.kernel.jumbo_link import jumbo_link
 from tests.vm.guest.host_link import first
 

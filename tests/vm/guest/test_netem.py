@@ -10,10 +10,10 @@ from collections import Counter
 from contextlib import closing
 
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden_world import OWN_MAC
+from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import DEVICE, LINK_MTU, OUTSIDE, host_under_test
 from tests.kernel.wire import WAIT_S
-from tests.model import parse
+from tests.model.data_path import parse
 from tests.vm.guest.far_devices import packet_socket
 from tests.vm.guest.host_link import Ends, driver_drops, first
 

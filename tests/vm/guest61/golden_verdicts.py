@@ -5,9 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tests.kernel.dataplane_fixture import (
-    HostUnderTest,
-)
+from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.vm.rows import Row
 
 ETHERNET_BYTES = 14

@@ -22,8 +22,8 @@ from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.event_records import unpack_records
 from pyxdp_gossip.session import Service
 from tests.bpf_builds import ORDERED, WEAK_FOLDER, substituted
-from tests.formats_world import flavoured_world
-from tests.golden_world import CLIENTS, PORT, VIPS
+from tests.golden.formats_world import flavoured_world
+from tests.golden.world import CLIENTS, PORT, VIPS
 from tests.kernel.dataplane_fixture import (
     DEVICE,
     Event,
@@ -35,7 +35,7 @@ from tests.kernel.dataplane_fixture import (
 from tests.kernel.namespaces import Namespace, connect
 from tests.kernel.wire import WAIT_S
 from tests.kernel.xsk_link import until
-from tests.model_formats import FLAVOURS, GUE_IPV4, Flavour
+from tests.model.formats import FLAVOURS, GUE_IPV4, Flavour
 from tests.vm.guest.host_link import Ends, Link, first, linked
 from tests.vm.guest61.golden_verdicts import check
 from tests.vm.rows import golden_rows, more_rows, rows_of
@@ -133,7 +133,7 @@ def test_sockops_program_reports_open_and_close() -> None:
 
 
 def test_existing_connections_are_tracked_only_if_opened_under_sockops() -> None:
-    """From Linux 6.12 on, all of them are tracked: see tests/kernel/test_kernel_events.py."""
+    """Linux 6.12 and later track all of them: see tests/kernel/sessions/test_kernel_events.py."""
     service, source = (str(VIPS[4]), PORT), (str(CLIENTS[4]), 0)
     with own_namespaces() as make, ExitStack() as open_sockets:
         inside, outside = make_pair(make, connect)

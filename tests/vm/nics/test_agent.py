@@ -15,14 +15,7 @@ from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import both, running, wait_for_state
 from tests.vm.guest.conftest import move_nic
 from tests.vm.guest.host_link import is_up, silent
-from tests.vm.guest.two_hosts import (
-    CLIENT,
-    QUIET,
-    ROUTER,
-    link_to_bridge,
-    two_hosts,
-    upload_by,
-)
+from tests.vm.guest.two_hosts import CLIENT, QUIET, ROUTER, link_to_bridge, two_hosts, upload_by
 from tests.vm.machine import MODELS
 
 TAG = 7

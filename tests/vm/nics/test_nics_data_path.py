@@ -13,7 +13,7 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden_world import OWN_MAC
+from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.kernel.namespaces import Namespace
 from tests.vm.guest.host_link import Ends, Link, first, linked

@@ -19,11 +19,13 @@ from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.popbox.agents import to_toml
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace, connect
-from tests.vm import image, packages
+from tests.vm import image
 from tests.vm.machine import GuestError, Machine, tap_nic
-from tests.vm.packages import ROOT, CannotRunError
 from tests.vm.remote import DEVICE, LENGTH
 from tests.waiting import wait_for
+from tools import debian_packages
+from tools.debian_packages import CannotRunError
+from tools.paths import ROOT
 
 PORT: Final = "/dev/ttyS1"
 BOOT_S: Final = 600.0
@@ -256,7 +258,7 @@ def _boot(router: Namespace, number: int, stack: ExitStack, queues: int | None =
     host = Host(number, None)  # type: ignore[arg-type]
     router.ip(f"tuntap add dev {host.tap} mode tap multi_queue")
     router.ip(f"link set {host.tap} master br0 txqueuelen {TAP_LENGTH} up")
-    parts = packages.parts()
+    parts = debian_packages.parts()
     nics = tap_nic(host.tap, host.mac, queues or QUEUES)
     images = image.build(parts)
     name = f"console-{number}"

@@ -5,9 +5,7 @@ from __future__ import annotations
 
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind
-from pyxdp_gossip.gossip.events import (
-    Misses,
-)
+from pyxdp_gossip.gossip.events import Misses
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
 
 

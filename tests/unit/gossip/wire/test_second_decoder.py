@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -29,8 +28,8 @@ from tests.unit.gossip.wire.second_decoder import (
     size_of,
     write_payload,
 )
+from tools.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[4]
 PROTOCOLS = {"tcp": 6, "udp": 17}
 
 

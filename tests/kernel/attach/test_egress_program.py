@@ -1,0 +1,231 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that the egress program sees UDP replies beside other tc programs.
+
+Where it cannot see them, the agent must report the obstacle.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from typing import Final
+
+import pytest
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.agent.health.host_checks import INTERVAL_NS, UNANSWERED_MIN, UdpReplyCheck
+from pyxdp_gossip.bpf import tcx
+from pyxdp_gossip.dataplane.programs import udp_egress
+from tests.golden.world import CLIENTS, PORT, VIPS
+from tests.kernel import agent_host
+from tests.kernel.agent_settings import NEW, configure
+from tests.kernel.dataplane_fixture import DEVICE, make_pair
+from tests.kernel.host_commands import detach
+from tests.kernel.namespaces import Namespace, connect
+from tests.kernel.others_program import BPF_PROG_TYPE_SCHED_CLS, OTHERS
+from tests.kernel.plain_sockets import bound
+from tests.kernel.udp_host import Answering, answering_host
+from tests.waiting import wait_for
+
+# r0 = TC_ACT_OK; exit. This verdict ends the chain.
+ACCEPT_ALL: Final = struct.pack("=BBhiBBhi", 0xB7, 0, 0, 0, 0x95, 0, 0, 0)
+
+
+class Egress:
+    """The egress hook of a host's interface."""
+
+    def __init__(self, host: Answering, outside: Namespace) -> None:
+        self.host, self.outside = host, outside
+        self.pins, self.index = host.plane.settings.pins, host.plane.link.index
+        self.run = host.namespace.run
+
+    def attach(self) -> None:
+        assert self.host.plane.maps.udp_egress
+        program = self.host.plane.maps.udp_egress.program_fd("xg_answers")
+        self.run(udp_egress.attach, self.pins, self.index, program)
+
+    def detach(self) -> bool:
+        return bool(self.run(udp_egress.detach, self.pins, self.index))
+
+    def needs_attaching(self) -> bool:
+        return bool(self.run(udp_egress.needs_attaching, self.pins, self.index))
+
+    def obstacle(self) -> str:
+        return str(self.run(udp_egress.obstacle, self.index))
+
+    def tc(self, words: str) -> str:
+        return str(self.host.namespace.exec(f"tc {words}"))
+
+    def sees_replies(self) -> bool:
+        """Returns whether the program records a datagram that a socket sends to a new client."""
+        before, port = self.host.count("first_answers"), self.host.new_client()
+        with (
+            bound(self.host.namespace, VIPS[4], PORT) as server,
+            bound(self.outside, CLIENTS[4], port) as client,
+        ):
+            server.sendto(b"an answer", (str(CLIENTS[4]), port))
+            assert client.recv(100) == b"an answer"
+        return self.host.count("first_answers") > before
+
+    def add_earlier_filter(self) -> None:
+        """Adds a filter at priority 1 that matches all packets, and so ends the chain."""
+        self.tc(f"qdisc replace dev {DEVICE} clsact")
+        self.tc(f"filter add dev {DEVICE} egress prio 1 protocol all {OTHERS}")
+
+    @contextmanager
+    def other_program_first(self) -> Iterator[None]:
+        """Puts a program that ends the chain at the head of the tcx programs."""
+        program = ctypes.CDLL("libbpf.so.1").bpf_prog_load(
+            BPF_PROG_TYPE_SCHED_CLS, b"other", b"BSD", ACCEPT_ALL, ctypes.c_size_t(2), None
+        )
+        assert program >= 0, os.strerror(-program)
+        with closing(self.run(tcx.attach_first, None, program, self.index)):
+            os.close(program)
+            yield
+
+
+@pytest.fixture
+def egress(netns: Callable[[str], Namespace]) -> Iterator[Egress]:
+    inside, outside = make_pair(netns, connect)
+    with answering_host(inside) as host:
+        made = Egress(host, outside)
+        yield made
+        made.detach()
+
+
+@pytest.fixture
+def with_tcx(egress: Egress) -> Egress:
+    if tuple(map(int, os.uname().release.split(".")[:2])) < (6, 6):
+        pytest.skip("tcx needs Linux 6.6")
+    return egress
+
+
+@pytest.fixture
+def without_tcx(egress: Egress, monkeypatch: pytest.MonkeyPatch) -> Egress:
+    monkeypatch.setattr(tcx, "egress_programs", lambda _: None)
+    return egress
+
+
+def test_program_runs_before_a_filter_that_ends_the_chain(with_tcx: Egress) -> None:
+    with_tcx.add_earlier_filter()
+    with_tcx.attach()
+    assert with_tcx.sees_replies()
+    assert with_tcx.obstacle() == ""
+
+
+def test_program_runs_before_an_older_tcx_program(with_tcx: Egress) -> None:
+    with with_tcx.other_program_first():
+        with_tcx.attach()
+        assert with_tcx.sees_replies()
+        assert not with_tcx.needs_attaching()
+
+
+def test_program_is_reattached_in_front_of_a_newer_tcx_program(with_tcx: Egress) -> None:
+    with_tcx.run(with_tcx.host.plane.attach_packets)
+    assert not with_tcx.needs_attaching()
+    with with_tcx.other_program_first():
+        assert not with_tcx.sees_replies()
+        assert with_tcx.needs_attaching()
+        with_tcx.attach()
+        assert with_tcx.sees_replies()
+        assert not with_tcx.needs_attaching()
+        assert len(with_tcx.run(tcx.egress_programs, with_tcx.index)) == 2
+
+
+def test_detaching_leaves_no_tcx_link_and_no_pin(with_tcx: Egress) -> None:
+    with_tcx.attach()
+    assert udp_egress.pinned_interfaces(with_tcx.pins) == [with_tcx.index]
+    assert [with_tcx.detach(), with_tcx.detach()] == [True, False]
+    assert with_tcx.run(tcx.egress_programs, with_tcx.index) == []
+    assert udp_egress.pinned_interfaces(with_tcx.pins) == []
+    assert with_tcx.needs_attaching()
+    assert not with_tcx.sees_replies()
+
+
+def test_tcx_link_replaces_the_filter_of_an_earlier_version(
+    with_tcx: Egress, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as earlier:
+        earlier.setattr(tcx, "egress_programs", lambda _: None)
+        with_tcx.attach()
+    with_tcx.attach()
+    assert not with_tcx.run(
+        netlink.has_filter, with_tcx.index, udp_egress.FILTER, "egress", udp_egress.HANDLE
+    )
+    assert with_tcx.sees_replies()
+
+
+def test_without_tcx_the_program_is_a_filter(without_tcx: Egress) -> None:
+    assert without_tcx.needs_attaching()
+    without_tcx.attach()
+    assert "xg_answers" in without_tcx.tc(f"filter show dev {DEVICE} egress")
+    assert without_tcx.sees_replies()
+    assert (without_tcx.needs_attaching(), without_tcx.obstacle()) == (False, "")
+    assert [without_tcx.detach(), without_tcx.detach()] == [True, False]
+    assert "clsact" not in without_tcx.tc(f"qdisc show dev {DEVICE}")
+
+
+def test_without_tcx_an_earlier_filter_is_reported(without_tcx: Egress) -> None:
+    without_tcx.attach()
+    without_tcx.tc(f"filter add dev {DEVICE} egress prio 9 protocol all {OTHERS}")
+    assert without_tcx.obstacle() == ""
+    without_tcx.add_earlier_filter()
+    assert not without_tcx.sees_replies()
+    assert "move u32 (priority 1)" in without_tcx.obstacle()
+
+
+def test_without_tcx_an_ingress_qdisc_is_reported_and_gets_no_filter(without_tcx: Egress) -> None:
+    without_tcx.tc(f"qdisc add dev {DEVICE} ingress")
+    without_tcx.attach()
+    assert without_tcx.tc(f"filter show dev {DEVICE} ingress") == ""
+    assert "`ingress` qdisc" in without_tcx.obstacle()
+    assert not without_tcx.needs_attaching()
+
+
+def test_agent_reattaches_the_program_and_detach_removes_it(
+    lone_agent: agent_host.AgentHost,
+) -> None:
+    host, run = lone_agent, lone_agent.namespace.run
+    configure(host, NEW | {"protocol": "udp"})
+    agent = host.start_synced()
+    index = run(netlink.link, agent_host.DEVICE).index
+    assert run(udp_egress.detach, host.pins, index)
+    wait_for(lambda: not run(udp_egress.needs_attaching, host.pins, index), "the egress program")
+    agent.kill()
+    agent.wait()
+    assert not run(udp_egress.needs_attaching, host.pins, index)
+    status, output, _ = detach(host)
+    assert (status, output.count("UDP replies")) == (0, 1)
+    assert not run(tcx.egress_programs, index)
+    assert host.attached() == []
+
+
+def send_unanswered(host: Answering, family: int, count: int) -> None:
+    """Sends one datagram from each of `count` new clients."""
+    host.run_unchecked([bytes(host.frame(b"?", host.new_client(), family)) for _ in range(count)])
+
+
+def test_answers_unseen_names_only_the_service_that_has_the_problem(egress: Egress) -> None:
+    host, reply_check = egress.host, UdpReplyCheck(egress.host.plane)
+    assert egress.run(reply_check.problems, 0) == {}
+    send_unanswered(host, 4, UNANSWERED_MIN - 1)
+    send_unanswered(host, 6, UNANSWERED_MIN)
+    text, remedy, *_ = egress.run(reply_check.problems, INTERVAL_NS)["answers_unseen"]
+    assert str(VIPS[6]) in text
+    assert str(VIPS[4]) not in text
+    assert 'sessions = "none"' in remedy
+    send_unanswered(host, 6, UNANSWERED_MIN)
+    host.answer(b"an answer", host.new_client(), 6)
+    assert egress.run(reply_check.problems, 2 * INTERVAL_NS) == {}
+
+
+def test_answers_unseen_has_the_obstacle_as_its_remedy(without_tcx: Egress) -> None:
+    without_tcx.tc(f"qdisc add dev {DEVICE} ingress")
+    reply_check = UdpReplyCheck(without_tcx.host.plane)
+    assert without_tcx.run(reply_check.problems, 0) == {}
+    send_unanswered(without_tcx.host, 4, UNANSWERED_MIN)
+    _, remedy, *_ = without_tcx.run(reply_check.problems, INTERVAL_NS)["answers_unseen"]
+    assert remedy.startswith(f"on {DEVICE}, replace the `ingress` qdisc")

@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that `make setup` installs Debian packages without starting or enabling services.
+
+The temporary files that it uses for this must be gone afterwards.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tools.paths import ROOT
+
+# This script mounts an empty, private tmpfs on each folder that install.sh writes to.
+PRIVATELY = """
+mount -t tmpfs none /usr/sbin
+mount -t tmpfs none /run
+if [ "$2" ]; then printf "$2" > /usr/sbin/policy-rc.d; chmod 755 /usr/sbin/policy-rc.d; fi
+PATH="$1:$PATH" sh packages/install.sh nginx-light
+echo "status $?, left: $(find /usr/sbin /run -type f)"
+cat /usr/sbin/policy-rc.d 2> /dev/null
+"""
+APT = """#!/bin/sh
+[ "$1" = install ] || exit 0
+/usr/sbin/policy-rc.d nginx start; echo "policy $?"
+cat /run/systemd/system-preset/*
+"""
+
+
+def install(folder: Path, apt: str, policy: str = "") -> list[str]:
+    """Runs install.sh with the script `apt` as apt-get, and returns the output lines.
+
+    `policy` is an administrator's existing policy-rc.d. The output ends with what is left of it.
+    """
+    program = folder / "apt-get"
+    program.write_text(apt)
+    program.chmod(0o755)
+    command = ["unshare", "--mount", "sh", "-c", PRIVATELY, "sh", str(folder), policy]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    return done.stdout.splitlines()
+
+
+@pytest.mark.parametrize(("end", "status"), [("", 0), ("exit 100", 100), ("kill $PPID", 1)])
+def test_no_service_is_started_or_enabled_during_the_installation(
+    tmp_path: Path, end: str, status: int
+) -> None:
+    output = install(tmp_path, APT + end)
+    assert output == ["policy 101", "disable *", f"status {status}, left: "]
+
+
+def test_existing_policy_rc_d_is_used_and_kept(tmp_path: Path) -> None:
+    own = "#!/bin/sh\nexit 104\n"
+    output = install(tmp_path, APT, own)
+    left = "status 0, left: /usr/sbin/policy-rc.d"
+    assert output == ["policy 104", "disable *", left, *own.splitlines()]

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that the agent finds exactly the recently forwarded clients in the XDP program's cache."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterator
+
+import pytest
+from scapy.packet import Raw
+
+from pyxdp_gossip.dataplane.maps.forwarded_clients import recently_forwarded
+from pyxdp_gossip.units import NS_PER_S
+from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.world import CLIENTS, OWN_HOST, PEER, State, session_key
+from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
+from tests.model.data_path import Entry
+
+TOP_BIT = 1 << 31
+OTHERS = 100_000
+TICK_S = 0.04  # This is two ticks of the cache's clock.
+
+_ports = itertools.count(20_000)
+
+
+@pytest.fixture(params=[4, 6])
+def family(request: pytest.FixtureRequest) -> int:
+    return request.param
+
+
+@pytest.fixture(autouse=True)
+def _cache_is_used(host: HostUnderTest) -> Iterator[None]:
+    before = host.plane.maps.config
+    host.plane.maps.publish(before._replace(is_replay=0))
+    yield
+    host.plane.maps.publish(before)
+
+
+def opened(host: HostUnderTest, family: int, owner: int = PEER) -> tuple[int, bytes]:
+    """Returns the client's port and the key of a new session."""
+    port = next(_ports)
+    host.put(CLIENTS[family], port, TCP_SLOTS[family], Entry(owner))
+    return port, session_key(CLIENTS[family], port, TCP_SLOTS[family])
+
+
+def send(host: HostUnderTest, family: int, port: int, seq: int, ack: int, data: bytes) -> str:
+    segment = tcp(State.ABSENT, "A", sport=port)
+    segment.seq, segment.ack = seq, ack
+    return host.run(bytes(ethernet() / ip(family) / segment / Raw(data))).ending
+
+
+def found(
+    host: HostUnderTest, family: int, keys: list[bytes], now: int
+) -> list[tuple[bytes, int, int]]:
+    return list(recently_forwarded(host.plane.maps.by_name, family, keys, now))
+
+
+def test_only_forwarded_sessions_are_found_with_their_top_bits(
+    host: HostUnderTest, family: int
+) -> None:
+    expected = []
+    numbers = (TOP_BIT - 1, TOP_BIT)
+    for seq, ack, data in itertools.product(numbers, numbers, (b"data", b"")):
+        port, key = opened(host, family)
+        assert send(host, family, port, seq, ack, data) == "stray_forwarded"
+        expected.append((key, seq & TOP_BIT, ack & TOP_BIT))
+    _, idle = opened(host, family)
+    port, own = opened(host, family, OWN_HOST)
+    assert send(host, family, port, 1, 2, b"data") != "stray_forwarded"
+    others = [
+        session_key(CLIENTS[family] + 1 + number // 50_000, number % 50_000, TCP_SLOTS[family])
+        for number in range(OTHERS)
+    ]
+    keys = [idle, own, *others, *(key for key, _, _ in expected)]
+    assert found(host, family, keys, time.monotonic_ns()) == expected
+
+
+@pytest.mark.parametrize(("first", "last"), [(b"data", b""), (b"", b"data")])
+def test_cached_numbers_are_those_of_the_last_segment(
+    host: HostUnderTest, family: int, first: bytes, last: bytes
+) -> None:
+    """Data segments and pure ACKs have separate cache entries."""
+    port, key = opened(host, family)
+    send(host, family, port, TOP_BIT - 4, TOP_BIT - 4, first)
+    time.sleep(TICK_S)
+    send(host, family, port, TOP_BIT, TOP_BIT, last)
+    assert found(host, family, [key], time.monotonic_ns()) == [(key, TOP_BIT, TOP_BIT)]
+
+
+def test_session_is_found_for_a_minute(host: HostUnderTest, family: int) -> None:
+    port, key = opened(host, family)
+    before = time.monotonic_ns()
+    send(host, family, port, 1, 2, b"data")
+    assert found(host, family, [key], before + 59 * NS_PER_S) == [(key, 0, 0)]
+    assert found(host, family, [key], time.monotonic_ns() + 61 * NS_PER_S) == []

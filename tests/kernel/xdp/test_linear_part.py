@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests frames whose headers are not in the first buffer, as mlx5 delivers them at a large MTU."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from pyxdp_gossip.forward.stats import VERDICTS
+from tests.golden.packets import Golden, plain_rows
+from tests.golden.tunnel import tunnel_rows
+from tests.kernel.dataplane_fixture import HostUnderTest
+from tests.kernel.xdp.odd_buffers import run_with_layout
+
+# The lengths of the first buffer. It is empty, or it ends after the Ethernet header, inside the IP
+# or TCP header, or after these headers.
+LINEAR = (0, 14, 40, 54)
+WANTED = ("stray_forwarded", "passed_syn", "miss_flooded", "delivered_syn", "flood_unknown")
+
+
+def samples() -> list[Golden]:
+    """Returns up to four golden rows for each verdict in WANTED."""
+    rows = [row for row in (*plain_rows(), *tunnel_rows()) if row.flood and row.agent_alive]
+    return [row for name in WANTED for row in [one for one in rows if one.ending == name][:4]]
+
+
+@pytest.mark.parametrize("linear", LINEAR)
+def test_headers_are_parsed_in_any_buffer(host: HostUnderTest, linear: int) -> None:
+    if "bpf_xdp_pull_data" not in Path("/proc/kallsyms").read_text():
+        pytest.skip("this kernel cannot bring headers into the first buffer: Linux 6.18 can")
+    program = host.plane.program_fd("xg_redirect")
+    ifindex = host.plane.link.index
+    for row in samples():
+        before = host.plane.statistics()
+        action, frame = host.namespace.run(run_with_layout, program, row.frame, ifindex, linear)
+        risen = host.plane.statistics().since(before)
+        assert [name for name in VERDICTS if risen[name]] == [row.ending], row.description
+        assert action == VERDICTS[row.ending]
+        assert frame == (row.output or row.frame), row.description
