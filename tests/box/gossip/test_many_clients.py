@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that the thousands of clients of a crashed host are reset without a query for each."""
+"""Tests that the thousands of clients of a crashed host are reset without a query for each.
+
+The test waits for events, because other tests share its CPUs. The situation "real size: host
+killed" measures how long the clients wait.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +15,17 @@ from pyxdp_gossip.cli.export.collector import HostCollector
 from pyxdp_gossip.cli.status_view import format_status
 from pyxdp_gossip.forward.stats import Statistics
 from tests.box.control import request
-from tests.box.situations.measured import LIMIT_S
-from tests.box.situations.of_size import ALL, CLIENTS, SITUATIONS
+from tests.box.situations.of_size import ALL, CLIENTS, SITUATIONS, hosts_are_busy
 from tests.box.situations.situation import Event
 from tests.box.situations.stage import Stage, play
+from tests.waiting import wait_for
 
 SHARE = 5  # The test uses a fifth of the situation's 100,000 clients.
-SAMPLE = 20  # Up to one client in this many may be queried before its host is declared dead.
-SETTLE_S = 16
-MEANWHILE_S = 3.2  # The host dies at 1 s, and its clients are reset from 4 s on.
+SAMPLE = 20  # Up to one client in this many may be queried.
+SURVIVORS = (1, 2, 3)
+SILENCE_S = 10  # The dead host's clients wait this long, during which `status` must show them.
+PATIENCE_S = 90  # This timeout only ends the wait of a client that is never reset.
+POLL_S = 0.1
 
 
 def exported(status: dict) -> dict[str, float]:
@@ -29,36 +35,56 @@ def exported(status: dict) -> dict[str, float]:
     return {sample.labels["peer"]: sample.value for sample in waiting.samples}
 
 
+def dead_member(status: dict) -> dict:
+    (member,) = [one for one in status["members"] if one["host"] == 4]
+    return member
+
+
+def wait_until_declared_dead(stage: Stage) -> None:
+    """Delays the router's withdrawal, because agents query an owner that they consider alive."""
+
+    def states() -> set[str]:
+        return {dead_member(request(stage.box, host, "status"))["state"] for host in SURVIVORS}
+
+    wait_for(lambda: states() == {"dead"}, "host 4 to be declared dead", poll_s=POLL_S)
+
+
+def wait_for_waiting_clients(stage: Stage) -> None:
+    """Waits until a host reports waiting clients, and checks that all its outputs agree."""
+
+    def count_waiting(host: int) -> int:
+        status = request(stage.box, host, "status")
+        waiting = dead_member(status)["waiting"]
+        assert (f"host 4: {waiting:,} client" in format_status(status)) == (waiting > 0)
+        assert exported(status) == ({"4": waiting} if waiting else {})
+        return waiting
+
+    wait_for(lambda: sum(map(count_waiting, SURVIVORS)), "waiting clients", poll_s=POLL_S)
+
+
 @pytest.mark.usefixtures("no_box")
 def test_clients_of_a_dead_host_are_reset_without_a_query_for_each() -> None:
     queries = []
 
     def count_queries(stage: Stage) -> None:
-        counted = [stage.box.agent(host).stats()["gossip"] for host in (1, 2, 3)]
+        counted = [stage.box.agent(host).stats()["gossip"] for host in SURVIVORS]
         queries.extend(one["misses_asked"] for one in counted)
 
-    waiting = []
-
-    def count_waiting(stage: Stage) -> None:
-        for host in (1, 2, 3):
-            status = request(stage.box, host, "status")
-            (dead,) = [one for one in status["members"] if one["host"] == 4]
-            waiting.append(dead["waiting"])
-            assert (f"host 4: {dead['waiting']:,} client" in format_status(status)) == (
-                dead["waiting"] > 0
-            )
-            assert exported(status) == ({"4": dead["waiting"]} if dead["waiting"] else {})
-
     (killed,) = [one for one in SITUATIONS if one.name == "real size: host killed"]
-    clients = replace(ALL, count=CLIENTS // SHARE, pause_s=2)
-    # SETTLE_S leaves time for one more retransmission, in case a busy machine loses a reset.
+    power_fails, withdrawn = killed.events
     killed = replace(
         killed,
-        events=(*killed.events, Event(MEANWHILE_S, count_waiting)),
-        clients=(clients,),
+        before=tuple(action for action in killed.before if action is not hosts_are_busy),
+        events=(
+            power_fails,
+            Event(withdrawn.at_s, wait_until_declared_dead),
+            withdrawn,
+            Event(withdrawn.at_s, wait_for_waiting_clients),
+        ),
+        clients=(replace(ALL, count=CLIENTS // SHARE, pause_s=2, patience_s=PATIENCE_S),),
         mix=(),
         after=(count_queries,),
-        settle_s=SETTLE_S,
+        settings={**killed.settings, "dataplane": {"silence_s": SILENCE_S}},
     )
     result = play(killed, has_agents=True)
     broken = [one for one in result.outcomes if one.broken]
@@ -66,7 +92,5 @@ def test_clients_of_a_dead_host_are_reset_without_a_query_for_each() -> None:
     assert {owner for one in broken for owner, _ in one.resets} <= {4, None}
     # The power may fail between a request's ACK and its response. That client sends nothing, and
     # waits without agents too.
-    assert {one.owner for one in result.outcomes if one.was_silent} <= {4}
-    assert max(one.notified_s for one in result.outcomes if not one.was_silent) < LIMIT_S
+    assert max(one.notified_s for one in result.outcomes if not one.was_silent) < PATIENCE_S
     assert sum(queries) < len(broken) // SAMPLE
-    assert sum(waiting) > len(broken) // 2

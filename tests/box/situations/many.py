@@ -67,7 +67,8 @@ def start(group: Clients) -> list[subprocess.Popen[str]]:
         count = min(CLIENTS_PER_PROCESS, group.count - first)
         numbers = (names.VIP_PORT, SMALL_BYTES, first, count, group.count)
         rate = OPENED_PER_S * count / group.count
-        times_s = group.pause_s, group.last_s or max(LAST_S, 1.5 * group.pause_s)
+        last_s = group.last_s or max(LAST_S, 1.5 * group.pause_s)
+        times_s = group.pause_s, last_s, group.patience_s or LIMIT_S
         argv = [program, VIPS[group.family], *numbers, *(round(1000 * s) for s in times_s), rate]
         processes.append(
             subprocess.Popen(

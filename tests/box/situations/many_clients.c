@@ -2,7 +2,7 @@
 /*
  * Runs thousands of HTTP clients in one process. Each measures its own waits, as in clients.py.
  *
- *   many_clients VIP PORT BODY FIRST COUNT TOTAL PAUSE_MS LAST_MS RATE ADDRESS...
+ *   many_clients VIP PORT BODY FIRST COUNT TOTAL PAUSE_MS LAST_MS PATIENCE_MS RATE ADDRESS...
  *
  * The process runs COUNT of the TOTAL clients, starting with number FIRST. A client sends its next
  * request PAUSE_MS to 2 * PAUSE_MS after a response, whose body has BODY bytes. The first
@@ -15,6 +15,8 @@
  * SERVED_MS is the longest wait for a response, and NOTIFIED_MS the longest wait for either a
  * response or an error. WAS_SILENT is 1 if the client gave up on a request that TCP had nothing to
  * retransmit for. Each OWNER@MS is a reset, with its time by CLOCK_MONOTONIC.
+ *
+ * A silent client gives up after LIMIT_MS. Others give up after PATIENCE_MS, which may be longer.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -31,7 +33,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* The wait after which a client gives up. It must match LIMIT_S in measured.py. */
+/* The wait after which a silent client gives up. It must match LIMIT_S in measured.py. */
 #define LIMIT_MS 15000
 /* The delay before a client reconnects. It must match RETRY_S in clients.py. */
 #define RETRY_MS 100
@@ -64,7 +66,7 @@ static struct client *clients;
 /* When each client acts next. This is a separate array because every scan reads all of it. */
 static uint32_t *due_ms;
 static int count, first, total, body, poller, undone, opening;
-static uint32_t pause_ms, last_ms;
+static uint32_t pause_ms, last_ms, patience_ms;
 static struct sockaddr_storage vip, *sources;
 static socklen_t address_len;
 static int source_count;
@@ -185,16 +187,20 @@ static void act(int i)
 		c->is_notified = false;
 		c->wait_start_ms = now;
 	}
+	due_ms[i] = c->wait_start_ms + LIMIT_MS;
 	if (now - c->wait_start_ms >= LIMIT_MS) {
 		int unacknowledged;
+		bool is_silent = c->answers && c->state == WAITING &&
+				 !ioctl(c->fd, SIOCOUTQ, &unacknowledged) && !unacknowledged;
 
-		c->was_silent |= c->state == WAITING && !ioctl(c->fd, SIOCOUTQ, &unacknowledged) &&
-				 !unacknowledged;
-		drop(c);
-		finish_wait(i, LIMIT_MS);
-		return;
+		if (is_silent || now - c->wait_start_ms >= patience_ms) {
+			c->was_silent |= is_silent;
+			drop(c);
+			finish_wait(i, is_silent ? LIMIT_MS : patience_ms);
+			return;
+		}
+		act_in(i, RETRY_MS);
 	}
-	due_ms[i] = c->wait_start_ms + LIMIT_MS;
 	if (c->state == CLOSED)
 		open_next(i);
 	else if (c->state == IDLE)
@@ -297,17 +303,18 @@ int main(int argc, char **argv)
 	char line[16];
 	double rate;
 
-	if (argc < 11)
+	if (argc < 12)
 		return 2;
 	read_address(argv[1], &vip, (uint16_t)atoi(argv[2]));
 	body = atoi(argv[3]), first = atoi(argv[4]), count = atoi(argv[5]), total = atoi(argv[6]);
-	pause_ms = (uint32_t)atoi(argv[7]), last_ms = (uint32_t)atoi(argv[8]), rate = atof(argv[9]);
-	source_count = argc - 10;
+	pause_ms = (uint32_t)atoi(argv[7]), last_ms = (uint32_t)atoi(argv[8]);
+	patience_ms = (uint32_t)atoi(argv[9]), rate = atof(argv[10]);
+	source_count = argc - 11;
 	sources = calloc((size_t)source_count, sizeof(*sources));
 	clients = calloc((size_t)count, sizeof(*clients));
 	due_ms = calloc((size_t)count, sizeof(*due_ms));
 	for (int i = 0; i < source_count; i++)
-		read_address(argv[10 + i], &sources[i], 0);
+		read_address(argv[11 + i], &sources[i], 0);
 	srandom((unsigned int)first);
 	poller = epoll_create1(0);
 	for (int i = 0; i < count; i++) {

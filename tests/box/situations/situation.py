@@ -60,6 +60,7 @@ class Clients:
         is_lwip: Whether the clients use lwIP's TCP stack instead of Linux's.
         is_greased: Whether the clients clear QUIC's fixed bit.
         last_s: The time over which `many.py` spreads the final requests, or 0 for the usual pace.
+        patience_s: The wait after which a client of `many.py` gives up, or 0 for `LIMIT_S`.
     """
 
     name: str
@@ -75,6 +76,7 @@ class Clients:
     is_lwip: bool = False
     is_greased: bool = False
     last_s: float = 0
+    patience_s: float = 0
 
     @property
     def keeps_connection(self) -> bool:
