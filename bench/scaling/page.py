@@ -39,9 +39,9 @@ These run in network namespaces of one machine.
 | next hops change; a host dies, drains or restarts; all clients connect again | 100,000 open \
 TCP connections on four busy hosts | `make situations ONLY="real size"` |
 | a dead host's clients are reset | 20,000 open connections on four hosts | \
-`pytest tests/box/test_many_clients.py` |
+`pytest tests/box/gossip/test_many_clients.py` |
 | packets of sessions that no host knows | 1,000,000, as fast as the machine sends | \
-`pytest tests/box/test_storm_of_misses.py` |
+`pytest tests/box/forwarding/test_storm_of_misses.py` |
 | short UDP exchanges, such as DNS | 10,000 a second | \
 `pytest tests/box/http3/test_datagrams.py` |
 | look-ups in a full table | 10,000,000 sessions | `python -m bench` |

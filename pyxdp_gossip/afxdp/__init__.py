@@ -21,7 +21,7 @@ through Python.
 Close the sockets before the XDP program is detached, because the opposite order has crashed
 kernels. After `kill -9` the kernel releases everything in a safe order: the pinned link holds the
 program, the program holds the map, and the map drops a socket when that socket is closed
-(`tests/kernel/test_loop_settings.py`).
+(`tests/kernel/loop/test_loop_settings.py`).
 
     xsk.py            binds a socket
     packet_io.py      receives and sends whole packets on it
