@@ -313,7 +313,7 @@ class Node:
             RuntimeError: the node is not running.
         """
         services, walk = self._call(
-            lambda agent: (dict(agent.services()), agent.dataplane.read_sockets())
+            lambda agent: (dict(agent.services()), agent.dataplane.reports.read_sockets())
         )
         # A million sockets take a second to read, so this runs outside the agent's thread.
         records = b"".join(walk)
@@ -410,7 +410,7 @@ class Node:
         Raises:
             RuntimeError: the node is not running.
         """
-        return self._call(lambda agent: agent.dataplane.statistics())
+        return self._call(lambda agent: agent.dataplane.reports.statistics())
 
     def report(self) -> dict[str, Any]:
         """Returns all counters as a dictionary of JSON values.
@@ -434,7 +434,7 @@ class Node:
             HostError: the kernel refused the query.
             RuntimeError: the node is not running.
         """
-        return self._call(lambda agent: agent.dataplane.explain(frame))
+        return self._call(lambda agent: agent.dataplane.queries.explain(frame))
 
     def drain(self) -> None:
         """Notifies the POP that this host expects no new sessions.

@@ -72,7 +72,7 @@ class Feeder:
         self.close = self._object.close
         with memoryview(self._object.maps["order"].memory()) as order:
             order[: 3 * count * SESSION.size] = fill(plane, count, seed)
-        fds = plane.program_fd(PROGRAM), self._object.program_fd("bench_nothing")
+        fds = plane.maps.program_fd(PROGRAM), self._object.program_fd("bench_nothing")
         for index, fd in enumerate(fds):
             self._object.maps["measured"].update(struct.pack("I", index), struct.pack("I", fd))
 
@@ -80,9 +80,9 @@ class Feeder:
         """Sends one packet of each session, and returns the ns per packet without the feeding."""
         self._plane.maps.hand_off.switch(kind is CHECKED_SYN)
         self._acked[kind.group] += kind.step
-        before = self._plane.statistics()[kind.verdict]
+        before = self._plane.reports.statistics()[kind.verdict]
         whole, feeding = (self._run(program, kind, frame) for program in (OURS, NOTHING))
-        counted = self._plane.statistics()[kind.verdict] - before
+        counted = self._plane.reports.statistics()[kind.verdict] - before
         if counted != self._count:
             raise RuntimeError(f"{kind.what}: {counted} of {self._count} runs ended as they should")
         return max(1.0, whole - feeding)
@@ -98,8 +98,8 @@ class Feeder:
 def fill(plane: Dataplane, count: int, seed: int) -> bytes:
     """Enters the sessions into the table, and returns the content of the map `order`."""
     plane.owners.activate(OTHER_HOST)
-    plane.set_template(OTHER_HOST, headers_to(OTHER_HOST))
-    plane.set_peer(OTHER_HOST, OTHER_ADDRESS, PeerCookies(*[bytes(8)] * 5))
+    plane.peers.set_template(OTHER_HOST, headers_to(OTHER_HOST))
+    plane.peers.set_peer(OTHER_HOST, OTHER_ADDRESS, PeerCookies(*[bytes(8)] * 5))
     order = []
     for group, owner in ((OWN, OWN_HOST), (FOREIGN, OTHER_HOST), (NEW, None)):
         clients = [own_sockets.client_of(group * count + number) for number in range(count)]

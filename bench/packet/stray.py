@@ -94,7 +94,7 @@ class Scene:
     def _correct_runs(self, name: str) -> int:
         """Returns how many runs of `name` have had the expected result so far."""
         if name in VERDICTS:
-            return self.plane.statistics()[VERDICTS[name]]
+            return self.plane.reports.statistics()[VERDICTS[name]]
         (hits,) = struct.unpack_from("<Q", self.running, HITS_AT)
         return int(hits) if name in LOOK_UPS else 0
 
@@ -119,7 +119,7 @@ def measure(
     with closing(programs.load("stray", sizes)) as bpf:
         with memoryview(bpf.maps["order"].memory()) as order:
             order[: len(sessions)] = sessions
-        ours = plane.program_fd("xg_redirect")
+        ours = plane.maps.program_fd("xg_redirect")
         for number, program in enumerate((ours, bpf.program_fd("bench_nothing"))):
             bpf.maps["measured"].update(number.to_bytes(4, "little"), program.to_bytes(4, "little"))
         with memoryview(bpf.maps["running"].memory()) as running:
@@ -158,7 +158,7 @@ def fill(scene: Scene, sessions: bytes) -> None:
     plane = scene.plane
     for host in OWNERS:
         plane.owners.activate(host)
-        plane.set_template(host, headers_to(host))
+        plane.peers.set_template(host, headers_to(host))
     for number, (client, port_be, _) in enumerate(SESSION.iter_unpack(sessions)):
         key = pack_key4(client, htons(port_be), scene.slot)
         plane.table4.put(key, OWNERS[number % len(OWNERS)])

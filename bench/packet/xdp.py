@@ -121,16 +121,16 @@ def measure(pins: Path, seed: int, effort: Effort) -> list[dict[str, Any]]:
     with Dataplane(settings(pins)) as plane, connection():
         plane.owners.activate(1)
         plane.table4.put(pack_key4(CLIENT.packed, CLIENT_PORT, 0), 1)
-        plane.heartbeat(1 << 62)
+        plane.maps.heartbeat(1 << 62)
         # Skip conntrack lookups, as an agent does on a host without NAT rules.
-        plane.set_tracked(False)
+        plane.program_config.set_tracked(False)
         of_udp = answers.measure(plane, (VIP, PORT), CLIENT, effort.repeats, effort.runs)
         frames = {stray.SYN: frame(PORT, SYN), stray.SEGMENT: frame(PORT, ACK)}
         rows = passed(plane, effort) + of_udp + strays(plane, frames, 0, seed, effort)
     for count in effort.own:
         rows += busy_host(pins, count, seed, effort.rounds)
     with Dataplane(settings(pins)) as plane:
-        plane.heartbeat(1 << 62)
+        plane.maps.heartbeat(1 << 62)
         measured = strays(plane, {stray.DATAGRAM: datagram()}, 1, seed, effort)
         return rows + [row for row in measured if row["what"] != stray.HASH]
 
@@ -143,8 +143,8 @@ def busy_host(pins: Path, count: int, seed: int, rounds: int) -> list[dict[str, 
         own_sockets.opened(VIP, PORT, count),
     ):
         plane.owners.activate(1)
-        plane.heartbeat(1 << 62)
-        plane.set_tracked(False)
+        plane.maps.heartbeat(1 << 62)
+        plane.program_config.set_tracked(False)
         segment, syn = frame(PORT, ACK), frame(PORT, SYN)
         return host_packets.measure(plane, segment, syn, count=count, rounds=rounds, seed=seed)
 
@@ -167,7 +167,7 @@ def strays(
 
 def passed(plane: Dataplane, effort: Effort) -> list[dict[str, Any]]:
     """Returns the rows for packets that pass to the stack. Each row repeats a single packet."""
-    fd = plane.program_fd("xg_redirect")
+    fd = plane.maps.program_fd("xg_redirect")
     kinds = {
         "no service": frame(80, ACK),
         "reset of an own session": frame(PORT, RST),  # A reset always needs a socket lookup.

@@ -240,7 +240,7 @@ def fill(plane: Dataplane, sessions: int) -> None:
         cookie=COOKIE,
         mtu=LINK_MTU,
     )
-    plane.set_template(PEER, template)
+    plane.peers.set_template(PEER, template)
 
 
 def ours(extra: dict[str, Any], version: int = 4) -> Start:
@@ -261,16 +261,16 @@ def ours(extra: dict[str, Any], version: int = 4) -> Start:
             stack.callback(plane.close)
             stack.callback(world.call, HOST, plane.detach)
             fill(plane, setting.sessions)
-            plane.heartbeat(time.monotonic_ns() + HEARTBEAT_AHEAD_NS)
-            plane.set_tracked(world.call(HOST, netlink.tracked_connections) > 0)
+            plane.maps.heartbeat(time.monotonic_ns() + HEARTBEAT_AHEAD_NS)
+            plane.program_config.set_tracked(world.call(HOST, netlink.tracked_connections) > 0)
             world.call(HOST, _attach, plane, setting.cpus or (setting.cpu,))
 
             def drops() -> int:
-                found = plane.statistics()
+                found = plane.reports.statistics()
                 return sum(found[name] for name, action in VERDICTS.items() if action == "drop")
 
             def looped() -> int:
-                return plane.statistics()["handed_over"]
+                return plane.reports.statistics()["handed_over"]
 
             yield Running(drops, looped)
 

@@ -165,7 +165,7 @@ class Agent:
             {
                 self.network.probe_socket.fileno(): self._read_probes,
                 self.network.changes.fileno(): self._read_changes,
-                self.dataplane.anomalies_fd: self.sessions.history.write,
+                self.dataplane.reports.anomalies_fd: self.sessions.history.write,
             },
             urgent_fds=self.sessions.events.urgent_fds(),
             timers=self.core,
@@ -379,11 +379,13 @@ class Agent:
             **self.network.underlay.report(),
             "synced": self.synced is not None and not self.synced.partial,
             "members": {str(host): state.value for host, state in self.members().items()},
-            "dataplane": plane.statistics().as_dict(),
+            "dataplane": plane.reports.statistics().as_dict(),
             "gossip": asdict(self.core.counters),
             "socket": asdict(self.network.gossip.counters),
             "table": {"v4": len(plane.table4), "v6": len(plane.table6)},
-            "services": {str(one): asdict(found) for one, found in plane.outcomes().items()},
+            "services": {
+                str(one): asdict(found) for one, found in plane.reports.outcomes().items()
+            },
         }
 
     # ---- callbacks of the event loop ----
@@ -439,7 +441,7 @@ class Agent:
 
     def _miss_totals(self) -> MissTotals:
         return MissTotals(
-            self.core.counters.misses_dropped, self.dataplane.statistics().passed_lost
+            self.core.counters.misses_dropped, self.dataplane.reports.statistics().passed_lost
         )
 
     def _reattach(self, now: int) -> None:
@@ -462,7 +464,7 @@ class Agent:
 
     def _end_iteration(self, now: int) -> None:
         # After one second without this heartbeat, the BPF programs assume that no agent is running.
-        self.dataplane.heartbeat(now)
+        self.dataplane.maps.heartbeat(now)
         if self._loop.has_urgent_wakeup:
             self.core.handle_event(FlushNow(), now)
         self._handle_core_events(now)

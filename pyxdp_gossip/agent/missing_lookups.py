@@ -80,7 +80,7 @@ class MissingLookups:
         """Returns the missing modules that the tc program for UDP replies needs, or ""."""
         plane = self._context.plane
         for uplink in plane.uplinks:
-            modules = plane.attached_on(uplink).missing_modules
+            modules = plane.attachments.for_uplink(uplink).missing_modules
             if modules and udp_egress.needs_attaching(plane.settings.pins, uplink.device.index):
                 return modules
         return ""
@@ -95,7 +95,7 @@ class MissingLookups:
                 services=services, reason=obstacle.reason, remedy=obstacle.remedy
             )
         for uplink in plane.uplinks:
-            if modules := plane.attached_on(uplink).missing_modules:
+            if modules := plane.attachments.for_uplink(uplink).missing_modules:
                 services = self._held_for(NO_MODULE)
                 kind = problems.MODULE_MISSING if services else problems.MODULE_MISSING_FOR_FLOODS
                 found |= kind.faults(services=services, modules=modules)

@@ -170,7 +170,7 @@ def log_adoption(plane: Dataplane, log: Any) -> None:
 
 def log_attachment(plane: Dataplane, uplink: Uplink, log: Any) -> None:
     """Logs the XDP program's mode and the forwarding method, and why a faster one is not in use."""
-    name, device, attached = uplink.name, uplink.device, plane.attached_on(uplink)
+    name, device, attached = uplink.name, uplink.device, plane.attachments.for_uplink(uplink)
     log.info("attached", interface=name, mode=attached.mode, forwarding=plane.forwarding)
     if attached.replaced_pins:
         text = (
@@ -181,7 +181,7 @@ def log_attachment(plane: Dataplane, uplink: Uplink, log: Any) -> None:
     if attached.is_dispatched:
         programs = libbpf.attached_names(device.index)
         log.info("in libxdp's dispatcher", interface=name, programs=programs)
-    if missing := plane.loops.missing if plane.loops else None:
+    if missing := plane.xsk.loops.missing if plane.xsk.loops else None:
         text = (
             f"AF_XDP is not in use, so the XDP program forwards all strays itself: {missing.reason}"
         )

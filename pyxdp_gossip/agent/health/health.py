@@ -74,7 +74,7 @@ class Health:
         self._unusable = self._gone
         self._lost_replies = LostRepliesCheck(plane.maps.outcomes, context.services)
         self._monitor = HealthMonitor(config.host.id, [*self._checks(events), *checks], context.log)
-        self._sampler = LoadSampler(plane.statistics().as_dict(), now)
+        self._sampler = LoadSampler(plane.reports.statistics().as_dict(), now)
         self._load = Load(0, 0, {})
         self._keys = config.gossip.keys
         self._synced_at: int | None = None
@@ -140,7 +140,7 @@ class Health:
         probably do not reach the client. This is reported as the problem "too_big".
         """
         plane, tunnel = self._context.plane, self._context.config.dataplane.tunnel
-        if self._sampler.has_risen("too_big_answered", plane.statistics().too_big_answered):
+        if self._sampler.has_risen("too_big_answered", plane.reports.statistics().too_big_answered):
             mtu = CLIENT_MTU + tunnel.overhead(plane.settings.address.version)
             self._monitor.raise_transient(problems.TOO_BIG.faults(size=mtu), now, time.time())
 
@@ -201,7 +201,9 @@ class Health:
             or now - self._reported_at >= CHECK_INTERVAL_NS
         ):
             self._reported_at, self._reported = now, (self._failed_peers, proxy)
-            self._load = self._sampler.sample(self._context.plane.statistics().as_dict(), now)
+            self._load = self._sampler.sample(
+                self._context.plane.reports.statistics().as_dict(), now
+            )
             report = host_report(*self.run_checks(now), is_ready=self._accepts_new_sessions)
             self._core.handle_event(ReportUpdated(report), now)
 

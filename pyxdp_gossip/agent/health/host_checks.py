@@ -109,7 +109,7 @@ class IngressCheck:
         self._found: Faults = {}
 
     def _packets_seen(self) -> int:
-        counted = self._plane.statistics().as_dict()
+        counted = self._plane.reports.statistics().as_dict()
         return sum(counted[name] for name in CLIENT_PACKET_COUNTERS)
 
     def problems(self, attached_at: int) -> Faults:
@@ -198,7 +198,7 @@ class HostSettingsCheck:
         A query fails if the interface is gone, or if the agent is out of descriptors or threads.
         These failures are not faulty settings, so this method does not report them.
         """
-        settings, mode = self._plane.settings, self._plane.attached_on(uplink).mode
+        settings, mode = self._plane.settings, self._plane.attachments.for_uplink(uplink).mode
         try:
             present = Uplink(uplink.name)  # its MTU may have changed
         except (HostError, OSError):

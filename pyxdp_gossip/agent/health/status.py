@@ -58,7 +58,7 @@ def status_of(
     Args:
         states: the peers' states as the agent has applied them, by host id.
     """
-    config, statistics = view.config, plane.statistics()
+    config, statistics = view.config, plane.reports.statistics()
     return {
         "host": config.host.id,
         "address": str(plane.settings.address),
@@ -99,7 +99,7 @@ def _flood_limit_use(view: HostView) -> int:
 
 def _services(view: HostView, plane: Dataplane, statistics: Statistics) -> list[dict[str, Any]]:
     served = [frozenset(member.services) for member in view.active]
-    outcomes = plane.outcomes()
+    outcomes = plane.reports.outcomes()
     counts = statistics.services
     return [
         {

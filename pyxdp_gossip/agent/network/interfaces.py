@@ -94,7 +94,8 @@ class InterfaceMonitor:
             HostError: the kernel refuses the program.
         """
         self._should_attach = True
-        if self.state is InterfaceState.GONE or self._dataplane.attached_on(self._uplink).mode:
+        attachments = self._dataplane.attachments
+        if self.state is InterfaceState.GONE or attachments.for_uplink(self._uplink).mode:
             return False
         try:
             self._dataplane.attach_packets(self._uplink, is_stepwise=True)
@@ -144,7 +145,7 @@ class InterfaceMonitor:
         A network manager removes every address that it did not configure, as in `netplan apply`.
         """
         group = self._dataplane.settings.config.gossip.flood_group
-        index = self._dataplane.attached_on(self._uplink).group_index
+        index = self._dataplane.attachments.for_uplink(self._uplink).group_index
         if group and index and not netlink.has_joined(index, group):
             netlink.join_group_address(index, group)
 
@@ -162,7 +163,7 @@ class InterfaceMonitor:
             return
         changes = sum(netlink.link(name).carrier_changes for name in names)
         if changes != self._carrier_changes:
-            self._dataplane.renew_program(self._uplink)
+            self._dataplane.attachments.renew_program(self._uplink)
             self._carrier_changes = changes
 
     def _follow_name(self) -> None:

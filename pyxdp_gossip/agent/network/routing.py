@@ -156,7 +156,7 @@ class Routing:
             flood_old=self._cookie(address, group, 1),
             reply=self._cookie(self._address, address),
         )
-        self._dataplane.set_peer(host, address, cookies)
+        self._dataplane.peers.set_peer(host, address, cookies)
 
     def mark_dead(self, host: int) -> None:
         """Stops forwarding to a dead host.
@@ -169,7 +169,7 @@ class Routing:
         peer = self._peers.pop(host, None)
         if peer is None:
             return
-        self._dataplane.set_template(host, None)
+        self._dataplane.peers.set_template(host, None)
         self._release(peer.neighbour)
         for other, one in self._peers.items():
             if one.address == peer.address:  # The machine has returned with a different host id.
@@ -183,7 +183,7 @@ class Routing:
         """Stops forwarding to a host, and stops accepting its tunnel packets."""
         self.mark_dead(host)
         self._dead.pop(host, None)
-        self._dataplane.drop_peer(host)
+        self._dataplane.peers.drop_peer(host)
 
     def set_reachable(self, host: int, is_reachable: bool) -> None:
         """Sets whether packets are forwarded to an accepted host."""
@@ -239,7 +239,7 @@ class Routing:
         self.mtu, self._vrf = min(one.mtu for one in links), link.vrf
         if group is None:
             if link.mac != self._mac:
-                self._dataplane.set_own_mac(link.mac)
+                self._dataplane.program_config.set_own_mac(link.mac)
                 self._mac = link.mac
             return
         port = config.dataplane.tunnel_port
@@ -247,7 +247,7 @@ class Routing:
             group, link, link.mac, multicast_mac(group), port, link.mtu, MARK_FLOOD
         )
         if template != self._flood:
-            self._dataplane.set_flood_template(template)
+            self._dataplane.peers.set_flood_template(template)
             self._flood = template
 
     def _template(
@@ -281,7 +281,7 @@ class Routing:
         self._set_flood_copies()
 
     def _set_flood_copies(self) -> None:
-        self._dataplane.set_flood_copies(
+        self._dataplane.peers.set_flood_copies(
             one for one, peer in self._peers.items() if peer.needs_flood_copy
         )
 
@@ -299,7 +299,7 @@ class Routing:
         hop = netlink.resolve(peer.address, self._address, self._vrf)
         peer.mtu = hop.mtu if hop else 0
         if hop is not None and hop.destination_mac != hop.source_mac:
-            self._dataplane.add_foreign_mac(hop.destination_mac)
+            self._dataplane.peers.add_foreign_mac(hop.destination_mac)
         template = None
         uplink = self._dataplane.uplink_at(hop.interface_index) if hop else None
         if hop is not None and uplink is None:
@@ -324,7 +324,7 @@ class Routing:
         is_far = hop is not None and (needs_copy or hop.gateway is not None)
         peer.needs_flood_copy = is_far and peer.is_reachable
         if template != peer.template:
-            self._dataplane.set_template(host, template)
+            self._dataplane.peers.set_template(host, template)
             peer.template = template
         if before != neighbour:
             self._release(before)

@@ -61,7 +61,7 @@ class RxQueueMonitor:
     @property
     def fault(self) -> Fault | None:
         """The description and the remedy if a queue lacks the AF_XDP loop that it should have."""
-        loops = self._dataplane.loops
+        loops = self._dataplane.xsk.loops
         missing = loops.missing if loops else None
         has_group = self._dataplane.settings.config.gossip.flood_group is not None
         if missing is None or (missing.is_inherent and has_group):
@@ -83,7 +83,7 @@ class RxQueueMonitor:
             HostError: the kernel refused to replace the XDP program. The next poll retries that.
         """
         due = now >= self._polled_at + POLL_INTERVAL_NS
-        self._dataplane.check(self._poll(now) if due else None)
+        self._dataplane.xsk.check(self._poll(now) if due else None)
 
     def _poll(self, now: int) -> int | None:
         """Returns how many queues can have an AF_XDP loop, which needs an RX and a TX queue.
@@ -95,7 +95,7 @@ class RxQueueMonitor:
         if found is None:
             return None
         rx_queues, tx_queues = found
-        if (is_lent := self._dataplane.follow_guest(self._uplink)) is not None:
+        if (is_lent := self._dataplane.xsk.follow_guest(self._uplink)) is not None:
             self._log.info("queues lent", interface=self._name, is_lent=is_lent)
         if rx_queues != self._queues:
             self._queues = rx_queues
@@ -105,6 +105,6 @@ class RxQueueMonitor:
         if rx_queues != self._queues_with_program:
             # A veth's new queues run no XDP program until the program is replaced.
             if self._uplink.device.kind == "veth":
-                self._dataplane.renew_program(self._uplink)
+                self._dataplane.attachments.renew_program(self._uplink)
             self._queues_with_program = rx_queues
         return min(rx_queues, tx_queues)

@@ -37,7 +37,9 @@ class ClientResetter:
         seq, ack = clients.last_numbers(miss.family, miss.key) or (miss.seq, miss.ack)
         clients.pass_to_stack(miss.family, miss.key, seq, now)
         try:
-            self._plane.replay(replayed_segment(service, miss.client, miss.client_port, seq, ack))
+            self._plane.queries.replay(
+                replayed_segment(service, miss.client, miss.client_port, seq, ack)
+            )
         except HostError:
             return False
         return True

@@ -85,7 +85,7 @@ class EventReader:
         self._close_poller = ClosePoller(self._without_socket)
         self.last_sockets = b""
         self.has_backlog = False
-        self._resync = Resync(self._resync_steps, dataplane.socket_events_lost)
+        self._resync = Resync(self._resync_steps, dataplane.reports.socket_events_lost)
 
     def close(self) -> None:
         """Ends the conntrack subscription. The rings stay open, as the data path owns them."""
@@ -93,7 +93,7 @@ class EventReader:
 
     def urgent_fds(self) -> tuple[int, int]:
         """Returns the descriptors that wake the event loop when an urgent event arrives."""
-        return self._dataplane.socket_events_fd, self._dataplane.packet_events_fd
+        return self._dataplane.reports.socket_events_fd, self._dataplane.reports.packet_events_fd
 
     def read(self, now: int) -> Iterator[IncomingEvent]:
         """Yields the pending events for the gossip core.
@@ -107,7 +107,7 @@ class EventReader:
         nat_closes = self._nat.read(now)
         yield from self._rings(now)
         if nat_closes:
-            self._dataplane.unmark_closed(nat_closes)
+            self._dataplane.reports.unmark_closed(nat_closes)
             yield SocketEvents(nat_closes)
         yield from map(SocketEvents, self._resync.advance())
         self.has_backlog |= self._resync.is_running
@@ -169,7 +169,7 @@ class EventReader:
             return b"".join(
                 record
                 for record, frame in zip(records, frames, strict=True)
-                if frame and self._dataplane.kernel_view(frame) is KernelView.ABSENT
+                if frame and self._dataplane.queries.kernel_view(frame) is KernelView.ABSENT
             )
         except HostError:  # The interface is gone, so the kernel cannot be queried.
             return b""
@@ -221,7 +221,7 @@ class EventReader:
         forwarded to this host, where the host that received it would have reset the client.
         """
         self._tickles.on_orphans(list(each_record(records)))
-        self._dataplane.unmark_closed(records)
+        self._dataplane.reports.unmark_closed(records)
 
     def resync_soon(self) -> None:
         """Makes `resync_if_due` read the sockets again, even if no event was lost."""
@@ -236,15 +236,15 @@ class EventReader:
         self._resync.start_if_due(now)
         for poller in (self._nat, self._close_poller, self._udp):
             if ended := poller.poll(now):
-                self._dataplane.unmark_closed(ended)
+                self._dataplane.reports.unmark_closed(ended)
                 yield SocketEvents(ended)
 
     def _resync_steps(self, now: int) -> Iterator[bytes]:
         """Reads the sockets and conntrack, and yields events that make the tables match them."""
         ownership = self._ownership
         ownership.begin_reconcile(self._udp_slots)
-        for records in self._dataplane.read_sockets():
-            if self._dataplane.is_limited_to_cgroup:
+        for records in self._dataplane.reports.read_sockets():
+            if self._dataplane.reports.is_limited_to_cgroup:
                 self._close_poller.add(each_record(records))
             elif any(records[NEEDS_POLLING_AT::RECORD]):
                 self._close_poller.add(one for one in each_record(records) if needs_polling_in(one))

@@ -69,7 +69,7 @@ class Sessions:
         self._tables = plane.maps.tables
         self._sizes = TableSizes(context, self._announced)
         self._refused = 0
-        self._conntrack = ConntrackMonitor(plane.set_tracked, now)
+        self._conntrack = ConntrackMonitor(plane.program_config.set_tracked, now)
         self.udp = UdpSessions(lambda: plane.maps.by_name["answered_clients"], services, idle_s)
         self.lookup = SessionLookup(config.host.id, context.slots, self._tables, core, claims)
         self.confirmer = OwnerConfirmer(network.probes, network.peers, services)
@@ -101,9 +101,9 @@ class Sessions:
         In this order, a socket that opens between the two steps is not missed.
         """
         plane = self._context.plane
-        plane.attach_sessions()
-        if plane.uncounted_resets:
-            text = f"resets are not counted: {plane.uncounted_resets}"
+        plane.attachments.attach_sessions()
+        if plane.attachments.uncounted_resets:
+            text = f"resets are not counted: {plane.attachments.uncounted_resets}"
             self._context.log.warning("resets not counted", text=text)
         self._core.handle_event(self.events.initial_udp_sessions(now), now)
         try:

@@ -256,6 +256,10 @@ class HostMaps:
         own = {name: one for name, one in self.by_name.items() if name != next_program.NAME}
         return self._load_redirect(NO_MAPS, own, for_dispatcher=True)
 
+    def program_fd(self, name: str) -> int:
+        """Returns the descriptor of a program in the XDP object."""
+        return self.redirect.program_fd(name)
+
     @property
     def config(self) -> ConfigStruct:
         """The configuration that the programs currently read."""

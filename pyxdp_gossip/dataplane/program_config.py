@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Publishes the configuration that the BPF programs read (`struct xg_config`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip._native import FloodList
+from pyxdp_gossip.dataplane.drivers.zero_copy_faults import DROPS_XDP_TX
+from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
+from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
+from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings, config_for_programs
+from pyxdp_gossip.dataplane.uplink import Uplink
+
+
+class ProgramConfig:
+    """The parts of the programs' configuration that change while they run.
+
+    Attributes:
+        copy_hosts: The hosts that get a unicast copy of each flood. Call `publish` after a change.
+        flood: The destinations of a flood, for the AF_XDP loops.
+        forwarding: The last published `XskControl.mode`.
+    """
+
+    def __init__(
+        self,
+        settings: DataplaneSettings,
+        maps: HostMaps,
+        uplinks: Sequence[Uplink],
+        adopted_hosts: Iterable[int],
+    ) -> None:
+        self._settings, self._maps, self._uplinks = settings, maps, uplinks
+        has_group = settings.config.gossip.flood_group is not None
+        self.copy_hosts = frozenset(() if has_group else adopted_hosts)
+        self.flood = FloodList()
+        self.forwarding = "xdp"
+        self._mac = uplinks[0].link.mac
+        self._is_tracked = True
+        self._netns_cookie = netlink.netns_cookie()
+        self.publish()
+
+    def publish(self) -> None:
+        """Writes the configuration, including the destinations of floods."""
+        slots, uplinks, mode = self._maps.slots, self._uplinks, self.forwarding
+        flood, copies = slots.get(FLOOD), slots.of_hosts(self.copy_hosts)
+        self._maps.publish(
+            config_for_programs(
+                self._settings,
+                netns_cookie=self._netns_cookie,
+                flood_template=NO_TEMPLATE if flood is None else flood,
+                # With several uplinks, the host has no single MAC address.
+                mac=self._mac if len(uplinks) == 1 else bytes(6),
+                copies=copies,
+                mtu=min(uplink.link.mtu for uplink in uplinks),
+                has_loops=mode != "xdp",
+                only_loops_send=mode == "zero-copy" and uplinks[0].device.kind in DROPS_XDP_TX,
+                is_tracked=self._is_tracked,
+            )
+        )
+        self.flood.set(flood, copies)
+
+    def set_forwarding(self, mode: str) -> None:
+        """Updates the configuration if the first loop has started or the last one has ended."""
+        if mode != self.forwarding:
+            self.forwarding = mode
+            self.publish()
+
+    def set_own_mac(self, mac: bytes) -> None:
+        """Sets the 6-byte MAC address that is written to decapsulated packets as destination."""
+        self._mac = mac
+        self.publish()
+
+    def set_tracked(self, is_tracked: bool) -> None:
+        """Sets whether conntrack tracks any connection on this host.
+
+        While conntrack tracks no connection, the programs skip their conntrack lookups. They rely
+        on this flag only as long as the agent's heartbeat is recent.
+        """
+        if is_tracked != self._is_tracked:
+            self._is_tracked = is_tracked
+            self.publish()

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs the BPF programs on frames that the agent supplies (BPF_PROG_TEST_RUN)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from pyxdp_gossip.dataplane.live_explain import explain_live, kernel_view, live_forwarder
+from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
+from pyxdp_gossip.dataplane.program_config import ProgramConfig
+from pyxdp_gossip.dataplane.programs.replay import replay
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
+from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.forward.explanation import Explanation
+from pyxdp_gossip.session import KernelView
+
+
+class Queries:
+    """Socket queries, replays and explanations.
+
+    Args:
+        settings: Returns the settings with the current services.
+    """
+
+    def __init__(
+        self,
+        settings: Callable[[], DataplaneSettings],
+        maps: HostMaps,
+        uplinks: Sequence[Uplink],
+        config: ProgramConfig,
+    ) -> None:
+        self._settings, self._maps, self._uplinks, self._config = settings, maps, uplinks, config
+
+    def kernel_view(self, frame: bytes) -> KernelView:
+        """Queries whether a local socket has the frame's session and would accept the segment."""
+        return kernel_view(self._maps.program_fd("xg_question"), frame, self._uplinks[0].link.index)
+
+    def replay(self, packet: bytes) -> None:
+        """Delivers an IP packet to the local stack, as `programs.replay.replay` describes."""
+        replay(self._maps.program_fd("xg_replay"), packet, self._uplinks)
+
+    def explain(self, frame: bytes) -> Explanation:
+        """Explains this host's verdict for a frame, without counting, sending or reporting it.
+
+        Raises:
+            HostError: The kernel rejected the socket query.
+        """
+        can_fragment = self._config.forwarding != "xdp"
+        forwarder = live_forwarder(
+            self._maps, self._settings(), self._config.flood, can_fragment=can_fragment
+        )
+        query_fd = self._maps.program_fd("xg_question")
+        return explain_live(
+            frame, forwarder, query_fd, self._uplinks[0].link.index, self._maps.by_name
+        )

@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Decides who has the interface's AF_XDP queues: the agent's loops, a guest, or nobody."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyxdp_gossip.afxdp.guest import SLOT, Loan
+from pyxdp_gossip.dataplane.attachments import Attachments
+from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
+from pyxdp_gossip.dataplane.program_config import ProgramConfig
+from pyxdp_gossip.dataplane.programs import next_program
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
+from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.dataplane.xsk_loops import XskLoops
+from pyxdp_gossip.errors import HostError
+
+
+class XskControl:
+    """Starts and stops the AF_XDP loops, and lends their queues to another program.
+
+    Attributes:
+        loops: The AF_XDP loops while they are wanted, otherwise None.
+    """
+
+    def __init__(
+        self,
+        settings: DataplaneSettings,
+        maps: HostMaps,
+        uplinks: Sequence[Uplink],
+        attachments: Attachments,
+        config: ProgramConfig,
+    ) -> None:
+        self._settings, self._maps, self._uplinks = settings, maps, uplinks
+        self._attachments, self._config = attachments, config
+        self.loops: XskLoops | None = None
+        self._loan: Loan | None = None
+
+    def close(self) -> None:
+        """Stops the loops, and ends a loan. Idempotent."""
+        self.stop()
+        if self._loan:
+            self._loan.close()
+
+    @property
+    def mode(self) -> str:
+        """The mode of the running loops ("zero-copy", "copy" or "skb"), or "xdp" if none runs."""
+        return (self.loops.mode if self.loops else "") or "xdp"
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether AF_XDP loops should run.
+
+        The loops only run on a host with a single uplink. A loop can only send through its socket's
+        device, and with several uplinks the route to a host may use another device.
+        """
+        is_wanted = self._settings.config.dataplane.plane == "xsk" and len(self._uplinks) == 1
+        return is_wanted and not self._loan
+
+    def start(self, *, is_stepwise: bool = False) -> None:
+        """Starts the AF_XDP loops. The XDP program must already be attached.
+
+        Args:
+            is_stepwise: Whether the caller runs `check` several times a second, as the agent does.
+                This call then starts only the first loops of a device with many queues, and a
+                failure is left in `loops.missing` instead of being raised.
+
+        Raises:
+            HostError: The kernel rejected a socket, or a CPU is not available to this process.
+        """
+        self.stop()
+        attached, device = self._attachments.for_uplink(self._uplinks[0]), self._uplinks[0].device
+        self.loops = loops = XskLoops(
+            self._settings, self._maps, self._config.flood, attached.mode, attached.reply_vlan
+        )
+        loops.follow(device, min(device.rx_queues, device.tx_queues))
+        loops.open(is_stepwise=is_stepwise)
+        if not is_stepwise and (missing := loops.missing) and not missing.is_inherent:
+            self.stop()
+            raise HostError(missing.reason)
+        self._config.set_forwarding(self.mode)
+
+    def stop(self) -> None:
+        """Stops the AF_XDP loops after they have sent all pending frames. Idempotent."""
+        loops, self.loops = self.loops, None
+        if loops:
+            loops.close()
+            self._config.set_forwarding(self.mode)
+
+    def check(self, queues: int | None = None) -> None:
+        """Starts the next missing AF_XDP loops. `loops.missing` reports a failure.
+
+        Args:
+            queues: The present number of queues, to adapt the loops to it and to the device's other
+                settings first; or None.
+        """
+        if self.loops is None:
+            return
+        if queues is not None:
+            self.loops.follow(self._uplinks[0].device, queues)
+        self.loops.open()
+        self._config.set_forwarding(self.mode)
+
+    def follow_guest(self, uplink: Uplink) -> bool | None:
+        """Lends the interface to a program that opens AF_XDP sockets, or takes it back.
+
+        afxdp/guest.py describes the protocol.
+
+        Returns:
+            True if a loan has begun, False if one has ended, and otherwise None.
+        """
+        if self._loan is None:
+            return self.lend(uplink) or None
+        if not self._loan.has_ended:
+            return None
+        self._loan.close()
+        self._loan = None
+        self._maps.by_name[next_program.NAME].delete(SLOT)
+        if not self.lend(uplink) and self.is_wanted:
+            self.start(is_stepwise=True)
+        return False
+
+    def lend(self, uplink: Uplink) -> bool:
+        """Lends the queues to a program that requests them (a guest). Returns whether it did."""
+        loan = None if self._loan else Loan.requested_on(uplink.device.index)
+        if loan is None:
+            return False
+        if (
+            self._settings.config.dataplane.next_program
+            or self._attachments.for_uplink(uplink).is_dispatched
+        ):
+            loan.refuse(
+                "the agent shares the interface with another XDP program: let that program "
+                "redirect the frames, pass its socket map as xskmap=, and set [dataplane] plane = "
+                '"xdp"'
+            )
+            return False
+        self._loan = loan
+        self.stop()
+        loan.grant(self._maps.by_name[next_program.NAME])
+        return True
