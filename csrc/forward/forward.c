@@ -58,15 +58,7 @@ int xg_forward_burst(struct xg_forwarder *forwarder, struct xg_frame *frames, ui
 int xg_forward_fragment(struct xg_forwarder *forwarder, struct xg_frame *frame,
 			struct xg_frame *to)
 {
-	int rc = write_fragment(forwarder, frame, to);
-
-	if (rc)
-		forwarder->counters[XG_COUNT_fragments_lost] += frame->result.fragments;
-	else
-		forwarder->counters[XG_COUNT_fragments_sent]++;
-	frame->result.fragments = rc ? 0 : frame->result.fragments - 1;
-	frame->state.next_fragment++;
-	return rc;
+	return next_fragment(forwarder, frame, to);
 }
 
 static int write_copy(struct xg_forwarder *forwarder, struct xg_frame *frame, uint32_t index,

@@ -10,7 +10,7 @@
 #include <errno.h>
 #include <string.h>
 
-#include "forward/forward.h"
+#include "forward/forwarder.h"
 #include "packet/fragmenting.h"
 #include "packet/too_big.h"
 
@@ -108,6 +108,21 @@ static inline int write_fragment(const struct xg_forwarder *forwarder,
 	return 0;
 }
 
+/* Writes and counts the next fragment, as xg_forward_fragment() describes. */
+static inline int next_fragment(struct xg_forwarder *forwarder, struct xg_frame *frame,
+				struct xg_frame *to)
+{
+	int rc = write_fragment(forwarder, frame, to);
+
+	if (rc)
+		forwarder->counters[XG_COUNT_fragments_lost] += frame->result.fragments;
+	else
+		forwarder->counters[XG_COUNT_fragments_sent]++;
+	frame->result.fragments = rc ? 0 : frame->result.fragments - 1;
+	frame->state.next_fragment++;
+	return rc;
+}
+
 /* Writes the first fragment of a flood copy that exceeds its path MTU. */
 static inline int write_first_fragment(struct xg_forwarder *forwarder, struct xg_frame *frame,
 				       const struct xg_packet *packet, uint32_t template_index,
@@ -120,7 +135,7 @@ static inline int write_first_fragment(struct xg_forwarder *forwarder, struct xg
 	if (!count)
 		return -EMSGSIZE;
 	begin_fragments(frame, packet, template_index, count);
-	return xg_forward_fragment(forwarder, frame, to);
+	return next_fragment(forwarder, frame, to);
 }
 
 #endif

@@ -15,7 +15,7 @@
 #include <stdbool.h>
 #include <string.h>
 
-#include "forward/forward.h"
+#include "forward/forwarder.h"
 #include "forward/flow_hashes.h"
 
 typedef __u64 word_pair __attribute__((vector_size(16)));

@@ -16,7 +16,7 @@
 #ifndef XG_PIPELINE_H
 #define XG_PIPELINE_H
 
-#include "forward/forward.h"
+#include "forward/forwarder.h"
 #include "forward/header_match.h"
 #include "table/session_burst.h"
 

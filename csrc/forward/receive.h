@@ -11,7 +11,7 @@
 
 #include <string.h>
 
-#include "forward/forward.h"
+#include "forward/forwarder.h"
 #include "forward/trace.h"
 #include "packet/portless.h"
 #include "packet/decap.h"

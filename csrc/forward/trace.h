@@ -7,7 +7,7 @@
 #ifndef XG_TRACE_H
 #define XG_TRACE_H
 
-#include "forward/explain.h"
+#include "forward/steps.h"
 #include "packet/decide.h"
 #include "packet/portless.h"
 #include "packet/decap.h"

@@ -6,6 +6,7 @@
  * for an open session longer.
  */
 #include "table/session_slots.h"
+#include "table/session_table.h"
 
 /* The maximum number of buckets that one search visits, which bounds the time of a put. The search
  * is breadth-first, so few entries move: typically two or three at 80 % load. */

@@ -28,6 +28,11 @@ void xg_session_copy_to_successor(struct xg_session_table *t, __u32 slot)
 			       hash, meta_at(t, slot) & ~PLACEMENT_BITS, &t->cold[slot]);
 }
 
+void xg_session_remove_from_successor(struct xg_session_table *t, __u32 slot)
+{
+	xg_session_table_remove(t->successor, entry_at(t, slot));
+}
+
 int xg_session_table_continue_growth(struct xg_session_table *t, __u32 slots)
 {
 	if (!t->successor)

@@ -13,7 +13,7 @@
 
 #include <stdbool.h>
 
-#include "table/session_table.h"
+#include "table/session_entry.h"
 
 _Static_assert(sizeof(struct xg_session_cold) * XG_BUCKET_ENTRIES == 64,
 	       "the cold parts of a bucket are one cache line");
@@ -170,6 +170,9 @@ static inline void decrement_overflow(struct xg_session_table *t, __u32 bucket)
 			   meta - ((__u64)XG_META_OVERFLOW_ONE << XG_META_FLAGS_SHIFT));
 }
 
+void xg_session_copy_to_successor(struct xg_session_table *t, __u32 slot);
+void xg_session_remove_from_successor(struct xg_session_table *t, __u32 slot);
+
 static inline void clear_slot(struct xg_session_table *t, __u32 slot)
 {
 	__u64 meta = meta_at(t, slot);
@@ -177,7 +180,7 @@ static inline void clear_slot(struct xg_session_table *t, __u32 slot)
 	if (!is_used(meta))
 		return;
 	if (t->successor)
-		xg_session_table_remove(t->successor, entry_at(t, slot));
+		xg_session_remove_from_successor(t, slot);
 	set_meta(t, slot, 0);
 	t->used--;
 	if (is_displaced(meta))
@@ -233,8 +236,6 @@ int xg_session_table_create_like(struct xg_session_table **table,
 
 /* Frees the pages that the table has allocated. They read as zeros afterwards. */
 void xg_session_table_release_pages(struct xg_session_table *t);
-
-void xg_session_copy_to_successor(struct xg_session_table *t, __u32 slot);
 
 /* Applies a slot's new content to the successor, if the table is growing. */
 static inline void mirror_slot(struct xg_session_table *t, __u32 slot)

@@ -11,6 +11,7 @@
  */
 #define _GNU_SOURCE
 #include "table/session_slots.h"
+#include "table/session_table.h"
 
 #include <errno.h>
 #include <stdlib.h>

@@ -111,7 +111,7 @@ cdef extern from *:
 
 
 def step_names():
-    """Returns the names of all possible explanation steps, as listed in csrc/forward/explain.h."""
+    """Returns the names of all possible explanation steps, as listed in csrc/forward/steps.h."""
     return tuple(xg_step_names[index].decode() for index in range(XG_STEP_CODES))
 
 
@@ -148,7 +148,7 @@ def explain_steps(Forwarder forwarder not None, frame not None, kernel_knows=Non
         * (client, client port, VIP, port, IP protocol, TCP flags), or None if the packet cannot be
           parsed. The fields describe the inner packet of a tunnel packet, and the quoted session
           of an ICMP error.
-        * The steps, each as (name, value, bound). csrc/forward/explain.h defines the meaning of the
+        * The steps, each as (name, value, bound). csrc/forward/steps.h defines the meaning of the
           two numbers for each step.
         * The (16,) byte outer source address of a tunnel packet, or None.
         * The frame to use for the socket lookup: the input, or a tunnel packet's inner packet.

@@ -24,7 +24,7 @@ class Wording(NamedTuple):
     """The text of one step.
 
     The answer may contain the placeholders {value}, {bound}, {format} and {sender}.
-    csrc/forward/explain.h documents what the placeholders mean in each step.
+    csrc/forward/steps.h documents what the placeholders mean in each step.
     """
 
     question: str
@@ -350,7 +350,7 @@ class Step:
     """One check that the forwarder made on a frame.
 
     Attributes:
-        name: a stable identifier of the result, for programs (csrc/forward/explain.h).
+        name: a stable identifier of the result, for programs (csrc/forward/steps.h).
         question: the check, worded as a question.
         answer: the result of the check.
         reason: why the result matters, from docs/decision-table.md.
