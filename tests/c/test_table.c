@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "table/session_slots.h"
+#include "table/session_table.h"
 
 static struct xg_owner_state owners[XG_OWNERS];
 static const __u64 hash_key[2] = { 0x0706050403020100ull, 0x0f0e0d0c0b0a0908ull };

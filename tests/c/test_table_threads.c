@@ -12,6 +12,7 @@
 #include <stdlib.h>
 
 #include "table/session_slots.h"
+#include "table/session_table.h"
 
 #define READERS 3
 #define STEADY 100u	/* The number of permanent sessions. */

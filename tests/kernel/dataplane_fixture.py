@@ -146,9 +146,9 @@ class HostUnderTest:
     def _run(self, frame: bytes) -> Verdict:
         if not self.remembers_fragments:
             self.forget_fragments()
-        before = self.plane.statistics()
+        before = self.plane.reports.statistics()
         result = self._run_program(frame)
-        risen = self.plane.statistics().since(before)
+        risen = self.plane.reports.statistics().since(before)
         verdicts = [name for name in VERDICTS for _ in range(risen[name])]
         if self.plane.mode and len(verdicts) > 1:  # An attached program also counts real frames.
             verdicts = [name for name in verdicts if VERDICTS[name] == result.action]
@@ -165,7 +165,7 @@ class HostUnderTest:
 
     def _run_program(self, frame: bytes) -> ProgramRun:
         """Runs the XDP program as if the interface had received the frame."""
-        fd = self.plane.program_fd("xg_redirect")
+        fd = self.plane.maps.program_fd("xg_redirect")
         return run_program(fd, frame, ifindex=self.plane.link.index)
 
     def forget_fragments(self) -> None:
@@ -207,7 +207,7 @@ class HostUnderTest:
 
     def view(self, frame: bytes) -> KernelView:
         """Returns the reply that a peer's socket query for the frame's session would get."""
-        result: KernelView = self.namespace.run(self.plane.kernel_view, frame)
+        result: KernelView = self.namespace.run(self.plane.queries.kernel_view, frame)
         return result
 
     def run_unchecked(self, frames: list[bytes]) -> None:
@@ -224,7 +224,9 @@ class HostUnderTest:
 
     def set_agent(self, alive: bool) -> None:
         """Sets the agent's heartbeat so that it is always fresh (`alive`) or always stale."""
-        self.plane.heartbeat(time.clock_gettime_ns(time.CLOCK_MONOTONIC) + HOUR_NS if alive else 0)
+        self.plane.maps.heartbeat(
+            time.clock_gettime_ns(time.CLOCK_MONOTONIC) + HOUR_NS if alive else 0
+        )
 
     def forget_probes(self) -> None:
         """Resets the state to that of a host that no other agent has probed."""
@@ -243,12 +245,14 @@ class HostUnderTest:
 
     def unset_flood(self) -> None:
         """Withdraws the flood template, as if none had been published yet."""
-        self.namespace.run(self.plane.set_flood_template, None)
+        self.namespace.run(self.plane.peers.set_flood_template, None)
 
     def set_flood(self) -> None:
         """Publishes the flood template."""
         assert self.world.flood is not None
-        self.namespace.run(self.plane.set_flood_template, template(self.world.flood, self.world))
+        self.namespace.run(
+            self.plane.peers.set_flood_template, template(self.world.flood, self.world)
+        )
 
 
 def _fill(host: HostUnderTest) -> None:
@@ -257,9 +261,9 @@ def _fill(host: HostUnderTest) -> None:
     for number in (OWN_HOST, *ACTIVE):
         plane.owners.activate(number)
     for number, route in world.routes.items():
-        plane.set_template(number, template(route, world))
+        plane.peers.set_template(number, template(route, world))
     for address, peer in world.peers.items():
-        plane.set_peer(peer.host, address, cookies(peer))
+        plane.peers.set_peer(peer.host, address, cookies(peer))
     for (family, _, _), slot in SERVICES.items():
         for state, entry in ENTRIES.items():
             host.put(CLIENTS[family], state.client_port, slot, entry)

@@ -46,6 +46,7 @@ class FakeKernel:
         self.log = OwnershipLog(self.table4, self.table6, OWN_HOST)
         self.socket_events, self.packet_events = Ring(), Ring()
         self.socket_events_fd, self.packet_events_fd = 101, 102
+        self.reports = self.queries = self  # This object plays these parts too.
         self.lost = 0
         self.sockets: list[bytes] = []
         self.counted = b""

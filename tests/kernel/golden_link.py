@@ -41,7 +41,7 @@ class Link:
         risen: dict[str, int] = {}
 
         def has_ended() -> bool:
-            now = self.host.plane.statistics().counters
+            now = self.host.plane.reports.statistics().counters
             risen.update(
                 {name: now[name] - before[name] for name in now if now[name] > before[name]}
             )
@@ -53,7 +53,7 @@ class Link:
     def check(self, row: Golden) -> dict[str, int]:
         """Sends one frame over the link, and checks its verdict and the bytes that come back."""
         self.host.forget_misses()  # The rows share a client, which would soon count as unclaimed.
-        before = dict(self.host.plane.statistics().counters)
+        before = dict(self.host.plane.reports.statistics().counters)
         self.far.send(row.frame)
         risen = self.counted(before, row.description)
         endings = {name: count for name, count in risen.items() if name in VERDICTS}
@@ -91,14 +91,14 @@ def gets_icmp_error(row: Golden) -> bool:
 
 def send(link: Link, *frames: bytes) -> dict[str, int]:
     """Sends the frames one by one, and returns the counter increases after the last verdict."""
-    before = link.host.plane.statistics()
+    before = link.host.plane.reports.statistics()
     for number, frame in enumerate(frames, 1):
         link.far.send(frame)
         wait_for(
-            lambda due=number: link.host.plane.statistics().since(before).frames >= due,
+            lambda due=number: link.host.plane.reports.statistics().since(before).frames >= due,
             f"{number} frames end",
         )
-    risen = link.host.plane.statistics().since(before)
+    risen = link.host.plane.reports.statistics().since(before)
     return {name: count for name, count in risen.counters.items() if count}
 
 

@@ -59,7 +59,7 @@ class JumboLink:
                 return frame
 
     def count(self, verdict: str) -> int:
-        return self.host.plane.statistics()[verdict]
+        return self.host.plane.reports.statistics()[verdict]
 
 
 @contextlib.contextmanager
@@ -106,7 +106,7 @@ def jumbo_link(how: str) -> Iterator[JumboLink]:
         with host_under_test(
             inside, mode="auto" if how == WITH_LOOP else mode, plane=plane
         ) as host:
-            inside.run(host.plane.set_template, PEER, template(ROUTE))
+            inside.run(host.plane.peers.set_template, PEER, template(ROUTE))
             attached = inside.run(host.plane.attach_packets)
             assert attached == mode
             with outside.run(passing_program), outside.run(packet_socket) as far:

@@ -111,9 +111,9 @@ def restarted() -> Iterator[Restarted]:
             queue = QueueStruct.unpack(before.plane.maps.queues[DEAD_LOOP])
             left = queue._replace(redirected=7, credit=100, consumed=4)
             before.plane.maps.queues[DEAD_LOOP] = left.pack()
-            statistics = before.plane.statistics()
+            statistics = before.plane.reports.statistics()
             with successor(before) as after:
-                adopted = after.plane.statistics()
+                adopted = after.plane.reports.statistics()
                 inside.run(after.plane.attach_packets)
                 yield Restarted(after, *verdicts, statistics, adopted)
 
@@ -240,9 +240,9 @@ def test_adoption_removes_half_written_hosts(restarted: Restarted) -> None:
 def test_adoption_keeps_the_counters(restarted: Restarted) -> None:
     assert restarted.statistics["stray_forwarded"] == 1
     assert restarted.adopted_statistics == restarted.statistics
-    before = restarted.host.plane.statistics()
+    before = restarted.host.plane.reports.statistics()
     restarted.host.run(frame(4, State.OTHER))
-    after = restarted.host.plane.statistics()
+    after = restarted.host.plane.reports.statistics()
     assert after["stray_forwarded"] == before["stray_forwarded"] + 1
 
 
@@ -251,12 +251,12 @@ def test_adoption_does_not_overwrite_template_slots_in_use(restarted: Restarted)
     after = restarted.host
     for number in range(1100):
         template_bytes = template(replace(FLOOD, cookie=struct.pack("!Q", number)))
-        after.namespace.run(after.plane.set_flood_template, template_bytes)
+        after.namespace.run(after.plane.peers.set_flood_template, template_bytes)
         assert after.plane.owners.state(PEER)[2] != after.plane.maps.slots.get(FLOODS)
     assert after.run(frame(4, State.OTHER)) == restarted.forwarded
     assert after.run(frame(4, State.ABSENT)).frame != restarted.flooded.frame
     for _ in range(1100):
-        after.plane.set_template(PEER, template(ROUTES[PEER]))
+        after.plane.peers.set_template(PEER, template(ROUTES[PEER]))
     assert after.run(frame(4, State.OTHER)) == restarted.forwarded
     after.set_flood()
     assert after.run(frame(4, State.ABSENT)) == restarted.flooded
@@ -264,12 +264,12 @@ def test_adoption_does_not_overwrite_template_slots_in_use(restarted: Restarted)
 
 def test_adopted_peer_can_be_moved_and_dropped(restarted: Restarted) -> None:
     plane = restarted.host.plane
-    plane.set_peer(PEER, underlay(20), cookies(PEERS[underlay(PEER)]))
+    plane.peers.set_peer(PEER, underlay(20), cookies(PEERS[underlay(PEER)]))
     (only,) = plane.maps.by_name["peers"].each_key()
     assert only[12:] == underlay(20).packed
-    plane.drop_peer(PEER)
+    plane.peers.drop_peer(PEER)
     assert list(plane.maps.by_name["peers"].each_key()) == []
-    plane.set_peer(PEER, underlay(PEER), cookies(PEERS[underlay(PEER)]))
+    plane.peers.set_peer(PEER, underlay(PEER), cookies(PEERS[underlay(PEER)]))
 
 
 def test_adoption_counts_a_dead_loops_frames_as_lost_and_revokes_its_credit(
@@ -278,8 +278,8 @@ def test_adoption_counts_a_dead_loops_frames_as_lost_and_revokes_its_credit(
     plane = restarted.host.plane
     queue = QueueStruct.unpack(plane.maps.queues[DEAD_LOOP])
     assert (queue.redirected, queue.credit, queue.consumed) == (7, 0, 7)
-    assert plane.statistics().since(restarted.statistics)["loop_lost"] == 3
-    assert plane.statistics()["handed_over"] == restarted.statistics["handed_over"] == 7
+    assert plane.reports.statistics().since(restarted.statistics)["loop_lost"] == 3
+    assert plane.reports.statistics()["handed_over"] == restarted.statistics["handed_over"] == 7
 
 
 def test_all_maps_are_pinned_except_the_transient_ones(restarted: Restarted) -> None:
@@ -366,11 +366,11 @@ def assert_rebuilt(after: HostUnderTest, why: str) -> None:
     assert why in plane.rebuilt_because
     assert (len(plane.table4), len(plane.table6)) == (0, 0)
     assert list(plane.maps.by_name["peers"].each_key()) == []
-    assert plane.statistics()["stray_forwarded"] == 0
+    assert plane.reports.statistics()["stray_forwarded"] == 0
     after.set_flood()
     plane.owners.activate(PEER)
-    plane.set_template(PEER, template(ROUTES[PEER]))
-    plane.set_peer(PEER, underlay(PEER), cookies(PEERS[underlay(PEER)]))
+    plane.peers.set_template(PEER, template(ROUTES[PEER]))
+    plane.peers.set_peer(PEER, underlay(PEER), cookies(PEERS[underlay(PEER)]))
     after.put(CLIENTS[4], State.OTHER.client_port, 0, Entry(PEER))
     after.namespace.run(plane.attach_packets)
     assert after.run(frame(4, State.OTHER)).ending == "stray_forwarded"

@@ -55,7 +55,7 @@ def attached(pair: Pair) -> Iterator[HostUnderTest]:
 def test_another_process_explains_what_the_program_does(attached: HostUnderTest) -> None:
     rows = [row for row in plain_rows() + tunnel_rows() if row.flood and row.agent_alive]
     rows = [row for row in rows if len(row.frame) >= 14]
-    before = attached.plane.statistics()
+    before = attached.plane.reports.statistics()
 
     def explained() -> list[tuple[str, bytes]]:
         with live_snapshot(attached.plane.settings.pins) as live:
@@ -68,7 +68,7 @@ def test_another_process_explains_what_the_program_does(attached: HostUnderTest)
         if ending != row.ending or (VERDICTS[ending] != "drop" and output != row.output)
     ]
     assert wrong == []
-    risen = attached.plane.statistics().since(before)
+    risen = attached.plane.reports.statistics().since(before)
     sent = risen.stray_forwarded + risen.miss_flooded + risen.misdirected_flooded
     assert sent + risen.probe_answered == 0, "to explain must send nothing"
     assert attached.run(rows[0].frame).ending == rows[0].ending, "the tables are as before"
@@ -104,7 +104,7 @@ def test_explain_looks_up_the_socket_of_a_tunnelled_packet(
 
             def explained(frame: bytes = frame) -> list[Explanation]:
                 with live_snapshot(attached.plane.settings.pins) as live:
-                    return [live.explain(frame), attached.plane.explain(frame)]
+                    return [live.explain(frame), attached.plane.queries.explain(frame)]
 
             for result in attached.namespace.run(explained):
                 assert (result.ending, result.output) == (ending, verdict.frame)

@@ -68,7 +68,9 @@ class Client:
         if self._live is None:
             self._live = run(self._stack.enter_context, live_snapshot(host.plane.settings.pins))
             assert self._live is not None
-        explained = [run(explain, frame) for explain in (self._live.explain, host.plane.explain)]
+        explained = [
+            run(explain, frame) for explain in (self._live.explain, host.plane.queries.explain)
+        ]
         real = host.run(frame)
         assert [(one.ending, one.action) for one in explained] == [(real.ending, real.action)] * 2
         self.steps = [step.name for step in explained[0].steps]
@@ -96,7 +98,7 @@ def attached(pair: Pair) -> Iterator[HostUnderTest]:
 def client(attached: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Client]:
     maps, owners = attached.plane.maps, attached.plane.owners
     config, template = maps.config, owners.state(PEER)[2]
-    attached.plane.heartbeat(time.monotonic_ns())
+    attached.plane.maps.heartbeat(time.monotonic_ns())
     with ExitStack() as stack:
         yield Client(attached, request.param, stack)
     owners.regain(PEER)
@@ -108,7 +110,7 @@ def client(attached: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[
 
 def wait_out_timeouts(host: HostUnderTest) -> None:
     """The program measures a client's wait up to the heartbeat, so no real time has to pass."""
-    host.plane.heartbeat(time.monotonic_ns() + 2 * HOUR_NS)
+    host.plane.maps.heartbeat(time.monotonic_ns() + 2 * HOUR_NS)
 
 
 def stop_agent(host: HostUnderTest) -> None:
@@ -195,8 +197,11 @@ def test_explain_shows_that_new_data_restarts_the_clients_timeout(client: Client
     unreachable(client.host.plane.owners, RESET_ON_RETRANSMIT)
     assert client.data() == FLOODED
     # The timeout, which is half of the fixture's grace period, has just ended for that segment.
-    client.host.plane.heartbeat(time.monotonic_ns() + HOUR_NS // 2)
-    assert client.host.namespace.run(client.host.plane.explain, client.frame()).ending == PASSED
+    client.host.plane.maps.heartbeat(time.monotonic_ns() + HOUR_NS // 2)
+    assert (
+        client.host.namespace.run(client.host.plane.queries.explain, client.frame()).ending
+        == PASSED
+    )
     assert client.data(seq=11) == FLOODED
     assert "lost_too_early" in client.steps
 
@@ -244,7 +249,7 @@ def test_explain_notes_the_state_that_it_does_not_read(client: Client) -> None:
     host = client.host
 
     def last_step(frame: bytes) -> str:
-        return str(host.namespace.run(host.plane.explain, frame).steps[-1].name)
+        return str(host.namespace.run(host.plane.queries.explain, frame).steps[-1].name)
 
     host.plane.maps.publish(host.plane.maps.config._replace(is_replay=False))
     assert last_step(client.frame()) == "fits"

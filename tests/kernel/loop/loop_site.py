@@ -42,11 +42,11 @@ class LoopProcess:
     def _live(self, host: HostUnderTest) -> int:
         try:
             enter(host.namespace.name)
-            host.plane.start_loops()
+            host.plane.xsk.start()
             os.write(self._ready, b"ready")
             os.close(self._ready)
             os.read(self._end, 1)  # Blocks until the test closes the pipe.
-            host.plane.stop_loops()
+            host.plane.xsk.stop()
         except BaseException as failure:
             os.write(2, f"in the loops' process: {failure!r}\n".encode())
             return 1
@@ -107,7 +107,7 @@ class Site:
             process.end()
 
     def counters(self) -> dict[str, int]:
-        return dict(self.host.plane.statistics())
+        return dict(self.host.plane.reports.statistics())
 
     def mark(self) -> None:
         """Sets the baseline from which `risen` counts."""

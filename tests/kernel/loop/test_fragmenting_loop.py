@@ -109,7 +109,7 @@ def test_client_fragments_are_fragmented_again_and_stay_in_order(
 def test_flood_and_each_copy_of_it_is_fragmented(link: Link) -> None:
     frame = bytes(ethernet() / ip(4, id=9) / tcp(State.ABSENT) / Raw(bytes(1600)))
     hosts = [PEER, SMALL_MTU_PEER, VLAN_PEER]
-    link.host.namespace.run(link.host.plane.set_flood_copies, hosts)
+    link.host.namespace.run(link.host.plane.peers.set_flood_copies, hosts)
     try:
         risen = send(link, frame)
         assert verdict_counts(risen) == {"fragmented": 1}
@@ -120,12 +120,12 @@ def test_flood_and_each_copy_of_it_is_fragmented(link: Link) -> None:
             ((whole, *_),) = defragment([IP(one) for one in inner])
             assert bytes(whole.payload) == frame[34:]
     finally:
-        link.host.namespace.run(link.host.plane.set_flood_copies, [])
+        link.host.namespace.run(link.host.plane.peers.set_flood_copies, [])
 
 
 def test_flood_copy_is_fragmented_if_only_its_own_path_is_too_small(link: Link) -> None:
     frame = bytes(ethernet() / ip(4, id=9) / tcp(State.ABSENT) / Raw(bytes(1450)))
-    link.host.namespace.run(link.host.plane.set_flood_copies, [SMALL_MTU_PEER])
+    link.host.namespace.run(link.host.plane.peers.set_flood_copies, [SMALL_MTU_PEER])
     try:
         risen = send(link, frame)
         assert verdict_counts(risen) == {"miss_flooded": 1}
@@ -135,7 +135,7 @@ def test_flood_copy_is_fragmented_if_only_its_own_path_is_too_small(link: Link) 
         ((whole, *_),) = defragment([IP(one) for one in inner])
         assert bytes(whole.payload) == frame[34:]
     finally:
-        link.host.namespace.run(link.host.plane.set_flood_copies, [])
+        link.host.namespace.run(link.host.plane.peers.set_flood_copies, [])
 
 
 @pytest.mark.parametrize("flavour", only([GUE_IPV6], FLAVOURS), ids=name_of)

@@ -51,35 +51,35 @@ def copy_for(row: Golden, host: int) -> bytes:
 
 def test_loop_copies_floods_to_hosts_outside_the_group(link: Link) -> None:
     link.host.set_agent(True)
-    link.host.namespace.run(link.host.plane.set_flood_copies, [PEER])
+    link.host.namespace.run(link.host.plane.peers.set_flood_copies, [PEER])
     try:
         rows = [row for row in ROWS if row.ending in FLOODED and row.agent_alive]
         assert {row.ending for row in rows} == set(FLOODED)
         for row in rows:
-            before = link.host.plane.statistics()
+            before = link.host.plane.reports.statistics()
             link.check(row)
             assert link.far.receive_tunnelled(OWN_MAC) == copy_for(row, PEER), row.description
-            risen = link.host.plane.statistics().since(before)
+            risen = link.host.plane.reports.statistics().since(before)
             assert (risen["handed_over"], risen["flood_copies"]) == (1, 1)
     finally:
-        link.host.namespace.run(link.host.plane.set_flood_copies, [])
+        link.host.namespace.run(link.host.plane.peers.set_flood_copies, [])
 
 
 def test_without_a_group_each_host_gets_a_copy_of_each_flood() -> None:
     hosts = (PEER, VLAN_PEER)  # The hosts are in the order of their ids.
     with linked("copy", flood_group=None) as link:
-        link.host.namespace.run(link.host.plane.set_own_mac, OWN_MAC)
-        link.host.namespace.run(link.host.plane.set_flood_copies, hosts[::-1])
+        link.host.namespace.run(link.host.plane.program_config.set_own_mac, OWN_MAC)
+        link.host.namespace.run(link.host.plane.peers.set_flood_copies, hosts[::-1])
         link.host.set_agent(True)
         rows = [row for row in ROWS if row.ending in FLOODED and row.agent_alive]
         for row in rows:
             if row.ending == "miss_flooded":
-                explanation = link.host.namespace.run(link.host.plane.explain, row.frame)
+                explanation = link.host.namespace.run(link.host.plane.queries.explain, row.frame)
                 assert (explanation.ending, explanation.output) == (row.ending, copy_for(row, PEER))
             risen = link.check(replace(row, output=copy_for(row, PEER)))
             assert risen["handed_over"] == 1
             assert link.far.receive_tunnelled(OWN_MAC) == copy_for(row, VLAN_PEER)
-        assert link.host.plane.statistics().flood_copies == len(rows)
+        assert link.host.plane.reports.statistics().flood_copies == len(rows)
 
 
 def test_loop_obeys_the_rate_limit_for_icmp_errors() -> None:
@@ -91,21 +91,23 @@ def test_loop_obeys_the_rate_limit_for_icmp_errors() -> None:
             link.far.send(frame)
 
         def all_ended() -> bool:
-            counted = link.host.plane.statistics()
+            counted = link.host.plane.reports.statistics()
             return counted.too_big + counted.too_big_answered == len(frames)
 
         wait_for(all_ended, "all frames to end")
-        counted = link.host.plane.statistics()
+        counted = link.host.plane.reports.statistics()
         assert 0 < counted.too_big_answered < counted.handed_over
 
 
 def test_frame_lost_before_the_loop_does_not_stop_the_loop(link: Link) -> None:
     link.host.set_agent(True)
     stray = next(row for row in ROWS if row.ending == "stray_forwarded")
-    before = link.host.plane.statistics().loop_lost
+    before = link.host.plane.reports.statistics().loop_lost
     # A test run redirects the frame, but the loop never receives it.
     link.host.run_unchecked([stray.frame])
-    wait_for(lambda: link.host.plane.statistics().loop_lost == before + 1, "it counts as lost")
+    wait_for(
+        lambda: link.host.plane.reports.statistics().loop_lost == before + 1, "it counts as lost"
+    )
     assert link.check(stray).get("handed_over") == 1
 
 
@@ -119,15 +121,15 @@ def test_loop_that_never_receives_its_frames_stops_itself() -> None:
         link.host.set_agent(True)
         plane = link.host.plane
         for number in range(1, 6):
-            plane.check(None)
+            plane.xsk.check(None)
             # A test run redirects the frame, but the loop never receives it.
             link.host.run_unchecked([stray.frame])
-            wait_for(lambda due=number: plane.statistics().loop_lost == due, "its loss")
+            wait_for(lambda due=number: plane.reports.statistics().loop_lost == due, "its loss")
 
         wait_for(lambda: plane.forwarding == "xdp", "the end of the loop")
-        plane.check(None)
-        assert plane.loops
-        assert plane.loops.missing
-        assert plane.loops.missing.reason.endswith("no frames")
+        plane.xsk.check(None)
+        assert plane.xsk.loops
+        assert plane.xsk.loops.missing
+        assert plane.xsk.loops.missing.reason.endswith("no frames")
         assert not plane.maps.config.has_loops
         assert "handed_over" not in link.check(stray)

@@ -33,7 +33,7 @@ def test_loop_recycles_all_buffers_of_jumbo_frames(link: JumboLink) -> None:
         for _ in range(BURST):
             assert link.receive_tunnelled() == expected
     wait_for(lambda: link.count("stray_forwarded") == MANY, "all to be counted")
-    counted = link.host.plane.statistics()
+    counted = link.host.plane.reports.statistics()
     assert sum(counted[name] for name in VERDICTS) == MANY
     assert counted["handed_over"] + counted["loop_behind"] == MANY
     assert counted["handed_over"] > MANY // 2

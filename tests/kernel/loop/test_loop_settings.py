@@ -39,7 +39,7 @@ def send_some(host: HostUnderTest, far: Wire) -> None:
     far.send(*[STRAY.frame] * SOME)
     for _ in range(SOME):
         assert far.receive_tunnelled(OWN_MAC) == STRAY.output
-    counted = host.plane.statistics()
+    counted = host.plane.reports.statistics()
     assert counted.handed_over > 0
     assert (counted.loop_lost, counted.tx_refused) == (0, 0)
 
@@ -84,7 +84,7 @@ def test_busy_polling_loop_forwards_and_stops(monkeypatch: pytest.MonkeyPatch) -
         # The kernel has no getsockopt() for SO_BUSY_POLL_BUDGET.
         assert found == [[1, busy_poll.BUSY_POLL_US]]
         send_some(host, far)
-        host.namespace.run(host.plane.stop_loops)
+        host.namespace.run(host.plane.xsk.stop)
         assert host.plane.forwarding == "xdp"
 
 

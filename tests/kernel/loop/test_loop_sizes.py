@@ -77,14 +77,14 @@ def host_with(queues: int) -> Iterator[tuple[HostUnderTest, Wire]]:
 
 def loop_sends(host: HostUnderTest, far: Wire) -> bool:
     """Asserts that a stray is forwarded, and returns whether a loop did that."""
-    before = host.plane.statistics().handed_over
+    before = host.plane.reports.statistics().handed_over
     far.send(STRAY.frame)
     assert far.receive_tunnelled(OWN_MAC) == STRAY.output
-    return host.plane.statistics().handed_over > before
+    return host.plane.reports.statistics().handed_over > before
 
 
 def queues_of(plane: Dataplane) -> list[Any]:
-    return list(plane.loops.plane._queues) if plane.loops and plane.loops.plane else []
+    return list(plane.xsk.loops.plane._queues) if plane.xsk.loops and plane.xsk.loops.plane else []
 
 
 def filled(ring: int) -> int:
@@ -96,8 +96,8 @@ def follow(host: HostUnderTest) -> None:
     """Checks the device as the agent does, until no queue waits for its loop."""
 
     def is_done() -> bool:
-        host.namespace.run(host.plane.check, host.plane.device.rx_queues)
-        loops = host.plane.loops
+        host.namespace.run(host.plane.xsk.check, host.plane.device.rx_queues)
+        loops = host.plane.xsk.loops
         assert loops
         return not (loops.plane and loops.plane.pending)
 
@@ -138,9 +138,9 @@ def test_agent_opens_many_queues_in_steps(monkeypatch: pytest.MonkeyPatch) -> No
         host.namespace.run(lambda: host.plane.attach_packets(is_stepwise=True))
         for count in (1, 2, 3, 4, 4):
             assert len(queues_of(host.plane)) == count
-            assert host.plane.loops
-            assert host.plane.loops.missing is None
-            host.namespace.run(host.plane.check)
+            assert host.plane.xsk.loops
+            assert host.plane.xsk.loops.missing is None
+            host.namespace.run(host.plane.xsk.check)
 
 
 def test_sockets_are_replaced_only_if_the_ring_or_the_mtu_requires_it(nic: SimpleNamespace) -> None:
@@ -169,6 +169,6 @@ def test_loops_stop_while_the_mtu_makes_zero_copy_harmful(nic: SimpleNamespace) 
         for mtu, has_loops in ((1544, False), (1500, True)):
             host.namespace.ip(f"link set {DEVICE} mtu {mtu}")
             follow(host)
-            assert host.plane.loops
-            assert (host.plane.loops.missing is None) == has_loops
+            assert host.plane.xsk.loops
+            assert (host.plane.xsk.loops.missing is None) == has_loops
             assert loop_sends(host, far) == bool(host.plane.maps.config.has_loops) == has_loops

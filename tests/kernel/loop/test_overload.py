@@ -180,12 +180,12 @@ def check_overload(
             sender.wait(frames, LONGEST_S)
 
     def at_rest() -> bool:
-        found = plane.statistics()
+        found = plane.reports.statistics()
         return found["handed_over"] == sum(by_queue(plane, queue) for queue in range(QUEUES))
 
     wait_for(at_rest, "every frame handed over has ended")
-    plane.stop_loops()  # The loops first finish their pending transmissions.
-    found, after = plane.statistics(), device(world)
+    plane.xsk.stop()  # The loops first finish their pending transmissions.
+    found, after = plane.reports.statistics(), device(world)
     rose = {what: after[what] - before[what] for what in after}
     assert rose["xdp_packets"] > frames // 4, "the senders' frames hardly came in"
     assert ended(found) == rose["xdp_packets"], "a frame ended in no counter, or in two"

@@ -106,20 +106,20 @@ def router(namespace: Namespace) -> Iterator[list[Wire]]:
 
 def send_stray(host: HostUnderTest, wires: list[Wire], queue: int) -> dict[str, int]:
     """Sends a stray to this queue, checks the forwarded bytes, and returns the counts."""
-    before = host.plane.statistics()
+    before = host.plane.reports.statistics()
     wires[queue].send(STRAY.frame)
     until(lambda: STRAY.output in [one.receive(0) for one in wires])
-    risen = {name: n for name, n in host.plane.statistics().since(before).items() if n}
+    risen = {name: n for name, n in host.plane.reports.statistics().since(before).items() if n}
     assert {name: n for name, n in risen.items() if name in VERDICTS} == {"stray_forwarded": 1}
     return risen
 
 
 def send_too_big(host: HostUnderTest, wires: list[Wire], queue: int) -> dict[str, int]:
     """Sends a frame that a loop would fragment, expects an ICMP error, and returns the counts."""
-    before, row = host.plane.statistics(), fragmented_rows()[0]
+    before, row = host.plane.reports.statistics(), fragmented_rows()[0]
     wires[queue].send(row.frame)
     until(lambda: row.icmp_error in [one.receive(0) for one in wires])
-    return {name: n for name, n in host.plane.statistics().since(before).items() if n}
+    return {name: n for name, n in host.plane.reports.statistics().since(before).items() if n}
 
 
 def resize(ends: tuple[Namespace, Namespace]) -> None:
@@ -158,7 +158,7 @@ def test_new_queue_is_served_by_xdp_until_it_has_a_loop(
         resize(ends)
         (uplink,) = host.plane.uplinks
         # Until this call, the new queue has no XDP program.
-        inside.run(host.plane.renew_program, uplink)
+        inside.run(host.plane.attachments.renew_program, uplink)
         risen = send_stray(host, far, 2)
         assert ("loop_behind" in risen, "handed_over" in risen) == (True, False)
         assert send_too_big(host, far, 2) == {"too_big_answered": 1, "loop_behind": 1}

@@ -275,13 +275,13 @@ def test_frames_redirected_before_the_close_are_still_sent(
         monkeypatch.setattr(xsk_loops, "XskLoop", lambda **parts: Watched(XskLoop(**parts)))
         host.namespace.run(plane.attach_packets)
         assert plane.forwarding == mode
-        before = plane.statistics()
+        before = plane.reports.statistics()
         far.send(*[STRAY.frame] * BURST)
-        host.namespace.run(plane.stop_loops)
+        host.namespace.run(plane.xsk.stop)
         assert plane.forwarding == "xdp"
         for _ in range(BURST):
             assert far.receive_tunnelled(OWN_MAC) == STRAY.output
-        risen = plane.statistics().since(before)
+        risen = plane.reports.statistics().since(before)
         assert (risen["handed_over"] > 0, risen["loop_lost"]) == (True, 0)
         assert risen["handed_over"] + risen["loop_behind"] == BURST
         assert sum(risen[name] for name in VERDICTS) == BURST

@@ -18,6 +18,7 @@ import pytest
 from pyxdp_gossip import Config, HostError, Session
 from pyxdp_gossip.agent.agent import Agent
 from pyxdp_gossip.agent.thread import AgentThread
+from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.gossip.events import MemberChanged, MemberState, Synced
 from pyxdp_gossip.gossip.wire.header import FLAG_PLAIN, HEADER, DatagramType
@@ -129,14 +130,14 @@ def test_wait_for_synced_ends_when_the_node_is_stopped(host: AgentHost) -> None:
 def slow_start(host: AgentHost, monkeypatch: pytest.MonkeyPatch) -> Iterator[AgentThread]:
     """Yields an agent thread whose startup is held until the block ends."""
     in_start, go_on = threading.Event(), threading.Event()
-    whole = Dataplane.attach_sessions
+    whole = Attachments.attach_sessions
 
-    def slow(plane: Dataplane) -> None:
+    def slow(attachments: Attachments) -> None:
         in_start.set()
         assert go_on.wait(WAIT_TIMEOUT_S)
-        whole(plane)
+        whole(attachments)
 
-    monkeypatch.setattr(Dataplane, "attach_sessions", slow)
+    monkeypatch.setattr(Attachments, "attach_sessions", slow)
     runner = AgentThread(Config.load(host.config), None)
     with ThreadPoolExecutor() as threads:
         started = threads.submit(host.namespace.run, runner.start)

@@ -285,10 +285,10 @@ def test_conntrack_lookup_is_skipped_only_while_the_agent_is_alive(
         end, port = numbers(connection), connection.getsockname()[1]
         last = segment(4, port, "A", end.write_seq, end.rcv_nxt)
         # The value is wrong on purpose, so that the result shows whether the lookup was skipped.
-        host.plane.set_tracked(False)
+        host.plane.program_config.set_tracked(False)
         for heartbeat, view in ((0, KernelView.FULL), (time.monotonic_ns(), KernelView.TRANSIENT)):
-            host.plane.heartbeat(heartbeat)
-            assert host.namespace.run(host.plane.kernel_view, last) is view
+            host.plane.maps.heartbeat(heartbeat)
+            assert host.namespace.run(host.plane.queries.kernel_view, last) is view
 
 
 def test_nat_connection_survives_a_conntrack_flush(
@@ -308,12 +308,12 @@ def test_nat_connection_survives_a_conntrack_flush(
 
         def is_transient_after_flush() -> bool:
             host.namespace.run(flush_conntrack)
-            return host.namespace.run(host.plane.kernel_view, last) is KernelView.TRANSIENT
+            return host.namespace.run(host.plane.queries.kernel_view, last) is KernelView.TRANSIENT
 
         # A delayed ACK may create the entry again between the flush and the lookup.
         wait_for(is_transient_after_flush, "a session without a conntrack entry")
         assert send_request(connection) == ANSWER
-        assert host.plane.statistics().miss_flooded == 0
+        assert host.plane.reports.statistics().miss_flooded == 0
 
 
 def test_connections_to_a_published_port_work_and_are_claimed(
@@ -325,7 +325,7 @@ def test_connections_to_a_published_port_work_and_are_claimed(
         port = connection.getsockname()[1]
         claims = [event for event in host.packet_events() if event.kind == "CLAIM"]
         assert {(event.client, event.port) for event in claims} == {(CLIENTS[4], port)}
-        assert host.plane.statistics().miss_flooded == 0
+        assert host.plane.reports.statistics().miss_flooded == 0
     with outside.run(socket.create_connection, (str(VIPS[4]), PORT), WAIT_TIMEOUT_S) as connection:
         assert send_request(connection) == ANSWER
 

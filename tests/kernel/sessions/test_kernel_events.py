@@ -368,7 +368,7 @@ def test_long_resyncs_take_at_most_a_tenth_of_the_time(
 @contextmanager
 def attached_reader(host: HostUnderTest) -> Iterator[EventReader]:
     """Attaches the sockops program, and yields a reader of its events."""
-    host.namespace.run(host.plane.attach_sessions)
+    host.namespace.run(host.plane.attachments.attach_sessions)
     log = OwnershipLog(host.plane.table4, host.plane.table6, OWN_HOST)
     made = host.namespace.run(EventReader, host.plane, log, BY_SLOT, NO_DATAGRAMS, FollowUps(0))
     with closing(made):

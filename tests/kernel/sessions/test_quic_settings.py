@@ -64,7 +64,7 @@ def test_quic_service_can_be_added_at_run_time(working: HostUnderTest) -> None:
 
 
 def test_packet_is_explained_by_the_live_layouts(working: HostUnderTest) -> None:
-    explanation = working.namespace.run(working.plane.explain, TO_PEER)
+    explanation = working.namespace.run(working.plane.queries.explain, TO_PEER)
     assert (explanation.ending, explanation.output) == (
         "quic_forwarded",
         encapsulated(TO_PEER, ROUTES[PEER]),

@@ -55,7 +55,7 @@ class Connections:
         return client, self._open.enter_context(listener.accept()[0])
 
     def read(self) -> list[Found]:
-        records = b"".join(self.host.namespace.run(self.host.plane.read_sockets))
+        records = b"".join(self.host.namespace.run(self.host.plane.reports.read_sockets))
         return sorted((one.slot, str(one.client), one.port) for one in unpacked(records))
 
     def shown_by_ss(self) -> list[Found]:
@@ -147,7 +147,7 @@ def test_read_sockets_returns_more_sessions_than_fit_in_one_read(connections: Co
 def test_sockets_are_read_in_parts_as_the_iteration_proceeds(connections: Connections) -> None:
     web, host = connections.listen(4), connections.host
     pairs = [connections.connect(web, 4) for _ in range(4000)]
-    parts = host.namespace.run(host.plane.read_sockets)
+    parts = host.namespace.run(host.plane.reports.read_sockets)
     first = unpacked(next(parts))
     assert 0 < len(first) < len(pairs) // 4
     for client, accepted in pairs:

@@ -57,7 +57,7 @@ def packed(client: Address) -> bytes:
 @pytest.fixture(scope="module")
 def host(pair: Pair) -> Iterator[HostUnderTest]:
     with host_under_test(pair[0]) as under_test:
-        under_test.namespace.run(under_test.plane.attach_sessions)
+        under_test.namespace.run(under_test.plane.attachments.attach_sessions)
         yield under_test
 
 
@@ -74,7 +74,7 @@ def anomalies(host: HostUnderTest) -> list[Event]:
 
 def kept(host: HostUnderTest, family: int) -> int:
     service = Service(VIPS[family], PORT, "tcp")
-    return host.plane.outcomes()[service].connections_kept
+    return host.plane.reports.outcomes()[service].connections_kept
 
 
 def inner(live: Connection, flags: str) -> object:
@@ -187,7 +187,7 @@ def test_first_stray_and_each_move_are_reported_once(host: HostUnderTest, live: 
     assert (first.kind, first.host, first.seq) == (STRAYED, PEER, 0)
     assert host.run(flooded(inner(live, "A"))).ending == "delivered_flood"
     assert anomalies(host) == []  # The flood came from the same host, so it is not a move.
-    host.plane.set_peer(VLAN_PEER, underlay(VLAN_PEER), cookies(PEERS[underlay(PEER)]))
+    host.plane.peers.set_peer(VLAN_PEER, underlay(VLAN_PEER), cookies(PEERS[underlay(PEER)]))
     for _ in range(2):
         moved = tunnelled(inner(live, "A"), source=underlay(VLAN_PEER))
         assert host.run(moved).ending == "delivered_stray"
@@ -196,7 +196,7 @@ def test_first_stray_and_each_move_are_reported_once(host: HostUnderTest, live: 
 
 
 def test_per_packet_ecmp_does_not_fill_the_history(host: HostUnderTest, live: Connection) -> None:
-    host.plane.set_peer(VLAN_PEER, underlay(VLAN_PEER), cookies(PEERS[underlay(PEER)]))
+    host.plane.peers.set_peer(VLAN_PEER, underlay(VLAN_PEER), cookies(PEERS[underlay(PEER)]))
     for _ in range(50):
         stray(host, live)
         moved = tunnelled(inner(live, "A"), source=underlay(VLAN_PEER))
@@ -257,14 +257,14 @@ def test_stray_without_ack_does_not_mark_its_session(host: HostUnderTest, live: 
 
 def test_resets_are_counted_by_service(host: HostUnderTest, pair: Pair, family: int) -> None:
     service = Service(VIPS[family], PORT, "tcp")
-    before = host.plane.outcomes()[service].vip_resets
+    before = host.plane.reports.outcomes()[service].vip_resets
     with pytest.raises(ConnectionRefusedError):  # A local health check does not count as a client.
         pair[0].run(socket.create_connection, (str(VIPS[family]), PORT), WAIT_TIMEOUT_S)
     with pytest.raises(ConnectionRefusedError):
         pair[1].run(socket.create_connection, (str(VIPS[family]), PORT), WAIT_TIMEOUT_S)
     with connected(pair, family, next(_ports)) as live:
         reset_by_host(live)
-    assert host.plane.outcomes()[service].vip_resets == before + 2
+    assert host.plane.reports.outcomes()[service].vip_resets == before + 2
 
 
 @pytest.mark.parametrize("is_served", [True, False], ids=["with a listener", "without"])
@@ -279,13 +279,13 @@ def test_reset_caused_by_the_agent_is_counted_separately(
     with contextlib.ExitStack() as stack:
         if is_served:
             stack.enter_context(contextlib.closing(pair[0].run(listen, family)))
-        pair[0].run(host.plane.replay, segment)
+        pair[0].run(host.plane.queries.replay, segment)
         wait_for(lambda: agent_resets(slot) == before + 1, "a reset")
 
 
 def test_tracepoint_pins_are_removed_on_detach(pair: Pair) -> None:
     with host_under_test(pair[0]) as under_test:
         pins = under_test.plane.settings.pins
-        pair[0].run(under_test.plane.attach_sessions)
+        pair[0].run(under_test.plane.attachments.attach_sessions)
         assert (pins / "resets").exists()
     assert not pins.exists()

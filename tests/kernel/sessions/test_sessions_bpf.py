@@ -36,7 +36,7 @@ _ports = itertools.count(42000)
 def host(pair: Pair) -> Iterator[HostUnderTest]:
     """Yields the host's data path with the sockops program attached."""
     with host_under_test(pair[0]) as under_test:
-        under_test.namespace.run(under_test.plane.attach_sessions)
+        under_test.namespace.run(under_test.plane.attachments.attach_sessions)
         yield under_test
 
 
@@ -157,7 +157,7 @@ def test_sockets_accepted_before_the_attach_are_not_reported(
     # In the shared pair, an attached program would set the sockets' callback flag.
     fresh = make_pair(netns, veth)
     with connected(fresh, 4, next(_ports)) as live, host_under_test(fresh[0]) as late:
-        late.namespace.run(late.plane.attach_sessions)
+        late.namespace.run(late.plane.attachments.attach_sessions)
         live.client.close()
         live.wait_for_state("CLOSE-WAIT")
         live.server.close()
@@ -177,9 +177,9 @@ def _churn(count: int) -> None:
 def test_full_ring_is_counted_and_loses_only_what_does_not_fit(pair: Pair) -> None:
     connections = RING_RECORDS // 2 + 100
     with host_under_test(pair[0]) as full:
-        full.namespace.run(full.plane.attach_sessions)
+        full.namespace.run(full.plane.attachments.attach_sessions)
         full.namespace.run(_churn, connections)
-        statistics = full.namespace.run(full.plane.statistics)
+        statistics = full.namespace.run(full.plane.reports.statistics)
         events = []
         while batch := full.socket_events():
             events += batch

@@ -29,7 +29,10 @@ class WakeupWaiter:
 
     def __init__(self, host: HostUnderTest) -> None:
         self._epoll = select.epoll()
-        for descriptor in (host.plane.socket_events_fd, host.plane.packet_events_fd):
+        for descriptor in (
+            host.plane.reports.socket_events_fd,
+            host.plane.reports.packet_events_fd,
+        ):
             self._epoll.register(descriptor, select.EPOLLIN | select.EPOLLET)
         self.is_woken()
 
@@ -40,7 +43,7 @@ class WakeupWaiter:
 @contextmanager
 def watched(pair: Pair, timing: Timing) -> Iterator[tuple[HostUnderTest, WakeupWaiter]]:
     with host_under_test(pair[0], timing=timing) as host:
-        host.namespace.run(host.plane.attach_sessions)
+        host.namespace.run(host.plane.attachments.attach_sessions)
         yield host, WakeupWaiter(host)
 
 

@@ -121,6 +121,6 @@ def test_kernel_vxlan_packets_are_decapsulated(tunnel: Tunnel, family: int) -> N
                 assert ip_address(source[0]) == CLIENTS[family]
 
         def counted() -> bool:
-            return host.plane.statistics().counters["delivered_udp"] == len(LENGTHS)
+            return host.plane.reports.statistics().counters["delivered_udp"] == len(LENGTHS)
 
         wait_for(counted, "all are counted")

@@ -67,7 +67,7 @@ def announced(pair: Pair, family: int, port: int = PORT) -> int:
 def limited(pair: Pair, mss: Mss) -> Iterator[None]:
     """Attaches the sockops program with this MSS setting."""
     with host_under_test(pair[0], mss=mss) as host:
-        host.namespace.run(host.plane.attach_sessions)
+        host.namespace.run(host.plane.attachments.attach_sessions)
         yield
 
 

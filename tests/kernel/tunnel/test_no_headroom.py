@@ -46,15 +46,15 @@ def run_without_headroom(
     Args:
         metadata_len: the number of headroom bytes that are already in use.
     """
-    program, ifindex = host.plane.program_fd("xg_redirect"), host.plane.link.index
-    before = host.plane.statistics()
+    program, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.link.index
+    before = host.plane.reports.statistics()
     try:
         action, _ = host.namespace.run(run_with_layout, program, frame, ifindex, None, metadata_len)
     except OSError as error:
         if error.errno == errno.EINVAL:
             pytest.skip("this kernel's test runs take no more than 32 bytes of metadata")
         raise
-    risen = host.plane.statistics().since(before).as_dict()
+    risen = host.plane.reports.statistics().since(before).as_dict()
     return action, [name for name, count in risen.items() if count]
 
 
@@ -68,7 +68,9 @@ def test_loop_sends_frames_without_headroom(pair: Pair) -> None:
             assert "no_headroom" not in counted, ending
             # The frame of a test run never reaches the loop. The loop gets no further frames until
             # it has noticed the loss.
-            wait_for(lambda due=number: host.plane.statistics().loop_lost == due, "its loss")
+            wait_for(
+                lambda due=number: host.plane.reports.statistics().loop_lost == due, "its loss"
+            )
 
 
 def test_frame_without_headroom_is_dropped_and_counted_without_a_loop(pair: Pair) -> None:

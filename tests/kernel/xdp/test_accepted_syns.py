@@ -42,7 +42,7 @@ def test_syn_accepted_on_one_cpu_is_seen_at_once_on_another(host: HostUnderTest)
     The segments that follow the SYN belong to this host, whichever CPU handles them.
     """
     ports = range(20_000, 20_500)
-    fd, ifindex = host.plane.program_fd("xg_redirect"), host.plane.link.index
+    fd, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.link.index
     accepted: Queue[int] = Queue(1)
 
     def frame(flags: str, port: int) -> bytes:
@@ -67,7 +67,7 @@ def test_syn_accepted_on_one_cpu_is_seen_at_once_on_another(host: HostUnderTest)
     address = CLIENTS[4].packed.ljust(16, b"\0")
     keys = (session_key(4, TCP_SLOTS[4], port, address) for port in ports)
     lingering = sum(host.plane.table4.get(key) is not None for key in keys)  # A few were evicted.
-    before = host.plane.statistics()
+    before = host.plane.reports.statistics()
     both = [threading.Thread(target=host.namespace.run, args=(one,)) for one in (begin, follow)]
     for thread in both:
         thread.start()
@@ -75,7 +75,7 @@ def test_syn_accepted_on_one_cpu_is_seen_at_once_on_another(host: HostUnderTest)
         thread.join()
     for port in ports:
         host.remove(CLIENTS[4], port, TCP_SLOTS[4])
-    risen = host.plane.statistics().since(before)
+    risen = host.plane.reports.statistics().since(before)
     assert risen["passed_syn"] == len(ports)
     assert risen["passed_stale_entry"] == lingering > 400
 
@@ -88,12 +88,12 @@ def test_returned_syn_ends_the_record_of_the_earlier_connection(host: HostUnderT
         packet.seq = seq
         return ip(4) / packet
 
-    fd, ifindex = host.plane.program_fd("xg_redirect"), host.plane.link.index
+    fd, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.link.index
 
     def is_counted(frame: bytes, verdict: str) -> bool:
-        before = host.plane.statistics()
+        before = host.plane.reports.statistics()
         host.namespace.run(lambda: run_program(fd, frame, ifindex=ifindex))
-        return host.plane.statistics().since(before)[verdict] == 1
+        return host.plane.reports.statistics().since(before)[verdict] == 1
 
     config = host.plane.maps.config
     host.plane.maps.publish(config._replace(is_replay=0))

@@ -49,11 +49,11 @@ class Client:
 
     def send(self, after_lookup: Callable[[], object] = lambda: None) -> list[str]:
         """Runs the segment through both halves, and returns the counted verdicts."""
-        before = self._host.plane.statistics()
+        before = self._host.plane.reports.statistics()
         assert run_program(self._halves.program_fd("before"), self._frame).action == "pass"
         after_lookup()
         assert run_program(self._halves.program_fd("after"), self._frame).action == "pass"
-        risen = self._host.plane.statistics().since(before)
+        risen = self._host.plane.reports.statistics().since(before)
         return [name for name in VERDICTS if risen[name]]
 
 

@@ -59,18 +59,19 @@ def test_each_malformed_frame_gets_one_verdict_as_in_the_model(link: Link) -> No
     assert len(expected) > len(VERDICTS) // 2, "the frames are not odd enough"
     link.host.set_agent(True)
     plane = link.host.plane
-    before = plane.statistics()
+    before = plane.reports.statistics()
     for start in range(0, len(frames), AT_ONCE):
         burst = frames[start : start + AT_ONCE]
         link.host.forget_misses()
         link.far.send(*burst)
         due = start + len(burst)
         wait_for(
-            lambda due=due: plane.statistics().since(before).frames >= due, f"{due} frames end"
+            lambda due=due: plane.reports.statistics().since(before).frames >= due,
+            f"{due} frames end",
         )
         while link.far.receive(0.0):
             """Drains the returned frames, to free the ring for the next burst."""
-    risen = plane.statistics().since(before)
+    risen = plane.reports.statistics().since(before)
     found = Counter({name: risen[name] for name in VERDICTS if risen[name]})
     assert by_kind(found) == by_kind(expected)
     assert risen.frames == len(frames)

@@ -67,7 +67,7 @@ def send(host: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Send]:
 
 def heartbeat(host: HostUnderTest, after_ns: int = 0) -> None:
     """Sets the heartbeat, as if the agent had read all gossip up to now plus `after_ns`."""
-    host.plane.heartbeat(time.monotonic_ns() + after_ns)
+    host.plane.maps.heartbeat(time.monotonic_ns() + after_ns)
 
 
 def test_client_is_flooded_during_the_grace_period_if_the_limit_for_new_flows_allows(

@@ -62,4 +62,4 @@ def test_full_ring_of_packet_events_is_counted(pair: Pair, family: int) -> None:
     ports = (struct.pack("!H", 1024 + number) for number in range(capacity + 50))
     with host_under_test(pair[0]) as host:
         host.run_unchecked([patched(frame, at, port) for port in ports])
-        assert host.namespace.run(host.plane.statistics)["packet_events_lost"] >= 50
+        assert host.namespace.run(host.plane.reports.statistics)["packet_events_lost"] >= 50

@@ -26,6 +26,6 @@ def test_frame_for_another_hosts_mac_address_is_passed_unchanged(
     theirs.dst = mac
     # So far, the MAC address could be a second address of this host.
     assert host.run(bytes(theirs / packet)).ending == ending
-    host.plane.add_foreign_mac(bytes.fromhex(mac.replace(":", "")))
+    host.plane.peers.add_foreign_mac(bytes.fromhex(mac.replace(":", "")))
     assert host.run(bytes(theirs / packet)).ending == "passed_other_host"
     assert host.run(bytes(ethernet() / packet)).ending == ending

@@ -39,8 +39,8 @@ def groupless() -> Iterator[HostUnderTest]:
     with own_namespaces() as make:
         inside, _ = make_pair(make, connect)
         with host_under_test(inside, flood_group=None) as host:
-            inside.run(host.plane.set_own_mac, OWN_MAC)
-            inside.run(host.plane.set_flood_copies, [PEER, PEER_WITHOUT_TEMPLATE])
+            inside.run(host.plane.program_config.set_own_mac, OWN_MAC)
+            inside.run(host.plane.peers.set_flood_copies, [PEER, PEER_WITHOUT_TEMPLATE])
             yield host
 
 

@@ -127,7 +127,7 @@ def test_explain_agrees_with_the_program_on_errors(
 ) -> None:
     for port in (live.client_port, live.client_port + 1000):
         frame = bytes(ethernet() / icmp_error(live.family, port))
-        found = pair[0].run(host.plane.explain, frame)
+        found = pair[0].run(host.plane.queries.explain, frame)
         verdict = host.run(frame)
         assert (found.ending, found.output) == (verdict.ending, verdict.frame)
 

@@ -33,12 +33,12 @@ def link(request: pytest.FixtureRequest) -> Iterator[JumboLink]:
 
 @pytest.mark.parametrize("size", SIZES)
 def test_jumbo_stray_is_forwarded_to_its_owner(link: JumboLink, family: int, size: int) -> None:
-    before = link.host.plane.statistics()
+    before = link.host.plane.reports.statistics()
     frame = long_stray(family, size)
     link.far.send(frame)
     assert link.receive_tunnelled() == encapsulated(frame, ROUTE)
     wait_for(lambda: link.count("stray_forwarded") > before.stray_forwarded, "it to be counted")
-    after = link.host.plane.statistics().since(before)
+    after = link.host.plane.reports.statistics().since(before)
     risen = {name: count for name, count in after.items() if count}
     assert risen == {"stray_forwarded": 1} | ({"handed_over": 1} if link.has_loop else {})
 

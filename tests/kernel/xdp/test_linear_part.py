@@ -29,12 +29,12 @@ def samples() -> list[Golden]:
 def test_headers_are_parsed_in_any_buffer(host: HostUnderTest, linear: int) -> None:
     if "bpf_xdp_pull_data" not in Path("/proc/kallsyms").read_text():
         pytest.skip("this kernel cannot bring headers into the first buffer: Linux 6.18 can")
-    program = host.plane.program_fd("xg_redirect")
+    program = host.plane.maps.program_fd("xg_redirect")
     ifindex = host.plane.link.index
     for row in samples():
-        before = host.plane.statistics()
+        before = host.plane.reports.statistics()
         action, frame = host.namespace.run(run_with_layout, program, row.frame, ifindex, linear)
-        risen = host.plane.statistics().since(before)
+        risen = host.plane.reports.statistics().since(before)
         assert [name for name in VERDICTS if risen[name]] == [row.ending], row.description
         assert action == VERDICTS[row.ending]
         assert frame == (row.output or row.frame), row.description

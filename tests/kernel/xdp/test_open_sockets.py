@@ -112,7 +112,7 @@ def test_mark_of_a_missed_close_ends_with_the_table_entry(live: Session) -> None
 @pytest.mark.parametrize("family", [4, 6])
 def test_sockops_program_sets_and_clears_the_mark(pair: Pair, family: int) -> None:
     with host_under_test(pair[0]) as host:
-        host.namespace.run(host.plane.attach_sessions)
+        host.namespace.run(host.plane.attachments.attach_sessions)
         with own_session(pair, host, family) as session:
             assert session.verdict(1) == "passed_own"
             session.abort()

@@ -256,9 +256,9 @@ def test_miss_is_not_passed_to_the_stack_while_the_agent_may_be_alive(host: Host
     time.sleep(UNSERVED_S)
     try:
         # This heartbeat is too old for a running agent.
-        host.plane.heartbeat(time.monotonic_ns() - int(1.1e9))
+        host.plane.maps.heartbeat(time.monotonic_ns() - int(1.1e9))
         assert host.run(frame(State.ABSENT, b"data", seq=450)).ending == "miss_flooded"
-        host.plane.heartbeat(time.monotonic_ns() - int(4e9))
+        host.plane.maps.heartbeat(time.monotonic_ns() - int(4e9))
         assert host.run(frame(State.ABSENT, b"data", seq=450)).ending == "passed_unowned"
     finally:
         host.set_agent(True)

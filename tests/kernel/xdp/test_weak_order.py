@@ -34,7 +34,7 @@ def weak_host(pair: Pair) -> Iterator[HostUnderTest]:
 @pytest.fixture(scope="module")
 def functions(weak_host: HostUnderTest) -> dict[str, str]:
     """Returns the instructions of each function of the XDP program, as the JIT gets them."""
-    about = Path(f"/proc/self/fdinfo/{weak_host.plane.program_fd('xg_redirect')}").read_text()
+    about = Path(f"/proc/self/fdinfo/{weak_host.plane.maps.program_fd('xg_redirect')}").read_text()
     (number,) = re.findall(r"^prog_id:\s*(\d+)", about, re.M)
     command = ["bpftool", "prog", "dump", "xlated", "id", number]
     listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout

@@ -20,6 +20,7 @@ class Host:
         self.driver = driver
         self.resets = 1
         self.renewed = 0
+        self.attachments = self
         self.settings = SimpleNamespace(config=SimpleNamespace(gossip=SimpleNamespace()))
         self.settings.config.host = SimpleNamespace(uplinks=("eth0",))
         self.settings.config.gossip.flood_group = None
@@ -32,7 +33,7 @@ class Host:
     def has_interface(self, _uplink: object) -> bool:
         return True
 
-    def attached_on(self, _uplink: object) -> Any:
+    def for_uplink(self, _uplink: object) -> Any:
         return SimpleNamespace(group_index=0)
 
     def renew_program(self, _uplink: object) -> None:

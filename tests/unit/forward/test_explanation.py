@@ -162,8 +162,8 @@ def test_explanation_of_a_stray_has_a_line_for_each_step() -> None:
 
 
 def step_comments() -> dict[str, str]:
-    """Returns the comment on each step in explain.h, in the header's order."""
-    header = (ROOT / "csrc" / "forward" / "explain.h").read_text()
+    """Returns the comment on each step in steps.h, in the header's order."""
+    header = (ROOT / "csrc" / "forward" / "steps.h").read_text()
     return dict(re.findall(r"^\tX\((\w+)\)\s*/\* (.*?) \*/", header, re.M | re.S))
 
 

@@ -77,11 +77,15 @@ class Link:
     def check_verdict(self, row: Row) -> dict[str, int]:
         """Sends a frame, asserts its verdict, and returns the counters that increased."""
         self.host.forget_misses()  # Several rows use the same client.
-        before = self.host.plane.statistics()
+        before = self.host.plane.reports.statistics()
         self.far.send(row.frame)
         limit = time.monotonic() + WAIT_S
         while True:
-            risen = {name: n for name, n in self.host.plane.statistics().since(before).items() if n}
+            risen = {
+                name: n
+                for name, n in self.host.plane.reports.statistics().since(before).items()
+                if n
+            }
             verdicts = {name: count for name, count in risen.items() if name in VERDICTS}
             if verdicts:
                 break
@@ -114,7 +118,7 @@ class Link:
     @property
     def sockets(self) -> list[XskSocket]:
         """The AF_XDP sockets of the loops."""
-        loops = self.host.plane.loops
+        loops = self.host.plane.xsk.loops
         assert loops
         assert loops.plane
         return [queue.socket for queue in loops.plane._queues]

@@ -30,26 +30,28 @@ def link(host_link: Ends, request: pytest.FixtureRequest) -> Iterator[Link]:
 
 def verdicts_since(link: Link, before: Statistics) -> int:
     """Returns how many frames got a verdict since the statistics `before`."""
-    risen = link.host.plane.statistics().since(before)
+    risen = link.host.plane.reports.statistics().since(before)
     return sum(risen[name] for name in VERDICTS)
 
 
 def test_strays_are_encapsulated_in_place_and_counters_equal_the_rings(link: Link) -> None:
     link.host.set_agent(True)
     row = first("stray_forwarded")
-    before = link.host.plane.statistics()
+    before = link.host.plane.reports.statistics()
     [socket] = link.sockets
     at = socket.addresses
     rings = [producer(ring) for ring in (at.rx, at.tx)]
     for start in range(0, MANY, BURST):
-        behind = link.host.plane.statistics().loop_behind
+        behind = link.host.plane.reports.statistics().loop_behind
         link.far.send(*[row.frame] * BURST)
         until(lambda sent=start + BURST: verdicts_since(link, before) == sent)
         # In a slow guest, the loop may be behind. The XDP program then forwards by itself.
-        lost = 0 if link.program_sends else link.host.plane.statistics().loop_behind - behind
+        lost = (
+            0 if link.program_sends else link.host.plane.reports.statistics().loop_behind - behind
+        )
         for number in range(BURST - lost):
             assert link.far.receive_tunnelled(OWN_MAC) == row.output, f"{start + number}"
-    risen = link.host.plane.statistics().since(before)
+    risen = link.host.plane.reports.statistics().since(before)
     assert risen["handed_over"] + risen["loop_behind"] == risen["stray_forwarded"] == MANY
     assert verdicts_since(link, before) == MANY
     looped = risen["handed_over"]

@@ -119,7 +119,9 @@ def test_dispatcher_forwards_strays_beside_xdp_filter(
             else:
                 link.far.send(stray.frame)
             until(lambda: dropped(inside) == 1)
-        assert link.host.plane.statistics()["stray_forwarded"] == (2 if priority == FIRST else 1)
+        assert link.host.plane.reports.statistics()["stray_forwarded"] == (
+            2 if priority == FIRST else 1
+        )
     assert names(inside) == FILTER
 
 
@@ -140,7 +142,7 @@ def test_dispatcher_takeover_by_the_next_agent_loses_no_packet(filtered: Ends) -
     inside, _ = filtered
     stray = first("stray_forwarded")
     with linked(filtered, "xdp") as link:
-        before = link.host.plane.statistics()
+        before = link.host.plane.reports.statistics()
         sender = Sender(link, stray.frame)
         with successor(link.host) as after:
             sender.wait_for(MANY)
@@ -148,7 +150,7 @@ def test_dispatcher_takeover_by_the_next_agent_loses_no_packet(filtered: Ends) -
             assert names(inside) == f"{FILTER}, xg_entry"
             sender.wait_for(MANY)
             sent = sender.stop()
-            until(lambda: after.plane.statistics().since(before)["stray_forwarded"] == sent)
+            until(lambda: after.plane.reports.statistics().since(before)["stray_forwarded"] == sent)
     assert names(inside) == FILTER
 
 
@@ -158,7 +160,7 @@ def test_dispatcher_is_rebuilt_for_another_priority_and_for_new_queues(filtered:
         inside.run(after.plane.attach_packets)
         assert names(inside) == f"xg_entry, {FILTER}"
         before = program_on(inside)
-        inside.run(after.plane.renew_program, after.plane.uplinks[0])
+        inside.run(after.plane.attachments.renew_program, after.plane.uplinks[0])
         assert names(inside) == f"xg_entry, {FILTER}"
         assert program_on(inside) != before
 

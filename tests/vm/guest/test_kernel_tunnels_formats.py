@@ -138,7 +138,7 @@ def test_xdp_program_decapsulates_packets_from_the_kernels_tunnel(
     """GUE is the exception: the kernel writes no cookie, so all of its packets are refused."""
     host, devices = tunnel
     packets = openings(family)
-    before = host.plane.statistics()
+    before = host.plane.reports.statistics()
     with (
         closing(packet_socket(host.namespace, DEVICE)) as stack,
         devices.opened(family) as sender,
@@ -158,7 +158,7 @@ def test_xdp_program_decapsulates_packets_from_the_kernels_tunnel(
 
 def verdicts_since(host: HostUnderTest, before: object) -> dict[str, int]:
     """Returns how many tunnel packets got each verdict since the statistics `before`."""
-    risen = host.plane.statistics().since(before)  # type: ignore[arg-type]
+    risen = host.plane.reports.statistics().since(before)  # type: ignore[arg-type]
     names = (one for one in VERDICTS if one.startswith(("tunnel", "delivered", "misdirected")))
     return {name: risen[name] for name in names if risen[name]}
 
@@ -196,7 +196,7 @@ def test_kernel_fou_packets_are_refused(host_link: Ends, version: int) -> None:
         inside.run(host.plane.attach_packets)
         for family in (4, 6):
             packets = openings(family)
-            before = host.plane.statistics()
+            before = host.plane.reports.statistics()
             with devices.opened(family) as sender:
                 for packet in packets:
                     devices.put(sender, family, packet)

@@ -54,7 +54,7 @@ def test_loop_continues_after_the_interface_was_down(host_link: Ends) -> None:
         inside = host_link[0]
         inside.ip(f"link set {DEVICE} down")
         inside.ip(f"link set {DEVICE} up")
-        link.host.plane.check()
+        link.host.plane.xsk.check()
         assert link.host.plane.forwarding == "zero-copy"
         for _ in range(100):
             link.check(row)

@@ -43,13 +43,13 @@ def test_strays_through_a_bad_network_are_forwarded_as_they_arrive(host_link: En
             inside.run(host.plane.attach_packets)
             host.set_agent(True)
             link.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)
-            before = host.plane.statistics()
+            before = host.plane.reports.statistics()
             dropped = driver_drops(inside)
             sent = [numbered(frame, at, number) for number in range(STRAYS)]
             for one in sent:
                 link.send(one)
             came = forwarded(link)
-            risen = host.plane.statistics().since(before)
+            risen = host.plane.reports.statistics().since(before)
             dropped = driver_drops(inside) - dropped
     finally:
         outside.exec(f"tc qdisc del dev {OUTSIDE} root")

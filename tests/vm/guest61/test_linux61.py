@@ -123,7 +123,7 @@ def test_sockops_program_reports_open_and_close() -> None:
     with own_namespaces() as make:
         inside, outside = make_pair(make, connect)
         with host_under_test(inside) as host:
-            inside.run(host.plane.attach_sessions)
+            inside.run(host.plane.attachments.attach_sessions)
             assert inside.run(host.plane.attach_packets) == "native"
             events, port = connection_events(host, inside, outside)
     assert [(one.kind.split("_")[0], one.client, one.port) for one in events] == [
@@ -142,11 +142,11 @@ def test_existing_connections_are_tracked_only_if_opened_under_sockops() -> None
             ports = []
             for is_attached in (False, True):
                 if is_attached:
-                    inside.run(host.plane.attach_sessions)
+                    inside.run(host.plane.attachments.attach_sessions)
                 client = outside.run(socket.create_connection, service, WAIT_S, source)
                 ports.append(open_sockets.enter_context(client).getsockname()[1])
                 open_sockets.enter_context(listener.accept()[0])
-            found = unpack_records(b"".join(inside.run(host.plane.read_sockets)))
+            found = unpack_records(b"".join(inside.run(host.plane.reports.read_sockets)))
     assert {one.client_port: one.host for one in found} == dict(zip(ports, (1, 0), strict=True))
 
 
@@ -156,14 +156,14 @@ def test_resets_are_counted() -> None:
     with own_namespaces() as make:
         inside, outside = make_pair(make, connect)
         with host_under_test(inside) as host:
-            inside.run(host.plane.attach_sessions)
-            assert host.plane.uncounted_resets == ""
+            inside.run(host.plane.attachments.attach_sessions)
+            assert host.plane.attachments.uncounted_resets == ""
             with outside.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
                 # A client's attempt at QUIC must not count as a reset.
                 datagrams.sendto(bytes(1200), (str(VIPS[4]), PORT))
             with pytest.raises(ConnectionRefusedError):
                 outside.run(socket.create_connection, (str(VIPS[4]), PORT), WAIT_S)
-            assert host.plane.outcomes()[service].vip_resets == 1
+            assert host.plane.reports.outcomes()[service].vip_resets == 1
 
 
 def connection_events(

@@ -29,5 +29,5 @@ def test_golden_packets_get_their_verdicts_under_lockdown(host_link: Ends) -> No
     with host_under_test(inside) as host:
         host.set_flood()
         check(host, [row for row in golden_rows() if row.agent_alive])
-        inside.run(host.plane.attach_sessions)
-        assert "lockdown=confidentiality forbids" in host.plane.uncounted_resets
+        inside.run(host.plane.attachments.attach_sessions)
+        assert "lockdown=confidentiality forbids" in host.plane.attachments.uncounted_resets

@@ -125,7 +125,7 @@ def test_data_path_continues_after_the_link_was_down(nic: Linked) -> None:
     for state in ("down", "up"):
         inside.ip(f"link set {DEVICE} {state}")
     link.wait_for_carrier()
-    link.host.plane.check()
+    link.host.plane.xsk.check()
     assert link.host.plane.forwarding == mode
     for _ in range(10):
         check_long(link)

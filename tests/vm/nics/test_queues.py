@@ -30,7 +30,7 @@ def test_second_igb_queue_gets_a_loop_and_both_forward_their_flows(
     with linked(link_of("igb"), "zero-copy") as link:
         assert len(link.sockets) == 1
         inside.exec(f"ethtool -L {DEVICE} combined 2")
-        inside.run(link.host.plane.check, 2)
+        inside.run(link.host.plane.xsk.check, 2)
         link.wait_for_carrier()
         rings = [one.addresses.tx for one in link.sockets]
         before = [producer(ring) for ring in rings]
@@ -54,7 +54,7 @@ def test_zero_copy_sockets_follow_the_size_of_the_rx_ring(link_of: Callable[[str
     with linked(link_of("igb"), "zero-copy") as link:
 
         def reserved() -> list[int]:
-            inside.run(link.host.plane.check, 1)
+            inside.run(link.host.plane.xsk.check, 1)
             return [one._umem.frames - FRAMES_PER_QUEUE for one in link.sockets]
 
         assert reserved() == [512]
