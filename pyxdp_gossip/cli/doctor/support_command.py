@@ -11,6 +11,7 @@ import subprocess
 import tarfile
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any, Final
@@ -23,6 +24,7 @@ from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.text_file import read_text
 from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.dataplane.identity import with_interface
 from pyxdp_gossip.errors import GossipError, HostError
 from pyxdp_gossip.history.json_view import anomaly_dict
 from pyxdp_gossip.history.store import search
@@ -96,7 +98,9 @@ def contents(path: Path, config: Config) -> Iterator[tuple[str, str]]:
     )
     for name, command in COMMANDS.items():
         yield name, command_output(*command)
-    for interface in config.host.uplinks:
+    with suppress(HostError):  # doctor.txt reports an interface that cannot be chosen.
+        config = with_interface(config)
+    for interface in filter(None, config.host.uplinks):
         for name, command in INTERFACE_COMMANDS.items():
             yield f"{interface}-{name}.txt", command_output(*command, interface)
 

@@ -155,6 +155,18 @@ def test_redirected_dump_has_mode_600_and_reports_omitted_sessions(
     assert len(json.loads(path.read_text())["session"]) == 2
 
 
+def test_support_names_the_files_of_an_interface_that_the_agent_chose(
+    hosts: nodes.Pair, tmp_path: Path
+) -> None:
+    host, archive = hosts[0], tmp_path / "support.tar.gz"
+    host.configure({"host": {"interface": f"{DEVICE[:-1]}*"}})
+    run_command(
+        "support", "--config", str(host.config), str(archive), namespace=host.namespace.name
+    )
+    with tarfile.open(archive) as packed:
+        assert f"support/{DEVICE}-driver.txt" in packed.getnames()
+
+
 def test_support_packs_everything_but_secrets(hosts: nodes.Pair, tmp_path: Path) -> None:
     host = hosts[0]
     host.start_synced()
