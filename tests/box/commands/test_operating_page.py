@@ -237,8 +237,9 @@ class Operator:
             assert words in actual or "proxy" in words
 
     def observe(self, code: str) -> None:
-        self.settings.append(code)
-        self.edit("", code)
+        table, key = code.splitlines(keepends=True)
+        self.settings.append(key)
+        self.edit(table, code)
         self.type_on_all("pyxdp-gossip reload")
 
     def forward_one(self, code: str) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Prints the tables of docs/hand-off.md. Run `python -m tests.box.hand_off` as root."""
+"""Prints the hand-off's measured tables. Run `python -m tests.box.hand_off` as root."""
 
 from tests.box.hand_off.scenes import SCENES, VARIANTS, Result, play, play_http3
 

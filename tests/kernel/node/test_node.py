@@ -231,13 +231,14 @@ def test_node_that_gets_no_thread_can_start_later(
 def test_start_that_fails_at_the_last_step_detaches_everything(
     host: AgentHost, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    whole = getattr(Dataplane, step)
+    owner = Attachments if step == "attach_sessions" else Dataplane
+    whole = getattr(owner, step)
 
-    def broken(plane: Dataplane, _: object = None, **_options: object) -> str:
+    def broken(plane: object, _: object = None, **_options: object) -> str:
         whole(plane)
         raise HostError("the kernel refused")
 
-    monkeypatch.setattr(Dataplane, step, broken)
+    monkeypatch.setattr(owner, step, broken)
     node = node_of(host)
     with pytest.raises(HostError, match="the kernel refused"):
         host.namespace.run(node.start)
