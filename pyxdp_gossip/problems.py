@@ -400,7 +400,7 @@ NO_AF_XDP_WITHOUT_MULTICAST: Final = NO_AF_XDP.variant(
 CONNTRACK_UNAVAILABLE: Final = _declare(
     "conntrack_unavailable",
     WARNING,
-    "{services} is behind NAT, and is only observed, not protected: {reason}",
+    "{services} is behind NAT, and its strays are not forwarded: {reason}",
     "{remedy}",
     "[CAP_SYS_ADMIN](../SECURITY.md#capabilities), `nf_conntrack` or its BTF was missing at the "
     "agent's start.",
@@ -408,8 +408,7 @@ CONNTRACK_UNAVAILABLE: Final = _declare(
 MODULE_MISSING: Final = _declare(
     "module_missing",
     WARNING,
-    "{services} is only observed, not protected: the kernel cannot load the modules for a tc "
-    "filter",
+    "strays of {services} are not forwarded: the kernel cannot load the modules for a tc filter",
     "run `modprobe -a {modules}`, and restart the agent",
     "A veth also needs these [modules](install.md#kernel-modules).",
 )

@@ -41,7 +41,7 @@
 	X(udp_returned, TX, "A forwarded UDP datagram that was returned to the sending host.") \
 	X(syn_returned, TX, "A forwarded SYN, sent back because this host does not accept it.") \
 	X(miss_flooded, TX, "A packet sent to all hosts to find its session's owner.") \
-	X(miss_over_budget_new, DROP, "A packet of a new unknown flow, over the rate limit.") \
+	X(miss_over_budget_new, DROP, "The first packet of an unknown flow, over the rate limit.") \
 	X(miss_over_budget_seen, DROP, "A later packet of an unknown flow, over the rate limit.") \
 	X(miss_no_flood, DROP, "A packet to forward, but no other host is reachable.") \
 	X(miss_waits, DROP, "A RST or rate-limited packet of a failed host's session.") \

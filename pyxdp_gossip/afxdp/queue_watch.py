@@ -35,7 +35,7 @@ class QueueWatch:
                 self._reported = link.rx_queues
                 warnings.warn(
                     f"{link.name} now has {link.rx_queues} RX queues instead of "
-                    f"{opened.rx_queues}, and packets on the new queues go to the host's stack: "
-                    "reopen the sockets",
+                    f"{opened.rx_queues}, so packets on the new queues bypass AF_XDP; "
+                    "close this program's AF_XDP sockets and open them again",
                     RuntimeWarning, 2,
                 )  # fmt: skip

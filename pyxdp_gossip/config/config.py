@@ -119,7 +119,8 @@ TABLES: Final = {
                 "Path of the Unix socket (mode 0660). The agent keeps its state files in the same "
                 "directory.",
                 example='"/run/pyxdp-gossip/host-3.sock"',
-                default_is="`/run/pyxdp-gossip/host-ID.sock`; ID is `[host] id` or `auto`",
+                default_is="`/run/pyxdp-gossip/host-ID.sock`, with `[host] id` or the word `auto` "
+                "as ID",
             ),
             "group": Setting(
                 TEXT,

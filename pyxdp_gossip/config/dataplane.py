@@ -89,7 +89,7 @@ class DataplaneConfig:
         PATH,
         "Directory in a BPF file system for the programs and maps that outlive the agent.",
         example='"/sys/fs/bpf/pyxdp-gossip/host-3"',
-        default_is=f"`{DEFAULT_PINS}/host-ID`; ID is `[host] id` or `auto`",
+        default_is=f"`{DEFAULT_PINS}/host-ID`, with `[host] id` or the word `auto` as ID",
     )
     flood_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
@@ -161,7 +161,7 @@ class DataplaneConfig:
     )
     next_program: Path | None = key(
         PATH,
-        "Path of a pinned XDP program that receives the packets that the agent's program passes: "
+        "Path of a pinned XDP program to run on each packet that the agent passes to the stack: "
         "[network.md](network.md#other-xdp-programs).",
         example='"/sys/fs/bpf/filter"',
         default=None,
@@ -188,9 +188,8 @@ class DataplaneConfig:
     )
     reset_idle_after_s: int | None = key(
         integer(1, RESET_IDLE_MAX_S),
-        "Seconds to wait before resetting a dead host's idle connections; the wait is at least "
-        "`silence_s`. Choose more than the router needs to withdraw a host, and set it on all "
-        "hosts.",
+        "Seconds to wait before resetting a dead host's idle connections (at least `silence_s`). "
+        "Make it longer than the router takes to withdraw a host. Use one value on all hosts.",
         "If the host was only unreachable, its idle connections are reset needlessly.",
         example="10",
         default=None,

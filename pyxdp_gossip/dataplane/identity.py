@@ -51,12 +51,8 @@ def with_interface(config: Config) -> Config:
         address = config.host.address
         default = default_interface(address.version if address else config.gossip.version or 4)
         if default is None or default not in names:
-            what = (
-                f'no interface that matches "{pattern}"'
-                if config.host.interface
-                else ("no interface")
-            )
-            raise HostError(f"{what} has the default route: set [host] interface")
+            matching = f' that matches "{pattern}"' if config.host.interface else ""
+            raise HostError(f"no interface{matching} has the default route: set [host] interface")
         names = [default]
     return replace(config, host=replace(config.host, interface=names[0]))
 

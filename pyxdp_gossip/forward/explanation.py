@@ -178,8 +178,8 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "flooded_syn": Wording(
         KIND,
         "A SYN.",
-        "This SYN was sent to all hosts. It is dropped, because otherwise every host would open "
-        "the connection.",
+        "Another host sent this SYN to all hosts. Each drops it, because otherwise all would open "
+        "the connection. The client retransmits the SYN.",
     ),
     "opens": Wording(
         KIND,

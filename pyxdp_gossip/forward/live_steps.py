@@ -81,7 +81,7 @@ LIVE_WORDINGS: Final[Mapping[str, Wording]] = {
     ),
     "over_limit": Wording(
         LIMIT,
-        "No, the rate limit is currently reached.",
+        "No, this host has reached its rate limit for sending packets to all hosts.",
         "The packet is dropped, and the client is not reset.",
     ),
     "maybe_over_limit": Wording(

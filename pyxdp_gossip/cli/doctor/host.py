@@ -142,6 +142,8 @@ def clock(context: CheckContext) -> Iterator[Finding]:
     if now < CLOCK_MIN_S:
         date = time.strftime("%Y-%m-%d", time.gmtime(now))
         remedy = "set the clock, and run an NTP client"
-        yield Finding("clock", "problem", f"the clock shows {date}, a past date", remedy)
+        yield Finding(
+            "clock", "problem", f"the system clock is far behind: it shows {date}", remedy
+        )
     else:
         yield Finding("clock", "ok", time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(now)))

@@ -156,7 +156,8 @@ def read_standard_input() -> str:
         raise ConfigError(f"standard input has {what}")
     if is_capture(data):
         raise ConfigError(
-            "standard input is a capture file: use `--pcap - --number N`, or `replay -`"
+            "standard input is a capture file, not one packet: use `--pcap - --number N` for its "
+            "packet N, or the command `replay -` for all packets"
         )
     try:
         return decode(data, "standard input")

@@ -39,8 +39,8 @@ DISABLE_LRO: Final = "ethtool -K {name} lro off rx-gro-hw off"
 LIMITS: Final[Mapping[str, Limits]] = {
     "bnxt_en": Limits(
         "bnxt_xdp.c, bnxt_xdp_set()",
-        undetectable="ethtool -L {name} rx 0 tx 0 combined N, "
-        "and ethtool -G {name} tcp-data-split off",
+        undetectable="ethtool -L {name} rx 0 tx 0 combined N (N is the number of queues), "
+        "then ethtool -G {name} tcp-data-split off",
     ),
     "ena": Limits("ena_xdp.h, ena_xdp_allowed()", 3498, "combined {count}"),
     "gve": Limits(
