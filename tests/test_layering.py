@@ -61,7 +61,7 @@ LAYERS = {
     "dataplane": [
         {"drivers", "identity", "settings", "uplink"}, {"programs"}, {"checks", "maps"},
         {"live_explain", "table_growth"}, {"detach", "live_tables", "xdp_program", "xsk_loops"},
-        {"attachments"}, {"dataplane"},
+        {"attachments"}, {"runtime"}, {"dataplane"},
     ],
     "agent": [
         {"context", "loop", "startup"}, {"network", "reset"}, {"node_events", "sessions"},

@@ -62,14 +62,13 @@ OWN_TRAFFIC: Final = Section(
         "bulk transfers": _load("bulk"),
         "new connections that close at once": _load("connections"),
         "the same, compared with no XDP program": _load("connections", peer="nothing"),
-        "new connections that stay open for 0.3 s": _load("announced connections"),
         "new HTTPS connections": _load("HTTPS connections"),
         "new HTTPS connections, resumed": _load("resumed HTTPS connections"),
         "new connections, under `assess` alone": _load("connections", "assess", "nothing"),
     },
     "A higher ratio is better. Each rate is what one core would reach, computed from the CPU time "
-    "of client, nginx, agent and veth together. Connections that close at once end before the "
-    "agent announces them; those that stay open enter the table and the gossip. About a quarter of "
+    "of client, nginx, agent and veth together. These new connections end before the agent "
+    "announces them, so they cost no table entry and no gossip. About a quarter of "
     "the cost of a new connection is a tc filter that only a veth needs, and not a real NIC. The "
     "POP has one host: [scaling.md](scaling.md) has what each further host adds.",
 )
@@ -77,21 +76,12 @@ PACKETS: Final = Section(
     "One packet in the XDP program",
     "xdp",
     {
-        f"{what}; {count:,} sockets": {"what": what, "entries": count}
-        for count in (100_000, MILLION)
-        for what in (
-            "own connection, ACK of two segments",
-            "own connection, ACK of 64 KiB",
-            "received stray",
-            "SYN",
-            "SYN, with hand_off",
-        )
-    }
-    | {"forwarded stray; 1,000,000 sessions": {"what": "segment of a stray", "order": "random"}},
-    "A lower ratio is better. Cache misses limit these times, because each packet belongs to "
-    "another session. A stray costs one host the forwarding, and its owner the receiving. With "
-    "`hand_off`, a SYN also costs a lookup of its listener. The last line compares all the work of "
-    "forwarding with a single lookup in the kernel's LRU hash map.",
+        "forwarded TCP segment": {"what": "segment of a stray", "order": "random"},
+        "forwarded UDP datagram": {"what": "UDP datagram of a stray", "order": "random"},
+    },
+    "A lower ratio is better. Each line compares all the work of forwarding with a single lookup "
+    "in the kernel's LRU hash map. Cache misses limit both, because each packet belongs to another "
+    "of a million sessions.",
 )
 FORWARDING: Final = Section(
     "Forwarding over a veth",

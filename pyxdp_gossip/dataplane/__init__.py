@@ -21,19 +21,16 @@ process's resources, and only `detach()` removes programs and pins. Only the age
 tables, from one thread. The programs, the loops and other processes read them without a lock.
 
 * `dataplane.py` defines `Dataplane`, which owns the life cycle and the parts for the other jobs.
-* `program_config.py` publishes the programs' configuration.
-* `peers.py` writes the header templates and the accepted peers.
-* `reports.py` reads the counters and the services' sockets.
-* `queries.py` runs the programs on the agent's own frames.
 * `settings.py` derives the programs' settings from the configuration.
 * `uplink.py` describes an interface that receives client traffic.
 * `attachments.py` attaches, restores and detaches all programs.
 * `xdp_program.py` attaches the XDP program by a link or through libxdp's dispatcher.
-* `xsk_control.py` starts and stops the AF_XDP loops of `xsk_loops.py`, or lends their queues.
+* `xsk_loops.py` starts the AF_XDP loops.
 * `table_growth.py` enlarges a session table while packets flow.
 * `detach.py` removes the programs and pins that a killed agent left behind.
 * `live_tables.py` copies a running agent's tables for another process.
 * `live_explain.py` explains a frame's verdict from the live tables and sockets.
+* `runtime/` configures and queries the running programs.
 * `maps/` opens, pins, reads and writes the maps.
 * `programs/` attaches, pins and runs individual programs.
 * `drivers/` lists the features and quirks of NIC drivers.

@@ -20,15 +20,15 @@ from pyxdp_gossip.dataplane.maps.services import (
     read_services,
     write_services,
 )
-from pyxdp_gossip.dataplane.peers import Peers
-from pyxdp_gossip.dataplane.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.programs import link_pins, next_program, udp_egress
-from pyxdp_gossip.dataplane.queries import Queries
-from pyxdp_gossip.dataplane.reports import Reports
+from pyxdp_gossip.dataplane.runtime.peers import Peers
+from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
+from pyxdp_gossip.dataplane.runtime.queries import Queries
+from pyxdp_gossip.dataplane.runtime.reports import Reports
+from pyxdp_gossip.dataplane.runtime.xsk_control import XskControl
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.table_growth import TableGrowth
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.dataplane.xsk_control import XskControl
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.forwarder import unpack_services
 from pyxdp_gossip.session import Address, Service

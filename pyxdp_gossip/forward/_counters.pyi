@@ -24,14 +24,14 @@ class CounterAttributes:
 
     @property
     def passed_fragment(self) -> int:
-        """A non-first fragment: not to a VIP, or the first was passed.
+        """A non-first fragment of a packet that stays on this host.
 
         The frame is passed to the stack.
         """
 
     @property
     def fragment_unknown(self) -> int:
-        """A non-first fragment to a VIP; the first was not seen.
+        """A fragment to a VIP whose first fragment was not seen.
 
         The frame is passed to the stack.
         """
@@ -52,7 +52,10 @@ class CounterAttributes:
 
     @property
     def passed_icmp_own(self) -> int:
-        """An ICMP error about a local or unowned session. The frame is passed to the stack."""
+        """An ICMP error about a session that is local or has no owner.
+
+        The frame is passed to the stack.
+        """
 
     @property
     def passed_other_host(self) -> int:
@@ -78,7 +81,7 @@ class CounterAttributes:
 
     @property
     def passed_lost(self) -> int:
-        """A packet whose owner has failed. A TCP client gets a reset.
+        """A packet of a failed host's session. TCP clients get a reset.
 
         The frame is passed to the stack.
         """
@@ -103,14 +106,11 @@ class CounterAttributes:
 
     @property
     def passed_udp_new(self) -> int:
-        """A UDP datagram to a service that may open a new session.
-
-        The frame is passed to the stack.
-        """
+        """A UDP datagram that may open a new session. The frame is passed to the stack."""
 
     @property
     def passed_no_taker(self) -> int:
-        """A new connection kept here: no host could take the hand-off.
+        """A new connection kept here because no other host can take it.
 
         The frame is passed to the stack.
         """
@@ -144,7 +144,7 @@ class CounterAttributes:
 
     @property
     def udp_returned(self) -> int:
-        """Forwarded UDP, sent back to refuse it or to confirm its owner. The frame is sent."""
+        """A forwarded UDP datagram that was returned to the sending host. The frame is sent."""
 
     @property
     def syn_returned(self) -> int:
@@ -152,27 +152,27 @@ class CounterAttributes:
 
     @property
     def miss_flooded(self) -> int:
-        """A packet with no reachable known owner, flooded to all hosts. The frame is sent."""
+        """A packet sent to all hosts to find its session's owner. The frame is sent."""
 
     @property
     def miss_over_budget_new(self) -> int:
-        """A packet of a new flow, over the flood rate limit. The frame is dropped."""
+        """The first packet of an unknown flow, over the rate limit. The frame is dropped."""
 
     @property
     def miss_over_budget_seen(self) -> int:
-        """A packet of a repeated flow, over the flood rate limit. The frame is dropped."""
+        """A later packet of an unknown flow, over the rate limit. The frame is dropped."""
 
     @property
     def miss_no_flood(self) -> int:
-        """A packet that could not be flooded: no other host is reachable. The frame is dropped."""
+        """A packet to forward, but no other host is reachable. The frame is dropped."""
 
     @property
     def miss_waits(self) -> int:
-        """A packet whose owner has failed: a RST, or over the rate limit. The frame is dropped."""
+        """A RST or rate-limited packet of a failed host's session. The frame is dropped."""
 
     @property
     def miss_relayed(self) -> int:
-        """A packet sent to another host, which floods it for this host. The frame is sent."""
+        """A packet that another host is asked to send to all hosts. The frame is sent."""
 
     @property
     def fragment_forwarded(self) -> int:
@@ -180,7 +180,7 @@ class CounterAttributes:
 
     @property
     def fragment_over_budget(self) -> int:
-        """A fragment of a flooded packet, over the rate limit. The frame is dropped."""
+        """A fragment for all hosts that exceeded the rate limit. The frame is dropped."""
 
     @property
     def dropped_tiny_fragment(self) -> int:
@@ -192,11 +192,11 @@ class CounterAttributes:
 
     @property
     def icmp_flooded(self) -> int:
-        """An ICMP error about an unknown session, flooded to all hosts. The frame is sent."""
+        """An ICMP error about an unknown session, sent to all hosts. The frame is sent."""
 
     @property
     def icmp_dropped(self) -> int:
-        """An ICMP error that was not flooded: rate limit or no flood group.
+        """An ICMP error for all hosts: rate-limited, or no multicast group.
 
         The frame is dropped.
         """
@@ -207,7 +207,7 @@ class CounterAttributes:
 
     @property
     def fragment_no_frames(self) -> int:
-        """A packet to fragment, but no AF_XDP frames were free. The frame is dropped."""
+        """An oversized packet. AF_XDP had no buffers to fragment it. The frame is dropped."""
 
     @property
     def too_big_answered(self) -> int:
@@ -261,7 +261,10 @@ class CounterAttributes:
 
     @property
     def delivered_flood(self) -> int:
-        """A flooded packet that belongs to a local session. The frame is passed to the stack."""
+        """A packet of a local session that was sent to all hosts.
+
+        The frame is passed to the stack.
+        """
 
     @property
     def delivered_fragment(self) -> int:
@@ -284,19 +287,19 @@ class CounterAttributes:
 
     @property
     def flood_unknown(self) -> int:
-        """A flooded packet that belongs to no local session. The frame is dropped."""
+        """A packet that was sent to all hosts. Its session is not local. The frame is dropped."""
 
     @property
     def flood_syn(self) -> int:
-        """A flooded SYN. Flooded packets never open a session. The frame is dropped."""
+        """A SYN that was sent to all hosts. No host accepts such a SYN. The frame is dropped."""
 
     @property
     def misdirected_flooded(self) -> int:
-        """A forwarded packet of no local session, flooded once. The frame is sent."""
+        """A packet forwarded here by mistake, then sent to all hosts. The frame is sent."""
 
     @property
     def misdirected_dropped(self) -> int:
-        """A forwarded packet of no local session, not sent on. The frame is dropped."""
+        """A packet forwarded here by mistake, and then dropped. The frame is dropped."""
 
     @property
     def tunnel_bad_source(self) -> int:
@@ -325,7 +328,7 @@ class CounterAttributes:
 
     @property
     def tunnel_ecn_dropped(self) -> int:
-        """A congestion-marked tunnel packet with a non-ECN payload. The frame is dropped."""
+        """A congestion-marked tunnel packet whose payload lacks ECN. The frame is dropped."""
 
     @property
     def probe_answered(self) -> int:
@@ -344,14 +347,14 @@ class CounterAttributes:
 
     @property
     def observed_miss(self) -> int:
-        """A packet that would be flooded, but observe mode is on.
+        """A packet that would go to all hosts, but observe mode is on.
 
         The frame is passed to the stack.
         """
 
     @property
     def observed_icmp(self) -> int:
-        """An ICMP error that would be sent on, but observe mode is on.
+        """An ICMP error that would be forwarded, but observe mode is on.
 
         The frame is passed to the stack.
         """
@@ -365,14 +368,14 @@ class CounterAttributes:
 
     @property
     def socket_events_lost(self) -> int:
-        """Socket events lost to a full ring. All sockets are rescanned.
+        """Socket events lost to a full ring buffer. Sockets are rescanned.
 
         This counter is not a verdict.
         """
 
     @property
     def packet_events_lost(self) -> int:
-        """Packet events lost to a full ring, which can cause extra floods.
+        """Packet events that were lost because a ring buffer was full.
 
         This counter is not a verdict.
         """
@@ -397,7 +400,7 @@ class CounterAttributes:
 
     @property
     def flood_copies(self) -> int:
-        """Unicast copies of floods, sent to hosts that multicast does not reach.
+        """Unicast packets sent to hosts that multicast does not reach.
 
         This counter is not a verdict.
         """
@@ -412,7 +415,7 @@ class CounterAttributes:
 
     @property
     def flood_copies_lost(self) -> int:
-        """Unicast copies of floods that an AF_XDP loop could not send.
+        """Unicast copies of a packet for all hosts that could not be sent.
 
         This counter is not a verdict.
         """

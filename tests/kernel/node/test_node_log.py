@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from pyxdp_gossip.dataplane.reports import Reports
+from pyxdp_gossip.dataplane.runtime.reports import Reports
 from pyxdp_gossip.errors import HostError
 from tests.kernel import nodes
 from tests.kernel.agent_host import AgentHost

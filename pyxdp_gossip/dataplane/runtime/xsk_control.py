@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from pyxdp_gossip.afxdp.guest import SLOT, Loan
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
-from pyxdp_gossip.dataplane.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.programs import next_program
+from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.dataplane.xsk_loops import XskLoops

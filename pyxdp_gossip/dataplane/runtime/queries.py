@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 
 from pyxdp_gossip.dataplane.live_explain import explain_live, kernel_view, live_forwarder
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
-from pyxdp_gossip.dataplane.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.programs.replay import replay
+from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.forward.explanation import Explanation
