@@ -82,7 +82,8 @@ class SessionRows:
 
     def table(self, owners: OwnerStates) -> SessionTable:
         """Builds the table with twice the needed capacity, so that no insert fails."""
-        table = SessionTable(self._family, buckets_for(2 * len(self)), owners)
+        # In a tiny table, a few keys may share their buckets, and evict a closed session.
+        table = SessionTable(self._family, buckets_for(max(2 * len(self), 4096)), owners)
         size, keys = len(self._keys) // max(len(self), 1), memoryview(self._keys)
         for at, (owner, is_closed) in enumerate(zip(self._owners, self._closed, strict=True)):
             key = keys[at * size : (at + 1) * size]
