@@ -93,16 +93,16 @@ static __always_inline volatile __u64 *find_mark(struct flow_slot *slot, __u64 h
 	return NULL;
 }
 
-/* Returns the place for a new mark. In a full slot, the victim rotates with the time, so that a
- * stale mark cannot stay for good. */
-static __always_inline volatile __u64 *place_for_mark(struct flow_slot *slot, __u8 now)
+/* Returns the place for a new mark. In a full slot, that is always the last place, because the
+ * verifier of Linux 6.1 refused a computed index. */
+static __always_inline volatile __u64 *place_for_mark(struct flow_slot *slot)
 {
 	volatile __u64 *marks = slot->open_marks;
 
-	for (int i = 0; i < MARKS_PER_SLOT; i++)
+	for (int i = 0; i < MARKS_PER_SLOT - 1; i++)
 		if (!marks[i])
 			return &marks[i];
-	return &marks[(now * MARKS_PER_SLOT) >> 8];
+	return &marks[MARKS_PER_SLOT - 1];
 }
 
 /* Marks a session whose socket accepts `ack`. `is_missing` means that the table lacks the session.
@@ -120,7 +120,7 @@ static __always_inline int mark_open(__u64 hash, __u32 ack, __u16 forwarder, int
 		return 0;
 	at = find_mark(slot, hash, &mark);
 	if (!at) {
-		at = place_for_mark(slot, now);
+		at = place_for_mark(slot);
 		mark.since = now;
 	}
 	is_overdue = is_missing && (__u8)(now - mark.since) >= MISSING_TICKS;
