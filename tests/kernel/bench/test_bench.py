@@ -80,13 +80,13 @@ def test_readers_that_share_a_table_are_compared_with_one_alone() -> None:
 
 def test_xdp_benchmark_writes_its_rows_and_leaves_nothing_behind(tmp_path: Path) -> None:
     path = tmp_path / "xdp.json"
-    quickly = "from bench import __main__, xdp; xdp.FULL = xdp.QUICK; __main__.main()"
+    quickly = "from bench.__main__ import main, xdp; xdp.FULL = xdp.QUICK; main()"
     argv = [sys.executable, "-c", quickly, "xdp", "--json", str(path), "--seed", "3"]
     process = subprocess.Popen(argv, stdout=subprocess.DEVNULL, cwd=ROOT)
     assert process.wait(WAIT_TIMEOUT_S) == 0
     result = json.loads(path.read_text())
     assert (result["bench"], result["seed"]) == ("xdp", 3)
-    assert {row["what"] for row in result["rows"]} >= {"no service", "segment of an own session"}
+    assert {row["what"] for row in result["rows"]} >= {"no service", "received stray"}
     assert stale_resources(process.pid) == []
 
 

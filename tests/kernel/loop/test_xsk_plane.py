@@ -161,7 +161,7 @@ def test_busy_queue_does_not_keep_the_others_from_opening(site: Site) -> None:
     plane = site.plane()
     with Umem(4) as umem, site.near.run(XskSocket, umem, NEAR, 1):
         for registered in ([0], [0, 2]):
-            with pytest.raises(HostError, match=f"on {NEAR}, queue 1 .*has an AF_XDP socket"):
+            with pytest.raises(HostError, match=f"{NEAR}, queue 1 .*has an AF_XDP socket"):
                 site.near.run(lambda: plane.open(wait_s=0))
             assert site.registered() == registered
     site.near.run(plane.open)

@@ -78,6 +78,8 @@ def test_configuration_is_read_alike(tmp_path: Path, name: str) -> None:
     (tmp_path / "quic.key").write_text("0123456789abcdef" * 2)
     assert printed(folders()[0], "keygen", "--add", tmp_path / "gossip.key")[0] == 0
     old, new = documents("config", "check", config)
+    # A warning is a sentence for people, which may be reworded.
+    assert len(old.pop("warnings")) == len(new.pop("warnings"))
     assert old == new
     old, new = documents("config", "show", config)
     assert [row for row in old if row not in new] == []
