@@ -94,10 +94,17 @@ SECTIONS: Final[tuple[tuple[str, str, str, Columns], ...]] = (
     ("join", "One more host",
      "At {sessions:,} sessions of each host. The join ends when all of them are known; where it "
      "would take more than 10 s it ends *partial*, and floods find what is missing.", JOIN),
-    ("unit cost", "Unit costs",
-     "`Costs` in `bench/scaling/formulas.py` says what each is; `record` comes on top of its "
-     "datagram.", COSTS),
+    ("unit cost", "Unit costs", "The tables above are computed from these measurements.", COSTS),
 )  # fmt: skip
+COST_NAMES: Final = {
+    "receive": "read a datagram from the socket, in a full burst",
+    "beat": "handle a datagram with only a heartbeat",
+    "log": "handle a datagram with session records, not counting the records",
+    "record": "decrypt a session record and insert it",
+    "other": "handle another datagram, such as a list of services",
+    "turn": "run an idle iteration of the event loop",
+    "member_bytes": "memory for each other host",
+}
 
 
 def estimate(value: float) -> float:
@@ -170,6 +177,7 @@ def page(
     first = rows["cost"][0], rows["join"][0]
     load = {"opens": first[0]["opens"], "sessions": first[1]["sessions"] // first[1]["hosts"]}
     costs = {row["case"]: row["value"] for row in rows["unit cost"]}
+    rows["unit cost"] = [{**row, "case": COST_NAMES[row["case"]]} for row in rows["unit cost"]]
     introduction = INTRODUCTION.format(
         records=round(costs["log"] / costs["record"]),
         summary=summary(rows, **load),
