@@ -23,7 +23,7 @@ struct {
 struct expected {
 	__u8 destination[6];
 	__u16 inner_offset;	/* The length of the outer headers, if the forwarder adds any. */
-	__u32 vip_be;
+	__u32 vip_be;		/* The last 32 bits of the VIP. */
 };
 
 struct {
@@ -62,9 +62,12 @@ int bench_send(struct xdp_md *ctx)
 	__u32 zero = 0;
 	struct sending *s = bpf_map_lookup_elem(&sending, &zero);
 
-	if (!s || data + FRAME_LEN > end)
+	if (!s || data + FRAME4_LEN > end)
 		return XDP_ABORTED;
-	next_frame(s, data);
+	if (data + FRAME6_LEN <= end)
+		next_frame(s, data, FRAME6_LEN);
+	else
+		next_frame(s, data, FRAME4_LEN);
 	return bpf_redirect(s->ifindex, 0);
 }
 
@@ -79,7 +82,7 @@ int bench_sink_plain(struct xdp_md *ctx)
 	__u32 zero = 0;
 	struct expected *want = bpf_map_lookup_elem(&expected, &zero);
 
-	if (!want || data + FRAME_LEN > end)
+	if (!want || data + FRAME4_LEN > end)
 		return sink(0);
 	return sink(*(__u32 *)eth->destination == *(__u32 *)want->destination &&
 		    eth->ethertype_be == XG_BE16(XG_ETHERTYPE_IPV4) &&
@@ -95,15 +98,18 @@ int bench_sink_tunnel(struct xdp_md *ctx)
 	struct xg_eth *eth = data;
 	__u32 zero = 0;
 	struct expected *want = bpf_map_lookup_elem(&expected, &zero);
-	struct xg_ipv4 *inner;
+	struct xg_ipv4 *ip4;
+	struct xg_ipv6 *ip6;
 
 	if (!want || (void *)(eth + 1) > end)
 		return sink(0);
-	inner = data + (want->inner_offset & 0x7f);
-	if ((void *)(inner + 1) > end)
+	ip4 = data + (want->inner_offset & 0x7f);
+	ip6 = (void *)ip4;
+	if ((void *)(ip6 + 1) > end || *(__u32 *)eth->destination != *(__u32 *)want->destination)
 		return sink(0);
-	return sink(*(__u32 *)eth->destination == *(__u32 *)want->destination &&
-		    inner->version_ihl == 0x45 && inner->destination_be == want->vip_be);
+	if (ip4->version_ihl >> 4 == 6)
+		return sink(ip6->destination_be[3] == want->vip_be);
+	return sink(ip4->version_ihl == 0x45 && ip4->destination_be == want->vip_be);
 }
 
 /* The baseline for forwarding in XDP. It reads one cache line of the frame and nothing else. */

@@ -73,9 +73,9 @@ static int send_batch(struct sender *sender, struct sending *s)
 	if (xsk_ring_prod__reserve(&sender->tx, BATCH, &at) != BATCH)
 		return -ENOSPC;
 	for (__u32 i = 0; i < BATCH; i++) {
-		next_frame(s, sender->memory + i * CHUNK);
+		next_frame(s, sender->memory + i * CHUNK, s->frame_len);
 		*xsk_ring_prod__tx_desc(&sender->tx, at + i) =
-			(struct xdp_desc){ .addr = i * CHUNK, .len = FRAME_LEN };
+			(struct xdp_desc){ .addr = i * CHUNK, .len = s->frame_len };
 	}
 	xsk_ring_prod__submit(&sender->tx, BATCH);
 	while (unsent(sender) && !__atomic_load_n(&s->stopping, __ATOMIC_RELAXED)) {

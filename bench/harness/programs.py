@@ -33,7 +33,8 @@ LIVE_FRAMES: Final = 2  # BPF_F_TEST_XDP_LIVE_FRAMES, Linux 5.18
 # The number of live frames per batch, which is the kernel's maximum. Small batches make the sender
 # much slower.
 LIVE_BATCH: Final = 256
-FRAME_BYTES: Final = 60
+FRAME_BYTES: Final = 60  # FRAME4_LEN of csrc/sending.h
+FRAME6_BYTES: Final = 74
 # bpf_attr of BPF_PROG_TEST_RUN: prog_fd, retval, data_size_in, data_size_out, data_in, data_out,
 # repeat, duration, ctx_size_in, ctx_size_out, ctx_in, ctx_out, flags, cpu, batch_size
 TEST_RUN: Final = struct.Struct("=IIIIQQIIIIQQIIII")
@@ -115,6 +116,14 @@ def churn() -> Path:
     target = BUILD / "churn"
     _compile(target, HERE / "csrc" / "churn.c", [*C, "-Werror"])
     return target
+
+
+def core_latency_ns(cpu: int, other_cpu: int) -> float:
+    """Returns the time that a cache line currently takes from one CPU to the other."""
+    if cpu == other_cpu:
+        return 0.0
+    program = _program(BUILD / "core_latency", C, [], ["-lpthread"])
+    return float(subprocess.check_output([program, str(cpu), str(other_cpu)]))
 
 
 def pipeline_alone() -> Path:
@@ -199,7 +208,7 @@ def attached(program_fd: int, ifindex: int) -> Iterator[None]:
         os.close(link)
 
 
-def run_live(program_fd: int, frames: int) -> None:
+def run_live(program_fd: int, frames: int, frame_len: int) -> None:
     """Runs an XDP program on `frames` live frames, in the calling thread's namespace and CPU.
 
     Raises:
@@ -208,9 +217,9 @@ def run_live(program_fd: int, frames: int) -> None:
     Source: Documentation/bpf/bpf_prog_run.rst of the kernel, "Running XDP programs in live
     frame mode".
     """
-    frame = ctypes.create_string_buffer(FRAME_BYTES)
+    frame = ctypes.create_string_buffer(frame_len)
     packed = TEST_RUN.pack(
-        program_fd, 0, FRAME_BYTES, 0, ctypes.addressof(frame), 0,
+        program_fd, 0, frame_len, 0, ctypes.addressof(frame), 0,
         frames, 0, 0, 0, 0, 0, LIVE_FRAMES, 0, LIVE_BATCH, 0,
     )  # fmt: skip
     attributes = ctypes.create_string_buffer(packed)

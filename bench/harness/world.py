@@ -7,6 +7,7 @@ resources, which it recognises by the dead process's id in their names.
 
 from __future__ import annotations
 
+import copy
 import ctypes
 import os
 import re
@@ -132,6 +133,7 @@ class World:
         self.pins = PIN_ROOT / self.name
         self.cgroup = mounts.cgroup2_mount() / self.name
         self._short_names = namespaces
+        self._suffix = ""
         self._processes: list[Process] = []
 
     def __enter__(self) -> Self:
@@ -140,10 +142,7 @@ class World:
         try:
             self.folder.mkdir(parents=True)
             self.cgroup.mkdir()
-            for short in self._short_names:
-                run("making a namespace", ["ip", "netns", "add", self.namespace(short)])
-                self.exec(short, "sysctl -qw net.ipv6.conf.all.disable_ipv6=1")
-                self.ip(short, "link set lo up")
+            self._add_namespaces()
         except BaseException:
             clear(os.getpid())
             raise
@@ -154,9 +153,23 @@ class World:
             process.reap()
         clear(os.getpid())
 
+    def _add_namespaces(self) -> None:
+        for short in self._short_names:
+            run("making a namespace", ["ip", "netns", "add", self.namespace(short)])
+            self.exec(short, "sysctl -qw net.ipv6.conf.all.disable_ipv6=1")
+            self.ip(short, "link set lo up")
+
+    def twin(self, number: int) -> Self:
+        """Returns a world with its own namespaces and pins, which is removed with this one."""
+        twin = copy.copy(self)
+        twin._suffix = f"_{number}"
+        twin.pins = self.pins / str(number)
+        twin._add_namespaces()
+        return twin
+
     def namespace(self, short: str) -> str:
         """Returns the full name of a namespace."""
-        return f"{self.name}-{short}"
+        return f"{self.name}-{short}{self._suffix}"
 
     def ip(self, short: str, command: str) -> None:
         """Runs one `ip` command in a namespace."""

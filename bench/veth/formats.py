@@ -6,12 +6,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from rich.progress import Progress
-
-from bench.harness.world import World
-from bench.veth.forward import BOUND_BY, Bench, Effort, measure, row
+from bench.veth.forward import BOUND_BY, row
 from bench.veth.forwarders import Forwarder, tunnelling
-from bench.veth.link import HOST, SENDER, VIP
+from bench.veth.rounds import Effort, measure
 from bench.veth.sender import send_method
 
 TARGET: Final = "ratio >= 0.9"
@@ -42,14 +39,12 @@ def run(
     """
     effort = effort or Effort()
     rows = []
-    with World(SENDER, HOST) as world, Progress(transient=True) as progress:
-        world.ip(HOST, f"addr add {VIP}/32 dev lo")
-        for plane in planes:
-            forwarders = _of_plane(plane)
-            results = measure(Bench(world, seed, effort), progress, forwarders)
-            for name in (one.name for one in forwarders if "ipip" not in one.name):
-                peer = f"ours-{plane}-ipip" + ("-ipv6" if "ipv6" in name else "")
-                compared = row(name, peer, results, effort)
-                more = {"target": TARGET, "bound_by": BOUND_BY, "sender": send_method()}
-                rows.append({**compared, **more})
+    for plane in planes:
+        forwarders = _of_plane(plane)
+        results = measure(forwarders, seed, effort)
+        for name in (one.name for one in forwarders if "ipip" not in one.name):
+            peer = f"ours-{plane}-ipip" + ("-ipv6" if "ipv6" in name else "")
+            compared = row(name, peer, results, effort)
+            more = {"target": TARGET, "bound_by": BOUND_BY, "sender": send_method()}
+            rows.append({**compared, **more})
     return rows

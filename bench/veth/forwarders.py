@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from ipaddress import IPv6Address
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +20,7 @@ from typing import Any, Final
 from bench.harness import programs
 from bench.harness.world import STOP_TIMEOUT_S, World
 from bench.veth.link import (
+    CLIENT_PREFIXES,
     FIRST_CLIENT,
     HOST,
     HOST_ADDRESS,
@@ -30,12 +32,12 @@ from bench.veth.link import (
     PORTS_PER_CLIENT,
     SENDER_MAC,
     TUNNEL_PORT,
-    VIP,
+    VIPS,
     client_keys,
 )
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
-from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
@@ -44,7 +46,7 @@ from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.session import Service
 
 OWN_HOST, PEER = 1, 2
-OPEN4: Final = 0x10  # XG_SECTION_OPEN4
+OPEN_SECTIONS: Final = {4: 0x10, 6: 0x18}  # XG_SECTION_OPEN4 and XG_SECTION_OPEN6
 COOKIE: Final = bytes(range(8))
 # How far in the future the agent's heartbeat timestamp is set. No agent runs to refresh it, but the
 # BPF programs must treat the agent as alive during the whole run.
@@ -59,11 +61,14 @@ class Running:
         drops: returns the number of frames that the forwarder has counted as dropped.
         looped: returns the number of frames handed to its AF_XDP loop, or 0 if it has no loop.
         check: raises an exception if the forwarder has exited.
+        suspend, resume: stop and continue a forwarder that polls even while no frames arrive.
     """
 
     drops: Callable[[], int] = lambda: 0
     looped: Callable[[], int] = lambda: 0
     check: Callable[[], None] = lambda: None
+    suspend: Callable[[], None] = lambda: None
+    resume: Callable[[], None] = lambda: None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +105,7 @@ class Forwarder:
         outer_len: the length of the headers that replace the Ethernet header, or 0 if the
             forwarder does not encapsulate.
         missing: returns the reason why the forwarder cannot run on this machine, or None.
+        family: the IP version of the clients.
     """
 
     name: str
@@ -107,6 +113,7 @@ class Forwarder:
     start: Start
     missing: Callable[[], str | None] = lambda: None
     outer_len: int = 0
+    family: int = 4
 
 
 @contextmanager
@@ -138,9 +145,12 @@ def _process(setting: Setting, name: str, argv: list[str]) -> Iterator[Running]:
         if status is not None:
             raise RuntimeError(f"{name} ended with status {status}: {process.log_tail()}")
 
+    suspend = partial(process.popen.send_signal, signal.SIGSTOP)
+    resume = partial(process.popen.send_signal, signal.SIGCONT)
     try:
-        yield Running(check=check)
+        yield Running(check=check, suspend=suspend, resume=resume)
     finally:
+        resume()
         process.stop(signal.SIGTERM, STOP_TIMEOUT_S)
 
 
@@ -182,20 +192,22 @@ ADDRESSES: Final = {
 
 
 def settings(
-    world: World, sessions: int, extra: dict[str, Any], version: int = 4
+    world: World, sessions: int, extra: dict[str, Any], version: int = 4, family: int = 4
 ) -> DataplaneSettings:
     """Returns the settings of our data path on the forwarder's interface, without flood limits.
 
-    `extra` overrides keys of the [dataplane] section.
+    `extra` overrides keys of the [dataplane] section. `version` is the IP version of the tunnel,
+    and `family` that of the clients.
     """
-    service = Service(VIP, PORT, "tcp")
+    service = Service(VIPS[family], PORT, "tcp")
+    sizes = {"sessions_v4": 1000, "sessions_v6": 1000, f"sessions_v{family}": sessions}
     config = Config.lan(
         host_id=OWN_HOST,
         interface=HOST_DEVICE,
         services=[service],
         group="239.192.7.1:7946",
         insecure=True,
-        tables={"table": {"sessions_v4": sessions, "sessions_v6": 1000}},
+        tables={"table": sizes},
     )
     chosen = {
         "plane": "xdp",
@@ -215,7 +227,7 @@ def settings(
     )
 
 
-def fill(plane: Dataplane, sessions: int) -> None:
+def fill(plane: Dataplane, sessions: int, family: int = 4) -> None:
     """Inserts all of the sender's sessions as if the other host had claimed them by gossip."""
     plane.owners.activate(OWN_HOST)
     plane.owners.activate(PEER)
@@ -223,12 +235,12 @@ def fill(plane: Dataplane, sessions: int) -> None:
     suffixes = [key + bytes(2) for key in client_keys()]
     first = int(FIRST_CLIENT)
     body = b"".join(
-        client.to_bytes(4, "big") + port
+        CLIENT_PREFIXES[family] + client.to_bytes(4, "big") + port
         for client in range(first, first + sessions // PORTS_PER_CLIENT)
         for port in suffixes
     )
     moment = {"clock": 1, "position": 1, "now_ms": 1}
-    result = log.apply(PEER, OPEN4, body, bytes(2), **moment)
+    result = log.apply(PEER, OPEN_SECTIONS[family], body, bytes(2), **moment)
     if result.applied != sessions:
         raise RuntimeError(f"{result.applied} of {sessions} sessions are in the table")
     address = plane.settings.address
@@ -243,31 +255,40 @@ def fill(plane: Dataplane, sessions: int) -> None:
     plane.peers.set_template(PEER, template)
 
 
-def ours(extra: dict[str, Any], version: int = 4) -> Start:
+def ours(
+    extra: dict[str, Any], version: int = 4, family: int = 4, *, is_loop_alone: bool = False
+) -> Start:
     """Returns a function that starts our data path with `extra` settings, over IPv4 or IPv6.
 
     A socket listens on the service's port, as on a real host. The kernel socket lookup for each
     stray therefore finds that listener.
+
+    Args:
+        is_loop_alone: whether bpf/to_loop.bpf.c replaces our XDP program.
     """
 
     @contextmanager
     def start(setting: Setting) -> Iterator[Running]:
         world = setting.world
         with contextlib.ExitStack() as stack:
-            stack.enter_context(world.call(HOST, socket.create_server, (str(VIP), PORT)))
+            stack.enter_context(world.call(HOST, _listen, family))
             chosen = {"cpus": setting.cpus, **extra} if extra.get("plane") == "xsk" else extra
-            plane_settings = settings(world, setting.sessions, chosen, version)
+            plane_settings = settings(world, setting.sessions, chosen, version, family)
             plane = world.call(HOST, Dataplane, plane_settings)
             stack.callback(plane.close)
             stack.callback(world.call, HOST, plane.detach)
-            fill(plane, setting.sessions)
+            fill(plane, setting.sessions, family)
             plane.maps.heartbeat(time.monotonic_ns() + HEARTBEAT_AHEAD_NS)
             plane.program_config.set_tracked(world.call(HOST, netlink.tracked_connections) > 0)
             world.call(HOST, _attach, plane, setting.cpus or (setting.cpu,))
+            dropped = [name for name, action in VERDICTS.items() if action == "drop"]
+            if is_loop_alone:
+                _redirect_everything(plane)
+                dropped.append("loop_behind")
 
             def drops() -> int:
                 found = plane.reports.statistics()
-                return sum(found[name] for name, action in VERDICTS.items() if action == "drop")
+                return sum(found[name] for name in dropped)
 
             def looped() -> int:
                 return plane.reports.statistics()["handed_over"]
@@ -277,22 +298,39 @@ def ours(extra: dict[str, Any], version: int = 4) -> Start:
     return start
 
 
+def _listen(family: int) -> socket.socket:
+    return socket.create_server(
+        ("", PORT), family=socket.AF_INET6 if family == 6 else socket.AF_INET
+    )
+
+
 def _attach(plane: Dataplane, cpus: Sequence[int]) -> None:
     """Attaches the programs. Threads that start during the attach inherit the affinity `cpus`."""
     os.sched_setaffinity(0, set(cpus))
     plane.attach_packets()
 
 
-def tunnelling(name: str, encapsulation: str = "gue", version: int = 4, **extra: Any) -> Forwarder:
+def _redirect_everything(plane: Dataplane) -> None:
+    shared = {name: plane.maps.by_name[name] for name in ("queues", "xsks", "counters")}
+    link = plane.attachments.for_uplink(plane.uplinks[0]).xdp
+    assert isinstance(link, PinnedLink)
+    with contextlib.closing(programs.load("to_loop", shared=shared)) as loaded:
+        link.replace(loaded.program_fd("bench_to_loop"))
+
+
+def tunnelling(
+    name: str, encapsulation: str = "gue", version: int = 4, family: int = 4, **extra: Any
+) -> Forwarder:
     """Returns our forwarder for one tunnel format."""
     outer_len = ETH_LEN + overhead(encapsulation, version)
-    start = ours({"encapsulation": encapsulation, **extra}, version)
-    return Forwarder(name, "bench_sink_tunnel", start, outer_len=outer_len)
+    start = ours({"encapsulation": encapsulation, **extra}, version, family)
+    return Forwarder(name, "bench_sink_tunnel", start, outer_len=outer_len, family=family)
 
 
 FORWARDERS: Final = (
     Forwarder("xdp-macswap", "bench_sink_plain", macswap),
     tunnelling("ours-xdp", plane="xdp"),
+    replace(tunnelling("ours-xsk-alone"), start=ours({"plane": "xsk"}, is_loop_alone=True)),
     Forwarder("testpmd", "bench_sink_plain", testpmd, no_testpmd),
     Forwarder("xdpsock-like", "bench_sink_plain", xdpsock_like),
     tunnelling("ours-xsk", plane="xsk"),

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -61,13 +60,6 @@ def _prepare(setting: Setting) -> None:
         world.ip(HOST, words)
 
 
-def _clear(setting: Setting) -> None:
-    world = setting.world
-    for words in (f"link del {DEVICE}", f"addr add {VIP}/32 dev lo"):
-        with contextlib.suppress(Exception):  # `_prepare` may have failed halfway.
-            world.ip(HOST, words)
-
-
 def _steer(setting: Setting) -> None:
     """Enables RPS, so that the kernel's stack runs on the forwarder's core, not the sender's.
 
@@ -82,11 +74,8 @@ def _steer(setting: Setting) -> None:
 @contextmanager
 def routed(setting: Setting) -> Iterator[Running]:
     """Forwards on the sender's core, where an XDP program would run."""
-    try:
-        _prepare(setting)
-        yield Running()
-    finally:
-        _clear(setting)
+    _prepare(setting)
+    yield Running()
 
 
 @contextmanager

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
 from bench.harness import programs
@@ -24,8 +24,11 @@ SENDER_DEVICE, HOST_DEVICE = "sn0", "xg0"
 SENDER_MAC, HOST_MAC = bytes.fromhex("02000a080002"), bytes.fromhex("02000a080001")
 HOST_ADDRESS, PEER_ADDRESS = IPv4Address("10.8.0.1"), IPv4Address("10.8.0.2")
 VIP, PORT = IPv4Address("198.51.100.1"), 443
+VIPS: Final[dict[int, IPv4Address | IPv6Address]] = {4: VIP, 6: IPv6Address("2001:db8:100::1")}
 TUNNEL_PORT: Final = 6080
 FIRST_CLIENT: Final = IPv4Address("11.0.0.0")
+# The bytes of a client's address in front of its last 32 bits, by IP version.
+CLIENT_PREFIXES: Final = {4: b"", 6: IPv6Address("2001:db8:200::").packed[:12]}
 PORTS_PER_CLIENT: Final = 16  # This must match csrc/sending.h.
 FIRST_PORT: Final = 1024
 LINK_MTU: Final = 1600
@@ -41,13 +44,16 @@ def client_keys() -> list[bytes]:
     return [struct.pack("!H", FIRST_PORT + number) for number in range(PORTS_PER_CLIENT)]
 
 
-def make_frame() -> tuple[bytes, int]:
-    """Returns a 60-byte TCP ACK to the VIP, and the sum of its IP header's 16-bit words.
+def make_frame(family: int = 4) -> tuple[bytes, int]:
+    """Returns a minimal TCP ACK to the VIP, and the sum of its IPv4 header's 16-bit words.
 
     The sender fills in the client's address and port, and computes the IP checksum from the sum.
     """
-    ip = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 40, 0, 0, 64, 6, 0, bytes(4), VIP.packed)
     tcp = struct.pack("!HHIIBBHHH", 0, PORT, 1, 1, 0x50, 0x10, 0xFFFF, 0, 0)
+    if family == 6:
+        ip = struct.pack("!IHBB16s16s", 6 << 28, 20, 6, 64, CLIENT_PREFIXES[6], VIPS[6].packed)
+        return HOST_MAC + SENDER_MAC + b"\x86\xdd" + ip + tcp, 0
+    ip = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 40, 0, 0, 64, 6, 0, bytes(4), VIP.packed)
     frame = HOST_MAC + SENDER_MAC + b"\x08\x00" + ip + tcp
     return frame.ljust(programs.FRAME_BYTES, b"\0"), sum(struct.unpack("!10H", ip))
 
@@ -92,11 +98,14 @@ class Link:
         ]
 
     @contextmanager
-    def up(self, sink: str, sessions: int, seed: int, outer_len: int) -> Iterator[None]:
+    def up(
+        self, sink: str, sessions: int, seed: int, outer_len: int, family: int = 4
+    ) -> Iterator[None]:
         """Creates the pair and attaches the sink. On exit, the pair and its programs are removed.
 
         Args:
             outer_len: the expected length in bytes of the outer headers on returned frames.
+            family: the IP version of the clients.
         """
         world = self.world
         host = world.namespace(HOST)
@@ -109,7 +118,7 @@ class Link:
                 world.ip(short, f"link set {device} up")
             world.ip(HOST, f"addr add {HOST_ADDRESS}/24 dev {HOST_DEVICE}")
             index = world.call(SENDER, socket.if_nametoindex, SENDER_DEVICE)
-            self._prepare(index, sessions, seed, outer_len)
+            self._prepare(index, sessions, seed, outer_len, family)
             attach = programs.attached(self._traffic.program_fd(sink), index)
             world.call(SENDER, attach.__enter__)
             try:
@@ -119,12 +128,12 @@ class Link:
         finally:
             world.ip(SENDER, f"link del {SENDER_DEVICE}")
 
-    def _prepare(self, ifindex: int, sessions: int, seed: int, outer_len: int) -> None:
-        frame, ip_sum = make_frame()
+    def _prepare(self, ifindex: int, sessions: int, seed: int, outer_len: int, family: int) -> None:
+        frame, ip_sum = make_frame(family)
         state = seed * 2654435761
         for number, sender in enumerate(self._senders):
             sender.prepare(ifindex, sessions, state + number, int(FIRST_CLIENT), frame, ip_sum)
-        want = EXPECTED.pack(SENDER_MAC, outer_len, VIP.packed)
+        want = EXPECTED.pack(SENDER_MAC, outer_len, VIPS[family].packed[-4:])
         self._traffic.maps["expected"].update(bytes(4), want)
         empty = bytes(PER_CPU.size * possible_cpus())
         for which in (0, 1):

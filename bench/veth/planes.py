@@ -18,8 +18,6 @@ from typing import Any, Final
 
 from bench.harness.machine import interleaved_order, paired
 from bench.harness.world import World
-from bench.veth.forward import Bench
-from bench.veth.forward import Effort as LinkEffort
 from bench.veth.forwarders import Forwarder, tunnelling
 from bench.veth.link import (
     DRAIN_S,
@@ -29,9 +27,10 @@ from bench.veth.link import (
     PORTS_PER_CLIENT,
     SENDER,
     SENDER_DEVICE,
-    VIP,
     make_frame,
 )
+from bench.veth.rounds import Bench
+from bench.veth.rounds import Effort as LinkEffort
 
 XDP: Final = tunnelling("ours-xdp", plane="xdp")
 XSK: Final = tunnelling("ours-xsk", plane="xsk")
@@ -100,7 +99,6 @@ def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
     effort, cpus = effort or Effort(), os.sched_getaffinity(0)
     rounds: dict[Forwarder, list[list[float]]] = {XSK: [], XDP: []}
     with World(SENDER, HOST) as world:
-        world.ip(HOST, f"addr add {VIP}/32 dev lo")
         bench = Bench(world, seed, LinkEffort(sessions=effort.sessions))
         # Pin the sender to the first CPU, because the AF_XDP loop runs on the last one.
         os.sched_setaffinity(0, {min(cpus)})

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import os
 import signal
 import threading
@@ -47,7 +48,8 @@ class Sending(ctypes.Structure):
         ("first_client", ctypes.c_uint32),
         ("ip_sum", ctypes.c_uint32),
         ("stopping", ctypes.c_uint32),
-        ("frame", ctypes.c_uint8 * (programs.FRAME_BYTES + 4)),
+        ("frame", ctypes.c_uint8 * programs.FRAME6_BYTES),
+        ("frame_len", ctypes.c_uint16),
     )
 
 
@@ -61,7 +63,7 @@ def send_method() -> str:
     with contextlib.closing(programs.load("traffic")) as traffic:
         try:
             # The sink program drops the test frame.
-            programs.run_live(traffic.program_fd("bench_sink_plain"), 1)
+            programs.run_live(traffic.program_fd("bench_sink_plain"), 1, programs.FRAME_BYTES)
         except PermissionError:
             return XSK
     return LIVE
@@ -99,8 +101,9 @@ class Sender:
             ifindex: The sending end of the veth.
             sessions: The number of sessions: a power of two, up to 2^32.
             state: The seed of the generator that picks sessions. Only its low 32 bits are used.
-            first_client: The first session's IPv4 address, as an integer.
-            frame: A TCP frame of FRAME_BYTES, without source address, source port and checksum.
+            first_client: The last 32 bits of the first session's address.
+            frame: A TCP frame without those bits, the source port and the checksum. Its length is
+                FRAME_BYTES for IPv4, and FRAME6_BYTES for IPv6.
             ip_sum: The sum of the 16-bit words of the frame's IPv4 header.
         """
         sending = self._sending
@@ -112,6 +115,7 @@ class Sender:
         sending.first_client = first_client
         sending.ip_sum = ip_sum
         sending.frame[: len(frame)] = frame
+        sending.frame_len = len(frame)
 
     @property
     def sent(self) -> int:
@@ -160,10 +164,22 @@ class Sender:
             enter(self._namespace)
             if self._cpu is not None:
                 os.sched_setaffinity(0, {self._cpu})
-            if method == XSK:
-                programs.run_xsk_sender(self._sending, self._queue)
+            send = self._send_by_xsk if method == XSK else self._send_live
+            send()
             while not self._sending.stopping:
-                with contextlib.suppress(InterruptedError):
-                    programs.run_live(self._program, CHUNK)
+                send()
         except BaseException as failure:
             self._failure = failure
+
+    def _send_live(self) -> None:
+        with contextlib.suppress(InterruptedError):
+            programs.run_live(self._program, CHUNK, self._sending.frame_len)
+
+    def _send_by_xsk(self) -> None:
+        try:
+            programs.run_xsk_sender(self._sending, self._queue)
+        except OSError as error:
+            # The kernel releases the previous socket's queue later, in a work item (xp_put_pool()).
+            if error.errno != errno.EBUSY:
+                raise
+            time.sleep(POLL_S)

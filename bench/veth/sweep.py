@@ -20,13 +20,13 @@ from rich.progress import Progress
 from bench.harness import compare, machine
 from bench.harness.machine import interleaved_order
 from bench.harness.world import World
-from bench.veth.forward import FRAME_LEN, Bench, Effort, Measured
 from bench.veth.forwarders import Forwarder, Running, Setting, tunnelling
-from bench.veth.link import HOST, SENDER, VIP
+from bench.veth.link import HOST, SENDER
+from bench.veth.rounds import Bench, Effort, Measured
 from bench.veth.sender import send_method
 from pyxdp_gossip._native import XskLoop
 from pyxdp_gossip.afxdp import plane as xsk_plane
-from pyxdp_gossip.afxdp.xsk import XskSocket
+from pyxdp_gossip.afxdp.loop_socket import LoopSocket
 from pyxdp_gossip.dataplane import xsk_loops
 from pyxdp_gossip.errors import HostError
 
@@ -41,7 +41,7 @@ DEFAULTS: Final = "defaults"
 BURSTS: Final = (8, 16, 32)  # The burst sizes that are compared with the default of 64.
 
 
-class NoNeedWakeupSocket(XskSocket):
+class NoNeedWakeupSocket(LoopSocket):
     """A socket that is bound without XDP_USE_NEED_WAKEUP."""
 
     _need_wakeup_flag = 0
@@ -59,7 +59,7 @@ class Variant:
     name: str
     settings: dict[str, Any]
     loop: dict[str, Any]
-    socket: type[XskSocket] = XskSocket
+    socket: type[LoopSocket] = LoopSocket
 
 
 VARIANTS: Final = (
@@ -79,7 +79,7 @@ def _forwarder(variant: Variant) -> Forwarder:
     def start(setting: Setting) -> Iterator[Running]:
         with (
             patch.object(xsk_loops, "XskLoop", partial(XskLoop, **variant.loop)),
-            patch.object(xsk_plane, "XskSocket", variant.socket),
+            patch.object(xsk_plane, "LoopSocket", variant.socket),
             made.start(setting) as running,
         ):
             yield running
@@ -98,7 +98,9 @@ def measure(bench: Bench, progress: Progress) -> dict[str, Measured]:
         if result.missing:
             continue
         try:
-            bench.flat_out(forwarder, result)
+            # Each round starts its loop anew, because a busy-polling thread cannot be suspended.
+            with bench.running(forwarder) as running:
+                bench.flat_out(running, result)
         except HostError as error:
             if forwarder.name == DEFAULTS:
                 raise
@@ -127,7 +129,7 @@ def row(variant: Variant, results: dict[str, Measured], effort: Effort) -> dict[
         "what": "loop",
         "variant": variant.name,
         "queues": 1,
-        "frame_len": FRAME_LEN,
+        "frame_len": mine.frame_len,
         "entries": effort.sessions,
         "unit": "frames/s",
         "rounds": effort.rounds,
@@ -146,8 +148,7 @@ def row(variant: Variant, results: dict[str, Measured], effort: Effort) -> dict[
 
 def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
     """Returns a row for each variant except the defaults. `seed` sets the order of the sessions."""
-    effort = effort or Effort()
+    effort = effort or Effort(rounds=7, window_s=1.0)
     with World(SENDER, HOST) as world, Progress(transient=True) as progress:
-        world.ip(HOST, f"addr add {VIP}/32 dev lo")
         results = measure(Bench(world, seed, effort), progress)
     return [{**row(variant, results, effort), "sender": send_method()} for variant in VARIANTS[1:]]

@@ -15,10 +15,11 @@ from bench.gossip import figures as gossip_figures
 from bench.gossip import latency as gossip_latency
 from bench.gossip import suite as gossip
 from bench.harness import machine
+from bench.harness.world import World
 from bench.host import overhead
 from bench.library import python, udp_echo
 from bench.table import instructions, lookup, sharing
-from bench.veth import formats, forward
+from bench.veth import formats, forward, rounds
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from tests.kernel.bench.leftovers import stale_resources
 from tests.kernel.cases import IPV6_SUFFICES, full, only
@@ -97,15 +98,15 @@ def test_variants_run_equally_often_in_alternating_order() -> None:
 
 @pytest.mark.full
 def test_forwarders_return_what_was_sent_and_ours_loses_nothing() -> None:
-    rows = forward.run(3, forward.QUICK)
+    rows = forward.run(3, rounds.QUICK)
     expected = {(1, *pair) for pair in forward.COMPARISONS}
     expected |= {(2, *pair) for pair in forward.TWO_QUEUE_COMPARISONS}
     assert {(row["queues"], row["forwarder"], row["peer"]) for row in rows} == expected
     for row in rows:
         assert_compared(row)
         assert row["plane"] in ("xdp", "xsk")
-        assert row["frame_len"] == 60
-        assert row["entries"] == forward.QUICK.sessions
+        assert row["frame_len"] == (74 if "ipv6" in row["forwarder"] else 60)
+        assert row["entries"] == rounds.QUICK.sessions
         if row["ratio"]:
             assert row["paced_returned"] > 0
             assert row["lost_inside"] == 0
@@ -115,7 +116,7 @@ def test_forwarders_return_what_was_sent_and_ours_loses_nothing() -> None:
 
 @pytest.mark.full
 def test_each_tunnel_format_returns_what_was_sent() -> None:
-    rows = formats.run(3, forward.QUICK, ["xdp"])
+    rows = formats.run(3, rounds.QUICK, ["xdp"])
     assert len(rows) == 5
     for row in rows:
         assert_compared(row)
@@ -226,5 +227,5 @@ def test_interrupted_run_cleans_up_and_a_killed_run_is_cleaned_up_later() -> Non
         process.send_signal(how)
         process.wait(WAIT_TIMEOUT_S)
         assert bool(stale_resources(process.pid)) == (how == signal.SIGKILL)
-    with forward.World("send"):
+    with World("send"):
         assert stale_resources(process.pid) == []

@@ -9,19 +9,17 @@ import socket
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any
+from unittest.mock import PropertyMock
 
 import pytest
-from rich.progress import Progress
 
 from bench.gossip import conntrack_states, conntrackd
 from bench.gossip import figures as gossip_figures
 from bench.harness.world import NETNS_ROOT, World, names_in
-from bench.veth import forward, kernel_vxlan, sweep
-from bench.veth.forward import Bench
-from bench.veth.link import HOST, SENDER, VIP
+from bench.veth import forward, kernel_vxlan, rounds, sweep
 from pyxdp_gossip._native import XskLoop
 from pyxdp_gossip.afxdp import plane as xsk_plane
-from pyxdp_gossip.afxdp.xsk import XskSocket
+from pyxdp_gossip.afxdp.loop_socket import LoopSocket
 from pyxdp_gossip.dataplane import xsk_loops
 from tests.kernel.cases import only
 
@@ -31,11 +29,7 @@ STATES = gossip_figures.QUICK.tracked
 @pytest.mark.full
 def test_kernel_vxlan_returns_what_was_sent() -> None:
     assert kernel_vxlan.no_vxlan() is None, "this machine's kernel has VXLAN"
-    with World(SENDER, HOST) as world, Progress(transient=True, disable=True) as progress:
-        world.ip(HOST, f"addr add {VIP}/32 dev lo")
-        bench = Bench(world, 3, forward.QUICK)
-        results = forward.measure(bench, progress, kernel_vxlan.FORWARDERS)
-        assert f"inet {VIP}/32" in world.exec(HOST, "ip addr show lo"), "as it was before"
+    results = rounds.measure(kernel_vxlan.FORWARDERS, 3, rounds.QUICK)
     for result in results.values():
         assert result.missing is None
         assert result.median > 0, "frames came back, and lay behind their headers"
@@ -47,9 +41,9 @@ def test_kernel_without_vxlan_gives_a_note_instead_of_a_figure(
 ) -> None:
     monkeypatch.setattr(kernel_vxlan, "DEVICE", "a-name-that-is-too-long")
     assert "this kernel makes no VXLAN device" in str(kernel_vxlan.no_vxlan())
-    missing = forward.Measured(missing="there is none")
-    results = {"ours-xdp-vxlan": forward.Measured(returned=[1.0]), "kernel-vxlan": missing}
-    row = forward.row("ours-xdp-vxlan", "kernel-vxlan", results, forward.QUICK)
+    missing = rounds.Measured(missing="there is none")
+    results = {"ours-xdp-vxlan": rounds.Measured(returned=[1.0]), "kernel-vxlan": missing}
+    row = forward.row("ours-xdp-vxlan", "kernel-vxlan", results, rounds.QUICK)
     assert (row["ours"], row["theirs"], row["ratio"]) == (1.0, None, None)
     assert row["note"] == "kernel-vxlan: there is none"
 
@@ -57,16 +51,19 @@ def test_kernel_without_vxlan_gives_a_note_instead_of_a_figure(
 def test_low_rates_keep_their_significant_digits() -> None:
     paced = {"lost_inside": 0}
     results = {
-        name: forward.Measured([mpps], [mpps], cpu_ns=[1.0], paced=paced)
+        name: rounds.Measured([mpps], [mpps], cpu_ns=[1.0], paced=paced)
         for name, mpps in (("ours-xdp", 0.13894), ("xdp-macswap", 0.037504))
     }
-    row = forward.row("ours-xdp", "xdp-macswap", results, forward.QUICK)
+    row = forward.row("ours-xdp", "xdp-macswap", results, rounds.QUICK)
     assert (row["ours"], row["theirs"], row["ratio"]) == (0.1389, 0.0375, 3.705)
 
 
 @pytest.mark.full
-def test_each_setting_of_the_loop_is_compared_with_the_defaults() -> None:
-    rows = sweep.run(3, forward.QUICK)
+def test_each_setting_of_the_loop_is_compared_with_the_defaults(monkeypatch) -> None:
+    flag = PropertyMock(return_value=0)
+    monkeypatch.setattr(sweep.NoNeedWakeupSocket, "_need_wakeup_flag", flag)
+    rows = sweep.run(3, rounds.QUICK)
+    assert flag.called, "a socket was bound without XDP_USE_NEED_WAKEUP"
     assert [row["variant"] for row in rows] == [
         "defaults again", "burst 8", "burst 16", "burst 32", "busy_poll on", "need_wakeup off",
     ]  # fmt: skip
@@ -76,17 +73,17 @@ def test_each_setting_of_the_loop_is_compared_with_the_defaults() -> None:
             assert row["value"] > 0, "the loop itself ended frames"
             assert row["theirs"] > 0
     assert not any(row.get("note") for row in rows if row["variant"] != "busy_poll on")
-    assert (xsk_loops.XskLoop, xsk_plane.XskSocket) == (XskLoop, XskSocket), "as they were"
+    assert (xsk_loops.XskLoop, xsk_plane.LoopSocket) == (XskLoop, LoopSocket), "as they were"
 
 
 def test_setting_is_faster_only_beyond_noise() -> None:
     slow, fast = [1.0, 1.01, 1.02, 1.0, 1.01, 1.02, 1.0], [1.5] * 7
     for mine, faster in ((slow, False), (fast, True), ([0.5] * 7, False)):
         results = {
-            "burst 8": forward.Measured(looped=mine), sweep.DEFAULTS: forward.Measured(looped=slow)
+            "burst 8": rounds.Measured(looped=mine), sweep.DEFAULTS: rounds.Measured(looped=slow)
         }  # fmt: skip
         variant = next(one for one in sweep.VARIANTS if one.name == "burst 8")
-        assert sweep.row(variant, results, forward.QUICK)["faster_than_defaults"] is faster
+        assert sweep.row(variant, results, rounds.QUICK)["faster_than_defaults"] is faster
 
 
 def test_conntrack_states_are_inserted_and_duplicates_are_refused() -> None:

@@ -25,7 +25,8 @@ from tests.waiting import WAIT_TIMEOUT_S
 QUEUES = 2
 SESSIONS, STATE = 1 << 12, 0xFFFFFFF0
 COMPARED = 200  # This many frames make several batches.
-ETH_P_IP = 0x0800
+SOURCES = {4: slice(26, 36), 6: slice(22, 56)}  # From the source address to the source port.
+ETHERTYPES = {4: 0x0800, 6: 0x86DD}
 
 
 @pytest.fixture
@@ -46,37 +47,39 @@ def traffic() -> Iterator[BpfObject]:
         yield loaded
 
 
-def prepared(world: World, traffic: BpfObject, cpu: int) -> Sender:
+def prepared(world: World, traffic: BpfObject, cpu: int, family: int = 4) -> Sender:
     made = Sender(world.namespace(SENDER), traffic, cpu, QUEUES)
     index = world.call(SENDER, socket.if_nametoindex, SENDER_DEVICE)
-    frame, ip_sum = make_frame()
+    frame, ip_sum = make_frame(family)
     made.prepare(index, SESSIONS, STATE, int(FIRST_CLIENT), frame, ip_sum)
     return made
 
 
-def open_capture() -> socket.socket:
-    found = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_IP))
-    found.bind((HOST_DEVICE, ETH_P_IP))
+def open_capture(ethertype: int) -> socket.socket:
+    found = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ethertype))
+    found.bind((HOST_DEVICE, ethertype))
     found.settimeout(WAIT_TIMEOUT_S)
     return found
 
 
 def test_both_methods_send_the_same_frames(
-    world: World, traffic: BpfObject, monkeypatch: pytest.MonkeyPatch
+    world: World, traffic: BpfObject, monkeypatch: pytest.MonkeyPatch, family: int
 ) -> None:
-    one = prepared(world, traffic, min(os.sched_getaffinity(0)))
-    program, empty = traffic.program_fd("bench_send"), bytes(programs.FRAME_BYTES)
+    one = prepared(world, traffic, min(os.sched_getaffinity(0)), family)
+    program, empty = traffic.program_fd("bench_send"), bytes(len(make_frame(family)[0]))
     runs = [libbpf.run_program(program, empty) for _ in range(COMPARED)]
     assert {run.action for run in runs} == {"redirect"}
     assert one.sent == COMPARED
     monkeypatch.setattr(sender, "send_method", lambda: XSK)
-    one = prepared(world, traffic, min(os.sched_getaffinity(0)))
-    with world.call(HOST, open_capture) as capture:
+    one = prepared(world, traffic, min(os.sched_getaffinity(0)), family)
+    with world.call(HOST, open_capture, ETHERTYPES[family]) as capture:
         one.start(interval_ns=10_000)  # This is slow enough for the capture socket's buffer.
         received = [capture.recv(2048) for _ in runs]
         one.stop()
     assert received == [run.frame for run in runs]
-    assert len({frame[26:36] for frame in received}) > COMPARED // 2, "each of another session"
+    assert len({frame[SOURCES[family]] for frame in received}) > COMPARED // 2, (
+        "each of another session"
+    )
 
 
 @pytest.mark.parametrize("how", [LIVE, XSK])
@@ -109,7 +112,7 @@ def test_live_frames_are_sent_until_a_signal_ends_the_system_call(
 ) -> None:
     calls, called = [], threading.Event()
 
-    def run_live(program_fd: int, frames: int) -> None:
+    def run_live(program_fd: int, frames: int, frame_len: int) -> None:
         calls.append((program_fd, frames))
         called.set()
         # Like the real system call, pause() returns when a signal arrives.
@@ -140,7 +143,7 @@ def test_send_error_is_raised_when_the_sender_is_stopped(
 def test_only_eperm_selects_the_af_xdp_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
     answers = [errno.EPERM, errno.EINVAL, 0]
 
-    def run_live(program_fd: int, frames: int) -> None:
+    def run_live(program_fd: int, frames: int, frame_len: int) -> None:
         code = answers.pop(0)
         if code:
             raise OSError(code, os.strerror(code))

@@ -18,7 +18,7 @@ from bench.harness.result_file import ResultError
 from bench.page import plot, report
 from bench.page.cells import display_name, short
 from bench.page.sections import SECTIONS
-from bench.veth import forward
+from bench.veth import forward, rounds
 from tests.unit.bench.bench_results import forward_row, write
 
 COMMITTED = report.read_all(report.RESULTS)
@@ -44,10 +44,10 @@ def test_forwarding_ratio_is_paired_by_rounds() -> None:
     """The machine is fast in some rounds. The quotient of the two medians would be 1.8."""
     rates = {"ours-xsk": [0.9, 1.8, 1.8], "testpmd": [1.0, 1.0, 2.0]}
     results = {
-        name: forward.Measured(some, some, some, paced={"lost_inside": 0})
+        name: rounds.Measured(some, some, some, paced={"lost_inside": 0})
         for name, some in rates.items()
     }
-    assert forward.row(*rates, results, forward.QUICK)["ratio"] == 0.9
+    assert forward.row(*rates, results, rounds.QUICK)["ratio"] == 0.9
 
 
 @pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.benchmark)
