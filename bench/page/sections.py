@@ -62,13 +62,17 @@ OWN_TRAFFIC: Final = Section(
         "bulk transfers": _load("bulk"),
         "new connections that close at once": _load("connections"),
         "the same, compared with no XDP program": _load("connections", peer="nothing"),
+        "new connections that live long enough to be announced": _load("announced connections"),
         "new HTTPS connections": _load("HTTPS connections"),
+        "new HTTPS connections, compared with no XDP program": _load(
+            "HTTPS connections", peer="nothing"
+        ),
         "new HTTPS connections, resumed": _load("resumed HTTPS connections"),
         "new connections, under `assess` alone": _load("connections", "assess", "nothing"),
     },
     "A higher ratio is better. Each rate is what one core would reach, computed from the CPU time "
-    "of client, nginx, agent and veth together. These new connections end before the agent "
-    "announces them, so they cost no table entry and no gossip. About a quarter of "
+    "of client, nginx, agent and veth together. Connections that close at once are never "
+    "announced, so they cost no table entry and no gossip. About a quarter of "
     "the cost of a new connection is a tc filter that only a veth needs, and not a real NIC. The "
     "POP has one host: [scaling.md](scaling.md) has what each further host adds.",
 )
@@ -76,12 +80,30 @@ PACKETS: Final = Section(
     "One packet in the XDP program",
     "xdp",
     {
-        "forwarded TCP segment": {"what": "segment of a stray", "order": "random"},
-        "forwarded UDP datagram": {"what": "UDP datagram of a stray", "order": "random"},
+        "forwarded TCP segment, 1,000,000 sessions": {
+            "what": "segment of a stray",
+            "order": "random",
+        },
+        "forwarded UDP datagram, 1,000,000 sessions": {
+            "what": "UDP datagram of a stray",
+            "order": "random",
+        },
+        **{
+            f"{what}, {sockets:,} sockets": {"what": what, "entries": sockets}
+            for what in (
+                "own connection, ACK of two segments",
+                "own connection, ACK of 64 KiB",
+                "received stray",
+                "SYN",
+                "SYN, with hand_off",
+            )
+            for sockets in (100_000, MILLION)
+        },
     },
-    "A lower ratio is better. Each line compares all the work of forwarding with a single lookup "
-    "in the kernel's LRU hash map. Cache misses limit both, because each packet belongs to another "
-    "of a million sessions.",
+    "A lower ratio is better. The first two lines compare all the work of forwarding with a single "
+    "lookup in the kernel's LRU hash map. The others are for a host with that many open sockets. "
+    "Each packet belongs to another session, so it misses the CPU's caches. With `hand_off`, a SYN "
+    "needs a socket lookup.",
 )
 FORWARDING: Final = Section(
     "Forwarding over a veth",
@@ -89,12 +111,23 @@ FORWARDING: Final = Section(
     {
         "XDP program": _forwarder("ours-xdp", "xdp-macswap"),
         "XDP program, VXLAN": _forwarder("ours-xdp-vxlan", "kernel-vxlan"),
+        "XDP program, IPv6 compared with IPv4": _forwarder("ours-xdp-ipv6", "ours-xdp"),
         "AF_XDP loop, compared with DPDK": _forwarder("ours-xsk-loop", "testpmd"),
         "AF_XDP loop, compared with plain C": _forwarder("ours-xsk-loop", "xdpsock-like"),
+        "AF_XDP loop behind a bare redirect": _forwarder("ours-xsk-alone", "testpmd"),
         "AF_XDP loop, VXLAN": _forwarder("ours-xsk-vxlan", "kernel-vxlan-rps"),
+        "AF_XDP loop, IPv6 compared with IPv4": _forwarder("ours-xsk-ipv6", "ours-xsk"),
     },
-    "A higher ratio is better. Ours looks up each frame among a million sessions, and the others "
-    "look nothing up. A veth runs the XDP program on the sender's core, and has no zero-copy mode.",
+    "A higher ratio is better. Ours looks up each frame among a million sessions and encapsulates "
+    "it; testpmd and plain C only swap the MAC addresses. The IPv6 lines use IPv6 for the clients "
+    "and the tunnel.\n\n"
+    "A veth has no zero-copy mode, and runs the XDP program on the sender's core. That core limits "
+    "the AF_XDP loop too, because the XDP program must look up each frame to keep the host's own "
+    "traffic out of the loop. The bare redirect skips that lookup, as testpmd does; an agent never "
+    "runs that way.\n\n"
+    "The ranges are wide because each virtual CPU switches between a fast and a slow state within "
+    "seconds. The result file shows that for each round, by the time of a fixed workload "
+    "(`yardstick_us`).",
 )
 PLANES: Final = Section(
     "CPU time of the two planes",
