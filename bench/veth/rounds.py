@@ -70,6 +70,7 @@ class Measured:
         yardstick_us: the time of a fixed workload on the sender's CPU, and on the second one.
         paced: the frame counts of the paced run.
         missing: the reason why the forwarder cannot run on this machine, or None.
+        frame_len: the length of the frames that it gets, in bytes.
     """
 
     returned: list[float] = field(default_factory=list)

@@ -165,7 +165,7 @@ class Sender:
             if self._cpu is not None:
                 os.sched_setaffinity(0, {self._cpu})
             send = self._send_by_xsk if method == XSK else self._send_live
-            send()
+            send()  # This call reports a set-up error even if `stop` came first.
             while not self._sending.stopping:
                 send()
         except BaseException as failure:
