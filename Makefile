@@ -205,7 +205,7 @@ sim: setup
 
 # ONLY=words selects the situations whose names contain one of the comma-separated words.
 ONLY ?=
-## Run each POP scenario with and without agents; write the reliability page.
+## Run each POP scenario with and without agents; write its page (up to two hours).
 situations: test-setup
 	$(SUDO) $(BIN)/python -m tests.box.situations --only "$(ONLY)"
 

@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import socket
+import termios
 import threading
 import time
 from contextlib import suppress
@@ -35,6 +37,7 @@ ACKNOWLEDGED_S: Final = 0.1
 
 By then its kernel has acknowledged the response, so the host will not retransmit it.
 """
+TCP_ESTABLISHED: Final = 1
 TCP_REPAIR: Final = 19  # Closing a socket in repair mode sends nothing to its peer.
 ENDS_WITH_THE_PLAY: Final = ("downloads", "pauses", "uploads")
 """Clients with these habits send no final request if they have already closed their connection."""
@@ -108,7 +111,16 @@ class Client(threading.Thread):
             else:
                 return
         self._clock.give_up()
+        self.outcome.was_silent |= self._is_silent()
         self._drop()
+
+    def _is_silent(self) -> bool:
+        """Returns whether TCP is connected and has nothing to retransmit (SIOCOUTQ in tcp(7))."""
+        opened = self._socket
+        if not isinstance(opened, socket.socket) or opened.type != socket.SOCK_STREAM:
+            return False
+        state = opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]
+        return state == TCP_ESTABLISHED and not any(fcntl.ioctl(opened, termios.TIOCOUTQ, bytes(4)))
 
     def _on_error(self, error: OSError) -> None:
         self._clock.notified()

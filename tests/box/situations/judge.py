@@ -44,7 +44,8 @@ def delays(without: Play, played: Play) -> dict[str, str]:
         before, after = _of_group(without, group), _of_group(played, group)
         late = _describe_delay(f"{group} notified", _notified(before), _notified(after))
         if late := late or _describe_delay(f"{group} served", _served(before), _served(after)):
-            found[group] = late
+            silent = sum(outcome.was_silent for outcome in after)
+            found[group] = late + (f" ({silent} had nothing to retransmit)" if silent else "")
     return found
 
 

@@ -33,8 +33,8 @@ class Outcome:
         owner: The host of the first connection, if the client keeps its connection open.
         gave_up: The number of waits that timed out.
         has_slow_link: Whether the client is behind the slow link.
-        was_silent: Whether a client of `many.py` gave up on a request that its host had
-            acknowledged, so that it sent nothing while it waited.
+        was_silent: Whether the client gave up on a request that its host had acknowledged, so
+            that it sent nothing while it waited.
     """
 
     group: str

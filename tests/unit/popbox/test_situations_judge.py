@@ -69,6 +69,13 @@ def test_reset_is_excused_only_by_the_failure_of_its_owner(
     assert bool(harm(play_of(QUICK), played)) == is_red
 
 
+def test_late_client_that_sent_nothing_is_named_and_still_red() -> None:
+    played = play_of(NEVER)
+    assert "retransmit" not in delays(play_of(QUICK), played)["web"]
+    played.outcomes[0].was_silent = True
+    assert delays(play_of(QUICK), played)["web"].endswith("(1 had nothing to retransmit)")
+
+
 def test_resets_without_agents_count_for_nothing() -> None:
     assert harm(play_of(QUICK, resets=[(1, 5.0)]), play_of(QUICK)) == []
 
