@@ -38,7 +38,8 @@ def programs(context: CheckContext) -> Iterator[Finding]:
         return
     config = context.config or Config.from_dict({"gossip": {"insecure": True}})
     allowed = unit_capabilities()
-    # Capabilities belong to a thread, so the other checks keep theirs.
+    # Capabilities belong to a thread, so the other checks keep theirs. They must load no BPF object
+    # afterwards, because libbpf caches this thread's feature probes for the whole process.
     with ThreadPoolExecutor(1) as thread:
         yield from thread.submit(_load, config, allowed).result()
 

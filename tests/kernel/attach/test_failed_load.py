@@ -5,28 +5,35 @@ from __future__ import annotations
 
 import os
 import re
-from concurrent.futures import ThreadPoolExecutor
+import sys
 
 import pytest
 
 from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.errors import KernelError
 from tests.kernel.agent_host import AgentHost
 from tests.kernel.host_commands import lines
+from tests.kernel.namespaces import command
 
-CAP_PERFMON = 38
+LOAD = """
+from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.errors import KernelError
+try:
+    BpfObject("redirect", max_entries={"sessions4": 2, "sessions6": 2})
+except KernelError as error:
+    print(error)
+"""
 NEEDED = "cap_net_admin cap_net_raw cap_perfmon cap_bpf"
 
 
 def test_verifiers_reason_is_in_the_one_line() -> None:
-    def load() -> None:
-        drop_capabilities([CAP_PERFMON, CAP_SYS_ADMIN])
-        BpfObject("redirect", max_entries={"sessions4": 2, "sessions6": 2})
+    """The load needs its own process, because libbpf caches its feature probes per process.
 
-    with ThreadPoolExecutor(1) as thread, pytest.raises(KernelError) as raised:
-        thread.submit(load).result()
-    [line] = str(raised.value).splitlines()
+    Without CAP_PERFMON, libbpf finds no bpf_probe_read_kernel(), and replaces that helper in all
+    programs that it loads later (kernel_supports() and bpf_object__sanitize_prog() in libbpf.c).
+    """
+    argv = ["setpriv", "--bounding-set=-perfmon,-sys_admin", sys.executable, "-c", LOAD]
+    [line] = command(*argv).splitlines()
     assert re.search(r"verifier refused xg_\w+: \S", line), line
     assert "processed " not in line
 

@@ -154,6 +154,7 @@ def test_cancelled_exit_still_stops_the_node(host: AgentHost) -> None:
 
         in_block = asyncio.Event()
         task = asyncio.create_task(use())
+        task.add_done_callback(lambda _: in_block.set())  # The start may fail.
         await in_block.wait()
         await asyncio.sleep(0)
         task.cancel()
