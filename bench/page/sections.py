@@ -126,8 +126,8 @@ FORWARDING: Final = Section(
     "traffic out of the loop. The bare redirect skips that lookup, as testpmd does; an agent never "
     "runs that way.\n\n"
     "The ranges are wide because each virtual CPU switches between a fast and a slow state within "
-    "seconds. The result file shows that for each round, by the time of a fixed workload "
-    "(`yardstick_us`).",
+    "seconds. The result file shows that for each round: `yardstick_us` is the time of a fixed "
+    "workload.",
 )
 PLANES: Final = Section(
     "CPU time of the two planes",
