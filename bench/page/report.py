@@ -177,5 +177,6 @@ def write(results: Path, docs: Path) -> Path:
     target = docs / PAGE
     target.write_text(page(found))
     if scaling is not None:
-        (docs / scaling_page.PAGE).write_text(scaling_page.page(scaling, describe_machine, busy))
+        machine = describe_machine(machine_of(scaling))
+        (docs / scaling_page.PAGE).write_text(scaling_page.page(scaling, machine, busy))
     return target

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from bench.harness.result_file import Result, Row
@@ -160,15 +160,11 @@ def simulated(rows: Sequence[Row]) -> str:
     )
 
 
-def page(
-    result: Result,
-    describe_machine: Callable[[dict[str, Any]], Iterator[str]],
-    busy: Result | None = None,
-) -> str:
+def page(result: Result, machine: Iterable[str], busy: Result | None = None) -> str:
     """Returns the whole page.
 
     Args:
-        describe_machine: Yields the Markdown lines that describe a machine.
+        machine: The Markdown lines that describe the result's machine.
         busy: The result of the benchmark `busy`.
     """
     rows: dict[str, list[Row]] = defaultdict(list)
@@ -191,5 +187,5 @@ def page(
     lines += ["", LARGE_TESTS]
     for what, title, text, columns in SECTIONS:
         lines += ["", f"## {title}", "", text.format(**load), "", *table(rows[what], columns)]
-    lines += ["", "## Machine", "", *describe_machine(result.machine)]
+    lines += ["", "## Machine", "", *machine]
     return "\n".join(lines).rstrip("\n") + "\n"
