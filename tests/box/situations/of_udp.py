@@ -25,7 +25,7 @@ from tests.box.situations.events import (
 )
 from tests.box.situations.server_events import UDP_SETTINGS, udp_servers
 from tests.box.situations.servers import RANDOM_PORT
-from tests.box.situations.situation import BUSY, UNTIL_THE_END_S, Clients, Event, Situation
+from tests.box.situations.situation import UNTIL_THE_END_S, Clients, Event, Situation
 
 QUIC: Final = Clients("QUIC", "speaks QUIC", 8, pause_s=0.5)
 UDP_MIX: Final = (
@@ -113,7 +113,6 @@ SITUATIONS: Final = (
         Event(2, power_returns(4)),
         Event(2, udp_servers(4)),
         Event(2, announced_when_ready(4)),
-        may_wait=(BUSY,),
     ),
     of_udp(
         "link down for 5 s, withdrawn",
