@@ -8,6 +8,7 @@ import queue
 import threading
 import time
 from base64 import b64encode
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -89,6 +90,10 @@ class FakeApi(ThreadingHTTPServer):
 
 class Handler(BaseHTTPRequestHandler):
     server: FakeApi
+
+    def handle(self) -> None:
+        with suppress(ConnectionError):  # A test may cancel its client during a request.
+            super().handle()
 
     def log_message(self, *_: Any) -> None:
         pass
