@@ -4,9 +4,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
-import textwrap
 from collections.abc import Callable
 from typing import Any
 
@@ -19,8 +16,8 @@ from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.errors import HostError
 from tests.kernel.namespaces import Namespace
+from tests.kernel.unprivileged import run_without
 from tests.kernel.xsk_link import FAR, NEAR, Pair, end, make_pair, payload, receive, send
-from tools.paths import ROOT
 
 
 @pytest.fixture
@@ -121,22 +118,6 @@ def test_deleted_interface_raises_an_error_instead_of_crashing(pair: Pair) -> No
         assert near.socket.rx.peek(1) == []
 
 
-def run_without(capabilities: str, code: str, limit: str = "") -> str:
-    """Runs Python code without these capabilities, and returns its output.
-
-    `limit` is an optional `ulimit -l` command, with its value in KiB.
-    """
-    child = subprocess.run(
-        [
-            "bash", "-c", f"{limit} exec setpriv --bounding-set=-{capabilities} --inh-caps="
-            f'-{capabilities} "$@"', "bash", sys.executable, "-c", textwrap.dedent(code),
-        ],
-        cwd=ROOT, capture_output=True, text=True, check=False,
-    )  # fmt: skip
-    assert child.returncode == 0, child.stderr
-    return child.stdout.strip()
-
-
 OPEN = f"""
     import pyxdp_gossip as xg
     try:
@@ -162,7 +143,7 @@ def test_missing_cap_net_raw_is_named(pair: Pair) -> None:
 
 def test_missing_cap_net_admin_is_named_and_no_program_is_attached(pair: Pair) -> None:
     assert pair.near.run(run_without, "sys_time", ATTACH) == "attached"
-    line = pair.near.run(run_without, "net_admin,-sys_admin", ATTACH)
+    line = pair.near.run(run_without, "net_admin,sys_admin", ATTACH)
     assert "CAP_NET_ADMIN" in line
     assert "\n" not in line
 

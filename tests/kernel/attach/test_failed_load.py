@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 
 import pytest
 
@@ -13,7 +12,7 @@ from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.errors import KernelError
 from tests.kernel.agent_host import AgentHost
 from tests.kernel.host_commands import lines
-from tests.kernel.namespaces import command
+from tests.kernel.unprivileged import run_without
 
 LOAD = """
 from pyxdp_gossip.bpf.libbpf import BpfObject
@@ -32,8 +31,7 @@ def test_verifiers_reason_is_in_the_one_line() -> None:
     Without CAP_PERFMON, libbpf finds no bpf_probe_read_kernel(), and replaces that helper in all
     programs that it loads later (kernel_supports() and bpf_object__sanitize_prog() in libbpf.c).
     """
-    argv = ["setpriv", "--bounding-set=-perfmon,-sys_admin", sys.executable, "-c", LOAD]
-    [line] = command(*argv).splitlines()
+    [line] = run_without("perfmon,sys_admin", LOAD).splitlines()
     assert re.search(r"verifier refused xg_\w+: \S", line), line
     assert "processed " not in line
 
