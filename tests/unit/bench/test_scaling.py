@@ -154,3 +154,9 @@ def test_scaling_page_matches_the_current_formulas() -> None:
     keys = ("hosts", "datagrams_a_s", "mbit")
     expected = [[scaling_page.format_value(row[key]) for key in keys] for row in made]
     assert [line.strip("| ").split(" | ")[:3] for line in lines] == expected, "run `make scaling`"
+
+
+def test_committed_scaling_page_matches_the_committed_results(tmp_path: Path) -> None:
+    report.write(report.RESULTS, tmp_path)
+    written = (tmp_path / scaling_page.PAGE).read_text()
+    assert (report.DOCS / scaling_page.PAGE).read_text() == written, "run `make report`"
