@@ -88,10 +88,15 @@ class ReachabilityChanged:
 
 @dataclass(frozen=True, slots=True)
 class OffersChanged:
-    """A host now takes the new connections of the services in these local slots, and no others."""
+    """A host now takes the new connections of the services in these local slots, and no others.
+
+    Attributes:
+        idle: the slots among them that have neither new clients nor a passing check on that host.
+    """
 
     host: int
     slots: frozenset[int]
+    idle: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -426,9 +431,14 @@ class ServicesChanged:
 
 @dataclass(frozen=True, slots=True)
 class OffersUpdated:
-    """Announces that this host takes the new connections of the services in these slots."""
+    """Announces that this host takes the new connections of the services in these slots.
+
+    Attributes:
+        idle: the slots among them that have neither new clients nor a passing check here.
+    """
 
     slots: frozenset[int]
+    idle: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

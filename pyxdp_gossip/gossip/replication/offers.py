@@ -6,13 +6,13 @@ from __future__ import annotations
 from typing import Final
 
 from pyxdp_gossip.event_records import NO_SLOT
-from pyxdp_gossip.gossip.events import OffersChanged
+from pyxdp_gossip.gossip.events import OffersChanged, OffersUpdated
 from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.outbox import Destination
 from pyxdp_gossip.gossip.wire.header import DatagramType
-from pyxdp_gossip.gossip.wire.messages import Offers
+from pyxdp_gossip.gossip.wire.messages import IdleOffers, Offers
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 INTERVAL_MAX_NS: Final = 5 * NS_PER_S
@@ -33,25 +33,33 @@ class OfferExchange:
         self._interval_min_ns = context.timing.heartbeat_ms * NS_PER_MS
         self._interval_ns = self._interval_min_ns
         self._next_at: int | None = None
-        self._own = Offers(0, 0, frozenset())
+        self._serial = 0
+        self._own = OffersUpdated(frozenset())
+        self._sections: tuple[IdleOffers | Offers, ...] = ()
 
-    def change(self, slots: frozenset[int], now: int) -> None:
-        """Offers the services in these slots, and no others."""
-        services = self._service_map
-        own = Offers(services.generation, self._own.serial + 1, slots & services.services.keys())
-        if own.indexes or self._own.serial:
-            self._own, self._interval_ns = own, self._interval_min_ns
-            self._schedule(now)
-            self.announce(None)
+    def change(self, offers: OffersUpdated, now: int) -> None:
+        """Offers these services, and no others."""
+        generation = self._service_map.generation
+        slots = offers.slots & self._service_map.services.keys()
+        if not slots and not self._serial:
+            return
+        self._serial += 1
+        self._own = OffersUpdated(slots, offers.idle & slots)
+        # The idle offers come first, so that the receiver has both when it applies the offers.
+        idle = [IdleOffers(generation, self._serial, self._own.idle)] if self._own.idle else []
+        self._sections = (*idle, Offers(generation, self._serial, slots))
+        self._interval_ns = self._interval_min_ns
+        self._schedule(now)
+        self.announce(None)
 
     def on_services_changed(self, removed: list[int], now: int) -> None:
         """Repeats the offers for the new service list, without those of the `removed` slots."""
-        self.change(self._own.indexes.difference(removed), now)
+        self.change(OffersUpdated(self._own.slots.difference(removed), self._own.idle), now)
 
     def announce(self, destination: Destination) -> None:
         """Sends this host's offers to one host, or to the group if `destination` is None."""
-        if self._own.serial:
-            self._outbox.put(destination, DatagramType.MEMBERSHIP, self._own)
+        if self._sections:
+            self._outbox.put(destination, DatagramType.MEMBERSHIP, *self._sections)
 
     def next_timer(self) -> int | None:
         """Returns when the offers are next repeated, in ns."""
@@ -62,7 +70,7 @@ class OfferExchange:
         if self._next_at is not None and now >= self._next_at:
             self._schedule(now)
             # As a LOG, it shares the heartbeat's datagram, and wakes no agent.
-            self._outbox.put(None, DatagramType.LOG, self._own)
+            self._outbox.put(None, DatagramType.LOG, *self._sections)
 
     def _schedule(self, now: int) -> None:
         self._next_at = self._clock.beat_in(self._interval_ns, now)
@@ -75,12 +83,24 @@ class OfferExchange:
             member.offers = offers
             self.translate(member)
 
+    def on_idle_offers(self, delivery: MemberDatagram, idle: IdleOffers) -> None:
+        """Stores the part of a member's offers that precedes them in their datagram."""
+        member = delivery.member
+        if member.offers is None or idle.serial > member.offers.serial:
+            member.idle_offers = idle
+
     def translate(self, member: Member) -> None:
         """Maps a member's offers to local slots, and emits `OffersChanged` if they differ now."""
-        offers, slots = member.offers, frozenset[int]()
-        if offers and offers.generation == member.generation:
-            row = memoryview(member.translation).cast("H")
-            slots = frozenset(row[one] for one in offers.indexes if one < len(row)) - {NO_SLOT}
+        offers, idle = member.offers, member.idle_offers
+        is_current = offers and idle and idle.serial == offers.serial
+        slots = _slots_of(member, offers), _slots_of(member, idle if is_current else None)
         if slots != member.offered_slots:
             member.offered_slots = slots
-            self._emit(OffersChanged(member.host, slots))
+            self._emit(OffersChanged(member.host, *slots))
+
+
+def _slots_of(member: Member, offers: Offers | IdleOffers | None) -> frozenset[int]:
+    if offers is None or offers.generation != member.generation:
+        return frozenset()
+    row = memoryview(member.translation).cast("H")
+    return frozenset(row[one] for one in offers.indexes if one < len(row)) - {NO_SLOT}

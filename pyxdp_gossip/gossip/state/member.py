@@ -9,7 +9,7 @@ from enum import Enum, auto
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.state.batch_window import BatchWindow
 from pyxdp_gossip.gossip.state.outbox import Endpoint
-from pyxdp_gossip.gossip.wire.messages import CONTROL, Offers
+from pyxdp_gossip.gossip.wire.messages import CONTROL, IdleOffers, Offers
 from pyxdp_gossip.session import Address, Service
 
 
@@ -97,7 +97,9 @@ class Member:
     services: dict[int, Service] = field(default_factory=dict)
     translation: bytes = b""
     offers: Offers | None = None
-    offered_slots: frozenset[int] = frozenset()  # The local slots of the services in `offers`.
+    idle_offers: IdleOffers | None = None
+    # The local slots of the services in `offers` and in `idle_offers`.
+    offered_slots: tuple[frozenset[int], frozenset[int]] = (frozenset(), frozenset())
     all_services_known: bool = True  # Whether this host has all of the peer's services.
     misses_services: bool = False  # Whether records were skipped because of an unknown service.
     batches: BatchWindow = field(default_factory=BatchWindow)
@@ -158,4 +160,4 @@ class Member:
         self.forget_log()
         self.generation = None
         self.services = {}
-        self.offers = None
+        self.offers = self.idle_offers = None

@@ -32,6 +32,7 @@ from pyxdp_gossip.gossip.wire.messages import (
     HistoryQuery,
     HostReport,
     HostState,
+    IdleOffers,
     Leaving,
     MemberEntry,
     Members,
@@ -181,6 +182,7 @@ class SectionKind(IntEnum):
     HISTORY = 0x27
     FORGET = 0x28
     OFFERS = 0x29
+    IDLE = 0x2A
 
 
 def encode_section(kind: int, body: bytes) -> bytes:
@@ -314,7 +316,7 @@ def _decode_services(body: bytes) -> Services:
     return Services(generation, tuple(entries))
 
 
-def _encode_offers(offers: Offers) -> bytes:
+def _encode_offers(offers: Offers | IdleOffers) -> bytes:
     bits = sum(1 << index for index in offers.indexes)
     bitmap = bits.to_bytes(-(-bits.bit_length() // 8), "little")
     return _OFFERS.pack(offers.generation, offers.serial) + bitmap
@@ -327,6 +329,11 @@ def _decode_offers(body: bytes) -> Offers:
         raise PeerError("malformed_body")
     bits = reversed(f"{int.from_bytes(body[_OFFERS.size :], 'little'):b}")
     return Offers(generation, serial, frozenset(n for n, bit in enumerate(bits) if bit == "1"))
+
+
+def _decode_idle_offers(body: bytes) -> IdleOffers:
+    offers = _decode_offers(body)
+    return IdleOffers(offers.generation, offers.serial, offers.indexes)
 
 
 def _decode_hello(body: bytes) -> Hello:
@@ -525,6 +532,7 @@ _DECODERS: dict[int, Callable[[bytes], Message]] = {
     SectionKind.HEARTBEAT: _decode_heartbeat,
     SectionKind.SERVICES: _decode_services,
     SectionKind.OFFERS: _decode_offers,
+    SectionKind.IDLE: _decode_idle_offers,
     SectionKind.HELLO: _decode_hello,
     SectionKind.WELCOME: _decode_welcome,
     SectionKind.MEMBERS: _decode_members,
@@ -549,6 +557,7 @@ _ENCODERS: dict[type, tuple[SectionKind, Callable[[Any], bytes]]] = {
     Heartbeat: (SectionKind.HEARTBEAT, _encode_heartbeat),
     Services: (SectionKind.SERVICES, _encode_services),
     Offers: (SectionKind.OFFERS, _encode_offers),
+    IdleOffers: (SectionKind.IDLE, _encode_offers),
     Hello: (SectionKind.HELLO, lambda m: _HELLO.pack(m.request, m.pull | m.members << 1)),
     Welcome: (SectionKind.WELCOME, lambda m: _WELCOME.pack(m.request, m.host, 0, m.incarnation)),
     Members: (SectionKind.MEMBERS, _encode_members),

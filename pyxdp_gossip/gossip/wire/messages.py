@@ -155,6 +155,15 @@ class Offers:
 
 
 @dataclass(frozen=True, slots=True)
+class IdleOffers:
+    """The offers with this serial whose services have neither new clients nor a passing check."""
+
+    generation: int
+    serial: int
+    indexes: frozenset[int]
+
+
+@dataclass(frozen=True, slots=True)
 class Hello:
     """Requests the receiver's state.
 
@@ -371,6 +380,7 @@ Message = (
     | Heartbeat
     | Services
     | Offers
+    | IdleOffers
     | Hello
     | Welcome
     | Members

@@ -2,9 +2,9 @@
 """Tests that each host learns which services the others offer, in its own slots."""
 
 from pyxdp_gossip.gossip.events import OffersChanged, OffersUpdated, ServicesChanged
-from pyxdp_gossip.gossip.wire.codec import encode_message
-from pyxdp_gossip.gossip.wire.header import DatagramType
-from pyxdp_gossip.gossip.wire.messages import Offers
+from pyxdp_gossip.gossip.wire.codec import DATAGRAM_MIN, TAG_BYTES, encode_message
+from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType
+from pyxdp_gossip.gossip.wire.messages import IdleOffers, Offers
 from tests.unit.gossip.scripted_pop import HTTP, HTTPS, ScriptedPop
 
 
@@ -68,3 +68,27 @@ def test_a_host_that_never_offers_sends_nothing():
     first, _ = pop.start_all(1, 2)
     first.core.handle_event(OffersUpdated(frozenset()), pop.now)
     assert first.core.datagrams_to_send(pop.now) == []
+
+
+def test_idle_offers_are_translated_repeated_and_replaced_with_their_offers():
+    def last_change(host):
+        return [one for one in host.events if isinstance(one, OffersChanged)][-1]
+
+    pop = ScriptedPop()
+    first = pop.start(1)
+    second = pop.start(2, services={7: HTTP, 8: HTTPS})
+    pop.run(2000)
+    pop.loses = lambda *_: True
+    first.core.handle_event(OffersUpdated(frozenset({0, 1}), idle=frozenset({1})), pop.now)
+    pop.run(50)
+    pop.loses = lambda *_: False
+    pop.run(1000)
+    assert last_change(second) == OffersChanged(1, frozenset({7, 8}), frozenset({7}))
+    offer(pop, first, 0, 1)
+    assert last_change(second) == OffersChanged(1, frozenset({7, 8}))
+
+
+def test_the_most_offers_and_their_idle_ones_fit_into_the_smallest_datagram():
+    every = frozenset(range(4096))
+    payload = encode_message(IdleOffers(1, 1, every)) + encode_message(Offers(1, 1, every))
+    assert HEADER.size + len(payload) + TAG_BYTES <= DATAGRAM_MIN

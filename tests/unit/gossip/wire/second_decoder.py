@@ -102,6 +102,7 @@ LAYOUTS = {
     0x26: Layout("ASK_HISTORY", "number:4 client_port:2 -:2 since_ms:8 client:16"),
     0x28: Layout("FORGET", "host:2 -:6"),
     0x29: Layout("OFFERS", "generation:4 serial:4", "bits:1", 0, 512),
+    0x2A: Layout("IDLE", "generation:4 serial:4", "bits:1", 0, 512),
     0x27: Layout(
         name="HISTORY",
         head="number:4 part:2 parts:2 begins_ms:8",
@@ -181,7 +182,7 @@ def _read_body(layout: Layout, body: bytes) -> Fields:
         raise RefusedError(f"{layout.name} has {len(rows)} rows behind {head}")
     if layout.name == "SERVICES":
         rows = [row for row in rows if row["protocol"] in {6, 17} and row["port"]]
-    while layout.name == "OFFERS" and rows and not rows[-1]["bits"]:
+    while layout.name in ("OFFERS", "IDLE") and rows and not rows[-1]["bits"]:
         rows.pop()  # Zero bytes at the end mean nothing.
     return head | {"rows": rows}
 

@@ -52,7 +52,7 @@ def attributes(*names: str) -> Callable[[Any], dict[str, Any]]:
     return lambda message: rows_of([message], *names)[0]
 
 
-def offers_fields(offers: m.Offers) -> dict[str, Any]:
+def offers_fields(offers: m.Offers | m.IdleOffers) -> dict[str, Any]:
     bitmap = bytearray(max(offers.indexes, default=-1) // 8 + 1)
     for index in offers.indexes:
         bitmap[index // 8] |= 1 << index % 8
@@ -93,6 +93,7 @@ PLAIN: dict[type, tuple[str, Callable[[Any], dict[str, Any]]]] = {
     m.SnapshotEnd: ("SHARD_END", attributes("request", "count", "position")),
     m.Forget: ("FORGET", attributes("host")),
     m.Offers: ("OFFERS", offers_fields),
+    m.IdleOffers: ("IDLE", offers_fields),
     m.Leaving: ("LEAVE", attributes()),
     m.Duplicate: ("DUPLICATE", attributes("host", "incarnation")),
     m.Nack: ("NACK", lambda s: {"rows": [{"first": a, "count": n} for a, n in s.ranges]}),
@@ -246,7 +247,8 @@ def test_decoders_agree_on_valid_payloads_and_encoding_round_trips(
     assert decode_with_second_decoder(payload) is not None
     again = b"".join(map(codec.encode_message, codec.decode_payload(payload)))
     rows = [row for name, fields in sections if name == "SERVICES" for row in fields["rows"]]
-    ends = [row for name, fields in sections if name == "OFFERS" for row in fields["rows"][-1:]]
+    bitmaps = [fields["rows"] for name, fields in sections if name in ("OFFERS", "IDLE")]
+    ends = [bitmap[-1] for bitmap in bitmaps if bitmap]
     # Otherwise the decoder drops some services, or the zeros at the end of a bitmap.
     if all(row["protocol"] != 132 and row["port"] for row in rows) and {"bits": 0} not in ends:
         assert again == payload

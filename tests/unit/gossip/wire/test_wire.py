@@ -32,6 +32,7 @@ from pyxdp_gossip.gossip.wire.messages import (
     Heartbeat,
     Hello,
     HostState,
+    IdleOffers,
     Leaving,
     MemberEntry,
     Members,
@@ -98,6 +99,7 @@ SECTIONS: list[tuple[str, Message, str]] = [
     ("shard", SnapshotPart(4, 1, 7), "07000010" + "00000004" + "00000001" + "0000000000000007"),
     ("shard end", SnapshotEnd(4, 2, 7), "08000010" + "00000004" + "00000002" + "0000000000000007"),
     ("offers", Offers(2, 7, frozenset({0, 9})), "2900000a" + "0000000200000007" + "0102"),
+    ("idle", IdleOffers(2, 7, frozenset({9})), "2a00000a" + "0000000200000007" + "0002"),
     ("leave", Leaving(), "09000000"),
     ("duplicate", Duplicate(3, 8), "0d000010" + "0003000000000000" + "0000000000000008"),
     (
