@@ -323,7 +323,7 @@ READY_FILE_STAYS: Final = READY_FILE.variant(
 TAKER_FAILING: Final = _declare(
     "taker_failing",
     WARNING,
-    "clients of {services} got no reply after they were handed off to {hosts}",
+    "connections to {services} failed after they were handed off to {hosts}",
     "check that host's firewall, and its route to the clients",
     "[Hand-offs](hand-off.md) to that host are paused.",
 )

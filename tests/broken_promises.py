@@ -195,6 +195,44 @@ CHANGES: Final = (
         "if key is None or self._is_idle(key, now):",
         "tests/unit/agent/sessions/test_udp_sessions.py",
     ),
+    Change(
+        "a returned SYN does not circle",
+        "csrc/bpf/lib/hand_off.h",
+        "return record->tries < TRIES_MAX && record->tries < takers;",
+        "return 1;",
+        "tests/kernel/xdp/test_hand_off_rules.py",
+        rebuild=True,
+    ),
+    Change(
+        "a host without an agent takes no connection",
+        "csrc/bpf/lib/hand_off.h",
+        "!hands_off() || !agent_alive(cfg))",
+        "!hands_off())",
+        "tests/kernel/xdp/test_hand_off_rules.py",
+        rebuild=True,
+    ),
+    Change(
+        "a proxy that accepts keeps its clients, however long its queue is",
+        "csrc/bpf/lib/accept_queue.h",
+        "connection = head->sk->sk_txhash;",
+        "connection = 1;",
+        "tests/kernel/xdp/test_hand_off_rules.py",
+        rebuild=True,
+    ),
+    Change(
+        "an agent keeps no hand-off rule of its predecessor",
+        "pyxdp_gossip/agent/hand_off/hand_off.py",
+        "self._rules.clear()",
+        "pass",
+        "tests/box/hand_off/test_takers.py::test_new_agent_clears_the_rules_of_the_previous_one",
+    ),
+    Change(
+        "a draining host sends no client to a host that the router avoids",
+        "pyxdp_gossip/agent/hand_off/takers.py",
+        "if left > 1}",
+        "}",
+        "tests/unit/agent/test_hand_off_choices.py",
+    ),
 )
 
 

@@ -48,6 +48,7 @@
 
 #include "packet/decide.h"
 #include "bpf/lib/accepted_syns.h"
+#include "bpf/lib/arrivals.h"
 #include "bpf/lib/flood.h"
 #include "bpf/lib/from_peer.h"
 #include "bpf/lib/hand_off.h"
@@ -256,12 +257,21 @@ static __always_inline int hand_off_if_new(struct xdp_md *ctx, const struct xg_p
 	if (!xg_may_hand_off(packet, service, decision) || by_id != ID_NO_OWNER || !hands_off())
 		return NOT_HANDED_OFF;
 	if (packet->protocol == XG_PROTO_UDP) {
-		if (follows_hand_off(ctx, packet, service->slot, found))
+		if (follows_hand_off(ctx, packet, found))
 			return XG_COUNT_handed_off;
 		if (!opens_quic(ctx, packet))
 			return NOT_HANDED_OFF;
 	}
 	return place_connection(ctx, packet, service->slot, found, XG_HOST_UNOWNED);
+}
+
+/* Gathers the evidence for the hand-off and for `drain`. It does not affect the packet. */
+static __always_inline void watch_arrival(struct xdp_md *ctx, const struct xg_packet *packet,
+					  __u32 slot, __u64 hash, int decision)
+{
+	note_arrival(packet, slot, xg_is_syn(packet) || decision == XG_COUNT_passed_udp_new);
+	if (has_recent_hand_offs())
+		confirm_hand_off(ctx, packet, slot, hash);
 }
 
 /* Returns whether a TCP segment is neither local nor in the table as open on another host. */
@@ -295,6 +305,8 @@ static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packe
 
 	/* Make a preliminary decision from the table, and check it against the local sockets. */
 	decision = xg_decide(packet, found->meta, cfg->host);
+	if (decision != XG_DECIDE_OWN)
+		watch_arrival(ctx, packet, service->slot, found->hash, decision);
 	verdict = hand_off_if_new(ctx, packet, service, found, decision, by_id);
 	if (verdict != NOT_HANDED_OFF)
 		return verdict;
@@ -304,7 +316,7 @@ static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packe
 		verdict = classify_datagram(ctx, packet, service, found, decision, by_id);
 
 	if (has_no_owner(packet, found, verdict) && hands_off() &&
-	    follows_hand_off(ctx, packet, service->slot, found))
+	    follows_hand_off(ctx, packet, found))
 		return XG_COUNT_handed_off;
 	if (verdict == XG_COUNT_stray_forwarded || verdict == XG_COUNT_syn_forwarded ||
 	    verdict == XG_COUNT_quic_forwarded)

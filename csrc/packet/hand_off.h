@@ -12,7 +12,7 @@
 #include "packet/decide.h"
 #include "packet/header_template.h"
 
-/* The most takers of one service. A rule then fills two cache lines. */
+/* The most takers of one service. */
 #define XG_TAKERS 62
 /* The most prefixes whose clients are never handed off. They are searched one by one. */
 #define XG_EXEMPT_PREFIXES 64
@@ -24,7 +24,7 @@ enum xg_refusal {
 	XG_REFUSAL_CHECK_FAILED,
 	XG_REFUSAL_NO_VIP,
 	XG_REFUSAL_NO_LISTENER,
-	XG_REFUSAL_BUSY,	/* The listener's accept queue is long. */
+	XG_REFUSAL_BUSY,	/* The proxy is stuck: connections wait, and it accepts none. */
 };
 
 /* What the XDP program's lookup of a service's listener means. */
@@ -38,10 +38,14 @@ enum xg_listener {
 
 struct xg_hand_off_rule {
 	__u8 count;		/* The number of used entries in `takers`. */
+	/* The number of takers, at the start of `takers`, that are known to serve clients. The
+	 * others are the last choice, and get only connections that find no listener here. */
+	__u8 preferred;
 	__u8 refusal;		/* The enum xg_refusal that the agent has found. */
 	__u8 listener;		/* enum xg_listener; the XDP program turns UNSEEN into EXPECTED. */
 	/* The enum xg_refusal that the XDP program's last lookup of the listener has found. */
 	__u8 listener_refusal;
+	__u8 reserved;
 	__u16 takers[XG_TAKERS];	/* The ids of the other hosts that offer the service. */
 };
 
@@ -53,12 +57,14 @@ struct xg_prefix {
 struct xg_hand_off {
 	__u32 is_on;
 	__u32 exempt_count;
-	__u32 reserved[30];
+	/* When the XDP program last handed off a connection, or 0 if that was long ago. */
+	__u32 handed_off_at_ms;
+	__u32 reserved[29];
 	struct xg_prefix exempt[XG_EXEMPT_PREFIXES];
 	struct xg_hand_off_rule rules[XG_SERVICES];	/* Indexed by the service's slot. */
 };
 
-_Static_assert(sizeof(struct xg_hand_off_rule) == 128, "shared with forward/hand_off.py");
+_Static_assert(sizeof(struct xg_hand_off_rule) == 130, "shared with forward/hand_off.py");
 _Static_assert(__builtin_offsetof(struct xg_hand_off, exempt) == 128, "the same");
 
 /* Returns whether the hand-off concerns a packet for which xg_decide() gave `decision`. */
@@ -93,16 +99,27 @@ XG_INLINE int xg_is_exempt(const struct xg_hand_off *hand_off, const struct xg_p
 	return 0;
 }
 
+/* Returns how many takers may get a service's connections. */
+XG_INLINE __u32 xg_usable_takers(const struct xg_hand_off_rule *rule)
+{
+	return rule->listener_refusal == XG_REFUSAL_NO_LISTENER ? rule->count : rule->preferred;
+}
+
 /* Returns the host that gets a connection after `tries` other attempts, or XG_HOST_UNOWNED. */
 XG_INLINE __u16 xg_taker(const struct xg_hand_off_rule *rule, const struct xg_packet *packet,
 			 __u32 tries)
 {
-	const __u32 count = rule->count;
+	const __u32 usable = xg_usable_takers(rule), preferred = rule->preferred;
+	const __u32 turn = (xg_flow_hash(packet) >> 16) + tries;
 	__u32 index;
 
-	if (!count)
+	if (tries >= preferred && usable > preferred)
+		index = preferred + turn % (usable - preferred);
+	else if (preferred)
+		index = turn % preferred;
+	else
 		return XG_HOST_UNOWNED;
-	index = XG_MASKED(((xg_flow_hash(packet) >> 16) + tries) % count, 63);
+	index = XG_MASKED(index, 63);
 	return index < XG_TAKERS ? rule->takers[index] : XG_HOST_UNOWNED;
 }
 

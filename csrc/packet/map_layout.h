@@ -169,7 +169,7 @@ struct xg_outcomes {
 	__u64 kept;
 	__u64 resets;	/* Resets that the kernel sent from the service's address and port. */
 	__u64 told;	/* Resets that the agent triggered for sessions that no host has. */
-	__u64 handed_off;	/* New connections that this host has sent to a taker. */
+	__u64 handed_off;	/* Connections that were sent to a taker, and opened there. */
 	__u64 taken;	/* Local sessions that other hosts have handed to this host. */
 };
 

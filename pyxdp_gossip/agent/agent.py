@@ -21,6 +21,7 @@ from pyxdp_gossip.agent import startup
 from pyxdp_gossip.agent.context import AgentContext, slots_of
 from pyxdp_gossip.agent.hand_off.hand_off import HandOff
 from pyxdp_gossip.agent.health.health import Health
+from pyxdp_gossip.agent.health.load import Arrivals
 from pyxdp_gossip.agent.health.monitor import HealthCheck
 from pyxdp_gossip.agent.health.status import status_of
 from pyxdp_gossip.agent.loop import EventLoop
@@ -129,6 +130,7 @@ class Agent:
             )
             self._reload = ServiceChanges(context, sessions)
             self._lookups = MissingLookups(context, self._reload, sessions.events.behind_nat)
+            self._arrivals = Arrivals(plane)
             self._unowned = UnownedStraysCheck(self._miss_totals)
             checks: list[HealthCheck] = [
                 lambda _: self._lookups.problems(),
@@ -279,6 +281,7 @@ class Agent:
             keys |= self.hand_off.status_of(service)
         return {
             **status,
+            "arrivals": self._arrivals.counts,
             "sessions": self.sessions.count,
             "clients_udp": len(self.sessions.udp),
             "interfaces": self.network.underlay.report()["interfaces"],
@@ -429,6 +432,7 @@ class Agent:
         xdp_resets = self.sessions.history.xdp_resets
         if clients := self._unowned.check(xdp_resets, self.sessions.count, now):
             self.health.on_unowned_strays(clients, now)
+        self.hand_off.on_new_clients(self._arrivals.poll(), now)
         self.hand_off.housekeeping(now)
         if underlay.needs_refresh and underlay.may_refresh(now):
             self._refresh_underlay(now)

@@ -19,7 +19,7 @@ from pyxdp_gossip.errors import abbreviate_list, format_count
 POLL_S: Final = 1.0
 PROGRESS_INTERVAL_S: Final = 10.0
 QUIET_S: Final = 3.0
-"""The agent cannot see the router's table. This long without a packet suggests a withdrawal."""
+"""The agent cannot see the router's table. This long without a client suggests a withdrawal."""
 
 Status = Mapping[str, Any]
 
@@ -78,7 +78,8 @@ def drain_command(
         sys.exit(1)
     send_request(path, "drain")
     if not as_json:
-        click.echo(f"draining: {message}\n{fate_of_new_connections(status)}")
+        fate = fate_of_new_connections(send_request(path, "status"))
+        click.echo(f"draining: {message}\n{fate}")
     if wait or wait_router:
         ends_at = None if deadline is None else time.monotonic() + deadline
         _wait(path, ends_at, as_json, for_router=wait_router)
@@ -89,22 +90,23 @@ def drain_command(
 def fate_of_new_connections(status: Status) -> str:
     """Says where the new connections of a draining host go."""
     staying = [one["service"] for one in status["services"] if not one.get("takers")]
-    until = (
-        "until the router switches to other hosts"
-        if status.get("announced")
-        else "until you withdraw this host's route"
-    )
     if not status.get("hand_off"):
-        return (
-            f"new connections are still served here {until}; set `hand_off = true` to send them "
-            "to other hosts"
+        until = (
+            "the router switches to other hosts"
+            if status.get("announced")
+            else "you withdraw this host's route"
         )
-    if staying:
         return (
-            f"no other host accepts new connections to {abbreviate_list(staying)}, so they are "
-            f"still served here {until}"
+            f"new connections are still served here until {until}; set `hand_off = true` to send "
+            "them to other hosts"
         )
-    return "new connections that still arrive here are handed to other hosts"
+    handed = "new connections that still arrive here are handed to other hosts"
+    if not staying:
+        return handed
+    why = "no other host that could take them gets clients from the router or passes a check"
+    if len(staying) == len(status["services"]):
+        return f"new connections are still served here, because {why}"
+    return f"{handed}, except those to {abbreviate_list(staying)}: {why}"
 
 
 @dataclass(slots=True)
@@ -147,8 +149,8 @@ VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
     "proxy",
     (True, False): "the proxy may stop, but not the machine: this host still forwards packets to "
     "other hosts, so withdraw its route first",
-    (True, True): f"the proxy may stop; no packet has arrived for {QUIET_S:g} s, so the machine "
-    "may stop too, once its route is withdrawn",
+    (True, True): f"the proxy may stop; no client's packet has arrived for {QUIET_S:g} s, so the "
+    "machine may stop too, once its route is withdrawn",
 }
 
 

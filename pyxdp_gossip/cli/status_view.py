@@ -25,7 +25,7 @@ REFUSALS: Final = {
     "check_failed": "its health check fails",
     "no_vip": "its VIP is not local",
     "no_listener": "it has no listener",
-    "busy": "its accept queue is backed up",
+    "busy": "its proxy accepts no connections",
 }
 SERVICES_SHOWN: Final = 20
 WIDTH_MAX: Final = 100

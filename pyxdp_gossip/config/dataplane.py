@@ -199,7 +199,7 @@ class DataplaneConfig:
     hand_off: bool = key(
         FLAG,
         "Hands new connections to another host while the local proxy is stopped, unhealthy, "
-        "overloaded or draining: [hand-off.md](hand-off.md). Set it on all hosts.",
+        "stuck or draining: [hand-off.md](hand-off.md). Set it on all hosts.",
         "External health checks of the VIP no longer detect a dead proxy, unless their source is "
         "in `hand_off_exempt`.",
         example="true",
@@ -210,7 +210,7 @@ class DataplaneConfig:
     hand_off_exempt: tuple[Prefix, ...] = key(
         PREFIXES,
         f"Up to {EXEMPT_MAX} addresses or prefixes of clients that are never handed off, such as a "
-        "load balancer's health checkers.",
+        "load balancer's health checkers. They do not count as clients, also without `hand_off`.",
         example='["192.0.2.0/24"]',
         default=(),
         default_is="none",

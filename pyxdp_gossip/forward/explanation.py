@@ -256,7 +256,7 @@ WORDINGS: Final[Mapping[str, Wording]] = {
     "refused_check": Wording(WANTED, "No, the service's health check is failing.", ELSEWHERE),
     "refused_no_vip": Wording(WANTED, "No, the VIP is not configured on this host.", ELSEWHERE),
     "refused_no_listener": Wording(WANTED, "No, nothing listens on the service's port.", ELSEWHERE),
-    "refused_busy": Wording(WANTED, "No, the listener's accept queue is too long.", ELSEWHERE),
+    "refused_busy": Wording(WANTED, "No, the proxy has stopped accepting connections.", ELSEWHERE),
     "exempt": Wording(
         TAKER,
         "No other host gets it, because the client is listed in `hand_off_exempt`.",

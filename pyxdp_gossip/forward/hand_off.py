@@ -23,8 +23,8 @@ _WORD: Final = struct.Struct("=I")
 _IS_ON_AT, _EXEMPT_COUNT_AT, _EXEMPT_AT = 0, 4, 128
 _PREFIX: Final = struct.Struct("16s16s")
 _RULES_AT: Final = _EXEMPT_AT + EXEMPT_MAX * _PREFIX.size
-_RULE_BYTES: Final = 128
-_COUNT, _REFUSAL, _LISTENER, _LISTENER_REFUSAL, _TAKERS = range(5)
+_RULE_BYTES: Final = 130
+_COUNT, _PREFERRED, _REFUSAL, _LISTENER, _LISTENER_REFUSAL, _, _TAKERS = range(7)
 HAND_OFF_BYTES: Final = _RULES_AT + RULES * _RULE_BYTES
 
 
@@ -102,16 +102,27 @@ class HandOffRules:
         return self.memory[at : at + _RULE_BYTES]
 
     def takers(self, slot: int) -> list[int]:
-        """Returns the ids of the hosts that get the service's connections."""
-        rule = self._rule(slot)
-        return list(rule[_TAKERS:].cast("H")[: rule[_COUNT]])
+        """Returns the ids of the hosts that get the service's connections.
 
-    def set_takers(self, slot: int, hosts: Sequence[int]) -> None:
-        """Makes the first TAKERS_MAX of these hosts the service's takers."""
-        rule, hosts = self._rule(slot), hosts[:TAKERS_MAX]
+        While this host wants the connections, the result has all hosts that might get them.
+        """
+        rule = self._rule(slot)
+        hosts = list(rule[_TAKERS:].cast("H")[: rule[_COUNT]])
+        if not self.refusal(slot):
+            return hosts
+        is_gone = rule[_LISTENER_REFUSAL] == Refusal.NO_LISTENER
+        return hosts[: rule[_PREFERRED]] or (hosts if is_gone else [])
+
+    def set_takers(self, slot: int, hosts: Sequence[int], last_choice: Sequence[int] = ()) -> None:
+        """Sets the service's takers, of which the first TAKERS_MAX count.
+
+        Args:
+            last_choice: further takers, which only get connections that find no listener here.
+        """
+        rule, both = self._rule(slot), [*hosts, *last_choice][:TAKERS_MAX]
         # Unlike `pack_into`, the assignment does not zero the bytes first, which means host 0.
-        rule[_TAKERS : _TAKERS + 2 * len(hosts)] = struct.pack(f"={len(hosts)}H", *hosts)
-        rule[_COUNT] = len(hosts)
+        rule[_TAKERS : _TAKERS + 2 * len(both)] = struct.pack(f"={len(both)}H", *both)
+        rule[_COUNT], rule[_PREFERRED] = len(both), min(len(hosts), TAKERS_MAX)
 
     def refusal(self, slot: int) -> Refusal:
         """Returns why the service's last new connection was refused, or the next one will be."""
@@ -127,6 +138,12 @@ class HandOffRules:
         rule = self._rule(slot)
         rule[_LISTENER] = lookup
         rule[_LISTENER_REFUSAL] = Refusal.NO_LISTENER if is_gone else Refusal.NONE
+
+    def clear_busy(self, slot: int) -> None:
+        """Forgets that the listener was stuck. Its next connection shows whether it still is."""
+        rule = self._rule(slot)
+        if rule[_LISTENER_REFUSAL] == Refusal.BUSY:
+            rule[_LISTENER_REFUSAL] = Refusal.NONE
 
     def clear(self) -> None:
         """Switches the hand-off off, and removes all rules."""

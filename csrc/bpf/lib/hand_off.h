@@ -2,6 +2,9 @@
 /*
  * Hands a new connection to another host, the taker, if this host cannot or should not serve it.
  *
+ * A working proxy keeps its clients, however many wait for it. A handed-off connection depends on
+ * two hosts for its whole life, so the hand-off is no means of load balancing.
+ *
  * A connection is new if its packet is a SYN, or a QUIC Initial of a client that is in no table.
  * The taker announces the session only after the handshake. So this host records its choice, and
  * sends the connection's next packets there too. Once the session is in the table, its packets are
@@ -11,21 +14,21 @@
  * Only this host tries further takers, and its record counts them, so no packet can circle. When no
  * taker is left, the local stack gets the packet, as it would without a hand-off.
  *
- * A taker may also accept the packet and never reply, for example because of a firewall. The
+ * A taker may also accept the packet, and then drop or reject it, for example in its firewall. The
  * client's first retransmission therefore goes to the next taker, and its second one stays here.
- * The agent suspends a taker whose clients only retransmit (agent/hand_off/suspension.py).
+ * A hand-off has succeeded when the client completes its handshake, which proves that the taker has
+ * the session. The agent suspends a taker without successes (agent/hand_off/suspension.py).
  */
 #ifndef XG_BPF_HAND_OFF_H
 #define XG_BPF_HAND_OFF_H
 
+#include "bpf/lib/accept_queue.h"
 #include "bpf/lib/accepted_syns.h"
 #include "bpf/lib/foreign_mac.h"
 #include "bpf/lib/hand_off_maps.h"
 #include "bpf/lib/stray_maps.h"
 #include "bpf/lib/tunnel.h"
 
-/* A proxy with more connections than this in its accept queue hangs, or is overloaded. */
-#define ACCEPT_QUEUE_MAX 32
 #define TRIES_MAX 3	/* The most takers that may return one connection. */
 /* A client's first retransmission comes after a second (RFC 6298 2.1, RFC 9002 6.2.2). An earlier
  * repetition is a duplicate, or another part of a QUIC ClientHello. */
@@ -36,22 +39,6 @@
 /* The same for QUIC. It covers a slow handshake, because an Initial is never flooded. */
 #define FOLLOW_QUIC_MS 10000
 #define NOT_HANDED_OFF (-1)	/* The packet takes the path that it would take without hand-off. */
-
-/* This type declares only the fields that are read through CO-RE. */
-struct sock {
-	__u32 sk_ack_backlog;
-	__u32 sk_max_ack_backlog;
-} __attribute__((preserve_access_index));
-
-/* Returns whether a listener has a long accept queue, or drops SYNs because it is full
- * (sk_acceptq_is_full() in include/net/sock.h). */
-static __always_inline int is_busy(struct bpf_sock *sk)
-{
-	struct sock *listener = (struct sock *)bpf_skc_to_tcp_sock(sk);
-
-	return listener && (listener->sk_ack_backlog > ACCEPT_QUEUE_MAX ||
-			    listener->sk_ack_backlog > listener->sk_max_ack_backlog);
-}
 
 #define HAS_CONNECTION (-1)	/* A socket of the connection itself exists. */
 
@@ -93,7 +80,7 @@ __noinline int inspect_listener(struct xdp_md *ctx, const struct xg_packet *pack
 	}
 	if (!sk)
 		return XG_REFUSAL_NO_LISTENER;
-	found = is_busy(sk) ? XG_REFUSAL_BUSY : XG_REFUSAL_NONE;
+	found = is_stuck(sk) ? XG_REFUSAL_BUSY : XG_REFUSAL_NONE;
 	bpf_sk_release(sk);
 	return found;
 }
@@ -174,14 +161,48 @@ static __always_inline int address_to(__u32 host, struct found *found)
 	return 1;
 }
 
+/* Returns whether a handed-off connection may still be in its handshake. Usually none is, and the
+ * result then costs one load. */
+static __always_inline int has_recent_hand_offs(void)
+{
+	struct xg_hand_off *table = hand_off_table();
+
+	if (!table || !table->handed_off_at_ms)
+		return 0;
+	if ((__s32)(coarse_ms() - table->handed_off_at_ms) < FOLLOW_QUIC_MS)
+		return 1;
+	table->handed_off_at_ms = 0;
+	return 0;
+}
+
+/* Counts a hand-off as a success if the packet completes its handshake. The function is global so
+ * that the verifier checks it once. */
+__noinline int confirm_hand_off(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
+				__u64 hash)
+{
+	struct hand_off_record *record = sent_record(hash, RECORD_LIFETIME_MS);
+
+	if (!packet || !record || (record->flags & RECORD_SUCCEEDED))
+		return 0;
+	if (packet->protocol == XG_PROTO_UDP ? opens_quic(ctx, packet) : xg_is_syn(packet))
+		return 0;
+	clear_failures(slot, record->host);
+	/* A port scanner resets the connection when it gets the SYN-ACK. The taker has not failed,
+	 * but no connection has opened. */
+	if (packet->protocol == XG_PROTO_TCP && (packet->tcp_flags & XG_TCP_RST))
+		return 0;
+	record->flags |= RECORD_SUCCEEDED;
+	COUNT_OUTCOME(slot, handed_off);
+	return 0;
+}
+
 /* Returns whether the packet continues a connection that this host has just handed off, and then
  * stores its taker's template in `found`. The function is global so that the verifier checks it
  * once. */
-__noinline int follows_hand_off(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
+__noinline int follows_hand_off(struct xdp_md *ctx, const struct xg_packet *packet,
 				struct found *found)
 {
 	struct hand_off_record *record;
-	int has_reply;
 
 	if (!packet || !found)
 		return 0;
@@ -189,32 +210,23 @@ __noinline int follows_hand_off(struct xdp_md *ctx, const struct xg_packet *pack
 									     FOLLOW_QUIC_MS);
 	if (!record)
 		return 0;
-	if (packet->protocol == XG_PROTO_TCP)
-		has_reply = !(packet->tcp_flags & XG_TCP_RST);
-	else if (!opens_quic(ctx, packet) || attempt_of(ctx, packet) != record->attempt)
-		has_reply = 1;
-	else if ((record->flags & RECORD_REPLIED) || age_ms(record) < RETRANSMIT_AFTER_MS)
-		has_reply = 0;
-	else
-		return 0;
-	if (has_reply && !(record->flags & RECORD_REPLIED)) {
-		record->flags |= RECORD_REPLIED;
-		clear_failures(slot, record->host);
+	if (packet->protocol == XG_PROTO_UDP && !(record->flags & RECORD_REPLIED)) {
+		if (!opens_quic(ctx, packet) || attempt_of(ctx, packet) != record->attempt)
+			record->flags |= RECORD_REPLIED;
+		else if (age_ms(record) >= RETRANSMIT_AFTER_MS)
+			return 0;
 	}
 	return address_to(record->host, found);
 }
 
 /* Advances a record to its next attempt, after a return from the host `returned_by` or else a
  * retransmission. Returns false if the connection has had all its attempts. */
-static __always_inline int try_again(struct hand_off_record *record, __u32 slot, __u32 takers,
-				     __u32 returned_by, int refusal)
+static __always_inline int try_again(struct hand_off_record *record, __u32 takers,
+				     __u32 returned_by)
 {
 	record->tries++;
-	/* Busy hosts try only one taker, or an overloaded POP would multiply its SYNs. */
 	if (returned_by != XG_HOST_UNOWNED)
-		return refusal != XG_REFUSAL_BUSY && record->tries < TRIES_MAX &&
-		       record->tries < takers;
-	count_failure(slot, record->host);
+		return record->tries < TRIES_MAX && record->tries < takers;
 	if (record->flags & RECORD_RETRANSMITTED)
 		return 0;
 	record->flags |= RECORD_RETRANSMITTED;
@@ -225,19 +237,17 @@ static __always_inline int try_again(struct hand_off_record *record, __u32 slot,
  * Returns XG_COUNT_handed_off, or the verdict with which the packet stays. The function is global
  * so that the verifier checks it once. */
 __noinline int choose_taker(const struct xg_packet *packet, struct found *found, __u32 attempt,
-			    __u32 slot, __u32 refusal_and_returned_by)
+			    __u32 slot, __u32 returned_by)
 {
-	const __u32 returned_by = refusal_and_returned_by >> 16;
 	struct xg_hand_off_rule *rule = hand_off_rule(slot);
+	struct xg_hand_off *table = hand_off_table();
 	struct hand_off_record *record;
-	int is_first;
 
-	if (!packet || !found || !rule)
+	if (!packet || !found || !rule || !table)
 		return XG_COUNT_passed_no_taker;
 	record = sent_record(found->hash, RECORD_LIFETIME_MS);
-	is_first = !record || record->attempt != attempt;
-	if (is_first) {
-		if (returned_by != XG_HOST_UNOWNED || !rule->count)
+	if (!record || record->attempt != attempt) {
+		if (returned_by != XG_HOST_UNOWNED || !xg_usable_takers(rule))
 			return XG_COUNT_passed_no_taker;
 		record = new_record(found->hash, attempt, 0);
 		if (!record)
@@ -247,16 +257,17 @@ __noinline int choose_taker(const struct xg_packet *packet, struct found *found,
 		/* This is a duplicate, or a further Initial that an earlier taker has returned. */
 		return address_to(record->host, found) ? XG_COUNT_handed_off :
 							 XG_COUNT_passed_no_taker;
-	} else if (!try_again(record, slot, rule->count, returned_by,
-			      (__u16)refusal_and_returned_by)) {
+	} else if (!try_again(record, xg_usable_takers(rule), returned_by)) {
 		return XG_COUNT_passed_no_taker;
 	}
 	record->host = xg_taker(rule, packet, record->tries);
-	record->at_ms = now_ms();
+	record->at_ms = coarse_ms();
 	if (!address_to(record->host, found))
 		return XG_COUNT_passed_no_taker;
-	if (is_first)
-		COUNT_OUTCOME(slot, handed_off);
+	/* All CPUs read this word for each packet, so only changes are written. */
+	if (table->handed_off_at_ms != record->at_ms)
+		table->handed_off_at_ms = record->at_ms;
+	count_failure(slot, record->host);
 	return XG_COUNT_handed_off;
 }
 
@@ -281,12 +292,11 @@ __noinline int place_connection(struct xdp_md *ctx, const struct xg_packet *pack
 				struct found *found, __u32 returned_by)
 {
 	struct xg_config *cfg = the_config();
-	int verdict, refusal;
+	int verdict;
 
 	if (!cfg || !packet || !found || packet->fragment)
 		return NOT_HANDED_OFF;
-	refusal = find_refusal(ctx, packet, slot, found->hash);
-	if (!refusal) {
+	if (!find_refusal(ctx, packet, slot, found->hash)) {
 		/* Only QUIC follows a record before the local sessions are looked up. */
 		if (packet->protocol == XG_PROTO_UDP)
 			forget_record(found->hash);
@@ -299,8 +309,7 @@ __noinline int place_connection(struct xdp_md *ctx, const struct xg_packet *pack
 	else if (!agent_alive(cfg))	/* The list of takers may be out of date. */
 		verdict = XG_COUNT_passed_no_taker;
 	else
-		verdict = choose_taker(packet, found, attempt_of(ctx, packet), slot,
-				       returned_by << 16 | refusal);
+		verdict = choose_taker(packet, found, attempt_of(ctx, packet), slot, returned_by);
 	if (verdict == XG_COUNT_handed_off) {
 		forget_syn(found->hash);
 		return verdict;

@@ -46,6 +46,7 @@ static __always_inline struct xg_hand_off_rule *hand_off_rule(__u32 slot)
 #define RECORD_TAKEN 0x01	/* This host is the taker. */
 #define RECORD_REPLIED 0x02	/* The client has shown that it received the taker's reply. */
 #define RECORD_RETRANSMITTED 0x04
+#define RECORD_SUCCEEDED 0x08	/* The client has completed its handshake with the taker. */
 
 /* Newer connections overwrite older ones. If two CPUs do so at once, a record may name the wrong
  * taker, which floods the packets that it gets. */
@@ -65,14 +66,9 @@ struct {
 	__type(value, struct hand_off_record);
 } hand_off_records SEC(".maps");
 
-static __always_inline __u32 now_ms(void)
-{
-	return (__u32)(bpf_ktime_get_coarse_ns() / 1000000);
-}
-
 static __always_inline __u32 age_ms(const struct hand_off_record *record)
 {
-	return now_ms() - record->at_ms;
+	return coarse_ms() - record->at_ms;
 }
 
 static __always_inline struct hand_off_record *record_slot(__u64 hash)
@@ -95,7 +91,7 @@ static __always_inline struct hand_off_record *new_record(__u64 hash, __u32 atte
 
 	if (record)
 		*record = (struct hand_off_record){
-			.tag = hash >> 32, .attempt = attempt, .at_ms = now_ms(), .flags = flags
+			.tag = hash >> 32, .attempt = attempt, .at_ms = coarse_ms(), .flags = flags
 		};
 	return record;
 }
@@ -135,13 +131,16 @@ static __always_inline int was_taken(__u64 hash)
 /* ---- The takers' failures ---- */
 
 #define FAILING_TAKERS 1024
+/* Failures expire after this time without another one, so that stray SYNs do not add up. */
+#define FAILURES_LIFETIME_NS 10000000000ull
 
 struct taker_key {
 	__u16 slot;
 	__u16 host;
 };
 
-/* The clients that have retransmitted since a client last received the taker's reply. */
+/* The hand-offs since the taker's last success. A hand-off counts as failed until it succeeds,
+ * because some failures cause no packet here: a client that the taker resets sends nothing more. */
 struct taker_failures {
 	__u64 first_ns;		/* CLOCK_MONOTONIC */
 	__u64 last_ns;
@@ -155,8 +154,8 @@ struct {
 	__type(value, struct taker_failures);
 } taker_failures SEC(".maps");
 
-/* Counts a client that has retransmitted. The function is global so that its stack frame is not
- * part of its caller's. */
+/* Counts a hand-off against its taker. The function is global so that its stack frame is not part
+ * of its caller's. */
 __noinline int count_failure(__u32 slot, __u32 host)
 {
 	struct taker_key key = { .slot = (__u16)slot, .host = (__u16)host };
@@ -166,18 +165,23 @@ __noinline int count_failure(__u32 slot, __u32 host)
 
 	if (!found)
 		return (int)bpf_map_update_elem(&taker_failures, &key, &first, BPF_NOEXIST);
+	if (!found->count || (__s64)(now - found->last_ns) > (__s64)FAILURES_LIFETIME_NS) {
+		*found = first;
+		return 0;
+	}
 	found->last_ns = now;
 	found->count++;
 	return 0;
 }
 
+/* The entry stays until the agent deletes it, because a deletion would take a lock. */
 static __always_inline void clear_failures(__u32 slot, __u32 host)
 {
 	struct taker_key key = { .slot = (__u16)slot, .host = (__u16)host };
+	struct taker_failures *found = bpf_map_lookup_elem(&taker_failures, &key);
 
-	/* Unlike the deletion, the lookup takes no lock. */
-	if (bpf_map_lookup_elem(&taker_failures, &key))
-		bpf_map_delete_elem(&taker_failures, &key);
+	if (found)
+		found->count = 0;
 }
 
 #endif

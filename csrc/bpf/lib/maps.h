@@ -125,6 +125,11 @@ static __always_inline __u64 wakeup_flags(const struct xg_config *cfg, void *rin
 	return cfg && cfg->is_prompt ? 0 : BPF_RB_NO_WAKEUP;
 }
 
+static __always_inline __u32 coarse_ms(void)
+{
+	return (__u32)(bpf_ktime_get_coarse_ns() / 1000000);
+}
+
 static __always_inline int agent_alive(const struct xg_config *cfg)
 {
 	/* The age may be negative, because the agent may write the heartbeat on another CPU after

@@ -65,11 +65,6 @@ static __always_inline __u32 coarse_seconds(__u64 ns)
 	return (__u32)(ns >> 30);
 }
 
-static __always_inline __u32 coarse_ms(void)
-{
-	return (__u32)(bpf_ktime_get_coarse_ns() / 1000000);
-}
-
 static __always_inline __u32 folded_vip(const __u32 vip_be[4])
 {
 	return vip_be[0] ^ vip_be[1] ^ vip_be[2] ^ vip_be[3];

@@ -11,16 +11,17 @@ from typing import Any, Final
 from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.hand_off.evidence import Evidence, Server
+from pyxdp_gossip.agent.hand_off.offers import OwnOffers
 from pyxdp_gossip.agent.hand_off.suspension import Suspensions
 from pyxdp_gossip.agent.hand_off.taker_failures import clear_failures, read_failures
-from pyxdp_gossip.agent.hand_off.takers import Takers
+from pyxdp_gossip.agent.hand_off.takers import Choice, Takers
 from pyxdp_gossip.agent.health.health import Health
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.forward.hand_off import Refusal
 from pyxdp_gossip.gossip import GossipCore
-from pyxdp_gossip.gossip.events import OffersChanged, OffersUpdated
+from pyxdp_gossip.gossip.events import OffersChanged
 from pyxdp_gossip.netlink.listeners import listener_devices
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address, Prefix, Service
@@ -74,7 +75,7 @@ class HandOff:
         self._without_backend: frozenset[Service] = frozenset()
         self._has_nat_rules = self._can_send = False
         self._inputs: object = None
-        self._offered: frozenset[int] | None = None
+        self._offers = OwnOffers()
         self._poll_at = self._nat_rules_at = 0
         self._handed_off: dict[int, tuple[int, int]] = {}  # By slot: a count, and when it rose.
         self._rules.clear()  # The previous agent's takers may be gone.
@@ -118,13 +119,21 @@ class HandOff:
         }
         self._takers.changed.update(before, self._services)
         # The gossip has dropped the offers of removed services, whose slots may be in use again.
-        self._inputs, self._offered, self._poll_at = None, None, 0
+        self._offers.change(())
+        self._offers.announce_again()
+        self._inputs, self._poll_at = None, 0
 
     # ---- events ----
 
     def on_offers_changed(self, event: OffersChanged) -> None:
         """Notes another host's offers. `flush` applies them."""
-        self._takers.set_offers(event.host, event.slots)
+        self._takers.set_offers(event.host, event.slots, event.idle)
+
+    def on_new_clients(self, slots: set[int], now: int) -> None:
+        """Notes the services to which the router has sent clients since the last housekeeping."""
+        self._takers.on_new_clients(slots)
+        for slot in self._offers.on_new_clients(slots, now):
+            self._rules.clear_busy(slot)
 
     def on_member_forgotten(self, host: int) -> None:
         """Drops a host's offers."""
@@ -138,11 +147,10 @@ class HandOff:
     def flush(self) -> None:
         """Writes the takers of the services for which they may have changed."""
         while self._takers.changed:
-            slot, takers = self._takers.changed.pop(), []
+            slot, choice = self._takers.changed.pop(), Choice([], [])
             if evidence := self._evidence.get(slot):
-                takers = self._takers.choose(slot, evidence, self._suspensions.current)
-            if takers != self._rules.takers(slot):
-                self._rules.set_takers(slot, takers)
+                choice = self._takers.choose(slot, evidence, self._suspensions.current)
+            self._rules.set_takers(slot, *choice)
 
     # ---- periodic work ----
 
@@ -152,7 +160,7 @@ class HandOff:
         if plane.settings.services is not self._followed:  # Each change replaces the mapping.
             self._follow_services()
         if not self._services:
-            self._offer(frozenset(), now)
+            self._announce_offers(now)
             return
         # Hand-offs and their returns are sent by XDP_TX, which some drivers drop.
         self._can_send = not plane.maps.config.only_loops_send
@@ -167,8 +175,12 @@ class HandOff:
         if inputs != self._inputs:
             self._inputs = inputs
             self._write_rules()
-            working = (slot for slot, one in self._evidence.items() if one.is_working)
-            self._offer(frozenset(working if may_offer else ()), now)
+            evidence = self._evidence.items()
+            self._offers.change(
+                (slot for slot, one in evidence if may_offer and one.is_working),
+                checked=(slot for slot, one in evidence if one.passes_check),
+            )
+        self._announce_offers(now)
         self.flush()
 
     def _poll(self, now: int) -> None:
@@ -220,20 +232,21 @@ class HandOff:
                 has_check=result is not None,
                 has_vip=has_vip,
             )
-            if before is None or before.server != evidence.server:
+            # A hidden listener may have been replaced by one that the XDP program cannot find.
+            is_hidden = evidence.server is Server.HIDDEN_LISTENER
+            if before is None or before.server != evidence.server or is_hidden:
                 is_gone = evidence.server is Server.NOTHING
                 self._rules.set_listener(slot, evidence.lookup, is_gone=is_gone)
             if before != evidence:
                 self._takers.changed.add(slot)
             self._rules.set_refusal(slot, Refusal.DRAINING if is_draining else evidence.refusal)
 
-    def _offer(self, slots: frozenset[int], now: int) -> None:
-        if slots != self._offered:
-            self._offered = slots
-            self._core.handle_event(OffersUpdated(slots), now)
+    def _announce_offers(self, now: int) -> None:
+        if offers := self._offers.update(now):
+            self._core.handle_event(offers, now)
 
     def _suspend(self, now: int) -> None:
-        for slot, host in self._suspensions.update(read_failures(self._failures), now):
+        for slot, host in self._suspensions.update(read_failures(self._failures, now), now):
             # Earlier clients must not count against the taker when its suspension ends.
             clear_failures(self._failures, slot, host)
             self._takers.changed.add(slot)
@@ -248,7 +261,7 @@ class HandOff:
         refusal = self._rules.refusal(slot)
         reason = refusal.name.lower() if refusal else None
         takers = self._rules.takers(slot)
-        return {"refusal": reason, "takers": takers, "offered": slot in (self._offered or ())}
+        return {"refusal": reason, "takers": takers, "offered": slot in self._offers.slots}
 
     def problems(self, now: int) -> Faults:
         """Returns the current faults, by problem code."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Reads the map `taker_failures`, in which the XDP program counts unanswered hand-offs."""
+"""Reads the map `taker_failures`, in which XDP counts hand-offs until one succeeds."""
 
 from __future__ import annotations
 
@@ -7,16 +7,18 @@ import struct
 from typing import Final, NamedTuple
 
 from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.units import NS_PER_S
 
 _KEY: Final = struct.Struct("=HH")  # struct taker_key
 _VALUE: Final = struct.Struct("=3Q")  # struct taker_failures
+_LIFETIME_NS: Final = 10 * NS_PER_S  # FAILURES_LIFETIME_NS
 
 
 class TakerFailures(NamedTuple):
-    """The clients of a service that have retransmitted since a client last got a taker's reply.
+    """The clients of a service that were handed to a taker since its last success.
 
     Attributes:
-        first_ns, last_ns: When the first and the last of them did, in ns of CLOCK_MONOTONIC.
+        first_ns, last_ns: When the first and the last of them came, in ns of CLOCK_MONOTONIC.
     """
 
     slot: int
@@ -26,10 +28,20 @@ class TakerFailures(NamedTuple):
     clients: int
 
 
-def read_failures(failures: BpfMap) -> list[TakerFailures]:
-    """Returns the takers that have failures. The map is usually empty."""
-    values = ((key, failures.lookup(key)) for key in set(failures.each_key()))
-    return [TakerFailures(*_KEY.unpack(key), *_VALUE.unpack(one)) for key, one in values if one]
+def read_failures(failures: BpfMap, now: int) -> list[TakerFailures]:
+    """Returns the takers that have failures, and deletes the other entries.
+
+    The map is empty unless this host hands off.
+    """
+    found = []
+    for key in set(failures.each_key()):
+        value = failures.lookup(key) or bytes(_VALUE.size)
+        one = TakerFailures(*_KEY.unpack(key), *_VALUE.unpack(value))
+        if one.clients and now - one.last_ns < _LIFETIME_NS:
+            found.append(one)
+        else:
+            failures.delete(key)
+    return found
 
 
 def clear_failures(failures: BpfMap, slot: int, host: int) -> None:

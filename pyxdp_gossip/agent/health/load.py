@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.units import NS_PER_S
 
 FORWARDED: Final = (
@@ -19,15 +20,28 @@ RATE_LIMITED: Final = ("miss_over_budget_new", "miss_over_budget_seen", "fragmen
 OPENING: Final = ("passed_syn", "passed_no_taker", "passed_udp_new", "delivered_syn")
 
 
-def arrivals(counters: Mapping[str, int]) -> dict[str, int]:
-    """Sums up the packets that the router has sent here, apart from those of local sessions.
+class Arrivals:
+    """Counts the packets that the router has sent here, apart from those of local sessions.
 
-    "new" counts the packets that may open a session here, and "forwarded" those for other hosts.
+    Attributes:
+        counts: "new" counts the packets that may open a session here, and "forwarded" those for
+            other hosts. They stand still while only health checks arrive.
     """
-    return {
-        "new": sum(counters[name] for name in OPENING),
-        "forwarded": sum(counters[name] for name in (*FORWARDED, *FLOODED)),
-    }
+
+    def __init__(self, plane: Dataplane) -> None:
+        self._plane = plane
+        self.counts = {"new": 0, "forwarded": 0}
+
+    def poll(self) -> set[int]:
+        """Updates the counts, and returns the slots of the services that have had new clients."""
+        slots, has_other = self._plane.maps.arrivals.pop()
+        if slots or has_other:
+            counters = self._plane.reports.statistics()
+            self.counts = {
+                "new": sum(counters[name] for name in OPENING) if slots else self.counts["new"],
+                "forwarded": sum(counters[name] for name in (*FORWARDED, *FLOODED)),
+            }
+        return slots
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Any, Final
 
-from pyxdp_gossip.agent.health.load import arrivals
 from pyxdp_gossip.agent.health.monitor import HostView
 from pyxdp_gossip.agent.health.readiness import Readiness
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -74,7 +73,6 @@ def status_of(
         "key": view.keys[0].id if view.keys else 0,
         "keys": [key.id for key in view.keys],
         "hand_off": plane.maps.hand_off.is_on,
-        "arrivals": arrivals(statistics.as_dict()),
         "attached": plane.mode,
         "forwarding": plane.forwarding,
         "pins": str(config.dataplane.pins),

@@ -124,7 +124,7 @@ def _outcome_metrics(outcomes: Mapping[Service, Outcomes]) -> Iterator[Metric]:
     )
     handed_off = CounterMetricFamily(
         f"{PREFIX}_connections_handed_off",
-        "New connections that this host has sent to another host.",
+        "Connections that this host has handed off, and that opened on their taker.",
         labels=["service"],
     )
     taken = CounterMetricFamily(

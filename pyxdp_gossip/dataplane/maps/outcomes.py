@@ -26,7 +26,7 @@ class Outcomes:
     Attributes:
         connections_kept: Connections of this host whose packets other hosts have forwarded.
         vip_resets: TCP resets that the kernel or the agent sent with the service as their source.
-        connections_handed_off: New connections that this host has sent to another host.
+        connections_handed_off: Connections that this host has sent to a taker, and that opened.
         connections_taken: Connections that other hosts have handed to this host, and that opened.
     """
 
@@ -75,7 +75,7 @@ class OutcomeCounter:
         return self._counts[FIELDS * slot + AGENT_RESETS]
 
     def handed_off(self, slot: int) -> int:
-        """Returns how many of a service's new connections this host has sent to other hosts."""
+        """Returns how many of a service's connections this host has handed off successfully."""
         return self._counts[FIELDS * slot + HANDED_OFF]
 
     def clear(self, slot: int) -> None:

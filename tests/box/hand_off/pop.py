@@ -5,21 +5,26 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from pyxdp_gossip.popbox import Box
+from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.processes import python_command
-from pyxdp_gossip.popbox.stream import Counts, Plan, Stream
+from pyxdp_gossip.popbox.stream import HOST_HEADER, REQUEST, Counts, Plan, Stream
 from tests.box.control import request
+from tests.box.traffic import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 FAST_OPEN_KEY = "00000001-00000002-00000003-00000004"
+CHECKED = [{"vip": names.VIP4, "port": 80, "protocol": "tcp", "check": f"tcp://{names.VIP4}:80"}]
+"""A service with a check, whose takers are preferred even if they are no next hop."""
 
 
 @dataclass(frozen=True)
@@ -80,6 +85,12 @@ class Pop:
         for host in self.box.live_hosts() if self.has_agents else ():
             self.wait_takers(host, self.box.live_hosts())
 
+    def drain_to(self, host: int, takers: Iterable[int]) -> None:
+        """Drains a host, and opens connections until it prefers exactly these takers."""
+        self.drain(host)
+        with self.stream():
+            self.wait_takers(host, takers)
+
     def drain(self, host: int) -> None:
         if self.has_agents:
             request(self.box, host, "drain")
@@ -119,3 +130,14 @@ class Pop:
         with self.stream(**plan) as clients:
             clients.wait_opened(count)
             return clients.finish()
+
+    def burst(self, count: int, resume: Callable[[], object]) -> Counter[str]:
+        """Opens connections at once, calls `resume`, and counts the responses by host."""
+        address = self.box.vip, self.box.port
+        with ExitStack() as stack:
+            with inside(self.box.client_namespace(1)):
+                clients = [socket.create_connection(address, WAIT_TIMEOUT_S) for _ in range(count)]
+            resume()
+            for client in clients:
+                stack.enter_context(client).sendall(REQUEST)
+            return Counter(HOST_HEADER.findall(one.recv(4096))[0].decode() for one in clients)

@@ -56,18 +56,22 @@ def stopped(pop: Pop, count: int) -> Result:
 
 
 def hangs(pop: Pop, count: int) -> Result:
-    """Connections are affected if they wait in the queue until the proxy continues."""
+    """Connections are affected if they wait in the queue until the proxy continues.
+
+    The hang lasts three times as long as the other scenes, so that it is detected.
+    """
     with ExitStack() as hang:
         hang.enter_context(pop.hanging(1))
         with pop.stream() as clients:
-            clients.wait_opened(count)
+            clients.wait_opened(3 * count)
             counts = clients.finish(before_waiting=hang.close)
     return Result(counts.opened, counts.served_by.get("1", 0), counts.failed)
 
 
 def drains(pop: Pop, count: int) -> Result:
     """Connections are affected if the drained host serves them. The routes are static."""
-    pop.drain(1)
+    if pop.has_agents:
+        pop.drain_to(1, pop.box.host_ids)
     counts = pop.connect(count)
     pop.undrain(1)
     return Result(counts.opened, counts.served_by.get("1", 0), counts.failed)
@@ -112,4 +116,7 @@ def play_http3(count: int, **box_arguments: bool) -> tuple[Result, Result]:
         without = connect(20_000, 3)
         pop.start_agents(service=[{"vip": box.vip, "port": http3.PORT, "protocol": "udp"}])
         pop.wait_takers(1, box.host_ids)
-        return without, connect(21_000, 60)
+        with_agents = connect(21_000, 60)
+        taken = sum(pop.service(host)["connections_taken"] for host in box.host_ids)
+        assert pop.service(1)["connections_handed_off"] == taken > 0
+        return without, with_agents

@@ -6,6 +6,7 @@ import sys
 from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection
+from pathlib import Path
 
 import pytest
 
@@ -124,10 +125,10 @@ def test_a_late_syn_ack_of_the_first_taker_still_opens_the_connection(make_box, 
     in_router(f"{queue} burst 2k rate 8bit".split())
 
     def have_retransmitted():
-        packets = pop.total("handed_off") - before
-        return packets > 1.1 * (pop.service(1)["connections_handed_off"] - opened) + 100
+        with inside(pop.box.client_namespace(1)):
+            lines = Path("/proc/thread-self/net/netstat").read_text().splitlines()
+        return int(dict(zip(*map(str.split, lines[:2]), strict=True))["TCPSynRetrans"]) > 100
 
-    before, opened = pop.total("handed_off"), pop.service(1)["connections_handed_off"]
     with pop.stream() as clients:
         wait_for(have_retransmitted, "retransmitted SYNs", poll_s=0.1)
         in_router(f"{queue} burst 1m rate 1gbit".split())

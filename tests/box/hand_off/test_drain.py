@@ -2,8 +2,22 @@
 """Tests that `drain` says truly when the proxy may stop, and when the machine may."""
 
 import json
+import sys
 
-from tests.box.hand_off.pop import Pop
+import pytest
+
+from pyxdp_gossip.popbox import names
+from tests.box.hand_off.pop import CHECKED, Pop
+from tests.waiting import wait_for
+
+CHECKER = """
+import socket, sys, time
+while True:
+    with socket.create_connection((sys.argv[1], 80)) as sock:
+        sock.sendall(b"HEAD /small HTTP/1.1\\r\\nHost: vip\\r\\n\\r\\n")
+        sock.recv(4096)
+    time.sleep(1)
+"""
 
 
 def test_drain_with_static_routes(make_box):
@@ -11,6 +25,7 @@ def test_drain_with_static_routes(make_box):
     pop.start_agents()
     pop.wait_all_offer()
     with pop.stream(rate=50) as clients:
+        pop.drain_to(1, [2])
         done = pop.command(1, "drain", "--wait")
         assert done.returncode == 0
         assert "new connections that still arrive here are handed to other hosts" in done.stdout
@@ -41,3 +56,16 @@ def test_drain_without_the_key_admits_that_connections_still_arrive(make_box):
         assert "new connections are still served here" in done.stdout
         assert "withdraw this host's route before you stop the proxy" in done.stdout
         assert clients.finish().served_by["1"]
+
+
+@pytest.mark.parametrize("hand_off", [True, False])
+def test_health_checks_of_the_vip_do_not_keep_a_drain_waiting(make_box, hand_off):
+    pop = Pop(make_box(hosts=2))
+    pop.start_agents(dataplane={"hand_off": hand_off}, service=CHECKED)
+    pop.box.set_next_hops([1])
+    pop.box.start_on_client(1, "checker", [sys.executable, "-c", CHECKER, names.VIP4])
+    wait_for(lambda: pop.status(1)["arrivals"]["new"], "the first check")
+    before = pop.total("handed_off" if hand_off else "passed_syn")
+    done = pop.command(1, "drain", "--wait-router", "--deadline", "30")
+    assert done.returncode == 0, done.stderr
+    assert pop.total("handed_off" if hand_off else "passed_syn") > before

@@ -5,7 +5,9 @@ import pytest
 
 from tests.box.hand_off.scenes import RESTARTS, VARIANTS, play, play_http3
 
-QUEUE = 33  # A hung listener gets this many connections before its queue counts as long.
+# A hung proxy gets its quarter of at most 200 connections a second for two seconds. That is 100,
+# with a standard deviation of 9.
+SWALLOWED_MAX = 160
 pytestmark = pytest.mark.usefixtures("no_box")
 
 
@@ -23,9 +25,8 @@ def test_other_hosts_serve_the_new_connections(variant):
     for without, with_agents in (stopped, drains):
         assert without.affected > without.opened / 8
         assert (with_agents.affected, with_agents.others) == (0, 0)
-    queues = variant.box.get("workers", 1)
-    assert hangs[0].affected > 2 * QUEUE + 2
-    assert 0 < hangs[1].affected <= queues * (QUEUE + 2)
+    assert hangs[0].affected > SWALLOWED_MAX
+    assert 0 < hangs[1].affected <= SWALLOWED_MAX
     assert not hangs[1].others
 
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests the cases in which a hand-off could make things worse than leaving the SYN where it is."""
 
+import json
 import sys
 from contextlib import ExitStack
 
@@ -8,14 +9,16 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from tests.box.control import request
-from tests.box.hand_off.pop import Pop
+from tests.box.hand_off.pop import CHECKED, Pop
 from tests.box.pop import released_agents
 from tests.released import build
 from tests.waiting import wait_for
 
-SETTINGS = {"dataplane": {"hand_off": True}}
-DROP_REPLIES = """nft 'add table ip t; add chain ip t o { type filter hook output priority 0; }
-    add rule ip t o tcp sport 80 drop'"""
+SETTINGS = {"dataplane": {"hand_off": True}, "service": CHECKED}
+FIREWALL = """nft 'add table ip t; add chain ip t c {{ type filter hook {} priority 0; }}
+    add rule ip t c {}'"""
+DROP_REPLIES = FIREWALL.format("output", 'oifname "eth0" tcp sport 80 drop')
+REJECT = FIREWALL.format("input", 'iifname "eth0" tcp dport 80 reject with tcp reset')
 REUSE_PORT = """
 import socket, struct, sys
 for _ in range(int(sys.argv[2])):
@@ -39,6 +42,15 @@ def pop(keep_pop):
     for host in pop.box.live_hosts():
         if pop.box.agent(host).process:
             pop.undrain(host)
+
+
+def checked_pop(make_box):
+    """Returns such a POP for one test alone."""
+    pop = Pop(make_box(hosts=3))
+    pop.start_agents(service=CHECKED)
+    pop.wait_all_offer()
+    pop.box.set_next_hops([1])
+    return pop
 
 
 def test_hand_offs_need_no_flood_and_are_not_counted_as_kept(pop):
@@ -83,19 +95,37 @@ def test_clients_are_refused_at_once_if_all_proxies_stop(pop):
     assert counts.delayed < counts.opened / 2
 
 
-def test_overload_does_not_spread(pop):
-    """Takers with long queues return SYNs, which then wait where they would have waited anyway."""
-    before = pop.total("syn_returned")
+def test_proxy_that_pauses_keeps_its_clients(pop):
+    with ExitStack() as pause:
+        pause.enter_context(pop.hanging(1))
+        assert pop.burst(200, pause.close) == {"1": 200}
+
+
+def test_takers_accept_up_to_their_backlog(pop):
+    pop.drain(1)
+    pop.box.stop_proxy(1)
+    try:
+        with ExitStack() as pause:
+            for host in (2, 3):
+                pause.enter_context(pop.hanging(host))
+            counts = pop.burst(200, pause.close)
+    finally:
+        pop.box.start_proxy(1)
+    assert set(counts) == {"2", "3"}
+
+
+def test_overload_does_not_spread(make_box):
+    """Stuck takers return the SYNs, which then wait where they would have waited anyway."""
+    pop = checked_pop(make_box)
     with ExitStack() as hangs:
         for host in pop.box.host_ids:
             hangs.enter_context(pop.hanging(host))
         with pop.stream() as clients:
-            clients.wait_opened(300)
+            wait_for(lambda: pop.total("syn_returned"), "a returned SYN", poll_s=0.2)
+            clients.wait_opened(100)
             counts = clients.finish(before_waiting=hangs.close)
     assert not counts.failed
-    assert all(0 < counts.served_by[host] <= 35 for host in "23"), counts
-    returned = pop.total("syn_returned") - before
-    assert 0 < returned <= counts.served_by["1"], "a busy host tries only one taker"
+    assert pop.total("syn_returned") <= 2 * counts.served_by["1"], "each taker is tried only once"
 
 
 def test_a_client_that_reuses_its_port_is_handed_off_each_time(pop):
@@ -107,10 +137,7 @@ def test_a_client_that_reuses_its_port_is_handed_off_each_time(pop):
 
 
 def test_a_taker_whose_replies_are_dropped_is_suspended(make_box):
-    pop = Pop(make_box(hosts=3))
-    pop.start_agents()
-    pop.wait_all_offer()
-    pop.box.set_next_hops([1])
+    pop = checked_pop(make_box)
     pop.shell(3, DROP_REPLIES)
     pop.drain(1)
     with pop.stream() as clients:
@@ -125,6 +152,49 @@ def test_a_taker_whose_replies_are_dropped_is_suspended(make_box):
     assert set(pop.connect(60).served_by) == {"2", "3"}
 
 
+def test_taker_that_rejects_with_resets_is_suspended(make_box):
+    """Its check passes, because its firewall admits the local checker."""
+    pop = checked_pop(make_box)
+    pop.shell(3, REJECT)
+    pop.drain(1)
+    with pop.stream() as clients:
+        wait_for(lambda: "taker_failing" in pop.problems(1), "the suspension", poll_s=0.1)
+        assert pop.service(1)["takers"] == [2]
+        counts = clients.finish()
+    assert counts.refused
+    assert pop.service(1)["connections_handed_off"] == counts.served_by["2"]
+
+
+def test_host_that_the_router_avoids_is_the_last_choice(make_box):
+    pop = Pop(make_box(hosts=3))
+    pop.start_agents()
+    pop.wait_all_offer()
+    pop.drain(1)
+    assert pop.service(1)["takers"] == [], "no host has had a client yet"
+    pop.drain_to(1, [2, 3])
+    pop.box.set_next_hops([1, 2])
+    pop.drain_to(1, [2])
+    assert set(pop.connect(60).served_by) == {"2"}
+    pop.box.stop_proxy(1)
+    assert set(pop.connect(60).served_by) == {"2"}
+    pop.box.set_next_hops([1])
+    pop.box.stop_proxy(2)
+    counts = pop.connect(60)
+    assert counts.served_by == {"3": counts.opened}
+
+
+def test_new_agent_clears_the_rules_of_the_previous_one(make_box):
+    pop = checked_pop(make_box)
+
+    def dumped_services():
+        return json.loads(pop.command(1, "dump").stdout)["service"]
+
+    assert set(dumped_services()[0]["takers"]) == {2, 3}
+    pop.box.kill_agent(1)
+    pop.box.start_agent(1, SETTINGS | {"service": [CHECKED[0] | {"forward": "observe"}]})
+    assert "takers" not in dumped_services()[0]
+
+
 def test_nothing_is_handed_to_a_dead_host_or_by_a_host_without_an_agent(pop):
     pop.drain(1)
     pop.box.kill_host(3)
@@ -137,7 +207,7 @@ def test_nothing_is_handed_to_a_dead_host_or_by_a_host_without_an_agent(pop):
 
 def test_exempt_clients_see_the_dead_proxy_and_a_reload_switches_the_hand_off(pop):
     def refused_with(**dataplane):
-        pop.box.agent(1).configure({"dataplane": dataplane})
+        pop.box.agent(1).configure(SETTINGS | {"dataplane": dataplane})
         assert request(pop.box, 1, "reload")["waits"] == []
         counts = pop.connect(20)
         return counts.refused / counts.opened
@@ -175,7 +245,7 @@ def test_earlier_releases_and_hosts_without_the_key_get_nothing(make_box):
 @pytest.mark.parametrize("mss", [None, pytest.param("auto", marks=pytest.mark.full)])
 def test_connections_stay_if_their_packets_would_not_fit_into_the_tunnel(make_box, mss):
     pop = Pop(make_box(hosts=2, mtu=1500))
-    pop.start_agents(dataplane={"mss": mss})
+    pop.start_agents(dataplane={"mss": mss}, service=CHECKED)
     pop.box.set_next_hops([1])
     pop.drain(1)
     if mss:

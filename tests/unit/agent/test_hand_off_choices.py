@@ -4,14 +4,16 @@
 import pytest
 
 from pyxdp_gossip.agent.hand_off.evidence import Evidence, Server
-from pyxdp_gossip.agent.hand_off.suspension import Suspensions
+from pyxdp_gossip.agent.hand_off.offers import IDLE_AFTER_NS, OwnOffers
+from pyxdp_gossip.agent.hand_off.suspension import HANDSHAKE_NS, Suspensions
 from pyxdp_gossip.agent.hand_off.taker_failures import TakerFailures
-from pyxdp_gossip.agent.hand_off.takers import Takers
+from pyxdp_gossip.agent.hand_off.takers import AVOIDED_AFTER, Takers
 from pyxdp_gossip.agent.network.peers import Fit
 from pyxdp_gossip.forward.hand_off import TAKERS_MAX
 from pyxdp_gossip.units import NS_PER_S
 
 BROKEN, WORKING = Evidence(Server.NOTHING), Evidence(Server.LISTENER)
+SERVICE = frozenset({0})
 
 
 @pytest.mark.parametrize(
@@ -36,41 +38,89 @@ def takers_of(host, others, fit=Fit.ALWAYS):
     takers = Takers(host)
     takers.set_usable(dict.fromkeys(others, fit))
     for other in others:
-        takers.set_offers(other, frozenset({0}))
+        takers.set_offers(other, SERVICE)
     return takers
 
 
 def test_every_host_of_a_large_pop_gets_the_same_share():
     hosts = set(range(200))
-    chosen = [
-        one for host in hosts for one in takers_of(host, hosts - {host}).choose(0, BROKEN, ())
-    ]
+    choices = [takers_of(host, hosts - {host}).choose(0, BROKEN, ()) for host in hosts]
+    chosen = [one for choice in choices for one in choice.preferred]
     assert {chosen.count(host) for host in hosts} == {TAKERS_MAX}
 
 
 def test_suspended_takers_are_used_only_if_the_connection_would_fail_otherwise():
     takers = takers_of(1, [2, 3])
-    assert takers.choose(0, BROKEN, {(0, 2)}) == [3]
-    assert takers.choose(0, BROKEN, {(0, 2), (0, 3)}) == [2, 3]
-    assert takers.choose(0, WORKING, {(0, 2), (0, 3)}) == []
+    assert takers.choose(0, BROKEN, {(0, 2)}) == ([3], [])
+    assert takers.choose(0, BROKEN, {(0, 2), (0, 3)}) == ([2, 3], [])
+    assert takers.choose(0, WORKING, {(0, 2), (0, 3)}) == ([], [2, 3])
 
 
 def test_a_smaller_mss_makes_no_path_wide_enough_for_a_service_behind_nat():
     takers = takers_of(1, [2], Fit.CLAMPED)
-    assert takers.choose(0, WORKING, ()) == [2]
-    assert takers.choose(0, Evidence(Server.NAT, passes_check=True), ()) == []
-    assert takers.choose(0, Evidence(Server.NAT, passes_check=False), ()) == [2]
+    assert takers.choose(0, WORKING, ()).preferred == [2]
+    assert takers.choose(0, Evidence(Server.NAT, passes_check=True), ()).preferred == []
+    assert takers.choose(0, Evidence(Server.NAT, passes_check=False), ()).preferred == [2]
+
+
+def test_idle_host_is_avoided_only_after_this_host_has_had_clients():
+    takers = takers_of(1, [2, 3])
+    takers.set_offers(3, SERVICE, idle=SERVICE)
+    for _ in range(AVOIDED_AFTER):
+        takers.on_new_clients({1})
+        assert takers.choose(0, WORKING, ()) == ([2, 3], [])
+        takers.changed.clear()
+        takers.on_new_clients({0})
+    assert takers.changed == {0}
+    assert takers.choose(0, WORKING, ()) == takers.choose(0, BROKEN, ()) == ([2], [3])
+    assert takers.choose(0, BROKEN, {(0, 2)}) == ([3], [])
+    takers.set_offers(3, SERVICE)
+    assert takers.choose(0, WORKING, ()) == ([2, 3], [])
+
+
+def test_host_that_never_had_a_client_is_the_last_choice():
+    takers = Takers(1)
+    takers.set_usable({2: Fit.ALWAYS})
+    takers.set_offers(2, SERVICE, idle=SERVICE)
+    assert takers.choose(0, WORKING, ()) == ([], [2])
+    assert takers.choose(0, BROKEN, ()) == ([2], [])
+
+
+def test_offer_is_idle_without_clients_and_without_a_passed_check():
+    offers = OwnOffers()
+    offers.change({0, 1, 2}, checked={2})
+    assert offers.update(0).idle == {0, 1}
+    offers.on_new_clients({0}, 0)
+    assert offers.update(0).idle == {1}
+    offers.on_new_clients({1}, 1)
+    assert offers.update(1) is None, "changes of the idle offers are rate-limited"
+    assert offers.update(NS_PER_S).idle == set()
+    assert offers.on_new_clients((), IDLE_AFTER_NS) == [0]
+    assert offers.update(IDLE_AFTER_NS).idle == {0}
+    offers.change({0})
+    assert offers.update(IDLE_AFTER_NS).slots == {0}, "a withdrawal is not delayed"
+
+
+def changes(suspensions, before, after, now=0):
+    """Reports `before`, and half a second later `after`. Returns the changed takers."""
+    return suspensions.update(before, now) | suspensions.update(after, now + HANDSHAKE_NS)
 
 
 def test_one_client_or_one_burst_of_loss_suspends_nobody():
     few, brief = TakerFailures(0, 2, 0, 9 * NS_PER_S, 2), TakerFailures(0, 3, 0, 10**8, 500)
-    assert Suspensions().update([few, brief], 0) == set()
+    assert changes(Suspensions(), [few, brief], [few, brief]) == set()
+
+
+def test_clients_that_are_still_in_their_handshakes_suspend_nobody():
+    after_a_scan = TakerFailures(0, 2, 0, 5 * NS_PER_S, 50)
+    assert changes(Suspensions(), [after_a_scan], []) == set()
 
 
 def test_the_suspension_doubles_up_to_five_minutes_and_is_forgotten():
-    suspensions, failing, now, lengths = Suspensions(), [TakerFailures(0, 2, 0, NS_PER_S, 3)], 0, []
+    suspensions, now, lengths = Suspensions(), 0, []
     for pause_s in (1, 1, 1, 1, 1, 1, 301, 1):
-        assert suspensions.update(failing, now) == {(0, 2)}
+        failing = [TakerFailures(0, 2, now - NS_PER_S, now, 3)]
+        assert changes(suspensions, failing, failing, now) == {(0, 2)}
         lengths.append((suspensions.current[0, 2] - now) // NS_PER_S)
         now = suspensions.current[0, 2]
         assert suspensions.update(failing, now) == {(0, 2)}

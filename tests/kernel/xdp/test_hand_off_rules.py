@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests the XDP program's part of the hand-off, frame by frame and with real listeners."""
+
+import socket
+import time
+from contextlib import ExitStack, closing
+from ipaddress import IPv4Address, ip_network
+
+import pytest
+
+from pyxdp_gossip.agent.hand_off.taker_failures import read_failures
+from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
+from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.tunnel import HOP_MARK, tunnelled
+from tests.golden.world import CLIENTS, PEER, PORT, VIPS, VLAN_PEER, State, mac
+from tests.kernel.dataplane_fixture import TCP_SLOTS, host_under_test, make_pair
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+SLOT = TCP_SLOTS[4]
+HANDED_OFF_MARK = 0x10
+STUCK_AFTER_S, CHECK_INTERVAL_MIN_S = 2, 0.5
+
+
+@pytest.fixture
+def pair(netns, veth):
+    """Yields a host with the hand-off switched on, and the namespace of its client."""
+    inside, outside = make_pair(netns, veth)
+    with host_under_test(inside) as host:
+        host.plane.maps.hand_off.switch(True)
+        yield host, outside
+
+
+@pytest.fixture
+def host(pair):
+    return pair[0]
+
+
+def packet(flags, port=50_000, client=CLIENTS[4]):
+    header = ip(4)
+    header.src = str(client)
+    return header / tcp(State.ABSENT, flags, sport=port)
+
+
+def from_router(host, flags, **where):
+    return host.run(bytes(ethernet() / packet(flags, **where)))
+
+
+def returned(host):
+    return host.run(tunnelled(packet("S"), mark=HANDED_OFF_MARK | HOP_MARK))
+
+
+def rule(host, takers, last_choice=(), refusal=Refusal.DRAINING, lookup=ListenerLookup.IGNORED):
+    rules = host.plane.maps.hand_off
+    rules.set_listener(SLOT, lookup, is_gone=False)
+    rules.set_refusal(SLOT, refusal)
+    rules.set_takers(SLOT, takers, last_choice)
+
+
+@pytest.mark.parametrize(("takers", "tries"), [(1, 1), (2, 2), (9, 3)])
+def test_returned_syn_tries_each_taker_once_and_at_most_three(host, takers, tries):
+    rule(host, [PEER] * takers)
+    endings = [from_router(host, "S").ending, *(returned(host).ending for _ in range(tries))]
+    assert endings == ["handed_off"] * tries + ["delivered_syn"]
+
+
+def test_last_choice_gets_only_connections_that_find_no_listener(host):
+    rule(host, [], [VLAN_PEER])
+    assert from_router(host, "S").ending == "passed_no_taker"
+    rule(host, [PEER], [VLAN_PEER], lookup=ListenerLookup.EXPECTED)
+    assert from_router(host, "S").frame[:6] == mac(PEER)
+    assert returned(host).frame[:6] == mac(VLAN_PEER)
+
+
+def test_host_without_an_agent_takes_nothing(host):
+    rule(host, [], refusal=Refusal.NONE)
+    handed = tunnelled(packet("S"), mark=HANDED_OFF_MARK)
+    assert host.run(handed).ending == "delivered_syn"
+    host.set_agent(False)
+    assert host.run(handed).ending == "syn_returned"
+
+
+def test_hand_off_counts_against_its_taker_until_the_handshake_completes(host):
+    def state():
+        failures = read_failures(host.plane.maps.by_name["taker_failures"], time.monotonic_ns())
+        return sum(one.clients for one in failures), host.plane.maps.outcomes.handed_off(SLOT)
+
+    rule(host, [PEER])
+    for port in (1, 2, 3):
+        from_router(host, "S", port=port)
+    assert state() == (3, 0)
+    from_router(host, "R", port=1)  # A scanner has received the SYN-ACK.
+    assert state() == (0, 0)
+    from_router(host, "S", port=4)
+    assert state() == (1, 0)
+    for _ in range(2):
+        assert from_router(host, "A", port=4).ending == "handed_off"
+        assert state() == (0, 1)
+
+
+def test_listener_is_stuck_only_if_it_accepts_nothing_for_two_seconds(pair):
+    host, outside = pair
+    rule(host, [PEER], refusal=Refusal.NONE, lookup=ListenerLookup.EXPECTED)
+    address = str(VIPS[4]), PORT
+    with ExitStack() as stack:
+        listener = stack.enter_context(host.namespace.run(socket.create_server, address))
+        for _ in range(100):
+            stack.enter_context(outside.run(socket.create_connection, address, WAIT_TIMEOUT_S))
+        until = time.monotonic() + 1.5 * STUCK_AFTER_S
+        while time.monotonic() < until:  # The queue is long and old, but it moves.
+            with closing(listener.accept()[0]):
+                assert from_router(host, "S").ending == "passed_syn"
+            time.sleep(0.05)
+        began = time.monotonic()
+        listener.accept()[0].close()
+        wait_for(lambda: from_router(host, "S").ending == "handed_off", "the hand-off", poll_s=0.1)
+        assert time.monotonic() - began > STUCK_AFTER_S - 0.1
+        assert host.plane.maps.hand_off.refusal(SLOT) is Refusal.BUSY
+        listener.accept()[0].close()
+        assert from_router(host, "S", port=1).ending == "passed_syn"
+
+
+def test_periodic_checks_and_exempt_addresses_do_not_count_as_clients(host):
+    def connection(port, **where):
+        frames = [bytes(ethernet() / packet(flags, port, **where)) for flags in ("S", "A", "FA")]
+        host.run_unchecked(frames)
+        return host.plane.maps.arrivals.pop()
+
+    client, nothing = ({SLOT}, True), (set(), False)
+    assert connection(1) == client
+    time.sleep(1.1 * CHECK_INTERVAL_MIN_S)
+    assert connection(2) == nothing
+    from_router(host, "A", port=1)
+    assert host.plane.maps.arrivals.pop() == (set(), True), "its other connections still count"
+    assert connection(3, client=IPv4Address("192.0.2.1")) == client
+    wait_for(lambda: connection(4) == client, "two connections in quick succession")
+    host.plane.maps.hand_off.set_exempt([ip_network("192.0.2.0/24")])
+    assert connection(5, client=IPv4Address("192.0.2.2")) == nothing
