@@ -121,6 +121,13 @@ CHANGES: Final = (
         "tests/unit/gossip/reset/test_owner_checks.py",
     ),
     Change(
+        "a new agent resets no client at once, because it may not have seen the owner yet",
+        "pyxdp_gossip/gossip/state/member_table.py",
+        "self._changed_at = now  # The start",
+        "self._changed_at = now - self._grace_ns  # The start",
+        "tests/unit/gossip/reset/test_socket_queries.py",
+    ),
+    Change(
         "by default the idle clients of a dead host get no packet",
         "pyxdp_gossip/agent/reset/scheduler.py",
         "= config.dataplane.reset_idle_after_s",

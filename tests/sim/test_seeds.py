@@ -11,7 +11,7 @@ import pytest
 
 from pyxdp_gossip.cli.sim import replay_command, simulate_many
 from pyxdp_gossip.sim.nemesis import FAULTS
-from pyxdp_gossip.sim.run import Result
+from pyxdp_gossip.sim.run import Result, simulate
 
 SEEDS = 100  # This takes two minutes on two cores. `make sim` runs a thousand seeds.
 FEW_SEEDS = range(3)
@@ -67,6 +67,16 @@ def test_a_few_seeds_of_twenty_hosts_break_no_invariant() -> None:
     assert counts["packets_table"] > 0
     assert counts["handed_off"] > 0
     assert counts["misdelivered"] == 0
+
+
+def test_seed_1240_of_twelve_hosts_resets_no_live_client() -> None:
+    """An agent without a grace period after its start fails this seed, during a partition.
+
+    The seed's faults depend on all earlier random choices, and so on the agents' behaviour.
+    tests/unit/gossip/reset/test_socket_queries.py has the same case with fixed events.
+    """
+    result = simulate(12, 1240, seconds=SECONDS)
+    assert not result.violations, replay_command(result, False)
 
 
 @pytest.mark.full

@@ -114,8 +114,6 @@ class Join:
     def _conclude(self, now: int) -> None:
         if self._is_complete() and now >= self._concludes_at():
             self.end(synced=True)
-            if any(member.established for member in self._members):
-                self._members.on_all_known(now)
             self._emit(Synced(partial=False))
         elif not self._heartbeats.joined and now >= self._gives_up_at():
             self.end(synced=False)

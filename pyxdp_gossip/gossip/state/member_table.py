@@ -103,8 +103,7 @@ class MemberTable:
         self._owners = owners
         self._members: dict[int, Member] = {}
         self.failures: dict[int, HostFailure] = {}
-        self._changed_at = now - self._grace_ns  # The last stall, or the last loss of a host.
-        self._all_known_at = now + self._grace_ns
+        self._changed_at = now  # The start of the grace period that ends at `settled_at`.
 
     def __iter__(self) -> Iterator[Member]:
         return iter(self._members.values())
@@ -129,19 +128,15 @@ class MemberTable:
         A host that this agent does not count as active may still have sessions. This is possible
         for one grace period (`silence_ms`) after each of these times:
 
-        * The end of a stall, and this agent's start unless it has joined a running POP. The agent
-          may not have received datagrams from all hosts yet.
+        * This agent's start, or the end of a stall. The agent may not have received datagrams from
+          all hosts yet.
         * The last time that a dead or departed host was reachable. That host's sockets may live on
           without an agent. Also, a host that is cut off from its peers appears dead, although the
           router may still deliver its clients' packets to it.
         """
-        return max(self._changed_at + self._grace_ns, self._all_known_at)
+        return self._changed_at + self._grace_ns
 
     # ---- changes ----
-
-    def on_all_known(self, now: int) -> None:
-        """Ends the grace period of this agent's start, once a running POP has listed its hosts."""
-        self._all_known_at = min(self._all_known_at, now)
 
     def resume_after_stall(self, now: int) -> None:
         """Restarts the grace periods after a stall, because a host may have returned unnoticed."""

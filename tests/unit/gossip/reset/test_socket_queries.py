@@ -165,13 +165,46 @@ def test_dropping_repeated_claims_keeps_the_other_events() -> None:
     assert first.core.counters.claims_repeated == 2
 
 
-def test_host_that_has_joined_a_running_pop_resets_without_a_grace_period() -> None:
-    pop, _hosts = settled(1, 2, 3)
+def test_host_started_after_another_left_resets_no_client_at_once() -> None:
+    pop, (first, _second, third) = settled(1, 2, 3)
+    third.core.handle_event(Leave(), pop.now)
+    pop.run(100)
+    third.runs = third.up = False
     first = pop.start(1)
     pop.run(2000)
     miss(pop, first, 5)
     pop.run(AT_ONCE_MS)
-    assert (first.owner(5), reset_count(first)) == (None, 1)
+    assert (first.owner(5), reset_count(first)) == (None, 0)
+
+
+def test_agent_started_in_a_split_pop_spares_the_other_parts_clients() -> None:
+    """The members do not list a dead host, so the new agent has never seen the client's owner."""
+    pop, (_first, second, _third, cut_off) = settled(1, 2, 3, 4)
+    cut_off.kernel = {5: KernelView.FULL}
+    pop.loses = lambda source, target, _data: cut_off.address in (source, target)
+    pop.probe_lost = lambda source, target: cut_off.address in (source, target)
+    pop.run(pop.timing.death_ms + 200)
+    assert second.active() == {1, 2, 3}
+    first = pop.start(1)
+    pop.run(300)
+    assert (first.synced(), first.active()) == ([False], {1, 2, 3})
+    miss(pop, first, 5)
+    pop.run(300)
+    pop.loses = lambda _source, _target, _data: False
+    pop.probe_lost = lambda _source, _target: False
+    pop.run(pop.timing.silence_ms)
+    assert (first.owner(5), reset_count(first)) == (4, 0)
+
+
+def test_new_agent_resets_a_waiting_client_one_grace_period_after_its_start() -> None:
+    pop, _hosts = settled(1, 2, 3)
+    first = pop.start(1)
+    pop.run(1000)
+    miss(pop, first, 5)
+    pop.run(pop.timing.silence_ms - 1000 - AT_ONCE_MS)
+    assert reset_count(first) == 0
+    pop.run(2 * AT_ONCE_MS)
+    assert reset_count(first) == 1
 
 
 def test_no_client_is_reset_at_once_after_a_host_left() -> None:
