@@ -153,6 +153,11 @@ class AsyncNode:
         """Whether this host has joined the POP and is not draining; see `Node.has_joined`."""
         return self._node.has_joined
 
+    @property
+    def is_draining(self) -> bool:
+        """Whether this host is draining; see `Node.is_draining`."""
+        return self._node.is_draining
+
     owner = _awaited(Node.owner)
     find = _awaited(Node.find)
     history = _awaited(Node.history)

@@ -436,15 +436,19 @@ class Node:
         """
         return self._call(lambda agent: agent.dataplane.queries.explain(frame))
 
-    def drain(self) -> None:
+    def drain(self, *, persist: bool = False) -> None:
         """Notifies the POP that this host expects no new sessions.
 
         The host keeps its existing sessions, and keeps forwarding strays.
 
+        Args:
+            persist: the drain lasts until `undrain` or a reboot, like that of the `drain` command.
+                Otherwise it ends with this node, so that a program can drain before each exit.
+
         Raises:
             RuntimeError: the node is not running.
         """
-        self._call(lambda agent: agent.drain())
+        self._call(lambda agent: agent.drain(persist=persist))
 
     def announce(self) -> None:
         """Makes this host ready without waiting for other hosts.
@@ -489,6 +493,13 @@ class Node:
         self._check()
         agent = self._runner.agent
         return agent is not None and not self._runner.stopping and agent.has_joined
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether this host is draining. A node continues a persistent drain from its start."""
+        self._check()
+        agent = self._runner.agent
+        return agent is not None and agent.health.readiness.is_draining
 
     def status(self) -> dict[str, Any]:
         """Returns the status of this host and of the whole POP as a dictionary of JSON values.

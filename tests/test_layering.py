@@ -64,9 +64,9 @@ LAYERS = {
         {"attachments"}, {"runtime"}, {"dataplane"},
     ],
     "agent": [
-        {"context", "loop", "startup"}, {"network", "reset"}, {"node_events", "sessions"},
-        {"health", "reload", "unowned_strays"}, {"hand_off", "missing_lookups"}, {"agent"},
-        {"thread"},
+        {"context", "drain_file", "loop", "startup"}, {"network", "reset"},
+        {"node_events", "sessions"}, {"health", "reload", "unowned_strays"},
+        {"hand_off", "missing_lookups"}, {"agent"}, {"thread"},
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12

@@ -19,6 +19,7 @@ from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.afxdp import busy_poll
 from pyxdp_gossip.agent import startup
 from pyxdp_gossip.agent.context import AgentContext, slots_of
+from pyxdp_gossip.agent.drain_file import DrainFile
 from pyxdp_gossip.agent.hand_off.hand_off import HandOff
 from pyxdp_gossip.agent.health.health import Health
 from pyxdp_gossip.agent.health.load import Arrivals
@@ -113,6 +114,7 @@ class Agent:
         with ExitStack() as stack:
             enter = stack.enter_context
             self._pins_lock = enter(closing(FolderLock(config.dataplane.pins)))
+            self._drain_file = DrainFile(config, log)
             repin.repin(config, [Uplink(one).device.index for one in config.host.uplinks])
             self.dataplane = plane = enter(Dataplane(settings))
             startup.log_adoption(plane, log)
@@ -142,6 +144,9 @@ class Agent:
             self.hand_off = HandOff(context, core, network, self.health, sessions.events.behind_nat)
             self._loop = enter(closing(self._make_loop()))
             self._start(time.monotonic_ns())
+            if self._drain_file.was_draining:
+                log.info("drain continued")
+                self.drain(persist=True)
             self._stack = stack.pop_all()
 
     def __enter__(self) -> Self:
@@ -233,12 +238,15 @@ class Agent:
         self._send(now)
         self.dataplane.adopt_predecessor()
 
-    def drain(self) -> None:
-        """Announces to the POP that this host expects no new sessions."""
+    def drain(self, *, persist: bool = False) -> None:
+        """Announces to the POP that this host expects no new sessions; see `Node.drain`."""
+        if persist:
+            self._drain_file.store(True)
         self._set_draining(True)
 
     def undrain(self) -> None:
         """Ends the drain, so that this host accepts new sessions again."""
+        self._drain_file.store(False)
         self._set_draining(False)
 
     def _set_draining(self, is_draining: bool) -> None:

@@ -43,7 +43,7 @@ class RequestHandlers:
             "owner": self._owner,
             "sessions": self._sessions,
             "history": self._history,
-            "drain": lambda _: node.drain(),
+            "drain": lambda _: node.drain(persist=True),
             "undrain": lambda _: node.undrain(),
             "forget": self._forget,
             "ready": lambda _: node.announce(),

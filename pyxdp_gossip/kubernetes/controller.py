@@ -71,7 +71,6 @@ class Controller:
     Attributes:
         is_current: is set once the files have been written from the API's present state.
         config: the path of the agent's configuration.
-        was_draining: whether the previous agent was draining the node.
         agent: the caller sets this attribute when the agent runs.
     """
 
@@ -117,7 +116,6 @@ class Controller:
         self._thread = threading.Thread(target=self._loop.run_forever, name="xg-kube", daemon=True)
         self.is_current = threading.Event()
         self.config = files.config
-        self.was_draining = files.is_draining
         self.agent: Agent | None = None
 
     def __enter__(self) -> Self:
@@ -286,7 +284,6 @@ class Controller:
             return
         self._status = {}  # An agent that does not reply is not ready.
         self._status, self._status_at = await asyncio.to_thread(agent.status), now
-        self._files.is_draining = self._status["draining"]
         addresses = set(map(str, self._files.members))
         for member in self._status["members"] if self.is_current.is_set() else ():
             if member["state"] in ("dead", "left") and member["address"] not in addresses:
@@ -330,7 +327,6 @@ class Controller:
         await self._reports.update_events(one for one in self._selected if one.obstacle)
 
     async def _leave_if_removed(self) -> bool:
-        await self._attempt(self._read_status)  # A drain may have begun since the last poll.
         self._is_stopping, is_removed = True, False
         # API_ERRORS also covers the timeout below, because TimeoutError is an OSError.
         with contextlib.suppress(*API_ERRORS):

@@ -99,17 +99,14 @@ class AgentFiles:
         _update(self._backends_file, "".join(f"{one}\n" for one in addresses))
         self.backends = addresses
 
-    @property
-    def is_draining(self) -> bool:
-        """Whether the node drains. The next agent continues the drain, unless the node reboots."""
-        return self._drain_file.exists()
+    def link_drain_file(self, path: Path) -> None:
+        """Makes the agent, which stores its drain at `path`, store it in this folder.
 
-    @is_draining.setter
-    def is_draining(self, is_draining: bool) -> None:
-        if is_draining:
-            self._drain_file.touch()
-        else:
-            self._drain_file.unlink(missing_ok=True)
+        The chart's readiness probe and the pods of earlier releases look for it there.
+        """
+        with suppress(OSError):  # The link exists, or the agent will report that it cannot write.
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.symlink_to(self._drain_file)
 
     def without_services(self) -> Config:
         """Returns the rest of the configuration, without keys.
@@ -122,9 +119,9 @@ class AgentFiles:
         return Config.from_dict(tables, label="config", folder=self.config.parent)
 
     def discard(self) -> None:
-        """Removes the key, so that a later installation does not start with the present files."""
+        """Removes the key and the drain, so that a later installation starts afresh."""
         self._key_file.unlink(missing_ok=True)
-        self.is_draining = False
+        self._drain_file.unlink(missing_ok=True)
 
 
 def _table(settings: Mapping[str, Any], name: str) -> dict[str, Any]:

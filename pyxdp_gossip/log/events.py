@@ -26,6 +26,9 @@ EVENTS: Final = {
     "socket",
     "counters": "all counters, as JSON",
     "counters not written": "the file with the counters cannot be written",
+    "drain continued": "this host was drained before the agent started: `undrain` ends the drain",
+    "drain not stored": "the start or end of a drain cannot be stored, so a restart of the agent "
+    "undoes it",
     "duplicate host id": "another host has this host's id: give each host its own [host] id",
     "ended": "the agent has exited",
     "foreign routes": "other programs have routes in [announce] table, and these may be announced "

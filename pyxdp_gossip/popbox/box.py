@@ -352,6 +352,7 @@ class Box:
             raise BoxError(f"host {host} is not dead")
         space, router = self.host_namespace(host), self.router_namespace()
         shutil.rmtree(leftovers.pin_folder(self._pid) / f"host-{host}", ignore_errors=True)
+        (self.host_folder(host) / "control.draining").unlink(missing_ok=True)
         port = names.host_port(host)
         # A deleted namespace keeps its veth for a while, so the link is deleted explicitly.
         self.run_in(router, ["ip", "link", "delete", port])

@@ -34,7 +34,6 @@ class Controller(Protocol):
     """A thread that writes the configuration and reloads `agent`, as on Kubernetes."""
 
     agent: Any
-    was_draining: bool
 
     def check(self) -> None:
         """Raises the error that has ended the thread, if there is one."""
@@ -87,8 +86,6 @@ class Daemon:
     def run(self, late_conntrack: LateConntrack | None = None) -> None:
         """Handles signals until one of them stops the daemon. Raises the error of a failed node."""
         if self._controller:
-            if self._controller.was_draining:
-                self._node.drain()
             self._controller.agent = self
         while True:
             received = signal.sigtimedwait(SIGNALS, POLL_S)
@@ -147,11 +144,12 @@ class Daemon:
         """Reports the node's state through the ready file and to the service manager."""
         # Read `has_joined` before `is_ready`. In the other order, the node could join between the
         # two reads, and READY=1 would be sent before the ready file is written.
-        has_joined = self._node.has_joined
+        has_started = self._node.has_joined or (self._node.is_synced and self._node.is_draining)
         self._ready_marker.update(self._node.is_ready)
         # READY=1 does not wait for the proxy's health checks, because the service manager might not
-        # start the proxy until the agent is ready.
-        if has_joined and not self._was_ready:
+        # start the proxy until the agent is ready. Nor does it wait for the end of a drain, which
+        # would make the start time out.
+        if has_started and not self._was_ready:
             self._was_ready = True
             self._manager.notify("READY=1")
         if self._manager.is_due(time.monotonic()):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.agent.drain_file import drain_path
 from pyxdp_gossip.config.text_file import read_toml
 from pyxdp_gossip.dataplane.identity import with_interface
 from pyxdp_gossip.errors import HostError
@@ -70,6 +71,7 @@ def controlled(settings: Path | None, log: Any, *, keep_all: bool) -> Iterator[C
     if interface == "lo" or (interface and netlink.link(interface).kind == "dummy"):
         interface = None
     files = AgentFiles(FOLDER, read_toml(settings) if settings else {}, pod.address, interface)
+    files.link_drain_file(drain_path(files.without_services()))
     kernel, has_previous = NodeKernel(files), bool(files.key)
     if has_previous:
         # Write the previous pod's files again, because the operator's settings and the node's

@@ -387,17 +387,6 @@ def test_label_and_lease_follow_the_agent(api: FakeApi, start: Start) -> None:
     wait_for(lambda: not has_label(api), "the drain")
 
 
-def test_next_agent_continues_a_drain(start: Start) -> None:
-    for is_draining in (True, False):
-        made, agent = start()
-        assert made.was_draining != is_draining
-        agent.is_draining = is_draining
-        exists = made.config.with_name("draining").exists
-        wait_for(lambda exists=exists, wanted=is_draining: exists() == wanted, "the file")
-        assert not made.leaves_for_good()
-    assert not start()[0].was_draining
-
-
 @pytest.mark.parametrize(
     ("event", "leaves", "keeps_label"),
     [
