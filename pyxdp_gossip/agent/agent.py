@@ -131,7 +131,7 @@ class Agent:
                 closing(Sessions(context, core, ownership, network, resets.tickles, now))
             )
             self._reload = ServiceChanges(context, sessions)
-            self._lookups = MissingLookups(context, self._reload, sessions.events.behind_nat)
+            self._lookups = MissingLookups(context, self._reload, sessions.events.nat_sessions)
             self._arrivals = Arrivals(plane)
             self._unowned = UnownedStraysCheck(self._miss_totals)
             checks: list[HealthCheck] = [

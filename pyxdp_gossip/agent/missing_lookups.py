@@ -7,12 +7,13 @@ While its service is only observed, they go to the local stack, as they would wi
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.reload import ServiceChanges
+from pyxdp_gossip.agent.sessions.claims import slot_of
 from pyxdp_gossip.bpf.kfuncs import Obstacle
 from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.errors import HostError, abbreviate_list
@@ -34,16 +35,18 @@ class MissingLookups:
     """Finds the services that need an unavailable lookup, and has them observed until a restart.
 
     Args:
-        behind_nat: the slots of the services that the agent has found in conntrack. The caller
-            updates this collection in place.
+        nat_sessions: returns the open sessions that the agent has found in conntrack.
     """
 
     def __init__(
-        self, context: AgentContext, changes: ServiceChanges, behind_nat: Collection[int]
+        self,
+        context: AgentContext,
+        changes: ServiceChanges,
+        nat_sessions: Callable[[], Iterable[bytes]],
     ) -> None:
         self._context = context
         self._changes = changes
-        self._behind_nat = behind_nat
+        self._nat_sessions = nat_sessions
         self._due_at = 0
 
     def check_if_due(self, now: int) -> None:
@@ -74,7 +77,8 @@ class MissingLookups:
                 sampled = translated_services(services, SAMPLE_ENTRIES)
         except NoModuleError:
             return services
-        return [one for one in services if one in sampled or slots[one] in self._behind_nat]
+        found = set(map(slot_of, self._nat_sessions())) if services else ()
+        return [one for one in services if one in sampled or slots[one] in found]
 
     def _modules_for_replies(self) -> str:
         """Returns the missing modules that the tc program for UDP replies needs, or ""."""

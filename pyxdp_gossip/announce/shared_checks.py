@@ -9,6 +9,7 @@ from typing import Final
 
 from pyxdp_gossip.config.announce import Target
 from pyxdp_gossip.netlink.listeners import Listeners
+from pyxdp_gossip.netlink.nat_rules import has_dnat_rules, ruleset_version
 from pyxdp_gossip.netlink.routes import local_addresses
 from pyxdp_gossip.session import Service
 
@@ -31,9 +32,10 @@ class SharedChecks:
         self._targets = targets
         self._vrf = vrf
         # The ports that have had a wildcard listener. A port stays in this set while its proxy is
-        # down. VIPs on other ports never share a check, because they may be served by NAT rules,
-        # which can lead each VIP to a different server.
+        # down, unless the NAT rules change. VIPs on other ports never share a check, because they
+        # may be served by NAT rules, which can lead each VIP to a different server.
         self._wildcard_ports: set[int] = set()
+        self._ruleset: object = None
 
     def plan(self) -> dict[Target, Target]:
         """Maps each target to the target that is checked for it, which may be itself.
@@ -44,6 +46,10 @@ class SharedChecks:
         plan = {target: target for target in self._targets}
         if len(plan) <= SEPARATE_MAX:
             return plan
+        if (ruleset := ruleset_version()) != self._ruleset:
+            if has_dnat_rules():
+                self._wildcard_ports.clear()
+            self._ruleset = ruleset
         listeners = Listeners()
         local = local_addresses({target.address for target in plan}, self._vrf)
         groups: defaultdict[object, list[Target]] = defaultdict(list)

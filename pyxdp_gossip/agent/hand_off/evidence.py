@@ -21,7 +21,7 @@ class Server(Enum):
     HIDDEN_LISTENER = auto()
     """A listener that is in a VRF or bound to a device, so that XDP may be unable to find it."""
     NAT = auto()
-    """A NAT rule, which has redirected a connection."""
+    """A NAT rule, which has redirected the recent connections."""
     MAYBE_NAT = auto()
     """The host has NAT rules, and the service has no local VIP, or had no listener under them."""
     NOTHING = auto()
@@ -70,7 +70,7 @@ class Evidence:
     @property
     def lookup(self) -> ListenerLookup:
         """What it means if the XDP program finds no listener."""
-        if self.server is Server.NAT:
+        if not self.needs_listener:  # A listener that it finds may be another program's.
             return ListenerLookup.IGNORED
         if self.server in (Server.LISTENER, Server.NOTHING):
             return ListenerLookup.EXPECTED

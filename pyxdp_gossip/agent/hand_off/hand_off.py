@@ -169,7 +169,7 @@ class HandOff:
         self._suspend(now)
         may_offer = readiness.may_announce and self._can_send
         inputs = (
-            self._listeners, self._ruleset, self._has_nat_rules, len(self._behind_nat), may_offer,
+            self._listeners, self._ruleset, self._has_nat_rules, set(self._behind_nat), may_offer,
             readiness.is_draining, self._health.addresses.local, self._health.announcing.results,
         )  # fmt: skip
         if inputs != self._inputs:

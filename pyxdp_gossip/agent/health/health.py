@@ -70,8 +70,9 @@ class Health:
         self.settings_check = HostSettingsCheck(plane, context.log)
         self.addresses = AddressCheck(config.host, plane.settings.address, vrf, plane.gone_vips)
         self._listeners = ListenerCheck(events.behind_nat, plane.maps.outcomes.kernel_resets)
-        self._gone: frozenset[Address] = frozenset()
-        self._unusable = self._gone
+        self._behind_nat = events.behind_nat
+        self._unusable: frozenset[Address] = frozenset()
+        self._unusable_inputs: object = None
         self._lost_replies = LostRepliesCheck(plane.maps.outcomes, context.services)
         self._monitor = HealthMonitor(config.host.id, [*self._checks(events), *checks], context.log)
         self._sampler = LoadSampler(plane.reports.statistics().as_dict(), now)
@@ -171,9 +172,11 @@ class Health:
         removes the addresses for a moment. The other half is left for resetting the clients.
         """
         gone = self.addresses.gone_before(now - self._config.dataplane.silence_s * NS_PER_S // 2)
-        if gone != self._gone:
+        inputs = gone, set(self._behind_nat if gone else ())
+        if inputs != self._unusable_inputs:
             is_translated = self._listeners.translated_vips(self._context.slots)
-            self._gone, self._unusable = gone, frozenset(filterfalse(is_translated, gone))
+            self._unusable = frozenset(filterfalse(is_translated, gone))
+            self._unusable_inputs = inputs
         return self._unusable
 
     def failing_udp(self) -> frozenset[Service]:

@@ -218,7 +218,7 @@ class ListenerCheck:
 
     Args:
         behind_nat: the slots of the services whose connections DNAT redirects to a proxy elsewhere.
-            The caller may add slots later.
+            The caller updates this collection in place.
         resets: returns how many resets this kernel has sent for the service in a slot.
     """
 
@@ -250,7 +250,11 @@ class ListenerCheck:
             and (one.protocol == "tcp" or one in self._had_listener)
         ]
         self._served = served
-        self._had_listener |= served
+        # Earlier listeners and resets prove nothing once the service has worked without them.
+        translated = {one for one, slot in services.items() if slot in self._behind_nat}
+        self._had_listener = ((self._had_listener | served) - translated) & services.keys()
+        slots = set(map(services.__getitem__, unserved))
+        self._resets_before = {n: count for n, count in self._resets_before.items() if n in slots}
         if unserved and netlink.has_dnat_rules():
             unserved = [
                 one

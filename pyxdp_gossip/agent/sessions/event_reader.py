@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from functools import cache
 from typing import Final
 
+from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
 from pyxdp_gossip.agent.sessions.close_poller import ClosePoller
-from pyxdp_gossip.agent.sessions.nat import NatSessions
+from pyxdp_gossip.agent.sessions.nat import NatEvidence, NatSessions
 from pyxdp_gossip.agent.sessions.resync import Resync
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -53,7 +55,7 @@ class EventReader:
         tickles: receives the clients of lost sessions.
 
     Attributes:
-        behind_nat: the slots of the services that have had sessions known only from conntrack.
+        behind_nat: the slots of the services whose new connections DNAT redirects.
         nat_sessions: returns the open sessions that are known only from conntrack.
         sample_unclaimed: returns some sessions in conntrack that the programs have not reported.
         last_sockets: the records of the last RECENT_SOCKETS sockets that opened or closed.
@@ -74,7 +76,8 @@ class EventReader:
         self._ownership = ownership
         self._nat = NatSessions({})
         self.change_services(services)
-        self.behind_nat = self._nat.slots
+        self._nat_evidence = NatEvidence(netlink.ruleset_version())
+        self.behind_nat = self._nat_evidence.behind_nat
         self.nat_sessions = self._nat.sessions
         self.sample_unclaimed = self._nat.sample_unclaimed
         # These sessions are polled, because the sockops program does not report their close:
@@ -117,6 +120,7 @@ class EventReader:
         self.has_backlog = len(sockets) == EVENTS_PER_READ * RECORD
         by_kind = self._packets()
         if sockets:
+            self._nat_evidence.on_socket_events(sockets)
             self.last_sockets = (self.last_sockets + sockets[-RECENT_SOCKETS * RECORD :])[
                 -RECENT_SOCKETS * RECORD :
             ]
@@ -126,6 +130,7 @@ class EventReader:
         for record in each_record(claims):
             if is_nat_in(record):
                 self._nat.add(record)
+                self._nat_evidence.on_redirected(record)
             elif slot_in(record) in self._tcp:
                 self._close_poller.add([record])
             else:
@@ -200,6 +205,7 @@ class EventReader:
         """Stops following the sessions of removed services."""
         for poller in (self._nat, self._close_poller, self._udp):
             poller.drop_slots(slots)
+        self._nat_evidence.drop_slots(slots)
         # A program that was running during the removal may still report a session in such a slot.
         self.resync_soon()
 
@@ -238,6 +244,7 @@ class EventReader:
             if ended := poller.poll(now):
                 self._dataplane.reports.unmark_closed(ended)
                 yield SocketEvents(ended)
+        self._nat_evidence.set_ruleset(netlink.ruleset_version())
 
     def _resync_steps(self, now: int) -> Iterator[bytes]:
         """Reads the sockets and conntrack, and yields events that make the tables match them."""
@@ -249,6 +256,11 @@ class EventReader:
             elif any(records[NEEDS_POLLING_AT::RECORD]):
                 self._close_poller.add(one for one in each_record(records) if needs_polling_in(one))
             yield ownership.reconcile_sockets(records)
-        yield from map(ownership.reconcile_sockets, self._nat.read_all(now, self._on_orphans))
+        has_rules = cache(netlink.has_dnat_rules)  # A session may have outlived its rule.
+        for records in self._nat.read_all(now, self._on_orphans):
+            if records and has_rules():
+                for record in each_record(records):
+                    self._nat_evidence.on_redirected(record)
+            yield ownership.reconcile_sockets(records)
         while closes := ownership.reconcile_stale(CLOSES_PER_STEP, now):
             yield closes

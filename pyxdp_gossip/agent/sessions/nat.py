@@ -7,12 +7,12 @@ Such a session has no socket here, and is visible only in conntrack.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from itertools import islice
+from itertools import compress, islice
 from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.sessions.close_poller import ClosePoller
-from pyxdp_gossip.event_records import EventKind, each_record, slot_in
+from pyxdp_gossip.event_records import EVENT, EventKind, each_record, slot_in
 from pyxdp_gossip.session import Address
 
 SAMPLE_PARTS: Final = 2  # A sample has this many parts of a dump, and takes a few milliseconds.
@@ -22,6 +22,12 @@ QUIET_NS: Final = 2_000_000_000
 An active conntrack would not stay empty, because it would track the gossip's own datagrams, which
 are sent many times per second.
 """
+CLIENTS_IN_A_ROW: Final = 16
+"""A service whose listener has had clients is behind NAT once this many different clients were
+redirected, with no direct connection between them. This covers the changes that the ruleset's
+version does not show, such as those of iptables-legacy.
+"""
+IS_OPEN: Final = bytes(kind == EventKind.OPEN for kind in range(256))
 
 
 class NatSessions:
@@ -31,13 +37,11 @@ class NatSessions:
         services: maps the (VIP, port) of each TCP service to its slot.
 
     Attributes:
-        slots: the slots of the services that have had NAT sessions.
         gone: the packed addresses of the backends that no longer exist.
     """
 
     def __init__(self, services: Mapping[tuple[Address, int], int]) -> None:
         self._listener = netlink.ConntrackListener(services)
-        self.slots: set[int] = set()
         self.gone: frozenset[bytes] = frozenset()
         self._close_poller = ClosePoller(self._listener.find_closed)
         self.poll = self._close_poller.poll
@@ -53,7 +57,6 @@ class NatSessions:
         """
         self._listener.listen()
         self._close_poller.add([record])
-        self.slots.add(slot_in(record))
 
     def read_all(self, now: int, on_orphans: Callable[[bytes], None]) -> Iterator[bytes]:
         """Yields OPEN records for the open NAT sessions, and starts following these sessions.
@@ -90,13 +93,66 @@ class NatSessions:
     def drop_slots(self, slots: Collection[int]) -> None:
         """Stops following the sessions of removed services."""
         self._close_poller.drop_slots(slots)
-        self.slots.difference_update(slots)
 
     def read(self, now: int) -> bytes:
         """Returns CLOSE records for the sessions whose end conntrack has reported."""
         ended = self._listener.read(now)
         self._close_poller.forget(ended)
         return ended
+
+
+class NatEvidence:
+    """Infers from recent connections which services are behind NAT.
+
+    A redirected connection shows only where the rules of that moment sent one client. So all
+    evidence ends when the ruleset changes, and a connection that reaches the service's own listener
+    outweighs the few clients that a rule diverts, such as banned ones.
+
+    Args:
+        ruleset: the result of `netlink.ruleset_version()`.
+
+    Attributes:
+        behind_nat: the slots of the services whose new connections DNAT redirects. The set is
+            changed in place.
+    """
+
+    def __init__(self, ruleset: object) -> None:
+        self.behind_nat: set[int] = set()
+        self._ruleset = ruleset
+        self._direct: set[int] = set()
+        # By slot, the addresses of the clients that were redirected since the last direct one.
+        self._redirected: dict[int, set[bytes]] = {}
+
+    def on_redirected(self, record: bytes) -> None:
+        """Notes a session that only conntrack knows."""
+        slot = slot_in(record)
+        if slot in self._direct:
+            clients = self._redirected.setdefault(slot, set())
+            clients.add(record[16:32])
+            if len(clients) < CLIENTS_IN_A_ROW:
+                return
+            self.drop_slots([slot])
+        self.behind_nat.add(slot)
+
+    def on_socket_events(self, records: bytes) -> None:
+        """Notes the connections that the services' own listeners have accepted."""
+        slots = memoryview(records).cast("H")[1 :: EVENT.size // 2]
+        direct = set(compress(slots, records[:: EVENT.size].translate(IS_OPEN)))
+        self.drop_slots(direct)
+        self._direct |= direct
+
+    def set_ruleset(self, ruleset: object) -> None:
+        """Drops all evidence if the ruleset has changed."""
+        if ruleset != self._ruleset:
+            self._ruleset = ruleset
+            self.drop_slots(self.behind_nat | self._direct)
+
+    def drop_slots(self, slots: Collection[int]) -> None:
+        """Drops the evidence for these services."""
+        self.behind_nat.difference_update(slots)
+        self._direct.difference_update(slots)
+        for slot in self._redirected.keys() & slots:
+            del self._redirected[slot]
 
 
 class ConntrackMonitor:
