@@ -8,6 +8,7 @@ While its service is only observed, they go to the local stack, as they would wi
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 from pyxdp_gossip import netlink, problems
@@ -32,7 +33,7 @@ SAMPLE_ENTRIES: Final = 4096
 
 
 class MissingLookups:
-    """Finds the services that need an unavailable lookup, and has them observed until a restart.
+    """Finds the services that need an unavailable lookup, and has them observed meanwhile.
 
     Args:
         nat_sessions: returns the open sessions that the agent has found in conntrack.
@@ -60,6 +61,7 @@ class MissingLookups:
         context, held = self._context, self._changes.held
         try:
             if context.plane.maps.redirect.conntrack_obstacle:
+                self._release_untranslated()
                 others = [one for one in context.slots if one not in held]
                 self._changes.hold(self._translated(others), NO_CONNTRACK)
             if self._modules_for_replies():
@@ -68,6 +70,14 @@ class MissingLookups:
                 self._changes.hold(tracked, NO_MODULE)
         except HostError as error:  # The next check retries it.
             context.errors.log_once(error)
+
+    def _release_untranslated(self) -> None:
+        """Forwards the held services again once the NAT rules and their connections are gone."""
+        held = [one for one, why in self._changes.held.items() if why == NO_CONNTRACK]
+        with suppress(NoModuleError):  # The connections cannot be listed.
+            if held and not netlink.has_dnat_rules():
+                remaining = translated_services(held, SAMPLE_ENTRIES)
+                self._changes.release([one for one in held if one not in remaining])
 
     def _translated(self, services: list[Service]) -> list[Service]:
         """Returns the services whose connections a NAT rule translates, or may translate."""

@@ -31,15 +31,28 @@ class ServiceChanges:
         self._log = context.log
         self._sessions = sessions
         self.held: dict[Service, str] = {}
+        self._configured: dict[Service, Service] = {}  # The held services, with their `forward`.
 
     def hold(self, services: Sequence[Service], code: str) -> None:
-        """Only observes these services from now on, whatever a reload sets.
+        """Only observes these services until `release`, whatever a reload sets.
 
         Raises:
             HostError: the kernel refused the change; nothing was changed.
         """
+        new = {one: self._services[self._slots[one]] for one in services if one not in self.held}
         self._change_forwarding([replace(one, forward="observe") for one in services])
+        self._configured |= new
         self.held |= dict.fromkeys(services, code)
+
+    def release(self, services: Sequence[Service]) -> None:
+        """Gives held services their configured `forward` setting again.
+
+        Raises:
+            HostError: the kernel refused the change; nothing was changed.
+        """
+        self._change_forwarding([self._configured[one] for one in services])
+        for service in services:
+            del self.held[service], self._configured[service]
 
     def apply(self, services: Sequence[Service], *, remove: bool) -> list[Service]:
         """Adds the services that are new, and updates the `forward` setting of the others.
@@ -68,6 +81,7 @@ class ServiceChanges:
         self._change_forwarding(
             [service for service in wanted if service in self._slots and service not in self.held]
         )
+        self._configured |= {one: one for one in wanted if one in self.held and one.forward}
         if remove and unlisted:
             self._remove(unlisted)
         if added:
@@ -97,6 +111,7 @@ class ServiceChanges:
             del self._slots[self._services.pop(slot)]
         for service in services:
             self.held.pop(service, None)
+            self._configured.pop(service, None)
         self._sessions.on_services_removed(slots, now)
         self._log.info("services removed", services=list(summarize(services)))
 

@@ -20,6 +20,7 @@ from pyxdp_gossip.control.client import send_request
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_host
 from tests.kernel.host_commands import lines
 from tests.kernel.namespaces import Namespace
+from tests.kernel.sessions.conntrack_table import flush_conntrack
 from tests.waiting import wait_for
 
 VIP = "198.51.100.1"
@@ -107,6 +108,21 @@ def test_udp_service_is_observed_once_a_later_rule_translates_it(setup: Setup) -
     with far.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as client:
         found = wait_for(lambda: client.sendto(b"?", (VIP, 80)) and observed(host), "the check")
     assert found == [f"udp {VIP}:80"]
+
+
+def test_service_is_observed_only_until_its_last_nat_connection_is_gone(setup: Setup) -> None:
+    host, _ = setup
+    host.start_synced(through=MODULE_HIDDEN)
+    redirect(host)
+    with ExitStack() as stack:
+        connect(setup, stack)
+        wait_for(lambda: observed(host), "the check")
+        host.namespace.exec("nft delete table ip nat")
+        send_request(host.folder / "control.sock", "reload")  # A reload runs the check.
+        assert observed(host)
+    host.namespace.run(flush_conntrack)
+    wait_for(lambda: not observed(host), "the end of the observation")
+    assert "conntrack_unavailable" not in {one["code"] for one in status(host)["problems"]}
 
 
 def test_agent_exits_attached_if_it_needs_a_module_that_loaded_later(setup: Setup) -> None:
