@@ -24,6 +24,7 @@ NOT_COPIED: Final = (".git", ".venv", "dist", "__pycache__", ".*_cache", "vm", "
 C_TEST: Final = (
     "tests/unit/native/test_c_frames.py::test_c_test_passes_under_asan_and_ubsan[{}-gcc]"
 )
+GROWTH_TESTS: Final = "tests/kernel/sessions/test_growing_tables.py"
 NO_TEST_FAILED, TESTS_FAILED = 0, 1  # Any other exit status means that pytest could not run.
 
 
@@ -165,6 +166,34 @@ CHANGES: Final = (
         "XG_COUNT_passed_syn : XG_COUNT_passed_known",
         "tests/kernel/xdp/test_golden_bpf.py",
         rebuild=True,
+    ),
+    Change(
+        "a table growth that fails ends no agent",
+        "pyxdp_gossip/agent/sessions/table_sizes.py",
+        "except HostError as error:",
+        "except KeyError as error:",
+        GROWTH_TESTS,
+    ),
+    Change(
+        "a table growth makes room for the sessions that were refused",
+        "pyxdp_gossip/agent/sessions/table_sizes.py",
+        "table.open_sessions + max(0, missing)",
+        "table.open_sessions",
+        GROWTH_TESTS,
+    ),
+    Change(
+        "a table growth continues after its copy has paused",
+        "pyxdp_gossip/dataplane/table_growth.py",
+        "return False",
+        "return True",
+        GROWTH_TESTS,
+    ),
+    Change(
+        "the first UDP service waits for a table growth",
+        "pyxdp_gossip/dataplane/dataplane.py",
+        "while not self.continue_growth():",
+        "while False:",
+        GROWTH_TESTS,
     ),
     Change(
         "no end of the agent withdraws a VIP",
