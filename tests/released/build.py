@@ -14,7 +14,9 @@ from typing import Final
 from tools.paths import ROOT
 
 FIRST: Final = "1f737ca30606792abb6fb7fccbc7382b53ccb62c"
-NEWEST: Final = "b8376504316c56ed9da4f92238da2776060825f1"
+BEFORE_HAND_OFF: Final = "b8376504316c56ed9da4f92238da2776060825f1"
+"""The last release without the hand-off, and without XG_MARK_HANDED_OFF and XG_MARK_UNKNOWN_ID."""
+NEWEST: Final = "aef7e266417e802f73b574074f276deff84e1304"
 QUICK: Final = {"CFLAGS": "-O0 -fno-lto", "LDFLAGS": "-fno-lto"}
 
 
@@ -65,5 +67,5 @@ def released(release: str = FIRST) -> Path:
 
 
 if __name__ == "__main__":
-    for one in (FIRST, NEWEST):
+    for one in (FIRST, BEFORE_HAND_OFF, NEWEST):
         print(f"released version: {missing(one) or released(one)}")

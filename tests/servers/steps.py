@@ -19,7 +19,7 @@ from typing import Any, Final
 import yaml
 
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
-from tests.released.build import NEWEST
+from tests.released.build import BEFORE_HAND_OFF
 from tests.servers.clients import Clients, refused_during
 from tests.servers.pop import Pop, add_firewall, move_behind_nat
 from tests.servers.server import POLL_S, TIMEOUT_S, Server
@@ -136,7 +136,7 @@ def released_unit(pop: Pop, _package: Path) -> None:
     NAT keep their connections. The host with DNAT only observes, reports why, and resets none.
     """
     with tempfile.NamedTemporaryFile() as unit:
-        show = ["git", "show", f"{NEWEST}:examples/systemd/{UNIT}"]
+        show = ["git", "show", f"{BEFORE_HAND_OFF}:examples/systemd/{UNIT}"]
         subprocess.run(show, cwd=ROOT, stdout=unit, check=True)
         pop.on_each(lambda one: one.upload(Path(unit.name), OWN_UNIT))
     pop.on_each(lambda one: one.run("systemctl daemon-reload"))

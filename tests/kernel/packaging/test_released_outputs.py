@@ -89,9 +89,6 @@ def test_configuration_is_read_alike(tmp_path: Path, name: str) -> None:
 def test_packet_is_explained_alike(tmp_path: Path, owner: int) -> None:
     (tmp_path / "state.toml").write_text(STATE.replace("OWNER", str(owner)))
     old, new = documents("explain", "--state", tmp_path / "state.toml", ACK)
-    if owner != 3:  # The release sends the packet with an outer UDP checksum of 0.
-        sent = bytes.fromhex(new["output"])
-        new["output"] = (sent[:40] + bytes(2) + sent[42:]).hex()
     for one in (old, new):  # Sentences for people may be reworded, but their keys stay.
         one["sentence"] = type(one["sentence"])
         for step in one["steps"]:
