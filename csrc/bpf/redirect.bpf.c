@@ -207,13 +207,16 @@ static __always_inline int classify_by_server(struct xdp_md *ctx, const struct x
 	if (!is_owned && sock_state < XG_SOCK_TRANSIENT &&
 	    !may_continue_elsewhere(ctx, packet, service->slot))
 		return open_datagram_session(packet, service, found->hash);
-	if (sock_state == XG_SOCK_ESTABLISHED && is_owned)
+	if (sock_state == XG_SOCK_ESTABLISHED && is_owned) {
 		record_previous_owner(found->hash, xg_meta_owner(found->meta));
-	else if (sock_state == XG_SOCK_ESTABLISHED)
+	} else if (sock_state == XG_SOCK_ESTABLISHED) {
 		track_connection_id(ctx, packet, service->slot);
-	else if (is_reachable_elsewhere(decision, found) &&
-		 is_shared_with_owner(packet, found->hash, xg_meta_owner(found->meta)))
-		return ASK_PREVIOUS_OWNER;
+	} else if (is_reachable_elsewhere(decision, found) &&
+		   is_shared_with_owner(packet, found->hash, xg_meta_owner(found->meta))) {
+		if (returns_unknown_ids(xg_meta_owner(found->meta)))
+			return ASK_PREVIOUS_OWNER;
+		sock_state = XG_SOCK_ESTABLISHED;
+	}
 	if (sock_state == XG_SOCK_NONE)
 		sock_state = lookup_socket_noinline(ctx, packet);
 	return classify_by_socket(packet, service, found->hash, decision, sock_state);

@@ -355,8 +355,21 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 	return flood_miss(forwarder, frame, packet, service, 0);
 }
 
+/* Returns the verdict for a noted packet that is sent in one piece. */
+static uint32_t noted_verdict(const struct xg_packet *packet, uint8_t mark)
+{
+	if (packet->fragment)
+		return XG_COUNT_fragment_forwarded;
+	if (mark == XG_MARK_UNKNOWN_ID)
+		return XG_COUNT_quic_forwarded;
+	if (mark == XG_MARK_HANDED_OFF)
+		return XG_COUNT_handed_off;
+	return packet->protocol == XG_PROTO_UDP ? XG_COUNT_udp_returned : XG_COUNT_syn_returned;
+}
+
 /* Sends a frame that starts with a note (loop_note.h), in which the XDP program has named the
- * template to use. The frame is a fragment, must be fragmented, or bypasses the table. */
+ * template to use. The frame is a fragment, must be fragmented, bypasses the table, or is returned
+ * to its sender. */
 static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 			     struct xg_packet *packet)
 {
@@ -391,9 +404,7 @@ static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_fra
 	if (!count)
 		return XG_COUNT_too_big;
 	return encapsulate(forwarder, frame, packet, note.template_index, note.mark,
-			   packet->fragment			? XG_COUNT_fragment_forwarded :
-			   (note.mark & XG_MARK_UNKNOWN_ID)	? XG_COUNT_quic_forwarded :
-								  XG_COUNT_handed_off);
+			   noted_verdict(packet, note.mark));
 }
 
 /* Forwards an ICMP error to the owner of the session that the quoted packet belongs to. The error

@@ -68,6 +68,7 @@ from pyxdp_gossip.gossip.events import (
     SessionsLost,
     SocketQueryAnswered,
     SocketQueryWanted,
+    SupportChanged,
     Synced,
     TablesComplete,
     Undrain,
@@ -511,6 +512,7 @@ class Agent:
         self.hand_off.on_peers_changed()
 
     def _on_member_forgotten(self, event: MemberForgotten, _now: int) -> None:
+        self.dataplane.maps.set_returning(event.host, False)
         self.network.peers.on_member_forgotten(event.host)
         self.hand_off.on_member_forgotten(event.host)
 
@@ -567,6 +569,9 @@ class Agent:
 
 HANDLERS: Final[dict[type, Callable[[Agent, Any, int], object]]] = {
     MemberChanged: Agent._on_member_changed,
+    SupportChanged: lambda agent, event, _: agent.dataplane.maps.set_returning(
+        event.host, event.returns_unknown_ids
+    ),
     MemberForgotten: Agent._on_member_forgotten,
     OffersChanged: lambda agent, event, _: agent.hand_off.on_offers_changed(event),
     ReachabilityChanged: Agent._on_reachability_changed,

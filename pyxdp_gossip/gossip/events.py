@@ -52,6 +52,18 @@ class MemberChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class SupportChanged:
+    """A host has announced what its XDP program supports, for the first time or after a restart.
+
+    Attributes:
+        returns_unknown_ids: whether it returns the QUIC packets whose connection id it lacks.
+    """
+
+    host: int
+    returns_unknown_ids: bool
+
+
+@dataclass(frozen=True, slots=True)
 class MemberForgotten:
     """A host that was dead or had left is removed from the member list."""
 
@@ -324,6 +336,7 @@ class HistoryReplyReceived:
 
 OutgoingEvent = (
     MemberChanged
+    | SupportChanged
     | MemberForgotten
     | ReachabilityChanged
     | OffersChanged

@@ -65,6 +65,8 @@ static __always_inline int send_back(struct xdp_md *ctx, const struct xg_config 
 
 	if (index == XG_NO_TEMPLATE || !xg_has_marks(cfg) || inner->fragment)
 		return otherwise;
+	if (cfg->only_loops_send)
+		return redirect_with_note(ctx, inner, index, mark) ? REDIRECTED : otherwise;
 	return encapsulate(ctx, inner, index, mark,
 			   inner->protocol == XG_PROTO_UDP ? XG_COUNT_udp_returned :
 							     XG_COUNT_syn_returned);
@@ -161,7 +163,12 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 	__u16 slot;
 
 	if (!service)
-		return XG_COUNT_tunnel_no_service;
+		/* The sender relies on this return even after the service has been removed here. */
+		return tunnel->shim.mark == XG_MARK_UNKNOWN_ID && !tunnel->is_search &&
+				       inner->protocol == XG_PROTO_UDP ?
+			       send_back(ctx, cfg, tunnel, inner, XG_MARK_UNKNOWN_ID | XG_MARK_HOP,
+					 XG_COUNT_tunnel_no_service) :
+			       XG_COUNT_tunnel_no_service;
 	slot = service->slot;
 	verdict = xg_classify_inner(inner, tunnel->is_search);
 	if (verdict == XG_COUNT_delivered_syn)

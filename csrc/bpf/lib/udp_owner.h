@@ -10,6 +10,9 @@
  * remembers the previous owner. It sends each id that it does not know to that host first
  * (XG_MARK_UNKNOWN_ID). If neither knows the id, the packet comes back, and counts as a new id of
  * the connection here.
+ *
+ * That new id would work without this program, so it must not get lost at the previous owner. An
+ * unknown id therefore stays here unless that host has announced that it returns such packets.
  */
 #ifndef XG_BPF_UDP_OWNER_H
 #define XG_BPF_UDP_OWNER_H
@@ -24,6 +27,14 @@ struct {
 	__type(key, __u32);
 	__type(value, __u8);
 } draining_hosts SEC(".maps");
+
+/* The ids of the other hosts that return packets with XG_MARK_UNKNOWN_ID; the agent writes them. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, XG_PEERS);
+	__type(key, __u32);
+	__type(value, __u8);
+} returning_hosts SEC(".maps");
 
 /* Maps a session's keyed hash to the host from which this host has taken it. */
 struct {
@@ -158,6 +169,16 @@ __noinline int is_shared_with_owner(const struct xg_packet *packet, __u64 hash, 
 	return bpf_map_lookup_elem(&answered_clients, &key) != NULL;
 }
 
+/* Returns whether a host can be relied on to return an id that it does not know. Without the local
+ * agent, nothing would detect that the host has left or failed. The function is global so that the
+ * verifier checks it once. */
+__noinline int returns_unknown_ids(__u32 host)
+{
+	struct xg_config *cfg = the_config();
+
+	return cfg && agent_alive(cfg) && bpf_map_lookup_elem(&returning_hosts, &host);
+}
+
 /* Checks the connection id of a datagram whose session this host owns. If the id is unknown,
  * returns the previous owner's template, or else records the id. Returns XG_NO_TEMPLATE if the
  * datagram stays here. The function is global so that the verifier checks it once. */
@@ -172,9 +193,11 @@ __noinline int route_own_datagram(struct xdp_md *ctx, const struct xg_packet *pa
 	hash = session_hash(packet, slot);
 	previous = bpf_map_lookup_elem(&previous_owners, &hash);
 	index = previous && !packet->fragment ? template_of_active(*previous) : XG_NO_TEMPLATE;
-	if (index == XG_NO_TEMPLATE)
-		record_id(packet_id, hash);
-	return index;
+	if (index != XG_NO_TEMPLATE)
+		/* The id is not recorded, because it may belong to the previous owner. */
+		return returns_unknown_ids(*previous) ? index : XG_NO_TEMPLATE;
+	record_id(packet_id, hash);
+	return XG_NO_TEMPLATE;
 }
 
 #endif

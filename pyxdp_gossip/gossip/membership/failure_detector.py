@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from pyxdp_gossip.gossip.events import MemberChanged, MemberState, ProbeWanted
+from pyxdp_gossip.gossip.events import MemberChanged, MemberState, ProbeWanted, SupportChanged
 from pyxdp_gossip.gossip.membership.heartbeats import Heartbeats
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
@@ -31,6 +31,7 @@ from pyxdp_gossip.gossip.state.outbox import Destination, Endpoint
 from pyxdp_gossip.gossip.state.rate_limit import OncePerInterval
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import (
+    RETURNS_UNKNOWN_IDS,
     Accusation,
     Heartbeat,
     HostState,
@@ -223,7 +224,9 @@ class FailureDetector:
                 self._members.emit_reachability(member)
         pace = member.pause_ms, member.established
         member.established = beat.state is not HostState.JOINING
-        member.control = beat.control
+        if beat.control != member.control:
+            member.control = beat.control
+            self._emit(SupportChanged(member.host, beat.control >= RETURNS_UNKNOWN_IDS))
         member.pause_ms = beat.pause_ms
         if pace != (member.pause_ms, member.established):
             self._update_heartbeat_interval(delivery.now)

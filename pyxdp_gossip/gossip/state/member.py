@@ -88,7 +88,7 @@ class Member:
     endpoint: Endpoint | None = None
     established: bool = False  # Whether the peer has announced that it has finished joining.
     sessions: int = 0  # The number of sessions that the peer has announced.
-    control: int = 0  # `CONTROL` if the peer supports socket queries and path probes, or else 0.
+    control: int = 0  # The `control` of the peer's last heartbeat.
     pause_ms: int = 0  # The heartbeat interval that the peer expects, or 0 if not announced.
     has_snapshot: bool = False  # Whether all of the peer's sessions have been received once.
     has_previous: bool = False  # Whether the previous incarnation's table entries are still valid.

@@ -47,7 +47,9 @@ class Batch(NamedTuple):
     clock: int
 
 
-CONTROL = 1  # `Heartbeat.control` has this value if a host supports socket queries and path probes.
+# The levels of `Heartbeat.control`. Each includes the lower ones, and all releases compare by >=.
+CONTROL = 1  # The host supports socket queries and path probes.
+RETURNS_UNKNOWN_IDS = 2  # The host returns a packet with XG_MARK_UNKNOWN_ID, unless it has the id.
 
 
 class Heartbeat(NamedTuple):
@@ -59,8 +61,8 @@ class Heartbeat(NamedTuple):
         digest: the total of the host's digest buckets after that batch, from which a receiver
             detects any difference between its own table and the host's sessions.
         sessions: the number of the host's open sessions after that batch.
-        control: the control messages that the host's XDP program supports besides liveness probes.
-            The value is `CONTROL` in this release, and 0 in earlier releases.
+        control: what the host's XDP program supports besides liveness probes. The value is
+            `RETURNS_UNKNOWN_IDS` in this release, and `CONTROL` or 0 in earlier releases.
         tunnel_format: identifies the host's encapsulation, or is 0 if it is not announced.
         pause_ms: the longest heartbeat interval that the host tolerates from its peers, or 0 if the
             host runs a release that does not announce the interval.
