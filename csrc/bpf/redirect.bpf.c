@@ -99,7 +99,7 @@ static __always_inline void claim_if_needed(const struct xg_packet *packet, __u1
 	int is_reported = packet->protocol == XG_PROTO_TCP && sock_state == XG_SOCK_ESTABLISHED;
 	int is_claimed;
 
-	if (sock_state == XG_SOCK_NAT)
+	if (sock_state >= XG_SOCK_NAT)
 		mark_nat(packet, hash);
 	else if (decision != XG_DECIDE_OWN)
 		mark_maybe_local(packet, hash);
@@ -109,7 +109,7 @@ static __always_inline void claim_if_needed(const struct xg_packet *packet, __u1
 	else
 		is_claimed = dedup_event(hash, DEDUP_CLAIM) <= RECENT_SEEN;
 	if (is_claimed)
-		notify_claim(packet, slot, sock_state == XG_SOCK_NAT, 0);
+		notify_claim(packet, slot, sock_state, 0);
 }
 
 /*
@@ -174,7 +174,7 @@ static __always_inline int classify_segment(struct xdp_md *ctx, const struct xg_
 	/* A connection behind NAT may reuse the port of this host's lingering session. It has no
 	 * local socket that would report it, so it is treated as missing from the table, which
 	 * makes this host claim it. */
-	if (sock_state == XG_SOCK_NAT && decision == XG_DECIDE_OWN &&
+	if ((sock_state & ~XG_SOCK_OPENING) >= XG_SOCK_NAT && decision == XG_DECIDE_OWN &&
 	    (xg_meta_flags(found->meta) & XG_META_LINGER))
 		decision = XG_DECIDE_MISS;
 	return classify_by_socket(packet, service, found->hash, decision,
@@ -465,6 +465,7 @@ int xg_question(struct xdp_md *ctx)
 	switch (sock_state) {
 	case XG_SOCK_ESTABLISHED:
 	case XG_SOCK_NAT:
+	case XG_SOCK_REWRITTEN:
 		return XDP_PASS;
 	case XG_SOCK_TRANSIENT:
 		return XDP_TX;

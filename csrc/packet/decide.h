@@ -28,6 +28,9 @@ enum xg_sock_state {
 	XG_SOCK_ESTABLISHED,
 	/* A NAT rule sends the session to a proxy elsewhere. The session counts as established. */
 	XG_SOCK_NAT,
+	/* Conntrack has rewritten only the client's port or address, so the proxy's socket is here
+	 * but has other ports than the packets. The session is followed like one behind NAT. */
+	XG_SOCK_REWRITTEN,
 };
 
 /* The next step for a packet without a verdict yet. The values start at XG_COUNTERS, so that they

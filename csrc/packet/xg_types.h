@@ -202,7 +202,9 @@ struct xg_event {
 		/* For an OPEN from the socket iterator: no CLOSE event will follow for this socket,
 		 * so the agent must poll for its close. */
 		__u16 needs_polling;
-		__u16 is_nat;	/* For CLAIM: conntrack has the session, and no socket does. */
+		/* For CLAIM: conntrack has the session, and no socket does. The value is 1 if its
+		 * destination is translated, and 2 if only its source is. */
+		__u16 is_nat;
 		/* For MISS: only the agent can reset this client. The XDP program resets a client
 		 * only when it retransmits data, and this packet has no TCP data. */
 		__u16 needs_agent;

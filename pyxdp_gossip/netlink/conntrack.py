@@ -45,10 +45,11 @@ TUPLE_ORIGINAL, TUPLE_REPLY, STATUS, PROTOINFO, STATUS_MASK = 1, 2, 3, 4, 26
 PROTOINFO_TCP, TCP_STATE = 1, 1
 TUPLE_IP, TUPLE_PROTOCOL = 1, 2
 PROTOCOL, SOURCE_PORT, DESTINATION_PORT = 1, 2, 3
-DST_NAT: Final = 1 << 5
+SRC_NAT, DST_NAT = 1 << 4, 1 << 5
 # The length of nlmsghdr and nfgenmsg, which precede a message's attributes.
 HEADERS: Final = 16 + 4
 EVENT_OPEN, EVENT_CLOSE, EVENT_LINGER = 1, 2, 3  # These are the kinds of struct xg_event.
+SOURCE_REWRITTEN: Final = 2  # The `is_nat` of struct xg_event if only the source is translated.
 OPEN_STATES: Final = range(3, 6)  # TCP_CONNTRACK_ESTABLISHED, FIN_WAIT and CLOSE_WAIT
 TIME_WAIT, CLOSED = 7, 8  # TCP_CONNTRACK_TIME_WAIT and TCP_CONNTRACK_CLOSE
 TCP: Final = bytes([socket.IPPROTO_TCP])
@@ -102,7 +103,7 @@ def translated_services(services: Iterable[Service], entries_max: int) -> set[Se
         NoModuleError: The kernel has no ctnetlink.
         HostError: The kernel rejected the query.
     """
-    tuples = map(_original_tuple, islice(_dnat_entries(), entries_max))
+    tuples = map(_original_tuple, islice(_entries(DST_NAT, DST_NAT), entries_max))
     found = {(protocol, vip, port) for _, protocol, _, _, vip, port in tuples}
     return {
         one
@@ -111,10 +112,10 @@ def translated_services(services: Iterable[Service], entries_max: int) -> set[Se
     }
 
 
-def _dnat_entries() -> Iterator[memoryview]:
-    """Yields the entries whose destination is translated. Each is valid until the next one."""
-    # With this filter, the kernel lists only the entries with DNAT (since Linux 5.15).
-    wanted = dict.fromkeys((STATUS, STATUS_MASK), DST_NAT.to_bytes(4, "big"))
+def _entries(status: int, mask: int) -> Iterator[memoryview]:
+    """Yields the entries that have `status` in the bits of `mask`. Each is valid until the next."""
+    # The kernel applies this filter since Linux 5.15.
+    wanted = {STATUS: status.to_bytes(4, "big"), STATUS_MASK: mask.to_bytes(4, "big")}
     request = build_request(GET, NLM_F_DUMP, FAMILY.pack(socket.AF_UNSPEC), wanted)
     try:
         # Skip the dump if conntrack is empty, because the request would make the kernel load the
@@ -184,7 +185,7 @@ class ConntrackListener:
         )
 
     def dump(self, now: int, gone: Collection[bytes] = ()) -> Iterator[bytes]:
-        """Yields an OPEN record for each open connection of the services, a few at a time.
+        """Yields an OPEN record for each open DNAT connection of the services, a few at a time.
 
         Args:
             gone: Packed addresses. A connection that leads to one gets a CLOSE record instead.
@@ -192,13 +193,22 @@ class ConntrackListener:
         Raises:
             HostError: The kernel rejected the query.
         """
+        return self._dump(_entries(DST_NAT, DST_NAT), now, gone, 0)
+
+    def dump_rewritten(self, now: int) -> Iterator[bytes]:
+        """Like `dump`, for the connections of which only the source is translated."""
+        return self._dump(_entries(SRC_NAT, SRC_NAT | DST_NAT), now, (), SOURCE_REWRITTEN)
+
+    def _dump(
+        self, entries: Iterator[memoryview], now: int, gone: Collection[bytes], is_nat: int
+    ) -> Iterator[bytes]:
         if self._netlink is None or not self._slots:
             return
         records = (
             record if record and _tcp_state(message) in OPEN_STATES else b""
-            for message in _dnat_entries()
+            for message in entries
             for kind in [EVENT_CLOSE if gone and _backend(message) in gone else EVENT_OPEN]
-            for record in [self._record_of(message, kind, now)]
+            for record in [self._record_of(message, kind, now, is_nat)]
         )
         # Without the module, the XDP program reports each session at its next packet.
         with suppress(NoModuleError):
@@ -206,17 +216,17 @@ class ConntrackListener:
                 yield b"".join(part)
 
     def _event(self, message: memoryview, kind: int, now: int) -> bytes:
-        """Returns an event's record, or b"" unless the connection goes to a service via DNAT."""
+        """Returns an event's record, or b"" unless the connection goes to a service via NAT."""
         record = self._record_of(message, kind, now)
-        return record if record and _status(message) & DST_NAT else b""
+        return record if record and _status(message) & (SRC_NAT | DST_NAT) else b""
 
-    def _record_of(self, message: memoryview, kind: int, now: int) -> bytes:
+    def _record_of(self, message: memoryview, kind: int, now: int, is_nat: int = 0) -> bytes:
         """Returns a record for an entry's original tuple, or b"" if it matches no service."""
         family, protocol, client, port, vip, vip_port = _original_tuple(message)
         slot = self._slots.get((vip_port, vip.ljust(16, b"\0"))) if protocol == TCP else None
         if slot is None:
             return b""
-        return pack_event(kind, family, slot, port, client.ljust(16, b"\0"), now)
+        return pack_event(kind, family, slot, port, client.ljust(16, b"\0"), now, is_nat)
 
     def find_closed(self, records: Iterable[bytes], now: int) -> bytes:
         """Looks up each session in conntrack, and returns records for those that have closed.

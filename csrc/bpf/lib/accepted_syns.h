@@ -206,7 +206,7 @@ __noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *p
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
 	if (service) {
 		hash = session_hash(packet, service->slot);
-		if (sock_state == XG_SOCK_NAT && is_maybe_local(hash))
+		if ((sock_state & ~XG_SOCK_OPENING) >= XG_SOCK_NAT && is_maybe_local(hash))
 			mark_nat(packet, hash);
 		else if ((sock_state & ~XG_SOCK_OPENING) < XG_SOCK_TRANSIENT &&
 			 matches_accepted_syn(ctx, packet, hash, sock_state, 0))

@@ -6,6 +6,12 @@
  * These sessions have no socket in this network namespace, but they have a conntrack entry, which
  * two kfuncs of nf_conntrack look up and release. If they are unavailable, each lookup's result is
  * NULL (packet/kfunc_calls.h), and the verifier removes the code behind it.
+ *
+ * A connection that no rule matches may need the lookup too. If its replies would have the same
+ * addresses and ports as those of another entry, the kernel gives it another source port
+ * (nf_nat_alloc_null_binding() and get_unique_tuple() in net/netfilter/nf_nat_core.c). This happens
+ * if a client uses one port to reach a listener both directly and through DNAT. The socket then has
+ * the new port, and only the entry has the port that is in the packets.
  */
 #ifndef XG_BPF_CONNTRACK_H
 #define XG_BPF_CONNTRACK_H
@@ -19,6 +25,7 @@
 #include "packet/decide.h"
 #include "packet/kfunc_calls.h"
 
+#define XG_STATUS_SRC_NAT (1 << 4)	/* IPS_SRC_NAT */
 #define XG_STATUS_DST_NAT (1 << 5)	/* IPS_DST_NAT of linux/netfilter/nf_conntrack_common.h */
 #define XG_STATUS_SEQ_ADJUST (1 << 6)	/* IPS_SEQ_ADJUST: a synproxy rewrites the numbers. */
 /* IP_CT_TCP_FLAG_BE_LIBERAL: conntrack does not track the sequence numbers. */
@@ -108,11 +115,12 @@ static __always_inline int check_conntrack(const struct nf_conn *ct, const struc
 	 * ahead of the client's acknowledgement. */
 	__u32 window = ct->proto.tcp.seen[XG_ORIGINAL].td_maxwin;
 	int is_open = state >= XG_CT_ESTABLISHED && state <= XG_CT_CLOSE_WAIT;
-	int is_nat = ct->status & XG_STATUS_DST_NAT;
+	int is_nat = ct->status & (XG_STATUS_DST_NAT | XG_STATUS_SRC_NAT);
+	int open_state = ct->status & XG_STATUS_DST_NAT ? XG_SOCK_NAT : XG_SOCK_REWRITTEN;
 
 	/* Behind a synproxy, the client's numbers match neither the socket's nor conntrack's. */
 	if ((ct->status & XG_STATUS_SEQ_ADJUST) && is_open)
-		return is_nat ? XG_SOCK_NAT : XG_SOCK_TRANSIENT;
+		return is_nat ? open_state : XG_SOCK_TRANSIENT;
 	if (!is_nat || state >= XG_CT_CLOSE || (xg_is_syn(packet) && state != XG_CT_ESTABLISHED))
 		return XG_SOCK_NONE;
 	if (!(packet->tcp_flags & XG_TCP_ACK))
@@ -123,7 +131,7 @@ static __always_inline int check_conntrack(const struct nf_conn *ct, const struc
 	if (!(flags & XG_BE_LIBERAL) && ((__s32)(packet->ack - (sent - window)) < 0 ||
 					 (__s32)(sent - packet->ack) < 0))
 		return XG_SOCK_OUT_OF_WINDOW;
-	return is_open ? XG_SOCK_NAT : XG_SOCK_TRANSIENT;
+	return is_open ? open_state : XG_SOCK_TRANSIENT;
 }
 
 /* Returns the conntrack entry for `tuple`, or NULL. The tuple has `tuple_len` bytes and the same

@@ -150,7 +150,7 @@ static __always_inline void claim_once(const struct xg_packet *inner, __u16 slot
 {
 	if (sock_state >= XG_SOCK_ESTABLISHED &&
 	    dedup_event(session_hash(inner, slot), DEDUP_CLAIM) <= RECENT_SEEN)
-		notify_claim(inner, slot, sock_state == XG_SOCK_NAT, is_urgent);
+		notify_claim(inner, slot, sock_state, is_urgent);
 }
 
 /* Classifies the inner packet by the local sockets. Returns a delivered_* verdict if the caller
@@ -205,7 +205,7 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 			claim_once(inner, slot, sock_state, 0);
 		return XG_COUNT_delivered_stray;
 	}
-	if (sock_state == XG_SOCK_NAT)
+	if (sock_state >= XG_SOCK_NAT)
 		mark_nat(inner, session_hash(inner, slot));
 	else
 		/* Make the next packet from the router get a socket lookup. Otherwise it would be

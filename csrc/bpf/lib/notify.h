@@ -6,6 +6,7 @@
 #define XG_BPF_NOTIFY_H
 
 #include "bpf/lib/session_maps.h"
+#include "packet/decide.h"
 
 /* Writes an event to the `packet_events` ring, and returns 0. The meaning of `detail` depends on
  * `kind`: it is a host id or a flag (the first union in struct xg_event). The function is global so
@@ -41,10 +42,11 @@ __noinline int notify_agent(const struct xg_packet *packet, __u8 kind, __u16 slo
 	return 0;
 }
 
-static __always_inline void notify_claim(const struct xg_packet *packet, __u16 slot, int is_nat,
+/* Claims a session whose `sock_state` is XG_SOCK_ESTABLISHED or higher. */
+static __always_inline void notify_claim(const struct xg_packet *packet, __u16 slot, int sock_state,
 					 int is_urgent)
 {
-	notify_agent(packet, XG_EVENT_CLAIM, slot, is_nat, is_urgent);
+	notify_agent(packet, XG_EVENT_CLAIM, slot, sock_state - XG_SOCK_ESTABLISHED, is_urgent);
 }
 
 /* Reports a miss. A UDP miss is urgent, because its datagrams are flooded only for a short time. */

@@ -221,7 +221,7 @@ __noinline int has_received(struct xdp_md *ctx, const struct xg_packet *packet, 
 	if (!packet)
 		return 1;
 	fill_tuple(packet, &tuple);
-	if (sock_state == XG_SOCK_NAT)
+	if (sock_state >= XG_SOCK_NAT)
 		return packet->family == 4 ?
 			       proxy_received(ctx, packet, &tuple, sizeof(tuple.ipv4)) :
 			       proxy_received(ctx, packet, &tuple, sizeof(tuple.ipv6));

@@ -1,18 +1,20 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Follows the sessions that DNAT redirects to a proxy elsewhere.
 
-Such a session has no socket here, and is visible only in conntrack.
+Such a session has no socket here, and is visible only in conntrack. A direct connection whose
+source port conntrack has rewritten is followed in the same way, as its socket has the new port.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from itertools import compress, islice
+from itertools import chain, compress, islice
 from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.sessions.close_poller import ClosePoller
-from pyxdp_gossip.event_records import EVENT, EventKind, each_record, slot_in
+from pyxdp_gossip.event_records import EVENT, EventKind, each_record, is_nat_in, slot_in
+from pyxdp_gossip.netlink.conntrack import SOURCE_REWRITTEN
 from pyxdp_gossip.session import Address
 
 SAMPLE_PARTS: Final = 2  # A sample has this many parts of a dump, and takes a few milliseconds.
@@ -68,7 +70,9 @@ class NatSessions:
         Raises:
             HostError: the kernel refused the query.
         """
-        for records in self._listener.dump(now, self.gone):
+        for records in chain(
+            self._listener.dump(now, self.gone), self._listener.dump_rewritten(now)
+        ):
             opened = [one for one in each_record(records) if one[0] == EventKind.OPEN]
             for record in opened:
                 self.add(record)
@@ -124,7 +128,9 @@ class NatEvidence:
         self._redirected: dict[int, set[bytes]] = {}
 
     def on_redirected(self, record: bytes) -> None:
-        """Notes a session that only conntrack knows."""
+        """Notes a session that only conntrack knows, unless just its source was rewritten."""
+        if is_nat_in(record) == SOURCE_REWRITTEN:
+            return
         slot = slot_in(record)
         if slot in self._direct:
             clients = self._redirected.setdefault(slot, set())
