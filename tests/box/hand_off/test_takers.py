@@ -225,7 +225,7 @@ def test_exempt_clients_see_the_dead_proxy_and_a_reload_switches_the_hand_off(po
 
 def test_earlier_releases_and_hosts_without_the_key_get_nothing(make_box):
     pop = Pop(make_box(hosts=4))
-    with released_agents(build.NEWEST):
+    with released_agents(build.BEFORE_HAND_OFF):
         pop.box.start_agent(3)
     pop.box.start_agent(4)
     pop.start_agents([1, 2])
