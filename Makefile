@@ -205,9 +205,12 @@ sim: setup
 
 # ONLY=words selects the situations whose names contain one of the comma-separated words.
 ONLY ?=
+# NO_HAND_OFF=1 plays the situations, or the faults of `make chaos`, without `hand_off`.
+NO_HAND_OFF ?=
+HAND_OFF_FLAG := $(if $(NO_HAND_OFF),--no-hand-off)
 ## Run each POP scenario with and without agents; write its page (up to two hours).
 situations: test-setup
-	$(SUDO) $(BIN)/python -m tests.box.situations --only "$(ONLY)"
+	$(SUDO) $(BIN)/python -m tests.box.situations --only "$(ONLY)" $(HAND_OFF_FLAG)
 
 # tests/README.md explains how to read the report.
 SEED ?= 1
@@ -218,7 +221,7 @@ WITHOUT ?=
 ## Inject random, overlapping faults into a POP: SEED="3 8 20-99".
 chaos: test-setup
 	$(SUDO) $(BIN)/python -m tests.box.chaos $(SEED) --seconds $(SECONDS) --at-once $(AT_ONCE) \
-		--faults "$(FAULTS)" --without "$(WITHOUT)"
+		--faults "$(FAULTS)" --without "$(WITHOUT)" $(HAND_OFF_FLAG)
 
 # `wheel` and `deb` build for ARCH, and write into DIST. Only the command line sets these two,
 # because other tools export variables of the same names.

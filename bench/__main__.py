@@ -93,7 +93,7 @@ def command_of(name: str, options: dict[str, Any]) -> str:
     words = [f"python -m bench {name}"]
     for key, value in options.items():
         if value is True:
-            words.append(f"--{key}")
+            words.append(f"--{key.replace('_', '-')}")
         elif value:
             words.append(f"--{key} {value}")
     return " ".join(words)
@@ -136,6 +136,9 @@ def parameters(name: str) -> list[click.Parameter]:
     ]
     if name == "scaling":
         return [*common, *scaling.OPTIONS]
+    if name == "overhead":
+        switch = click.Option(["--no-hand-off"], is_flag=True, help="Measure without `hand_off`.")
+        return [*common, switch]
     if name != "gossip":
         return common
     return [

@@ -3,7 +3,7 @@
 
 There are three hosts. The first runs our agent and programs, once with each tunnel format. All
 sessions in its table are its own, as in a POP of one host. The second has an XDP program that
-only returns XDP_PASS. The third has nothing attached.
+only returns XDP_PASS. The third has nothing attached. The agent has the file that `init` writes.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from bench.host.own_traffic import (
 )
 from bench.packet import own_sockets
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
-from pyxdp_gossip.popbox.agents import Agent, Settings, write_key_file
+from pyxdp_gossip.popbox.agents import Agent, Settings, init_settings, write_key_file
 from pyxdp_gossip.popbox.processes import python_command
 
 BOUND_BY: Final = (
@@ -74,6 +74,7 @@ QUICK: Final = Effort(rounds=1, window_s=4, idle_connections=100)
 
 Counters = Callable[[], dict[str, int]]
 """Returns the data path's counters by name, or an empty dictionary if there is no data path."""
+Attach = Callable[[Scene, bool], AbstractContextManager[Counters]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +82,8 @@ class Variant:
     """One configuration of our host.
 
     Attributes:
-        attach: starts the configuration, and yields a function that reads its counters.
+        attach: starts the configuration, with or without `hand_off`, and yields a function that
+            reads its counters.
         encapsulation: the tunnel format, or None if no agent runs.
         peers: the baselines with which the variant is compared, as keys of `PEERS`.
         loads: the kinds of traffic under which the variant is measured.
@@ -89,7 +91,7 @@ class Variant:
     """
 
     name: str
-    attach: Callable[[Scene], AbstractContextManager[Counters]]
+    attach: Attach
     encapsulation: str | None = None
     peers: tuple[str, ...] = tuple(PEERS)
     loads: tuple[Load, ...] = LOADS
@@ -110,7 +112,7 @@ def bare_pass(scene: Scene) -> Iterator[None]:
 
 
 @contextmanager
-def assess(scene: Scene) -> Iterator[Counters]:
+def assess(scene: Scene, _hand_off: bool) -> Iterator[Counters]:
     """Runs only `pyxdp-gossip assess`, which inspects outgoing packets."""
     host = scene.hosts[OURS_HOST]
     argv = python_command("pyxdp_gossip", "assess", "--interface", DEVICE, f"{host.vip}:{PORT}")
@@ -124,29 +126,34 @@ def assess(scene: Scene) -> Iterator[Counters]:
         process.stop(signal.SIGINT, ASSESS_STOP_TIMEOUT_S)
 
 
-def ours(plane: str, encapsulation: str) -> Callable[[Scene], AbstractContextManager[Counters]]:
+def settings_of(vip: str, plane: str, encapsulation: str, hand_off: bool) -> Settings:
+    """Returns the settings that `init` writes, with a variant's plane and tunnel format.
+
+    A format that has no mark for a hand-off refuses `hand_off`, and is measured without it.
+    """
+    tables = init_settings(hand_off=hand_off and ENCAPSULATIONS[encapsulation].is_marked)
+    tables["host"]["interface"] = DEVICE  # The host has no default route.
+    tables["dataplane"] |= {"plane": plane, "encapsulation": encapsulation}
+    ends = sorted({(load.port, load.protocol) for load in ALL_LOADS})
+    services = [{"vip": vip, "port": port, "protocol": protocol} for port, protocol in ends]
+    return {**tables, "service": services}
+
+
+def ours(plane: str, encapsulation: str) -> Attach:
     """Returns a function that starts a real agent, with its sockops program on nginx's cgroup.
 
     The agent attaches its programs, runs the gossip, and updates the table from socket events.
     """
 
     @contextmanager
-    def attach(scene: Scene) -> Iterator[Counters]:
+    def attach(scene: Scene, hand_off: bool) -> Iterator[Counters]:
         world = scene.world
         folder = world.folder / "agent"
         folder.mkdir(exist_ok=True)
         pins = world.pins / "host-1"
         agent = Agent(1, folder, world.namespace(OURS_HOST), scene.hosts[OURS_HOST].cgroup, pins)
         try:
-            ends = sorted({(load.port, load.protocol) for load in ALL_LOADS})
-            vip = scene.hosts[OURS_HOST].vip
-            settings: Settings = {
-                "dataplane": {"plane": plane, "encapsulation": encapsulation},
-                "table": {"sessions_v4": 1_000_000},
-                "service": [
-                    {"vip": vip, "port": port, "protocol": protocol} for port, protocol in ends
-                ],
-            }
+            settings = settings_of(scene.hosts[OURS_HOST].vip, plane, encapsulation, hand_off)
             world.call(OURS_HOST, spawn_on, scene.cpu, agent, settings)
             agent.wait_ready()
             yield lambda: agent.stats()["dataplane"]
@@ -209,13 +216,13 @@ def idle_connections(scene: Scene, count: int) -> Iterator[None]:
 
 
 def measure(
-    scene: Scene, variant: Variant, effort: Effort, advance: Callable[[str], None]
+    scene: Scene, variant: Variant, effort: Effort, advance: Callable[[str], None], hand_off: bool
 ) -> Rounds:
     """Runs all rounds of one variant."""
     figures: dict[str, list[dict[str, Figure]]] = {load.what: [] for load in variant.loads}
     own = None
     idle = effort.idle_connections * variant.is_crowded
-    with idle_connections(scene, idle), variant.attach(scene) as counters:
+    with idle_connections(scene, idle), variant.attach(scene, hand_off) as counters:
         for _ in range(effort.rounds):
             for load in variant.loads:
                 advance(f"{variant.name}, {load.what}")
@@ -256,7 +263,7 @@ def row(load: Load, variant: Variant, peer: str, rounds: Rounds) -> dict[str, An
     }
 
 
-def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
+def run(seed: int, effort: Effort | None = None, no_hand_off: bool = False) -> list[dict[str, Any]]:
     """Returns a row for each load and comparison. `seed` is unused."""
     effort = effort or Effort()
     for client in ("wrk", "h2load"):
@@ -275,7 +282,7 @@ def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
             progress.update(task, advance=1, description=f"overhead: {what}")
 
         for variant in VARIANTS:
-            rounds = measure(scene, variant, effort, advance)
+            rounds = measure(scene, variant, effort, advance, hand_off=not no_hand_off)
             rows += [
                 row(load, variant, peer, rounds) for load in variant.loads for peer in variant.peers
             ]

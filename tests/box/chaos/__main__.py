@@ -42,7 +42,7 @@ SHUTDOWN_TIMEOUT_S: Final = 60.0
 """The time that a run has after SIGTERM to remove its box."""
 
 
-def play_and_evaluate(seed: int, faults: list[Fault]) -> tuple[list[str], bool]:
+def play_and_evaluate(seed: int, faults: list[Fault], hand_off: bool) -> tuple[list[str], bool]:
     """Plays a schedule with and without agents; returns the report and whether the run failed."""
     history, seen = History(), []
     logs = LOGS / f"seed-{seed}"
@@ -65,7 +65,7 @@ def play_and_evaluate(seed: int, faults: list[Fault]) -> tuple[list[str], bool]:
         after=(read,),
         crowd="tests.box.chaos.witness",
     )
-    played = excuse_all_resets(play(chosen, has_agents=True))
+    played = excuse_all_resets(play(chosen, has_agents=True, hand_off=hand_off))
     without = play(situation(seed, faults, History()), has_agents=False)
     harmed, late = harm(without, played), list(delays(without, played).values())
     lines, resets = verdict.report(seen[0], with_waits=bool(late))
@@ -122,7 +122,7 @@ def parse_numbers(text: str) -> list[int]:
 
 
 def replay_command(
-    seeds: Iterable[int], seconds: float, at_once: int, faults: str, without: str
+    seeds: Iterable[int], seconds: float, at_once: int, faults: str, without: str, hand_off: bool
 ) -> str:
     """Returns the command that replays these seeds with the same options."""
     chosen = " ".join(map(str, seeds))
@@ -130,6 +130,7 @@ def replay_command(
     words += [f"AT_ONCE={at_once}"] if at_once != AT_ONCE else []
     words += [f'FAULTS="{faults}"'] if faults else []
     words += [f'WITHOUT="{without}"'] if without else []
+    words += [] if hand_off else ["NO_HAND_OFF=1"]
     return " ".join(["make chaos", *words])
 
 
@@ -148,12 +149,14 @@ def schedule(seed: int, seconds: float, at_once: int, faults: str, without: str)
     return chosen
 
 
-def run_one(seed: int, seconds: float, at_once: int, faults: str, without: str) -> int:
+def run_one(
+    seed: int, seconds: float, at_once: int, faults: str, without: str, hand_off: bool
+) -> int:
     """Plays one seed and prints its report."""
     chosen = schedule(seed, seconds, at_once, faults, without)
     click.echo("\n  ".join([f"seed {seed}, {seconds:g} s:", *map(str, chosen)]))
     try:
-        lines, is_broken = play_and_evaluate(seed, chosen)
+        lines, is_broken = play_and_evaluate(seed, chosen, hand_off)
     except BoxError as error:
         click.echo(f"  could not be played: {error}")
         return NOT_PLAYED
@@ -185,7 +188,10 @@ def exit_on_signal(*_: object) -> None:
     default="",
     help="Skip faults whose names contain one of these comma-separated words.",
 )
-def main(seeds: tuple[str, ...], seconds: float, at_once: int, faults: str, without: str) -> None:
+@click.option("--hand-off/--no-hand-off", default=True, help="Whether the agents have `hand_off`.")
+def main(
+    seeds: tuple[str, ...], seconds: float, at_once: int, faults: str, without: str, hand_off: bool
+) -> None:
     """Injects random, overlapping faults, drawn from each seed (such as 5 or 1-100). Needs root.
 
     The exit status is 0 if all guarantees held, 1 if one was violated, and 2 if a seed could not be
@@ -195,17 +201,18 @@ def main(seeds: tuple[str, ...], seconds: float, at_once: int, faults: str, with
         signal.signal(number, exit_on_signal)
     chosen = parse_numbers(" ".join(seeds))
     if len(chosen) == 1:
-        results = {chosen[0]: run_one(chosen[0], seconds, at_once, faults, without)}
+        results = {chosen[0]: run_one(chosen[0], seconds, at_once, faults, without, hand_off)}
     else:
         options = ["--seconds", str(seconds), "--at-once", str(at_once)]
         options += ["--faults", faults, "--without", without]
+        options += [] if hand_off else ["--no-hand-off"]
         timeout_s = 4 * seconds + OVERHEAD_S
         results = {seed: run_in_subprocess(seed, options, timeout_s) for seed in chosen}
     bad = [seed for seed, result in results.items() if result != GOOD]
     if len(chosen) > 1:
         click.echo(f"{len(chosen)} seeds played, {len(bad)} bad")
     if bad:
-        click.echo(replay_command(bad, seconds, at_once, faults, without))
+        click.echo(replay_command(bad, seconds, at_once, faults, without, hand_off))
     sys.exit(BROKEN if BROKEN in results.values() else max(results.values()))
 
 

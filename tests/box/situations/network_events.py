@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from pyxdp_gossip.config.gossip import DEFAULT_PORT
 from pyxdp_gossip.popbox import names
-from pyxdp_gossip.popbox.agents import GOSSIP_PORT
 from tests.box.situations.situation import SLOW_PROXY_PORT, Action
 from tests.box.situations.stage import Stage
 
 MULTICAST: Final = "ip daddr 224.0.0.0/4"
-GOSSIP: Final = f"udp dport {GOSSIP_PORT}"
+GOSSIP: Final = f"udp dport {DEFAULT_PORT}"
 TUNNEL: Final = "udp dport 6080"
 ONE_IN_TWENTY: Final = "numgen random mod 20 == 0"
 THREE_IN_TEN: Final = "numgen random mod 10 < 3"

@@ -190,7 +190,7 @@ SITUATIONS: Final = (
         "another group on one host",
         "The agent of a host has another multicast group than the others; the next hops change.",
         (WITHDRAWN_AT_ONCE, Event(4, excuse_all_hosts), Event(4, next_hops(4))),
-        before=(setting("gossip", {"group": "239.192.7.9:7946"}, 4), unrecognized_host(4)),
+        before=(setting("gossip", {"group": "239.192.7.9"}, 4), unrecognized_host(4)),
     ),
     Situation(
         "another tunnel format on one host",

@@ -33,6 +33,7 @@ AVOID_THEN_ONLY_HOST_4: Final = (
     Event(4, next_hops(4)),
 )
 """Routes all packets to hosts 1 to 3, and then to host 4, which may not have found the others."""
+UPLOADS: Final = Clients("uploads", "asks", 20, padding=6000)
 LATER: Final = (Event(4, next_hops(1, 2, 3)), Event(7, next_hops(4)))
 
 SITUATIONS: Final = (
@@ -141,10 +142,18 @@ SITUATIONS: Final = (
     ),
     Situation(
         "small MTU between the hosts",
-        "The switch carries 1500 bytes, so that a full packet and the outer headers do not fit.",
+        'The switch carries 1500 bytes, so `init` writes `mss = "auto"`; the next hops change.',
         (Event(1, next_hops(1, 2, 3)),),
-        clients=(Clients("uploads", "asks", 20, padding=6000),),
+        clients=(UPLOADS,),
         box={"mtu": 1500},
+    ),
+    Situation(
+        "small MTU between the hosts, MSS not lowered",
+        "The same without that key, so that a full packet and the outer headers do not fit.",
+        (Event(1, next_hops(1, 2, 3)),),
+        clients=(UPLOADS,),
+        box={"mtu": 1500},
+        settings={"dataplane": {"mss": None}},
     ),
     Situation(
         "two POPs on one segment",

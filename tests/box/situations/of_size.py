@@ -37,11 +37,6 @@ WORKERS: Final = 8
 """The number of nginx workers per host, enough for two surviving hosts to serve all clients."""
 ALL: Final = Clients("crowd", "asks", CLIENTS, pause_s=15)
 ALL6: Final = replace(ALL, family=6)
-TABLE: Final = {"sessions_v4": 2 * CLIENTS, "sessions_v6": 2 * CLIENTS}
-"""The sizes of the session tables, which have room for two sessions per client.
-
-After a host fails, its clients reconnect, and their old sessions remain for a minute.
-"""
 
 
 def clients_have_addresses(stage: Stage) -> None:
@@ -140,7 +135,6 @@ def of_size(
             *before,
         ),
         box={"workers": WORKERS, **more.pop("box", {})},
-        settings={"table": TABLE, **more.pop("settings", {})},
         settle_s=more.pop("settle_s", 10),
         is_busy=True,
         crowd="tests.box.situations.many",

@@ -128,7 +128,7 @@ class Situation:
         before: The actions that run before the agents start.
         after: The actions that run at the end, to inspect the box before it is removed.
         box: Additional arguments of `Box`.
-        settings: The settings of all agents, in addition to the box's defaults.
+        settings: The settings of all agents, in addition to the file that `init` writes.
         settle_s: How long the clients keep running after the last event.
         late: The hosts that have no agent until an event starts one.
         is_busy: Whether the situation needs both CPUs, so that no other runs in parallel.

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Plays one situation once, in its own box, and returns the clients' measurements.
 
-Run it as `python -m tests.box.situations.stage NAME with|without`. It prints the `Play` as JSON.
+Run it as `python -m tests.box.situations.stage NAME HOW`, where HOW is a key of `PLAYS`. It prints
+the `Play` as JSON.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any, Final
 
+from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox import Box, names
-from pyxdp_gossip.popbox.agents import Agent
+from pyxdp_gossip.popbox.agents import Agent, init_settings
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
 from pyxdp_gossip.popbox.processes import is_listening, python_command
@@ -42,21 +44,35 @@ SERVICES: Final = [
 """The default services, to which a situation's own services are added."""
 SLOW_CLIENT: Final = 2  # The number of the client namespace behind the slow link.
 SLOW_LINK: Final = "tbf rate 1mbit burst 3kb limit 15kb"
+PLAYS: Final = {
+    "without": {"has_agents": False},
+    "with": {"has_agents": True},
+    "no-hand-off": {"has_agents": True, "hand_off": False},
+}
+"""Maps the name of each kind of play to the arguments of `play`."""
+
+
+def settings_of(situation: Situation, hand_off: bool) -> dict[str, Any]:
+    """Returns a new copy of the settings that `init` would write, with the situation's own."""
+    tunnel = Config.from_dict({"gossip": {"insecure": True}}).dataplane.tunnel
+    lowers_mss = situation.box.get("mtu", names.POP_MTU) < names.CLIENT_MTU + tunnel.overhead(4)
+    tables: dict[str, Any] = init_settings(hand_off=hand_off, lowers_mss=lowers_mss)
+    tables["service"] = SERVICES
+    for name, own in situation.settings.items():
+        is_array = isinstance(own, list)
+        tables[name] = tables.get(name, []) + own if is_array else tables.get(name, {}) | own
+    return copy.deepcopy(tables)
 
 
 class Stage:
     """The box and the state of a running play. Every action receives this object."""
 
-    def __init__(self, box: Box, situation: Situation, has_agents: bool) -> None:
+    def __init__(self, box: Box, situation: Situation, has_agents: bool, hand_off: bool) -> None:
         self.box = box
         self.has_agents = has_agents
         self.gone: dict[int, float] = {}
         self.announced_anyway: set[int] = set()
-        services = [*SERVICES, *situation.settings.get("service", ())]
-        self.settings: dict[int, dict[str, Any]] = {
-            host: copy.deepcopy({**situation.settings, "service": services})
-            for host in box.host_ids
-        }
+        self.settings = {host: settings_of(situation, hand_off) for host in box.host_ids}
         self.finish_file = box.folder / "finish"
 
     def excuse(self, *hosts: int) -> None:
@@ -132,8 +148,11 @@ def announce_anyway(agent: Agent) -> None:
         time.sleep(POLL_S)
 
 
-def play(situation: Situation, has_agents: bool) -> Play:
+def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
     """Plays a situation once, and returns the measurements.
+
+    Args:
+        hand_off: Whether the agents' configuration keeps that key of `init`.
 
     Raises:
         BoxError: The box, an agent or the clients could not be started.
@@ -141,7 +160,7 @@ def play(situation: Situation, has_agents: bool) -> Play:
     begin = time.monotonic()
     with Box(hosts=situation.hosts, clients=SLOW_CLIENT, **situation.box) as box:
         box.run_in(box.router_namespace(), ["sh", "-ec", SAME_HASH])
-        stage = Stage(box, situation, has_agents)
+        stage = Stage(box, situation, has_agents, hand_off)
         stage.prepare_mix()
         for action in situation.before:
             action(stage)
@@ -169,7 +188,7 @@ def main() -> None:
     from tests.box.situations.catalogue import SITUATIONS
 
     name, how = sys.argv[1:]
-    print(json.dumps(asdict(play(SITUATIONS[name], how == "with"))))
+    print(json.dumps(asdict(play(SITUATIONS[name], **PLAYS[how]))))
 
 
 if __name__ == "__main__":
