@@ -13,7 +13,7 @@ from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.routes import KINDS as HOP_KINDS
 from pyxdp_gossip.popbox.routes import Kind as HopKind
 from tests.box.chaos.faults import KINDS, NEXT_HOPS, WHOLE_HOST, Kind
-from tests.box.situations.events import next_hops
+from tests.box.situations.events import CATCH_UP_S, PAUSE_S, next_hops, proxy_pauses
 from tests.box.situations.network_events import clients_far_away
 from tests.box.situations.situation import Action, Clients, Event, Situation
 from tests.box.situations.stage import Stage
@@ -36,6 +36,8 @@ AGENT_STARTS_S: Final = 8.0
 
 The announcement also waits until the agent is ready.
 """
+PAUSES_APART_S: Final = 1.0
+"""The interval at which a proxy pauses, in addition to the faults."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +136,9 @@ def situation(
     # Restore the original next hops at the end. The final request of an idle client then reaches
     # its owner even in the play without agents.
     events.append(Event(events[-1].at_s, next_hops(*range(1, HOSTS + 1))))
+    for at_s, host in pauses(seed, faults, [event.at_s for event in events]):
+        events.append(Event(at_s, proxy_pauses(host)))
+    events.sort(key=lambda event: event.at_s)
     return Situation(
         f"seed {seed}",
         f"{len(faults)} faults",
@@ -143,6 +148,26 @@ def situation(
         before=(*before, clients_far_away),
         **parts,
     )
+
+
+def pauses(
+    seed: int, faults: Sequence[Fault], events_s: Sequence[float]
+) -> Iterator[tuple[float, int]]:
+    """Yields the time and the host of each short pause of a proxy.
+
+    A pause is left out if it would delay one of the events at `events_s`, or if its proxy has a
+    fault, because the end of the pause would resume a proxy that hangs.
+    """
+    source = random.Random(f"pauses/{seed}")
+    for number in range(int(max(events_s) / PAUSES_APART_S)):
+        at_s, host = (number + 0.5) * PAUSES_APART_S, source.randint(1, HOSTS)
+        delays_event = any(at_s <= one <= at_s + PAUSE_S + CATCH_UP_S for one in events_s)
+        has_fault = any(
+            one.host == host and "proxy" in one.kind.parts and one.begin_s <= at_s <= one.end_s
+            for one in faults
+        )
+        if not delays_event and not has_fault:
+            yield at_s, host
 
 
 def _events(faults: Sequence[Fault], history: History) -> Iterator[Event]:

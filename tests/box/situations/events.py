@@ -6,7 +6,8 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from signal import Signals
 from typing import Final, Literal
@@ -19,6 +20,14 @@ from tests.box.situations.stage import Stage
 
 NEXT_LEASE: Final = "10.8.0.200"
 """An address in the POP's subnet that no host has at the start."""
+PAUSE_S: Final = 0.2
+"""The length of a proxy's pause: two periods of a CPU quota."""
+CATCH_UP_S: Final = 0.1
+"""The time that a proxy gets after a pause to respond, before the next event.
+
+A client whose request is acknowledged sends nothing more. If its host failed at that moment, chance
+would decide in which play the client hangs.
+"""
 
 # ---- The router ----
 
@@ -214,6 +223,37 @@ def proxy_signalled(number: Signals, host: int) -> Action:
         for pid in cgroups.processes(stage.box.host_cgroup(host)):
             if agent is None or pid != agent.pid:
                 os.kill(pid, number)
+
+    return act
+
+
+@contextmanager
+def paused_proxies(stage: Stage, hosts: Iterable[int]) -> Iterator[None]:
+    """Stops these hosts' proxies for `PAUSE_S`, or until the block ends if that is later."""
+    processes = [pid for host in hosts for pid in cgroups.processes(stage.box.host_cgroup(host))]
+    ends_at = time.monotonic() + PAUSE_S
+    _signal_proxies(processes, signal.SIGSTOP)
+    try:
+        yield
+        time.sleep(max(0.0, ends_at - time.monotonic()))
+    finally:
+        _signal_proxies(processes, signal.SIGCONT)
+
+
+def _signal_proxies(processes: Iterable[int], number: Signals) -> None:
+    for pid in processes:
+        with suppress(FileNotFoundError, ProcessLookupError):  # The process has exited.
+            if Path(f"/proc/{pid}/comm").read_text().strip() in ("nginx", "haproxy"):
+                os.kill(pid, number)
+
+
+def proxy_pauses(host: int) -> Action:
+    """Stops a host's proxy for a moment, as a CPU quota does."""
+
+    def act(stage: Stage) -> None:
+        with paused_proxies(stage, [host]):
+            pass
+        time.sleep(CATCH_UP_S)
 
     return act
 

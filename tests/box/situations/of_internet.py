@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Lists the situations with background traffic: short connections, scans and a SYN flood."""
+"""Lists the situations with background traffic: scans, a SYN flood and pauses of the proxies."""
 
 from __future__ import annotations
 
@@ -9,11 +9,18 @@ from typing import Final
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.situations import background
 from tests.box.situations.agent_events import excuse_all_hosts
-from tests.box.situations.events import next_hops, port_published, power_fails, stateful_firewall
+from tests.box.situations.events import (
+    next_hops,
+    port_published,
+    power_fails,
+    proxy_pauses,
+    stateful_firewall,
+)
 from tests.box.situations.situation import Clients, Event, Situation
 from tests.box.situations.stage import Stage
 
 SHORT: Final = Clients("short connections", "opens", 10, pause_s=0.05)
+PAUSES: Final = 9
 
 
 def scans_and_floods(stage: Stage) -> None:
@@ -29,13 +36,18 @@ def sent_syn_cookies(stage: Stage) -> None:
     assert "SyncookiesSent" in counters, "host 1 has sent no SYN cookie"
 
 
-BEGINS: Final = Event(0, scans_and_floods)
-CHANGES: Final = (BEGINS, Event(6, next_hops(1, 2, 3)), Event(8, next_hops(2, 3, 4)))
-KILLED: Final = (BEGINS, Event(6, power_fails(4)), Event(6.3, next_hops(1, 2, 3)))
+def in_background(*events: Event) -> tuple[Event, ...]:
+    """Adds the background traffic to these events. Once a second, the next host's proxy pauses."""
+    pauses = [Event(second + 0.5, proxy_pauses(1 + second % 4)) for second in range(PAUSES)]
+    return tuple(sorted([Event(0, scans_and_floods), *events, *pauses], key=lambda one: one.at_s))
+
+
+CHANGES: Final = in_background(Event(6, next_hops(1, 2, 3)), Event(8, next_hops(2, 3, 4)))
+KILLED: Final = in_background(Event(6, power_fails(4)), Event(6.3, next_hops(1, 2, 3)))
 PLAIN: Final = Situation(
     "scans and a SYN flood",
-    "10,000 SYNs a second, scans with SYNs and ACKs, and short connections arrive all the time; "
-    "after 6 s the next hops change twice.",
+    "10,000 SYNs a second, scans with SYNs and ACKs, and short connections arrive all the time, "
+    "and the proxies pause in turn for 0.2 s; after 6 s the next hops change twice.",
     CHANGES,
     clients=(SHORT,),
     after=(sent_syn_cookies,),

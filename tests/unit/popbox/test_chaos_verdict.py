@@ -10,7 +10,7 @@ import pytest
 from tests.box.chaos import answers
 from tests.box.chaos.answers import Answer
 from tests.box.chaos.faults import KINDS
-from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, situation
+from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, pauses, situation
 from tests.box.chaos.verdict import Run, report
 from tests.box.chaos.witness import Incident
 
@@ -37,6 +37,14 @@ def test_schedule_is_deterministic_and_has_no_conflicting_faults(seed: int) -> N
         assert len(lasting) < AT_ONCE or later.hops
     times = [event.at_s for event in situation(seed, faults, History()).events]
     assert times == sorted(times)
+
+
+def test_pauses_reach_every_proxy_except_while_it_hangs() -> None:
+    hang = Fault(1, kind("proxy hangs"), 2, 1.0, 30.0)
+    found = list(pauses(1, [hang], [1.0, 30.0, 40.6, SECONDS]))
+    assert {host for at_s, host in found if 1 < at_s < 30} == {1, 3, 4}
+    assert {host for at_s, host in found if at_s > 30} == {1, 2, 3, 4}
+    assert [at_s for at_s, _ in found if 39 < at_s < 42] == [39.5, 41.5]
 
 
 def verdict_of(
