@@ -7,6 +7,7 @@ from typing import Final
 
 from tests.box.situations import (
     of_agents,
+    of_hand_off,
     of_hosts,
     of_internet,
     of_network,
@@ -18,6 +19,7 @@ from tests.box.situations import (
 
 GROUPS: Final = {
     "Router, hosts and proxies": of_hosts.SITUATIONS,
+    "Hand-offs and drains": of_hand_off.SITUATIONS,
     "Outages that heal": of_outages.SITUATIONS,
     "Agents": of_agents.SITUATIONS,
     "The network between the hosts": of_network.SITUATIONS,

@@ -277,7 +277,7 @@ def proxy_reconfigured(host: int) -> Action:
         path = stage.box.host_folder(host) / "nginx.conf"
         text = path.read_text()
         path.write_text(text.replace("send_timeout 300s", "send_timeout 200s"))
-        _signal_nginx(stage, host, signal.SIGHUP)
+        signal_nginx(stage, host, signal.SIGHUP)
 
     return act
 
@@ -291,12 +291,12 @@ def proxy_drained(host: int) -> Action:
 
     def act(stage: Stage) -> None:
         stage.excuse(host)
-        _signal_nginx(stage, host, signal.SIGQUIT)
+        signal_nginx(stage, host, signal.SIGQUIT)
 
     return act
 
 
-def _signal_nginx(stage: Stage, host: int, number: Signals) -> None:
+def signal_nginx(stage: Stage, host: int, number: Signals) -> None:
     os.kill(int((stage.box.host_folder(host) / "nginx.pid").read_text()), number)
 
 

@@ -30,7 +30,7 @@ def harm(without: Play, played: Play) -> list[str]:
         found.append(f"{len(innocent)} resets or losses though host {owners} could be reached")
     if wrong := sum(outcome.wrong for outcome in played.outcomes):
         found.append(f"{wrong} wrong answers")
-    return found
+    return found + played.unmet
 
 
 def delays(without: Play, played: Play) -> dict[str, str]:

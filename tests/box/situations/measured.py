@@ -64,12 +64,14 @@ class Play:
             which that happened.
         misdelivered: The number of packets of live sessions that came from a non-owner.
         seconds: The duration of the play, including the setup and removal of the box.
+        unmet: A message for each failed requirement that the situation itself has of the agents.
     """
 
     outcomes: list[Outcome]
     gone: dict[int, float]
     misdelivered: int
     seconds: float
+    unmet: list[str] = field(default_factory=list)
 
     @classmethod
     def from_json(cls, data: dict[str, Any]) -> Play:

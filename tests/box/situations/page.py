@@ -24,7 +24,8 @@ INTRODUCTION: Final = f"""\
 
 `make situations` plays each situation below twice, on identical POPs in network namespaces
 ([the box](../../tests/box/README.md)): once without agents, and once with them. Then it writes this
-page. It ends with status 1 if a row is red.
+page. It ends with status 1 if a row is red. The agents have the file that `init` writes, with
+`hand_off`.
 
 The play without agents is the oracle. Both plays give each connection the same owner, and the
 clients measure what happens to it. Each situation has this mix of clients, and some have more:
@@ -51,6 +52,9 @@ The situations *UDP* add QUIC clients that are busy, are idle, clear the fixed b
 connection ids, or migrate; clients with a fixed port, which count as broken if another host
 answers; one-shot requests; and random bytes on port 443. A lost one-shot request counts as a reset.
 A client that migrates to another host is never answered, in both plays.
+
+The situations of *Hand-offs and drains* add clients that connect during the play. A refusal or an
+HTTP error counts as broken, and with agents each of them must be served.
 
 The waits of each group of clients are compared in order: the longest without agents with the
 longest with agents, the second with the second, and so on. Waits on the slow link and for the slow

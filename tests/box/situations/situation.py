@@ -134,6 +134,9 @@ class Situation:
         is_busy: Whether the situation needs both CPUs, so that no other runs in parallel.
         crowd: The module that runs the clients.
         may_wait: The groups of clients that may wait too long, for a reason in docs/limits.md.
+        needs_hand_off: Whether the situation is left out of a run without `hand_off`.
+        baseline: The name of a situation whose play without agents is identical. A run of both
+            makes that play only once.
     """
 
     name: str
@@ -151,3 +154,10 @@ class Situation:
     is_busy: bool = False
     crowd: str = "tests.box.situations.crowd"
     may_wait: tuple[Clients, ...] = ()
+    needs_hand_off: bool = False
+    baseline: str = ""
+
+    @property
+    def scheduled_s(self) -> float:
+        """The time from the clients' first responses to their final requests."""
+        return max((event.at_s for event in self.events), default=0) + self.settle_s

@@ -12,7 +12,7 @@ import json
 import sys
 import time
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import asdict
 from functools import partial
 from typing import Any, Final
@@ -25,10 +25,13 @@ from pyxdp_gossip.popbox.agents import Agent, init_settings
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
 from pyxdp_gossip.popbox.processes import is_listening, python_command
+from tests.box.pop import released_agents
+from tests.box.quic_client import QuicClient
 from tests.box.situations import lwip
 from tests.box.situations.crowd import Plan
 from tests.box.situations.measured import Outcome, Play
 from tests.box.situations.situation import SLOW_PROXY_PORT, Clients, Situation
+from tests.box.situations.visitors import Visitors
 
 POLL_S: Final = 0.1
 SAME_HASH: Final = "echo 1 > /proc/sys/net/ipv4/fib_multipath_hash_seed"
@@ -74,6 +77,18 @@ class Stage:
         self.announced_anyway: set[int] = set()
         self.settings = {host: settings_of(situation, hand_off) for host in box.host_ids}
         self.finish_file = box.folder / "finish"
+        self.releases: dict[int, str] = {}
+        """Maps each host that runs an earlier release to that release's commit."""
+        self.visitors: dict[str, Visitors] = {}
+        self.quic_clients: list[QuicClient] = []
+        self.outcomes: list[Outcome] = []
+        """The measurements of the clients that events have connected."""
+        self.unmet: list[str] = []
+
+    def expect(self, holds: bool, otherwise: str) -> None:
+        """Makes the row red unless `holds`, whatever happens in the play without agents."""
+        if self.has_agents and not holds:
+            self.unmet.append(otherwise)
 
     def excuse(self, *hosts: int) -> None:
         """Allows the sessions of these hosts to be reset for the rest of the play.
@@ -117,7 +132,9 @@ class Stage:
         """Starts agents, and does not wait for them."""
         if self.has_agents:
             for host in hosts:
-                self.box.agent(host).spawn(self.settings[host])
+                release = self.releases.get(host)
+                with released_agents(release) if release else nullcontext():
+                    self.box.agent(host).spawn(self.settings[host])
 
     def start_agents(self, hosts: Iterable[int]) -> None:
         """Starts agents, and waits until their hosts may announce the VIP."""
@@ -180,7 +197,8 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
         misdelivered = box.observed().misdelivered
         for action in situation.after:
             action(stage)
-    return Play(outcomes, stage.gone, misdelivered, time.monotonic() - begin)
+    seconds = time.monotonic() - begin
+    return Play(outcomes + stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet)
 
 
 def main() -> None:

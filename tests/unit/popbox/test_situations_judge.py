@@ -84,6 +84,11 @@ def test_wrong_bytes_are_red() -> None:
     assert harm(play_of(QUICK), play_of(QUICK, wrong=1)) != []
 
 
+def test_unmet_requirement_is_red_although_both_plays_are_alike() -> None:
+    played = replace(play_of(QUICK), unmet=["burst got refusals"])
+    assert harm(play_of(QUICK), played) == ["burst got refusals"]
+
+
 KEPT = Outcome("idle", owner=1)
 RESET = Outcome("idle", owner=1, broken=1, resets=[(1, 50.0)])
 HUNG = Outcome("idle", LIMIT_S, LIMIT_S, owner=1, gave_up=1)
