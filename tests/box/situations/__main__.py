@@ -7,7 +7,8 @@ play without agents is the baseline for the play with agents.
 
 * `situation.py` defines a situation. The `of_*.py` files list them, and `catalogue.py` joins those.
 * `events.py` and the `*_events.py` files hold the actions that situations are made of.
-* `stage.py` runs one play, with the clients of `crowd.py` or `many.py`.
+* `stage.py` runs one play, with the clients of `crowd.py` or `many.py`. Events may add those of
+  `visitors.py`.
 * `measured.py` holds the measurements, and `judge.py` compares those of two plays.
 * `row.py` and `page.py` format the results.
 """
@@ -17,10 +18,12 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from concurrent.futures import Executor, Future, ThreadPoolExecutor, as_completed
+from contextlib import closing
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -33,11 +36,15 @@ from tests.box.situations.situation import Situation
 from tools.paths import ROOT
 
 PLAY_TIMEOUT_S: Final = 600
+NOT_YET: Final = "not played yet"
 LINE: Final = "{:<60} {:>7} {:>16} {:>16}   {:>7} {:>16} {:>16}  {}"
 
 
 class PlayError(Exception):
     """A situation could not be played. The message holds the last line of the error output."""
+
+
+Result = tuple[str, Row | PlayError]
 
 
 def play(name: str, how: str) -> Play:
@@ -54,32 +61,43 @@ def play(name: str, how: str) -> Play:
     return Play.from_json(json.loads(done.stdout))
 
 
-def compare(situation: Situation) -> Row:
-    """Plays a situation without and then with agents, and compares the results."""
-    return Row.of(situation, play(situation.name, "without"), play(situation.name, "with"))
-
-
-def run(chosen: Sequence[Situation], jobs: int) -> Iterator[tuple[str, Row | PlayError]]:
+def run(chosen: Sequence[Situation], jobs: int, how: str) -> Generator[Result, None, None]:
     """Yields each situation's name with its row or its error, as soon as it has finished.
 
     Args:
-        jobs: The number of situations to run in parallel. Most spend their time waiting. The
-            CPU-bound ones (`is_busy`) run alone.
+        jobs: The number of plays with agents to run in parallel. Most spend their time waiting, so
+            as many plays without agents run beside them. CPU-bound plays (`is_busy`) run alone.
+        how: The kind of play with agents, as a key of `stage.PLAYS`.
     """
-    for workers, is_busy in ((jobs, False), (1, True)):
-        with ThreadPoolExecutor(workers) as pool:
-            plays = {
-                pool.submit(compare, one): one.name for one in chosen if one.is_busy == is_busy
-            }
+    light = [one for one in chosen if not one.is_busy]
+    light.sort(key=lambda one: one.scheduled_s, reverse=True)
+    with ThreadPoolExecutor(jobs) as baselines, ThreadPoolExecutor(jobs) as others:
+        yield from compare(light, how, baselines, others)
+    with ThreadPoolExecutor(1) as alone:
+        yield from compare([one for one in chosen if one.is_busy], how, alone, alone)
+
+
+def compare(
+    chosen: Sequence[Situation], how: str, baselines: Executor, others: Executor
+) -> Iterator[Result]:
+    """Plays situations without agents in `baselines`, and with agents in `others`."""
+    without: dict[str, Future[Play]] = {}
+    with_agents: dict[Future[Play], Situation] = {}
+    try:
+        for one in chosen:
+            if (name := one.baseline or one.name) not in without:
+                without[name] = baselines.submit(play, name, "without")
+            with_agents[others.submit(play, one.name, how)] = one
+        for job in as_completed(with_agents):
+            one = with_agents.pop(job)
             try:
-                for job in as_completed(plays):
-                    error = job.exception()
-                    if error is not None and not isinstance(error, PlayError):
-                        raise error
-                    yield plays[job], error or job.result()
-            except BaseException:
-                pool.shutdown(wait=False, cancel_futures=True)
-                raise
+                baseline = without[one.baseline or one.name].result()
+                yield one.name, Row.of(one, baseline, job.result())
+            except PlayError as error:
+                yield one.name, error
+    finally:
+        for job in (*without.values(), *with_agents):
+            job.cancel()
 
 
 def select(words: str) -> list[Situation]:
@@ -99,51 +117,94 @@ def select(words: str) -> list[Situation]:
     return [one for name, one in SITUATIONS.items() if name in found]
 
 
+@dataclass(slots=True)
+class Results:
+    """The results of a run so far. `failures` maps a situation's name to why it has no row."""
+
+    failures: dict[str, str]
+    rows: dict[str, Row] = field(default_factory=dict)
+    described: dict[str, Any] = field(default_factory=machine.describe)
+
+    def add(self, name: str, result: Row | PlayError) -> None:
+        """Records and prints one result."""
+        if isinstance(result, Row):
+            self.rows[name] = result
+            del self.failures[name]
+            cells = (*result.without.cells(), *result.with_agents.cells())
+            click.echo(LINE.format(name, *cells, result.verdict))
+        else:
+            self.failures[name] = str(result)
+            click.echo(f"{name}: could not be played {result}")
+
+    def write_json(self, path: Path) -> None:
+        everything = {
+            "machine": self.described,
+            "rows": [self.rows[name].as_json() for name in SITUATIONS if name in self.rows],
+            "failures": self.failures,
+            "not_played": NOT_PLAYED,
+        }
+        path.write_text(json.dumps(everything, indent=2) + "\n")
+
+    def write_page(self, earlier: Mapping[str, str]) -> None:
+        """Writes the page. It names each situation that has no row from this or an earlier run."""
+        missing = {
+            name: NOT_YET for name in SITUATIONS if name not in earlier and name not in self.rows
+        }
+        failures = missing | self.failures
+        PAGE.write_text(page(self.rows, GROUPS, failures, NOT_PLAYED, self.described, earlier))
+
+
 @click.command()
 @click.option("--only", default="", help="Comma-separated names, or parts of names.")
 @click.option("--list", "is_list", is_flag=True, help="Show all situations, and play none.")
 @click.option("--jobs", default=2, show_default=True, help="Situations to play in parallel.")
 @click.option("--json", "json_file", type=click.Path(dir_okay=False, path_type=Path))
 @click.option("--update", is_flag=True, help="Update the page's rows for --only.")
-def main(only: str, is_list: bool, jobs: int, json_file: Path | None, update: bool) -> None:
+@click.option("--resume", is_flag=True, help="Play and update the page's missing and red rows.")
+@click.option("--hand-off/--no-hand-off", default=True, help="Whether the agents have `hand_off`.")
+def main(
+    only: str,
+    is_list: bool,
+    jobs: int,
+    json_file: Path | None,
+    update: bool,
+    resume: bool,
+    hand_off: bool,
+) -> None:
     """Plays situations without and with agents. Needs root.
 
     The exit status is 1 if a row is red or could not be played, and 0 otherwise. A run of all
-    situations writes docs/measurements/reliability.md.
+    situations with `hand_off` writes docs/measurements/reliability.md after each row.
     """
     chosen = select(only)
     if is_list:
         for one in chosen:
             click.echo(f"{one.name}: {one.sentence}")
         return
-    described = machine.describe()
+    if (update or resume) and not hand_off:
+        raise click.UsageError("the page shows only plays with `hand_off`; remove --no-hand-off")
+    writes_page = hand_off and (update or resume or len(chosen) == len(SITUATIONS))
+    earlier = lines_of(PAGE.read_text()) if update or resume else {}
+    if resume:
+        chosen = [one for one in chosen if one.name not in earlier]
+    if not hand_off:
+        for one in [one for one in chosen if one.needs_hand_off]:
+            click.echo(f"{one.name}: left out, because it needs `hand_off`")
+            chosen.remove(one)
+    results = Results({one.name: NOT_YET for one in chosen})
+    earlier = {name: line for name, line in earlier.items() if name not in results.failures}
     click.echo(LINE.format("", "without", "", "", "with", "", "", ""))
     click.echo(LINE.format("situation", *("broken", "served", "notified") * 2, ""))
-    rows: dict[str, Row] = {}
-    failures: dict[str, str] = {}
-    for name, result in run(chosen, jobs):
-        if isinstance(result, Row):
-            rows[name] = result
-            cells = (*result.without.cells(), *result.with_agents.cells())
-            click.echo(LINE.format(name, *cells, result.verdict))
-        else:
-            failures[name] = str(result)
-            click.echo(f"{name}: could not be played {result}")
-    in_order = [rows[name] for name in SITUATIONS if name in rows]
-    if json_file is not None:
-        everything = {
-            "machine": described,
-            "rows": [row.as_json() for row in in_order],
-            "failures": failures,
-            "not_played": NOT_PLAYED,
-        }
-        json_file.write_text(json.dumps(everything, indent=2) + "\n")
-    if update or len(chosen) == len(SITUATIONS):
-        earlier = lines_of(PAGE.read_text()) if update else {}
-        PAGE.write_text(page(rows, GROUPS, failures, NOT_PLAYED, described, earlier))
-    red = sum(row.is_red for row in in_order)
-    click.echo(f"{len(in_order)} situations played, {red} red, {len(failures)} without a result")
-    sys.exit(1 if red or failures else 0)
+    with closing(run(chosen, jobs, "with" if hand_off else "no-hand-off")) as finished:
+        for name, result in finished:
+            results.add(name, result)
+            if json_file is not None:
+                results.write_json(json_file)
+            if writes_page:
+                results.write_page(earlier)
+    red, failed = sum(row.is_red for row in results.rows.values()), len(results.failures)
+    click.echo(f"{len(results.rows)} situations played, {red} red, {failed} without a result")
+    sys.exit(1 if red or failed else 0)
 
 
 if __name__ == "__main__":

@@ -172,6 +172,7 @@ SITUATIONS: Final = (
         Event(1, WITHDRAWN),
         Event(11, next_hops(*HOSTS)),
         settings={"dataplane": {"plane": "xdp"}},
+        baseline="real size: next hops changed",
     ),
     of_size(
         "host killed",
@@ -210,6 +211,7 @@ SITUATIONS: Final = (
         Event(1, power_fails(4)),
         Event(1.3, WITHDRAWN),
         settings={"dataplane": {"plane": "xdp"}},
+        baseline="real size: host killed",
     ),
     of_size(
         "host killed; one agent was dead already",
@@ -226,6 +228,7 @@ SITUATIONS: Final = (
         Event(5, power_fails(4)),
         Event(5.3, WITHDRAWN),
         may_wait=(PAUSED,),
+        baseline="real size: host killed; one agent was dead already",
     ),
     of_size(
         "two of four hosts killed",

@@ -3,6 +3,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from tests.box.situations import __main__ as runner
 from tests.box.situations.catalogue import GROUPS, NOT_PLAYED, SITUATIONS
 from tests.box.situations.measured import LIMIT_S, Outcome, Play
 from tests.box.situations.page import lines_of, page
@@ -25,6 +31,44 @@ def test_situation_names_are_unique_and_events_are_sorted() -> None:
         groups = [group.name for group in (*one.clients, *one.mix)]
         assert len(set(groups)) == len(groups), one.name
         assert one.mix == MIX, one.name
+
+
+def test_shared_baseline_has_the_same_box_clients_and_duration() -> None:
+    sharing = [one for one in SITUATIONS.values() if one.baseline]
+    assert sharing
+    for one in sharing:
+        other = SITUATIONS[one.baseline]
+        for name in ("hosts", "box", "clients", "before", "scheduled_s", "is_busy"):
+            assert getattr(one, name) == getattr(other, name), (one.name, name)
+
+
+def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    busy = [name for name, one in SITUATIONS.items() if one.is_busy]
+    red, last, played = busy[0], busy[-1], []
+
+    def play_with_faults(name: str, how: str) -> Play:
+        if name == last:
+            raise KeyboardInterrupt
+        return play_of(LIMIT_S if (name, how) == (red, "with") else 0.1)
+
+    def play_well(name: str, how: str) -> Play:
+        played.append(name)
+        return play_of(0.1)
+
+    monkeypatch.setattr(runner, "PAGE", tmp_path / "page.md")
+    monkeypatch.setattr(runner, "play", play_with_faults)
+    assert CliRunner().invoke(runner.main, []).exit_code == 1
+    text = runner.PAGE.read_text()
+    assert f"* {last}: not played yet" in text
+    missing = SITUATIONS.keys() - lines_of(text).keys()
+    assert {red, last} <= missing <= set(busy)
+
+    monkeypatch.setattr(runner, "play", play_well)
+    assert CliRunner().invoke(runner.main, ["--resume"]).exit_code == 0
+    assert {red, last} <= set(played) <= set(busy)
+    assert f"{len(SITUATIONS)} situations, 0 red." in runner.PAGE.read_text()
 
 
 def test_page_has_each_row_and_the_reason_for_a_red_one() -> None:
