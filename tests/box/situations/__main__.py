@@ -103,8 +103,11 @@ def compare(
 def select(words: str) -> list[Situation]:
     """Returns the situations that a comma-separated list selects, or all if the list is empty.
 
-    An item selects the situation with exactly that name, or else all whose names contain it.
+    An item selects the situation with exactly that name, or else all whose names contain it. A name
+    that has a comma can be given alone.
     """
+    if words in SITUATIONS:
+        return [SITUATIONS[words]]
     wanted = [word.strip() for word in words.split(",") if word.strip()]
     if not wanted:
         return list(SITUATIONS.values())

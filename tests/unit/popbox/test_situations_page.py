@@ -33,6 +33,11 @@ def test_situation_names_are_unique_and_events_are_sorted() -> None:
         assert one.mix == MIX, one.name
 
 
+def test_each_situation_can_be_selected_alone_by_its_name() -> None:
+    for name, one in SITUATIONS.items():
+        assert runner.select(name) == [one]
+
+
 def test_shared_baseline_has_the_same_box_clients_and_duration() -> None:
     sharing = [one for one in SITUATIONS.values() if one.baseline]
     assert sharing
