@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from pyxdp_gossip._native import LINGER
-from pyxdp_gossip.agent.sessions.nat import NatSessions
+from pyxdp_gossip.agent.sessions.nat import NatEvidence, NatSessions
 from pyxdp_gossip.session import KernelView
 from tests.golden.quic import INITIAL, V1, long
 from tests.golden.tunnel import flooded, tunnelled
@@ -98,6 +98,12 @@ def test_session_is_found_by_strays_floods_and_queries(direct: Direct) -> None:
     assert host.run(flooded(foreign[14:])).ending == "flood_unknown"
 
 
+def is_evidence_of_nat(record: bytes) -> bool:
+    evidence = NatEvidence(ruleset=None)
+    evidence.on_redirected(record)
+    return bool(evidence.behind_nat)
+
+
 def test_session_is_claimed_and_closed_without_putting_its_service_behind_nat(
     direct: Direct,
 ) -> None:
@@ -108,7 +114,7 @@ def test_session_is_claimed_and_closed_without_putting_its_service_behind_nat(
     claim = host.plane.packet_events.read(1)
     assert [(one.kind, one.port) for one in unpacked(claim)] == [("CLAIM", CLIENT_PORT)]
     sessions.add(claim)
-    assert not sessions.slots
+    assert not is_evidence_of_nat(claim)
     assert host.namespace.run(sessions.poll, 7) == b""
     direct.server.close()
     direct.client.close()
@@ -120,7 +126,7 @@ def test_new_agent_reads_the_session(direct: Direct) -> None:
     sessions = direct.sessions
     records = direct.host.namespace.run(lambda: b"".join(sessions.read_all(7, pytest.fail)))
     assert [(one.kind, one.port) for one in unpacked(records)] == [("OPEN", CLIENT_PORT)]
-    assert not sessions.slots
+    assert not is_evidence_of_nat(records)
 
 
 def test_session_ends_with_its_vip(direct: Direct) -> None:
