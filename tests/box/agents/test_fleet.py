@@ -73,9 +73,9 @@ def problems(box: Box) -> set[str]:
     return {one["code"] for one in request(box, 1, "status")["pop_problems"]}
 
 
-def dead_hosts(box: Box, host: int) -> set[int]:
+def hosts_in(box: Box, host: int, state: str) -> set[int]:
     members = request(box, host, "status")["members"]
-    return {one["host"] for one in members if one["state"] == "dead"}
+    return {one["host"] for one in members if one["state"] == state}
 
 
 def visit(box: Box, crowd: Crowd, *next_hops: list[int]) -> None:
@@ -128,6 +128,10 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
         assert picked not in ids.values()
         start(box, [2])
         assert id_of(box, 2) == ids[2]
+        # The clone has joined while that agent was stopped, so the two may not have met yet.
+        wait_for(lambda: ids[2] in hosts_in(box, clone, "alive"), "the clone finds host 2")
+        wait_for(lambda: picked in hosts_in(box, 2, "alive"), "host 2 finds the clone")
+        box.agent(clone).wait_ready()
         visit(box, crowd, [clone], [1, 3])
 
         # The clone keeps its id across a reboot, and loses it when it is reimaged.
@@ -145,7 +149,9 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
         box.kill_host(7)
         box.kill_host(8)
         for host in box.live_hosts():
-            wait_for(lambda host=host: dead_hosts(box, host) >= {ids[7], ids[8]}, "their deaths")
+            wait_for(
+                lambda host=host: hosts_in(box, host, "dead") >= {ids[7], ids[8]}, "their deaths"
+            )
         assert f"host_dead_{ids[8]}" in problems(box)
         assert not [code for code in problems(box) if code.endswith(f"_{ids[7]}")]
         assert command(box, 3, "forget", str(ids[2])).returncode == 2
