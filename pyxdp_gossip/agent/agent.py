@@ -133,7 +133,7 @@ class Agent:
             )
             self._reload = ServiceChanges(context, sessions)
             self._lookups = MissingLookups(context, self._reload, sessions.events.nat_sessions)
-            self._arrivals = Arrivals(plane)
+            self._arrivals = Arrivals(plane.reports)
             self._unowned = UnownedStraysCheck(self._miss_totals)
             checks: list[HealthCheck] = [
                 lambda _: self._lookups.problems(),
@@ -290,7 +290,7 @@ class Agent:
             keys |= self.hand_off.status_of(service)
         return {
             **status,
-            "arrivals": self._arrivals.counts,
+            "arrivals": dict(self._arrivals.counts),
             "sessions": self.sessions.count,
             "clients_udp": len(self.sessions.udp),
             "interfaces": self.network.underlay.report()["interfaces"],

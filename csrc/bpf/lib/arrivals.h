@@ -6,8 +6,8 @@
  * addresses in `hand_off_exempt`, or else by their pattern: one address opens one connection to a
  * service at a time, again and again. The result never decides what happens to the packet.
  *
- * The program sets flags, which the agent reads and clears (dataplane/maps/arrivals.py). While a
- * flag is set, its packets need no further work, so a busy host examines only a few each second.
+ * The program sets flags, which the agent reads and clears (dataplane/runtime/reports.py). While
+ * a flag is set, its packets need no further work, so a busy host examines only a few each second.
  */
 #ifndef XG_BPF_ARRIVALS_H
 #define XG_BPF_ARRIVALS_H

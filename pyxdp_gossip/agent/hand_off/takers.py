@@ -15,7 +15,7 @@ from pyxdp_gossip.forward.hand_off import TAKERS_MAX
 AVOIDED_AFTER: Final = 10
 """An idle host counts as avoided after this many housekeepings with new clients on this host.
 
-On a busy host that takes three seconds. If the router treats both hosts alike, the chance is at
+On a busy host that takes 2.5 seconds. If the router treats both hosts alike, the chance is at
 most 2 ** -AVOIDED_AFTER.
 """
 NOTHING: Final = frozenset[int]()

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.runtime.reports import Reports
 from pyxdp_gossip.units import NS_PER_S
 
 FORWARDED: Final = (
@@ -28,19 +28,17 @@ class Arrivals:
             other hosts. They stand still while only health checks arrive.
     """
 
-    def __init__(self, plane: Dataplane) -> None:
-        self._plane = plane
+    def __init__(self, reports: Reports) -> None:
+        self._reports = reports
         self.counts = {"new": 0, "forwarded": 0}
 
     def poll(self) -> set[int]:
         """Updates the counts, and returns the slots of the services that have had new clients."""
-        slots, has_other = self._plane.maps.arrivals.pop()
+        slots, has_other = self._reports.pop_arrivals()
+        if slots:
+            self.counts["new"] = self._reports.total(OPENING)
         if slots or has_other:
-            counters = self._plane.reports.statistics()
-            self.counts = {
-                "new": sum(counters[name] for name in OPENING) if slots else self.counts["new"],
-                "forwarded": sum(counters[name] for name in (*FORWARDED, *FLOODED)),
-            }
+            self.counts["forwarded"] = self._reports.total((*FORWARDED, *FLOODED))
         return slots
 
 

@@ -24,7 +24,6 @@ from pyxdp_gossip._native import (
     set_heartbeat,
 )
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, BpfObject
-from pyxdp_gossip.dataplane.maps.arrivals import ArrivalFlags
 from pyxdp_gossip.dataplane.maps.counters import clear_service_counts
 from pyxdp_gossip.dataplane.maps.lost_clients import LostClientMaps
 from pyxdp_gossip.dataplane.maps.outcomes import OutcomeCounter
@@ -91,7 +90,7 @@ class HostMaps:
         outcomes: The per-service counts of kept connections and sent resets.
         lost_clients: The state of clients whose sessions no live host claims.
         hand_off: The rules by which new connections are handed to other hosts.
-        arrivals: The flags for the clients that the router sends here.
+        arrivals: The `struct arrivals`, with flags for the clients that the router sends here.
 
     Raises:
         AdoptionError: The pinned maps are incompatible or damaged.
@@ -134,7 +133,7 @@ class HostMaps:
             self.outcomes = OutcomeCounter(self.by_name["outcomes"], self.by_name["strayed"])
             self.lost_clients = LostClientMaps(self.by_name)
             self.hand_off = HandOffRules(self.by_name["hand_off"].memory())
-            self.arrivals = ArrivalFlags(self.by_name["arrivals"])
+            self.arrivals = memoryview(self.by_name["arrivals"].memory())
             self._config = memoryview(self.by_name["config"].memory())
             self._opened = opened.pop_all()
 

@@ -203,6 +203,7 @@ def test_nothing_is_handed_to_a_dead_host_or_by_a_host_without_an_agent(pop):
     pop.wait_takers(1, [2])
     pop.box.kill_agent(1)
     wait_for(lambda: set(pop.connect(20).served_by) == {"1"}, "host 1 serves its clients")
+    (pop.box.host_folder(1) / "control.draining").unlink()  # The next test reuses the POP.
 
 
 def test_exempt_clients_see_the_dead_proxy_and_a_reload_switches_the_hand_off(pop):

@@ -6,7 +6,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.box.control import request
 from tests.box.hand_off.pop import Pop
 from tests.box.traffic import inside
 from tests.waiting import WAIT_TIMEOUT_S
@@ -57,6 +56,6 @@ def test_connection_with_a_rewritten_port_is_kept_and_handed_off(make_box):
         pop.start_agents()
         pop.wait_all_offer()
         newer = open_with_clash(20100, 2)
-        request(box, 1, "drain")
+        pop.drain_to(1, [2])
         handed_off = open_with_clash(20200, 1)
         assert {serving_host(one) for one in older + newer + handed_off} == {2}

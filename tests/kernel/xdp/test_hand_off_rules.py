@@ -123,14 +123,14 @@ def test_periodic_checks_and_exempt_addresses_do_not_count_as_clients(host):
     def connection(port, **where):
         frames = [bytes(ethernet() / packet(flags, port, **where)) for flags in ("S", "A", "FA")]
         host.run_unchecked(frames)
-        return host.plane.maps.arrivals.pop()
+        return host.plane.reports.pop_arrivals()
 
     client, nothing = ({SLOT}, True), (set(), False)
     assert connection(1) == client
     time.sleep(1.1 * CHECK_INTERVAL_MIN_S)
     assert connection(2) == nothing
     from_router(host, "A", port=1)
-    assert host.plane.maps.arrivals.pop() == (set(), True), "its other connections still count"
+    assert host.plane.reports.pop_arrivals() == (set(), True), "its other connections still count"
     assert connection(3, client=IPv4Address("192.0.2.1")) == client
     wait_for(lambda: connection(4) == client, "two connections in quick succession")
     host.plane.maps.hand_off.set_exempt([ip_network("192.0.2.0/24")])
