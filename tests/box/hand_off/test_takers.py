@@ -191,6 +191,8 @@ def test_new_agent_clears_the_rules_of_the_previous_one(make_box):
 
     assert set(dumped_services()[0]["takers"]) == {2, 3}
     pop.box.kill_agent(1)
+    for taker in (2, 3):  # Their offers would make the new agent write the rule again.
+        pop.box.stop_agent(taker)
     pop.box.start_agent(1, SETTINGS | {"service": [CHECKED[0] | {"forward": "observe"}]})
     assert "takers" not in dumped_services()[0]
 
