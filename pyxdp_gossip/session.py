@@ -244,6 +244,10 @@ class Service:
         put(self, "sessions", sessions)
         put(self, "check", check)
 
+    def __hash__(self) -> int:
+        # An address hashes its hexadecimal text, which takes several times as long as this.
+        return hash((int(self.vip), self.port, self.protocol))
+
     @classmethod
     def tcp(cls, endpoint: Endpoint | Address, port: int | None = None) -> Service:
         """Creates a TCP service.

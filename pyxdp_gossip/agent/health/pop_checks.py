@@ -146,7 +146,8 @@ def missing_services(view: HostView) -> Faults:
     A service that only one host has is not reported as missing.
     """
     active, own = view.active, frozenset(view.services)
-    hosts = Counter(service for one in active for service in set(one.services) - own)
+    differing = [one for one in active if not one.all_services_known]
+    hosts = Counter(service for one in differing for service in set(one.services) - own)
     missing = [
         f"{service} ({count} of {len(active) + 1} hosts serve it)"
         for service, count in hosts.most_common()

@@ -11,6 +11,7 @@ import select
 import socket
 import struct
 import weakref
+from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv6Address
@@ -248,20 +249,24 @@ class GossipSocket:
             self._sent += 1
 
     def receive(self, limit: int) -> list[tuple[bytes, tuple[str, int]]]:
-        """Returns up to `limit` waiting datagrams, each with its source."""
+        """Returns up to `limit` waiting datagrams, each with its source.
+
+        The sockets take turns, so that a backlog of unicast replies delays no heartbeat.
+        """
         received: list[tuple[bytes, tuple[str, int]]] = []
-        for reader in self._readers.values():
-            while (batch := min(limit - len(received), READ_BATCH)) > 0:
-                try:
-                    found = reader.read(batch)
-                except OSError as error:
-                    if error.errno not in _TRANSIENT_ERRORS:
-                        raise
-                    self._receive_failed += 1
-                    break
-                received += found
-                if len(found) < batch:
-                    break
+        readers = deque(self._readers.values())
+        while readers and (batch := min(limit - len(received), READ_BATCH)) > 0:
+            reader = readers.popleft()
+            try:
+                found = reader.read(batch)
+            except OSError as error:
+                if error.errno not in _TRANSIENT_ERRORS:
+                    raise
+                self._receive_failed += 1
+                continue
+            received += found
+            if len(found) == batch:
+                readers.append(reader)
         self._received += len(received)
         return received
 

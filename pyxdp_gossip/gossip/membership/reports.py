@@ -46,6 +46,7 @@ class MemberView:
             an earlier release.
         clock_ms: an estimate of how far that host's clock is ahead of the local clock.
         was_draining: whether the host was draining when it sent its last heartbeat.
+        all_services_known: whether this host has all of `services` too.
     """
 
     host: int
@@ -57,6 +58,7 @@ class MemberView:
     report: HostReport | None = None
     clock_ms: int = 0
     was_draining: bool = False
+    all_services_known: bool = False
 
 
 class Reports:
@@ -132,6 +134,7 @@ class Reports:
                     report=report,
                     clock_ms=min(offsets, key=abs) if len(offsets) > 1 else 0,
                     was_draining=member.was_draining,
+                    all_services_known=member.all_services_known,
                 )
             )
         return views

@@ -80,7 +80,10 @@ class HelloResponder:
             self._outbox.put(endpoint, DatagramType.MEMBERSHIP, beat, welcome, *known)
         for report in self._reports.own(now):  # The report shares the last datagram if it fits.
             self._outbox.put(endpoint, DatagramType.MEMBERSHIP, beat, report)
-        self._services.announce(endpoint)
+        # A long list of services fills up to 70 datagrams, and only a snapshot needs it. A host
+        # that is behind repeats its HELLOs, and would fall further behind if each reply had it.
+        if hello.pull or len(self._services.service_map.services) <= self._outbox.capacity.services:
+            self._services.announce(endpoint)
         self._services.offers.announce(endpoint)
         return True
 

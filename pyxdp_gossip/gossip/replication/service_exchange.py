@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
 from pyxdp_gossip.gossip.replication.offers import OfferExchange
-from pyxdp_gossip.gossip.replication.service_map import ServiceMap
+from pyxdp_gossip.gossip.replication.service_map import ServiceMap, count_known
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
@@ -89,18 +89,27 @@ class ServiceExchange:
         if services.generation != member.generation:
             member.generation = services.generation
             member.services = {}
-        known = self.service_map.merge(member.services, services.entries)
-        if known == member.services and known:
-            return  # This is only a periodic repetition of the list.
-        member.services = known
-        if self._translate(member) and member.misses_services:
+        known = member.services
+        if known and all(known.get(index) == one for index, one in services.entries):
+            return  # This is only a repetition of the list.
+        member.services = self.service_map.merge(known, services.entries)
+        part = [index for index, _ in services.entries if index in member.services]
+        if self._translate(member, part if known else None) and member.misses_services:
             member.misses_services = False
             self._snapshot_client.pull(member, delivery.now)
 
-    def _translate(self, member: Member) -> bool:
-        """Recomputes a member's service translation, and returns whether it has changed."""
-        before = member.translation
-        member.translation = self.service_map.translate(member.services)
-        member.all_services_known = self.service_map.has_all(member.services)
+    def _translate(self, member: Member, part: list[int] | None = None) -> bool:
+        """Recomputes a member's service translation, and returns whether it has changed.
+
+        Args:
+            part: the only indexes that have changed, or None to translate all services.
+        """
+        before, services = member.translation, member.services
+        if part is None:
+            member.translation = self.service_map.translate(services)
+        else:
+            changed = {index: services[index] for index in part}
+            member.translation = self.service_map.translate(changed, before)
+        member.all_services_known = count_known(member.translation) == len(services)
         self.offers.translate(member)
         return member.translation != before

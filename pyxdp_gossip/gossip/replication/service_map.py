@@ -32,6 +32,12 @@ def serves(translation: bytes, slot: int) -> bool:
     return slot in memoryview(translation).cast("H")
 
 
+def count_known(translation: bytes) -> int:
+    """Returns how many of a peer's services this host has too."""
+    row = array("H", translation)
+    return len(row) - row.count(NO_SLOT)
+
+
 def service_id(service: Service) -> int:
     """Returns a 64-bit id for a service, which is the same on all hosts."""
     name = f"{service.protocol} {service.port} ".encode() + packed16(service.vip)
@@ -75,22 +81,20 @@ class ServiceMap:
             for start in range(0, max(len(rows), 1), max_services)
         ]
 
-    def translate(self, theirs: Mapping[int, Service]) -> bytes:
+    def translate(self, theirs: Mapping[int, Service], earlier: bytes = b"") -> bytes:
         """Returns a translation: an array of native u16 that maps a peer's indexes to local slots.
 
         A service that this host lacks maps to `NO_SLOT`.
 
         Args:
             theirs: maps each of the peer's indexes to its service.
+            earlier: a translation of the peer's other services, to which these are added.
         """
-        row = array("H", [NO_SLOT]) * (max(theirs, default=-1) + 1)
+        row = array("H", earlier)
+        row += array("H", [NO_SLOT]) * (max(theirs, default=-1) + 1 - len(row))
         for index, service in theirs.items():
             row[index] = self._slots.get(service, NO_SLOT)
         return row.tobytes()
-
-    def has_all(self, theirs: Mapping[int, Service]) -> bool:
-        """Returns whether this host has every service of a peer."""
-        return all(service in self._slots for service in theirs.values())
 
     def merge(
         self, known: Mapping[int, Service], entries: Iterable[tuple[int, Service]]

@@ -78,6 +78,22 @@ def hosts_in(box: Box, host: int, state: str) -> set[int]:
     return {one["host"] for one in members if one["state"] == state}
 
 
+def wait_until_met(box: Box, hosts: list[int]) -> None:
+    """Waits until the hosts have received each other's gossip.
+
+    A ready host may not have: its join ends after a timeout if the machine is busy.
+    """
+    ids = {id_of(box, host) for host in hosts}
+    for host in hosts:
+        unmet = ids - {id_of(box, host)}
+
+        def has_met_all(host: int = host, unmet: set[int] = unmet) -> bool:
+            unmet -= hosts_in(box, host, "alive")
+            return not unmet
+
+        wait_for(has_met_all, f"host {host} finds the others")
+
+
 def visit(box: Box, crowd: Crowd, *next_hops: list[int]) -> None:
     for hosts in next_hops:
         box.set_next_hops(hosts)
@@ -106,6 +122,7 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
     start(box, eight)
     ids = {host: id_of(box, host) for host in eight}
     assert len(set(ids.values())) == 8
+    wait_until_met(box, eight)
     with Crowd(box, connections=120, seed=1) as crowd:
         crowd.wait_ready()
         visit(box, crowd, eight, [7, 8], [2, 4, 8])
@@ -115,6 +132,7 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
         id_file.write_text((box.host_folder(1) / "host-id").read_text())
         start(box, [added])
         assert id_of(box, added) not in ids.values()
+        wait_until_met(box, [*eight, added])
         visit(box, crowd, [added])
 
         # The clone tries the id of host 2 while that host's agent is stopped.
@@ -128,9 +146,7 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
         assert picked not in ids.values()
         start(box, [2])
         assert id_of(box, 2) == ids[2]
-        # The clone has joined while that agent was stopped, so the two may not have met yet.
-        wait_for(lambda: ids[2] in hosts_in(box, clone, "alive"), "the clone finds host 2")
-        wait_for(lambda: picked in hosts_in(box, 2, "alive"), "host 2 finds the clone")
+        wait_until_met(box, [*eight, added, clone])
         box.agent(clone).wait_ready()
         visit(box, crowd, [clone], [1, 3])
 
@@ -142,6 +158,7 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
             box.boot_host(clone)
             start(box, [clone])
             assert (id_of(box, clone) == picked) != is_reimaged
+        wait_until_met(box, [*eight, added, clone])
         visit(box, crowd, [clone, added])
 
         assert command(box, 7, "drain", "--wait").returncode == 0

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.agent.network.sockets import PROBE_PORTS, GossipSocket, ProbeSocket
+from pyxdp_gossip.agent.network.sockets import PROBE_PORTS, READ_BATCH, GossipSocket, ProbeSocket
 from pyxdp_gossip.agent.network.wakeup import GossipWakeup
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.sealing import Envelope
@@ -110,6 +110,17 @@ def test_receive_returns_at_most_the_requested_number_of_datagrams(pair: Any) ->
     received(two)
     assert len(received(two, 4)) == 4
     assert two.receive(3) == []
+
+
+def test_unicast_backlog_does_not_delay_multicast(pair: Any) -> None:
+    _, _, one, two = pair
+    one.send(addresses(two), b"resolves the neighbour")
+    received(two)
+    for _ in range(4 * READ_BATCH):
+        one.send(addresses(two), b"reply")
+    one.send(None, b"heartbeat")
+    assert select.select([two.filenos[1]], [], [], WAIT_TIMEOUT_MS / 1000)[0]
+    assert b"heartbeat" in [data for data, _ in two.receive(2 * READ_BATCH)]
 
 
 def test_without_a_group_a_broadcast_goes_to_each_reachable_host(

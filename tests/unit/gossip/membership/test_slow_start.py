@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests that the time an agent takes to start does not count as waiting for other hosts."""
 
-from tests.unit.gossip.scripted_pop import ScriptedPop
+from pyxdp_gossip.event_records import EventKind
+from pyxdp_gossip.session import Service
+from tests.unit.gossip.scripted_pop import ScriptedPop, event
 
 
 def test_the_wait_for_others_begins_with_the_first_hello() -> None:
@@ -45,3 +47,24 @@ def test_stall_after_the_first_hello_does_not_count_as_waiting() -> None:
     pop.run(1000)
     assert late.synced() == [False]
     assert late.active() == {1, 2, 3}
+
+
+def test_repeated_hellos_are_not_answered_with_a_long_list_of_services() -> None:
+    pop, services = ScriptedPop(), {n: Service.tcp("198.51.100.1", 1 + n) for n in range(2048)}
+    first = pop.start(1, services=services)
+    pop.run(4500)  # The list is repeated after 3 and 7 s.
+    pop.happens(first, event(EventKind.OPEN, 7, slot=2047))
+    replies = []
+
+    def loses_replies(source: str, _target: str, data: bytes) -> bool:
+        if source == first.address:
+            replies.append(data)
+        return source == first.address
+
+    pop.loses = loses_replies
+    late = pop.start(2, services=services)
+    pop.run(400)
+    assert 0 < sum(map(len, replies)) < 20 * len(services), "one list has 20 bytes per service"
+    pop.loses = lambda *_: False
+    pop.run(2000)
+    assert late.owner(7, slot=2047) == 1
