@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from pyxdp_gossip.event_records import session_in
+from pyxdp_gossip.event_records import each_record, needs_agent_in, session_in
 from pyxdp_gossip.gossip.events import OutgoingEvent, RetransmitWanted, TablesComplete
 from pyxdp_gossip.units import NS_PER_MS
 
@@ -26,7 +26,9 @@ class QueryOverflow:
 
     Once this class reports that the tables are complete, the XDP program resets each such client
     when it retransmits (csrc/bpf/lib/lost_clients.h). After an outage, a client may have backed off
-    for many seconds, so a client that stays quiet is prompted to retransmit.
+    for many seconds, so a client that stays quiet is prompted to retransmit. A client that sent no
+    data has nothing to retransmit. It is handed back for a query, because the clients with data no
+    longer compete for its rate limit.
 
     Args:
         complete_as_of: the method `Completeness.as_of`.
@@ -55,18 +57,23 @@ class QueryOverflow:
         """Returns when the tables are checked next, in ns, or None if no client is waiting."""
         return self._check_at if self._latest else None
 
-    def handle_timer(self, now: int) -> None:
-        """Reports that the tables are complete, and prompts the quiet clients to retransmit."""
+    def handle_timer(self, now: int) -> list[bytes]:
+        """Reports that the tables are complete, and prompts the quiet clients to retransmit.
+
+        Returns:
+            The misses of those clients that only the agent can reset.
+        """
         if not self._latest or now < self._check_at:
-            return
+            return []
         self._check_at = now + CHECK_INTERVAL_NS
         as_of = self._complete_as_of(now)
         if as_of is None:
             self._pop_until(now - RETAIN_NS)
-            return
+            return []
         self._emit(TablesComplete(as_of))
         if quiet := self._pop_until(min(as_of, now - QUIET_NS)):
             self._emit(RetransmitWanted(quiet, are_many=True))
+        return [record for record in each_record(quiet) if needs_agent_in(record)]
 
     def _pop_until(self, until: int) -> bytes:
         records: list[bytes] = []

@@ -325,7 +325,14 @@ class OwnerChecker:
             if check is not None and check.due == due:
                 self._query(check, now)
         self._send_queued(now)
-        self._overflow.handle_timer(now)
+        if misses := self._overflow.handle_timer(now):
+            self._check_deferred(misses, now)
+
+    def _check_deferred(self, misses: list[bytes], now: int) -> None:
+        """Starts checks for deferred misses within the rate limit, and drops the others."""
+        room = max(0, self._query_capacity(now)[True] - len(self._unowned))
+        for record in [one for one in misses if key_in(one) not in self._checks][:room]:
+            self._check_miss(EventRecord.unpack(record), now, now)
 
     def _schedule_query(self, check: OwnerCheck, due: int) -> None:
         check.due = due

@@ -54,6 +54,19 @@ def test_storm_of_data_leaves_queries_for_keepalive_clients() -> None:
     assert {one.client_port for one in reset} >= set(keep_alives)
 
 
+def test_client_without_data_is_reset_after_a_storm_while_the_tables_were_incomplete() -> None:
+    pop = ScriptedPop()
+    first, *others = pop.start_all(1, 2, 3, 4)
+    for host in (first, *others):
+        host.kernel = {}
+    window_updates = range(CLIENTS, CLIENTS + 20)
+    records = [*map(miss, range(1, CLIENTS)), *(miss(port, host=1) for port in window_updates)]
+    first.core.handle_event(Misses(b"".join(records)), pop.now)
+    pop.run(LATEST_MS)
+    reset = [EventRecord.unpack(one.record) for one in first.events if isinstance(one, ResetWanted)]
+    assert {one.client_port for one in reset} >= set(window_updates)
+
+
 @pytest.mark.parametrize("are_complete", [True, False])
 def test_query_limit_for_data_is_higher_while_tables_are_incomplete(
     are_complete: bool,
