@@ -418,7 +418,7 @@ class GossipCore:
             self._stalled_at = now
             self._local_log.resume_after_stall(now)
             self._failure_detector.resume_after_stall(now)
-            self._members.resume_after_stall(now)
+            self._members.resume_after_stall(now, pause)
             self._owner_checker.resume_after_stall(now)
             self._paths.resume_after_stall(now)
         self._last_call_at = now

@@ -128,8 +128,8 @@ class MemberTable:
         A host that this agent does not count as active may still have sessions. This is possible
         for one grace period (`silence_ms`) after each of these times:
 
-        * This agent's start, or the end of a stall. The agent may not have received datagrams from
-          all hosts yet.
+        * This agent's start, or the end of a long stall. The agent may not have received datagrams
+          from all hosts yet.
         * The last time that a dead or departed host was reachable. That host's sockets may live on
           without an agent. Also, a host that is cut off from its peers appears dead, although the
           router may still deliver its clients' packets to it.
@@ -138,9 +138,13 @@ class MemberTable:
 
     # ---- changes ----
 
-    def resume_after_stall(self, now: int) -> None:
-        """Restarts the grace periods after a stall, because a host may have returned unnoticed."""
-        self._changed_at = now
+    def resume_after_stall(self, now: int, pause: int) -> None:
+        """Restarts the grace periods after a stall, because a host may have returned unnoticed.
+
+        The POP is unsettled only for as long as the stall took, `pause` ns. With a whole grace
+        period for each short stall, the tables of a busy agent would never count as complete.
+        """
+        self._changed_at = max(self._changed_at, now - max(0, self._grace_ns - pause))
         for member in self:
             member.last_reachable_at = now
 

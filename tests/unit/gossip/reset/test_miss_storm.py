@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from pyxdp_gossip.event_records import EventKind, EventRecord, unpack_records
-from pyxdp_gossip.gossip.events import Misses, ResetWanted, RetransmitWanted
+from pyxdp_gossip.gossip.events import Misses, ResetWanted, RetransmitWanted, TablesComplete
 from pyxdp_gossip.gossip.reset.owner_checker import DATA_QUERIES_BURST
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
 
@@ -65,6 +65,20 @@ def test_client_without_data_is_reset_after_a_storm_while_the_tables_were_incomp
     pop.run(LATEST_MS)
     reset = [EventRecord.unpack(one.record) for one in first.events if isinstance(one, ResetWanted)]
     assert {one.client_port for one in reset} >= set(window_updates)
+
+
+def test_short_stalls_do_not_keep_the_tables_incomplete() -> None:
+    pop = ScriptedPop()
+    first, *_ = pop.start_all(1, 2, 3)
+    pop.run(3000)
+    first.runs = False
+    pop.run(700)
+    first.runs = True
+    first.core.handle_event(Misses(b"".join(map(miss, range(1, CLIENTS)))), pop.now)
+    pop.run(600)
+    assert not [one for one in first.events if isinstance(one, TablesComplete)]
+    pop.run(400)
+    assert [one for one in first.events if isinstance(one, TablesComplete)]
 
 
 @pytest.mark.parametrize("are_complete", [True, False])
