@@ -205,8 +205,8 @@ RINGS = Extension(
     sources=["pyxdp_gossip/_native/rings.pyx"],
     depends=[
         "pyxdp_gossip/_native/frame_pool.pxi",
-        "pyxdp_gossip/_native/udp_port.pxi",
-        "csrc/io/udp_frame.h",
+        *(f"pyxdp_gossip/_native/udp_{name}.pxi" for name in ("queues", "port", "endpoint")),
+        *(f"csrc/io/{name}.h" for name in ("udp_frame", "udp_stack", "next_hop", "route_cache")),
         "csrc/packet/packet_parse.h",
     ],
     include_dirs=["csrc"],

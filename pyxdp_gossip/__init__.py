@@ -8,6 +8,7 @@ A stray is a packet that arrives at a host that does not own its session. To get
     Config                  holds the agent's settings, from a file or from Python
     Session, Service        identify a client's connection, and a (VIP, port, protocol)
     UdpSocket               serves a UDP port through AF_XDP
+    create_datagram_endpoint   does the same for an asyncio protocol
     XskSocket, XskSockets   receive and send whole frames through AF_XDP
     HeaderTemplate          builds the outer headers of a forwarded packet
     SessionTable            maps sessions to their owners, a million lookups at a time
@@ -76,6 +77,7 @@ _APPLICATION_NAMES: Final = {
     "XskSocket": "afxdp.xsk",
     "XskSockets": "afxdp.xsk_sockets",
     "XskStatistics": "afxdp.xsk",
+    "create_datagram_endpoint": "afxdp.udp.transport",
     "explain": "forward.explanation",
     "features": "capabilities.report",
     "session_key": "forward.forwarder",

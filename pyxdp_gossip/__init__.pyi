@@ -10,6 +10,7 @@ from pyxdp_gossip._native import (
     SessionTable,
 )
 from pyxdp_gossip.afxdp.packet_stream import PacketStream
+from pyxdp_gossip.afxdp.udp.transport import create_datagram_endpoint
 from pyxdp_gossip.afxdp.udp_socket import Datagram, DatagramStream, UdpSocket
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket, XskStatistics
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets
@@ -139,6 +140,7 @@ __all__ = [
     "XskSocket",
     "XskSockets",
     "XskStatistics",
+    "create_datagram_endpoint",
     "explain",
     "features",
     "session_key",

@@ -16,6 +16,7 @@ Source: Documentation/networking/af_xdp.rst of the kernel.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from ipaddress import IPv4Network, IPv6Network
 from typing import Any, Self, final
 
 from typing_extensions import Buffer, disjoint_base
@@ -264,11 +265,6 @@ class PacketReader:
         a packet and return that packet.
         """
 
-def pack_datagram(
-    source: bytes, source_port: int, to: bytes, port: int, payload: Buffer, mtu: int
-) -> bytes:
-    """Returns an IP packet with a UDP datagram. Both addresses have 4 bytes, or both have 16."""
-
 @final
 class Datagram:
     """A datagram that a `UdpSocket` has received. It may be kept, and replied to at any time."""
@@ -286,35 +282,116 @@ class Datagram:
         """The address and port to which the datagram was sent."""
 
     def reply(self, payload: Buffer) -> None:
-        """Sends a datagram to the sender, by way of the router or host that delivered this one.
+        """Sends a datagram to the sender. It is dropped if the sender cannot be reached.
 
         Args:
             payload: a bytes-like object.
 
         Raises:
-            ValueError: the payload does not fit into the interface's MTU, or the socket is closed.
-            HostError: the kernel accepts no frames, because the interface is down or was removed.
+            ValueError: the payload is too long for UDP, or the socket is closed.
+            HostError: the interface was removed.
         """
+
+@final
+class UdpQueues:
+    """Distributes received datagrams to their ports, and sends the ports' replies.
+
+    The kernel allows one AF_XDP socket on a queue. So whichever port reads a ring moves the other
+    ports' datagrams to their backlogs.
+
+    Args:
+        pools: the frame pool of each socket. Without any, all traffic goes through the stack.
+    """
+
+    def __init__(self, pools: Sequence[FramePool]) -> None: ...
 
 @disjoint_base
 class UdpPort:
-    """Receives the datagrams of several sockets in round-robin order, without waiting.
+    """Receives and sends the datagrams of one port, without waiting.
+
+    The object closes none of the descriptors that it is given. Call `detach` before closing them.
 
     Args:
-        pools: the frame pool of each socket, at least one.
-        mtu: the interface's MTU.
-        send_error: turns an OSError of the kernel into the exception to raise.
+        number: the port number.
+        prefixes: the served destinations, as `ipaddress` networks.
+        epoll_fd: watches the AF_XDP sockets, `event_fd` and `receivers`.
+        event_fd: an eventfd, which is kept readable while the backlog has datagrams.
+        netlink_fd, ifindex, is_tracked: the fields of struct xg_route_cache.
+        receivers: the descriptors of the ordinary sockets.
+        senders: one of them for IPv4 and one for IPv6, or -1.
+        send_error: turns an OSError of an AF_XDP socket into the exception to raise.
     """
 
     def __init__(
-        self, pools: Sequence[FramePool], mtu: int, send_error: Callable[[OSError], Exception]
+        self,
+        queues: UdpQueues,
+        number: int,
+        prefixes: Iterable[IPv4Network | IPv6Network],
+        *,
+        epoll_fd: int,
+        event_fd: int,
+        netlink_fd: int,
+        ifindex: int,
+        is_tracked: bool,
+        receivers: Iterable[int],
+        senders: tuple[int, int],
+        send_error: Callable[[OSError], Exception],
     ) -> None: ...
     @property
     def invalid(self) -> int:
         """The number of frames that were dropped because they held no valid datagram."""
 
+    @property
+    def unread(self) -> int:
+        """The number of datagrams that were dropped because the backlog was full."""
+
+    @property
+    def unsent(self) -> int:
+        """The number of datagrams that were dropped because the send buffer was full."""
+
+    def detach(self) -> None:
+        """Stops using the rings and the descriptors. Later calls raise ValueError."""
+
     def receive(self, most: int) -> list[Datagram]:
         """Returns up to `most` waiting datagrams."""
 
+    def has_packets(self) -> bool:
+        """Returns whether a ring, the backlog or an ordinary socket has input."""
+
+    def prepare_wait(self) -> bool:
+        """Returns True if there is input. Otherwise it hands all free frames to the kernel."""
+
     def reply(self, datagrams: Iterable[Datagram], payloads: Iterable[Buffer | None]) -> int:
-        """Replies to each datagram whose payload is not None, and returns their number."""
+        """Replies to each datagram whose payload is not None, and returns how many were sent."""
+
+    def send_to(self, payload: Buffer, source: bytes, to: bytes, port: int) -> None:
+        """Sends a datagram through the stack. The addresses have 4 or 16 bytes.
+
+        Raises:
+            OSError: the kernel refused the datagram. A full send buffer drops it instead.
+        """
+
+    def flush(self) -> bool:
+        """Sends the queued replies. Returns False if the kernel has left some on the TX ring."""
+
+@final
+class UdpEndpoint:
+    """Presents a port's AF_XDP traffic as that of one ordinary socket.
+
+    Args:
+        is_ipv6: whether that socket has the family AF_INET6.
+        sources: its address for each IP version that it serves, packed. Zeros are the wildcard.
+    """
+
+    receiver: Callable[[bytes, Any], object] | None
+    """Is called with each payload and its sender. Setting it to None ends `deliver`."""
+
+    def __init__(self, port: UdpPort, is_ipv6: bool, sources: Iterable[bytes]) -> None: ...
+    def deliver(self, most: int) -> None:
+        """Passes up to `most` waiting datagrams to `receiver`."""
+
+    def send(self, data: object, address: object) -> bool:
+        """Writes a datagram to the TX ring. Returns False if the ordinary socket must send it.
+
+        That socket also gets all unusual arguments, so that it raises its own errors.
+        """

@@ -1,127 +1,116 @@
 # SPDX-License-Identifier: BSD-2-Clause
-# Turns the frames of a FramePool into UDP datagrams, and replies into frames. rings.pyx includes
-# this file. The rule at the top of frame_pool.pxi applies here too.
+# Receives and sends the datagrams of one UDP port, through AF_XDP or through ordinary sockets.
+# rings.pyx includes this file. The rule at the top of frame_pool.pxi applies here too.
 
-from cpython.buffer cimport PyBUF_SIMPLE
-from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.unicode cimport PyUnicode_DecodeASCII
+from libc.stdlib cimport calloc, free
+from libc.string cimport memcmp, memset
+
+from collections import deque
 
 cdef extern from "arpa/inet.h" nogil:
     enum:
-        AF_INET
         AF_INET6
         INET6_ADDRSTRLEN
     const char *inet_ntop(int family, const void *address, char *text, u32 size)
+    int inet_pton(int family, const char *text, void *address)
 
-cdef extern from "io/udp_frame.h" nogil:
-    struct xg_udp_ends:
-        u8 local[16]
-        u8 remote[16]
-        unsigned short local_port
-        unsigned short remote_port
-        u8 address_len
-        u8 link_len
-    const u8 *xg_read_datagram(const u8 *frame, u32 length, xg_udp_ends *ends, u32 *payload_len)
-    u32 xg_ip_udp_len(const xg_udp_ends *ends)
-    void xg_write_datagram(u8 *frame, const xg_udp_ends *ends, const void *payload, u32 length)
+cdef extern from "sys/epoll.h" nogil:
+    ctypedef union epoll_data_t:
+        int fd
+    struct epoll_event:
+        epoll_data_t data
+    int epoll_wait(int fd, epoll_event *events, int most, int timeout_ms)
+
+cdef extern from "sys/eventfd.h" nogil:
+    ctypedef unsigned long eventfd_t
+    int eventfd_read(int fd, eventfd_t *value)
+    int eventfd_write(int fd, eventfd_t value)
+
+cdef extern from "io/route_cache.h" nogil:
+    struct xg_route_cache:
+        int netlink_fd
+        int ifindex
+        int is_tracked
+    void xg_learn_route(xg_route_cache *cache, const xg_udp_ends *ends)
+    int xg_route_reply(xg_route_cache *cache, xg_udp_ends *ends, const u8 *payload, u32 length)
+
+cdef extern from "io/udp_stack.h" nogil:
+    ssize_t xg_receive_from_stack(int fd, void *payload, size_t size, xg_udp_ends *ends)
+    int xg_send_to_stack(int fd, int ifindex, const xg_udp_ends *ends, const void *payload,
+                         size_t length)
+
+cdef enum:
+    LENGTH_MAX = 65535  # The limit of the length fields of IPv4 and UDP.
+    BACKLOG_MAX = 2048  # This equals the default number of receive frames of a queue.
+    # While the rings never run empty, the ordinary sockets are polled after this many datagrams.
+    POLL_AFTER = 256
+    EVENTS_MAX = 64
+    PREFIX_SIZE = 18  # The length of the address, the length of the prefix, and the address.
 
 
-cdef tuple endpoint_of(const u8 *address, u32 length, u32 port):
+cdef str text_of(const u8 *address, u32 length):
+    """Formats an address. IPv4 has its own loop, because inet_ntop() calls the slow sprintf()."""
     cdef char text[INET6_ADDRSTRLEN]
-    inet_ntop(AF_INET if length == 4 else AF_INET6, address, text, sizeof(text))
-    return text.decode("ascii"), port
+    cdef u32 at = 0, i, power
+    if length == 16:
+        return inet_ntop(AF_INET6, address, text, sizeof(text)).decode("ascii")
+    for i in range(4):
+        power = 100 if address[i] >= 100 else 10 if address[i] >= 10 else 1
+        while power:
+            text[at] = c'0' + address[i] // power % 10
+            at, power = at + 1, power // 10
+        text[at] = c'.'
+        at += 1
+    return PyUnicode_DecodeASCII(text, at - 1, NULL)
 
 
-cdef u32 frame_len_of(const xg_udp_ends *ends, Py_ssize_t payload_len, u32 mtu) except 0:
-    cdef Py_ssize_t most = min(mtu, 65535) - xg_ip_udp_len(ends)
-    if payload_len > most:
-        raise ValueError(f"the payload is {payload_len} bytes, but the MTU allows at most {most}")
-    return ends.link_len + xg_ip_udp_len(ends) + payload_len
-
-
-cdef bytes frame_of(const xg_udp_ends *ends, const Py_buffer *payload, u32 length):
-    cdef bytes frame = PyBytes_FromStringAndSize(NULL, length)
-    xg_write_datagram(<u8 *><char *>frame, ends, payload.buf, payload.len)
-    return frame
-
-
-def pack_datagram(bytes source not None, unsigned short source_port, bytes to not None,
-                  unsigned short port, payload, u32 mtu):
-    """Returns an IP packet with a UDP datagram. Both addresses have 4 bytes, or both have 16."""
-    cdef xg_udp_ends ends
-    cdef Py_buffer view
-    if len(source) != len(to) or len(to) not in (4, 16):
-        raise ValueError("the source and destination are of different address families")
-    ends.local_port, ends.remote_port = source_port, port
-    ends.address_len, ends.link_len = len(to), 0
-    memmove(ends.local, <const char *>source, len(to))
-    memmove(ends.remote, <const char *>to, len(to))
-    PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)
-    try:
-        return frame_of(&ends, &view, frame_len_of(&ends, view.len, mtu))
-    finally:
-        PyBuffer_Release(&view)
+cdef int check_length(const xg_udp_ends *ends, Py_ssize_t length) except -1:
+    cdef Py_ssize_t most = LENGTH_MAX - (28 if ends.address_len == 4 else 8)
+    if length > most:
+        raise ValueError(f"the payload is {length} bytes, but a datagram holds at most {most}")
+    return 0
 
 
 @cython.final
 @cython.no_gc
 @cython.auto_pickle(False)
-@cython.freelist(64)
+@cython.freelist(256)
 cdef class Datagram:
     """A datagram that a `UdpSocket` has received. It may be kept, and replied to at any time."""
 
     cdef readonly bytes payload
     """The datagram's data."""
     cdef UdpPort _port
-    cdef FramePool _pool
     cdef xg_udp_ends _ends
 
     @property
     def sender(self):
         """The sender's address and port, such as ("192.0.2.7", 40000)."""
-        return endpoint_of(self._ends.remote, self._ends.address_len, self._ends.remote_port)
+        return text_of(self._ends.remote, self._ends.address_len), self._ends.remote_port
 
     @property
     def destination(self):
         """The address and port to which the datagram was sent."""
-        return endpoint_of(self._ends.local, self._ends.address_len, self._ends.local_port)
+        return text_of(self._ends.local, self._ends.address_len), self._ends.local_port
 
     def reply(self, payload):
-        """Sends a datagram to the sender, by way of the router or host that delivered this one.
+        """Sends a datagram to the sender. It is dropped if the sender cannot be reached.
 
         Args:
             payload: a bytes-like object.
 
         Raises:
-            ValueError: the payload does not fit into the interface's MTU, or the socket is closed.
-            HostError: the kernel accepts no frames, because the interface is down or was removed.
+            ValueError: the payload is too long for UDP, or the socket is closed.
+            HostError: the interface was removed.
         """
+        if self._port is None:
+            raise ValueError("this object has no datagram")
         try:
-            self._queue(payload)
-            self._pool._flush()
+            self._port._reply(self, payload)
+            self._port._queues._flush()
         except OSError as error:
             raise self._port._send_error(error) from None
-
-    cdef int _queue(self, payload) except -1:
-        """Writes a reply to the TX ring."""
-        cdef FramePool pool = self._pool
-        cdef Py_buffer view
-        cdef u32 length
-        cdef u64 address
-        if pool is None:
-            raise ValueError("this object has no datagram")
-        PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)
-        try:
-            length = frame_len_of(&self._ends, view.len, self._port._mtu)
-            if length > pool._frame_size:
-                frame = frame_of(&self._ends, &view, length)
-                return pool._copy(<const char *>frame, length)
-            pool._make_room(length)
-            address = pool._alloc_frame()
-            xg_write_datagram(&pool._memory[address], &self._ends, view.buf, view.len)
-            pool._write(address, length, 0)
-            return 0
-        finally:
-            PyBuffer_Release(&view)
 
     def __repr__(self):
         return f"<Datagram of {len(self.payload or b'')} bytes from {self.sender}>"
@@ -129,73 +118,210 @@ cdef class Datagram:
 
 @cython.no_gc_clear
 cdef class UdpPort:
-    """Receives the datagrams of several sockets in round-robin order, without waiting.
+    """Receives and sends the datagrams of one port, without waiting.
+
+    The object closes none of the descriptors that it is given. Call `detach` before closing them.
 
     Args:
-        pools: the frame pool of each socket, at least one.
-        mtu: the interface's MTU.
-        send_error: turns an OSError of the kernel into the exception to raise.
+        number: the port number.
+        prefixes: the served destinations, as `ipaddress` networks.
+        epoll_fd: watches the AF_XDP sockets, `event_fd` and `receivers`.
+        event_fd: an eventfd, which is kept readable while the backlog has datagrams.
+        netlink_fd, ifindex, is_tracked: the fields of struct xg_route_cache.
+        receivers: the descriptors of the ordinary sockets.
+        senders: one of them for IPv4 and one for IPv6, or -1.
+        send_error: turns an OSError of an AF_XDP socket into the exception to raise.
     """
 
-    cdef tuple _pools
-    cdef Py_ssize_t _at
-    cdef u32 _mtu
+    cdef UdpQueues _queues
+    cdef unsigned short _number
+    cdef bytes _prefixes
+    cdef int _epoll_fd
+    cdef int _event_fd
+    cdef frozenset _receivers
+    cdef int _senders[2]
     cdef object _send_error
+    cdef object _backlog
+    cdef u32 _backlog_len
+    cdef Py_ssize_t _until_poll
+    cdef bint _is_open
+    cdef xg_route_cache *_routes
+    cdef u8 _buffer[LENGTH_MAX]
     cdef readonly u64 invalid
     """The number of frames that were dropped because they held no valid datagram."""
+    cdef readonly u64 unread
+    """The number of datagrams that were dropped because the backlog was full."""
+    cdef readonly u64 unsent
+    """The number of datagrams that were dropped because the send buffer was full."""
 
-    def __cinit__(self, pools, u32 mtu, send_error):
-        self._pools = tuple([<FramePool?>pool for pool in pools])
-        self._mtu = mtu
-        self._send_error = send_error
+    def __cinit__(self, UdpQueues queues not None, unsigned short number, prefixes, *,
+                  int epoll_fd, int event_fd, int netlink_fd, int ifindex, bint is_tracked,
+                  receivers, senders, send_error):
+        self._queues, self._number, self._send_error = queues, number, send_error
+        self._prefixes = b"".join([
+            bytes([one.max_prefixlen // 8, one.prefixlen]) + one[0].packed.ljust(16, b"\0")
+            for one in prefixes
+        ])
+        self._epoll_fd, self._event_fd = epoll_fd, event_fd
+        self._receivers = frozenset(receivers)
+        self._senders[0], self._senders[1] = senders
+        self._backlog = deque()
+        self._routes = <xg_route_cache *>calloc(1, sizeof(xg_route_cache))
+        if self._routes == NULL:
+            raise MemoryError()
+        self._routes.netlink_fd, self._routes.ifindex = netlink_fd, ifindex
+        self._routes.is_tracked = is_tracked
+        self._is_open = True
+        queues._add(self)
 
-    cdef Datagram _read(self, FramePool pool, const u8 *frame, u32 length):
-        cdef Datagram datagram = Datagram.__new__(Datagram)
-        cdef u32 payload_len = 0
-        cdef const u8 *payload = xg_read_datagram(frame, length, &datagram._ends, &payload_len)
-        if payload == NULL:
-            self.invalid += 1
-            return None
-        datagram.payload = PyBytes_FromStringAndSize(<const char *>payload, payload_len)
-        datagram._port, datagram._pool = self, pool
-        return datagram
+    def __dealloc__(self):
+        free(self._routes)
 
-    cdef Datagram _take(self, FramePool pool):
-        """Consumes the oldest frame, which must exist. Returns None if it is invalid."""
-        cdef u32 index = 0
-        cdef const xdp_desc *descriptor
-        xsk_ring_cons__peek(pool._rx, 1, &index)
-        descriptor = rx_desc(pool._rx, index)
-        if descriptor.options & CONTINUED:
-            xsk_ring_cons__cancel(pool._rx, 1)
-            joined = bytes(pool._next_packet())
-            return self._read(pool, joined, len(joined))
-        # Neither a Datagram nor bytes is tracked by the garbage collector, so no Python code runs.
-        try:
-            return self._read(pool, &pool._memory[descriptor.addr], descriptor.len)
-        finally:
-            pool._free_frame(descriptor.addr)
-            pool._received(1)
+    def detach(self):
+        """Stops using the rings and the descriptors. Later calls raise ValueError."""
+        if self._is_open:
+            self._is_open, self._backlog_len = False, 0
+            self._queues._ports.remove(self)
+            self._backlog.clear()
 
-    def receive(self, u32 most):
+    cdef int _check_open(self) except -1:
+        self._queues._check_open()
+        if not self._is_open:
+            raise ValueError("the socket is closed")
+        return 0
+
+    cdef bint _serves(self, const xg_udp_ends *ends) noexcept:
+        cdef const u8 *prefix = self._prefixes
+        cdef u32 whole, rest
+        if ends.local_port != self._number:
+            return False
+        for _ in range(len(self._prefixes) // PREFIX_SIZE):
+            whole, rest = prefix[1] // 8, prefix[1] % 8
+            if (prefix[0] == ends.address_len and not memcmp(prefix + 2, ends.local, whole)
+                    and not (rest and (prefix[2 + whole] ^ ends.local[whole]) >> (8 - rest))):
+                return True
+            prefix += PREFIX_SIZE
+        return False
+
+    # ---- receiving ----
+
+    cdef int _defer(self, Datagram datagram) except -1:
+        """Keeps a datagram that another port has taken from a ring."""
+        if self._backlog_len == BACKLOG_MAX:
+            self.unread += 1
+            return 0
+        self._backlog.append(datagram)
+        self._backlog_len += 1
+        if self._backlog_len == 1:
+            eventfd_write(self._event_fd, 1)
+        return 0
+
+    cdef Datagram _next(self):
+        """Returns the oldest datagram that has arrived through AF_XDP, or None."""
+        cdef eventfd_t count
+        if not self._backlog_len:
+            return self._queues._take(self)
+        self._backlog_len -= 1
+        if not self._backlog_len:
+            eventfd_read(self._event_fd, &count)
+        return self._backlog.popleft()
+
+    cdef int _read_socket(self, int fd, list found, Py_ssize_t most) except -1:
+        cdef Datagram datagram
+        cdef ssize_t length
+        for _ in range(most - len(found)):
+            datagram = Datagram.__new__(Datagram)
+            length = xg_receive_from_stack(fd, self._buffer, LENGTH_MAX, &datagram._ends)
+            if length < 0:
+                break
+            datagram._port, datagram._ends.local_port = self, self._number
+            if self._serves(&datagram._ends):  # A wildcard socket also gets other addresses.
+                datagram.payload = PyBytes_FromStringAndSize(<char *>self._buffer, length)
+                found.append(datagram)
+        return 0
+
+    cdef int _read_stack(self, list found, Py_ssize_t most) except -1:
+        """Reads the ordinary sockets. While they have datagrams, they alternate with the rings."""
+        cdef epoll_event events[EVENTS_MAX]
+        cdef int i
+        for i in range(epoll_wait(self._epoll_fd, events, EVENTS_MAX, 0)):
+            if events[i].data.fd in self._receivers:
+                self._read_socket(events[i].data.fd, found, most)
+        self._until_poll = 1 if found else POLL_AFTER
+        return 0
+
+    def receive(self, Py_ssize_t most):
         """Returns up to `most` waiting datagrams."""
         cdef list found = []
-        cdef FramePool pool
-        cdef u32 frames = 0
-        for _ in range(len(self._pools)):
-            self._at = (self._at + 1) % len(self._pools)
-            pool = self._pools[self._at]
-            while frames < most and pool._has_packets():
-                frames += 1
-                datagram = self._take(pool)
-                if datagram is not None:
-                    found.append(datagram)
-            if frames == most:
+        cdef Datagram datagram
+        self._check_open()
+        if self._until_poll <= 0:
+            self._read_stack(found, most)
+        while len(found) < most:
+            datagram = self._next()
+            if datagram is None:
                 break
+            found.append(datagram)
+            self._until_poll -= 1
+        if not found:
+            self._read_stack(found, most)
         return found
 
+    cpdef bint has_packets(self) noexcept:
+        """Returns whether a ring, the backlog or an ordinary socket has input."""
+        cdef epoll_event event
+        return self._is_open and (
+            self._queues._has_frames() or epoll_wait(self._epoll_fd, &event, 1, 0) > 0)
+
+    def prepare_wait(self):
+        """Returns True if there is input. Otherwise it hands all free frames to the kernel."""
+        self._check_open()
+        if self.has_packets():
+            return True
+        self._queues._flush()
+        for pool in self._queues._pools:
+            (<FramePool>pool).prepare_wait()
+        return False
+
+    # ---- sending ----
+
+    cdef int _send_by_ring(self, xg_udp_ends ends, const Py_buffer *payload) except -1:
+        """Writes a datagram to the TX ring. Returns False if it must go through the stack."""
+        if (self._queues._sender is not None and payload.len <= LENGTH_MAX
+                and xg_route_reply(self._routes, &ends, <const u8 *>payload.buf, payload.len)
+                and self._queues._write(&ends, payload)):
+            return True
+        self._queues._flush()  # The datagram must not overtake the earlier ones.
+        return False
+
+    cdef int _send_by_stack(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
+        """Sends a datagram through an ordinary socket, and returns 0 or the errno."""
+        self._check_open()
+        check_length(ends, payload.len)
+        cdef int code = xg_send_to_stack(self._senders[<int>(ends.address_len == 16)],
+                                         self._routes.ifindex, ends, payload.buf, payload.len)
+        self.unsent += code == EAGAIN
+        return code
+
+    cdef int _reply(self, Datagram datagram, payload) except -1:
+        """Sends or queues a reply, and returns False if it was dropped.
+
+        A failed route raises nothing, because anybody can forge a sender that has none.
+        """
+        cdef xg_udp_ends ends = datagram._ends
+        cdef Py_buffer view
+        if ends.is_broadcast:
+            memset(ends.local, 0, sizeof(ends.local))
+        PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)
+        try:
+            self._check_open()
+            xg_learn_route(self._routes, &ends)
+            return self._send_by_ring(ends, &view) or self._send_by_stack(&ends, &view) == 0
+        finally:
+            PyBuffer_Release(&view)
+
     def reply(self, datagrams, payloads):
-        """Replies to each datagram whose payload is not None, and returns their number."""
+        """Replies to each datagram whose payload is not None, and returns how many were sent."""
         cdef Py_ssize_t count = 0
         cdef Datagram datagram
         try:
@@ -204,12 +330,36 @@ cdef class UdpPort:
                     if datagram is None or datagram._port is not self:
                         raise ValueError("a datagram was not received by this socket")
                     if payload is not None:
-                        datagram._queue(payload)
-                        count += 1
+                        count += self._reply(datagram, payload)
             finally:
-                for pool in self._pools:
-                    if (<FramePool>pool)._unsubmitted:
-                        (<FramePool>pool)._flush()
+                self._queues._flush()
         except OSError as error:
             raise self._send_error(error) from None
         return count
+
+    def send_to(self, payload, bytes source not None, bytes to not None, unsigned short port):
+        """Sends a datagram through the stack. The addresses have 4 or 16 bytes.
+
+        Raises:
+            OSError: the kernel refused the datagram. A full send buffer drops it instead.
+        """
+        cdef xg_udp_ends ends
+        cdef Py_buffer view
+        if len(source) != len(to) or len(to) not in (4, 16):
+            raise ValueError("the source and destination are of different address families")
+        memset(&ends, 0, sizeof(ends))
+        ends.remote_port, ends.address_len = port, len(to)
+        memmove(ends.local, <const char *>source, len(to))
+        memmove(ends.remote, <const char *>to, len(to))
+        PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)
+        try:
+            code = self._send_by_stack(&ends, &view)
+        finally:
+            PyBuffer_Release(&view)
+        if code not in (0, EAGAIN):
+            raise OSError(code, os.strerror(code))
+
+    def flush(self):
+        """Sends the queued replies. Returns False if the kernel has left some on the TX ring."""
+        self._queues._flush()
+        return not self._queues._is_stalled

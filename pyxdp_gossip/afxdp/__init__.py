@@ -31,7 +31,7 @@ program, the program holds the map, and the map drops a socket when that socket 
     xsk_sockets.py    opens one socket for each RX queue
     shared_filter.py  lets several processes use one filter
     queue_watch.py    warns of RX queues that were added later
-    udp_socket.py     serves a UDP port on such sockets
+    udp_socket.py     serves a UDP port on such sockets, with the parts in udp/
     xsk_program.py    attaches the XDP program that redirects a queue to its socket
     closing.py        closes a socket at the end of `with` or `async with`
     xsk_types.py      defines a socket's statistics and ring addresses

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
 from operator import index
-from typing import Final
+from typing import ClassVar, Final, Protocol
 
 Numbers = int | Iterable[int] | None
 """One port or EtherType, several of them, or None."""
@@ -23,6 +23,19 @@ ADDRESS_KEY: Final = struct.Struct("=II16s")  # struct address_key
 MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
+class Filter(Protocol):
+    """The name of an XDP program's object file, and the content of its maps."""
+
+    OBJECT: ClassVar[str]
+
+    @property
+    def address_keys(self) -> tuple[bytes, ...]:
+        """The keys of the map `addresses`."""
+
+    def pack(self, ifindex: int) -> bytes:
+        """Returns the value of the map `filter`. Sockets share a program if this is equal."""
+
+
 @dataclass(frozen=True, slots=True)
 class FrameFilter:
     """The content of the program's maps.
@@ -31,6 +44,8 @@ class FrameFilter:
         bitmaps: the three bitmaps of `struct filter`.
         address_keys: the keys of the map `addresses`, sorted.
     """
+
+    OBJECT: ClassVar[str] = "xsk_filter"
 
     bitmaps: bytes
     address_keys: tuple[bytes, ...]

@@ -29,7 +29,7 @@ from typing import Final
 
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.errors import HostError, KernelError
 
 SLOT: Final = bytes(4)  # The key of the only element of the agent's program array.
 AGENT_WAIT_S: Final = 4.0
@@ -76,9 +76,10 @@ class Guest:
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
-            raise HostError(
+            raise KernelError(
                 f"{self._interface}: other AF_XDP sockets already share this interface with the "
-                "agent; close them first"
+                "agent; close them first",
+                errno.EBUSY,
             ) from None
         self._listener.listen()
 

@@ -10,10 +10,12 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
-from pyxdp_gossip._native.rings import PacketReader
-
 if TYPE_CHECKING:
     import asyncio
+
+    from _typeshed import HasFileno
+
+    from pyxdp_gossip._native.rings import PacketReader, UdpPort
 
 # The interval at which a waiting stream checks that its interfaces still exist. The kernel does not
 # wake a waiting socket when its interface is removed.
@@ -48,7 +50,7 @@ class LoopWaiter:
         reader: the sockets' rings.
     """
 
-    def __init__(self, sockets: Sequence[WaitableSocket], reader: PacketReader) -> None:
+    def __init__(self, sockets: Sequence[HasFileno], reader: PacketReader | UdpPort) -> None:
         self._reader = reader
         self._epoll = select.epoll()
         for socket in sockets:

@@ -15,7 +15,7 @@ from typing import Final, Self
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import shared_filter
-from pyxdp_gossip.afxdp.frame_filter import FrameFilter
+from pyxdp_gossip.afxdp.frame_filter import Filter
 from pyxdp_gossip.afxdp.guest import Guest
 from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
@@ -50,6 +50,8 @@ class ReceivePath:
 
     Attributes:
         xskmap: the map in which the sockets must register.
+        addresses: the filter's map of that name, or None without a filter.
+        is_attached_here: whether the program is neither the caller's nor behind an agent's.
         is_generic: whether the program runs in generic mode, so that the sockets need mode "skb".
         takes_all: whether the sockets get all frames, so that none is passed to the host.
     """
@@ -58,7 +60,7 @@ class ReceivePath:
         self,
         link: netlink.Link,
         mode: str,
-        wanted: FrameFilter | None,
+        wanted: Filter | None,
         xskmap: SocketMap | None,
         promiscuous: bool,
     ) -> None:
@@ -69,6 +71,8 @@ class ReceivePath:
             )
         self._link = link
         self.takes_all = not wanted and xskmap is None
+        self.addresses: BpfMap | None = None
+        self.is_attached_here = False
         self._users = 0
         self._in_child: list[Callable[[], None]] = []
         with ExitStack() as self._undo:
@@ -79,6 +83,7 @@ class ReceivePath:
                 self._on_exit(guest.close, guest.disown)
             else:
                 self._attach(wanted, XDP_MODES.get(mode, "auto"))
+                self.is_attached_here = True
             if promiscuous:
                 self._set_promiscuous()
             self.is_generic = libbpf.attached_mode(link.index) == "skb"
@@ -104,19 +109,20 @@ class ReceivePath:
             raise ValueError(f"xskmap is {given!r}, expected a map of type BPF_MAP_TYPE_XSKMAP")
         return BpfMap("xskmap", fd, shape.max_entries, shape.value_size)
 
-    def _load(self, wanted: FrameFilter | None, *, multi_buffer: bool) -> int:
+    def _load(self, wanted: Filter | None, *, multi_buffer: bool) -> int:
         """Loads the program, and returns its descriptor."""
-        name = "xsk_filter" if wanted else "xsk_all"
+        name = wanted.OBJECT if wanted else "xsk_all"
         loaded = BpfObject(name, multi_buffer=PROGRAM if multi_buffer else "")
         self._undo.enter_context(closing(loaded))
         if wanted:
             loaded.maps["filter"].update(bytes(4), wanted.pack(self._link.index))
+            self.addresses = loaded.maps["addresses"]
             for key in wanted.address_keys:
-                loaded.maps["addresses"].update(key, b"\1")
+                self.addresses.update(key, b"\1")
         self.xskmap = loaded.maps["xsks"]
         return loaded.program_fd(PROGRAM)
 
-    def _attach(self, wanted: FrameFilter | None, mode: str) -> None:
+    def _attach(self, wanted: Filter | None, mode: str) -> None:
         # With a large MTU, drivers accept only a program with multi-buffer support.
         is_jumbo = not fits_one_buffer(self._link.mtu, min(FRAME_SIZES))
         fd = self._load(wanted, multi_buffer=is_jumbo)
@@ -129,7 +135,7 @@ class ReceivePath:
             # Other sockets may join a filter, so it is not detached while they have its link.
             self._on_exit(link.close if wanted else link.remove, link.close)
 
-    def _join(self, wanted: FrameFilter, mode: str) -> bool:
+    def _join(self, wanted: Filter, mode: str) -> bool:
         index = self._link.index
         if libbpf.attached_names(index) != PROGRAM or mode not in (
             "auto",
@@ -137,7 +143,7 @@ class ReceivePath:
         ):
             return False
         if joined := shared_filter.join(index, wanted, self._undo):
-            link, self.xskmap = joined
+            link, self.xskmap, self.addresses = joined
             self._in_child.append(link.close)
         return joined is not None
 

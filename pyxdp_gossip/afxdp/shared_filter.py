@@ -10,16 +10,16 @@ from __future__ import annotations
 import os
 from contextlib import ExitStack
 
-from pyxdp_gossip.afxdp.frame_filter import FrameFilter
+from pyxdp_gossip.afxdp.frame_filter import Filter
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap, PinnedLink
 from pyxdp_gossip.bpf.libxdp import lib
 
-ARRAY, XSKMAP = 2, 17  # BPF_MAP_TYPE_ARRAY and BPF_MAP_TYPE_XSKMAP
+ARRAY, LPM_TRIE, XSKMAP = 2, 11, 17  # These are values of enum bpf_map_type.
 
 
-def join(ifindex: int, wanted: FrameFilter, undo: ExitStack) -> tuple[PinnedLink, BpfMap] | None:
-    """Returns the link and the XSKMAP of the attached program, if it has exactly this filter.
+def join(ifindex: int, wanted: Filter, undo: ExitStack) -> tuple[PinnedLink, BpfMap, BpfMap] | None:
+    """Returns the attached program's link, XSKMAP and addresses, if it has exactly this filter.
 
     Args:
         undo: closes the descriptors.
@@ -37,10 +37,12 @@ def join(ifindex: int, wanted: FrameFilter, undo: ExitStack) -> tuple[PinnedLink
             if (fd := lib.bpf_map_get_fd_by_id(map_id)) >= 0:
                 opened.callback(os.close, fd)
                 shape = libbpf.map_shape(fd)
-                maps[shape.kind] = BpfMap("xsks", fd, shape.max_entries, shape.value_size)
-        if not (attached and maps.keys() >= {ARRAY, XSKMAP}):
+                maps[shape.kind] = BpfMap(
+                    "xsks", fd, shape.max_entries, shape.value_size, shape.key_size
+                )
+        if not (attached and maps.keys() >= {ARRAY, LPM_TRIE, XSKMAP}):
             return None
         if maps[ARRAY].lookup(bytes(4)) != wanted.pack(ifindex):
             return None
         undo.push(opened.pop_all())
-        return attached, maps[XSKMAP]
+        return attached, maps[XSKMAP], maps[LPM_TRIE]

@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
-from dataclasses import astuple
+from collections.abc import Iterable, Sequence
+from dataclasses import fields
 from operator import index
 from typing import TYPE_CHECKING, Self
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.closing import Closing
-from pyxdp_gossip.afxdp.frame_filter import Addresses, Numbers, make_filter
+from pyxdp_gossip.afxdp.frame_filter import Addresses, Filter, Numbers, make_filter
 from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter, deadline_of
 from pyxdp_gossip.afxdp.packet_io import make_waiter
 from pyxdp_gossip.afxdp.packet_stream import PacketStream, let_others_run, wait_for_any
@@ -25,6 +25,14 @@ if TYPE_CHECKING:
     from typing_extensions import Buffer
 
     from pyxdp_gossip.afxdp.xsk_types import Words
+
+
+def queue_numbers(link: netlink.Link, queues: Iterable[int] | None) -> Sequence[int]:
+    """Returns the numbers of the argument `queues` in order. Raises ValueError if it is empty."""
+    numbers = range(link.rx_queues) if queues is None else sorted(set(map(index, queues)))
+    if not numbers:
+        raise ValueError(f"queues is empty, expected queue numbers in 0..{link.rx_queues - 1}")
+    return numbers
 
 
 class XskSockets(tuple[XskSocket, ...], Closing):
@@ -72,11 +80,22 @@ class XskSockets(tuple[XskSocket, ...], Closing):
             HostError: the kernel refused, or another XDP program is attached. The message suggests
                 a remedy.
         """
-        # The queues are counted first, because attaching an XDP program may change their number.
         link, wanted = netlink.link(interface), make_filter(udp, tcp, ether_type, address)
-        numbers = range(link.rx_queues) if queues is None else sorted(set(map(index, queues)))
-        if not numbers:
-            raise ValueError(f"queues is empty, expected queue numbers in 0..{link.rx_queues - 1}")
+        return cls._open(link, wanted, queues, mode, frames, xskmap, promiscuous)
+
+    @classmethod
+    def _open(
+        cls,
+        link: netlink.Link,
+        wanted: Filter | None,
+        queues: Iterable[int] | None,
+        mode: str,
+        frames: int | None,
+        xskmap: SocketMap | None = None,
+        promiscuous: bool = False,
+    ) -> Self:
+        # The queues are counted first, because attaching an XDP program may change their number.
+        numbers = queue_numbers(link, queues)
         arena = Arena(len(numbers))
         with (
             ReceivePath(link, mode, wanted, xskmap, promiscuous) as path,
@@ -94,12 +113,12 @@ class XskSockets(tuple[XskSocket, ...], Closing):
     @property
     def interface(self) -> str:
         """The interface's name."""
-        return self[0].interface
+        return self[0].interface if self else ""
 
     @property
     def mode(self) -> str:
-        """The sockets' mode: "zero-copy", "copy" or "skb"."""
-        return self[0].mode
+        """The sockets' mode: "zero-copy", "copy" or "skb". It is "" if there are none."""
+        return self[0].mode if self else ""
 
     def packets(self, timeout_s: float | None = None) -> PacketStream:
         """Returns the packets of all queues as one stream, like `XskSocket.packets`.
@@ -154,9 +173,9 @@ class XskSockets(tuple[XskSocket, ...], Closing):
 
     def statistics(self) -> XskStatistics:
         """Returns the kernel's counters, summed over the sockets."""
-        return XskStatistics(
-            *map(sum, zip(*(astuple(one.statistics()) for one in self), strict=True))
-        )
+        each = [one.statistics() for one in self]
+        names = (field.name for field in fields(XskStatistics))
+        return XskStatistics(*(sum(getattr(one, name) for one in each) for name in names))
 
     def _waiter(self) -> LoopWaiter:
         if self._own_waiter is None:

@@ -554,7 +554,8 @@ def attach_xdp(
             )
         except KernelError as error:
             if error.code in OCCUPIED_ERRNOS and attached_mode(ifindex):
-                raise HostError(f"{error}; currently attached: {attached_names(ifindex)}") from None
+                text = f"{error}; currently attached: {attached_names(ifindex)}"
+                raise KernelError(text, error.code) from None
             if attempt == wanted[-1]:
                 raise
         else:

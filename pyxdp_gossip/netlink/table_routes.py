@@ -12,7 +12,7 @@ import errno
 import socket
 from dataclasses import dataclass
 from ipaddress import collapse_addresses, ip_address, ip_network
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pyxdp_gossip.netlink.interfaces import RT_SCOPE_UNIVERSE
 from pyxdp_gossip.netlink.messages import (
@@ -44,7 +44,7 @@ from pyxdp_gossip.session import Address, Prefix
 ROUTE_PROTOCOL: Final = NEIGHBOUR_PROTOCOL
 """Marks this program's routes ("proto 88" in `ip route`). Other routes are never changed."""
 RTM_NEWROUTE, RTM_DELROUTE = 24, 25
-RTN_BLACKHOLE: Final = 6
+RTN_BROADCAST, RTN_BLACKHOLE = 3, 6
 # The placeholder for the 8-bit table field of struct rtmsg. The real table id is sent in RTA_TABLE,
 # which can hold any id.
 RT_TABLE_UNSPEC: Final = 0
@@ -85,17 +85,37 @@ def routes_of(table: int, *, marked: bool = True) -> list[TableRoute]:
     return [one for one in found if (one.protocol == ROUTE_PROTOCOL) == marked]
 
 
+class LocalRoute(NamedTuple):
+    """Destinations that this host accepts, and the index of the interface that has them."""
+
+    prefix: Prefix
+    ifindex: int
+    is_broadcast: bool
+
+
+def local_routes() -> list[LocalRoute]:
+    """Returns this host's own and broadcast addresses, and its local routes (AnyIP).
+
+    Raises:
+        HostError: The kernel rejected the query.
+    """
+    found = []
+    for message in _dump(RT_TABLE_LOCAL):
+        (_, length, _, _, _, _, _, kind, _), values = read(message, ROUTE)
+        if kind in (RTN_LOCAL, RTN_BROADCAST) and length:
+            prefix, index = ip_network((values[RTA_DST], length)), number(values.get(RTA_OIF))
+            found.append(LocalRoute(prefix, index, kind == RTN_BROADCAST))
+    return found
+
+
 def loopback_prefixes() -> list[Prefix]:
     """Returns the addresses on `lo` and its local routes (AnyIP), without 127.0.0.0/8 and ::1.
 
     Raises:
         HostError: The kernel rejected the query.
     """
-    found: set[Any] = set()
-    for message in _dump(RT_TABLE_LOCAL):
-        (_, length, _, _, _, _, _, kind, _), values = read(message, ROUTE)
-        if kind == RTN_LOCAL and number(values.get(RTA_OIF)) == LOOPBACK_IFINDEX and length:
-            found.add(ip_network((values[RTA_DST], length)))
+    on_loopback = (one for one in local_routes() if one.ifindex == LOOPBACK_IFINDEX)
+    found: set[Any] = {one.prefix for one in on_loopback if not one.is_broadcast}
     wanted = [one for one in found if not (one.is_loopback or one.is_link_local)]
     by_version = ([one for one in wanted if one.version == version] for version in (4, 6))
     return [prefix for some in by_version for prefix in collapse_addresses(some)]

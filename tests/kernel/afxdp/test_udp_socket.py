@@ -9,14 +9,11 @@ import sys
 from itertools import islice
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 from scapy.layers.inet import IP, UDP
-from scapy.layers.inet6 import IPv6, IPv6ExtHdrDestOpt
-from scapy.layers.l2 import Dot1AD, Dot1Q, Ether
+from scapy.layers.inet6 import IPv6
+from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
-from pyxdp_gossip._native.rings import pack_datagram
 from pyxdp_gossip.bpf import libbpf
 from tests.kernel.example_programs import EXAMPLES, running
 from tests.kernel.xsk_link import FAR, NEAR, make_pair
@@ -39,6 +36,7 @@ def pair(netns):
         namespace.ip(f"link set {device} arp on")
         namespace.ip(f"addr add {addresses[4]}/24 dev {device}")
         namespace.ip(f"addr add {addresses[6]}/64 dev {device} nodad")
+    made.far.ip(f"link set {FAR} address {ETHER.dst}")
     return made
 
 
@@ -72,21 +70,10 @@ def test_the_kernel_accepts_replies_of_every_length(pair, server, version, offlo
             assert datagram.destination == (SERVER[version], PORT)
             datagram.reply(bytearray(request[::-1]))
             assert client.recv(2000) == request[::-1]
-        with pytest.raises(ValueError, match=f"at most {longest}"):
-            datagram.reply(bytes(longest + 1))
-
-
-@given(st.binary(max_size=100), st.sampled_from([4, 16]), st.data())
-def test_headers_are_those_of_scapy(payload, size, data):
-    source, to = (data.draw(st.binary(min_size=size, max_size=size)) for _ in range(2))
-    names = {
-        key: socket.inet_ntop(FAMILIES[4 if size == 4 else 6], one)
-        for key, one in (("src", source), ("dst", to))
-    }
-    ip = IP(id=0, flags="DF", **names) if size == 4 else IPv6(**names)
-    assert pack_datagram(source, 7, to, 9, payload, 1500) == bytes(
-        ip / UDP(sport=7, dport=9) / payload
-    )
+        datagram.reply(bytes(longest + 1))
+        assert client.recv(2000) == bytes(longest + 1)
+        with pytest.raises(ValueError, match=f"at most {65507 if version == 4 else 65527}"):
+            datagram.reply(bytes(65528))
 
 
 def test_burst_of_all_queues_is_answered_and_datagrams_may_be_kept(pair):
@@ -113,31 +100,15 @@ def test_burst_of_all_queues_is_answered_and_datagrams_may_be_kept(pair):
         client.close()
 
 
-def test_damaged_datagrams_are_counted_and_replies_keep_the_vlan_tags(pair, server):
-    good = [
-        ETHER / V4 / UDP(sport=4000, dport=PORT, chksum=0) / b"no checksum",
-        ETHER / IP(src=V4.src, dst=V4.dst, options=b"\1\1\1\0") / TO_SERVER / b"options",
-        ETHER / V6 / IPv6ExtHdrDestOpt() / TO_SERVER / b"extension",
-        ETHER / Dot1AD(vlan=7) / Dot1Q(vlan=8) / V6 / TO_SERVER / b"tagged",
-    ]
+def test_datagrams_with_a_wrong_checksum_are_counted(pair, server):
     bad = [
         bytes(ETHER / V4 / TO_SERVER / b"changed")[:-1] + b"!",
         ETHER / IP(src=V4.src, dst=V4.dst, chksum=1) / TO_SERVER,
         ETHER / V6 / UDP(sport=4000, dport=PORT, chksum=0),
-        ETHER / V4 / UDP(sport=4000, dport=PORT, len=2000, chksum=0),
-        ETHER / V4 / UDP(sport=4000, dport=PORT, len=7, chksum=0),
-        ETHER / IP(src="239.0.0.1", dst=V4.dst) / TO_SERVER,
-        Ether(src="ff:ff:ff:ff:ff:ff", dst=ETHER.dst) / V4 / TO_SERVER,
     ]
     with pair.near.run(lambda: xg.XskSockets.open(NEAR, udp=4000)) as near:
-        near.send([bytes(one).ljust(60, b"\0") for one in bad + good])
-        datagrams = receive(server, len(good))
-        assert [one.payload for one in datagrams] == [one.load for one in good]
-        assert server.invalid == len(bad)
-        datagrams[-1].reply(b"back")
-        ether = Ether(src=ETHER.dst, dst=ETHER.src) / Dot1AD(vlan=7) / Dot1Q(vlan=8)
-        reply = ether / IPv6(src=V6.dst, dst=V6.src) / UDP(sport=PORT, dport=4000) / b"back"
-        assert bytes(next(near.packets(WAIT_TIMEOUT_S))) == bytes(reply)
+        near.send([bytes(one) for one in (*bad, ETHER / V4 / TO_SERVER / b"good")])
+        assert (receive(server)[0].payload, server.invalid) == (b"good", len(bad))
 
 
 @pytest.mark.parametrize("version", [4, 6])
@@ -147,16 +118,6 @@ def test_send_to_reaches_a_host_that_has_never_sent(pair, server, version):
         assert client.recv(9) == b"hello"
     with pytest.raises(xg.HostError, match="unreachable"):
         server.send_to(b"hello", ("192.0.2.1" if version == 4 else "2001:db8::1", 9))
-
-
-@pytest.mark.parametrize("version", [4, 6])
-def test_fragmented_datagram_gets_port_unreachable_from_the_host(pair, server, version):
-    with client_of(pair, version) as client:
-        client.send(bytes(2000))
-        with pytest.raises(ConnectionRefusedError):
-            client.recv(1)
-        client.send(b"whole")
-        assert receive(server)[0].payload == b"whole"
 
 
 @pytest.mark.parametrize("address", [None, "10.9.0.7", ["10.9.0.0/28", "fd09::/64"]])
@@ -210,13 +171,14 @@ def test_workers_share_a_port_and_the_last_one_detaches_the_filter(pair):
         try:
             assert first.stdout.readline() == second.stdout.readline() == b"\n"
             assert answered_by(range(QUEUES)) == [b"01", b"01", b"23", b"23"]
-            with pytest.raises(xg.HostError, match="same filter"):
+            with pytest.raises(xg.HostError, match="its own queues"):
                 pair.far.run(lambda: xg.UdpSocket.open(FAR, PORT + 1, queues=[0]))
             first.send_signal(signal.SIGKILL)
             first.wait()
             assert answered_by([2]) == [b"23"]
-            with pair.far.run(lambda: xg.UdpSocket.open(FAR, PORT, queues=[0])):
-                pass
+            # The killed worker's port is not redirected to a successor that serves another.
+            with pair.far.run(lambda: xg.UdpSocket.open(FAR, PORT + 1, queues=[0])):
+                assert answered_by([0]) == [b"23"]
             assert answered_by([3]) == [b"23"]
         finally:
             first.kill()

@@ -8,16 +8,17 @@ from array import array
 
 import pytest
 import uvloop
+from scapy.layers.inet import IP, UDP
+from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
-from pyxdp_gossip._native.rings import pack_datagram
 from tests.kernel.xsk_link import FAR, NEAR, make_pair
 from tests.waiting import WAIT_TIMEOUT_S
 
 ADDRESS = "10.9.0.7"
-FRAME = bytes.fromhex("020000000007 020000000001 0800") + pack_datagram(
-    bytes([10, 9, 0, 1]), 4000, socket.inet_aton(ADDRESS), 7, bytes(20), 1500
-)
+MAC = "02:00:00:00:00:07"
+LINK = Ether(src="02:00:00:00:00:01", dst=MAC)
+FRAME = bytes(LINK / IP(src="10.9.0.1", dst=ADDRESS) / UDP(sport=4000, dport=7) / bytes(20))
 
 
 async def readable_bursts(opened):
@@ -57,6 +58,7 @@ class Scene:
 @pytest.fixture(params=STREAMS)
 def scene(request, netns):
     pair, (opener, stream) = make_pair(netns, queues=2), STREAMS[request.param]
+    pair.far.ip(f"link set {FAR} address {MAC}")
     with (
         pair.far.run(opener) as opened,
         pair.near.run(lambda: xg.XskSocket.open(NEAR, 0, receive=False)) as sender,

@@ -1,0 +1,104 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
+/*
+ * Redirects the plain datagrams of the open UDP ports to the AF_XDP socket of their RX queue.
+ *
+ * Each port also has an ordinary socket. So this program does not repeat the stack's rules for
+ * unusual frames, but passes those frames: the stack either drops them or delivers them there.
+ * afxdp/udp/udp_filter.py fills the maps.
+ */
+#include <linux/bpf.h>
+#include <bpf/bpf_helpers.h>
+
+#include "packet/packet_parse.h"
+
+#define QUEUES 1024 /* The number of RX queues in the socket map, which is more than any NIC has. */
+
+struct filter {
+	__u32 ifindex;
+	__u16 frame_max;	/* The longest frame that fits into the MTU and into one buffer. */
+	__u8 mac[6];
+};
+
+/* A key with a port is a destination that the process on this queue serves. A key without a port
+ * is a source whose datagrams are left to the stack. */
+struct address_key {
+	__u32 prefix_len;
+	__u16 queue;
+	__u16 port;
+	__u32 family;
+	__u32 address_be[4];
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
+	__uint(max_entries, 1 << 22);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct address_key);
+	__type(value, __u8);
+} addresses SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct filter);
+} filter SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_XSKMAP);
+	__uint(max_entries, QUEUES);
+	__type(key, __u32);
+	__type(value, __u32);
+} xsks SEC(".maps");
+
+static __always_inline int is_listed(__u16 queue, __u16 port, __u32 family,
+				     const __u32 address_be[4])
+{
+	struct address_key key = { 64 + 128, queue, port, family, {} };
+
+	__builtin_memcpy(key.address_be, address_be, sizeof(key.address_be));
+	return bpf_map_lookup_elem(&addresses, &key) != NULL;
+}
+
+/* Returns whether a frame is a whole datagram to this host's MAC address, with no VLAN tag, IP
+ * option or extension header. */
+static __always_inline int is_plain(const void *data, const void *end, const struct filter *wanted,
+				    const struct xg_packet *packet)
+{
+	__u32 ip_header_len = packet->family == 4 ? XG_IPV4_LEN : XG_IPV6_LEN;
+	const struct xg_udp *udp = data + XG_ETH_LEN + ip_header_len;
+	const struct xg_eth *eth = data;
+	__u8 difference = 0;
+
+	if (packet->protocol != XG_PROTO_UDP || packet->fragment ||
+	    packet->l4_offset != XG_ETH_LEN + ip_header_len || (const void *)(eth + 1) > end ||
+	    (const void *)(udp + 1) > end)
+		return 0;
+	for (int i = 0; i < 6; i++)
+		difference |= eth->destination[i] ^ wanted->mac[i];
+	return !difference && udp->source_port_be && udp->destination_port_be &&
+	       XG_BE16(udp->len_be) == packet->ip_len - ip_header_len;
+}
+
+SEC("xdp")
+int xg_to_socket(struct xdp_md *ctx)
+{
+	void *data = (void *)(long)ctx->data;
+	void *end = (void *)(long)ctx->data_end;
+	__u32 first = 0, queue = ctx->rx_queue_index;
+	const struct filter *wanted = bpf_map_lookup_elem(&filter, &first);
+	struct xg_packet packet = {};
+
+	/* Behind an agent's XDP program, this one also sees the frames of the other uplinks. */
+	if (!wanted || ctx->ingress_ifindex != wanted->ifindex ||
+	    xg_parse_frame(data, end, &packet) != XG_PARSE_OK ||
+	    !is_plain(data, end, wanted, &packet) || bpf_xdp_get_buff_len(ctx) > wanted->frame_max)
+		return XDP_PASS;
+	if (!is_listed(queue, XG_BE16(packet.destination_port_be), packet.family,
+		       packet.destination_be) ||
+	    is_listed(0, 0, packet.family, packet.source_be))
+		return XDP_PASS;
+	return bpf_redirect_map(&xsks, queue, XDP_PASS);
+}
+
+char LICENSE[] SEC("license") = "Dual BSD/GPL";

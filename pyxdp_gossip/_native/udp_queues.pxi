@@ -1,0 +1,157 @@
+# SPDX-License-Identifier: BSD-2-Clause
+# Shares an interface's AF_XDP sockets among the UDP ports of a process. rings.pyx includes this
+# file. The rule at the top of frame_pool.pxi applies here too.
+
+from cpython.buffer cimport PyBUF_SIMPLE
+from cpython.bytes cimport PyBytes_FromStringAndSize
+
+cdef extern from "io/udp_frame.h" nogil:
+    struct xg_udp_ends:
+        u8 local[16]
+        u8 remote[16]
+        unsigned short local_port
+        unsigned short remote_port
+        u8 address_len
+        u8 is_broadcast
+    int xg_family(u32 address_len)
+    const u8 *xg_read_datagram(const u8 *frame, u32 length, xg_udp_ends *ends, u32 *payload_len)
+    u32 xg_ip_udp_len(const xg_udp_ends *ends)
+    void xg_write_datagram(u8 *frame, const xg_udp_ends *ends, const void *payload, u32 length)
+
+cdef enum:
+    # The most frames of other ports, or invalid ones, that one search for a datagram skips.
+    SKIPPED_MAX = 256
+    # A NIC empties its TX ring within this many sleeps, unless its link is down or paused.
+    STALL_NAPS = 20
+
+
+@cython.final
+@cython.no_gc_clear
+cdef class UdpQueues:
+    """Distributes received datagrams to their ports, and sends the ports' replies.
+
+    The kernel allows one AF_XDP socket on a queue. So whichever port reads a ring moves the other
+    ports' datagrams to their backlogs.
+
+    Args:
+        pools: the frame pool of each socket. Without any, all traffic goes through the stack.
+    """
+
+    cdef tuple _pools
+    cdef FramePool _sender  # All replies leave by the first queue, which keeps them in order.
+    cdef Py_ssize_t _at
+    cdef u32 _left  # The number of frames to read from this pool before moving to the next.
+    cdef list _ports
+    cdef bint _was_shared
+    cdef bint _is_stalled  # The kernel has left frames on the TX ring.
+
+    def __cinit__(self, pools):
+        self._pools = tuple([<FramePool?>pool for pool in pools])
+        self._sender = self._pools[0] if self._pools else None
+        self._ports = []
+
+    cdef void _add(self, UdpPort port):
+        self._ports.append(port)
+        self._was_shared |= len(self._ports) > 1
+
+    # ---- receiving ----
+
+    cdef bint _has_frames(self) noexcept:
+        cdef FramePool pool
+        for pool in self._pools:
+            if pool._rx != NULL and xg_cons_fresh(pool._rx):
+                return True
+        return False
+
+    cdef FramePool _next_pool(self):
+        """Returns a pool that has a frame, or None. The pools take turns."""
+        cdef Py_ssize_t count = len(self._pools)
+        cdef FramePool pool
+        for _ in range(count + 1 if count else 0):
+            pool = <FramePool>self._pools[self._at]
+            if self._left and pool._has_packets():
+                self._left -= 1
+                return pool
+            self._at, self._left = (self._at + 1) % count, BURST
+        return None
+
+    cdef Datagram _take(self, UdpPort reader):
+        """Returns the next datagram of the rings that is for `reader`, or None."""
+        cdef FramePool pool
+        cdef Datagram datagram
+        for _ in range(SKIPPED_MAX):
+            pool = self._next_pool()
+            if pool is None:
+                break
+            datagram = self._consume(pool, reader)
+            if datagram is not None:
+                if datagram._port is reader:
+                    return datagram
+                datagram._port._defer(datagram)
+        return None
+
+    cdef Datagram _consume(self, FramePool pool, UdpPort reader):
+        """Consumes the oldest frame, which must exist. Returns None if no port gets it."""
+        cdef u32 index = 0
+        cdef const xdp_desc *descriptor
+        xsk_ring_cons__peek(pool._rx, 1, &index)
+        descriptor = rx_desc(pool._rx, index)
+        if descriptor.options & CONTINUED:
+            xsk_ring_cons__cancel(pool._rx, 1)
+            joined = bytes(pool._next_packet())
+            return self._parse(joined, len(joined), reader)
+        # Neither a Datagram nor bytes is tracked by the garbage collector, so no Python code runs.
+        try:
+            return self._parse(&pool._memory[descriptor.addr], descriptor.len, reader)
+        finally:
+            pool._free_frame(descriptor.addr)
+            pool._received(1)
+
+    cdef Datagram _parse(self, const u8 *frame, u32 length, UdpPort reader):
+        cdef Datagram datagram = Datagram.__new__(Datagram)
+        cdef u32 payload_len = 0
+        cdef const u8 *payload = xg_read_datagram(frame, length, &datagram._ends, &payload_len)
+        datagram._port = self._port_of(&datagram._ends, reader)
+        cdef UdpPort counter = reader if datagram._port is None else datagram._port
+        counter.invalid += payload == NULL
+        if payload == NULL or datagram._port is None:
+            return None
+        datagram.payload = PyBytes_FromStringAndSize(<const char *>payload, payload_len)
+        return datagram
+
+    cdef UdpPort _port_of(self, const xg_udp_ends *ends, UdpPort reader):
+        """Returns the port that serves a destination, or None if it has been closed."""
+        cdef UdpPort port
+        if not self._was_shared:  # The XDP program has checked the address.
+            return reader if ends.local_port == reader._number else None
+        for port in self._ports:
+            if port._serves(ends):
+                return port
+        return None
+
+    # ---- sending ----
+
+    cdef int _check_open(self) except -1:
+        return 0 if self._sender is None else self._sender._check_open()
+
+    cdef int _write(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
+        """Writes a datagram to the TX ring. Returns False if the ring cannot take it now."""
+        cdef FramePool pool = self._sender
+        cdef u32 length = ETH_LEN + xg_ip_udp_len(ends) + payload.len
+        cdef u64 address
+        if self._is_stalled or pool._free == 0 or pool._unsubmitted >= SEND_BURST:
+            self._flush()
+            pool._reap()
+        if self._is_stalled or pool._free == 0 or length > pool._frame_size:
+            return False
+        address = pool._alloc_frame()
+        xg_write_datagram(&pool._memory[address], ends, payload.buf, payload.len)
+        pool._write(address, length, 0)
+        return True
+
+    cdef int _flush(self) except -1:
+        """Passes the written datagrams to the kernel. It does not wait for a link that is down."""
+        cdef u32 naps = 0 if self._is_stalled else STALL_NAPS
+        if self._sender is not None and (self._is_stalled or self._sender._unsubmitted):
+            self._is_stalled = not self._sender._try_flush(naps)
+        return 0

@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Opens the AF_XDP sockets of an interface once, for all UDP ports of this process."""
+
+from __future__ import annotations
+
+import errno
+import os
+import threading
+import warnings
+import weakref
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip._native.rings import UdpQueues
+from pyxdp_gossip.afxdp.frame_filter import IpPrefix
+from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
+from pyxdp_gossip.afxdp.xsk import MODES
+from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, queue_numbers
+from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.errors import HostError, KernelError
+
+TAKEN: Final = (
+    "another process has AF_XDP sockets or an XDP program there; open all ports in one process, or "
+    "give each process its own queues="
+)
+
+
+class FastPath:
+    """AF_XDP sockets, which are closed when the last of their ports is.
+
+    Attributes:
+        sockets: one socket for each queue. It is empty if the interface has no fast path.
+        queues: the native side of the sockets.
+        is_tracked: whether an agent may be learning sessions from the replies on this interface.
+            Below a device with generic XDP, such as a VLAN, an agent may start at any time.
+    """
+
+    def __init__(self, sockets: XskSockets) -> None:
+        self.sockets = sockets
+        self.queues = UdpQueues([one._rx_frame_pool() for one in sockets])
+        path = sockets[0]._path if sockets else None
+        self.is_tracked = path is not None and (path.is_generic or not path.is_attached_here)
+        self._addresses: BpfMap | None = None
+        self._keys: set[bytes] = set()
+        self._ports = 0
+        self._process = os.getpid()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether another port can use the sockets."""
+        return bool(self.sockets) and all(one.fd >= 0 for one in self.sockets)
+
+    def _own_filter(self) -> None:
+        """Removes the ports that a killed process has left on these queues of a shared filter."""
+        path, queues = self.sockets[0]._path, {one.queue for one in self.sockets}
+        assert path is not None
+        self._addresses = addresses = path.addresses
+        assert addresses is not None
+        for key in [one for one in addresses.each_key() if queue_of(one) in queues]:
+            addresses.delete(key)
+
+    @contextmanager
+    def serving(self, port: int, prefixes: Sequence[IpPrefix]) -> Iterator[None]:
+        """Redirects the datagrams to a port for as long as the context lasts.
+
+        Raises:
+            HostError: this process already serves the port, or the kernel refused.
+        """
+        keys = address_keys([one.queue for one in self.sockets], port, prefixes)
+        with _lock:
+            if keys & self._keys:
+                text = f"cannot serve UDP port {port} twice on a queue of {self.sockets.interface}"
+                raise KernelError(text, errno.EADDRINUSE)
+            self._keys |= keys
+            self._ports += 1
+        try:
+            for key in keys if self._addresses else ():
+                assert self._addresses is not None
+                self._addresses.update(key, b"\1")
+            yield
+        finally:
+            self._release(keys)
+
+    def _release(self, keys: set[bytes]) -> None:
+        with _lock:
+            self._keys -= keys
+            self._ports -= 1
+            if self._addresses and self.is_open and os.getpid() == self._process:
+                for key in keys:
+                    self._addresses.delete(key)
+            if not self._ports:
+                self.sockets.close()
+
+
+# A signal handler or the garbage collector may close a port in the thread that holds this lock.
+_lock = threading.RLock()
+_open_paths: weakref.WeakValueDictionary[object, FastPath] = weakref.WeakValueDictionary()
+os.register_at_fork(after_in_child=_lock._at_fork_reinit)  # type: ignore[attr-defined]
+
+
+@contextmanager
+def fast_path_of(
+    link: netlink.Link, queues: Iterable[int] | None, mode: str, frames: int | None
+) -> Iterator[FastPath]:
+    """Yields this process's sockets on these queues, and opens them if necessary.
+
+    Add the port within the context, so that no other thread closes the sockets in between.
+
+    Raises:
+        ValueError: an argument is out of range, or `mode` differs from that of the open sockets.
+        HostError: the kernel refused.
+    """
+    if mode not in MODES:
+        raise ValueError(f"mode is {mode!r}, expected one of {', '.join(MODES)}")
+    numbers = None if queues is None else tuple(queue_numbers(link, queues))
+    key = netlink.netns_cookie(), link.index, numbers
+    with _lock:
+        path = _open_paths.get(key)
+        if path is None or not path.is_open:
+            path = _open_paths[key] = _open(link, numbers, mode, frames)
+        elif mode not in ("auto", path.sockets.mode):
+            used = path.sockets.mode
+            raise ValueError(f'mode is {mode!r}, but the other ports on {link.name} use "{used}"')
+        try:
+            yield path
+        finally:
+            if not path._ports:
+                path.sockets.close()
+
+
+def _open(
+    link: netlink.Link, queues: Sequence[int] | None, mode: str, frames: int | None
+) -> FastPath:
+    """Opens the sockets. If the caller made no choice, the stack may serve the port alone."""
+    obstacle = "it is not an Ethernet device"
+    if any(link.mac):
+        try:
+            path = FastPath(XskSockets._open(link, make_udp_filter(link), queues, mode, frames))
+        except KernelError as error:
+            if error.code not in (errno.EBUSY, errno.EEXIST):
+                raise
+            obstacle = TAKEN
+        else:
+            path._own_filter()
+            return path
+    if queues is not None or mode != "auto":
+        raise HostError(f"cannot use AF_XDP on {link.name}: {obstacle}")
+    warnings.warn(f"only an ordinary socket serves {link.name}: {obstacle}", RuntimeWarning, 1)
+    return FastPath(XskSockets())

@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Joins the fast path and the ordinary sockets of one UDP port behind one descriptor."""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import socket
+import warnings
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from functools import partial
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip._native.rings import UdpPort
+from pyxdp_gossip.afxdp.frame_filter import IpPrefix
+from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter
+from pyxdp_gossip.afxdp.udp.fast_path import FastPath
+from pyxdp_gossip.afxdp.udp.stack_sockets import StackSockets
+from pyxdp_gossip.afxdp.umem import HINTS
+from pyxdp_gossip.bpf import failures
+from pyxdp_gossip.errors import HostError
+
+
+class Port:
+    """An open UDP port, which is a `WaitableSocket`. Any thread may close it.
+
+    Args:
+        prefixes: the destinations to serve.
+        stack: the ordinary sockets, which the port reads and closes; or None if the caller has one.
+
+    Attributes:
+        sockets: the AF_XDP sockets, which other ports may share.
+        native: receives and sends the datagrams.
+    """
+
+    _is_open = False
+
+    def __init__(
+        self,
+        link: netlink.Link,
+        number: int,
+        prefixes: Sequence[IpPrefix],
+        path: FastPath,
+        stack: StackSockets | None,
+    ) -> None:
+        self._name = f"{link.name}, UDP port {number}"
+        self.sockets = path.sockets
+        receivers = [one.fileno() for one in stack.sockets] if stack else []
+        with ExitStack() as undo:
+            if stack:
+                undo.enter_context(closing(stack))
+            routes = undo.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW))
+            event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+            undo.callback(os.close, event_fd)
+            self._epoll = undo.enter_context(select.epoll())
+            for fd in (event_fd, *receivers, *(one.fileno() for one in self.sockets)):
+                self._epoll.register(fd, select.EPOLLIN)
+            self.native = UdpPort(
+                path.queues, number, prefixes,
+                epoll_fd=self._epoll.fileno(), event_fd=event_fd, netlink_fd=routes.fileno(),
+                ifindex=link.index, is_tracked=path.is_tracked,
+                receivers=receivers, senders=stack.senders if stack else (-1, -1),
+                send_error=partial(_send_error, link.name),
+            )  # fmt: skip
+            undo.callback(self.native.detach)
+            undo.enter_context(path.serving(number, prefixes))
+            self._own_waiter = LoopWaiter([self._epoll], self.native)
+            undo.callback(self._own_waiter.close)
+            self._undo, self._is_open = undo.pop_all(), True
+
+    def _waiter(self) -> LoopWaiter:
+        return self._own_waiter
+
+    def fileno(self) -> int:
+        """Returns a descriptor that is readable while datagrams wait."""
+        if self.sockets:
+            self.sockets[0].fileno()  # This raises in a forked child.
+        if not self._is_open:
+            raise ValueError("the socket is closed")
+        return self._epoll.fileno()
+
+    def prepare_wait(self) -> None:
+        """Hands all free frames to the kernel."""
+        self.native.prepare_wait()
+        if self.sockets and (watch := self.sockets[0]._queue_watch):
+            watch.check_if_due()
+
+    def check_bound(self) -> None:
+        """Raises ValueError if the port is closed, and HostError if the interface was removed."""
+        self.fileno()
+        for one in self.sockets:
+            one.check_bound()
+
+    def close(self) -> None:
+        """Gives the port back to the host. It is safe to call more than once."""
+        was_open, self._is_open = self._is_open, False
+        if not was_open:
+            return
+        self.native.detach()
+        self._undo.close()
+        for count, why in (
+            (self.native.unread, "the program read this port too slowly"),
+            (self.native.unsent, "the send buffer was full"),
+        ):
+            if count:
+                text = f"{self._name}: {count} datagrams were lost, because {why}"
+                warnings.warn(text, RuntimeWarning, 3)
+
+    def __del__(self) -> None:
+        if self._is_open:
+            warnings.warn(f"unclosed AF_XDP socket on {self._name}", ResourceWarning, 2)
+            self.close()
+
+
+def _send_error(interface: str, error: OSError) -> HostError:
+    return failures.system_error(f"cannot send on {interface}", error.errno or errno.EIO, HINTS)

@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Binds the ordinary sockets that reserve a UDP port, and carry what the fast path does not."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from ipaddress import IPv4Address, IPv6Address, ip_network
+from typing import Final
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.frame_filter import IpAddress, IpPrefix
+from pyxdp_gossip.bpf import failures
+from pyxdp_gossip.netlink.route_messages import family_of
+from pyxdp_gossip.netlink.socket_buffers import set_buffers
+from pyxdp_gossip.netlink.table_routes import local_routes
+from pyxdp_gossip.netlink.vrf import bind_to_device, bind_to_vrf
+
+# The most addresses of an IP version that get a socket each, which leaves the port of the host's
+# other addresses to other servers. More addresses share a wildcard socket.
+SOCKETS_MAX: Final = 256
+# The datagrams for an unresolved neighbour count against the send buffer, with up to 208 KiB
+# (unres_qlen_bytes). The kernel doubles this size, so it takes 20 dead neighbours to fill it.
+SEND_BUFFER: Final = 2 << 20
+IP_PKTINFO, IPV6_TRANSPARENT = 8, 75  # These are from linux/in.h and linux/in6.h.
+WILDCARDS: Final[dict[int, IpAddress]] = {4: IPv4Address(0), 6: IPv6Address(0)}
+BIND_HINTS: Final = {
+    errno.EADDRINUSE: "another socket has this port: `ss -lunp` shows its program",
+    errno.EACCES: "this port needs CAP_NET_BIND_SERVICE",
+    errno.EADDRNOTAVAIL: "this host does not have the address",
+}
+
+
+def broadcasts_of(link: netlink.Link) -> list[IpPrefix]:
+    """Returns the broadcast addresses that reach an interface."""
+    own = [one.prefix for one in local_routes() if one.is_broadcast and one.ifindex == link.index]
+    return [*own, ip_network("255.255.255.255")]
+
+
+class StackSockets:
+    """The non-blocking sockets of one port.
+
+    Args:
+        prefixes: the unicast addresses to serve.
+        broadcasts: the broadcast addresses to serve.
+        is_shared: whether other processes bind the same addresses, for the other queues.
+
+    Attributes:
+        sockets: all sockets.
+        senders: the descriptors that send for IPv4 and for IPv6, or -1.
+
+    Raises:
+        HostError: the port is in use, or the kernel refused.
+    """
+
+    def __init__(
+        self,
+        link: netlink.Link,
+        port: int,
+        prefixes: Sequence[IpPrefix],
+        broadcasts: Sequence[IpPrefix] = (),
+        *,
+        is_shared: bool,
+    ) -> None:
+        self._link, self._port, self._is_shared = link, port, is_shared
+        self.sockets: list[socket.socket] = []
+        with ExitStack() as undo:
+            undo.callback(self.close)
+            self.senders = (
+                self._bind_all([one for one in prefixes if one.version == 4], broadcasts),
+                self._bind_all([one for one in prefixes if one.version == 6], ()),
+            )
+            undo.pop_all()
+
+    def _bind_all(self, prefixes: Sequence[IpPrefix], broadcasts: Sequence[IpPrefix]) -> int:
+        """Binds the addresses of one IP version, and returns a descriptor to send with."""
+        if not prefixes:
+            return -1
+        if sum(one.num_addresses for one in prefixes) > SOCKETS_MAX:
+            return self._bind(WILDCARDS[prefixes[0].version])
+        for broadcast in broadcasts:
+            self._bind(broadcast[0], self._link.index)
+        addresses = {address for one in prefixes for address in one}
+        # A link-local socket is bound to its device, so it comes last.
+        sender, *_ = map(self._bind, sorted(addresses, key=lambda one: one.is_link_local))
+        return sender
+
+    def _bind(self, address: IpAddress, device: int = 0) -> int:
+        try:
+            opened = socket.socket(family_of(address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+            self.sockets.append(opened)
+            _set_options(opened)
+            opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, self._is_shared)
+            if device or (address.version == 6 and address.is_link_local):
+                bind_to_device(opened, self._link.index)
+            else:
+                bind_to_vrf(opened, self._link.vrf)
+            opened.bind((str(address), self._port))
+        except OSError as error:
+            what = f"cannot bind UDP port {self._port} of {address}"
+            raise failures.system_error(what, error.errno or errno.EINVAL, BIND_HINTS) from None
+        return opened.fileno()
+
+    def close(self) -> None:
+        """Closes the sockets."""
+        for one in self.sockets:
+            one.close()
+
+
+def _set_options(opened: socket.socket) -> None:
+    set_buffers(opened, send=SEND_BUFFER)
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+    if opened.family == socket.AF_INET:
+        opened.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
+        transparent = socket.IPPROTO_IP, socket.IP_TRANSPARENT
+    else:
+        opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        transparent = socket.IPPROTO_IPV6, IPV6_TRANSPARENT
+    # The fast path also serves a VIP that no interface has. Without the privilege for this option
+    # there is no fast path either.
+    with suppress(PermissionError):
+        opened.setsockopt(*transparent, 1)

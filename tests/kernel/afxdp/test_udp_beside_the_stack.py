@@ -1,0 +1,224 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests how a `UdpSocket` shares its host: ports, routes, neighbours, and devices without XDP."""
+
+import errno
+import fcntl
+import os
+import socket
+import struct
+import threading
+from functools import partial
+
+import pytest
+from scapy.layers.inet import ICMP, IP
+from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
+from scapy.layers.l2 import Ether
+
+import pyxdp_gossip as xg
+from tests.kernel.afxdp import udp_link as net
+from tests.kernel.xsk_link import FAR
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+PORT = 7
+
+
+@pytest.fixture
+def link(netns):
+    with net.linked(netns) as made:
+        yield made
+
+
+def opened(link, port=PORT, interface=FAR, **options):
+    return link.server.run(partial(xg.UdpSocket.open, interface, port, **options))
+
+
+def one_of(server):
+    return next(server.datagrams(WAIT_TIMEOUT_S))
+
+
+def ordinary(link):
+    made = link.server.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
+    made.settimeout(WAIT_TIMEOUT_S)
+    return made
+
+
+def test_port_is_reserved_while_it_is_open(link):
+    with ordinary(link) as other:
+        other.bind(("", PORT))
+        with pytest.raises(xg.KernelError, match="ss -lunp") as raised:
+            opened(link)
+        assert raised.value.code == errno.EADDRINUSE
+    with ordinary(link) as other:
+        with opened(link), pytest.raises(OSError, match="in use"):
+            other.bind(("", PORT))
+        other.bind(("", PORT))
+
+
+def test_ports_of_an_interface_are_served_by_threads_and_close_in_any_order(link):
+    def echo(server):
+        for _ in range(500):
+            datagram = one_of(server)
+            datagram.reply(bytes([datagram.destination[1] == server.port]))
+
+    with opened(link, 53) as first, opened(link, 853) as second:
+        threads = [threading.Thread(target=echo, args=(one,)) for one in (first, second)]
+        requests = [bytes(net.request(net.REMOTE[4], port, b"?")) for port in (53, 853)]
+        for thread in threads:
+            thread.start()
+        link.send(*requests * 500)
+        for thread in threads:
+            thread.join()
+        assert [one[42] for one in link.sent_by_server()] == [1] * 1000
+        first.close()
+        with ordinary(link) as other:
+            other.bind(("", 53))
+            link.send(*requests)
+            assert (other.recv(9), one_of(second).destination[1]) == (b"?", 853)
+    assert link.through_stack()[0] == 1
+
+
+def test_one_port_of_two_addresses_belongs_to_two_sockets(link):
+    link.server.ip("route add local 198.51.0.0/16 dev lo")
+    with opened(link, address=net.SERVER[6]) as six, opened(link, address="198.51.64.0/18") as vips:
+        for address in ("198.51.0.1", "198.51.100.1"):
+            for options in (b"", b"\1\1\1\0"):  # The options send the datagram through the stack.
+                frame = net.request(net.REMOTE[4], PORT, b"?")
+                frame[IP].dst, frame[IP].options = address, options
+                link.send(frame)
+        link.send(net.request(net.REMOTE[6], PORT, b"?"))
+        assert one_of(six).destination == (net.SERVER[6], PORT)
+        datagrams = [one_of(vips), one_of(vips), *vips.datagrams(0)]
+        assert vips.reply(datagrams, [b"!"] * len(datagrams)) == 2
+    assert [Ether(one)[IP].src for one in link.sent_by_server()] == ["198.51.100.1"] * 2
+
+
+def test_unread_port_does_not_block_another_and_reports_its_losses(link):
+    with opened(link, 53) as read:
+        unread = opened(link, 853)
+        for _ in range(3):
+            link.send(*[bytes(net.request(net.REMOTE[4], 853, b"?"))] * 1000)
+            link.send(net.request(net.REMOTE[4], 53, b"?"))
+            assert one_of(read).destination[1] == 53
+        assert not list(read.datagrams(0.01))
+        with pytest.warns(RuntimeWarning, match="952 datagrams were lost"):
+            unread.close()
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_replies_follow_a_path_mtu_that_icmp_reports(link, version):
+    def longest_reply():
+        datagram.reply(bytes(1400))
+        return max(map(len, link.sent_by_server())) - 14
+
+    with opened(link) as server:
+        link.send(net.request(net.REMOTE[version], PORT, b"?"))
+        datagram = one_of(server)
+        server.reply([datagram] * 8, [bytes(1400)] * 8)
+        quoted = link.sent_by_server()[-1][14:300]
+        error = (
+            IP(src="10.9.0.1", dst=net.SERVER[4]) / ICMP(type=3, code=4, nexthopmtu=1300)
+            if version == 4
+            else IPv6(src="fd09::1", dst=net.SERVER[6]) / ICMPv6PacketTooBig(mtu=1300)
+        )
+        link.send(Ether(src=net.ROUTER_MAC, dst=net.SERVER_MAC) / error / quoted)
+        wait_for(lambda: longest_reply() <= 1300, "the new path MTU")
+        assert max(longest_reply() for _ in range(20)) <= 1300
+
+
+def test_replies_follow_a_new_route_and_its_source_rule(link):
+    def next_hops():
+        server.reply([datagram] * 8, [b"!"] * 8)
+        return {one[:6].hex(":") for one in link.sent_by_server()}
+
+    with opened(link) as server:
+        link.send(net.request(net.REMOTE[4], PORT, b"?"))
+        datagram = one_of(server)
+        assert next_hops() == {net.ROUTER_MAC}
+        link.server.ip(f"rule add from {net.SERVER[4]} to {net.REMOTE[4]} table 7")
+        link.server.ip(f"-4 route add default via inet6 fd09::2 dev {FAR} table 7")
+        wait_for(lambda: next_hops() == {net.OTHER_ROUTER_MAC}, "the new route")
+        before = link.through_stack()[1]
+        assert server.reply([datagram] * 100, [b"!"] * 100) == 100
+        assert link.through_stack()[1] - before < 100
+
+
+def test_dead_neighbours_block_no_call(link):
+    # No resolution ends during the test, so a blocking socket would wait forever.
+    link.server.exec(f"sysctl -qw net.ipv4.neigh.{FAR}.retrans_time_ms=1000000")
+    server = opened(link)
+    for number in range(2000):
+        server.send_to(bytes(1200), (f"10.9.0.{100 + number % 2}", 53))
+    server.send_to(b"alive", (net.NEIGHBOUR[4], 53))
+    assert [one[42:] for one in link.sent_by_server()] == [b"alive"]
+    for number in range(10_000):
+        server.send_to(bytes(1200), (f"10.9.0.{100 + number % 100}", 53))
+    with pytest.warns(RuntimeWarning, match="the send buffer was full"):
+        server.close()
+
+
+def test_server_outlives_a_link_that_goes_down(link):
+    with opened(link) as server:
+        link.send(net.request(net.NEIGHBOUR[4], PORT, b"?"))
+        datagram = one_of(server)
+        server.reply([datagram] * 8, [b"!"] * 8)
+        link.server.ip(f"link set {FAR} down")
+        server.reply([datagram] * 10_000, [b"lost"] * 10_000)
+        assert not list(server.datagrams(0.01))
+        link.server.ip(f"link set {FAR} up")
+        link.server.ip(f"neigh replace {net.NEIGHBOUR[4]} lladdr {net.NEIGHBOUR_MAC} dev {FAR}")
+        wait_for(lambda: "LOWER_UP" in link.server.ip(f"link show {FAR}"), "the carrier")
+        server.reply([datagram] * 20, [b"back"] * 20)
+        assert sum(one.endswith(b"back") for one in link.sent_by_server()) == 20
+
+
+@pytest.mark.parametrize("address", [net.SERVER[4], "127.0.0.1"])
+def test_client_on_the_same_host_is_served(link, address):
+    with opened(link, address=address) as server, ordinary(link) as client:
+        client.connect((address, PORT))
+        for _ in range(8):
+            client.send(b"?")
+            one_of(server).reply(b"!")
+            assert client.recv(9) == b"!"
+
+
+def test_tun_device_is_served_through_the_stack_with_a_warning(link):
+    tun = link.server.run(os.open, "/dev/net/tun", os.O_RDWR)
+    try:
+        fcntl.ioctl(tun, 0x400454CA, struct.pack("16sH22x", b"tun0", 0x1001))  # TUNSETIFF
+        link.server.exec("sysctl -qw net.ipv6.conf.tun0.disable_ipv6=1")
+        link.server.ip("addr add 10.50.0.1/24 dev tun0")
+        link.server.ip("link set tun0 up")
+        with pytest.raises(xg.HostError, match="not an Ethernet device"):
+            opened(link, interface="tun0", mode="copy")
+        with pytest.warns(RuntimeWarning, match="only an ordinary socket serves tun0"):
+            server = opened(link, interface="tun0")
+        with server:
+            packet = net.request("10.50.0.2", PORT, b"?")[IP]
+            packet.dst = "10.50.0.1"
+            os.write(tun, bytes(packet))
+            one_of(server).reply(b"!")
+            assert IP(os.read(tun, 99)).load == b"!"
+            assert (server.statistics().lost, server.sockets.mode) == (0, "")
+    finally:
+        os.close(tun)
+
+
+def test_port_beside_another_xdp_program_is_served_through_the_stack(link):
+    with link.server.run(lambda: xg.XskSockets.open(FAR, udp=9)):
+        with pytest.warns(RuntimeWarning, match="open all ports in one process"):
+            server = opened(link)
+        with server:
+            link.send(net.request(net.REMOTE[4], PORT, b"?"))
+            one_of(server).reply(b"!")
+    assert len(link.sent_by_server()) == 1
+
+
+def test_constructor_serves_sockets_that_the_caller_has_opened(link):
+    def construct():
+        return xg.UdpSocket(xg.XskSockets.open(FAR, udp=PORT), PORT, [])
+
+    with link.server.run(construct) as server:
+        link.send(*(net.request(net.REMOTE[version], PORT, b"?") for version in (4, 6)))
+        assert server.reply([one_of(server), one_of(server)], [b"!", b"!"]) == 2
+    assert len(link.sent_by_server()) == 2
+    assert "xdp" not in link.server.ip(f"link show {FAR}")

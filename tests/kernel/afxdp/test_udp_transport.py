@@ -1,0 +1,244 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests `create_datagram_endpoint` on asyncio's loop and on uvloop."""
+
+import asyncio
+import errno
+import socket
+import threading
+
+import pytest
+import uvloop
+from scapy.layers.l2 import Ether
+
+import pyxdp_gossip as xg
+from pyxdp_gossip.afxdp.udp.transport import BUFFER_MARGIN
+from tests.kernel.afxdp import udp_link as net
+from tests.kernel.xsk_link import FAR
+from tests.waiting import WAIT_TIMEOUT_S
+
+PORT = 7
+LOCAL = net.SERVER[4], PORT
+
+
+class Recorder(asyncio.DatagramProtocol):
+    def __init__(self):
+        self.calls = []
+
+    def connection_made(self, transport):
+        self.transport = transport
+        self.calls.append("made")
+
+    def datagram_received(self, data, addr):
+        self.calls.append((data, addr))
+
+    def error_received(self, exc):
+        self.calls.append(exc.errno)
+
+    def pause_writing(self):
+        self.calls.append("pause")
+
+    def resume_writing(self):
+        self.calls.append("resume")
+
+    def connection_lost(self, exc):
+        self.calls.append("lost")
+
+
+class Echo(Recorder):
+    def datagram_received(self, data, addr):
+        super().datagram_received(data, addr)
+        self.transport.sendto(data, addr)
+
+
+async def until(condition):
+    async with asyncio.timeout(WAIT_TIMEOUT_S):
+        while not condition():
+            await asyncio.sleep(0.001)
+
+
+@pytest.fixture
+def link(netns):
+    with net.linked(netns) as made:
+        yield made
+
+
+@pytest.fixture(params=[asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def run(link, request):
+    return lambda main: link.server.run(request.param, main())
+
+
+def is_attached(link):
+    return "xdp" in link.server.ip(f"link show {FAR}")
+
+
+@pytest.mark.parametrize(
+    ("host", "version"),
+    [(net.SERVER[4], 4), ("0.0.0.0", 4), (net.SERVER[6], 6), ("::", 6), ("::", 4)],
+)
+def test_protocol_gets_the_calls_and_addresses_of_the_loops_own_transport(link, run, host, version):
+    async def serve(create):
+        transport, protocol = await create(Echo, local_addr=(host, PORT))
+        facts = [transport.get_extra_info(name) for name in ("sockname", "peername", "unknown")]
+        facts += transport.get_extra_info("socket").family, transport.get_protocol() is protocol
+        link.send(*(net.request(net.REMOTE[version], PORT, bytes([n])) for n in range(20)))
+        await until(lambda: len(protocol.calls) == 21)
+        transport.close()
+        assert transport.is_closing()
+        await until(lambda: "lost" in protocol.calls)
+        return facts, protocol.calls, [one[:12] + one[-1:] for one in link.sent_by_server()]
+
+    async def main():
+        expected = await serve(asyncio.get_running_loop().create_datagram_endpoint)
+        assert await serve(xg.create_datagram_endpoint) == expected
+
+    run(main)
+    assert link.through_stack()[0] == 20, "only the control's datagrams"
+    assert not is_attached(link)
+
+
+def test_later_replies_wait_for_the_end_of_the_iteration_and_stay_in_order(link, run):
+    async def main():
+        transport, _ = await xg.create_datagram_endpoint(Recorder, LOCAL)
+        assert isinstance(transport, asyncio.DatagramTransport)
+        client = net.REMOTE[4], 9
+        for number in range(200):
+            # The long datagrams need fragments, so they take the stack.
+            transport.sendto(bytes([number]) * (2000 if number % 50 == 25 else 1), client)
+        at_once = link.sent_by_server()
+        await asyncio.sleep(0)
+        later = link.sent_by_server()
+        transport.abort()
+        return at_once, later
+
+    at_once, later = run(main)
+    assert later
+    assert list(dict.fromkeys(one[-1] for one in at_once + later)) == list(range(200))
+
+
+def test_close_sends_the_queued_datagrams_and_ends_a_burst(link, run):
+    class Closing(Echo):
+        def datagram_received(self, data, addr):
+            super().datagram_received(data, addr)
+            if data == b"\x0a":
+                self.transport.close()
+
+    async def main():
+        _, protocol = await xg.create_datagram_endpoint(Closing, LOCAL)
+        link.send(*(net.request(net.REMOTE[4], PORT, bytes([n])) for n in range(20)))
+        await until(lambda: "lost" in protocol.calls)
+        return protocol.calls
+
+    assert len(run(main)) == 1 + 11 + 1
+    assert [one[42] for one in link.sent_by_server()] == list(range(11))
+
+
+def test_exception_of_the_protocol_loses_no_other_datagram(link, run):
+    class Faulty(Echo):
+        def datagram_received(self, data, addr):
+            super().datagram_received(bytes([10 // data[0]]), addr)
+
+    async def main():
+        asyncio.get_running_loop().set_exception_handler(lambda _, one: errors.append(one))
+        transport, protocol = await xg.create_datagram_endpoint(Faulty, LOCAL)
+        link.send(*(net.request(net.REMOTE[4], PORT, bytes([n])) for n in (1, 0, 2)))
+        await until(lambda: len(protocol.calls) == 3)
+        transport.close()
+
+    errors = []
+    run(main)
+    assert [type(one["exception"]) for one in errors] == [ZeroDivisionError]
+    assert [one[42] for one in link.sent_by_server()] == [10, 5]
+
+
+def test_failed_send_is_reported_to_the_protocol(run):
+    async def main():
+        transport, protocol = await xg.create_datagram_endpoint(Recorder, LOCAL)
+        for _ in range(8):
+            transport.sendto(b"?", (net.UNROUTABLE[4], 9))
+        transport.sendto(bytes(70_000), (net.REMOTE[4], 9))
+        await until(lambda: len(protocol.calls) == 10)
+        transport.close()
+        return protocol.calls[1:]
+
+    assert run(main) == [errno.EHOSTUNREACH] * 8 + [errno.EMSGSIZE]
+
+
+def test_full_send_buffer_pauses_the_protocol_and_memory_stays_bounded(link, run):
+    async def main():
+        transport, protocol = await xg.create_datagram_endpoint(Recorder, LOCAL)
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8192)
+        transport.set_write_buffer_limits(high=10_000)
+        for _ in range(3000):  # The kernel holds the datagrams until the neighbour is resolved.
+            transport.sendto(bytes(1000), ("10.9.0.99", 9))
+        assert BUFFER_MARGIN < transport.get_write_buffer_size() < BUFFER_MARGIN + 12_000
+        assert protocol.calls[:3] == ["made", "pause", errno.ENOBUFS]
+        link.server.ip(f"neigh replace 10.9.0.99 lladdr {net.NEIGHBOUR_MAC} dev {FAR}")
+        await until(lambda: "resume" in protocol.calls and not transport.get_write_buffer_size())
+        transport.close()
+        return protocol.calls.count(errno.ENOBUFS)
+
+    assert run(main) + len(link.sent_by_server()) == 3000
+
+
+def test_replaced_method_of_the_loop_gives_af_xdp_only_to_servers(link, run):
+    async def main():
+        loop = asyncio.get_running_loop()
+        loop.create_datagram_endpoint = xg.create_datagram_endpoint
+        local, server = await loop.create_datagram_endpoint(Echo, local_addr=("127.0.0.1", PORT))
+        client, _ = await loop.create_datagram_endpoint(Recorder, remote_addr=("127.0.0.1", PORT))
+        any_port, _ = await loop.create_datagram_endpoint(Recorder, local_addr=("::", 0))
+        client.sendto(b"local")
+        await until(lambda: len(server.calls) == 2)
+        assert not is_attached(link)
+        bound = socket.socket(type=socket.SOCK_DGRAM)
+        bound.bind(LOCAL)
+        public, _ = await loop.create_datagram_endpoint(Recorder, sock=bound)
+        assert is_attached(link)
+        for one in (local, client, any_port, public):
+            one.close()
+
+    run(main)
+
+
+def test_failed_or_cancelled_opening_leaves_nothing_behind(link, run):
+    def is_opening():
+        return any(one.name == "xg-open" for one in threading.enumerate())
+
+    async def main():
+        with pytest.raises(xg.HostError, match="no interface 'typo0'"):
+            await xg.create_datagram_endpoint(Recorder, LOCAL, interface="typo0")
+        await asyncio.sleep(0.01)
+        with pytest.raises(ZeroDivisionError):
+            await xg.create_datagram_endpoint(lambda: 1 // 0, LOCAL)
+        await asyncio.sleep(0.01)
+        opening = asyncio.create_task(xg.create_datagram_endpoint(Recorder, LOCAL))
+        while not is_opening():
+            await asyncio.sleep(0)
+        opening.cancel()
+        await asyncio.wait([opening])
+        await until(lambda: not is_opening())
+        await until(lambda: not is_attached(link))
+        transport, _ = await xg.create_datagram_endpoint(Recorder, LOCAL)
+        with pytest.raises(OSError, match=r"in use|could not bind"):
+            await xg.create_datagram_endpoint(Recorder, LOCAL)
+        transport.close()
+
+    run(main)
+
+
+def test_two_endpoints_and_a_socket_share_an_interface(link, run):
+    async def main():
+        first, one = await xg.create_datagram_endpoint(Echo, LOCAL)
+        second, two = await xg.create_datagram_endpoint(Echo, ("::", 853))
+        async with xg.UdpSocket.open(FAR, 53) as third:
+            link.send(*(net.request(net.REMOTE[4], port, b"?") for port in (PORT, 853, 53) * 10))
+            for _ in range(10):
+                (await anext(third.datagrams(WAIT_TIMEOUT_S))).reply(b"!")
+            await until(lambda: len(one.calls) == len(two.calls) == 11)
+        first.close()
+        second.close()
+
+    run(main)
+    ports = sorted(Ether(one).sport for one in link.sent_by_server())
+    assert ports == [PORT] * 10 + [53] * 10 + [853] * 10
+    assert (link.through_stack()[0], is_attached(link)) == (0, False)
