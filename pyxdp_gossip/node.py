@@ -339,6 +339,8 @@ class Node:
         if self._runner.is_forked:
             self._claims_of_children.claim(session)
             return
+        if self._claims.is_repeat(session) and not self._runner.stopping:
+            return
         session = claimable(session)
         self._runner.check_running()
         agent = self._runner.agent

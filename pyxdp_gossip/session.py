@@ -347,6 +347,9 @@ class Session:
         put(self, "port", _port(port, port))
         put(self, "protocol", _protocol(protocol))
 
+    def __hash__(self) -> int:
+        return hash((int(self.client), self.client_port, self.port))
+
     @classmethod
     def tcp(cls, client: Endpoint, service: Endpoint | Service) -> Session:
         """Creates a TCP session: `Session.tcp("203.0.113.9:51000", "198.51.100.1:443")`.
@@ -374,7 +377,10 @@ class Session:
         Raises:
             ValueError: an endpoint cannot be parsed, or the families or protocols differ.
         """
-        return cls(*parse_endpoint(client, 0), *_endpoint_of(service, "udp"), "udp")
+        try:
+            return _cached_udp_session(cls, client, service)
+        except TypeError:  # An argument is not hashable, so the parser rejects it.
+            return _cached_udp_session.__wrapped__(cls, client, service)
 
     @classmethod
     def parse(cls, text: str) -> Session:
@@ -405,6 +411,14 @@ class Session:
     def __str__(self) -> str:
         client = format_endpoint(self.client, self.client_port)
         return f"{self.protocol} {client} -> {format_endpoint(self.vip, self.port)}"
+
+
+# A UDP server builds the session of each datagram, to renew its claim. The cache takes up to 8 MB.
+@lru_cache(maxsize=16384)
+def _cached_udp_session(
+    cls: type[Session], client: Endpoint, service: Endpoint | Service
+) -> Session:
+    return cls(*parse_endpoint(client, 0), *_endpoint_of(service, "udp"), "udp")
 
 
 def _vip_and_port(endpoint: Endpoint | Address, port: int | None) -> tuple[Address, int]:

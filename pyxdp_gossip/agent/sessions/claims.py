@@ -102,6 +102,11 @@ class ClaimQueue:
         self._recent: set[Session] = set()
         self._recent_since = 0.0
 
+    def is_repeat(self, session: object) -> bool:
+        """Returns whether `put` would ignore a claim. The caller can then skip its own checks."""
+        is_current = time.monotonic() - self._recent_since < DEDUPLICATE_S
+        return is_current and type(session) is Session and session in self._recent
+
     def put(self, session: Session) -> bool:
         """Queues a claim, and returns True if the caller must notify the agent to call `drain`."""
         now = time.monotonic()
