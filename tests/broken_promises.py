@@ -25,6 +25,7 @@ C_TEST: Final = (
     "tests/unit/native/test_c_frames.py::test_c_test_passes_under_asan_and_ubsan[{}-gcc]"
 )
 GROWTH_TESTS: Final = "tests/kernel/sessions/test_growing_tables.py"
+UDP_DIFFERENTIAL: Final = "tests/kernel/afxdp/test_udp_differential.py"
 NO_TEST_FAILED, TESTS_FAILED = 0, 1  # Any other exit status means that pytest could not run.
 
 
@@ -268,6 +269,30 @@ CHANGES: Final = (
         "if left > 1}",
         "}",
         "tests/unit/agent/test_hand_off_choices.py",
+    ),
+    Change(
+        "AF_XDP serves no frame for another host's MAC address",
+        "csrc/bpf/xsk_udp.bpf.c",
+        "difference |= eth->destination[i] ^ wanted->mac[i];",
+        "difference |= 0;",
+        UDP_DIFFERENTIAL,
+        rebuild=True,
+    ),
+    Change(
+        "a reply never goes to the host that forwarded the datagram",
+        "csrc/io/route_cache.h",
+        "memcpy(ends->macs, route->hop.macs, sizeof(ends->macs));",
+        "",
+        UDP_DIFFERENTIAL,
+        rebuild=True,
+    ),
+    Change(
+        "a reply through AF_XDP respects the path MTU",
+        "csrc/io/next_hop.h",
+        "if (metrics)",
+        "if (metrics && !mtu)",
+        UDP_DIFFERENTIAL,
+        rebuild=True,
     ),
 )
 

@@ -80,11 +80,11 @@ class StackSockets:
             return -1
         if sum(one.num_addresses for one in prefixes) > SOCKETS_MAX:
             return self._bind(WILDCARDS[prefixes[0].version])
-        for broadcast in broadcasts:
-            self._bind(broadcast[0], self._link.index)
         addresses = {address for one in prefixes for address in one}
         # A link-local socket is bound to its device, so it comes last.
         sender, *_ = map(self._bind, sorted(addresses, key=lambda one: one.is_link_local))
+        for broadcast in broadcasts:
+            self._bind(broadcast[0], self._link.index)
         return sender
 
     def _bind(self, address: IpAddress, device: int = 0) -> int:

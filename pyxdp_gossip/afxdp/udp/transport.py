@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from functools import partial
 from ipaddress import ip_address, ip_network
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import UdpEndpoint
@@ -134,8 +134,8 @@ def _open(
 
 def _interface_of(sources: list[IpAddress]) -> str:
     own = netlink.interface_with(sources[0])
-    if own not in (None, "lo"):
-        return cast(str, own)
+    if own and own != "lo":
+        return own
     for source in sources:
         if default := default_interface(source.version):
             return default
