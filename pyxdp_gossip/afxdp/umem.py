@@ -13,13 +13,13 @@ import time
 import weakref
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 from shlex import quote
 from typing import Any, Final, Protocol, Self
 
 from pyxdp_gossip._native.rings import FORKED
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libxdp import ffi, lib
+from pyxdp_gossip.bpf.privileges import CAP_IPC_LOCK, has_capability
 from pyxdp_gossip.errors import HostError
 
 # The valid frame sizes in bytes. The kernel requires a power of two of at most one page.
@@ -36,7 +36,6 @@ KIB: Final = 1024
 # ixgbe_configure_srrctl() in Linux 7.3.
 WHOLE_KIB_DRIVERS: Final = frozenset({"igb", "igc", "ixgbe"})
 DEFAULT_FRAMES: Final = 4096
-CAP_IPC_LOCK: Final = 14
 # How long a failed UMEM registration is retried, and the pause between attempts. A retry can
 # succeed because the kernel releases a closed socket's locked memory asynchronously
 # (xdp_put_umem()).
@@ -53,7 +52,8 @@ HINTS: Final[Mapping[int, str]] = {
     **failures.HINTS,
     errno.EPERM: "needs CAP_NET_RAW, and CAP_IPC_LOCK if the UMEM exceeds `ulimit -l`: run as root",
     errno.EACCES: "needs CAP_NET_RAW: run as root",
-    errno.EAFNOSUPPORT: "this kernel was built without AF_XDP (CONFIG_XDP_SOCKETS)",
+    errno.EAFNOSUPPORT: "a sandbox forbids AF_XDP: add it to RestrictAddressFamilies= or to the "
+    "seccomp profile. Otherwise, this kernel was built without AF_XDP (CONFIG_XDP_SOCKETS)",
     errno.EBADF: "this Umem was first bound to an interface that no longer exists: close all of "
     "the Umem's sockets, and reopen them",
     errno.EBUSY: "the queue already has an AF_XDP socket: stop the program that holds it",
@@ -114,9 +114,7 @@ def default_frames(frame_size: int, sockets: int) -> int:
     net/xdp/xdp_umem.c). In that case all sockets together take at most half of the limit.
     """
     limit = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
-    status = Path("/proc/thread-self/status").read_bytes()
-    capabilities = int(status.partition(b"\nCapEff:")[2].split()[0], 16)
-    if limit == resource.RLIM_INFINITY or capabilities >> CAP_IPC_LOCK & 1:
+    if limit == resource.RLIM_INFINITY or has_capability(CAP_IPC_LOCK):
         return DEFAULT_FRAMES
     return min(DEFAULT_FRAMES, limit // 2 // sockets // frame_size)
 

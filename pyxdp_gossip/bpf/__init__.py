@@ -6,6 +6,7 @@ The entry point is `libbpf.BpfObject`. The compiled programs (`*.bpf.o`) are in 
 * `libbpf.py` wraps libbpf's objects, maps and links.
 * `libxdp.py` imports the cffi module over libxdp and libbpf.
 * `failures.py` turns their failures into one-line errors.
+* `privileges.py` reads the calling thread's capabilities.
 * `kfuncs.py` finds the kfuncs that the XDP program calls.
 * `dispatcher.py` attaches an XDP program through libxdp's dispatcher.
 * `tcx.py` attaches a program to an interface's tcx egress chain.

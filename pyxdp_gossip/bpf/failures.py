@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from pyxdp_gossip.bpf.libxdp import ffi, lib
+from pyxdp_gossip.bpf.privileges import lacks_perfmon
 from pyxdp_gossip.errors import KernelError
 
 OTHER_PROGRAM: Final = (
@@ -51,6 +52,7 @@ LOAD_HINTS: Final[Mapping[int, str]] = {
     code: HINTS[code] for code in (errno.EPERM, errno.ENOMEM, errno.EMFILE, errno.ENOSYS)
 }
 LOCKDOWN_HINT: Final = "the program reads kernel memory, which lockdown=confidentiality forbids"
+PERFMON_HINT: Final = "this process lacks CAP_PERFMON: grant that capability, or run as root"
 
 # The kernel returns these errors if another XDP program is attached. A busy driver may return the
 # same errors.
@@ -88,6 +90,8 @@ def load_error(file: str, code: int, *, is_locked_down: bool) -> KernelError:
     reason, hint = load_failure(messages()), LOAD_HINTS.get(code, "")
     if code == errno.E2BIG and "verifier" not in reason:
         hint = HINTS[code]
+    elif not hint and lacks_perfmon():  # Without that capability, the probe for lockdown fails too.
+        hint = PERFMON_HINT
     elif code == errno.EINVAL and is_locked_down:
         hint = LOCKDOWN_HINT
     return system_error(

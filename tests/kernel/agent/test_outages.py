@@ -104,7 +104,7 @@ def test_unwritable_log_neither_ends_nor_blocks_the_agent(lone_agent: AgentHost,
 
 
 def test_without_ipv6_in_the_kernel_the_agent_works(lone_agent: AgentHost) -> None:
-    through = (sys.executable, "-m", "tests.kernel.without_ipv6")
+    through = (sys.executable, "-m", "tests.kernel.without_family", str(socket.AF_INET6.value))
     lone_agent.stop(lone_agent.start_synced(through=through))
     assert lone_agent.attached() == []
 

@@ -34,11 +34,14 @@ def test_verifiers_reason_is_in_the_one_line() -> None:
     [line] = run_without("perfmon,sys_admin", LOAD).splitlines()
     assert re.search(r"verifier refused xg_\w+: \S", line), line
     assert "processed " not in line
+    assert "lacks CAP_PERFMON" in line
+    assert "lockdown" not in line
 
 
 def test_libbpfs_first_reason_is_in_the_one_line() -> None:
-    with pytest.raises(KernelError, match="libbpf: map 'xsks': failed to create"):
+    with pytest.raises(KernelError, match="libbpf: map 'xsks': failed to create") as caught:
         BpfObject("xsk_all", max_entries={"xsks": 0})
+    assert "CAP_PERFMON" not in str(caught.value)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs a command with a seccomp filter that refuses IPv6 sockets, as ipv6.disable=1 would.
+"""Runs a command with a seccomp filter that refuses the sockets of one address family.
 
-Usage: `python -m tests.kernel.without_ipv6 COMMAND...`
+The error is that of ipv6.disable=1, and of systemd's RestrictAddressFamilies=.
+
+Usage: `python -m tests.kernel.without_family NUMBER COMMAND...`
 """
 
 from __future__ import annotations
@@ -10,7 +12,6 @@ import ctypes
 import errno
 import os
 import platform
-import socket
 import struct
 import sys
 from typing import Final
@@ -23,7 +24,7 @@ LOAD, IF_EQUAL, RETURN = 0x20, 0x15, 0x06
 # Source: seccomp(2).
 FILTER: Final = (
     (LOAD, 0, 0, 0), (IF_EQUAL, 0, 3, SOCKET),
-    (LOAD, 0, 0, 16), (IF_EQUAL, 0, 1, socket.AF_INET6),
+    (LOAD, 0, 0, 16), (IF_EQUAL, 0, 1, int(sys.argv[1])),
     (RETURN, 0, 0, ERRNO | errno.EAFNOSUPPORT), (RETURN, 0, 0, ALLOW),
 )  # fmt: skip
 
@@ -33,4 +34,4 @@ if __name__ == "__main__":
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, program, 0, 0) != 0:
         sys.exit(os.strerror(ctypes.get_errno()))
-    os.execvp(sys.argv[1], sys.argv[1:])
+    os.execvp(sys.argv[2], sys.argv[2:])
