@@ -165,3 +165,14 @@ def test_udp_client_may_use_port_0() -> None:
     session = Session.udp(("203.0.113.9", 0), "198.51.100.1:443")
     assert session.client_port == 0
     assert Session.parse(str(session)) == session
+
+
+@pytest.mark.parametrize(
+    "bad", ["203.0.113.9", ("203.0.113.9", 65536), ["203.0.113.9", 1], ("203.0.113.9", [1]), {}, 1]
+)
+def test_udp_session_rejects_bad_and_unhashable_endpoints(bad):
+    good = "203.0.113.9", 1
+    assert Session.udp(good, good) == Session.udp(good, good)
+    for arguments in ((bad, good), (good, bad)) * 2:
+        with pytest.raises(ValueError, match=r"expected ADDRESS:PORT|the port must be"):
+            Session.udp(*arguments)
