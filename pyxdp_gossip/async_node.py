@@ -38,9 +38,15 @@ class AsyncNode:
 
     Args:
         node: the wrapped node, which code outside the event loop can use directly.
+
+    Raises:
+        TypeError: `node` is not a `Node`.
     """
 
     def __init__(self, node: Node) -> None:
+        if not isinstance(node, Node):
+            kind = type(node).__name__
+            raise TypeError(f"node is of type {kind}, expected a Node: write Node(config)")
         self._node = node
         self._done: dict[tuple[asyncio.AbstractEventLoop, Future[None]], asyncio.Event] = {}
 

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import wait
 from contextlib import suppress
 from dataclasses import replace
@@ -22,9 +22,9 @@ from pyxdp_gossip.agent.sessions.history import as_json
 from pyxdp_gossip.agent.sessions.lookup import Found, sessions_of
 from pyxdp_gossip.agent.thread import AgentThread
 from pyxdp_gossip.config.announce import AnnounceConfig
-from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.config import Config, config_of
 from pyxdp_gossip.config.host import AUTO_ID
-from pyxdp_gossip.config.key_file import Key
+from pyxdp_gossip.config.key_file import Key, key_list
 from pyxdp_gossip.control.claims import RemoteClaims
 from pyxdp_gossip.control.server import ControlServer
 from pyxdp_gossip.errors import ConfigError
@@ -38,6 +38,7 @@ from pyxdp_gossip.session import (
     Endpoint,
     Prefix,
     Service,
+    ServiceLike,
     Session,
     address_of,
     parse_client,
@@ -66,7 +67,8 @@ class Node:
     raises RuntimeError in the child, and the child's exit does not affect the node.
 
     Args:
-        config: the result of `Config.load()`, or the path of a configuration file.
+        config: a `Config`, the path of a configuration file, or the file's tables as a mapping
+            (`Config.from_dict`).
         log: a `logging.Logger` or a structlog logger. None selects the logger "pyxdp_gossip", which
             prints nothing until the program sets up `logging`.
         control: whether to serve `[control] socket`, through which commands such as `status` and
@@ -74,6 +76,7 @@ class Node:
 
     Raises:
         ConfigError: the file cannot be read, or a value is wrong.
+        TypeError: `config` has none of these types.
 
     Raises (at `start` or entry):
         ConfigError: the configuration needs a feature that this version does not support.
@@ -81,11 +84,13 @@ class Node:
     """
 
     def __init__(
-        self, config: Config | str | Path, *, log: Any = None, control: bool = True
+        self,
+        config: Config | Mapping[str, Any] | str | Path,
+        *,
+        log: Any = None,
+        control: bool = True,
     ) -> None:
-        if isinstance(config, str | Path):
-            config = Config.load(config)
-        self.config = config
+        self.config = config = config_of(config)
         # The server has only a weak reference to the node, so that the node is still
         # garbage-collected when the program drops its last reference.
         server = ControlServer(weakref.proxy(self), log=log_of(log)) if control else None
@@ -513,7 +518,7 @@ class Node:
         """
         return self._call(lambda agent: agent.status())
 
-    def change_keys(self, keys: Sequence[Key]) -> None:
+    def change_keys(self, keys: Iterable[Key] | Key) -> None:
         """Replaces the gossip keys without a restart. The first key encrypts, and any key decrypts.
 
         To rotate the key of a running POP without losing a batch, complete each of these steps on
@@ -524,12 +529,14 @@ class Node:
 
         Raises:
             ConfigError: no key is given, or this POP does not encrypt its gossip.
+            TypeError: a value is not a `Key`.
             RuntimeError: the node is not running.
         """
-        self._call(lambda agent: agent.change_keys(keys))
+        listed = key_list(keys)
+        self._call(lambda agent: agent.change_keys(listed))
 
     def change_services(
-        self, services: Sequence[Service | str], *, remove: bool = False
+        self, services: Iterable[ServiceLike] | ServiceLike, *, remove: bool = False
     ) -> list[Service]:
         """Adds or removes services and applies their `forward` settings, without a restart.
 
@@ -540,8 +547,8 @@ class Node:
         of a service until it has that service itself.
 
         Args:
-            services: the services from `Config.load()`, or their texts (`Service.parse`). The list
-                may include existing services.
+            services: the services from `Config.load()`, or in the forms that `Config.lan` accepts.
+                The list may include existing services.
             remove: True removes the existing services that are missing from the list. Their
                 connections stay open, but no longer survive a change of next hops.
 
@@ -557,7 +564,7 @@ class Node:
         return self._call(lambda agent: agent.change_services(wanted, remove=remove))
 
     def change_announce(
-        self, config: AnnounceConfig | None, services: Sequence[Service | str]
+        self, config: AnnounceConfig | None, services: Iterable[ServiceLike] | ServiceLike
     ) -> None:
         """Changes the announced VIPs or their health checks.
 
@@ -570,8 +577,12 @@ class Node:
 
         Raises:
             HostError: the kernel refused; nothing was changed.
+            TypeError: `config` is neither an `AnnounceConfig` nor None.
             RuntimeError: the node is not running.
         """
+        if not isinstance(config, AnnounceConfig | None):
+            kind = type(config).__name__
+            raise TypeError(f"config is of type {kind}, expected `Config.announce` or None")
         announced = [service_of(one) for one in service_list(services)]
         self._call(lambda agent: agent.change_announce(config, announced))
 
@@ -591,7 +602,7 @@ class Node:
         self._call(lambda agent: agent.hand_off.change(is_on, prefixes))
 
     def set_backends(
-        self, *, gone: Iterable[Address | str], unserved: Iterable[Service | str]
+        self, *, gone: Iterable[Address | str], unserved: Iterable[ServiceLike] | ServiceLike
     ) -> None:
         """Passes on what an orchestrator knows of the backends behind this host's NAT rules.
 
@@ -603,7 +614,8 @@ class Node:
             ValueError: a text is not an address or a service.
             RuntimeError: the node is not running.
         """
-        addresses, services = list(map(address_of, gone)), frozenset(map(service_of, unserved))
+        addresses = list(map(address_of, [gone] if isinstance(gone, str) else gone))
+        services = frozenset(map(service_of, service_list(unserved)))
         self._call(lambda agent: agent.hand_off.set_without_backend(services))
         self._call(lambda agent: agent.sessions.events.set_gone_backends(addresses))
 

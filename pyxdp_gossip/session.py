@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from typing import Literal, cast
+from typing import Literal, TypeGuard, cast
 
 from pyxdp_gossip._compat.pickles import pickle_by_name
 
@@ -378,7 +378,8 @@ class Session:
             ValueError: an endpoint cannot be parsed, or the families or protocols differ.
         """
         try:
-            return _cached_udp_session(cls, client, service)
+            # mypy takes the instances' `__hash__` for that of the class.
+            return _cached_udp_session(cls, client, service)  # type: ignore[arg-type]
         except TypeError:  # An argument is not hashable, so the parser rejects it.
             return _cached_udp_session.__wrapped__(cls, client, service)
 
@@ -446,15 +447,25 @@ def _split_protocol(text: str) -> tuple[Protocol, str]:
     return (_protocol(first.lower()), rest.strip()) if first.isalpha() else ("tcp", text.strip())
 
 
-def service_of(value: Service | str) -> Service:
-    """Returns a `Service` unchanged, or parses a text with `Service.parse`."""
-    return value if isinstance(value, Service) else Service.parse(value)
+ServiceLike = Service | Endpoint | tuple[Address, int] | tuple[Address | str, int, Protocol]
+"""A service, its text, or a tuple (VIP, port) or (VIP, port, protocol). TCP is the default."""
 
 
-Services = Mapping[int, Service | str] | Sequence[Service | str] | Service
+def service_of(value: ServiceLike) -> Service:
+    """Converts any form of `ServiceLike` into a `Service`, or raises ValueError."""
+    if isinstance(value, Service):
+        return value
+    if isinstance(value, str):
+        return Service.parse(value)
+    if not isinstance(value, tuple) or len(value) not in (2, 3, 4):
+        raise ValueError(f"{value!r}: expected a Service, [PROTOCOL] VIP:PORT, or (VIP, port)")
+    return Service(value[0], value[1], value[2] if len(value) == 3 else "tcp")
+
+
+Services = Mapping[int, ServiceLike] | Sequence[ServiceLike] | ServiceLike
 """A mapping from slot to service, a list whose indexes are the slots, or a single service.
 
-Each service may also be given as text.
+Each service may also be given as text or as a tuple.
 """
 
 
@@ -465,9 +476,18 @@ def services_of(values: Services) -> dict[int, Service]:
     return {slot: service_of(value) for slot, value in values.items()}
 
 
-def service_list(services: Iterable[Service | str] | Service) -> list[Service | str]:
-    """Returns the services as a list. A single service or text becomes a list of one element."""
-    return [services] if isinstance(services, Service | str) else list(services)
+def service_list(services: Iterable[ServiceLike] | ServiceLike) -> list[ServiceLike]:
+    """Returns the services as a list. A single service becomes a list of one element."""
+    if _is_one_service(services):
+        return [services]
+    return list(cast(Iterable[ServiceLike], services))
+
+
+def _is_one_service(value: object) -> TypeGuard[ServiceLike]:
+    """Distinguishes (VIP, port) from a tuple of services by the port, which is never a service."""
+    if isinstance(value, tuple):
+        return len(value) > 1 and isinstance(value[1], int)
+    return isinstance(value, Service | str)
 
 
 def session_of(value: Session | str) -> Session:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import base64
+import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -21,7 +22,7 @@ from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.dataplane import DataplaneConfig
 from pyxdp_gossip.config.gossip import GossipConfig
 from pyxdp_gossip.config.host import HostConfig
-from pyxdp_gossip.config.key_file import Key, parse_keys
+from pyxdp_gossip.config.key_file import Key, key_list, parse_keys
 from pyxdp_gossip.config.peer import PeerConfig, read_peers
 from pyxdp_gossip.config.schema import Setting, key, key_table, keys_of
 from pyxdp_gossip.config.service import SERVICES_MAX as SERVICES_MAX
@@ -32,7 +33,7 @@ from pyxdp_gossip.config.value_types import LISTEN, PATH, TEXT, integer
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.quic_lb import QuicLb
-from pyxdp_gossip.session import Address, Service, Sessions, service_list, service_of
+from pyxdp_gossip.session import Address, Service, ServiceLike, Sessions, service_list, service_of
 
 # The maximum number of [[peer]] tables, which are only used for replays and tests.
 PEERS_MAX = 1024
@@ -255,7 +256,10 @@ class Config:
 
         Raises:
             ConfigError: a key is unknown, missing or wrong.
+            TypeError: `data` is not a mapping.
         """
+        if not isinstance(data, Mapping):
+            raise TypeError(f"data is of type {type(data).__name__}, expected a mapping of tables")
         return cls._read(data, label, folder or Path(), ())
 
     @classmethod
@@ -264,7 +268,7 @@ class Config:
         *,
         host_id: int | None = None,
         interface: str = "",
-        services: Iterable[Service | str] | Service,
+        services: Iterable[ServiceLike] | ServiceLike,
         address: Address | str | None = None,
         interfaces: Sequence[str] = (),
         keys: Iterable[Key] | Key = (),
@@ -286,7 +290,8 @@ class Config:
         Args:
             host_id, id: this host's id, by either name. Without one, the host picks its own.
             interface: the [host] key of this name. `address` and `interfaces` are [host] keys too.
-            services: one service or a list of services. `"198.51.100.1:443"` is a TCP service.
+            services: one service or a list of services. `"198.51.100.1:443"` and
+                `("198.51.100.1", 443)` are TCP services. A third element names the protocol.
             keys: one gossip key or a list of keys, instead of a `key_file`. The first key encrypts.
             tables: the file's other tables, such as `{"dataplane": {"plane": "xdp"}}`.
             gossip: the settings of [gossip], such as `group`, or `members` and `port`, and
@@ -301,7 +306,7 @@ class Config:
         *,
         host_id: int | None = None,
         interface: str = "",
-        services: Iterable[Service | str] | Service,
+        services: Iterable[ServiceLike] | ServiceLike,
         address: Address | str | None = None,
         interfaces: Sequence[str] = (),
         keys: Iterable[Key] | Key = (),
@@ -327,7 +332,7 @@ class Config:
         cls,
         preset: str,
         host: Mapping[str, Any],
-        services: Iterable[Service | str] | Service,
+        services: Iterable[ServiceLike] | ServiceLike,
         keys: Iterable[Key] | Key,
         tables: Mapping[str, Any] | None,
         gossip: Mapping[str, Any],
@@ -348,7 +353,7 @@ class Config:
                 for one in map(service_of, service_list(services))
             ],
         }
-        keys = [keys] if isinstance(keys, Key) else list(keys)
+        keys = key_list(keys)
         if not keys and not gossip.get("key_file") and not gossip.get("insecure"):
             what = "key_file= (a file from `pyxdp-gossip keygen`), keys= or insecure=True"
             raise ConfigError(f"{label}: the gossip key is missing; pass {what}")
@@ -419,6 +424,25 @@ class Config:
             control_group=simple["control"]["group"],
             announce=config_announce.read(announce, services) if top.has("announce") else None,
         )
+
+
+def config_of(config: Config | Mapping[str, Any] | str | os.PathLike[str]) -> Config:
+    """Returns a `Config` unchanged, or reads one from its tables or from the file at a path.
+
+    Raises:
+        ConfigError: the file cannot be read, or a value is wrong.
+        TypeError: the argument has none of these types.
+    """
+    if isinstance(config, Config):
+        return config
+    if isinstance(config, Mapping):
+        return Config.from_dict(config)
+    if isinstance(config, str | os.PathLike):
+        return Config.load(Path(config))
+    raise TypeError(
+        f"config is of type {type(config).__name__}, expected a Config, the path of its file, or "
+        "a mapping of its tables"
+    )
 
 
 def _udp_sessions(config: Config, other: Config) -> dict[Service, Sessions | None]:

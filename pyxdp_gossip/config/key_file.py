@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from pyxdp_gossip.errors import ConfigError
@@ -29,6 +29,22 @@ class Key:
 
     def __repr__(self) -> str:
         return f"Key(id={self.id}, secret=...)"
+
+
+def key_list(keys: Iterable[Key] | Key) -> list[Key]:
+    """Returns a program's keys as a list. A single key becomes a list of one element.
+
+    Raises:
+        TypeError: a value is not a `Key` with a secret of bytes. The message shows no value,
+            because that may be a secret.
+    """
+    found = list(keys) if isinstance(keys, Iterable) else [keys]
+    if not all(isinstance(one, Key) and not isinstance(one.secret, str) for one in found):
+        raise TypeError(
+            f"keys: expected Key(id, secret) or a list of them, with an id in 1..{KEY_ID_MAX} and "
+            f"a secret of {KEY_BYTES} bytes"
+        )
+    return found
 
 
 def generate_key_line(random: Callable[[int], bytes], key_id: int = 1) -> str:

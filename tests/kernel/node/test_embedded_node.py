@@ -97,3 +97,10 @@ def test_worker_learns_that_its_node_has_stopped(host: AgentHost) -> None:
     with nodes.running(host):
         claims.claim(QUIC4)
     wait_for(is_refused, "the error")
+
+
+def test_running_node_accepts_single_values_and_tuples(host):
+    with nodes.running(host) as node:
+        node.change_services(("198.51.100.1", 4433, "udp"))
+        node.claim("udp 203.0.113.9:1 -> 198.51.100.1:4433")
+        node.set_backends(gone="10.0.0.9", unserved=("198.51.100.1", 80))
