@@ -63,10 +63,9 @@ def _run_measurement(command: list[str]) -> float:
     return float(done.stdout)
 
 
-def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
-    """Returns the rows of the frames' tasks, and those of the UDP echo servers."""
-    effort = effort or Effort()
-    return frame_rows(seed, effort) + udp_echo.run(effort.rounds, effort.window_s)
+def run(seed: int) -> list[dict[str, Any]]:
+    """Returns the rows of the frames' tasks, and those of the UDP servers."""
+    return frame_rows(seed, Effort()) + udp_echo.run()
 
 
 def frame_rows(

@@ -1,153 +1,145 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Compares the CPU time of a UDP echo server on `UdpSocket` with one on an ordinary socket.
-
-The client is an AF_XDP socket on the other core. The kernel receives a datagram in the client's
-time, which favours the ordinary socket, because the stack does more there than XDP does.
-"""
+"""Compares the CPU time of UDP servers on AF_XDP with that of servers on an ordinary socket."""
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
+import statistics
 import time
-from array import array
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
-from itertools import cycle, product
-from pathlib import Path
+from functools import partial
+from itertools import chain
 from typing import Any, Final
 
 from bench.harness.machine import interleaved_order, paired
-from bench.harness.world import World, inside
-from bench.library.udp_echo_server import LOOPS, PORT
-from bench.veth.link import (
-    HOST,
-    HOST_ADDRESS,
-    HOST_DEVICE,
-    HOST_MAC,
-    PEER_ADDRESS,
-    SENDER,
-    SENDER_DEVICE,
-    SENDER_MAC,
-)
-from pyxdp_gossip import XskSockets
-from pyxdp_gossip._native.rings import pack_datagram
-from pyxdp_gossip.popbox.commands import in_namespace
+from bench.harness.world import World
+from bench.library.udp_clients import QUERY, Client, busy, http3, one_time, paced
+from bench.library.udp_echo_server import BATCHING
+from bench.library.udp_host import Host, serving, taking_turns
+from bench.veth.link import HOST, SENDER
 
-CLIENT_PORT: Final = 4000
-PAYLOAD: Final = bytes(64)
-REQUEST: Final = (
-    HOST_MAC
-    + SENDER_MAC
-    + b"\x08\x00"
-    + pack_datagram(PEER_ADDRESS.packed, CLIENT_PORT, HOST_ADDRESS.packed, PORT, PAYLOAD, 1500)
-)
-TIMEOUT_S: Final = 30.0
+# The rounds are short, so that both sides of a ratio see the machine at the same speed.
+ROUNDS, WINDOW_S = 41, 0.1
+WARM_UP_SHARE: Final = 0.2  # Each window follows a warm-up of this share of its length.
+SHORT, LONG = bytes(64), bytes(1200)
+LARGE_BURST: Final = 224  # A veth's ring holds 256 frames.
+SMALL_BURST: Final = 64  # A socket's default send buffer holds this many long replies.
+
+ORDINARY: Final = "socket, uvloop"
+BURSTS: Final = "bursts(), asyncio", "bursts(), uvloop"
+DATAGRAMS: Final = "datagrams(), asyncio", "datagrams(), uvloop"
+TRANSPORTS: Final = "transport, asyncio", "transport, uvloop"
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The client sends `burst` datagrams, waits for their replies, and pauses."""
+    """A client, and the servers that are compared with `ORDINARY` under its load."""
 
     name: str
-    burst: int
-    interval_s: float
-    queues: int
+    client: Callable[[Host], Client]
     servers: tuple[str, ...]
+    application: str = "echo"
+    queues: int = 1
 
 
-# The default receive buffer of an ordinary socket holds such a burst.
-LOADS: Final = (
-    Load("UDP echo in bursts of 128", 128, 0, 1, ("bursts", "datagrams")),
-    Load("UDP echo at 1,000 a second", 1, 0.001, 1, ("datagrams",)),
-    Load("UDP echo at 1,000 a second, 16 queues", 1, 0.001, 16, ("datagrams",)),
+BUSY: Final = Load(
+    f"UDP echo in bursts of {LARGE_BURST}",
+    partial(busy, payload=SHORT, burst=LARGE_BURST),
+    (*BURSTS, *DATAGRAMS, *TRANSPORTS, BATCHING),
 )
+ONE_TIME: Final = Load(
+    "UDP echo, one-time clients",
+    partial(one_time, payload=SHORT, burst=SMALL_BURST),
+    (BURSTS[1], TRANSPORTS[1]),
+)
+ONE_TIME_LONG: Final = Load(
+    "UDP echo, one-time clients, 1,200 bytes",
+    partial(one_time, payload=LONG, burst=SMALL_BURST),
+    ONE_TIME.servers,
+)
+DNS: Final = Load(
+    "dnslib", partial(one_time, payload=QUERY, burst=SMALL_BURST), (TRANSPORTS[1],), "dns"
+)
+HTTP3: Final = Load("aioquic", partial(http3, connections=16), (TRANSPORTS[1],), "http3")
+SPARSE: Final = Load(
+    "UDP echo at 1,000 a second",
+    partial(paced, payload=SHORT, interval_s=0.001),
+    (*DATAGRAMS, "socket, asyncio"),
+)
+SPARSE_QUEUES: Final = Load(f"{SPARSE.name}, 16 queues", SPARSE.client, DATAGRAMS, queues=16)
+LOADS: Final = (BUSY, ONE_TIME, ONE_TIME_LONG, DNS, HTTP3, SPARSE, SPARSE_QUEUES)
+
+# The targets are 4 and 1.7 times as many datagrams for each CPU second.
+TARGETS: Final = {
+    **{(BUSY.name, server, ORDINARY): "ratio <= 0.25" for server in BURSTS},
+    (BUSY.name, TRANSPORTS[1], ORDINARY): "ratio <= 0.588",
+}
 
 
-@contextmanager
-def linked(queues: int) -> Iterator[tuple[World, XskSockets]]:
-    """Yields the namespaces with a veth between them, and the client's sockets."""
-    with World(SENDER, HOST) as world:
-        like = f"numtxqueues {queues} numrxqueues {queues}"
-        peer = f"{HOST_DEVICE} address {HOST_MAC.hex(':')} {like} netns {world.namespace(HOST)}"
-        own = f"{SENDER_DEVICE} address {SENDER_MAC.hex(':')} {like}"
-        world.ip(SENDER, f"link add {own} type veth peer name {peer}")
-        world.ip(SENDER, f"link set {SENDER_DEVICE} up")
-        world.ip(HOST, f"link set {HOST_DEVICE} up")
-        world.ip(HOST, f"addr add {HOST_ADDRESS}/24 dev {HOST_DEVICE}")
-        world.ip(HOST, f"neigh add {PEER_ADDRESS} lladdr {SENDER_MAC.hex(':')} dev {HOST_DEVICE}")
-        with (
-            inside(world.namespace(SENDER)),
-            XskSockets.open(SENDER_DEVICE, udp=CLIENT_PORT) as client,
-        ):
-            yield world, client
+@dataclass(frozen=True, slots=True)
+class Round:
+    """The host's CPU time for each request, and the datagrams that its stack sent for each."""
+
+    cpu_us: float
+    sent_by_stack: float
 
 
-def exchange(client: XskSockets, load: Load, duration_s: float) -> int:
-    """Runs the load, and returns the number of replies."""
-    places, requests = array("Q", bytes(16 * load.burst)), [REQUEST] * load.burst
-    replies, began, queues = 0, time.monotonic(), cycle(client)
-    while time.monotonic() - began < duration_s:
-        wanted = replies + next(queues).send(requests)
-        while replies < wanted:
-            if not (count := client.receive_into(places, TIMEOUT_S)):
-                raise RuntimeError("the echo server has lost a datagram")
-            replies += count
-        time.sleep(max(0, began + replies * load.interval_s - time.monotonic()))
+def exchange(client: Client, duration_s: float) -> int:
+    """Runs a client for at least one burst, and returns the number of replies."""
+    deadline, replies = time.monotonic() + duration_s, next(client)
+    while time.monotonic() < deadline:
+        replies += next(client)
     return replies
 
 
-def measure(
-    world: World, client: XskSockets, load: Load, name: tuple[str, str], window_s: float
-) -> float:
-    """Returns the CPU time of a new server process for each datagram, in microseconds."""
-    cpus = os.sched_getaffinity(0)
-    module = "bench.library.udp_echo_server"
-    argv = ["taskset", "-c", str(max(cpus)), sys.executable, "-m", module, *name]
-    command, root = [*in_namespace(world.namespace(HOST)), *argv], Path(__file__).parents[2]
-    with subprocess.Popen(command, cwd=root, stdout=subprocess.PIPE) as server:
-        try:
-            if not (server.stdout and server.stdout.readline()):
-                raise RuntimeError(f"the echo server {name} did not start")
-            os.sched_setaffinity(0, {min(cpus)})
-            exchange(client, load, window_s / 10)
-            before = _cpu_ns(server.pid)
-            replies = exchange(client, load, window_s)
-            return (_cpu_ns(server.pid) - before) / replies / 1000
-        finally:
-            os.sched_setaffinity(0, cpus)
-            server.kill()
+def measure(host: Host, client: Client, window_s: float) -> Round:
+    """Measures one round of a server."""
+    with taking_turns():
+        exchange(client, window_s * WARM_UP_SHARE)
+        cpu_ns, sent = host.cpu_ns(), host.sent_by_stack()
+        replies = exchange(client, window_s)
+        cpu_ns, sent = host.cpu_ns() - cpu_ns, host.sent_by_stack() - sent
+    return Round(cpu_ns / replies / 1000, sent / replies)
 
 
-def _cpu_ns(pid: int) -> int:
-    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0])
+def rounds_of(load: Load, rounds: int, window_s: float) -> dict[str, list[Round]]:
+    """Starts all servers of a load, and measures them in turn. The first round is discarded."""
+    found: dict[str, list[Round]] = {name: [] for name in (ORDINARY, *load.servers)}
+    with World(SENDER, HOST) as world, ExitStack() as stack:
+        hosts = {
+            name: stack.enter_context(serving(world, number, load.application, name, load.queues))
+            for number, name in enumerate(found)
+        }
+        clients = {name: load.client(host) for name, host in hosts.items()}
+        for name in chain(hosts, interleaved_order(list(hosts), rounds)):
+            found[name].append(measure(hosts[name], clients[name], window_s))
+    return {name: some[1:] for name, some in found.items()}
 
 
-def run(rounds: int, window_s: float) -> list[dict[str, Any]]:
-    """Returns a row for each load, server and event loop.
+def row_of(load: Load, server: str, peer: str, found: dict[str, list[Round]]) -> dict[str, Any]:
+    """Returns the row that compares two servers."""
+    ours, theirs = ([one.cpu_us for one in found[name]] for name in (server, peer))
+    target = TARGETS.get((load.name, server, peer))
+    return {
+        "what": load.name,
+        "case": server,
+        "unit": f"µs of CPU per {'request' if load is HTTP3 else 'datagram'}",
+        **paired(ours, peer, theirs),
+        "rounds": len(ours),
+        "sent_by_stack": round(statistics.mean(one.sent_by_stack for one in found[server]), 3),
+        **({"target": target} if target else {}),
+    }
 
-    Bursts are compared with the better of the two ordinary servers, and the low rates with the
-    ordinary server on the same event loop.
-    """
+
+def run(
+    rounds: int = ROUNDS, window_s: float = WINDOW_S, loads: Sequence[Load] = LOADS
+) -> list[dict[str, Any]]:
+    """Returns a row for each load and server. `bursts()` is compared with `recvmmsg` too."""
     rows = []
-    for load in LOADS:
-        names = list(product(("ordinary", *load.servers), LOOPS))
-        found: dict[tuple[str, str], list[float]] = {name: [] for name in names}
-        with linked(load.queues) as (world, client):
-            for name in interleaved_order(names, rounds):
-                found[name].append(measure(world, client, load, name, window_s))
-        best = min(LOOPS, key=lambda loop: sum(found["ordinary", loop]))
-        for server, loop in product(load.servers, LOOPS):
-            peer = loop if load.interval_s else best
-            rows.append(
-                {
-                    "what": load.name,
-                    "case": f"{server}(), {loop}",
-                    "unit": "µs of CPU per datagram",
-                    **paired(found[server, loop], f"socket, {peer}", found["ordinary", peer]),
-                    "rounds": rounds,
-                }
-            )
+    for load in loads:
+        found = rounds_of(load, rounds, window_s)
+        rows += [row_of(load, server, ORDINARY, found) for server in load.servers]
+        if BATCHING in found:
+            rows += [row_of(load, server, BATCHING, found) for server in BURSTS]
     return rows

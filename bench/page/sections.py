@@ -51,6 +51,10 @@ def _case(what: str, case: str | None = None) -> dict[str, str | None]:
     return {"what": what, "case": case}
 
 
+def _udp(what: str, case: str, peer: str = "socket, uvloop") -> dict[str, str]:
+    return {"what": what, "case": case, "peer": peer}
+
+
 OWN_TRAFFIC: Final = Section(
     "Cost for the host's own traffic",
     "overhead",
@@ -185,7 +189,8 @@ LOOKUPS: Final = Section(
     "A lower ratio is better. Both tables look up bursts of keys, as the AF_XDP loop does. Memory "
     "limits them: each lookup reads a cache line at a random place.",
 )
-BURSTS, SPARSE = "UDP echo in bursts of 128", "UDP echo at 1,000 a second"
+BUSY, SPARSE = "UDP echo in bursts of 224", "UDP echo at 1,000 a second"
+ONE_TIME, LONG = "UDP echo, one-time clients", "UDP echo, one-time clients, 1,200 bytes"
 PYTHON: Final = Section(
     "AF_XDP from Python",
     "python",
@@ -194,16 +199,37 @@ PYTHON: Final = Section(
         "send in bursts": _case("send", "bursts"),
         "drain a backlog in bursts": _case("take", "bursts"),
         "drain a backlog packet by packet": _case("take", "packets"),
-        "busy UDP echo server, `bursts()`, asyncio": _case(BURSTS, "bursts(), asyncio"),
-        "busy UDP echo server, `datagrams()`, asyncio": _case(BURSTS, "datagrams(), asyncio"),
-        "busy UDP echo server, `datagrams()`, uvloop": _case(BURSTS, "datagrams(), uvloop"),
-        "the same at 1,000 a second, asyncio": _case(SPARSE, "datagrams(), asyncio"),
-        "the same at 1,000 a second, uvloop": _case(SPARSE, "datagrams(), uvloop"),
-        "the same with 16 queues, uvloop": _case(f"{SPARSE}, 16 queues", "datagrams(), uvloop"),
+        "busy UDP echo server, `bursts()`, asyncio": _udp(BUSY, "bursts(), asyncio"),
+        "busy UDP echo server, `bursts()`, uvloop": _udp(BUSY, "bursts(), uvloop"),
+        "the same, compared with `recvmmsg`": _udp(BUSY, "bursts(), uvloop", "socket, recvmmsg"),
+        "busy UDP echo server, `datagrams()`, asyncio": _udp(BUSY, "datagrams(), asyncio"),
+        "busy UDP echo server, `datagrams()`, uvloop": _udp(BUSY, "datagrams(), uvloop"),
+        "busy UDP echo server, `DatagramProtocol`, asyncio": _udp(BUSY, "transport, asyncio"),
+        "busy UDP echo server, `DatagramProtocol`, uvloop": _udp(BUSY, "transport, uvloop"),
+        "busy UDP echo server, `recvmmsg` without AF_XDP": _udp(BUSY, "socket, recvmmsg"),
+        "one-time clients, `bursts()`, uvloop": _udp(ONE_TIME, "bursts(), uvloop"),
+        "the same with 1,200 bytes, `bursts()`": _udp(LONG, "bursts(), uvloop"),
+        "one-time clients, `DatagramProtocol`, uvloop": _udp(ONE_TIME, "transport, uvloop"),
+        "the same with 1,200 bytes, `DatagramProtocol`": _udp(LONG, "transport, uvloop"),
+        "dnslib server, one-time clients, uvloop": _udp("dnslib", "transport, uvloop"),
+        "aioquic HTTP/3 server, 16 connections, uvloop": _udp("aioquic", "transport, uvloop"),
+        "1,000 datagrams a second, `datagrams()`, asyncio": _udp(SPARSE, "datagrams(), asyncio"),
+        "the same on asyncio's ordinary socket": _udp(SPARSE, "socket, asyncio"),
+        "1,000 datagrams a second, `datagrams()`, uvloop": _udp(SPARSE, "datagrams(), uvloop"),
+        "the same with 16 queues": _udp(f"{SPARSE}, 16 queues", "datagrams(), uvloop"),
     },
-    "A higher ratio is better for a rate, and a lower one for a time. Copy mode and the sender on "
-    "the other core limit the rates. Only the UDP echo servers read the packets' contents, and a "
-    "busy one gets bursts of 128. The kernel receives in the client's time, which favours the "
-    "ordinary socket.",
+    "A higher ratio is better for a rate, and a lower one for a time: 0.25 means four times as "
+    "many datagrams for each CPU second. Copy mode and the sender on the other core limit the "
+    "rates. Only the UDP servers read the packets' contents.\n\n"
+    "A UDP server's time is that of its process and of its host's receive path, which runs in NAPI "
+    "threads. The client's receive path is excluded, although it frees the sent packets. Client "
+    "and server take turns on one core, so a server gets each burst whole. An ordinary socket runs "
+    "behind an empty XDP program. `DatagramProtocol`, dnslib and aioquic run unmodified on "
+    "`xg.create_datagram_endpoint`. No agent runs.\n\n"
+    "A busy server gets bursts of 224 datagrams of 64 bytes from one client. One-time clients are "
+    "behind a gateway, and send one datagram each, in bursts of 64. Their short replies go through "
+    "AF_XDP, but those of 1,200 bytes "
+    "[take the stack](../python.md#differences-from-an-ordinary-socket). At 1,000 a second, "
+    "both sides also pay for the veth's copy of each request, and for waking the NAPI thread.",
 )
 SECTIONS: Final = (OWN_TRAFFIC, PACKETS, FORWARDING, PLANES, FORMATS, GOSSIP, LOOKUPS, PYTHON)

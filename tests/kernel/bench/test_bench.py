@@ -18,6 +18,7 @@ from bench.harness import machine
 from bench.harness.world import World
 from bench.host import overhead
 from bench.library import python, udp_echo
+from bench.page.sections import PYTHON
 from bench.table import instructions, lookup, sharing
 from bench.veth import formats, forward, rounds
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
@@ -172,11 +173,20 @@ def test_each_python_api_is_compared_with_plain_c(task: str) -> None:
         assert row["ratio"] > 0
 
 
-@pytest.mark.full
-def test_each_udp_echo_server_is_compared_with_an_ordinary_socket() -> None:
-    rows = udp_echo.run(1, 0.1)
-    assert {row["what"] for row in rows} == {load.name for load in udp_echo.LOADS}
-    assert all(row["value"] > 0 < row["theirs"] and "socket" in row["peer"] for row in rows)
+@pytest.mark.parametrize("name", only(("dnslib",), [load.name for load in udp_echo.LOADS]))
+def test_each_published_udp_server_is_measured_on_its_stated_path(name):
+    (load,) = (one for one in udp_echo.LOADS if one.name == name)
+    scheduling = os.sched_getscheduler(0), os.sched_getaffinity(0)
+    rows = udp_echo.run(1, 0.1, [load])
+    assert (os.sched_getscheduler(0), os.sched_getaffinity(0)) == scheduling
+    published = [line for line, wanted in PYTHON.lines.items() if wanted["what"] == name]
+    assert list(dict(PYTHON.named(rows))) == published != []
+    for row in rows:
+        assert row["value"] > 0 < row["theirs"]
+        if row["case"].startswith("socket") or load is udp_echo.ONE_TIME_LONG:
+            assert row["sent_by_stack"] == 1
+        elif load in (udp_echo.BUSY, udp_echo.ONE_TIME, udp_echo.DNS):
+            assert row["sent_by_stack"] < 0.5
 
 
 @pytest.mark.parametrize("part", only(("apply", "encode"), gossip.PARTS))

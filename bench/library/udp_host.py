@@ -1,0 +1,144 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs a UDP server on its own veth, and measures the CPU time of the server's host alone.
+
+A veth normally receives in the sender's time. Here each end has NAPI threads, which have their own
+CPU clocks. The host's time is that of the server and of its end's threads. The other end frees the
+skbs that the host has sent, so that work is left out for every server.
+
+The client, the threads and the server share one core at one real-time priority. None preempts
+another, so each handles a whole burst in its turn, whatever the speed of the others.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from bench.harness import programs
+from bench.harness.world import World, inside
+from bench.veth.link import HOST, HOST_ADDRESS, HOST_MAC, PEER_ADDRESS, SENDER, SENDER_MAC
+from pyxdp_gossip import XskSocket, XskSockets
+from pyxdp_gossip.popbox.processes import Process, python_command
+
+CLIENT_PORT: Final = 4000
+CLIENT_IFINDEX: Final = 100  # This must match bpf/wire.bpf.c.
+WIRE_IN, WIRE_OUT = "wire0", "wire1"
+PRIORITY: Final = os.sched_param(1)
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """A running server, and the client's end of its link.
+
+    Attributes:
+        sockets: receive the replies. A frame that one of them sends arrives on its queue, in an
+            skb that the host must copy for XDP.
+        wire: sends frames that arrive as from a NIC, but all on one queue.
+        napi_threads: the ids of the threads that receive for the host.
+    """
+
+    server: Process
+    sockets: XskSockets
+    wire: XskSocket
+    napi_threads: Sequence[int]
+
+    def cpu_ns(self) -> int:
+        """Returns the CPU time that the host has used."""
+        threads = [*self.napi_threads, *_threads_of(self.server)]
+        return sum(int(Path(f"/proc/{one}/schedstat").read_text().split()[0]) for one in threads)
+
+    def sent_by_stack(self) -> int:
+        """Returns the number of datagrams that the host's ordinary sockets have sent."""
+        lines = Path(f"/proc/{self.server.pid}/net/snmp").read_text().splitlines()
+        names, values = (line.split() for line in lines if line.startswith("Udp:"))
+        return int(values[names.index("OutDatagrams")])
+
+
+@contextmanager
+def serving(world: World, number: int, application: str, name: str, queues: int) -> Iterator[Host]:
+    """Starts a server of `udp_echo_server.py` in the twin `number` of a world."""
+    world, cpu = world.twin(number), max(os.sched_getaffinity(0))
+    # A NAPI thread is found by its device's name, which must therefore be unique on the machine.
+    host_device, client_device = (f"{end}{os.getpid():06x}{number:02x}" for end in "hc")
+    _connect(world, host_device, client_device, queues)
+    ready = world.folder / f"ready{number}"
+    argv = python_command("bench.library.udp_echo_server", application, name, host_device)
+    with ExitStack() as stack:
+        with inside(world.namespace(SENDER)):
+            stack.enter_context(_attached("wire", "bench_wire", WIRE_OUT))
+            wire = stack.enter_context(XskSocket.open(WIRE_IN, receive=False))
+            sockets = stack.enter_context(XskSockets.open(client_device, udp=CLIENT_PORT))
+        if name.startswith("socket"):  # A veth has NAPI only while it has an XDP program.
+            with inside(world.namespace(HOST)):
+                stack.enter_context(_attached("traffic", "bench_pass", host_device))
+        server = world.start(HOST, f"server{number}", [*argv, str(ready)], cpu, world.cgroup)
+        stack.callback(server.reap)
+        server.wait_until(ready.exists, "its port")
+        own = _start_napi_threads(world.namespace(HOST), host_device)
+        other = _start_napi_threads(world.namespace(SENDER), client_device)
+        for thread in (*own, *other, server.pid):
+            _take_turns(thread, cpu)
+        yield Host(server, sockets, wire, own)
+
+
+@contextmanager
+def taking_turns() -> Iterator[None]:
+    """Gives the calling thread the core and the priority of the servers."""
+    cpus, policy, priority = os.sched_getaffinity(0), os.sched_getscheduler(0), os.sched_getparam(0)
+    try:
+        _take_turns(0, max(cpus))
+        yield
+    finally:
+        os.sched_setscheduler(0, policy, priority)
+        os.sched_setaffinity(0, cpus)
+
+
+def _take_turns(thread: int, cpu: int) -> None:
+    os.sched_setaffinity(thread, {cpu})
+    os.sched_setscheduler(thread, os.SCHED_FIFO, PRIORITY)
+
+
+def _connect(world: World, host_device: str, client_device: str, queues: int) -> None:
+    """Creates the link and the wire. The client's end is the host's default gateway."""
+    like = f"numtxqueues {queues} numrxqueues {queues}"
+    own = f"{client_device} index {CLIENT_IFINDEX} address {SENDER_MAC.hex(':')} {like}"
+    peer = f"{host_device} address {HOST_MAC.hex(':')} {like} netns {world.namespace(HOST)}"
+    world.ip(SENDER, f"link add {own} type veth peer name {peer}")
+    world.ip(SENDER, f"link add {WIRE_IN} type veth peer name {WIRE_OUT}")
+    for device in (client_device, WIRE_IN, WIRE_OUT):
+        world.ip(SENDER, f"link set {device} up")
+    world.ip(HOST, f"link set {host_device} up")
+    world.ip(HOST, f"addr add {HOST_ADDRESS}/24 dev {host_device}")
+    world.ip(HOST, f"neigh add {PEER_ADDRESS} lladdr {SENDER_MAC.hex(':')} dev {host_device}")
+    world.ip(HOST, f"route add default via {PEER_ADDRESS}")
+
+
+@contextmanager
+def _attached(source: str, program: str, device: str) -> Iterator[None]:
+    loaded = programs.load(source)
+    with programs.attached(loaded.program_fd(program), socket.if_nametoindex(device)):
+        yield
+
+
+def _start_napi_threads(namespace: str, device: str) -> list[int]:
+    """Moves a device's receive path into kernel threads, and returns their ids."""
+    enable = f"echo 1 > /sys/class/net/{device}/threaded"
+    subprocess.run(["ip", "netns", "exec", namespace, "sh", "-c", enable], check=True)
+    threads = []
+    for path in Path("/proc").glob("[0-9]*/comm"):
+        with suppress(FileNotFoundError, ProcessLookupError):  # The process has exited.
+            if path.read_bytes().startswith(f"napi/{device}-".encode()):
+                threads.append(int(path.parent.name))
+    if not threads:
+        raise RuntimeError(f"/proc has no NAPI thread of {device}: is this a PID namespace?")
+    return threads
+
+
+def _threads_of(process: Process) -> list[int]:
+    return [int(name) for name in os.listdir(f"/proc/{process.pid}/task")]
