@@ -83,8 +83,10 @@ cdef class UdpEndpoint:
             return False
         memset(ends, 0, sizeof(xg_udp_ends))
         ends.address_len, ends.remote_port = 16 if self._is_ipv6 else 4, port
-        if not host.isascii() or "\0" in host or inet_pton(
-                xg_family(ends.address_len), PyUnicode_AsUTF8AndSize(host, &size), ends.remote) != 1:
+        if not host.isascii() or "\0" in host:
+            return False
+        cdef const char *text = PyUnicode_AsUTF8AndSize(host, &size)
+        if inet_pton(xg_family(ends.address_len), text, ends.remote) != 1:
             return False
         if self._is_ipv6 and not memcmp(ends.remote, <const char *>MAPPED, 12):
             memmove(ends.remote, ends.remote + 12, 4)

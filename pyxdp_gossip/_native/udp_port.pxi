@@ -144,6 +144,7 @@ cdef class UdpPort:
     cdef object _backlog
     cdef u32 _backlog_len
     cdef Py_ssize_t _until_poll
+    cdef u64 _polls
     cdef bint _is_open
     cdef xg_route_cache *_routes
     cdef u8 _buffer[LENGTH_MAX]
@@ -243,10 +244,12 @@ cdef class UdpPort:
     cdef int _read_stack(self, list found, Py_ssize_t most) except -1:
         """Reads the ordinary sockets. While they have datagrams, they alternate with the rings."""
         cdef epoll_event events[EVENTS_MAX]
-        cdef int i
-        for i in range(epoll_wait(self._epoll_fd, events, EVENTS_MAX, 0)):
-            if events[i].data.fd in self._receivers:
-                self._read_socket(events[i].data.fd, found, most)
+        cdef int i, fd, count = epoll_wait(self._epoll_fd, events, EVENTS_MAX, 0)
+        self._polls += 1  # Each socket is the first in turn, because it may use up the burst.
+        for i in range(count):
+            fd = events[(self._polls + i) % count].data.fd
+            if fd in self._receivers:
+                self._read_socket(fd, found, most)
         self._until_poll = 1 if found else POLL_AFTER
         return 0
 
@@ -278,7 +281,10 @@ cdef class UdpPort:
         self._check_open()
         if self.has_packets():
             return True
-        self._queues._flush()
+        try:
+            self._queues._flush()
+        except OSError as error:
+            raise self._send_error(error) from None
         for pool in self._queues._pools:
             (<FramePool>pool).prepare_wait()
         return False

@@ -22,8 +22,8 @@ from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.errors import HostError, KernelError
 
 TAKEN: Final = (
-    "another process has AF_XDP sockets or an XDP program there; open all ports in one process, or "
-    "give each process its own queues="
+    "other AF_XDP sockets or another XDP program have it; open all ports in one process with equal "
+    "queues=, or give each process its own queues="
 )
 
 
@@ -76,9 +76,9 @@ class FastPath:
             self._keys |= keys
             self._ports += 1
         try:
-            for key in keys if self._addresses else ():
-                assert self._addresses is not None
-                self._addresses.update(key, b"\1")
+            if self._addresses:
+                for key in keys:
+                    self._addresses.update(key, b"\1")
             yield
         finally:
             self._release(keys)

@@ -8,6 +8,7 @@ import os
 import select
 import socket
 import warnings
+import weakref
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from functools import partial
@@ -46,7 +47,7 @@ class Port:
         stack: StackSockets | None,
     ) -> None:
         self._name = f"{link.name}, UDP port {number}"
-        self.sockets = path.sockets
+        self.sockets, self._stack = path.sockets, stack
         receivers = [one.fileno() for one in stack.sockets] if stack else []
         with ExitStack() as undo:
             if stack:
@@ -69,6 +70,7 @@ class Port:
             self._own_waiter = LoopWaiter([self._epoll], self.native)
             undo.callback(self._own_waiter.close)
             self._undo, self._is_open = undo.pop_all(), True
+        _ports.add(self)
 
     def _waiter(self) -> LoopWaiter:
         return self._own_waiter
@@ -108,10 +110,27 @@ class Port:
                 text = f"{self._name}: {count} datagrams were lost, because {why}"
                 warnings.warn(text, RuntimeWarning, 3)
 
+    def _disown(self) -> None:
+        """Closes a forked child's copies of the ordinary sockets, which would keep the port."""
+        self.native.detach()
+        if self._stack:
+            self._stack.close()
+
     def __del__(self) -> None:
         if self._is_open:
             warnings.warn(f"unclosed AF_XDP socket on {self._name}", ResourceWarning, 2)
             self.close()
+
+
+_ports: weakref.WeakSet[Port] = weakref.WeakSet()
+
+
+def _disown_all() -> None:
+    for port in list(_ports):
+        port._disown()
+
+
+os.register_at_fork(after_in_child=_disown_all)
 
 
 def _send_error(interface: str, error: OSError) -> HostError:

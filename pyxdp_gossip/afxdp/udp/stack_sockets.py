@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import weakref
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from ipaddress import IPv4Address, IPv6Address, ip_network
@@ -16,7 +17,7 @@ from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.netlink.route_messages import family_of
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.table_routes import local_routes
-from pyxdp_gossip.netlink.vrf import bind_to_device, bind_to_vrf
+from pyxdp_gossip.netlink.vrf import bind_to_device
 
 # The most addresses of an IP version that get a socket each, which leaves the port of the host's
 # other addresses to other servers. More addresses share a wildcard socket.
@@ -65,6 +66,8 @@ class StackSockets:
         is_shared: bool,
     ) -> None:
         self._link, self._port, self._is_shared = link, port, is_shared
+        self._namespace = netlink.netns_cookie()
+        self._by_address: dict[IpAddress, socket.socket] = {}
         self.sockets: list[socket.socket] = []
         with ExitStack() as undo:
             undo.callback(self.close)
@@ -73,6 +76,7 @@ class StackSockets:
                 self._bind_all([one for one in prefixes if one.version == 6], ()),
             )
             undo.pop_all()
+        _all.add(self)
 
     def _bind_all(self, prefixes: Sequence[IpPrefix], broadcasts: Sequence[IpPrefix]) -> int:
         """Binds the addresses of one IP version, and returns a descriptor to send with."""
@@ -88,30 +92,46 @@ class StackSockets:
         return sender
 
     def _bind(self, address: IpAddress, device: int = 0) -> int:
+        if address.version == 6 and address.is_link_local:
+            device = self._link.index
         try:
-            opened = socket.socket(family_of(address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-            self.sockets.append(opened)
-            _set_options(opened)
-            opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, self._is_shared)
-            if device or (address.version == 6 and address.is_link_local):
-                bind_to_device(opened, self._link.index)
+            if not device and (shared := self._on_other_uplink(address)):
+                self.sockets.append(shared.dup())
             else:
-                bind_to_vrf(opened, self._link.vrf)
-            opened.bind((str(address), self._port))
+                kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+                self.sockets.append(opened := socket.socket(family_of(address), kind))
+                _set_options(opened)
+                opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, self._is_shared)
+                if device := device or self._link.vrf:
+                    bind_to_device(opened, device)
+                opened.bind((str(address), self._port))
         except OSError as error:
             what = f"cannot bind UDP port {self._port} of {address}"
             raise failures.system_error(what, error.errno or errno.EINVAL, BIND_HINTS) from None
-        return opened.fileno()
+        self._by_address[address] = self.sockets[-1]
+        return self.sockets[-1].fileno()
+
+    def _on_other_uplink(self, address: IpAddress) -> socket.socket | None:
+        """Returns the socket with which this process serves the same VIP on another interface."""
+        own = self._namespace, self._link.vrf, self._port
+        others = [one for one in _all if (one._namespace, one._link.vrf, one._port) == own]
+        serving = [one for one in others if address in one._by_address]
+        if serving and all(one._link.index != self._link.index for one in serving):
+            return serving[0]._by_address[address]
+        return None
 
     def close(self) -> None:
         """Closes the sockets."""
+        _all.discard(self)
         for one in self.sockets:
             one.close()
 
 
+_all: weakref.WeakSet[StackSockets] = weakref.WeakSet()
+
+
 def _set_options(opened: socket.socket) -> None:
     set_buffers(opened, send=SEND_BUFFER)
-    opened.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
     if opened.family == socket.AF_INET:
         opened.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
         transparent = socket.IPPROTO_IP, socket.IP_TRANSPARENT

@@ -13,8 +13,10 @@ import errno
 import os
 import socket
 import threading
+import warnings
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address, ip_network
 from typing import Any, Final, TypeVar
@@ -26,7 +28,6 @@ from pyxdp_gossip.afxdp.udp.fast_path import fast_path_of
 from pyxdp_gossip.afxdp.udp.port import Port
 from pyxdp_gossip.afxdp.udp.stack_sockets import WILDCARDS
 from pyxdp_gossip.afxdp.udp_socket import DATAGRAMS_PER_BURST
-from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.routes import default_interface
 from pyxdp_gossip.netlink.table_routes import local_routes
 
@@ -34,6 +35,8 @@ Protocol = TypeVar("Protocol", bound=asyncio.BaseProtocol)
 
 # The bytes that may wait above the high-water mark. Few datagram protocols heed `pause_writing`.
 BUFFER_MARGIN: Final = 1 << 20
+# The most datagrams that wait while the fast path is opened. A socket's buffer holds fewer.
+EARLY_MAX: Final = 1024
 RETRY_S: Final = 0.05  # The pause between attempts to send while the TX ring is stalled.
 
 
@@ -63,8 +66,8 @@ async def create_datagram_endpoint(
         protocol_factory, local_addr, remote_addr, options: as in the loop's method.
         interface: where the clients' datagrams arrive. None selects the interface that has the
             address. For a wildcard, or a VIP on `lo`, it selects that of the default route.
-        queues, mode, frames: as in `UdpSocket.open`. Processes that divide the queues among them
-            also need `reuse_port=True`.
+        queues, mode, frames: as in `UdpSocket.open`. Processes that share a port by
+            `reuse_port=True` must divide the queues among them.
 
     Returns:
         The transport and the protocol. `sendto()` queues its datagram until the end of the loop's
@@ -74,7 +77,8 @@ async def create_datagram_endpoint(
     Raises:
         OSError: the address cannot be bound.
         ValueError: an argument is out of range.
-        HostError: the kernel refused AF_XDP. The message suggests a remedy.
+        HostError: the kernel refused AF_XDP. The message suggests a remedy. If the interface or the
+            queues are only left unclear, there is a RuntimeWarning, and no AF_XDP.
     """
     loop = asyncio.get_running_loop()
     # The method comes from the class, because this function may have replaced that of the loop.
@@ -84,12 +88,13 @@ async def create_datagram_endpoint(
     inner, relay = await create(Relay, local_addr, **options)
     try:
         sock = inner.get_extra_info("socket")
-        sources, number = _sources_of(sock), sock.getsockname()[1]
-        port = await _in_thread(partial(_open, sources, number, interface, queues, mode, frames))
+        sources = _sources_of(sock)
+        port = await _in_thread(partial(_open, sock, sources, interface, queues, mode, frames))
         relay.transport = transport = XskTransport(inner, port, sources)
         protocol = protocol_factory()
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
+        relay.deliver_early(loop)
     except BaseException:
         (relay.transport or inner).abort()
         raise
@@ -117,8 +122,8 @@ def _sources_of(sock: socket.socket) -> list[IpAddress]:
 
 
 def _open(
+    sock: socket.socket,
     sources: list[IpAddress],
-    number: int,
     interface: str | None,
     queues: Iterable[int] | None,
     mode: str,
@@ -127,19 +132,24 @@ def _open(
     """Opens the fast path of a bound socket. Returns None if no client could take that path."""
     if sources[0].is_loopback or sources[0].is_multicast or sources[0].is_link_local:
         return None
-    link = netlink.link(interface or _interface_of(sources))
-    with fast_path_of(link, queues, mode, frames) as path:
-        return Port(link, number, _destinations(sources), path, None)
+    number, interface = sock.getsockname()[1], interface or _interface_of(sources)
+    if interface is None:
+        obstacle = "no interface has its address or the default route; pass interface="
+    elif queues is None and sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT):
+        obstacle = "other sockets may share it (SO_REUSEPORT); give each its own queues="
+    else:
+        link = netlink.link(interface)
+        with fast_path_of(link, queues, mode, frames) as path:
+            return Port(link, number, _destinations(sources), path, None)
+    warnings.warn(f"only an ordinary socket serves port {number}: {obstacle}", RuntimeWarning, 1)
+    return None
 
 
-def _interface_of(sources: list[IpAddress]) -> str:
+def _interface_of(sources: list[IpAddress]) -> str | None:
     own = netlink.interface_with(sources[0])
     if own and own != "lo":
         return own
-    for source in sources:
-        if default := default_interface(source.version):
-            return default
-    raise HostError("no interface has this address or the default route: pass interface=")
+    return next(filter(None, (default_interface(one.version) for one in sources)), None)
 
 
 def _destinations(sources: list[IpAddress]) -> list[IpPrefix]:
@@ -185,11 +195,18 @@ class Relay(asyncio.DatagramProtocol):
     """The protocol of the loop's own transport, which passes each call on to the user's protocol.
 
     Attributes:
-        transport: the user's transport. Until it exists, datagrams are dropped, as they are while a
-            server has not yet bound its port.
+        transport: the user's transport, or None while the fast path is being opened.
     """
 
-    transport: XskTransport | None = None
+    def __init__(self) -> None:
+        self.transport: XskTransport | None = None
+        self._early: list[tuple[bytes, Any]] = []
+
+    def deliver_early(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Passes on the datagrams that arrived before the user's protocol existed."""
+        early, self._early = self._early, []
+        for data, addr in early:
+            loop.call_soon(self.datagram_received, data, addr)
 
     def _call(self, method: str, *arguments: object) -> None:
         if self.transport and (protocol := self.transport.get_protocol()):
@@ -197,7 +214,11 @@ class Relay(asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: Any) -> None:
         """Passes on a datagram that came through the stack."""
-        self._call("datagram_received", data, addr)
+        if self.transport is None:
+            if len(self._early) < EARLY_MAX:
+                self._early.append((data, addr))
+        elif not self.transport.is_closing():
+            self._call("datagram_received", data, addr)
 
     def error_received(self, exc: Exception) -> None:
         """Passes on an error of the socket."""
@@ -279,15 +300,17 @@ class XskTransport(asyncio.DatagramTransport):
         self._is_flush_due = False
         try:
             if self._port and not self._port.native.flush():
+                self._is_flush_due = True
                 self._loop.call_later(RETRY_S, self._flush)
         except OSError as error:
             self._protocol.error_received(error)
 
     def _close_port(self) -> None:
-        self._flush()
         self._stop_reading()
         port, self._port, self._endpoint = self._port, None, None
         if port:
+            with suppress(OSError):  # The interface was removed.
+                port.native.flush()
             port.close()
 
     def _stop_reading(self) -> None:

@@ -3,19 +3,23 @@
 
 import errno
 import fcntl
+import multiprocessing
 import os
+import signal
 import socket
 import struct
 import threading
+from contextlib import suppress
 from functools import partial
 
 import pytest
 from scapy.layers.inet import ICMP, IP
 from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
-from scapy.layers.l2 import Ether
+from scapy.layers.l2 import Dot1Q, Ether
 
 import pyxdp_gossip as xg
 from tests.kernel.afxdp import udp_link as net
+from tests.kernel.namespaces import connect
 from tests.kernel.xsk_link import FAR
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
@@ -222,3 +226,63 @@ def test_constructor_serves_sockets_that_the_caller_has_opened(link):
         assert server.reply([one_of(server), one_of(server)], [b"!", b"!"]) == 2
     assert len(link.sent_by_server()) == 2
     assert "xdp" not in link.server.ip(f"link show {FAR}")
+
+
+def test_one_vip_is_served_on_two_uplinks(link, netns):
+    connect(link.server, "far1", netns("second"), "near1")
+    with opened(link, interface="far1", address=net.SERVER[4]) as second:
+        with opened(link, address=net.SERVER[4]) as first:
+            link.send(net.request(net.REMOTE[4], PORT, b"?"))
+            assert one_of(first).payload == b"?"
+            with pytest.raises(xg.HostError, match="in use"):
+                opened(link, address=net.SERVER[4])
+        link.send(net.request(net.REMOTE[4], PORT, b"through the stack"))
+        assert one_of(second).payload == b"through the stack"
+
+
+def test_forged_broadcast_source_gets_no_reply(link):
+    with opened(link) as server:
+        link.send(net.request("10.9.0.255", PORT, b"?"), net.request(net.REMOTE[4], PORT, b"?"))
+        datagrams = [one_of(server), *server.datagrams(0)]
+        assert server.reply(datagrams, [b"!"] * len(datagrams)) == 1
+    assert [one[:6].hex(":") for one in link.sent_by_server()] == [net.ROUTER_MAC]
+
+
+def test_busy_ordinary_socket_does_not_starve_another(link):
+    def tagged(client):
+        frame = net.request(client, PORT, b"?")
+        return Ether(src=frame.src, dst=frame.dst) / Dot1Q(vlan=0) / frame.payload
+
+    with opened(link) as server:
+        link.send(*[tagged(net.REMOTE[4])] * 50, tagged(net.REMOTE[6]))
+        assert net.REMOTE[6] in [one_of(server).sender[0] for _ in range(10)]
+
+
+def test_forked_child_does_not_keep_the_port(link):
+    with opened(link):
+        child = multiprocessing.get_context("fork").Process(target=signal.pause)
+        child.start()
+    try:
+        with ordinary(link) as other:
+            wait_for(lambda: is_bound(other), "the port")
+    finally:
+        child.kill()
+        child.join()
+
+
+def is_bound(other):
+    with suppress(OSError):
+        other.bind(("", PORT))
+    return other.getsockname()[1] == PORT
+
+
+def test_removed_interface_raises_a_host_error_despite_unsent_replies(link):
+    with opened(link) as server:
+        link.send(net.request(net.NEIGHBOUR[4], PORT, b"?"))
+        datagram = one_of(server)
+        server.reply([datagram] * 8, [b"!"] * 8)
+        link.server.ip(f"link set {FAR} down")
+        server.reply([datagram] * 8, [b"!"] * 8)
+        link.server.ip(f"link del {FAR}")
+        with pytest.raises(xg.HostError, match="is gone"):
+            one_of(server)

@@ -242,3 +242,53 @@ def test_two_endpoints_and_a_socket_share_an_interface(link, run):
     ports = sorted(Ether(one).sport for one in link.sent_by_server())
     assert ports == [PORT] * 10 + [53] * 10 + [853] * 10
     assert (link.through_stack()[0], is_attached(link)) == (0, False)
+
+
+def test_datagrams_that_wait_on_a_given_socket_are_delivered(link, run):
+    async def main():
+        bound = socket.socket(type=socket.SOCK_DGRAM)
+        bound.bind(LOCAL)
+        link.send(*(net.request(net.REMOTE[4], PORT, bytes([n])) for n in range(5)))
+        transport, protocol = await xg.create_datagram_endpoint(Recorder, sock=bound)
+        await until(lambda: len(protocol.calls) == 6)
+        transport.close()
+        return sorted(data[0] for data, _ in protocol.calls[1:])
+
+    assert run(main) == list(range(5))
+
+
+def test_endpoint_without_clear_queues_or_interface_is_an_ordinary_one(link, run):
+    async def serve(match, **options):
+        with pytest.warns(RuntimeWarning, match=match):
+            transport, protocol = await xg.create_datagram_endpoint(
+                Recorder, ("0.0.0.0", PORT), **options
+            )
+        link.send(net.request(net.NEIGHBOUR[4], PORT, b"?"))
+        await until(lambda: len(protocol.calls) == 2)
+        assert not is_attached(link)
+        transport.close()
+        await until(lambda: "lost" in protocol.calls)
+
+    async def main():
+        await serve("its own queues=", reuse_port=True)
+        link.server.ip("route del default")
+        await serve("pass interface=")
+
+    run(main)
+
+
+def test_protocol_may_close_on_an_error_of_a_removed_interface(link, run):
+    class Closing(Recorder):
+        def error_received(self, exc):
+            super().error_received(exc)
+            self.transport.close()
+
+    async def main():
+        transport, protocol = await xg.create_datagram_endpoint(Closing, LOCAL)
+        for _ in range(8):
+            transport.sendto(b"queued", (net.NEIGHBOUR[4], 9))
+        link.server.ip(f"link del {FAR}")
+        await until(lambda: "lost" in protocol.calls)
+        return protocol.calls
+
+    assert run(main) == ["made", errno.ENXIO, "lost"]
