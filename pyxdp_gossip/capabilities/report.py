@@ -197,7 +197,7 @@ def features_of(facts: DeviceFacts, probes: Mapping[str, ProbeResult]) -> Featur
     """
     device = tuple(make(facts) for make in DEVICE_FEATURES)
     generic = _from_probe("generic-xdp", probes["xdp"], "Linux 4.12")
-    copy = _from_probe("af-xdp-copy", probes["af-xdp"], "Linux 4.18 with CONFIG_XDP_SOCKETS")
+    copy = _from_probe("af-xdp-copy", probes["af-xdp"], KERNEL_NEEDS["af-xdp"])
     found = (device[0], generic, copy, *device[1:], *kernel_features(probes))
     auto, because = _auto(facts, found)
     return Features(facts.interface, facts.driver, facts.kernel, found, auto, because)
@@ -210,7 +210,7 @@ def kernel_features(probes: Mapping[str, ProbeResult]) -> tuple[Feature, ...]:
 
 KERNEL_NEEDS: Final = {
     "xdp": "Linux 4.8 with CONFIG_BPF_SYSCALL",
-    "af-xdp": "Linux 4.18 with CONFIG_XDP_SOCKETS",
+    "af-xdp": "Linux 4.18 with CONFIG_XDP_SOCKETS, and no sandbox that forbids AF_XDP",
     "copy-multi-buffer": "Linux 6.6",
     "tcp-lookup": "Linux 5.2",
     "sockops": "Linux 4.13 with CONFIG_CGROUP_BPF",

@@ -5,11 +5,12 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from pyxdp_gossip.agent.sessions.claims import ClaimQueue, claimable
-from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.config import Config, config_of
 from pyxdp_gossip.control.client import AgentError, send_request
 from pyxdp_gossip.errors import ConfigError, GossipError
 from pyxdp_gossip.session import Service, Session
@@ -27,16 +28,16 @@ class RemoteClaims:
     thread-safe, and may be created before a fork.
 
     Args:
-        config: the node's configuration, or the path of its file. The key file is not read.
+        config: the node's configuration, as for `Node`. With a path, the key file is not read.
 
     Raises:
         ConfigError: the file cannot be read, or a value is wrong.
     """
 
-    def __init__(self, config: Config | str | Path) -> None:
+    def __init__(self, config: Config | Mapping[str, Any] | str | Path) -> None:
         if isinstance(config, str | Path):
             config = Config.load(config, with_keys=False)
-        self._path = config.control_socket
+        self._path = config_of(config).control_socket
         self._begin_process()
 
     def _begin_process(self) -> None:
