@@ -1,13 +1,10 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""A UDP proxy whose sessions survive ECMP changes: `proxy.py pop.toml VIP:PORT BACKEND:PORT`.
-
-It claims the session on each packet, so the other hosts forward the client's next packets here.
-"""
+"""A UDP proxy on AF_XDP that survives ECMP changes: `proxy.py pop.toml VIP:PORT BACKEND:PORT`."""
 
 import asyncio
 import socket
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pyxdp_gossip as xg
 
@@ -17,36 +14,35 @@ Client = tuple[str, int]
 backends: dict[Client, socket.socket] = {}  # One socket per client keeps the replies separate.
 
 
-async def relay_answers(front: socket.socket, client: Client) -> None:
-    loop = asyncio.get_running_loop()
-    with backends[client] as backend, suppress(OSError):  # The backend refused or timed out.
-        while True:
-            answer = await asyncio.wait_for(loop.sock_recv(backend, 65535), IDLE_S)
-            front.sendto(answer, client)
-    del backends[client]  # The client's next packet opens a new socket.
-
-
 async def proxy(config: str, service: xg.Service, backend: xg.Service) -> None:
-    def relay_request() -> None:
-        with suppress(OSError):
-            data, client = front.recvfrom(65535)
-            if client not in backends and len(backends) < CLIENTS_MAX:
-                backends[client] = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-                backends[client].connect((str(backend.vip), backend.port))
-                clients.create_task(relay_answers(front, client))
-            if client in backends:
-                node.claim(xg.Session.udp(client, service))
-                backends[client].send(data)
+    family = socket.AF_INET if backend.vip.version == 4 else socket.AF_INET6
+
+    class Front(asyncio.DatagramProtocol):
+        def datagram_received(self, data: bytes, client: Client) -> None:
+            with suppress(OSError):  # The request is dropped, and the client retransmits it.
+                if client not in backends and len(backends) < CLIENTS_MAX:
+                    backends[client] = socket.socket(family, socket.SOCK_DGRAM)
+                    clients.create_task(relay_replies(client))
+                    backends[client].setblocking(False)
+                    backends[client].connect((str(backend.vip), backend.port))
+                if client in backends:
+                    node.claim(xg.Session.udp(client, service))  # Other hosts forward it here.
+                    backends[client].send(data)
+
+    async def relay_replies(client: Client) -> None:
+        receive = asyncio.get_running_loop().sock_recv
+        with backends[client] as upstream, suppress(OSError):  # The backend refused or timed out.
+            while True:
+                async with asyncio.timeout(IDLE_S):
+                    front.sendto(await receive(upstream, 65535), client)
+        del backends[client]  # The client's next packet opens a new socket.
 
     async with xg.Node(config) as node, asyncio.TaskGroup() as clients:
-        with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as front:
-            front.bind((str(service.vip), service.port))
-            asyncio.get_running_loop().add_reader(front, relay_request)
+        vip, interface = (str(service.vip), service.port), node.config.host.interface
+        front, _ = await xg.create_datagram_endpoint(Front, vip, interface=interface or None)
+        with closing(front):
             print("ready", flush=True)
-            try:
-                await node.wait()
-            finally:
-                asyncio.get_running_loop().remove_reader(front)
+            await node.wait()
         raise SystemExit(f"the node has stopped: {node.failure}")
 
 
