@@ -8,14 +8,17 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
+from typing import Any
 
+from aioquic.h3.connection import H3_ALPN, H3Connection
+from aioquic.h3.events import DataReceived
 from aioquic.quic import events
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 
 from pyxdp_gossip.popbox import Box
 from tests.box.quic_server import ALPN, FIXED_BIT, LONG_HEADER
-from tests.box.traffic import inside
+from tests.kernel.namespaces import call_inside
 from tests.waiting import WAIT_TIMEOUT_S
 
 DATAGRAM_MAX = 2048
@@ -36,6 +39,8 @@ class QuicClient:
         next_port: Returns the port for each new socket, or 0 to let the kernel choose.
     """
 
+    _alpn = ALPN
+
     def __init__(
         self, box: Box, vip: str, port: int, client: int = 1, next_port: Callable[[], int] = int
     ) -> None:
@@ -47,16 +52,15 @@ class QuicClient:
         self._received = bytearray()
         self._connected = False
         configuration = QuicConfiguration(
-            alpn_protocols=[ALPN], server_name="pop", verify_mode=ssl.CERT_NONE
+            alpn_protocols=[self._alpn], server_name="pop", verify_mode=ssl.CERT_NONE
         )
         self.quic = QuicConnection(configuration=configuration)
         self.socket = self._open()
         self._stream = 0
 
     def _open(self) -> socket.socket:
-        with inside(self._space):
-            family = socket.AF_INET6 if ":" in self._peer[0] else socket.AF_INET
-            made = socket.socket(family, socket.SOCK_DGRAM)
+        family = socket.AF_INET6 if ":" in self._peer[0] else socket.AF_INET
+        made = call_inside(self._space, socket.socket, family, socket.SOCK_DGRAM)
         made.bind(("", self._next_port()))
         made.connect(self._peer)
         return made
@@ -92,7 +96,7 @@ class QuicClient:
     def ask(self, timeout_s: float = WAIT_TIMEOUT_S) -> int:
         """Sends a line, checks every byte of the echo, and returns the host that replied."""
         line = os.urandom(LINE_BYTES // 2).hex().encode() + b"\n"
-        self.quic.send_stream_data(self._stream, line)
+        self._send_line(line)
         self._run_until(lambda: self._received.endswith(b"\n"), timeout_s)
         host, _, echoed = bytes(self._received).partition(b" ")
         self._received.clear()
@@ -103,6 +107,12 @@ class QuicClient:
         """Waits for the late reply to a request that timed out, and discards it."""
         self._run_until(lambda: self._received.endswith(b"\n"))
         self._received.clear()
+
+    def _send_line(self, line: bytes) -> None:
+        self.quic.send_stream_data(self._stream, line)
+
+    def _on_stream_data(self, event: events.StreamDataReceived) -> None:
+        self._received += event.data
 
     def _send(self) -> None:
         for data, _ in self.quic.datagrams_to_send(now=time.monotonic()):
@@ -137,6 +147,27 @@ class QuicClient:
             if isinstance(event, events.HandshakeCompleted):
                 self._connected = True
             elif isinstance(event, events.StreamDataReceived):
-                self._received += event.data
+                self._on_stream_data(event)
             elif isinstance(event, events.ConnectionTerminated):
                 raise AssertionError(f"the connection ended: {event}")
+
+
+class Http3Client(QuicClient):
+    """Sends each line as the body of an HTTP/3 request."""
+
+    _alpn = H3_ALPN[0]
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._http = H3Connection(self.quic)
+
+    def _send_line(self, line: bytes) -> None:
+        stream = self.quic.get_next_available_stream_id()
+        target = [(b":scheme", b"https"), (b":authority", b"pop"), (b":path", b"/")]
+        self._http.send_headers(stream, [(b":method", b"POST"), *target])
+        self._http.send_data(stream, line, end_stream=True)
+
+    def _on_stream_data(self, event: events.StreamDataReceived) -> None:
+        for part in self._http.handle_event(event):
+            if isinstance(part, DataReceived):
+                self._received += part.data

@@ -15,6 +15,7 @@ from tests.box.situations import (
     of_size,
     of_traffic,
     of_udp,
+    of_xdp,
 )
 
 GROUPS: Final = {
@@ -26,6 +27,7 @@ GROUPS: Final = {
     "Clients and services": of_traffic.SITUATIONS,
     "On the open Internet": of_internet.SITUATIONS,
     "UDP and QUIC": of_udp.SITUATIONS,
+    "Python servers on AF_XDP": of_xdp.SITUATIONS,
     "With 100,000 connections": of_size.SITUATIONS,
 }
 SITUATIONS: Final = {one.name: one for group in GROUPS.values() for one in group}

@@ -170,7 +170,7 @@ def redirection_removed(stage: Stage) -> None:
 # ---- Agents ----
 
 
-def _expect_status(
+def expect_status(
     stage: Stage, host: int, holds: Callable[[dict[str, Any]], Any], what: str
 ) -> None:
     """Waits until an agent's status meets a condition. The play is red if it never does."""
@@ -190,7 +190,7 @@ def _web_service(status: dict[str, Any]) -> dict[str, Any]:
 
 def takers_known(host: int) -> Action:
     """Waits until a host has a taker for the service."""
-    return lambda stage: _expect_status(
+    return lambda stage: expect_status(
         stage, host, lambda status: _web_service(status).get("takers"), "taker"
     )
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 from pyxdp_gossip.popbox import names
 
 LATE_PORT: Final = 82
+HTTP3_PORT: Final = 8443  # `xdp_servers.py` listens on this port.
 RANDOM_PORT: Final = 443  # Random bytes are exchanged on the port where the agents expect QUIC.
 LATE_S: Final = 4.0
 """The delay of a late response, long enough for the next hops to change while no packet flows."""

@@ -59,6 +59,7 @@ class Clients:
         has_slow_link: Whether the clients are in the namespace behind the slow link.
         is_lwip: Whether the clients use lwIP's TCP stack instead of Linux's.
         is_greased: Whether the clients clear QUIC's fixed bit.
+        is_http3: Whether the QUIC clients send HTTP/3 requests, to the server of `xdp_servers.py`.
         last_s: The time over which `many.py` spreads the final requests, or 0 for the usual pace.
         patience_s: The wait after which a client of `many.py` gives up, or 0 for `LIMIT_S`.
     """
@@ -75,6 +76,7 @@ class Clients:
     has_slow_link: bool = False
     is_lwip: bool = False
     is_greased: bool = False
+    is_http3: bool = False
     last_s: float = 0
     patience_s: float = 0
 

@@ -82,7 +82,7 @@ class Stage:
         self.visitors: dict[str, Visitors] = {}
         self.quic_clients: list[QuicClient] = []
         self.outcomes: list[Outcome] = []
-        """The measurements of the clients that events have connected."""
+        """The measurements of the clients that events have connected, and at the end of all."""
         self.unmet: list[str] = []
 
     def expect(self, holds: bool, otherwise: str) -> None:
@@ -193,12 +193,12 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
         stage.finish_file.touch()
         clients.tell(do="finish")
         result = clients.wait_for("result")
-        outcomes = [Outcome(**outcome) for outcome in result["outcomes"]]
+        stage.outcomes[:0] = [Outcome(**outcome) for outcome in result["outcomes"]]
         misdelivered = box.observed().misdelivered
         for action in situation.after:
             action(stage)
     seconds = time.monotonic() - begin
-    return Play(outcomes + stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet)
+    return Play(stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet)
 
 
 def main() -> None:

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from tests.box.quic_client import NoReplyError, QuicClient
-from tests.box.situations.clients import RETRY_S, VIPS, Client, EndedError
+from tests.box.quic_client import Http3Client, NoReplyError, QuicClient
+from tests.box.situations.clients import FAMILIES, RETRY_S, VIPS, Client, EndedError
+from tests.box.situations.servers import HTTP3_PORT
 
 QUIC_PORT: Final = 4433
 REQUEST_BYTES: Final = 100
@@ -26,9 +27,9 @@ class DatagramClient(Client):
     """
 
     def _open(self) -> Any:
-        self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        self._socket = socket.socket(FAMILIES[self._group.family], socket.SOCK_DGRAM)
         self._socket.bind(("", self._next_port()))
-        self._socket.connect((VIPS[4], self._group.vip_port))
+        self._socket.connect((VIPS[self._group.family], self._group.vip_port))
         return self._socket
 
     def _exchange(self, connection: Any) -> None:
@@ -79,9 +80,8 @@ class QuicRequester(Client):
     """Sends repeated requests on one QUIC connection."""
 
     def _open(self) -> Any:
-        self._socket = QuicClient(
-            CurrentNamespace(self.space), VIPS[4], QUIC_PORT, next_port=self._next_port
-        )
+        kind, port = (Http3Client, HTTP3_PORT) if self._group.is_http3 else (QuicClient, QUIC_PORT)
+        self._socket = kind(CurrentNamespace(self.space), VIPS[4], port, next_port=self._next_port)
         self._socket.is_greased = self._group.is_greased
         self._owner = None
         self._with_socket_errors(self._socket.connect)

@@ -1,0 +1,123 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Two servers on AF_XDP, each for one host of a POP. Both print "ready" when they listen.
+
+The "proxy" is examples/proxy.py, in front of a backend whose replies name the host. "aioquic" is
+aioquic's HTTP/3 server beside the datagram servers of `servers.py`. It claims no session, and one
+assignment in `serve_aioquic` moves it to AF_XDP.
+
+Run as `python -m tests.box.situations.xdp_servers proxy|aioquic CONFIG VIP [--node] [--mode MODE]`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import runpy
+import socket
+import sys
+import threading
+from collections import defaultdict
+from contextlib import nullcontext, suppress
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from types import SimpleNamespace
+from typing import Any
+
+from aioquic.asyncio import QuicConnectionProtocol, serve
+from aioquic.h3.connection import H3_ALPN, H3Connection
+from aioquic.h3.events import DataReceived
+from aioquic.quic.configuration import QuicConfiguration
+from aioquic.quic.events import ProtocolNegotiated, QuicEvent
+
+import pyxdp_gossip as xg
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.certificate import write_certificate
+from tests.box.situations.servers import HTTP3_PORT, response_of, serve_datagrams
+from tools.paths import ROOT
+
+
+class Http3Echo(QuicConnectionProtocol):
+    """Responds to each request with the host's id and the request's body."""
+
+    def __init__(self, host: int, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._host = host
+        self._http: H3Connection | None = None
+        self._bodies: dict[int, bytes] = defaultdict(bytes)
+
+    def quic_event_received(self, event: QuicEvent) -> None:
+        if isinstance(event, ProtocolNegotiated):
+            self._http = H3Connection(self._quic)
+        for part in self._http.handle_event(event) if self._http else ():
+            if isinstance(part, DataReceived):
+                self._on_data(part)
+
+    def _on_data(self, part: DataReceived) -> None:
+        self._bodies[part.stream_id] += part.data
+        if part.stream_ended:
+            body = b"%d %s" % (self._host, self._bodies.pop(part.stream_id))
+            self._http.send_headers(part.stream_id, [(b":status", b"200")])
+            self._http.send_data(part.stream_id, body, end_stream=True)
+
+
+async def serve_aioquic(path: str, vip: str, has_node: bool) -> None:
+    """Serves until the process is interrupted."""
+    host = xg.Config.load(path).host.id
+    configuration = QuicConfiguration(is_client=False, alpn_protocols=H3_ALPN)
+    with TemporaryDirectory() as folder:
+        configuration.load_cert_chain(*write_certificate(Path(folder)))
+    async with xg.Node(path) if has_node else nullcontext():
+        asyncio.get_running_loop().create_datagram_endpoint = xg.create_datagram_endpoint
+        protocol = partial(Http3Echo, host)
+        await serve(vip, HTTP3_PORT, configuration=configuration, create_protocol=protocol)
+        await serve_datagrams(vip, response_of(str(host), b""))
+        print("ready", flush=True)
+        await asyncio.Event().wait()
+
+
+def no_node(path: str) -> nullcontext[SimpleNamespace]:
+    """Stands in for the proxy's `Node` in a play without agents."""
+    config, wait = xg.Config.load(path), asyncio.Event().wait
+    return nullcontext(SimpleNamespace(config=config, wait=wait, claim=lambda session: None))
+
+
+def serve_backend(backend: socket.socket, reply: bytes) -> None:
+    while True:
+        backend.sendto(reply, backend.recvfrom(1)[1])
+
+
+def serve_proxy(path: str, vip: str, has_node: bool) -> None:
+    """Runs the example until the process is interrupted. The backend has the VIP's family."""
+    is_ipv6 = ":" in vip
+    backend = socket.socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
+    backend.bind(("::1" if is_ipv6 else "127.0.0.1", names.BACKEND_PORT))
+    reply = response_of(str(xg.Config.load(path).host.id), b"")
+    threading.Thread(target=serve_backend, args=(backend, reply), daemon=True).start()
+    if not has_node:
+        xg.Node = no_node
+    endpoint = "[{}]:{}" if is_ipv6 else "{}:{}"
+    front = endpoint.format(vip, names.VIP_PORT)
+    sys.argv[1:] = path, front, endpoint.format(*backend.getsockname())
+    runpy.run_path(str(ROOT / "examples/proxy.py"), run_name="__main__")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("kind", choices=("proxy", "aioquic"))
+    parser.add_argument("config")
+    parser.add_argument("vip")
+    parser.add_argument("--node", action="store_true", help="Run a Node in this process.")
+    parser.add_argument("--mode", help="Force this mode of AF_XDP.")
+    given = parser.parse_args()
+    if given.mode:
+        xg.create_datagram_endpoint = partial(xg.create_datagram_endpoint, mode=given.mode)
+    if given.kind == "proxy":
+        serve_proxy(given.config, given.vip, given.node)
+    else:
+        with suppress(KeyboardInterrupt):
+            asyncio.run(serve_aioquic(given.config, given.vip, given.node))
+
+
+if __name__ == "__main__":
+    main()
