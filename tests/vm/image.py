@@ -37,14 +37,14 @@ MODULES: Final = (
     "cls_matchall", "act_tunnel_key", "tcp_diag", "udp_diag", "xsk_diag", "ifb", "act_mirred",
 )  # fmt: skip
 TOOLS: Final = ("ip", "tc", "ethtool", "sysctl", "nsenter", "setpriv", "bpftool")
-DISTRIBUTIONS: Final = ("pyxdp-gossip", "pytest", "pytest-timeout")
+DISTRIBUTIONS: Final = ("pyxdp-gossip", "pytest", "pytest-timeout", "aioquic")
 # Matches large parts of the standard library and of packages that no test in the guest imports.
 LEFT_OUT: Final = re.compile(
     r"/(test|tests|idlelib|tkinter|turtledemo|ensurepip|lib2to3|distutils|pydoc_data"
     r"|site-packages|dist-packages|config-3[^/]*)/"
     r"|/_(test|tkinter)[^/]*\.so$|\.(a|h|whl)$|\.opt-\d\.pyc$"
 )
-PROJECT: Final = ("pyxdp_gossip", "tests", "bench", "tools")
+PROJECT: Final = ("pyxdp_gossip", "tests", "bench", "tools", "examples")
 PROJECT_SUFFIXES: Final = {".py", ".pyc", ".so", ".o"}
 # The golden packets are serialized again after a change of one of these files.
 GOLDEN_SOURCES: Final = ("tests/golden/*.py", "tests/model/*.py", "tests/*.py", "tests/vm/rows.py")
