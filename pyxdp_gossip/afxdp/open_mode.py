@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import warnings
+
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import zero_copy
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
@@ -26,6 +28,13 @@ def choose_mode(link: netlink.Link, path: ReceivePath | None, mode: str) -> str:
         return mode
     if mode == "zero-copy" and (why := _zero_copy_fault(link, is_receiving=path is not None)):
         raise HostError(f'cannot use zero-copy on {link.name}: {why}; use mode "copy" or "auto"')
+    is_chained = path is not None and not path.is_attached_here
+    if mode == "zero-copy" and link.kind in zero_copy.DROPS_XDP_TX and is_chained:
+        warnings.warn(
+            f"in zero-copy mode, {link.name} drops the packets that its XDP program sends, so an "
+            'agent there forwards no strays: use mode "auto"',
+            RuntimeWarning, 1,
+        )  # fmt: skip
     return "copy" if mode == "auto" else mode
 
 

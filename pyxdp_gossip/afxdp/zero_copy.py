@@ -31,6 +31,11 @@ NEEDS_PROGRAM_TO_SEND: Final = frozenset({"i40e", "ice", "igc", "ixgbe", "mlx5_c
 Source: i40e_xsk_wakeup(), ice_xsk_wakeup(), igc_xsk_wakeup(), ixgbe_xsk_wakeup() and
 mlx5e_xsk_wakeup() in Linux 6.12."""
 
+DROPS_XDP_TX: Final = frozenset({"virtio_net"})
+"""Drivers that drop the XDP program's own packets in zero-copy mode. See tests/vm/README.md.
+
+The mode is not refused, because an agent's loops send most of those packets instead."""
+
 LOSES_QUEUES_AT_DETACH: Final = frozenset({"virtio_net"})
 """Drivers whose sockets must be released, not only closed, before the XDP program is detached.
 

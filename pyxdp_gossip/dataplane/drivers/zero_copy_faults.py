@@ -12,11 +12,6 @@ from typing import Final
 from pyxdp_gossip.afxdp.zero_copy import harm_to_host
 from pyxdp_gossip.netlink import Link
 
-DROPS_XDP_TX: Final = frozenset({"virtio_net"})
-"""Drivers that drop the XDP program's own packets in zero-copy mode. See tests/vm/README.md.
-
-The mode is not refused, because the loops send most of those packets instead."""
-
 I40E_MTU_MAX: Final = 3714
 """The largest MTU at which i40e sends the XDP program's packets intact in zero-copy mode.
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import FloodList
-from pyxdp_gossip.dataplane.drivers.zero_copy_faults import DROPS_XDP_TX
+from pyxdp_gossip.afxdp.zero_copy import DROPS_XDP_TX
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings, config_for_programs

@@ -18,8 +18,8 @@ from pyxdp_gossip.dataplane.settings import xsk_mode
 from pyxdp_gossip.dataplane.xsk_loops import NoLoop, plan_for
 from pyxdp_gossip.errors import HostError
 
-ALL_FRAMES: Any = SimpleNamespace(takes_all=True, is_generic=False)
-FILTERED: Any = SimpleNamespace(takes_all=False, is_generic=False)
+ALL_FRAMES: Any = SimpleNamespace(takes_all=True, is_generic=False, is_attached_here=True)
+FILTERED: Any = SimpleNamespace(takes_all=False, is_generic=False, is_attached_here=True)
 
 
 def device(driver: str, mtu: int = 1500) -> netlink.Link:
@@ -156,3 +156,9 @@ def test_library_needs_frames_for_the_whole_rx_ring_beside_the_host(host: Simple
     assert frames_for_host(link, 16384, is_default=False) == 16384
     with pytest.raises(HostError, match="use frames=16384 or more"):
         frames_for_host(link, 16383, is_default=False)
+
+
+def test_zero_copy_beside_an_agent_warns_if_the_driver_drops_its_strays():
+    path = SimpleNamespace(is_generic=False, takes_all=False, is_attached_here=False)
+    with pytest.warns(RuntimeWarning, match="forwards no strays"):
+        assert choose_mode(device("virtio_net"), path, "zero-copy") == "zero-copy"
