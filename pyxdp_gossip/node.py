@@ -341,10 +341,10 @@ class Node:
             ConfigError: this host does not have the session's service.
             RuntimeError: the node is not running.
         """
+        if self._claims.is_repeat(session) and not self._runner.stopping:
+            return
         if self._runner.is_forked:
             self._claims_of_children.claim(session)
-            return
-        if self._claims.is_repeat(session) and not self._runner.stopping:
             return
         session = claimable(session)
         self._runner.check_running()

@@ -378,10 +378,16 @@ class Session:
             ValueError: an endpoint cannot be parsed, or the families or protocols differ.
         """
         try:
-            # mypy takes the instances' `__hash__` for that of the class.
-            return _cached_udp_session(cls, client, service)  # type: ignore[arg-type]
-        except TypeError:  # An argument is not hashable, so the parser rejects it.
-            return _cached_udp_session.__wrapped__(cls, client, service)
+            known, session = _udp_sessions[client]
+            if (known is service or known == service) and type(session) is cls:
+                return session
+        except (KeyError, TypeError):  # The parser rejects a client that is not hashable.
+            pass
+        session = cls(*parse_endpoint(client, 0), *_endpoint_of(service, "udp"), "udp")
+        if len(_udp_sessions) >= UDP_SESSIONS_CACHED:
+            _udp_sessions.clear()
+        _udp_sessions[client] = service, session
+        return session
 
     @classmethod
     def parse(cls, text: str) -> Session:
@@ -414,12 +420,10 @@ class Session:
         return f"{self.protocol} {client} -> {format_endpoint(self.vip, self.port)}"
 
 
-# A UDP server builds the session of each datagram, to renew its claim. The cache takes up to 8 MB.
-@lru_cache(maxsize=16384)
-def _cached_udp_session(
-    cls: type[Session], client: Endpoint, service: Endpoint | Service
-) -> Session:
-    return cls(*parse_endpoint(client, 0), *_endpoint_of(service, "udp"), "udp")
+# Maps a client to the arguments and the result of its last `Session.udp`, which a server calls for
+# each datagram to renew its claim. The limit keeps the cache below 8 MB.
+_udp_sessions: dict[Endpoint, tuple[Endpoint | Service, Session]] = {}
+UDP_SESSIONS_CACHED = 16384
 
 
 def _vip_and_port(endpoint: Endpoint | Address, port: int | None) -> tuple[Address, int]:

@@ -61,11 +61,11 @@ class RemoteClaims:
             ConfigError: the node refuses the claim, because it does not have the service.
             HostError: no node answers.
         """
-        if os.getpid() != self._process:
-            self._begin_process()
         if self._accepted and self._queue.is_repeat(session):
             return
         session = claimable(session)
+        if os.getpid() != self._process:
+            self._begin_process()
         if session.service not in self._accepted:
             self._send("claim", [session])
             self._accepted.add(session.service)

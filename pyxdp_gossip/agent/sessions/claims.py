@@ -99,22 +99,23 @@ class ClaimQueue:
     def __init__(self) -> None:
         self._waiting: deque[Session] = deque()
         self._is_notified = False  # whether the agent has been notified to drain the queue
-        self._recent: set[Session] = set()
+        self._recent: dict[Session, Session] = {}
+        self._recent_objects: dict[int, Session] = {}  # The same by id(), which is faster.
         self._recent_since = 0.0
 
     def is_repeat(self, session: object) -> bool:
-        """Returns whether `put` would ignore a claim. The caller can then skip its own checks."""
-        is_current = time.monotonic() - self._recent_since < DEDUPLICATE_S
-        return is_current and type(session) is Session and session in self._recent
+        """Returns whether this very object was just claimed, so that no check is needed."""
+        is_known = id(session) in self._recent_objects
+        return is_known and time.monotonic() - self._recent_since < DEDUPLICATE_S
 
     def put(self, session: Session) -> bool:
         """Queues a claim, and returns True if the caller must notify the agent to call `drain`."""
         now = time.monotonic()
         if now - self._recent_since >= DEDUPLICATE_S:
-            self._recent, self._recent_since = set(), now
+            self._recent, self._recent_objects, self._recent_since = {}, {}, now
         if session in self._recent:
             return False
-        self._recent.add(session)
+        self._recent[session] = self._recent_objects[id(session)] = session
         self._waiting.append(session)
         if self._is_notified:
             return False
@@ -123,7 +124,7 @@ class ClaimQueue:
 
     def forget(self, session: Session) -> None:
         """Forgets a released session, so that its next claim is not ignored as a repeat."""
-        self._recent.discard(session)
+        self._recent_objects.pop(id(self._recent.pop(session, None)), None)
 
     def drain(self) -> list[Session]:
         """Removes and returns all queued claims, oldest first."""
