@@ -24,6 +24,8 @@ from tests.waiting import WAIT_TIMEOUT_S
 DATAGRAM_MAX = 2048
 # The length of a request line, chosen so that the line and its echo each take several datagrams.
 LINE_BYTES = 3000
+# On a slow machine, idle clients of a situation outlast aioquic's default of 60 s.
+IDLE_TIMEOUT_S = 600
 
 
 class NoReplyError(Exception):
@@ -52,7 +54,10 @@ class QuicClient:
         self._received = bytearray()
         self._connected = False
         configuration = QuicConfiguration(
-            alpn_protocols=[self._alpn], server_name="pop", verify_mode=ssl.CERT_NONE
+            alpn_protocols=[self._alpn],
+            server_name="pop",
+            verify_mode=ssl.CERT_NONE,
+            idle_timeout=IDLE_TIMEOUT_S,
         )
         self.quic = QuicConnection(configuration=configuration)
         self.socket = self._open()

@@ -108,6 +108,7 @@ def of_aioquic(name: str, sentence: str, *meanwhile: Action, has_node: bool) -> 
         (*HTTP3, *UDP, STEADY),
         AIOQUIC_SERVICES,
         needs_hand_off=True,
+        is_busy=True,  # The clients of a starved server are not busy enough for AF_XDP replies.
     )
 
 

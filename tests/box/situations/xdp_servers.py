@@ -33,6 +33,7 @@ from aioquic.quic.events import ProtocolNegotiated, QuicEvent
 import pyxdp_gossip as xg
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.certificate import write_certificate
+from tests.box.quic_client import IDLE_TIMEOUT_S
 from tests.box.situations.servers import HTTP3_PORT, response_of, serve_datagrams
 from tools.paths import ROOT
 
@@ -64,7 +65,9 @@ class Http3Echo(QuicConnectionProtocol):
 async def serve_aioquic(path: str, vip: str, has_node: bool) -> None:
     """Serves until the process is interrupted."""
     host = xg.Config.load(path).host.id
-    configuration = QuicConfiguration(is_client=False, alpn_protocols=H3_ALPN)
+    configuration = QuicConfiguration(
+        is_client=False, alpn_protocols=H3_ALPN, idle_timeout=IDLE_TIMEOUT_S
+    )
     with TemporaryDirectory() as folder:
         configuration.load_cert_chain(*write_certificate(Path(folder)))
     async with xg.Node(path) if has_node else nullcontext():
