@@ -47,6 +47,7 @@ PROGRAMS = {
     "observer": ("observe", "clear_hash"),
     "xsk_all": ("xg_to_socket",),
     "xsk_filter": ("xg_to_socket",),
+    "xsk_udp": ("xg_to_socket",),
     "assess": ("xg_resets", "xg_quic_clients"),
     "dispatcher_entry": ("xg_entry",),
     "sent_resets": ("xg_sent_reset", "xg_answered_by_reset"),
