@@ -10,6 +10,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip._native import LAYOUT_DIGEST, ConfigStruct
 from pyxdp_gossip.bpf.libbpf import AdoptionError, PinnedLink
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.dataplane.identity import with_interface
 from pyxdp_gossip.dataplane.maps.pins import FolderLock, pinned_map, read_stamp, remove_maps
 from pyxdp_gossip.dataplane.programs import link_pins, next_program, repin, sent_resets, udp_egress
 from pyxdp_gossip.dataplane.settings import FILTER_NAME
@@ -104,6 +105,8 @@ def detach_other(pins: Path, index: int) -> Path | None:
 
 
 def _interfaces(config: Config) -> set[int]:
+    with suppress(HostError):  # The pinned links name the interface too.
+        config = with_interface(config)
     found = set()
     for name in config.host.uplinks:
         with suppress(HostError):  # The interface was deleted, together with its programs.

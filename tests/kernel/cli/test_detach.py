@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 
 import pytest
@@ -34,6 +35,16 @@ def test_detach_removes_what_a_killed_or_stopped_agent_left(
     assert detach(host) == (0, ALL, "")
     assert host.attached() == []
     assert detach(host) == (0, "nothing was attached\n", "")
+
+
+def test_detach_finds_the_interface_of_the_default_route(host: AgentHost) -> None:
+    host.namespace.ip(f"route add default via 10.8.0.1 dev {DEVICE}")
+    host.configure({"host": {"interface": None}})
+    agent = host.start_synced()
+    agent.kill()
+    agent.communicate()
+    shutil.rmtree(host.pins)
+    assert detach(host) == (0, "removed: the tc filter, the group 239.192.7.2\n", "")
 
 
 def test_detach_works_after_the_interface_was_deleted(host: AgentHost) -> None:
