@@ -232,7 +232,8 @@ def _instructions(path: Path, key_path: Path, notes: Sequence[str]) -> Iterator[
         "   The default, multicast, usually does not reach all hosts there.",
         f"Copy {path} and {key_path} to the same place on every host. Keep the key secret.",
         f"Open UDP {config.gossip.port} (gossip) and {config.dataplane.tunnel_port} (tunnel) "
-        "between the hosts.",
+        "between the hosts.\n"
+        "   With multicast, the firewall must also admit IGMP (with IPv6: MLD).",
         f"On every host: {start}",
         f"Check that `pyxdp-gossip status{option}` lists every host. If not, see steps 2 and 4.",
     )

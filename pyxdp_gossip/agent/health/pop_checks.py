@@ -32,8 +32,13 @@ The XDP program accepts two keys, because a key rotation needs both the old and 
 
 def _gossip_path(view: HostView) -> str:
     gossip, interface = view.config.gossip, view.config.host.interface
-    where = f" and multicast on {interface}" if gossip.group else " between the hosts"
-    return f"UDP port {gossip.port}{where}"
+    if gossip.group is None:
+        return f"UDP port {gossip.port} between the hosts"
+    queries = "IGMP" if gossip.group.version == 4 else "MLD"
+    return (
+        f"UDP port {gossip.port} and multicast on {interface}, and that the host's firewall admits "
+        f"the switch's {queries} queries"
+    )
 
 
 def _undrained(view: HostView, state: MemberState) -> list[MemberView]:

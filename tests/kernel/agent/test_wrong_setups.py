@@ -94,6 +94,7 @@ def test_behind_a_filter_a_host_that_expects_others_waits(hosts: Pair) -> None:
     wait_for(two.ready.exists, "the ready file")
     log = log_of(agent)
     assert "7946 and multicast on xg0" in log
+    assert "firewall admits the switch's IGMP queries" in log
 
 
 @pytest.mark.full
