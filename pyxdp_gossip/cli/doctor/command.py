@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections import Counter
 from dataclasses import asdict
@@ -11,10 +12,20 @@ from pathlib import Path
 import click
 
 from pyxdp_gossip.cli.doctor.checks import build_context, examine
-from pyxdp_gossip.cli.options import CONFIG_VARIABLE, STDOUT, json_option, write_json
+from pyxdp_gossip.cli.options import (
+    CONFIG_VARIABLE,
+    DEFAULT_CONFIG,
+    STDOUT,
+    json_option,
+    write_json,
+)
 from pyxdp_gossip.errors import format_count, printable
 
 FILE = click.Path(path_type=Path)
+NO_CONFIG = (
+    f"{DEFAULT_CONFIG} was not found, so the interface, the services and the other hosts are not "
+    "checked; use --config"
+)
 
 
 @click.command()
@@ -22,7 +33,8 @@ FILE = click.Path(path_type=Path)
     "--config",
     type=FILE,
     envvar=CONFIG_VARIABLE,
-    help="The agent's configuration. The agent need not be running.",
+    help=f"The agent's configuration. Without --interface, the default is {DEFAULT_CONFIG}. "
+    "The agent need not be running.",
 )
 @click.option("--interface", help="Check this interface instead of the configured interface.")
 @json_option
@@ -31,11 +43,15 @@ def doctor_command(config: Path | None, interface: str | None, json_path: Path |
 
     Exit status 1: there is a problem.
     """
+    if config is None and interface is None and os.path.lexists(DEFAULT_CONFIG):
+        config = DEFAULT_CONFIG
     context = build_context(config, interface)
     findings = examine(context)
     states = Counter(one.state for one in findings)
     worst = next(name for name in ("problem", "warning", "ok") if states[name])
     if json_path != STDOUT:
+        if config is None and interface is None:
+            click.echo(NO_CONFIG)
         for one in findings:
             click.echo(printable(str(one)))
         click.echo(", ".join(format_count(states[name], name) for name in ("problem", "warning")))

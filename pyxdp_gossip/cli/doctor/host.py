@@ -31,10 +31,11 @@ CLOCK_MIN_S: Final = 1_735_689_600
 
 
 def kernel(context: CheckContext) -> Iterator[Finding]:
-    """Checks the kernel's version."""
+    """Checks the kernel's version. The probes decide, because distributions backport features."""
     name = context.features.kernel
     if release(name) < KERNEL_MIN:
-        yield Finding("kernel", "problem", f"Linux {name}", "install Linux 6.1 or newer")
+        remedy = "if a feature is missing or the programs do not load, install Linux 6.1 or newer"
+        yield Finding("kernel", "warning", f"Linux {name} is older than any tested kernel", remedy)
     else:
         yield Finding("kernel", "ok", f"Linux {name}")
 

@@ -10,8 +10,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from pyxdp_gossip.afxdp.xsk import XskProgram
+from pyxdp_gossip.cli.doctor.command import doctor_command
+from pyxdp_gossip.cli.doctor.host import kernel
+from pyxdp_gossip.cli.doctor.network import services
 from pyxdp_gossip.cli.status_view import format_status
 from pyxdp_gossip.control.client import send_request
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_host
@@ -202,6 +206,27 @@ def test_unreadable_configuration_gives_one_line_and_status_2(
     done = doctor(host)
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
     assert "Traceback" not in done.stderr
+
+
+def test_doctor_without_options_reads_the_default_file_or_says_that_it_is_missing(
+    host: AgentHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def output(*words: str) -> str:
+        return host.namespace.run(CliRunner().invoke, doctor_command, words).output
+
+    monkeypatch.setattr("pyxdp_gossip.cli.doctor.command.DEFAULT_CONFIG", host.config)
+    monkeypatch.setattr("pyxdp_gossip.cli.doctor.checks.CHECKS", (kernel, services))
+    remove_vip(host)
+    assert f"ip addr add {VIP}" in output()
+    assert VIP not in output("--interface", DEVICE)
+    host.config.unlink()
+    assert "pop.toml was not found" in output()
+
+
+def test_old_kernel_version_alone_is_only_a_warning(host: AgentHost) -> None:
+    done = doctor(host, through=("setarch", "--uname-2.6"))
+    assert "warning  kernel: Linux 2.6." in done.stdout
+    assert done.returncode == 0, done.stdout
 
 
 def test_unwritable_json_file_gives_one_line_and_status_2(host: AgentHost) -> None:
