@@ -13,6 +13,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.dataplane import detach
+from pyxdp_gossip.dataplane.flood_group import FloodGroup
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, udp_egress
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
@@ -33,7 +34,7 @@ class Attached:
     Attributes:
         mode: The XDP attach mode, "native" or "skb". It is "" until the program is attached.
         refused_native: The reason why the program fell back from native to generic mode, or "".
-        group_index: The index of the interface that joined the flood group, or 0 if none did.
+        flood_group: The interface's membership, or None if there is no flood group.
         reply_vlan: The VLAN tag that is added to untagged replies, or None to add no tag.
         replaced_pins: If this process replaced the program of an agent with a different [host] id,
             that agent's pin folder. Otherwise None.
@@ -44,7 +45,7 @@ class Attached:
     mode: str = ""
     refused_native: str = ""
     has_filter: bool = False
-    group_index: int = 0
+    flood_group: FloodGroup | None = None
     reply_vlan: int | None = None
     replaced_pins: Path | None = None
     missing_modules: str = ""
@@ -108,8 +109,8 @@ class Attachments:
         device = uplink.device
         attached = self._attached.setdefault(device.index, Attached())
         if group := self._config.gossip.flood_group:
-            netlink.join_group_address(uplink.link.index, group)
-            attached.group_index = uplink.link.index
+            attached.flood_group = attached.flood_group or FloodGroup(uplink.link.index, group)
+            attached.flood_group.join()
         attached.missing_modules = ""
         try:
             self._update_udp_egress(device.index)
@@ -240,14 +241,14 @@ class Attachments:
 
     def adopt_predecessor(self, uplink: Uplink) -> None:
         """Takes ownership of a crashed agent's attached program, so that `detach` removes it."""
-        device = uplink.device
+        device, group = uplink.device, self._config.gossip.flood_group
         if self.for_uplink(uplink).xdp is None and (
             link := link_pins.link_on(self._pins, device.index)
         ):
             self._attached[device.index] = Attached(
                 xdp=link,
                 has_filter=device.kind == "veth",
-                group_index=uplink.link.index if self._config.gossip.flood_group else 0,
+                flood_group=FloodGroup(uplink.link.index, group) if group else None,
             )
 
     # ---- Detaching ----
@@ -264,6 +265,8 @@ class Attachments:
         """
         lost = self._attached.pop(uplink.device.index, None)
         udp_egress.detach(self._pins, uplink.device.index)
+        if lost and lost.flood_group:
+            lost.flood_group.close()
         if lost and lost.xdp:
             lost.xdp.remove()
         for link in link_pins.links(self._pins):
@@ -295,9 +298,8 @@ class Attachments:
             if attached.has_filter:
                 netlink.detach_filter(index, FILTER_NAME)
             udp_egress.detach(self._pins, index)
-            group = self._config.gossip.flood_group
-            if group and attached.group_index:
-                netlink.leave_group_address(attached.group_index, group)
+            if attached.flood_group:
+                attached.flood_group.leave()
 
     def abandon(self) -> None:
         """Closes the links' descriptors. The programs stay attached after exit. Idempotent."""
@@ -305,6 +307,9 @@ class Attachments:
         for link in (self._sockops, *(attached.xdp for attached in by_index.values())):
             if link:
                 link.close()
+        for attached in by_index.values():
+            if attached.flood_group:
+                attached.flood_group.close()
         self._sockops = None
 
 

@@ -23,6 +23,7 @@ from pyxdp_gossip.netlink.messages import (
     IFA_F_DADFAILED,
     IFA_F_MCAUTOJOIN,
     IFA_F_NODAD,
+    IFA_F_SECONDARY,
     IFA_F_TEMPORARY,
     IFA_FLAGS,
     IFA_LOCAL,
@@ -428,6 +429,16 @@ def addresses_of(interface: str) -> list[Address]:
             for family in (socket.AF_INET, socket.AF_INET6)
             for row in _addresses(netlink, family)
             if row.interface == index and not row.address.is_multicast
+        ]
+
+
+def primary_addresses(interface_index: int) -> list[Address]:
+    """Returns an interface's primary IPv4 addresses, including groups, in the kernel's order."""
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        return [
+            row.address
+            for row in _addresses(netlink, socket.AF_INET)
+            if row.interface == interface_index and not row.flags & IFA_F_SECONDARY
         ]
 
 

@@ -134,20 +134,11 @@ class InterfaceMonitor:
         self.fault = self._find_fault(link)
         up = link.up
         if up:
-            self._rejoin_flood_group()
+            if flood_group := self._dataplane.attachments.for_uplink(self._uplink).flood_group:
+                flood_group.join()
             self._reattach_after_reset()
         self._set_state(InterfaceState.UP if up else InterfaceState.DOWN)
         return True
-
-    def _rejoin_flood_group(self) -> None:
-        """Joins the flood group again if its address was removed.
-
-        A network manager removes every address that it did not configure, as in `netplan apply`.
-        """
-        group = self._dataplane.settings.config.gossip.flood_group
-        index = self._dataplane.attachments.for_uplink(self._uplink).group_index
-        if group and index and not netlink.has_joined(index, group):
-            netlink.join_group_address(index, group)
 
     def _reattach_after_reset(self) -> None:
         """Reattaches the program if a carrier change has made the driver stop running it.

@@ -21,9 +21,8 @@ class Host:
         self.resets = 1
         self.renewed = 0
         self.attachments = self
-        self.settings = SimpleNamespace(config=SimpleNamespace(gossip=SimpleNamespace()))
+        self.settings = SimpleNamespace(config=SimpleNamespace())
         self.settings.config.host = SimpleNamespace(uplinks=("eth0",))
-        self.settings.config.gossip.flood_group = None
 
     def link(self, name: str = "eth0") -> netlink.Link:
         return netlink.Link(
@@ -34,7 +33,7 @@ class Host:
         return True
 
     def for_uplink(self, _uplink: object) -> Any:
-        return SimpleNamespace(group_index=0)
+        return SimpleNamespace(flood_group=None)
 
     def renew_program(self, _uplink: object) -> None:
         self.renewed += 1
