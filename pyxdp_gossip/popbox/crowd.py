@@ -65,9 +65,14 @@ class Client:
 
     def _read(self) -> None:
         """Queues events until the process closes its output, so that the pipe never fills up."""
-        assert self._process.popen.stdout is not None  # The process was started with pipes.
-        for line in self._process.popen.stdout:
-            self._events.put(json.loads(line))
+        pipe = self._process.popen.stdout
+        assert pipe is not None  # The process was started with pipes.
+        try:
+            for line in pipe:
+                self._events.put(json.loads(line))
+        except ValueError:
+            if not pipe.closed:  # `Process.reap` closes it, whether or not all of it was read.
+                raise
         self._events.put(None)
 
     def wait_for(self, name: str, timeout_s: float = PATIENCE_S) -> dict[str, Any]:

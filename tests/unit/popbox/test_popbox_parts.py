@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests popbox without a network: its addresses, changes, counts, settings and errors."""
 
+import io
 import json
 import re
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -17,7 +20,7 @@ from pyxdp_gossip.popbox import Box, BoxError, agents, commands, names, routes
 from pyxdp_gossip.popbox.changes import NEXT_HOPS_MIN, ChangeSource, reorder
 from pyxdp_gossip.popbox.client import Outcome
 from pyxdp_gossip.popbox.comparison import DemoOptions, DemoResult, PhaseResult
-from pyxdp_gossip.popbox.crowd import Tally, tally
+from pyxdp_gossip.popbox.crowd import Client, Tally, tally
 from pyxdp_gossip.popbox.observer import Observed
 from pyxdp_gossip.popbox.phase import Http3Tally
 
@@ -220,3 +223,11 @@ def test_demo_json_has_its_stable_keys() -> None:
     assert gossip["connections_kept"] == 7
     assert gossip["misdelivered"] == 0
     assert gossip["mode"] == "xdp"
+
+
+def test_client_whose_pipe_was_closed_before_its_end_counts_as_exited() -> None:
+    pipe = io.BytesIO(b'{"event": "ready"}\n')
+    pipe.close()
+    process: Any = SimpleNamespace(name="clients", popen=SimpleNamespace(stdout=pipe), log_tail=str)
+    with pytest.raises(BoxError, match="clients exited"):
+        Client(process).wait_for("ready")
