@@ -24,7 +24,6 @@ tables, from one thread. The programs, the loops and other processes read them w
 * `settings.py` derives the programs' settings from the configuration.
 * `uplink.py` describes an interface that receives client traffic.
 * `attachments.py` attaches, restores and detaches all programs.
-* `flood_group.py` keeps an interface in the flood group.
 * `xdp_program.py` attaches the XDP program by a link or through libxdp's dispatcher.
 * `xsk_loops.py` starts the AF_XDP loops.
 * `table_growth.py` enlarges a session table while packets flow.

@@ -13,7 +13,6 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.dataplane import detach
-from pyxdp_gossip.dataplane.flood_group import FloodGroup
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, udp_egress
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
@@ -23,6 +22,7 @@ from pyxdp_gossip.dataplane.settings import FILTER_NAME, DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.dataplane.xdp_program import XdpProgram
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.flood_group import FloodGroup
 from pyxdp_gossip.netlink.socket import NoModuleError
 from pyxdp_gossip.session import Address
 

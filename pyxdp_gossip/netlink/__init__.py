@@ -6,6 +6,7 @@ such as `link()` and `resolve()`, are exported here.
 
 * `socket.py` sends a request and reads its reply. `messages.py` packs and parses the messages.
 * `interfaces.py` queries interfaces, addresses and offloads, and joins multicast groups.
+* `flood_group.py` keeps an interface in the flood group.
 * `device.py` queries a device's XDP features. `veth_peer.py` finds the peer of a veth.
 * `routes.py` resolves next hops and manages neighbours, using `route_messages.py`.
 * `table_routes.py` adds and removes the routes that a routing daemon announces.
@@ -35,7 +36,6 @@ from pyxdp_gossip.netlink.interfaces import (
     link,
     link_exists,
     lowest_devices,
-    primary_addresses,
     private_flags,
     queues,
     rx_ring_size,
@@ -96,7 +96,6 @@ __all__ = [
     "lowest_devices",
     "netns_cookie",
     "path_mtu",
-    "primary_addresses",
     "private_flags",
     "queues",
     "release_neighbour",

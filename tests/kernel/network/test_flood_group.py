@@ -7,8 +7,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip import netlink
-from pyxdp_gossip.dataplane.flood_group import FloodGroup
+from pyxdp_gossip.netlink import flood_group
+from pyxdp_gossip.netlink.flood_group import FloodGroup
 from tests.kernel.agent_host import DEVICE, agent_host
 from tests.kernel.nodes import running
 from tests.waiting import wait_for
@@ -82,5 +82,5 @@ def test_secondary_address_does_not_move_the_group(host, monkeypatch):
     with closing(group):
         host.namespace.run(group.join)
         assert addresses(host) == [f"{OWN}/24", f"{GROUP}/32", "10.99.0.2/24"]
-        monkeypatch.setattr(netlink, "leave_group_address", lambda *_: pytest.fail("it moved"))
+        monkeypatch.setattr(flood_group, "leave_group_address", lambda *_: pytest.fail("it moved"))
         host.namespace.run(group.join)

@@ -17,8 +17,13 @@ from __future__ import annotations
 import socket
 import struct
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.interfaces import (
+    has_joined,
+    join_group_address,
+    leave_group_address,
+    primary_addresses,
+)
 from pyxdp_gossip.session import Address
 
 
@@ -39,19 +44,19 @@ class FloodGroup:
         index, group = self._index, self._group
         if group.version == 4:
             self._socket = self._socket or _joined_socket(index, group)
-            addresses = netlink.primary_addresses(index)
+            addresses = primary_addresses(index)
             own = [one for one in addresses if not one.is_multicast]
             if not own:
                 return
-            if group in addresses[: addresses.index(own[-1])] and netlink.has_joined(index, group):
-                netlink.leave_group_address(index, group)
-        if not netlink.has_joined(index, group):
-            netlink.join_group_address(index, group)
+            if group in addresses[: addresses.index(own[-1])] and has_joined(index, group):
+                leave_group_address(index, group)
+        if not has_joined(index, group):
+            join_group_address(index, group)
 
     def leave(self) -> None:
         """Leaves the group, even if an earlier agent joined it."""
         self.close()
-        netlink.leave_group_address(self._index, self._group)
+        leave_group_address(self._index, self._group)
 
     def close(self) -> None:
         """Closes the socket. The address stays."""
