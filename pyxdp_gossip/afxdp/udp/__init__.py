@@ -2,9 +2,9 @@
 """Serves UDP ports through AF_XDP, for `UdpSocket` and `create_datagram_endpoint`.
 
 Every port has two paths. Plain datagrams and their replies take the *fast path*, the AF_XDP rings.
-Ordinary sockets reserve the port, and carry everything else through the kernel's stack. When in
-doubt, a datagram takes the stack: `csrc/bpf/xsk_udp.bpf.c` decides that for received datagrams, and
-`csrc/io/route_cache.h` for replies.
+Ordinary sockets reserve the port, and carry everything else through the kernel's stack.
+`csrc/bpf/xsk_udp.bpf.c` selects the path of a received datagram, and `csrc/io/route_cache.h` that
+of a reply.
 
     udp_filter.py     packs the maps of the XDP program
     fast_path.py      opens an interface's AF_XDP sockets, which the ports of a process share
