@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol, Self
 from pyxdp_gossip._native.rings import FORKED
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libxdp import ffi, lib
-from pyxdp_gossip.bpf.privileges import CAP_IPC_LOCK, has_capability
+from pyxdp_gossip.bpf.privileges import CAP_IPC_LOCK, thread_capabilities
 from pyxdp_gossip.errors import HostError
 
 # The valid frame sizes in bytes. The kernel requires a power of two of at most one page.
@@ -114,7 +114,7 @@ def default_frames(frame_size: int, sockets: int) -> int:
     net/xdp/xdp_umem.c). In that case all sockets together take at most half of the limit.
     """
     limit = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
-    if limit == resource.RLIM_INFINITY or has_capability(CAP_IPC_LOCK):
+    if limit == resource.RLIM_INFINITY or CAP_IPC_LOCK in thread_capabilities():
         return DEFAULT_FRAMES
     return min(DEFAULT_FRAMES, limit // 2 // sockets // frame_size)
 

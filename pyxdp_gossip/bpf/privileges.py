@@ -11,10 +11,21 @@ CAP_SYS_ADMIN: Final = 21
 CAP_PERFMON: Final = 38
 
 
-def has_capability(number: int) -> bool:
-    """Returns whether a capability of linux/capability.h is in the thread's effective set."""
-    status = Path("/proc/thread-self/status").read_bytes()
-    return bool(int(status.partition(b"\nCapEff:")[2].split()[0], 16) >> number & 1)
+def effective_capabilities(status: str) -> frozenset[int]:
+    """Returns the capability numbers that are set in the CapEff line of /proc/PID/status.
+
+    Source: proc_pid_status(5); linux/capability.h.
+    """
+    for line in status.splitlines():
+        if line.startswith("CapEff:"):
+            bits = int(line.split()[1], 16)
+            return frozenset(number for number in range(64) if bits >> number & 1)
+    return frozenset()
+
+
+def thread_capabilities() -> frozenset[int]:
+    """Returns the calling thread's effective set. The thread's name need not be valid UTF-8."""
+    return effective_capabilities(Path("/proc/thread-self/status").read_text("latin-1"))
 
 
 def lacks_perfmon() -> bool:
@@ -23,6 +34,6 @@ def lacks_perfmon() -> bool:
     Source: bpf_allow_ptr_leaks() and bpf_bypass_spec_v1() in include/linux/bpf.h.
     """
     try:
-        return not (has_capability(CAP_PERFMON) or has_capability(CAP_SYS_ADMIN))
+        return thread_capabilities().isdisjoint((CAP_PERFMON, CAP_SYS_ADMIN))
     except OSError:  # The load may have failed because no descriptor is left.
         return False

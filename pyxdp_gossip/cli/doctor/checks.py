@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.bpf.privileges import thread_capabilities
 from pyxdp_gossip.capabilities.report import features
 from pyxdp_gossip.cli.doctor import host as doctor_host
 from pyxdp_gossip.cli.doctor import network as doctor_network
@@ -23,8 +24,6 @@ from pyxdp_gossip.config.text_file import read_toml
 from pyxdp_gossip.dataplane.identity import with_identity, with_interface
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.session import Address
-
-STATUS: Final = Path("/proc/thread-self/status")
 
 Check = Callable[[CheckContext], Iterable[Finding]]
 CHECKS: Final[tuple[Check, ...]] = (
@@ -115,7 +114,7 @@ def build_context(path: Path | None, interface: str | None) -> CheckContext:
         link=link,
         address=address,
         features=features(netlink.device_of(link).name if link else None),
-        capabilities=effective_capabilities(STATUS.read_text()),
+        capabilities=thread_capabilities(),
         other_interfaces=config.host.uplinks[1:] if config and not interface else (),
         members=MemberSource(config.gossip, address.version if address else 4).poll()
         if config
@@ -151,15 +150,3 @@ def underlay_address(config: Config, interface: str) -> Address | None:
         return config.host.address or netlink.first_address(interface, version, vips)
     except HostError:
         return None
-
-
-def effective_capabilities(status: str) -> frozenset[int]:
-    """Returns the capability numbers that are set in the CapEff line of /proc/PID/status.
-
-    Source: proc_pid_status(5); linux/capability.h.
-    """
-    for line in status.splitlines():
-        if line.startswith("CapEff:"):
-            bits = int(line.split()[1], 16)
-            return frozenset(number for number in range(64) if bits >> number & 1)
-    return frozenset()
