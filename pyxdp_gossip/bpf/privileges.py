@@ -25,7 +25,9 @@ def effective_capabilities(status: str) -> frozenset[int]:
 
 def thread_capabilities() -> frozenset[int]:
     """Returns the calling thread's effective set. The thread's name need not be valid UTF-8."""
-    return effective_capabilities(Path("/proc/thread-self/status").read_text("latin-1"))
+    # Unlike `read_text`, `decode` imports no codec. A process that has changed its user may be
+    # unable to read the standard library.
+    return effective_capabilities(Path("/proc/thread-self/status").read_bytes().decode("latin-1"))
 
 
 def lacks_perfmon() -> bool:

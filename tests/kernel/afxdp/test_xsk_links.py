@@ -28,6 +28,7 @@ resource.setrlimit(resource.RLIMIT_MEMLOCK, (8 << 20, 8 << 20))
 libc, net_raw = ctypes.CDLL(None), 1 << 13
 libc.prctl(8, 1, 0, 0, 0)  # PR_SET_KEEPCAPS
 os.setuid(1_000_000 + os.getpid())
+sys.meta_path.clear()  # Imports now fail, as they do if this user cannot read Python's folder.
 word = ctypes.c_uint32
 assert not libc.capset((word * 2)(0x20080522, 0), (word * 6)(net_raw, net_raw))
 for frames in (None, None, 8 << 8, None):
