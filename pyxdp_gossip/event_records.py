@@ -54,6 +54,7 @@ class EventKind(IntEnum):
     RETRANSMIT_REMOTE = 17
     LOST_CLIENT = 20
     HANDED_OFF = 21
+    ECHO = 22
 
 
 class CloseReason(IntEnum):
@@ -114,6 +115,11 @@ class EventRecord(EventStruct):
     def probe_len_max(self) -> int:
         """In a PATH record, the length of the sender's largest probe in bytes."""
         return self.ack
+
+    @property
+    def echo(self) -> int:
+        """In a PATH or ECHO record, the probe's echo field."""
+        return self.slot
 
     @property
     def strayed_ms(self) -> int:

@@ -154,6 +154,13 @@ WAY_TO: Final = _declare(
 WAY_TO_OTHER_ENCAPSULATION: Final = WAY_TO.variant(
     remedy="set the same [dataplane] encapsulation on all hosts"
 )
+WAY_FROM: Final = _declare(
+    "way_from_{host}",
+    WARNING,
+    "the packets that the {sender} of host {host} forwards are lost, although its probes arrive",
+    "run `pyxdp-gossip doctor` on that host, and check that the network carries the tunnel",
+    "Each host asks the others in turn to forward a probe as they would a stray.",
+)
 SERVICE_MISSING: Final = _declare(
     "service_missing",
     WARNING,

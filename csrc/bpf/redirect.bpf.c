@@ -55,7 +55,7 @@
 #include "bpf/lib/multi_buffer.h"
 #include "bpf/lib/portless.h"
 #include "bpf/lib/quic.h"
-#include "bpf/lib/vlan_reply.h"
+#include "bpf/lib/vlan.h"
 
 /* Sends the packet to its owner. Returns XG_DECIDE_MISS if the owner has no header template yet. */
 static __always_inline int forward(struct xdp_md *ctx, struct xg_config *cfg,
@@ -168,6 +168,8 @@ static __always_inline int classify_segment(struct xdp_md *ctx, const struct xg_
 	if (has_path_to_owner && !is_maybe_local(found->hash))
 		return XG_COUNT_stray_forwarded;
 	sock_state = lookup_socket_noinline(ctx, packet);
+	if ((sock_state & ~XG_SOCK_OPENING) == XG_SOCK_NONE)
+		sock_state = find_hidden_session(ctx, packet, sock_state, 1);
 	if ((sock_state & ~XG_SOCK_OPENING) < XG_SOCK_TRANSIENT && !has_path_to_owner &&
 	    matches_accepted_syn(ctx, packet, found->hash, sock_state, 1))
 		sock_state = XG_SOCK_TRANSIENT;
@@ -363,6 +365,27 @@ static __always_inline int is_tunnel(const struct xg_config *cfg, const struct x
 
 static __always_inline int action_of(int verdict);
 
+/* Dispatches a frame that is no tunnel packet by `reason`, the result of its parser. */
+static __always_inline int handle_plain(struct xdp_md *ctx, struct xg_config *cfg,
+					struct xg_packet *packet, int reason)
+{
+	int verdict;
+
+	switch (reason) {
+	case XG_PARSE_OK:
+		verdict = handle_from_router(ctx, cfg, packet);
+		if (packet->fragment && verdict != REDIRECTED && action_of(verdict) == XDP_PASS)
+			remember_fragment(packet, XG_NO_TEMPLATE, 0);
+		return verdict;
+	case XG_PARSE_NOT_IP:
+		return XG_COUNT_passed_not_ip;
+	case XG_PARSE_FRAGMENT:
+		return handle_later_fragment(ctx, packet);
+	default:
+		return handle_portless(ctx, packet, reason);
+	}
+}
+
 /* Parses the frame and dispatches it. Returns a verdict or REDIRECTED. */
 static __always_inline int handle(struct xdp_md *ctx)
 {
@@ -378,21 +401,15 @@ static __always_inline int handle(struct xdp_md *ctx)
 	if (reason == XG_PARSE_TRUNCATED)
 		reason = parse_multi_buffer(ctx, &packet);
 	/* The parser reports IP-in-IP as an unknown transport, but it has read the addresses. */
-	if ((reason == XG_PARSE_OK || reason == XG_PARSE_NOT_TRANSPORT) && is_tunnel(cfg, &packet))
-		return handle_from_peer(ctx, cfg, &packet);
-	switch (reason) {
-	case XG_PARSE_OK:
-		verdict = handle_from_router(ctx, cfg, &packet);
-		if (packet.fragment && verdict != REDIRECTED && action_of(verdict) == XDP_PASS)
-			remember_fragment(&packet, XG_NO_TEMPLATE, 0);
-		return verdict;
-	case XG_PARSE_NOT_IP:
-		return XG_COUNT_passed_not_ip;
-	case XG_PARSE_FRAGMENT:
-		return handle_later_fragment(ctx, &packet);
-	default:
-		return handle_portless(ctx, &packet, reason);
+	if ((reason == XG_PARSE_OK || reason == XG_PARSE_NOT_TRANSPORT) &&
+	    is_tunnel(cfg, &packet)) {
+		struct xg_tunnel tunnel = { .l2_len = packet.l3_offset };
+
+		verdict = handle_from_peer(ctx, cfg, &packet, &tunnel);
+		return with_one_tag(ctx, tunnel.l2_len, verdict);
 	}
+	verdict = handle_plain(ctx, cfg, &packet, reason);
+	return with_one_tag(ctx, packet.l3_offset, verdict);
 }
 
 #define VERDICT_ACTION(name, action, sentence) \
@@ -425,8 +442,6 @@ int xg_redirect(struct xdp_md *ctx)
 
 	if (verdict == REDIRECTED)
 		return XDP_REDIRECT;
-	if (verdict == XG_COUNT_probe_answered || verdict == XG_COUNT_too_big_answered)
-		verdict = tag_reply(ctx, verdict);
 	count(verdict);
 	action = action_of(verdict);
 	if (action == XDP_PASS)

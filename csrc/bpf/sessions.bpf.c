@@ -150,6 +150,10 @@ int xg_sessions(struct bpf_sock_ops *skops)
 	if (!service)
 		return 1;
 	if (skops->op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB) {
+		struct bpf_sock *sk = skops->sk;
+
+		if (sk)
+			record_bound_device(service->slot, sk->bound_dev_if);
 		/* Keep the flags that other programs have set. */
 		bpf_sock_ops_cb_flags_set(skops, (int)FIELD(bpf_sock_ops_cb_flags) |
 							 BPF_SOCK_OPS_STATE_CB_FLAG);

@@ -364,6 +364,8 @@ static uint32_t noted_verdict(const struct xg_packet *packet, uint8_t mark)
 		return XG_COUNT_quic_forwarded;
 	if (mark == XG_MARK_HANDED_OFF)
 		return XG_COUNT_handed_off;
+	if (mark == XG_MARK_ECHO)
+		return XG_COUNT_probe_answered;
 	return packet->protocol == XG_PROTO_UDP ? XG_COUNT_udp_returned : XG_COUNT_syn_returned;
 }
 

@@ -27,6 +27,7 @@ struct xg_tunnel {
 	__u8 is_flood;
 	/* The packet is a flood or a relayed miss, so its sender does not know the owner. */
 	__u8 is_search;
+	__u16 l2_len;	/* The bytes of the Ethernet header and the VLAN tags; only BPF sets it. */
 };
 
 /* Checks the cookie and the format of a packet from `peer`. `tunnel->shim` must already be parsed.
@@ -158,7 +159,12 @@ XG_INLINE int xg_finish_decap(void *data, const void *end, __u8 *l2, __u32 l2_le
 struct xg_path {
 	/* The IP length of the largest path probe that the sender sends, in bytes. */
 	__u32 largest_be;
+	__u16 echo_be;	/* An XG_ECHO_* value. Any other value means no echo. */
 } XG_UNALIGNED;
+
+#define XG_ECHO_OFFERED 0x4501		/* The sender echoes probes. */
+#define XG_ECHO_BY_PROGRAM 0x4502	/* The receiver's XDP program is to forward this probe. */
+#define XG_ECHO_BY_LOOP 0x4503		/* The receiver's AF_XDP loop is to forward it. */
 
 struct xg_probe_words {
 	__u32 of[XG_QUERY_LEN / 4];
@@ -252,7 +258,15 @@ XG_INLINE __u32 xg_path_probe_len_max(const void *data, const void *end,
 {
 	const struct xg_path *path = data + XG_MASKED(tunnel->shim.inner_offset, 0x7ff);
 
-	return (const void *)(path + 1) > end ? 0 : XG_BE32(path->largest_be);
+	return (const void *)&path->echo_be > end ? 0 : XG_BE32(path->largest_be);
+}
+
+/* Returns the echo field of the struct xg_path at `offset`, or 0 if the probe ends before it. */
+XG_INLINE __u16 xg_path_echo(const void *data, const void *end, __u32 offset)
+{
+	const struct xg_path *path = data + XG_MASKED(offset, 0x7ff);
+
+	return (const void *)(path + 1) > end ? 0 : XG_BE16(path->echo_be);
 }
 
 /* Parses the segment inside a socket query. Returns XG_TUNNEL_CONTINUE or a verdict. */

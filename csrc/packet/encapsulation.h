@@ -65,6 +65,9 @@ enum xg_encapsulation {
 /* The sender does not know this QUIC packet's connection id (bpf/lib/udp_owner.h). The receiver
  * delivers the packet if it knows the id, and otherwise returns it with XG_MARK_HOP added. */
 #define XG_MARK_UNKNOWN_ID 0x20
+/* The packet is the echo of a path probe (bpf/lib/path_probes.h). Its receiver does not need the
+ * mark, which only selects the counter of an AF_XDP loop. */
+#define XG_MARK_ECHO 0x40
 
 #define XG_GENEVE_FIRST 0x04	/* The first octet: version 0, four words of options. */
 #define XG_GENEVE_CLASS 0xff58	/* An option class from the experimental range (RFC 8926 7). */

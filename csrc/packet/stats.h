@@ -79,7 +79,7 @@
 	X(tunnel_malformed, PASS, "A tunnel packet that is malformed or has another format.") \
 	X(tunnel_no_service, PASS, "A tunnel packet whose inner destination is not a service.") \
 	X(tunnel_ecn_dropped, DROP, "A congestion-marked tunnel packet whose payload lacks ECN.") \
-	X(probe_answered, TX, "A liveness probe or socket query that this host answered.") \
+	X(probe_answered, TX, "A probe or socket query that this host answered.") \
 	X(path_probed, DROP, "A probe with which another host tests the tunnel and its MTU.") \
 	X(observed_stray, PASS, "A packet that would be forwarded, but observe mode is on.") \
 	X(observed_miss, PASS, "A packet that would go to all hosts, but observe mode is on.") \

@@ -140,7 +140,9 @@ enum xg_event_kind {
 	XG_EVENT_MISS = 5,		/* The packet was flooded, because no owner is known. */
 	/* `host` sent the packet here, but the kernel has no socket for it. */
 	XG_EVENT_MISDIRECTED = 6,
-	XG_EVENT_PATH = 7,		/* A path probe arrived from `host`. */
+	/* A path probe arrived from `host`, or its echo did. `slot` has the probe's echo field. */
+	XG_EVENT_PATH = 7,
+	XG_EVENT_ECHO = 22,
 	XG_EVENT_RETRANSMIT = 16,		/* A forwarded segment was retransmitted. */
 	/* A host without an agent received a retransmission or a miss, and sent the packet here.
 	 * `host` is the sender's id if the packet was flooded, and otherwise 0. */

@@ -8,11 +8,13 @@ import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.dataplane import detach
+from pyxdp_gossip.dataplane.drivers.quirks import removes_tags
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, udp_egress
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
@@ -26,6 +28,8 @@ from pyxdp_gossip.netlink.flood_group import FloodGroup
 from pyxdp_gossip.netlink.socket import NoModuleError
 from pyxdp_gossip.session import Address
 
+VLAN_KEPT: Final = 0x10000  # XG_VLAN_KEPT of csrc/bpf/lib/vlan.h
+
 
 @dataclass(slots=True)
 class Attached:
@@ -35,7 +39,6 @@ class Attached:
         mode: The XDP attach mode, "native" or "skb". It is "" until the program is attached.
         refused_native: The reason why the program fell back from native to generic mode, or "".
         flood_group: The interface's membership, or None if there is no flood group.
-        reply_vlan: The VLAN tag that is added to untagged replies, or None to add no tag.
         replaced_pins: If this process replaced the program of an agent with a different [host] id,
             that agent's pin folder. Otherwise None.
         missing_modules: The kernel modules for lack of which a tc filter is not attached, or "".
@@ -46,7 +49,6 @@ class Attached:
     refused_native: str = ""
     has_filter: bool = False
     flood_group: FloodGroup | None = None
-    reply_vlan: int | None = None
     replaced_pins: Path | None = None
     missing_modules: str = ""
 
@@ -121,7 +123,7 @@ class Attachments:
                 attached.has_filter = True
         except NoModuleError as error:
             attached.missing_modules = error.modules
-        self._set_reply_vlan(uplink, attached, uplink.link.vlan)
+        self._set_vlan(uplink, libbpf.attached_mode(device.index) or "native")
         # The old program is usually the previous agent's. This process may also have attached it,
         # in an earlier attempt in which the AF_XDP loops failed to start.
         old = attached.xdp or link_pins.link_on(self._pins, device.index)
@@ -134,10 +136,7 @@ class Attachments:
                 old.remove()
             attached.replaced_pins = detach.detach_other(self._pins, device.index)
             attached.xdp, attached.mode, attached.refused_native = self._program.attach(device)
-        # In generic mode, the kernel itself restores a VLAN tag that the NIC stripped, so the XDP
-        # program must not add the tag to replies.
-        if attached.mode != "native":
-            self._set_reply_vlan(uplink, attached, None)
+        self._set_vlan(uplink, attached.mode)
         return attached.mode
 
     def _update_udp_egress(self, index: int) -> None:
@@ -147,12 +146,11 @@ class Attachments:
         else:
             udp_egress.detach(self._pins, index)
 
-    def _set_reply_vlan(self, uplink: Uplink, attached: Attached, vlan: int | None) -> None:
-        """Sets the VLAN tag that the XDP program adds to replies if the NIC stripped the tag.
-
-        The tag is added in csrc/bpf/lib/vlan_reply.h.
-        """
-        attached.reply_vlan = vlan
+    def _set_vlan(self, uplink: Uplink, mode: str) -> None:
+        """Sets how the XDP program tags what it sends, if a received frame has no VLAN tag."""
+        vlan = uplink.link.vlan
+        if vlan is not None and mode != "native":
+            vlan = vlan + VLAN_KEPT if removes_tags(uplink.device) else None
         is_only = len(self._config.host.uplinks) == 1
         key = (0 if is_only else uplink.device.index).to_bytes(4, sys.byteorder)
         if vlan is None:

@@ -332,7 +332,7 @@ class CounterAttributes:
 
     @property
     def probe_answered(self) -> int:
-        """A liveness probe or socket query that this host answered. The frame is sent."""
+        """A probe or socket query that this host answered. The frame is sent."""
 
     @property
     def path_probed(self) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import struct
 from dataclasses import dataclass, replace
+from enum import IntEnum
 from typing import Final
 
 from pyxdp_gossip import _native
@@ -462,7 +463,18 @@ def probe_reply_nonce(payload: bytes, cookie: bytes) -> int | None:
     return nonce
 
 
-def path_payload(cookie: bytes, size: int, largest: int, version: int) -> bytes:
+class Echo(IntEnum):
+    """The echo field of a path probe: XG_ECHO_* of csrc/packet/decap.h."""
+
+    NONE = 0
+    OFFERED = 0x4501
+    BY_PROGRAM = 0x4502
+    BY_LOOP = 0x4503
+
+
+def path_payload(
+    cookie: bytes, size: int, largest: int, version: int, echo: Echo = Echo.NONE
+) -> bytes:
     """Builds the UDP payload of a path MTU probe to a peer's tunnel port.
 
     Args:
@@ -470,9 +482,10 @@ def path_payload(cookie: bytes, size: int, largest: int, version: int) -> bytes:
         size: the length in bytes to which the outer IP packet is padded.
         largest: the length in bytes of the largest probe that this host sends.
         version: the version of the outer IP header, 4 or 6.
+        echo: offers echoes to the peer, or requests one.
     """
     header = struct.pack(
-        "!BBHBBH8sI", GUE_CONTROL, GUE_PATH, 0, PRIVATE_FORMAT, 0, 0, cookie, largest
+        "!BBHBBH8sIH", GUE_CONTROL, GUE_PATH, 0, PRIVATE_FORMAT, 0, 0, cookie, largest, echo
     )
     return header.ljust(size - IP_LEN[version] - UDP_LEN, b"\0")
 

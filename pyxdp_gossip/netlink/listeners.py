@@ -7,10 +7,12 @@ import errno
 import socket
 import struct
 from collections.abc import Iterator
+from functools import cache
 from ipaddress import ip_address
 from typing import Final
 
 from pyxdp_gossip.netlink.interfaces import Link
+from pyxdp_gossip.netlink.nat_rules import has_dnat_rules
 from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, dump_request, slots_of
 from pyxdp_gossip.netlink.socket import (
     NETLINK_SOCK_DIAG,
@@ -24,6 +26,9 @@ from pyxdp_gossip.session import Address, Service, unpacked16
 TCP_CLOSE, TCP_LISTEN = 7, 10  # An unconnected UDP socket is in the state TCP_CLOSE.
 BOUND_TO: Final = struct.Struct("=I")  # The field idiag_if, which follows the fields of RECORD.
 
+Endpoint = tuple[bytes, bytes]
+"""A port and an address in network order. The address is padded to 16 bytes."""
+
 
 class Listeners:
     """A snapshot of the listening sockets in this network namespace.
@@ -32,51 +37,47 @@ class Listeners:
     """
 
     def __init__(self) -> None:
-        self._by_protocol: dict[str, set[tuple[int, bytes, bytes]]] = {}
+        self._by_protocol: dict[str, dict[Endpoint, set[int]]] = {}
+        self._has_dnat_rules = cache(has_dnat_rules)
 
-    def serve(self, service: Service, device: int = 0) -> bool:
+    def serve(self, service: Service) -> bool:
         """Returns whether a socket listens for a service, on its VIP or on the wildcard address.
-
-        Args:
-            device: If it is not 0, only sockets that are bound to this interface index count.
 
         Raises:
             HostError: The kernel has no inet_diag for the protocol, or rejected the request.
         """
-        wildcard = (device, service.port.to_bytes(2), NO_ADDRESS)
-        return wildcard in self._sockets(service) or self.are_bound_to_vip(service, device)
+        return bool(self._devices(service, NO_ADDRESS))
 
-    def are_bound_to_vip(self, service: Service, device: int = 0) -> bool:
+    def are_bound_to_vip(self, service: Service) -> bool:
         """Like `serve`, but a socket on the wildcard address does not count."""
-        endpoints = slots_of({(service.vip, service.port): 0})
-        return not self._sockets(service).isdisjoint((device, *end) for end in endpoints)
+        return bool(self._devices(service))
 
-    def _sockets(self, service: Service) -> set[tuple[int, bytes, bytes]]:
+    def bound_elsewhere(self, service: Service, link: Link) -> int:
+        """Returns the index of a listener's device if no listener gets an interface's packets.
+
+        The result is 0 if a listener does get them, or if the service has none. On a host with NAT
+        rules, a listener on the wildcard address may be another program's, and so proves nothing.
+        """
+        devices = self._devices(service, NO_ADDRESS)
+        if not devices or not devices.isdisjoint((0, link.index, link.vrf)):
+            return 0
+        return min(devices) if self.are_bound_to_vip(service) or not self._has_dnat_rules() else 0
+
+    def _devices(self, service: Service, *addresses: bytes) -> set[int]:
+        """Returns the devices of the listeners on the VIP or on `addresses`; 0 means any device."""
         if service.protocol not in self._by_protocol:
             self._by_protocol[service.protocol] = listening_sockets(service.protocol)
-        return self._by_protocol[service.protocol]
-
-    def are_hidden(self, service: Service, link: Link) -> bool:
-        """Returns whether an interface's XDP program is unable to find the service's sockets.
-
-        In a VRF, an XDP socket lookup only finds sockets that are bound to the interface itself,
-        not those bound to the VRF device (bpf_xdp_skc_lookup_tcp() in net/core/filter.c, tested on
-        Linux 7.3).
-        """
-        return bool(link.vrf) and service.protocol == "tcp" and not self.serve(service, link.index)
+        sockets, port = self._by_protocol[service.protocol], service.port.to_bytes(2)
+        ends = [*slots_of({(service.vip, service.port): 0}), *((port, one) for one in addresses)]
+        return {device for end in ends for device in sockets.get(end, ())}
 
 
-def listening_sockets(protocol: str) -> set[tuple[int, bytes, bytes]]:
-    """Returns (device, port, address) for each listening socket of a protocol.
-
-    The port and the address are in network order, and the address is padded to 16 bytes. Every
-    socket is also listed with the device 0, which stands for any device.
-    """
-    return {
-        (device, port, address)
-        for _, bound_to, port, address in _dump(protocol)
-        for device in (0, bound_to)
-    }
+def listening_sockets(protocol: str) -> dict[Endpoint, set[int]]:
+    """Maps each endpoint on which sockets listen to the indexes of their devices."""
+    found: dict[Endpoint, set[int]] = {}
+    for _, device, port, address in _dump(protocol):
+        found.setdefault((port, address), set()).add(device)
+    return found
 
 
 def listener_devices(protocol: str) -> dict[tuple[Address, int], int]:

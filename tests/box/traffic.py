@@ -61,15 +61,15 @@ def inside(namespace: str) -> Iterator[None]:
 
 
 @contextmanager
-def lost(box: Box, namespace: str, hook: str, rule: str) -> Iterator[None]:
+def lost(box: Box, namespace: str, hook: str, rule: str, family: str = "inet") -> Iterator[None]:
     """Drops the packets that match an nftables rule at a namespace's hook, inside this context."""
     table = f"loss_{hook}"
     chain = f"chain only {{ type filter hook {hook} priority 0; {rule} drop; }}"
-    box.run_in(namespace, ["nft", "-f", "-"], f"table inet {table} {{\n{chain}\n}}\n")
+    box.run_in(namespace, ["nft", "-f", "-"], f"table {family} {table} {{\n{chain}\n}}\n")
     try:
         yield
     finally:
-        box.run_in(namespace, ["nft", "delete", "table", "inet", table])
+        box.run_in(namespace, ["nft", "delete", "table", family, table])
 
 
 def session_of(port: int, family: int = 4, client: int = 1) -> Session:

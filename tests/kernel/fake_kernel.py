@@ -61,7 +61,7 @@ class FakeKernel:
     def unmark_closed(self, records: bytes) -> None:
         self.counted += records
 
-    def kernel_view(self, frame: bytes) -> KernelView:
+    def kernel_view(self, frame: bytes, slot: int) -> KernelView:
         return self.view
 
     def socket_events_lost(self) -> int:

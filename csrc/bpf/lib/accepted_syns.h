@@ -16,6 +16,7 @@
 
 #include <linux/tcp.h>
 
+#include "bpf/lib/bound_devices.h"
 #include "bpf/lib/open_sockets.h"
 #include "bpf/lib/socket_lookup.h"
 #include "bpf/lib/udp_owner.h"
@@ -204,7 +205,9 @@ __noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *p
 	if (packet->protocol != XG_PROTO_TCP || sock_state == XG_SOCK_ESTABLISHED)
 		return sock_state;
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
-	if (service) {
+	/* A hidden socket is left to find_hidden_session(), which can also tell that it is open. */
+	if (service && ((sock_state & ~XG_SOCK_OPENING) != XG_SOCK_NONE ||
+			!has_hidden_sockets(service->slot, ctx->ingress_ifindex))) {
 		hash = session_hash(packet, service->slot);
 		if ((sock_state & ~XG_SOCK_OPENING) >= XG_SOCK_NAT && is_maybe_local(hash))
 			mark_nat(packet, hash);
@@ -213,6 +216,46 @@ __noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *p
 			return XG_SOCK_TRANSIENT;
 	}
 	return sock_state & ~XG_SOCK_OPENING;
+}
+
+/*
+ * Returns the xg_sock_state of a connection whose socket may be hidden from the lookup
+ * (bound_devices.h), or `otherwise`. The caches and this host's own table entry stand in for the
+ * socket.
+ *
+ * The entry may be stale, and the client may have reused its port at another host. Without this
+ * program, a segment from the router would go to the stack all the same. A segment from a peer
+ * would not, so for it the entry counts only while the agent removes closed sessions.
+ *
+ * The function is global so that the verifier checks it once.
+ */
+__noinline int find_hidden_session(struct xdp_md *ctx, const struct xg_packet *packet,
+				   int otherwise, int is_from_router)
+{
+	struct xg_config *cfg = the_config();
+	struct xg_service *service;
+	struct found found = {};
+	union open_mark mark;
+	int is_open;
+
+	if (!cfg || !packet || packet->protocol != XG_PROTO_TCP)
+		return otherwise;
+	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
+	if (!service || !has_hidden_sockets(service->slot, ctx->ingress_ifindex))
+		return otherwise;
+	hash_and_prefetch(packet, service->slot, &found);
+	if (follow_mark(packet, found.hash, &mark))
+		return XG_SOCK_ESTABLISHED;
+	if (matches_accepted_syn(ctx, packet, found.hash, XG_SOCK_NONE, 0))
+		return XG_SOCK_TRANSIENT;
+	find_session(packet, service->slot, &found);
+	if (!found.meta || xg_meta_owner(found.meta) != cfg->host)
+		return otherwise;
+	is_open = !(xg_meta_flags(found.meta) & XG_META_LINGER);
+	if (!is_from_router && !(is_open && agent_alive(cfg)))
+		return otherwise;
+	return is_open && (packet->tcp_flags & XG_TCP_ACK) ? XG_SOCK_ESTABLISHED :
+							     XG_SOCK_TRANSIENT;
 }
 
 /* Returns the xg_sock_state of a UDP session. The session is local if this host's server has
@@ -240,6 +283,8 @@ static __always_inline int find_local_session(struct xdp_md *ctx, const struct x
 
 	if (sock_state == XG_SOCK_NONE)
 		sock_state = find_kernel_session(ctx, packet);
+	if (sock_state == XG_SOCK_NONE)
+		sock_state = find_hidden_session(ctx, packet, XG_SOCK_NONE, 0);
 	return sock_state == XG_SOCK_NAT && has_lost_backend(ctx, packet) ? XG_SOCK_NONE :
 									    sock_state;
 }

@@ -8,6 +8,7 @@
 #include "bpf/lib/accepted_syns.h"
 #include "bpf/lib/flood.h"
 #include "bpf/lib/hand_off.h"
+#include "bpf/lib/path_probes.h"
 #include "bpf/lib/portless.h"
 #include "bpf/lib/stray_tracking.h"
 
@@ -162,6 +163,8 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 	int verdict, sock_state;
 	__u16 slot;
 
+	if (!service && is_echo(cfg, inner))
+		return report_echo(ctx, inner, tunnel->host);
 	if (!service)
 		/* The sender relies on this return even after the service has been removed here. */
 		return tunnel->shim.mark == XG_MARK_UNKNOWN_ID && !tunnel->is_search &&
@@ -221,7 +224,7 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 	return XG_COUNT_delivered_flood;
 }
 
-/* Replies to a socket query, which a peer's agent sends when the local agent does not respond. */
+/* Replies to a peer's socket query. */
 static __noinline int reply_to_socket_query(struct xdp_md *ctx, const struct xg_packet *outer,
 					    const struct xg_tunnel *tunnel)
 {
@@ -240,38 +243,13 @@ static __noinline int reply_to_socket_query(struct xdp_md *ctx, const struct xg_
 		sock_state = XG_SOCK_NONE;
 	if (sock_state >= XG_SOCK_ESTABLISHED)
 		sock_state = (segment.tcp_flags & XG_TCP_PSH) &&
+					     !has_hidden_sockets(service->slot,
+								 ctx->ingress_ifindex) &&
 					     !has_received(ctx, &segment, sock_state) ?
 				     XG_SOCK_OUT_OF_WINDOW :
 				     XG_SOCK_ESTABLISHED;
 	return xg_reply_to_query((void *)(long)ctx->data, (void *)(long)ctx->data_end, outer,
 				 tunnel, sock_state);
-}
-
-/* Reports a path probe to the agent. The probe gets no reply, because the agent announces by gossip
- * which probes did not arrive. */
-static __always_inline int report_path_probe(struct xdp_md *ctx, const struct xg_packet *outer,
-					     const struct xg_tunnel *tunnel)
-{
-	__u32 announced =
-		xg_path_probe_len_max((void *)(long)ctx->data, (void *)(long)ctx->data_end, tunnel);
-	struct xg_event *event;
-
-	if (!announced)
-		return XG_COUNT_tunnel_malformed;
-	event = bpf_ringbuf_reserve(&packet_events, sizeof(*event), 0);
-	if (!event) {
-		count(XG_COUNT_packet_events_lost);
-		return XG_COUNT_path_probed;
-	}
-	__builtin_memset(event, 0, sizeof(*event));
-	event->kind = XG_EVENT_PATH;
-	event->family = outer->family;
-	event->host = tunnel->host;
-	event->probe_len = outer->ip_len;
-	event->probe_len_max = announced;
-	event->at_ns = bpf_ktime_get_ns();
-	bpf_ringbuf_submit(event, wakeup_flags(the_config(), &packet_events, 0));
-	return XG_COUNT_path_probed;
 }
 
 /* Classifies, floods or drops the client's packet inside a tunnel packet. `packet` describes the
@@ -323,34 +301,32 @@ static __noinline int handle_new_connection(struct xdp_md *ctx, const struct xg_
 
 /* Authenticates a tunnel packet, and dispatches it by its type. */
 static __always_inline int handle_from_peer(struct xdp_md *ctx, struct xg_config *cfg,
-					    struct xg_packet *packet)
+					    struct xg_packet *packet, struct xg_tunnel *tunnel)
 {
-	const __u16 l2_len = packet->l3_offset;
 	const __u8 outer_tos = packet->tos;
-	struct xg_tunnel tunnel = {};
-	int verdict = validate_tunnel(ctx, cfg, packet, &tunnel);
+	int verdict = validate_tunnel(ctx, cfg, packet, tunnel);
 
 	if (verdict != XG_TUNNEL_CONTINUE)
 		return verdict;
-	if (xg_is_path_probe(&tunnel))
-		return report_path_probe(ctx, packet, &tunnel);
-	if (xg_is_query(&tunnel))
-		return reply_to_socket_query(ctx, packet, &tunnel);
-	if (tunnel.shim.is_probe) {
-		record_probe(tunnel.host);
-		return reply_to_probe(ctx, packet, &tunnel);
+	if (xg_is_path_probe(tunnel))
+		return handle_path_probe(ctx, cfg, packet, tunnel);
+	if (xg_is_query(tunnel))
+		return reply_to_socket_query(ctx, packet, tunnel);
+	if (tunnel->shim.is_probe) {
+		record_probe(tunnel->host);
+		return reply_to_probe(ctx, packet, tunnel);
 	}
-	verdict = handle_encapsulated(ctx, cfg, &tunnel, packet);
+	verdict = handle_encapsulated(ctx, cfg, tunnel, packet);
 	if (verdict == NEW_CONNECTION) {
 		struct found found = {};
 
-		verdict = handle_new_connection(ctx, &tunnel, packet, &found);
+		verdict = handle_new_connection(ctx, tunnel, packet, &found);
 	}
 	if (xg_is_delivery(verdict))
 		remember_fragment(packet, XG_NO_TEMPLATE, 0);
 	else if (verdict != XG_COUNT_delivered_fragment && verdict != XG_COUNT_delivered_icmp)
 		return verdict;
-	return decapsulate(ctx, packet, l2_len, outer_tos, verdict);
+	return decapsulate(ctx, packet, tunnel->l2_len, outer_tos, verdict);
 }
 
 #endif

@@ -11,7 +11,7 @@
 
 #include <bpf/bpf_helpers.h>
 
-#include "bpf/lib/maps.h"
+#include "bpf/lib/bound_devices.h"
 #include "bpf/lib/kernel_types.h"
 #include "packet/xg_types.h"
 
@@ -91,6 +91,7 @@ int xg_read_sockets(struct bpf_iter__tcp *ctx)
 	service = service_at(address_be, bpf_htons(sk->skc_num), PROTO_TCP);
 	if (!service || (service->flags & XG_SERVICE_VIP_GONE))
 		return skip_socket(ctx);
+	record_bound_device(service->slot, sk->skc_bound_dev_if);
 	event.slot = service->slot;
 	event.at_ns = bpf_ktime_get_ns();
 	client_of(sk, &event);

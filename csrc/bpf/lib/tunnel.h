@@ -50,7 +50,7 @@ static __always_inline int handle_no_headroom(struct xdp_md *ctx, const struct x
 		return XG_COUNT_no_headroom;
 	/* The loop can choose the outer headers by itself, except for a fragment or a packet
 	 * that bypasses the table. So these are redirected with a note that names their headers. */
-	if (packet->fragment || (mark & (XG_MARK_HANDED_OFF | XG_MARK_UNKNOWN_ID)) ?
+	if (packet->fragment || (mark & (XG_MARK_HANDED_OFF | XG_MARK_UNKNOWN_ID | XG_MARK_ECHO)) ?
 		    redirect_with_note(ctx, packet, index, mark) :
 		    try_redirect(ctx, ANY_BUFFERS))
 		return REDIRECTED;

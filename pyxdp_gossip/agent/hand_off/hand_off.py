@@ -171,6 +171,7 @@ class HandOff:
         inputs = (
             self._listeners, self._ruleset, self._has_nat_rules, set(self._behind_nat), may_offer,
             readiness.is_draining, self._health.addresses.local, self._health.announcing.results,
+            self._health.bound_elsewhere,
         )  # fmt: skip
         if inputs != self._inputs:
             self._inputs = inputs
@@ -231,6 +232,7 @@ class HandOff:
                 passes_check=service not in self._without_backend and passes_check,
                 has_check=result is not None,
                 has_vip=has_vip,
+                gets_strays=service not in self._health.bound_elsewhere,
             )
             # A hidden listener may have been replaced by one that the XDP program cannot find.
             is_hidden = evidence.server is Server.HIDDEN_LISTENER

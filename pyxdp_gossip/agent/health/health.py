@@ -19,6 +19,7 @@ from pyxdp_gossip.agent.health.host_checks import (
     IngressCheck,
     ListenerCheck,
     UdpReplyCheck,
+    bound_elsewhere,
     descriptors_exhausted,
 )
 from pyxdp_gossip.agent.health.load import Load, LoadSampler
@@ -49,6 +50,9 @@ class Health:
         checks: further checks, for the parts of the agent that this class does not know.
         now: the current time. All times in this class are in ns of CLOCK_MONOTONIC.
 
+    Attributes:
+        bound_elsewhere: the services whose listeners do not get forwarded packets.
+
     Raises:
         HostError: the routing table of [announce] cannot be read.
     """
@@ -70,6 +74,7 @@ class Health:
         self.settings_check = HostSettingsCheck(plane, context.log)
         self.addresses = AddressCheck(config.host, plane.settings.address, vrf, plane.gone_vips)
         self._listeners = ListenerCheck(events.behind_nat, plane.maps.outcomes.kernel_resets)
+        self.bound_elsewhere = bound_elsewhere(plane)
         self._behind_nat = events.behind_nat
         self._unusable: frozenset[Address] = frozenset()
         self._unusable_inputs: object = None
@@ -102,6 +107,7 @@ class Health:
             lambda _: descriptors_exhausted(),
             lambda _: network.underlay.problems(),
             lambda _: network.peers.problems() if network.underlay.is_up else {},
+            lambda view: network.echoes.problems(view.now),
             # Skip the listener check if the announcer runs, as its health checks are more precise.
             lambda _: {} if self.announcing.is_enabled else listeners.problems(context.slots),
             lambda view: {} if view.synced_at is None else ingress.problems(view.synced_at),
@@ -180,9 +186,9 @@ class Health:
         return self._unusable
 
     def failing_udp(self) -> frozenset[Service]:
-        """Returns the UDP services whose health check counts them as down."""
-        results = self.announcing.results.items()
-        return frozenset(one for one, result in results if result.is_down and one.protocol == "udp")
+        """Returns the UDP services whose forwarded datagrams would get no reply here."""
+        down = (one for one, result in self.announcing.results.items() if result.is_down)
+        return frozenset(one for one in (*down, *self.bound_elsewhere) if one.protocol == "udp")
 
     def update(self, now: int) -> None:
         """Updates the readiness. If a report is due, also runs the checks and sends the report.
@@ -204,6 +210,7 @@ class Health:
             or now - self._reported_at >= CHECK_INTERVAL_NS
         ):
             self._reported_at, self._reported = now, (self._failed_peers, proxy)
+            self.bound_elsewhere = bound_elsewhere(self._context.plane)
             self._load = self._sampler.sample(
                 self._context.plane.reports.statistics().as_dict(), now
             )

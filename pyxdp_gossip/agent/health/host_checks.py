@@ -289,6 +289,19 @@ class ListenerCheck:
         return resets > self._resets_before.setdefault(slot, resets)
 
 
+def bound_elsewhere(plane: Dataplane) -> frozenset[Service]:
+    """Returns the services whose listeners do not get the packets that other hosts forward here."""
+    listeners = Listeners()
+    try:
+        return frozenset(
+            one
+            for one in plane.settings.services
+            if any(listeners.bound_elsewhere(one, uplink.link) for uplink in plane.uplinks)
+        )
+    except HostError:  # The next check retries the query.
+        return frozenset()
+
+
 def descriptors_exhausted() -> Faults:
     """Checks that this process can still open a file."""
     try:

@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.network.discovery import MemberDiscovery
+from pyxdp_gossip.agent.network.echoes import Echoes
 from pyxdp_gossip.agent.network.interfaces import InterfaceChanged, InterfaceMonitor, InterfaceState
 from pyxdp_gossip.agent.network.peers import Peers
 from pyxdp_gossip.agent.network.probes import Probes
@@ -32,6 +33,7 @@ class Network:
     Attributes:
         gossip: the sockets of the gossip.
         probes: sends probes and socket queries, and receives the replies.
+        echoes: tests that the other hosts' forwarded packets arrive.
         peers: the other hosts, as the gossip core has reported them.
         underlay: the interfaces, their queues and the routes.
         changes: is readable after a link, address, route or neighbour has changed.
@@ -66,7 +68,9 @@ class Network:
             self.underlay = Underlay(
                 address, self._interfaces, queues, self._routing, context.errors
             )
-            self.probes = Probes(self.probe_socket, self._routing)
+            overhead = config.dataplane.tunnel.overhead(address.version)
+            self.probes = Probes(self.probe_socket, self._routing, overhead)
+            self.echoes = Echoes(self.probes.request_echo)
             self.peers = Peers(config, address, self._routing, self.gossip, log)
             self._discovery = enter(MemberDiscovery(MemberSource(gossip, address.version)))
             self._stack = stack.pop_all()
@@ -95,6 +99,7 @@ class Network:
         for uplink, interface in zip(self._context.plane.uplinks, self._interfaces, strict=True):
             if interface.attach():
                 yield uplink
+        self.probes.offers_echoes = True
 
     def change_keys(self, keys: Sequence[Key]) -> None:
         """Derives the tunnel's cookies from the new gossip keys."""

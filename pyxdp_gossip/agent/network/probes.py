@@ -4,14 +4,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
-from pyxdp_gossip.agent.network.routing import PeerPath, Routing
+from pyxdp_gossip.agent.network.routing import PEERS_MAX, PeerPath, Routing
 from pyxdp_gossip.agent.network.sockets import ProbeSocket
 from pyxdp_gossip.forward import query_frames
 from pyxdp_gossip.forward.templates import (
+    CLIENT_MTU,
+    Echo,
     parse_query_reply,
     path_payload,
     probe_payload,
@@ -37,22 +39,15 @@ The first size is small enough for any path. The others are typical MTUs of link
 """
 
 
-@dataclass(frozen=True, slots=True)
-class _PathProbes:
-    """The cached path probes for one host, valid while `path` and `tries_sizes` stay the same."""
-
-    path: PeerPath
-    tries_sizes: bool
-    address: str
-    payloads: tuple[bytes, ...]
-
-
-def _path_probes(path: PeerPath, tries_sizes: bool) -> _PathProbes:
+@lru_cache(PEERS_MAX)
+def _path_probes(path: PeerPath, tries_sizes: bool, echo: Echo) -> tuple[str, list[bytes]]:
+    """Returns the address of a host, and the payloads of its path probes."""
     smaller = (one for one in PATH_SIZES if one < path.mtu) if tries_sizes else ()
     sizes = [*smaller, path.mtu] if path.mtu else []
     version = path.address.version
-    payloads = tuple(path_payload(path.cookie, size, path.mtu, version) for size in sizes)
-    return _PathProbes(path, tries_sizes, str(path.address), payloads)
+    return str(path.address), [
+        path_payload(path.cookie, size, path.mtu, version, echo) for size in sizes
+    ]
 
 
 class Probes:
@@ -61,13 +56,18 @@ class Probes:
     Args:
         probe_socket: is bound to this host's underlay address.
         routing: provides the cookies and the paths.
+        overhead: the bytes that the tunnel adds to a packet.
+
+    Attributes:
+        offers_echoes: whether the attached XDP program is this agent's, and so echoes probes.
     """
 
-    def __init__(self, probe_socket: ProbeSocket, routing: Routing) -> None:
+    def __init__(self, probe_socket: ProbeSocket, routing: Routing, overhead: int) -> None:
+        self.offers_echoes = False
+        self._overhead = overhead
         self._socket = probe_socket
         self._routing = routing
         self._pending: dict[int, tuple[int, Address]] = {}
-        self._path_probes: dict[int, _PathProbes] = {}  # the probes last sent to each host
 
     def send(self, wanted: ProbeWanted) -> None:
         """Sends a liveness probe to one host."""
@@ -87,14 +87,25 @@ class Probes:
         `hosts` has pairs of a host id and a flag. If the flag is True, the host is first sent
         probes of the smaller sizes in PATH_SIZES.
         """
+        echo = Echo.OFFERED if self.offers_echoes else Echo.NONE
         for host, tries_sizes in hosts:
-            path, known = self._routing.path(host), self._path_probes.get(host)
-            if path is None:
-                continue
-            if known is None or (known.path, known.tries_sizes) != (path, tries_sizes):
-                known = self._path_probes[host] = _path_probes(path, tries_sizes)
-            for payload in known.payloads:
-                self._socket.send(known.address, path.tunnel_port, payload)
+            if path := self._routing.path(host):
+                address, payloads = _path_probes(path, tries_sizes, echo)
+                for payload in payloads:
+                    self._socket.send(address, path.tunnel_port, payload)
+
+    def request_echo(self, host: int, way: Echo, flow: int, echo_len_max: int) -> bool:
+        """Sends a host a probe to forward back, as large as a client's packet if the paths allow.
+
+        Returns:
+            Whether the probe was sent. It is not if this host's packets do not reach that host.
+        """
+        path, mtu = self._routing.path(host), self._routing.path_mtu(host)
+        if path is None or mtu is None:
+            return False
+        size = min(CLIENT_MTU, mtu, echo_len_max - self._overhead)
+        payload = path_payload(path.cookie, size, path.mtu, path.address.version, way)
+        return self._socket.send(str(path.address), path.tunnel_port, payload, flow)
 
     def _send_request(self, wanted: ProbeWanted | SocketQueryWanted, payload: bytes) -> None:
         """Sends a request, and forgets the oldest one if PENDING_MAX are awaiting a reply."""

@@ -366,13 +366,17 @@ class ProbeSocket:
         """Returns a descriptor that is readable while a reply is waiting."""
         return self._epoll.fileno()
 
-    def send(self, address: str, port: int, payload: bytes) -> bool:
-        """Sends one probe from a random source port, and returns False if the kernel refused it."""
-        try:
+    def send(self, address: str, port: int, payload: bytes, flow: int | None = None) -> bool:
+        """Sends one probe, and returns False if the kernel refused it.
+
+        Probes with the same `flow` have the same source port. Without it, the port is random.
+        """
+        if flow is None:
             if not self._random_bytes:
                 self._random_bytes += os.urandom(RANDOM_BATCH)
-            one = self._ports[self._random_bytes.pop() % PROBE_PORTS]
-            one.sendto(payload, (address, port))
+            flow = self._random_bytes.pop()
+        try:
+            self._ports[flow % PROBE_PORTS].sendto(payload, (address, port))
         except OSError as error:
             if error.errno not in _TRANSIENT_ERRORS:
                 raise

@@ -9,6 +9,7 @@ from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
+from pyxdp_gossip.agent.network.echoes import Echoes
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
 from pyxdp_gossip.agent.sessions.close_poller import ClosePoller
 from pyxdp_gossip.agent.sessions.nat import NatEvidence, NatSessions
@@ -53,6 +54,7 @@ class EventReader:
         services: maps each slot to its service.
         udp: receives the UDP claims, because the kernel reports no close for UDP sessions.
         tickles: receives the clients of lost sessions.
+        echoes: receives the path probes and their echoes.
 
     Attributes:
         behind_nat: the slots of the services whose new connections DNAT redirects.
@@ -69,7 +71,9 @@ class EventReader:
         services: Mapping[int, Service],
         udp: UdpSessions,
         tickles: TickleScheduler,
+        echoes: Echoes,
     ) -> None:
+        self._echoes = echoes
         self._dataplane = dataplane
         self._udp = udp
         self._tickles = tickles
@@ -149,7 +153,10 @@ class EventReader:
             self._tickles.on_lost_clients(by_kind[EventKind.LOST_CLIENT], now)
         if EventKind.MISDIRECTED in by_kind:
             yield Misdirected(by_kind[EventKind.MISDIRECTED])
+        if EventKind.ECHO in by_kind:
+            self._echoes.on_echoes(by_kind[EventKind.ECHO])
         if EventKind.PATH in by_kind:
+            self._echoes.on_path_probes(by_kind[EventKind.PATH], now)
             yield PathProbes(by_kind[EventKind.PATH])
 
     def _packets(self) -> dict[int, bytes]:
@@ -170,11 +177,12 @@ class EventReader:
     def _without_socket(self, records: list[bytes], _now: int) -> bytes:
         """Returns the records whose session has no socket on this host."""
         frames = query_frames.frames(b"".join(records), self._tcp)
+        view = self._dataplane.queries.kernel_view
         try:
             return b"".join(
                 record
                 for record, frame in zip(records, frames, strict=True)
-                if frame and self._dataplane.queries.kernel_view(frame) is KernelView.ABSENT
+                if frame and view(frame, slot_in(record)) is KernelView.ABSENT
             )
         except HostError:  # The interface is gone, so the kernel cannot be queried.
             return b""

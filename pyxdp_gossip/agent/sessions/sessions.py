@@ -74,7 +74,7 @@ class Sessions:
         self.lookup = SessionLookup(config.host.id, context.slots, self._tables, core, claims)
         self.confirmer = OwnerConfirmer(network.probes, network.peers, services)
         with ExitStack() as stack:
-            self.events = EventReader(plane, ownership, services, self.udp, tickles)
+            self.events = EventReader(plane, ownership, services, self.udp, tickles, network.echoes)
             stack.enter_context(closing(self.events))
             path = config.control_socket.with_suffix(".history")
             self.history = HistoryRecorder(

@@ -212,8 +212,8 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
             continue
         if not listeners.serve(one):
             (behind_nat if has_nat() else unserved).append(one)
-        # The `settings` check reports a listener that XDP's socket lookup cannot find in a VRF.
-        elif link is None or not listeners.are_hidden(one, link):
+        # The `settings` check reports a listener that is bound to another device.
+        elif link is None or not listeners.bound_elsewhere(one, link):
             served.append(one)
     for line in summarize(served):
         yield Finding("listener", "ok", f"{line} has a listener")

@@ -7,6 +7,7 @@ faults when it attaches its program, and `status` shows each fault until it is f
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -25,13 +26,19 @@ from pyxdp_gossip.dataplane.drivers.native_xdp import (
 )
 from pyxdp_gossip.dataplane.drivers.quirks import (
     KEEP_PROGRAM,
-    double_tag_remedy,
     mtu_advice,
     resets_link,
 )
 from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.netlink import Link, has_gro, lowest_devices, private_flags, xdp_ports
+from pyxdp_gossip.netlink import (
+    Link,
+    has_gro,
+    has_rx_vlan_offload,
+    lowest_devices,
+    private_flags,
+    xdp_ports,
+)
 from pyxdp_gossip.netlink.device import has_xdp_xmit
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of
@@ -112,8 +119,6 @@ def mtu(setup: Setup) -> Iterator[SettingFault]:
 def offloads(setup: Setup) -> Iterator[SettingFault]:
     """Checks for offloads and driver limits that corrupt strays or prevent sending them."""
     name, device, mode = setup.uplink.name, setup.uplink.device, setup.mode
-    if tags := double_tag_remedy(setup.uplink.link, device, mode):
-        yield SettingFault(f"packets that the XDP program sends on {name} get two VLAN tags", tags)
     # A generic XDP program disables GRO on its own device (netif_elide_gro() in
     # include/linux/netdevice.h, Linux 7.3), but not on the lower devices. A packet that GRO has
     # merged there exceeds the path MTU once it is encapsulated, so the client gets one "too big"
@@ -125,6 +130,13 @@ def offloads(setup: Setup) -> Iterator[SettingFault]:
             "; ".join(f"ethtool -K {quote(one)} gro off" for one in merging),
         )
     is_one_of_several = setup.config is not None and len(setup.config.host.uplinks) > 1
+    # The kernel inserts the removed tag again, also on an uplink with another VLAN or none.
+    is_tagged = is_one_of_several and mode == "skb" and setup.uplink.link.vlan is not None
+    if is_tagged and has_rx_vlan_offload(device.name):
+        yield SettingFault(
+            f"strays that arrive on {name} keep its VLAN tag when they leave on another interface",
+            f"ethtool -K {quote(device.name)} rxvlan off",
+        )
     if device.kind == "veth":
         yield from _peer_checksum_offload(setup.uplink)
     elif is_one_of_several and mode == "native" and has_xdp_xmit(device.index) is False:
@@ -194,15 +206,16 @@ def zero_copy(setup: Setup) -> Iterator[SettingFault]:
         yield SettingFault(reason, USE_COPY_MODE)
 
 
-def hidden_listeners(setup: Setup) -> Iterator[SettingFault]:
-    """Checks for listening sockets in a VRF that the XDP program cannot look up."""
+def bound_listeners(setup: Setup) -> Iterator[SettingFault]:
+    """Checks for listeners that are bound to a device on which no stray arrives."""
     listeners, name = Listeners(), setup.uplink.name
     for service in setup.services:
-        if listeners.are_hidden(service, setup.uplink.link) and listeners.serve(service):
+        if index := listeners.bound_elsewhere(service, setup.uplink.link):
+            other = socket.if_indextoname(index)
             yield SettingFault(
-                f"{service} is not bound to {name}, which is in a VRF",
-                f"its connections break until the proxy is bound to {name} "
-                f"(HAProxy: bind ... interface {name})",
+                f"{service} is bound to {other}, but other hosts forward its packets to {name}, so "
+                "its connections do not survive a change of next hops",
+                f"bind the listener to no device, or name only {other} in [host] interface",
                 {"services": [str(service)]},
             )
 
@@ -257,7 +270,7 @@ CHECKS: Final = (
     Check("driver", driver, "link resets"),
     Check("jumbo frames", hidden_headers, "packets lost", breaks_connections=True),
     Check("zero-copy", zero_copy, "no AF_XDP"),
-    Check("listener", hidden_listeners, "no listener", ("services",), breaks_connections=True),
+    Check("listener", bound_listeners, "no listener", ("services",), breaks_connections=True),
     Check("rp_filter", reverse_path_filter, "sysctl", ok_text="not strict"),
     Check("tcp_syncookies", syn_cookies, "sysctl", ok_text="on", is_host_wide=True),
     Check("BPF file system", private_mounts, "private mounts", is_host_wide=True),

@@ -4,11 +4,10 @@
 from __future__ import annotations
 
 import os
-from shlex import quote
 from typing import Final
 
 from pyxdp_gossip.bpf.kernel_release import release as release
-from pyxdp_gossip.netlink import Link, has_rx_vlan_offload
+from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, lowest_devices
 
 RESETS_LINK: Final = frozenset({"i40e", "igb", "ixgbe"})
 """Drivers that reset the whole device on attach and detach, so the link may be down for seconds.
@@ -70,18 +69,10 @@ def mtu_advice(device: Link, mode: str) -> str:
     )
 
 
-def double_tag_remedy(interface: Link, device: Link, mode: str) -> str:
-    """Returns the command that prevents double VLAN tags in generic XDP, or "" if none is needed.
+def removes_tags(device: Link) -> bool:
+    """Returns whether frames lose their VLAN tag before a generic XDP program sees them.
 
-    If the NIC stripped a VLAN tag, the kernel keeps the tag in the packet's metadata. On
-    transmission, the kernel inserts that tag in front of the header template's own tag, so the
-    packet has two tags (generic_xdp_tx() in net/core/dev.c, Linux 7.3).
-
-    Args:
-        interface: The host's interface, which may be a VLAN interface.
-        device: The device that receives the interface's frames.
-        mode: The current or planned XDP attach mode.
+    On a bond or a bridge they always do, because __netif_receive_skb_core() has already run for the
+    port (net/core/dev.c, Linux 7.3).
     """
-    if mode != "skb" or interface.vlan is None or not has_rx_vlan_offload(device.name):
-        return ""
-    return f"ethtool -K {quote(device.name)} rxvlan off"
+    return has_rx_vlan_offload(device.name) or bool(lowest_devices(device.index))

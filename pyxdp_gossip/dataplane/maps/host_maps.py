@@ -243,6 +243,15 @@ class HostMaps:
         for slot in slots:
             self.outcomes.clear(slot)
             udp_egress.clear_service(self.by_name, slot)
+            self.by_name["bound_devices"].update(slot.to_bytes(4, sys.byteorder), bytes(4))
+
+    def bound_device(self, slot: int) -> int:
+        """Returns the index of the device to which a service's sockets are bound.
+
+        The result is 0 if none is bound, or if they are bound to several devices.
+        """
+        value = self.by_name["bound_devices"].lookup(slot.to_bytes(4, sys.byteorder))
+        return max(0, int.from_bytes(value or b"", sys.byteorder, signed=True))
 
     def load_copy(self) -> BpfObject:
         """Loads another copy of the XDP object over the same maps. The caller must close it."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from pyxdp_gossip import netlink
 from pyxdp_gossip.dataplane.live_explain import explain_live, kernel_view, live_forwarder
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs.replay import replay
@@ -31,9 +32,17 @@ class Queries:
     ) -> None:
         self._settings, self._maps, self._uplinks, self._config = settings, maps, uplinks, config
 
-    def kernel_view(self, frame: bytes) -> KernelView:
-        """Queries whether a local socket has the frame's session and would accept the segment."""
-        return kernel_view(self._maps.program_fd("xg_question"), frame, self._uplinks[0].link.index)
+    def kernel_view(self, frame: bytes, slot: int | None = None) -> KernelView:
+        """Queries whether a local socket has the frame's session and would accept the segment.
+
+        Args:
+            slot: The service's slot. If its sockets are bound to a device, the query runs on that
+                device, where it finds them (csrc/bpf/lib/bound_devices.h).
+        """
+        index = 0 if slot is None else self._maps.bound_device(slot)
+        if not (index and netlink.link_exists(index)):
+            index = self._uplinks[0].link.index
+        return kernel_view(self._maps.program_fd("xg_question"), frame, index)
 
     def replay(self, packet: bytes) -> None:
         """Delivers an IP packet to the local stack, as `programs.replay.replay` describes."""

@@ -69,9 +69,10 @@ class XskControl:
             HostError: The kernel rejected a socket, or a CPU is not available to this process.
         """
         self.stop()
-        attached, device = self._attachments.for_uplink(self._uplinks[0]), self._uplinks[0].device
+        uplink = self._uplinks[0]
+        attached, device = self._attachments.for_uplink(uplink), uplink.device
         self.loops = loops = XskLoops(
-            self._settings, self._maps, self._config.flood, attached.mode, attached.reply_vlan
+            self._settings, self._maps, self._config.flood, attached.mode, uplink.link.vlan
         )
         loops.follow(device, min(device.rx_queues, device.tx_queues))
         loops.open(is_stepwise=is_stepwise)

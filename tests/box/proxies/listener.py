@@ -21,6 +21,7 @@ IPV6_TRANSPARENT: Final = 75
 TCP_ULP: Final = 31
 SO_ATTACH_REUSEPORT_CBPF: Final = 51
 BACKLOG: Final = 64
+MACVLAN: Final = "mv0"  # The device of the kind "bound".
 
 NR_BPF: Final = {"x86_64": 321, "aarch64": 280}[os.uname().machine]
 BPF_MAP_CREATE, BPF_MAP_UPDATE_ELEM = 0, 2
@@ -87,6 +88,8 @@ def make_listener(kind: str, address: str, port: int) -> socket.socket:
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if kind == "reuseport":
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    if kind == "bound":
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, MACVLAN.encode())
     listener.bind((address, port))
     BEFORE_LISTENING.get(kind, lambda _: None)(listener)
     listener.listen(BACKLOG)

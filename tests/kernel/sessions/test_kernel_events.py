@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from pyxdp_gossip._native import LINGER, OwnershipLog
+from pyxdp_gossip.agent.network.echoes import Echoes
 from pyxdp_gossip.agent.reset.follow_ups import FollowUps
 from pyxdp_gossip.agent.sessions import resync as resync_module
 from pyxdp_gossip.agent.sessions.close_poller import BATCHES_MAX, POLL_BATCH
@@ -27,6 +28,7 @@ from pyxdp_gossip.event_records import OPEN_KINDS, EventKind
 from pyxdp_gossip.forward.stats import NAMES
 from pyxdp_gossip.gossip.events import IncomingEvent, Misdirected, Misses, SocketEvents
 from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.units import NS_PER_S
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, PORT, VIPS
 from tests.kernel.cases import IPV4_SUFFICES, IPV6_SUFFICES
 from tests.kernel.dataplane_fixture import HostUnderTest, host_under_test, unpacked
@@ -59,8 +61,12 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> FakeKernel:
     return fake
 
 
+def reader_of(plane, log: OwnershipLog) -> EventReader:
+    return EventReader(plane, log, BY_SLOT, NO_DATAGRAMS, FollowUps(0), Echoes(lambda *_: False))
+
+
 def make_reader(kernel: Any) -> EventReader:
-    return EventReader(kernel, kernel.log, BY_SLOT, NO_DATAGRAMS, FollowUps(0))
+    return reader_of(kernel, kernel.log)
 
 
 @pytest.fixture
@@ -370,7 +376,7 @@ def attached_reader(host: HostUnderTest) -> Iterator[EventReader]:
     """Attaches the sockops program, and yields a reader of its events."""
     host.namespace.run(host.plane.attachments.attach_sessions)
     log = OwnershipLog(host.plane.table4, host.plane.table6, OWN_HOST)
-    made = host.namespace.run(EventReader, host.plane, log, BY_SLOT, NO_DATAGRAMS, FollowUps(0))
+    made = host.namespace.run(reader_of, host.plane, log)
     with closing(made):
         yield made
 
@@ -434,6 +440,28 @@ def test_existing_socket_is_reported_at_the_start_and_when_it_closes(
         live.wait_for_state("CLOSE-WAIT")
         live.server.close()
         expect_events(host, events, [("CLOSE", port)])
+
+
+def test_table_stands_in_for_a_bound_socket_but_not_in_the_poll_for_its_close(pair: Pair) -> None:
+    port, slot = next(_ports), SLOTS[4]
+    with (
+        host_under_test(pair[0]) as host,
+        connected(pair, 4, port) as live,
+        attached_reader(host) as events,
+    ):
+        segment, view = live.segment("A"), host.plane.queries.kernel_view
+        live.server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+        host.put(CLIENTS[4], port, slot, Entry(OWN_HOST))
+        assert host.namespace.run(view, segment) is KernelView.ABSENT
+        initial_events(host, events)
+        host.plane.maps.heartbeat(0)
+        assert host.namespace.run(view, segment) is KernelView.ABSENT, "no agent removes entries"
+        host.plane.maps.heartbeat(time.monotonic_ns() + 3600 * NS_PER_S)
+        assert host.namespace.run(view, segment) is KernelView.FULL
+        assert host.namespace.run(view, segment, slot) is KernelView.FULL
+        live.server.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, ABORT)
+        live.server.close()
+        assert host.namespace.run(view, segment, slot) is KernelView.ABSENT
 
 
 def count_as_lost(host: HostUnderTest) -> None:

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 import pytest
 
-from pyxdp_gossip.dataplane.drivers import quirks
 from pyxdp_gossip.dataplane.drivers.native_xdp import LIMITS, QUEUE_FOR_EACH_CPU, obstacles, remedy
 from pyxdp_gossip.dataplane.drivers.quirks import (
     REFUSES_LARGER_MTU,
@@ -120,20 +119,3 @@ def test_driver_that_resets_the_link_on_attach_is_reported() -> None:
     assert resets_link(link("virtio_net")) == ""
     assert resets_link(link("igc"), "6.12.95+deb13-amd64")
     assert resets_link(link("igc"), "7.3.4+deb13-amd64") == ""
-
-
-@pytest.mark.parametrize(
-    ("vlan", "mode", "takes_off", "command"),
-    [
-        (7, "skb", True, "ethtool -K eth0 rxvlan off"),
-        (7, "skb", False, ""),
-        (7, "native", True, ""),
-        (None, "skb", True, ""),
-    ],
-)
-def test_generic_xdp_on_a_vlan_needs_rx_vlan_offload_off(
-    monkeypatch: pytest.MonkeyPatch, vlan: int | None, mode: str, takes_off: bool, command: str
-) -> None:
-    monkeypatch.setattr(quirks, "has_rx_vlan_offload", lambda _: takes_off)
-    interface = replace(link("vlan"), name="eth0.7", vlan=vlan, below="eth0")
-    assert quirks.double_tag_remedy(interface, link("e1000e"), mode) == command

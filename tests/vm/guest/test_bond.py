@@ -7,27 +7,12 @@ from pathlib import Path
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.dataplane.checks.interface_hint import why_unusable
-from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.dataplane_fixture import own_namespaces
-from tests.kernel.namespaces import Namespace
-from tests.vm.guest.two_hosts import link_to_bridge, two_hosts, upload_over_a_change
-
-PORTS = ("port0", "port1")
-
-
-def connect(host: AgentHost, router: Namespace) -> str:
-    """Connects the host to the router with an active-backup bond of two links."""
-    inside = host.namespace
-    inside.ip(f"link add {DEVICE} type bond mode active-backup miimon 20")
-    for port in PORTS:
-        link_to_bridge(host, port, router)
-        inside.ip(f"link set {port} master {DEVICE}")
-    inside.ip(f"link set {DEVICE} up")
-    return DEVICE
+from tests.vm.guest.two_hosts import PORTS, connect_bond, two_hosts, upload_over_a_change
 
 
 def test_bond_uploads_survive_a_next_hop_change_and_a_failover(tmp_path: Path) -> None:
-    with two_hosts(tmp_path, connect) as (hosts, router):
+    with two_hosts(tmp_path, connect_bond) as (hosts, router):
 
         def fail_over() -> None:
             for host in hosts:

@@ -3,20 +3,38 @@
 
 from __future__ import annotations
 
+import socket
+from functools import partial
 from pathlib import Path
 
-from tests.kernel.agent_host import DEVICE, AgentHost
+import pytest
+
+from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, wait_for
 from tests.kernel.namespaces import Namespace
-from tests.vm.guest.two_hosts import link_to_bridge, two_hosts, upload_over_a_change
+from tests.kernel.nodes import both, configure
+from tests.vm.guest.two_hosts import (
+    CLIENT,
+    PORT,
+    VIP,
+    bound,
+    connect_bond,
+    lead_to,
+    link_to_bridge,
+    two_hosts,
+    upload_over_a_change,
+)
 
 TAG = 7
 VLAN = f"{DEVICE}.{TAG}"
 
 
-def connect(host: AgentHost, router: Namespace) -> str:
+def connect(host: AgentHost, router: Namespace, is_bond: bool = False) -> str:
     """Connects the host to the router so that all of its traffic has a VLAN tag."""
-    link_to_bridge(host, DEVICE, router)
-    host.namespace.ip(f"link set {DEVICE} up")
+    if is_bond:
+        connect_bond(host, router)
+    else:
+        link_to_bridge(host, DEVICE, router)
+        host.namespace.ip(f"link set {DEVICE} up")
     host.namespace.ip(f"link add link {DEVICE} name {VLAN} type vlan id {TAG}")
     host.namespace.ip(f"link set {VLAN} up")
     return VLAN
@@ -30,3 +48,47 @@ def test_vlan_uploads_survive_a_next_hop_change(tmp_path: Path) -> None:
             assert hosts[0].xdp_program(VLAN) is None
 
         upload_over_a_change(hosts, router, has_the_program_below)
+
+
+@pytest.mark.parametrize("mode", ["skb", "native"])
+def test_bound_proxy_on_a_vlan_of_a_bond_keeps_its_connections(tmp_path: Path, mode: str) -> None:
+    """The socket is hidden from the XDP program, which in generic mode also gets no tags."""
+    with two_hosts(tmp_path, partial(connect, is_bond=True), TAG) as (hosts, router):
+        owner, other = hosts
+        for host in hosts:
+            host.tables["dataplane"] |= {"mode": mode, "hand_off": True}
+            configure(host, interface=VLAN)
+        listener = owner.namespace.run(bound, VLAN)
+        listener.bind((VIP, PORT))
+        listener.listen()
+
+        def dial() -> tuple[socket.socket, socket.socket]:
+            client = router.run(socket.create_connection, (VIP, PORT), WAIT_TIMEOUT_S, (CLIENT, 0))
+            server, _ = listener.accept()
+            server.settimeout(WAIT_TIMEOUT_S)
+            return client, server
+
+        def works(client: socket.socket, server: socket.socket) -> bool:
+            client.sendall(b"request")
+            return server.recv(100) == b"request"
+
+        lead_to(owner, router)
+        control, stays, moves, outlives = dial(), dial(), dial(), dial()
+        lead_to(other, router)
+        control[0].sendall(b"request")
+        with pytest.raises(ConnectionResetError):
+            control[0].recv(1)
+        lead_to(owner, router)
+        with both(hosts) as (first, second):
+            assert works(*stays)
+            assert first.stats().miss_flooded == 0
+            wait_for(lambda: second.status()["services"][0]["takers"], "the owner's offer")
+            lead_to(other, router)
+            assert works(*moves)
+            handed_off = dial()
+            assert works(*handed_off)
+            assert first.status()["services"][0]["connections_kept"] == 1
+            second.stop(stay_attached=True)
+            assert works(*outlives), "only the XDP program forwards now"
+        for one in (listener, *control, *stays, *moves, *outlives, *handed_off):
+            one.close()

@@ -14,9 +14,10 @@ import pytest
 
 from pyxdp_gossip import Node, Session
 from pyxdp_gossip.cli.doctor.checks import build_context, examine
-from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, agent_host, wait_for
+from tests.kernel.agent_host import DEVICE, agent_host, wait_for
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.nodes import SERVICES, Pair, both, configure, running
+from tests.vm.guest.two_hosts import bound
 
 VRF, TABLE = "red", 10
 VIP, PORT = "198.51.100.1", 80
@@ -65,41 +66,18 @@ def test_stray_reaches_its_owner_by_the_routes_of_the_vrf(hosts: Pair) -> None:
         assert one.explain(STRAY).owner == 2
 
 
-def test_vrf_connections_work_if_the_listener_is_bound_to_the_interface(
-    hosts: Pair, caplog: pytest.LogCaptureFixture
-) -> None:
-    """In a VRF, an XDP program's socket lookup finds only sockets bound to the interface."""
+def test_connection_that_is_bound_to_the_vrf_is_kept(hosts: Pair) -> None:
+    """The XDP program's socket lookup finds only sockets that are bound to the interface."""
     client, server = hosts
     server.namespace.ip(f"addr add {VIP}/32 dev {VRF}")
     client.namespace.ip(f"route add {VIP} via {server.address} table {TABLE}")
-    with server.namespace.run(bound, VRF) as elsewhere:
-        elsewhere.bind((VIP, PORT))
-        elsewhere.listen()
-        problems = [
-            one.text
-            for one in server.namespace.run(lambda: examine(build_context(server.config, None)))
-            if one.state == "problem"
-        ]
-        assert [text for text in problems if f"not bound to {DEVICE}" in text]
-        assert not [text for text in problems if text.startswith(f"{VIP} is ")]
-        with running(server):
-            assert f"is bound to {DEVICE}" in caplog.text
-    caplog.clear()
-    listener = server.namespace.run(bound, DEVICE)
-    listener.bind((VIP, PORT))
-    listener.listen()
-    with listener, running(server), client.namespace.run(bound, VRF) as there:
-        assert "is bound to" not in caplog.text
+    with server.namespace.run(bound, VRF) as listener, client.namespace.run(bound, VRF) as there:
+        listener.bind((VIP, PORT))
+        listener.listen()
+        findings = server.namespace.run(lambda: examine(build_context(server.config, None)))
+        assert not [one for one in findings if one.state == "problem" and VIP in one.text]
         there.connect((VIP, PORT))
-        here, _ = listener.accept()
-        with here:
+        with listener.accept()[0] as here, running(server) as node:
             there.sendall(SENT)
             assert here.recv(len(SENT), socket.MSG_WAITALL) == SENT
-
-
-def bound(device: str) -> socket.socket:
-    """Returns a TCP socket in the calling thread's namespace that is bound to a device."""
-    made = socket.socket()
-    made.settimeout(WAIT_TIMEOUT_S)
-    made.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
-    return made
+            assert node.stats().passed_own > 0

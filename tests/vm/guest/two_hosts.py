@@ -10,13 +10,14 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip import Node, Session, Statistics
-from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost, agent_host, wait_for
+from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, agent_host, wait_for
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import SERVICES, Pair, both, configure
 
 VIP, PORT = "198.51.100.1", 80
 CLIENT, ROUTER = "203.0.113.9", "10.8.0.1"
+PORTS: Final = ("port0", "port1")  # The ports of a bond.
 QUIET: Final = "tx off tso off gso off"
 # The data of one upload. It fits into the buffers along the path, so `sendall` returns before the
 # server starts to read.
@@ -31,6 +32,17 @@ def link_to_bridge(host: AgentHost, device: str, router: Namespace) -> str:
     router.exec(f"ethtool -K {port} {QUIET} gro on")
     router.ip(f"link set {port} master br0 up")
     return port
+
+
+def connect_bond(host: AgentHost, router: Namespace) -> str:
+    """Connects the host to the router with an active-backup bond of two links."""
+    inside = host.namespace
+    inside.ip(f"link add {DEVICE} type bond mode active-backup miimon 20")
+    for port in PORTS:
+        link_to_bridge(host, port, router)
+        inside.ip(f"link set {port} master {DEVICE}")
+    inside.ip(f"link set {DEVICE} up")
+    return DEVICE
 
 
 @contextmanager
@@ -69,6 +81,14 @@ def two_hosts(
             host.config.write_text("")
             configure(host, interface=interface)
         yield (one, two), router
+
+
+def bound(device: str) -> socket.socket:
+    """Returns a TCP socket in the calling thread's namespace that is bound to a device."""
+    made = socket.socket()
+    made.settimeout(WAIT_TIMEOUT_S)
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
+    return made
 
 
 def lead_to(host: AgentHost, router: Namespace) -> None:

@@ -36,9 +36,6 @@ def connect(model: str, mtu: int, host: AgentHost, router: Namespace) -> str:
         move_nic(router, 2 * number + 1, PORT)
         router.exec(f"ethtool -K {PORT} {QUIET}")
         router.ip(f"link set {PORT} mtu {mtu} master br0")
-        if model == "e1000e":
-            # docs/network.md requires this for the driver.
-            host.namespace.exec(f"ethtool -K {DEVICE} rxvlan off")
     else:
         port = link_to_bridge(host, DEVICE, router)
         router.ip(f"link set {port} mtu {mtu}")

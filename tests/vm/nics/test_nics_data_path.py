@@ -44,9 +44,6 @@ def nic(link_of: Callable[[str], Ends], request: pytest.FixtureRequest) -> Itera
     inside, _ = ends
     inside.ip(f"link add link {DEVICE} name {VLAN} type vlan id {TAG}")
     inside.ip(f"link set {VLAN} up")
-    if mode == "skb":
-        # docs/network.md requires this for the driver.
-        inside.exec(f"ethtool -K {DEVICE} rxvlan off")
     try:
         with linked(ends, mode, configured_mode=requested, interface=VLAN) as link:
             yield link, ends

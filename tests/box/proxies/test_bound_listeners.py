@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests proxies whose listener is bound to a device above the one that runs the XDP program.
+
+A macvlan stands for a VLAN or a bond, which only the guests have (tests/vm/guest/test_vlan.py).
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox.agents import init_settings
+from pyxdp_gossip.popbox.processes import is_listening
+from tests.box.control import request
+from tests.box.kept import MakeBox
+from tests.box.pop import AGENTS, RunningPop
+from tests.box.proxies.listener import MACVLAN
+from tests.box.traffic import Connection, session_of
+from tests.waiting import wait_for
+
+SERVER: Final = str(Path(__file__).with_name("listener.py"))
+OWNER, OTHER = 1, 2
+ADDRESS: Final = "10.8.0.201"
+
+
+def with_bound_proxy(make_box: MakeBox) -> Box:
+    """Returns a box whose clients reach the owner through a macvlan that its proxy is bound to."""
+    box = make_box(hosts=2, proxy="none")
+    box.run_in(box.host_namespace(OWNER), ["ip", "-batch", "-"], f"""
+        link add {MACVLAN} link eth0 type macvlan mode bridge
+        link set {MACVLAN} up
+        addr add {ADDRESS}/32 dev {MACVLAN}
+        route add default via {names.ROUTER4} dev {MACVLAN} onlink metric 9
+    """)  # fmt: skip
+    box.run_in(box.router_namespace(), ["ip", "route", "replace", names.VIP4, "via", ADDRESS])
+    argv = [sys.executable, SERVER, str(OWNER), "bound", names.VIP4, str(names.VIP_PORT)]
+    server = box.start_on_host(OWNER, "server", argv)
+    server.wait_until(partial(is_listening, server.pid, names.VIP_PORT), "a listener")
+    return box
+
+
+def test_bound_connections_that_are_older_than_the_agent_survive(make_box: MakeBox) -> None:
+    box = with_bound_proxy(make_box)
+    old = [Connection(box).connect() for _ in range(10)]
+    assert {one.ask() for one in old} == {OWNER}, "without agents"
+    pop = RunningPop(box, AGENTS, init_settings())
+    assert {one.ask() for one in old[:5]} == {OWNER}
+    box.freeze_agent(OWNER)
+    new = Connection(box).connect()
+    assert {one.ask() for one in (*old[5:], new)} == {OWNER}
+    box.thaw_agent(OWNER)
+    assert pop.count(OWNER, "miss_flooded", "miss_relayed") == 0
+
+    session = session_of(old[0].port)
+    pop.wait_owner(session, OWNER)
+    for one in (*old, new):
+        one.vanish()
+    pop.wait_owner(session, None)
+
+    status = request(box, OWNER, "status")
+    [warning] = [one for one in status["warnings"] if one["check"] == "listener"]
+    assert f"is bound to {MACVLAN}, but other hosts forward" in warning["text"]
+    takers = [one["takers"] for one in request(box, OTHER, "status")["services"]]
+    assert not any(takers), "the owner's stack would reset a connection that is handed to it"
+    pop.close()
+
+
+def test_bound_connections_move_if_the_agent_uses_their_device(make_box: MakeBox) -> None:
+    """This follows the remedy of the warning."""
+    box = with_bound_proxy(make_box)
+    # Otherwise the owner has two routes to the other host, and answers ARP on both devices.
+    box.run_in(box.host_namespace(OWNER), ["ip", "-batch", "-"], f"""
+        addr flush dev eth0
+        addr add {ADDRESS}/24 dev {MACVLAN}
+        addr del {ADDRESS}/32 dev {MACVLAN}
+    """)  # fmt: skip
+    connection = Connection(box).connect()
+    box.start_agent(OWNER, init_settings() | {"host": {"interface": MACVLAN}})
+    box.start_agent(OTHER, init_settings())
+    wait_for(lambda: request(box, OTHER, "status")["services"][0]["takers"], "the owner's offer")
+    box.set_next_hops([OTHER])
+    assert connection.ask() == OWNER
+    assert "listener" not in [one["check"] for one in request(box, OWNER, "status")["warnings"]]
+    connection.close()
