@@ -21,8 +21,8 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 
 .PHONY: help setup demo test test-unit test-kernel test-first-day test-setup test-full \
 	test-zerocopy guest udp-servers released sim lint stubs pictures docs bench bench-setup \
-	report scaling situations chaos wheel deb image test-systems test-servers test-cluster \
-	cluster-programs manifest fuzz clean
+	report scaling situations combinations chaos wheel deb image test-systems test-servers \
+	test-cluster cluster-programs manifest fuzz clean
 
 ## List the targets.
 help:
@@ -211,6 +211,11 @@ HAND_OFF_FLAG := $(if $(NO_HAND_OFF),--no-hand-off)
 ## Run each POP scenario with and without agents; write its page (up to two hours).
 situations: test-setup
 	$(SUDO) $(BIN)/python -m tests.box.situations --only "$(ONLY)" $(HAND_OFF_FLAG)
+
+# ONLY="uplink=bridge,mtu=9000" plays one combination.
+## Play generated POPs that have every pair of set-ups and events: SEED=1 (up to an hour).
+combinations: test-setup released
+	$(SUDO) $(BIN)/python -m tests.box.combinations $(if $(ONLY),"$(ONLY)",--seed $(SEED))
 
 # tests/README.md explains how to read the report.
 SEED ?= 1

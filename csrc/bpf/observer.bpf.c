@@ -173,7 +173,7 @@ static __always_inline void continue_flow(const struct reply *reply, struct coun
 	}
 }
 
-SEC("xdp")
+SEC("xdp.frags")
 int observe(struct xdp_md *ctx)
 {
 	struct reply reply = {};

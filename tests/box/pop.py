@@ -2,8 +2,9 @@
 """Runs pyxdp-gossip in a box, with or without agents, and lets tests inspect and alter it."""
 
 import os
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
@@ -191,14 +192,34 @@ def nothing_misdelivered(box: Box) -> Iterator[None]:
     assert seen.packets > 0, "the observer saw nothing"
 
 
-@contextmanager
-def released_agents(release: str = build.FIRST) -> Iterator[None]:
-    """Makes the agents that start inside this context run the released version."""
-    folder = build.released(release)
+# A table without a configured size starts with a million sessions, which a test cannot open.
+GROWING_AGENT = """
+import runpy
+from pyxdp_gossip.config.config import TableConfig
+TableConfig.grows = lambda table, family: True
+runpy.run_module("pyxdp_gossip", run_name="__main__")
+"""
 
-    def of_release(*arguments: str) -> list[str]:
-        return ["env", "-C", str(folder), *python_command(*arguments)]
+
+@contextmanager
+def other_agents(release: str | None = None, *, grow: bool = False) -> Iterator[None]:
+    """Changes the agents that start inside this context.
+
+    Args:
+        release: The commit of the released version that they run.
+        grow: Whether their tables grow from the configured sizes.
+    """
+    prefix = ["env", "-C", str(build.released(release))] if release else []
+
+    def command(module: str, *words: str) -> list[str]:
+        python = [sys.executable, "-c", GROWING_AGENT] if grow else python_command(module)
+        return [*prefix, *python, *words]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(agents, "python_command", of_release)
+        patch.setattr(agents, "python_command", command)
         yield
+
+
+def released_agents(release: str = build.FIRST) -> AbstractContextManager[None]:
+    """Makes the agents that start inside this context run the released version."""
+    return other_agents(release)

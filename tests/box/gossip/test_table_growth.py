@@ -3,40 +3,31 @@
 
 import json
 import signal
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, agents
+from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.control import request
 from tests.box.host_maps import program_id
 from tests.box.kept import MakeBox
-from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke, change_hops
+from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke, change_hops, other_agents
 from tests.box.traffic import Connection, session_of
 from tests.kernel.cases import full
 from tests.waiting import wait_for
 
 SESSIONS = 64
 SMALL = {"table": {"sessions_v4": SESSIONS, "sessions_v6": SESSIONS}}
-# A table without a configured size starts with a million sessions, which a test cannot open.
-GROWING_AGENT = """
-import runpy
-from pyxdp_gossip.config.config import TableConfig
-TableConfig.grows = lambda table, family: True
-runpy.run_module("pyxdp_gossip", run_name="__main__")
-"""
 
 
 @pytest.fixture
-def growing_agents(monkeypatch: pytest.MonkeyPatch) -> None:
+def growing_agents() -> Iterator[None]:
     """Makes the configured sizes the initial ones."""
-    monkeypatch.setattr(
-        agents, "python_command", lambda _, *words: [sys.executable, "-c", GROWING_AGENT, *words]
-    )
+    with other_agents(grow=True):
+        yield
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ GATEWAYS: Final = (names.ROUTER4, "10.9.0.1")
 BOTH: Final = (0, 1)
 
 ROUTER: Final = f"""
-ip link add {BRIDGES[1]} mtu {names.POP_MTU} type bridge mcast_snooping 0
+ip link add {BRIDGES[1]} mtu {{mtu}} type bridge mcast_snooping 0
 ip link set {BRIDGES[1]} up
 ip addr add {GATEWAYS[1]}/24 dev {BRIDGES[1]}
 """
@@ -59,17 +59,23 @@ def _run(box: Box, namespace: str, script: str) -> None:
     box.run_in(namespace, ["sh", "-ec", script])
 
 
-def plug(box: Box) -> None:
+def plug(box: Box, mtu: int = names.POP_MTU) -> None:
     """Adds the second uplinks, and routes all traffic over both uplinks of all hosts."""
     router = box.router_namespace()
-    _run(box, router, ROUTER)
+    _run(box, router, ROUTER.format(mtu=mtu))
     for host in box.host_ids:
         space = box.host_namespace(host)
         words = {"port": second_port(host), "space": space, "bridge": BRIDGES[1]}
-        _run(box, router, PORT.format(mtu=names.POP_MTU, **words))
+        _run(box, router, PORT.format(mtu=mtu, **words))
         _run(box, space, HOST.format(link=link_address(host, 1), address=address(host)))
     route_hosts(box, BOTH)
     route_clients(box, BOTH, box.host_ids)
+
+
+def default_route(uplinks: Sequence[int]) -> str:
+    """Returns the `ip -batch` line that routes a host's packets over these uplinks."""
+    gateways = " ".join(f"nexthop via {GATEWAYS[one]} dev {DEVICES[one]}" for one in uplinks)
+    return f"route replace default {gateways}\n"
 
 
 def route_hosts(box: Box, uplinks: Sequence[int]) -> None:
@@ -78,9 +84,8 @@ def route_hosts(box: Box, uplinks: Sequence[int]) -> None:
         f"ip route replace {address(host)}/32 {_hops(uplinks, [host])}\n" for host in box.host_ids
     )
     _run(box, box.router_namespace(), own)
-    gateways = " ".join(f"nexthop via {GATEWAYS[one]} dev {DEVICES[one]}" for one in uplinks)
     for host in box.host_ids:
-        _run(box, box.host_namespace(host), f"ip route replace default {gateways}")
+        _run(box, box.host_namespace(host), f"ip {default_route(uplinks)}")
 
 
 def route_clients(box: Box, uplinks: Sequence[int], hosts: Sequence[int]) -> None:

@@ -9,6 +9,7 @@ play without agents is the baseline for the play with agents.
 * `events.py` and the `*_events.py` files hold the actions that situations are made of.
 * `stage.py` runs one play, with the clients of `crowd.py` or `many.py`. Events may add those of
   `visitors.py`.
+* `runner.py` starts the plays, several at a time.
 * `measured.py` holds the measurements, and `judge.py` compares those of two plays.
 * `row.py` and `page.py` format the results.
 """
@@ -16,10 +17,8 @@ play without agents is the baseline for the play with agents.
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
-from collections.abc import Generator, Iterator, Mapping, Sequence
-from concurrent.futures import Executor, Future, ThreadPoolExecutor, as_completed
+from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,75 +28,13 @@ import click
 
 from bench.harness import machine
 from tests.box.situations.catalogue import GROUPS, NOT_PLAYED, SITUATIONS
-from tests.box.situations.measured import Play
-from tests.box.situations.page import PAGE, lines_of, page
+from tests.box.situations.page import COMBINATIONS, PAGE, lines_of, page
 from tests.box.situations.row import Row
+from tests.box.situations.runner import PlayError, run
 from tests.box.situations.situation import Situation
-from tools.paths import ROOT
 
-PLAY_TIMEOUT_S: Final = 600
 NOT_YET: Final = "not played yet"
 LINE: Final = "{:<60} {:>7} {:>16} {:>16}   {:>7} {:>16} {:>16}  {}"
-
-
-class PlayError(Exception):
-    """A situation could not be played. The message holds the last line of the error output."""
-
-
-Result = tuple[str, Row | PlayError]
-
-
-def play(name: str, how: str) -> Play:
-    """Runs one play in its own process, because a process can have only one box."""
-    argv = [sys.executable, "-m", "tests.box.situations.stage", name, how]
-    try:
-        done = subprocess.run(
-            argv, cwd=ROOT, capture_output=True, text=True, timeout=PLAY_TIMEOUT_S
-        )
-    except subprocess.TimeoutExpired:
-        raise PlayError(f"{how}: no end after {PLAY_TIMEOUT_S} s") from None
-    if done.returncode != 0:
-        raise PlayError(f"{how}: {(done.stderr.splitlines() or ['no message'])[-1]}")
-    return Play.from_json(json.loads(done.stdout))
-
-
-def run(chosen: Sequence[Situation], jobs: int, how: str) -> Generator[Result, None, None]:
-    """Yields each situation's name with its row or its error, as soon as it has finished.
-
-    Args:
-        jobs: The number of plays with agents to run in parallel. Most spend their time waiting, so
-            as many plays without agents run beside them. CPU-bound plays (`is_busy`) run alone.
-        how: The kind of play with agents, as a key of `stage.PLAYS`.
-    """
-    light = [one for one in chosen if not one.is_busy]
-    light.sort(key=lambda one: one.scheduled_s, reverse=True)
-    with ThreadPoolExecutor(jobs) as baselines, ThreadPoolExecutor(jobs) as others:
-        yield from compare(light, how, baselines, others)
-    with ThreadPoolExecutor(1) as alone:
-        yield from compare([one for one in chosen if one.is_busy], how, alone, alone)
-
-
-def compare(
-    chosen: Sequence[Situation], how: str, baselines: Executor, others: Executor
-) -> Iterator[Result]:
-    """Plays situations without agents in `baselines`, and with agents in `others`."""
-    without: dict[str, Future[Play]] = {}
-    with_agents: dict[Future[Play], Situation] = {}
-    try:
-        for one in chosen:
-            if (name := one.baseline or one.name) not in without:
-                without[name] = baselines.submit(play, name, "without")
-            with_agents[others.submit(play, one.name, how)] = one
-        for job in as_completed(with_agents):
-            one = with_agents.pop(job)
-            try:
-                baseline = without[one.baseline or one.name].result()
-                yield one.name, Row.of(one, baseline, job.result())
-            except PlayError as error:
-                yield one.name, error
-    finally:
-        for job in (*without.values(), *with_agents):
-            job.cancel()
 
 
 def select(words: str) -> list[Situation]:
@@ -154,7 +91,8 @@ class Results:
             name: NOT_YET for name in SITUATIONS if name not in earlier and name not in self.rows
         }
         failures = missing | self.failures
-        PAGE.write_text(page(self.rows, GROUPS, failures, NOT_PLAYED, self.described, earlier))
+        text = page(self.rows, GROUPS, failures, NOT_PLAYED, self.described, earlier)
+        PAGE.write_text(text + "".join(PAGE.read_text().partition(COMBINATIONS)[1:]))
 
 
 @click.command()

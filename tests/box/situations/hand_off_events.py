@@ -81,11 +81,12 @@ def visitors_request(name: str) -> Action:
     return act
 
 
-def visit(ports: Sequence[int], vip_port: int, status: str) -> Action:
+def visit(ports: Sequence[int], vip_port: int, status: str, family: int = 4) -> Action:
     """Opens and closes connections that prepare a situation. All must get this status."""
 
     def act(stage: Stage) -> None:
-        with closing(Visitors("", stage.box.client_namespace(1), ports, vip_port)) as group:
+        space = stage.box.client_namespace(1)
+        with closing(Visitors("", space, ports, vip_port, family=family)) as group:
             results = group.request()
             assert results.keys() == {status}, f"port {vip_port} gave {dict(results)}"
             time.sleep(0.5)  # The agents see the connections while they are open.

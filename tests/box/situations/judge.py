@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import Final
 
 from tests.box.situations.measured import LIMIT_S, Outcome, Play
@@ -24,7 +24,7 @@ def harm(without: Play, played: Play) -> list[str]:
     ]
     if moved := sum(before.owner != after.owner for before, after in _pairs(without, played)):
         found.append(f"the plays differ: {moved} connections opened on another host")
-    innocent = list(resets_of_live_owners(played))
+    innocent = [] if played.reported else list(resets_of_live_owners(played))
     if innocent:
         owners = ", ".join(sorted({"unknown" if one is None else str(one) for one in innocent}))
         found.append(f"{len(innocent)} resets or losses though host {owners} could be reached")
@@ -61,6 +61,18 @@ def broken_only_with_agents(without: Play, played: Play) -> Iterator[str]:
             continue
         if before.has_survived and (after.broken or after.served_s >= LIMIT_S):
             yield after.group
+    for before, after in zip(without.outcomes, played.outcomes, strict=True):
+        # A connection that was handed off ends with its taker.
+        has_lost_taker = after.host != before.host and after.host in played.gone
+        if before.host and before.has_survived and not (after.has_survived or has_lost_taker):
+            yield after.group
+
+
+def lost_with_live_owner(outcomes: Sequence[Outcome], gone: Container[int]) -> Iterator[str]:
+    """Yields the group of each connection that broke or hung although its host is not excused."""
+    for one in outcomes:
+        if (host := one.owner or one.host) and host not in gone and not one.has_survived:
+            yield one.group
 
 
 def resets_of_live_owners(play: Play) -> Iterator[int | None]:

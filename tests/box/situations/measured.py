@@ -31,6 +31,7 @@ class Outcome:
         wrong: The number of responses whose content differed from the served file.
         answers: The number of responses received.
         owner: The host of the first connection, if the client keeps its connection open.
+        host: The host of a connection that a hand-off may have placed, in place of `owner`.
         gave_up: The number of waits that timed out.
         has_slow_link: Whether the client is behind the slow link.
         was_silent: Whether the client gave up on a request that its host had acknowledged, so
@@ -45,6 +46,7 @@ class Outcome:
     wrong: int = 0
     answers: int = 0
     owner: int | None = None
+    host: int | None = None
     gave_up: int = 0
     has_slow_link: bool = False
     was_silent: bool = False
@@ -65,6 +67,7 @@ class Play:
         misdelivered: The number of packets of live sessions that came from a non-owner.
         seconds: The duration of the play, including the setup and removal of the box.
         unmet: A message for each failed requirement that the situation itself has of the agents.
+        reported: How the agents said that they do not keep connections here, or "".
     """
 
     outcomes: list[Outcome]
@@ -72,6 +75,7 @@ class Play:
     misdelivered: int
     seconds: float
     unmet: list[str] = field(default_factory=list)
+    reported: str = ""
 
     @classmethod
     def from_json(cls, data: dict[str, Any]) -> Play:

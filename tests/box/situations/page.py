@@ -62,6 +62,7 @@ proxy are not compared. Nor is the survival of a client on the slow link whose h
 `silence_s` or longer: chance decides whether it sends meanwhile.
 [`make chaos`](../../tests/README.md#random-failures) applies the same rules to random failures.
 """
+COMBINATIONS: Final = "\n## Combinations\n"  # `make combinations` writes the rest of the page.
 RED: Final = "**red**"
 ROW: Final = re.compile(r"\| \*\*(.+?)\*\*: ")
 HEAD: Final = """\

@@ -54,7 +54,7 @@ class Row:
     Attributes:
         harmed: The number of connections that survived only without agents.
         reasons: The reasons why the row is red (failed).
-        limits: The longer waits that docs/limits.md explains.
+        limits: The longer waits that docs/limits.md explains, and what the agents have reported.
     """
 
     name: str
@@ -68,6 +68,7 @@ class Row:
     def of(cls, situation: Situation, without: Play, with_agents: Play) -> Self:
         delays = judge.delays(without, with_agents)
         limits = [delays.pop(group.name) for group in situation.may_wait if group.name in delays]
+        limits += [with_agents.reported] if with_agents.reported else []
         return cls(
             situation.name,
             Column.of(without),

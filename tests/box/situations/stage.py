@@ -12,7 +12,7 @@ import json
 import sys
 import time
 from collections.abc import Iterable
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from typing import Any, Final
@@ -25,7 +25,7 @@ from pyxdp_gossip.popbox.agents import Agent, init_settings
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
 from pyxdp_gossip.popbox.processes import is_listening, python_command
-from tests.box.pop import released_agents
+from tests.box.pop import other_agents
 from tests.box.quic_client import QuicClient
 from tests.box.situations import lwip
 from tests.box.situations.crowd import Plan
@@ -79,6 +79,9 @@ class Stage:
         self.finish_file = box.folder / "finish"
         self.releases: dict[int, str] = {}
         """Maps each host that runs an earlier release to that release's commit."""
+        self.growing: set[int] = set()
+        """The hosts whose tables grow from their configured sizes."""
+        self.reported = ""
         self.visitors: dict[str, Visitors] = {}
         self.quic_clients: list[QuicClient] = []
         self.outcomes: list[Outcome] = []
@@ -132,8 +135,7 @@ class Stage:
         """Starts agents, and does not wait for them."""
         if self.has_agents:
             for host in hosts:
-                release = self.releases.get(host)
-                with released_agents(release) if release else nullcontext():
+                with other_agents(self.releases.get(host), grow=host in self.growing):
                     self.box.agent(host).spawn(self.settings[host])
 
     def start_agents(self, hosts: Iterable[int]) -> None:
@@ -198,7 +200,7 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
         for action in situation.after:
             action(stage)
     seconds = time.monotonic() - begin
-    return Play(stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet)
+    return Play(stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet, stage.reported)
 
 
 def main() -> None:

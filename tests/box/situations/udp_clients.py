@@ -81,7 +81,8 @@ class QuicRequester(Client):
 
     def _open(self) -> Any:
         kind, port = (Http3Client, HTTP3_PORT) if self._group.is_http3 else (QuicClient, QUIC_PORT)
-        self._socket = kind(CurrentNamespace(self.space), VIPS[4], port, next_port=self._next_port)
+        space, vip = CurrentNamespace(self.space), VIPS[self._group.family]
+        self._socket = kind(space, vip, port, next_port=self._next_port)
         self._socket.is_greased = self._group.is_greased
         self._owner = None
         self._with_socket_errors(self._socket.connect)

@@ -14,7 +14,7 @@ from typing import Final
 
 from pyxdp_gossip.popbox import names
 from tests.box.situations.measured import LIMIT_S, Outcome
-from tests.box.traffic import inside
+from tests.box.traffic import FAMILIES, VIPS, inside
 
 PATH: Final = "/one-segment"
 """The page that visitors request. No other client does, so a host may fail for visitors alone."""
@@ -31,14 +31,14 @@ class Visitor:
         host: The host that sent the last response.
     """
 
-    def __init__(self, group: str, source: tuple[str, int], vip_port: int) -> None:
+    def __init__(self, group: str, source: tuple[str, int], vip_port: int, family: int) -> None:
         self.outcome = Outcome(group)
         self.result = ""
         self.host: int | None = None
-        self.socket = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        self.socket = socket.socket(FAMILIES[family], socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.socket.bind(source)
-        self.socket.connect_ex((names.VIP4, vip_port))
+        self.socket.connect_ex((VIPS[family], vip_port))
 
     async def request(self) -> None:
         """Sends a request and records the result, unless the connection has already failed."""
@@ -77,9 +77,10 @@ class Visitors:
         ports: Sequence[int],
         vip_port: int = names.VIP_PORT,
         address: str = "",
+        family: int = 4,
     ) -> None:
         with inside(space):
-            self.members = [Visitor(name, (address, port), vip_port) for port in ports]
+            self.members = [Visitor(name, (address, port), vip_port, family) for port in ports]
 
     def request(self) -> Counter[str]:
         """Sends one request on each connection, and counts the results."""

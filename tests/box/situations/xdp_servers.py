@@ -5,7 +5,7 @@ The "proxy" is examples/proxy.py, in front of a backend whose replies name the h
 aioquic's HTTP/3 server beside the datagram servers of `servers.py`. It claims no session, and one
 assignment in `serve_aioquic` moves it to AF_XDP.
 
-Run as `python -m tests.box.situations.xdp_servers proxy|aioquic CONFIG VIP [--node] [--mode MODE]`.
+Run as `python -m tests.box.situations.xdp_servers proxy|aioquic CONFIG VIP [OPTION...]`.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Http3Echo(QuicConnectionProtocol):
             self._http.send_data(part.stream_id, body, end_stream=True)
 
 
-async def serve_aioquic(path: str, vip: str, has_node: bool) -> None:
+async def serve_aioquic(path: str, vip: str, has_node: bool, is_ordinary: bool) -> None:
     """Serves until the process is interrupted."""
     host = xg.Config.load(path).host.id
     configuration = QuicConfiguration(
@@ -71,7 +71,8 @@ async def serve_aioquic(path: str, vip: str, has_node: bool) -> None:
     with TemporaryDirectory() as folder:
         configuration.load_cert_chain(*write_certificate(Path(folder)))
     async with xg.Node(path) if has_node else nullcontext():
-        asyncio.get_running_loop().create_datagram_endpoint = xg.create_datagram_endpoint
+        if not is_ordinary:
+            asyncio.get_running_loop().create_datagram_endpoint = xg.create_datagram_endpoint
         protocol = partial(Http3Echo, host)
         await serve(vip, HTTP3_PORT, configuration=configuration, create_protocol=protocol)
         await serve_datagrams(vip, response_of(str(host), b""))
@@ -111,6 +112,7 @@ def main() -> None:
     parser.add_argument("config")
     parser.add_argument("vip")
     parser.add_argument("--node", action="store_true", help="Run a Node in this process.")
+    parser.add_argument("--ordinary", action="store_true", help="Keep aioquic off AF_XDP.")
     parser.add_argument("--mode", help="Force this mode of AF_XDP.")
     given = parser.parse_args()
     if given.mode:
@@ -119,7 +121,7 @@ def main() -> None:
         serve_proxy(given.config, given.vip, given.node)
     else:
         with suppress(KeyboardInterrupt):
-            asyncio.run(serve_aioquic(given.config, given.vip, given.node))
+            asyncio.run(serve_aioquic(given.config, given.vip, given.node, given.ordinary))
 
 
 if __name__ == "__main__":

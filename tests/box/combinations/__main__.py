@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Plays generated POPs in which every pair of set-ups, states and events occurs.
+
+Run it as `python -m tests.box.combinations`. Each POP is a situation (`tests/box/situations`), and
+so is played without and with agents.
+
+* `covering.py` lists the dimensions, and generates the combinations.
+* `links.py`, `servers.py`, `agents.py` and `events.py` define their values, which act on `pop.py`.
+* `play.py` has the steps of a play and the further rules, one of which `own_network.py` checks.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from typing import Final
+
+import click
+
+from bench.harness import machine
+from tests.box.combinations import play
+from tests.box.combinations.covering import DIMENSIONS, PLAIN, changed, covering, name_of, parse
+from tests.box.situations.page import COMBINATIONS, PAGE
+from tests.box.situations.row import Row
+from tests.box.situations.runner import PlayError, run
+from tests.released.build import NEWEST
+
+Result = Row | PlayError
+INTRODUCTION: Final = """
+`make combinations` generates POPs in which every possible pair of the values below occurs, and \
+plays each as a situation.
+The clients connect before the agents start. Then the first host gets its state and the first \
+event, the second host gets
+the second event, and the next hops change. Further clients connect before and after the events. \
+A row is also red if:
+
+* a host's own connection fails, or its addresses, routes, qdiscs or groups differ afterwards;
+* a connection is lost whose host could serve it, and the agents neither refuse nor report anything;
+* nothing is lost, and `status` names a problem that the events do not justify.
+"""
+
+
+def is_red(result: Result) -> bool:
+    return isinstance(result, PlayError) or result.is_red
+
+
+def verdict_of(result: Result) -> str:
+    return result.verdict if isinstance(result, Row) else f"could not be played {result}"
+
+
+def play_all(names: Sequence[str], release: str, jobs: int) -> Iterator[tuple[str, Result]]:
+    """Yields each combination's name with its result, as soon as it has one."""
+    chosen = [play.situation_of(f"{name}@{release}") for name in names]
+    with closing(run(chosen, jobs, "with", play.__name__)) as finished:
+        for name, result in finished:
+            yield name.partition("@")[0], result
+
+
+def reduced(name: str, release: str) -> str:
+    """Returns a red combination without the values that it does not need in order to be red."""
+    combination = parse(name)
+    for dimension in list(changed(combination)):
+        simpler = combination | {dimension: PLAIN[dimension]}
+        [(_, result)] = play_all([name_of(simpler)], release, 1)
+        if is_red(result):
+            combination = simpler
+    return name_of(combination)
+
+
+def section(seed: int, results: Mapping[str, Result], minutes: float) -> str:
+    """Returns the end of the page, with the dimensions and the rows that were not simply good."""
+    rows = [one for one in results.values() if isinstance(one, Row)]
+    broken = (sum(one.without.broken for one in rows), sum(one.with_agents.broken for one in rows))
+    described = machine.describe()
+    return "\n".join([
+        COMBINATIONS + INTRODUCTION,
+        "| dimension | values |\n|---|---|",
+        *(f"| {name} | {', '.join(values)} |" for name, values in DIMENSIONS.items()),
+        f"\nSeed {seed} has {len(results)} combinations, of which "
+        f"{sum(map(is_red, results.values()))} were red. {broken[0]:,} connections broke without "
+        f"agents, and {broken[1]:,} with them.\nIt took {minutes:.0f} minutes on "
+        f"{described['cpu']}, {described['cores']} processors; source {described['source']}.\n",
+        *(
+            f"* `{name}`: {verdict_of(one)}"
+            for name, one in results.items()
+            if is_red(one) or one.limits
+        ),
+        "",
+    ])  # fmt: skip
+
+
+@click.command()
+@click.argument("names", nargs=-1)
+@click.option("--seed", default=1, show_default=True, help="Selects the combinations.")
+@click.option("--list", "is_list", is_flag=True, help="Show the combinations, and play none.")
+@click.option("--jobs", default=2, show_default=True, help="Combinations to play in parallel.")
+@click.option("--released", is_flag=True, help="Run the last release on all hosts.")
+@click.option("--reduce/--no-reduce", default=True, help="Find the values that make a row red.")
+def main(
+    names: Sequence[str], seed: int, is_list: bool, jobs: int, released: bool, reduce: bool
+) -> None:
+    """Plays the combinations with these NAMES, or those of a seed. Needs root.
+
+    A name lists the values that differ from the plain POP: uplink=bridge,mtu=9000. The exit status
+    is 1 if a row is red, and 0 otherwise. A whole seed writes docs/measurements/reliability.md.
+    """
+    try:
+        chosen = [name_of(one) for one in (map(parse, names) if names else covering(seed))]
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    if is_list:
+        click.echo("\n".join(chosen))
+        return
+    release, began, results = NEWEST if released else "", time.monotonic(), {}
+    for name, result in play_all(chosen, release, jobs):
+        results[name] = result
+        click.echo(f"{name}: {verdict_of(result)}")
+    if not (names or released):
+        text = section(seed, results, (time.monotonic() - began) / 60)
+        PAGE.write_text(PAGE.read_text().partition(COMBINATIONS)[0] + text)
+    red = [name for name, result in results.items() if is_red(result)]
+    click.echo(f"{len(results)} combinations played, {len(red)} red")
+    for name in red:
+        smallest = reduced(name, release) if reduce else name
+        click.echo(f"python -m tests.box.combinations{' --released' * released} {smallest}")
+    sys.exit(bool(red))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Defines the configuration files of generated POPs, and the states of their special host."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tests.box.combinations.pop import SPECIAL, Pop, Value
+from tests.box.control import request
+from tests.box.situations.agent_events import agents_killed, host_drained
+from tests.box.situations.hand_off_events import expect_status
+from tests.released import build
+
+ANNOUNCE_TABLE: Final = 7946
+FIRST_SESSIONS: Final = 16  # The initial size of a table that grows.
+
+
+def _members(pop: Pop) -> None:
+    hosts = pop.stage.settings.items()
+    own = [keys["host"].get("address") or pop.address_of(host) for host, keys in hosts]
+    pop.set("gossip", members=own)
+
+
+def _encapsulation(name: str) -> Value:
+    return Value(lambda pop: pop.set("dataplane", encapsulation=name))
+
+
+def _still_drains(pop: Pop) -> None:
+    if pop.has_agent(SPECIAL):
+        is_draining = request(pop.box, SPECIAL, "status")["draining"]
+        pop.stage.expect(is_draining, "the drain has ended")
+
+
+def _agent_down(pop: Pop) -> None:
+    agents_killed(SPECIAL)(pop.stage)
+    pop.true_problems.add(f"agent_down_{SPECIAL}")
+
+
+def _starts_small(pop: Pop) -> None:
+    pop.stage.growing.add(SPECIAL)
+    pop.set("table", (SPECIAL,), sessions_v4=FIRST_SESSIONS, sessions_v6=FIRST_SESSIONS)
+
+
+def _has_grown(pop: Pop) -> None:
+    def is_larger(status: dict) -> bool:
+        return status["sessions_max"][f"v{pop.family}"] > FIRST_SESSIONS
+
+    if pop.has_agent(SPECIAL):
+        expect_status(pop.stage, SPECIAL, is_larger, "larger table")
+
+
+def _observes(pop: Pop) -> None:
+    """The stack of such a host resets the strays of all others, as its operator has asked."""
+    pop.set("dataplane", (SPECIAL,), forward="observe")
+    pop.stage.excuse(*pop.box.host_ids)
+
+
+FILES: Final = {
+    "init": Value(),
+    "members": Value(_members),
+    "xdp-plane": Value(lambda pop: pop.set("dataplane", plane="xdp")),
+    "no-hand-off": Value(lambda pop: pop.set("dataplane", hand_off=None)),
+    "announce": Value(lambda pop: pop.set("announce", table=ANNOUNCE_TABLE, check="tcp")),
+    "geneve": _encapsulation("geneve"),
+    "ipip": _encapsulation("ipip"),
+}
+STATES: Final = {
+    "normal": Value(),
+    "draining": Value(start=lambda pop: host_drained(SPECIAL)(pop.stage), verify=_still_drains),
+    "agent-down": Value(start=_agent_down),
+    "last-release": Value(lambda pop: pop.stage.releases.update({SPECIAL: build.NEWEST})),
+    "growing": Value(_starts_small, verify=_has_grown),
+    "observing": Value(_observes),
+}

@@ -1,0 +1,182 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Turns a combination into a situation, and adds the three rules by which it is judged.
+
+1. The hosts' own connections work throughout, and their network is as before in the end.
+2. If a connection is lost whose host could serve it, the agent has refused the set-up or `status`
+   names a problem.
+3. If none is lost, `status` names no problem that the events do not justify.
+
+Run it as `python -m tests.box.combinations.play NAME HOW`, like `situations/stage.py`. NAME may end
+with `@COMMIT`, so that all hosts run that release.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections import Counter
+from dataclasses import asdict, replace
+from typing import Final
+
+from pyxdp_gossip.dataplane.checks.host_settings import CHECKS
+from pyxdp_gossip.forward.encapsulation import overhead
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.failures import BoxError
+from tests.box.combinations import agents, events, links, own_network, servers
+from tests.box.combinations.covering import Combination, parse
+from tests.box.combinations.pop import HOSTS, SPECIAL, Pop
+from tests.box.control import request
+from tests.box.situations import judge, stage
+from tests.box.situations.situation import BUSY, DOWNLOADS, IDLE, Clients, Event, Situation
+from tests.box.situations.stage import Stage
+from tests.box.situations.visitors import Visitors
+
+CLIENTS: Final = (
+    replace(BUSY, count=15),
+    replace(IDLE, count=12),
+    replace(DOWNLOADS, count=3),
+    replace(BUSY, name="uploads", count=9, pause_s=0.5, padding=7000),
+    Clients("short connections", "opens", 3, pause_s=0.2),
+)
+LATE_PORTS: Final = range(4000, 4030)
+LEARN_S: Final = 3.0  # The time in which the agents learn the UDP sessions and their takers.
+PAUSE_S: Final = 1.5  # The time between two steps of a play.
+# The time in which a problem must appear or disappear: two rounds of the health checks.
+REPORT_S: Final = 11.0
+BREAKING: Final = {check.name for check in CHECKS if check.breaks_connections}
+
+
+class Script:
+    """The steps of one play. The clients are older than the agents, and the visitors younger."""
+
+    def __init__(self, combination: Combination, release: str) -> None:
+        self._release = release
+        self._family, self._mtu = int(combination["family"][-1]), int(combination["mtu"])
+        self._events = [combination["first"], combination["second"]]
+        # The server comes last, because a node starts with the finished file.
+        self._values = [
+            links.UPLINKS[combination["uplink"]], links.MODES[combination["mode"]],
+            links.OFFLOADS[combination["offloads"]], links.FIREWALLS[combination["firewall"]],
+            agents.FILES[combination["file"]], agents.STATES[combination["state"]],
+            servers.SERVERS[combination["server"]],
+        ]  # fmt: skip
+        self._first_hops = HOSTS + (self._events.count("host-dies") == 2)
+
+    def situation(self, name: str) -> Situation:
+        hosts = self._first_hops + self._events.count("host-added")
+        own = [group for value in self._values for group in value.clients]
+        return Situation(
+            name,
+            "",
+            (Event(0, self._run),),
+            hosts=hosts,
+            mix=tuple(replace(group, family=self._family) for group in (*CLIENTS, *own)),
+            before=(self._prepare,),
+            after=(self._judge,),
+            box={"proxy": "none", "mtu": self._mtu},
+            late=tuple(range(1, hosts + 1)),
+        )
+
+    def _prepare(self, stage: Stage) -> None:
+        box, hosts = stage.box, list(stage.box.host_ids)
+        used, spares = hosts[: self._first_hops], hosts[self._first_hops :]
+        pop = Pop(stage, self._family, self._mtu, used, spares, box.set_next_hops, links.addresses)
+        self._pop = pop
+        stage.releases |= dict.fromkeys(hosts if self._release else (), self._release)
+        is_small = self._mtu < names.CLIENT_MTU + overhead("gue", self._family)
+        pop.set("dataplane", mss="auto" if is_small else None)
+        for host in hosts:
+            pop.ip(host, links.addresses(host))
+            stage.settings[host]["service"] = []
+            if self._family == 6:
+                pop.set("host", (host,), address=pop.address_of(host))
+        pop.add_service(names.VIP_PORT, "tcp")
+        *others, server = self._values
+        for value in others:
+            value.prepare(pop)
+        self._network = {host: own_network.network_state(pop, host) for host in hosts}
+        server.prepare(pop)
+        pop.set_next_hops(used)
+        self._own = own_network.OwnConnections(pop)
+
+    def _start_agents(self) -> None:
+        pop, stage = self._pop, self._pop.stage
+        try:
+            stage.start_agents(() if pop.nodes else pop.next_hops)
+        except BoxError as error:
+            pop.on_refusal(error)
+        for host in pop.next_hops:
+            events.wait_joined(pop, host)
+
+    def _visitors(self, name: str, ports: range) -> Visitors:
+        stage = self._pop.stage
+        group = Visitors(name, stage.box.client_namespace(1), ports, family=self._family)
+        stage.outcomes += [one.outcome for one in group.members]
+        stage.visitors[name] = group
+        group.request()
+        return group
+
+    def _run(self, _: Stage) -> None:
+        pop = self._pop
+        self._start_agents()
+        time.sleep(LEARN_S)
+        for value in self._values:
+            value.start(pop)
+        time.sleep(PAUSE_S)
+        early = self._visitors("early visitors", servers.VISITOR_PORTS)
+        for host, name in enumerate(self._events, SPECIAL):
+            events.EVENTS[name](pop, host)
+            time.sleep(PAUSE_S)
+        late = self._visitors("late visitors", LATE_PORTS)
+        events.next_hops_change(pop)
+        for group in (early, late):
+            for one in group.members:
+                one.outcome.host = one.host
+            group.request()
+
+    def _problems(self) -> set[str]:
+        """Returns the problems that the agents report, except for those that the events justify."""
+        pop, found = self._pop, set()
+        for host in filter(pop.has_agent, pop.box.host_ids):
+            status = request(pop.box, host, "status")
+            found |= {one["code"] for one in status["problems"]}
+            found |= {one["check"] for one in status["warnings"]} & BREAKING
+        return found - pop.true_problems
+
+    def _judge(self, stage: Stage) -> None:
+        pop = self._pop
+        for value in self._values:
+            value.verify(pop)
+        stage.unmet += self._own.stop()
+        lost = Counter(judge.lost_with_live_owner(stage.outcomes, stage.gone))
+        deadline = time.monotonic() + REPORT_S
+        while bool(problems := self._problems()) != bool(lost) and stage.has_agents:
+            if time.monotonic() > deadline:
+                break
+            time.sleep(PAUSE_S)
+        if lost and problems:
+            stage.reported = f"reported: {', '.join(sorted(problems))}"
+        elif lost:
+            groups = ", ".join(f"{count} {group}" for group, count in lost.items())
+            stage.expect(False, f"{groups} were lost, and no problem was reported")
+        elif not stage.gone.keys() >= set(pop.box.host_ids):
+            stage.expect(not problems, f"false alarm: {', '.join(sorted(problems))}")
+        own_network.remove_agents(pop)
+        for host in pop.box.live_hosts():
+            difference = sorted(self._network[host] ^ own_network.network_state(pop, host))
+            stage.unmet += [f"host {host} has another network: {one}" for one in difference[:2]]
+
+
+def situation_of(name: str) -> Situation:
+    """Returns the situation of a combination's name.
+
+    Raises:
+        ValueError: There is no such combination.
+    """
+    values, _, release = name.partition("@")
+    return Script(parse(values), release).situation(name)
+
+
+if __name__ == "__main__":
+    print(json.dumps(asdict(stage.play(situation_of(sys.argv[1]), **stage.PLAYS[sys.argv[2]]))))
