@@ -39,6 +39,8 @@ struct flow {
 	__u64 syn_acks[2];
 	__u32 initial_seqs[2];	/* The initial sequence numbers of these SYN-ACKs. */
 	__u64 ended;		/* The owner has sent its FIN. */
+	/* A bit for each host that has closed an earlier connection with these ports. */
+	__u64 time_waits;
 };
 
 struct counters {
@@ -126,6 +128,12 @@ static __always_inline int is_retransmit(const struct flow *flow, const struct r
 	       (flow->syn_acks[1] == reply->mac && flow->initial_seqs[1] == reply->seq);
 }
 
+/* The MAC addresses of a box's hosts differ only in their last byte, which counts them. */
+static __always_inline __u64 bit_of(__u64 mac)
+{
+	return 1ull << (((const __u8 *)&mac)[5] & 63);
+}
+
 /* Starts a flow for a SYN-ACK. The new connection may reuse the client's port. */
 static __always_inline void begin_flow(const struct reply *reply, struct counters *count)
 {
@@ -135,6 +143,9 @@ static __always_inline void begin_flow(const struct reply *reply, struct counter
 	count->syn_acks++;
 	if (existing && is_retransmit(existing, reply))
 		return;
+	if (existing)
+		fresh.time_waits =
+			existing->time_waits | (existing->ended ? bit_of(existing->owner) : 0);
 	if (existing && existing->syn_acks[0] && !existing->owner) {
 		fresh.syn_acks[1] = existing->syn_acks[0];
 		fresh.initial_seqs[1] = existing->initial_seqs[0];
@@ -160,6 +171,11 @@ static __always_inline void continue_flow(const struct reply *reply, struct coun
 			flow->ended |= reply->flags & XG_TCP_FIN;
 			return;
 		}
+		/* In place of that late reset, a socket in TIME_WAIT sends an ACK (RFC 9293,
+		 * section 3.10.7.4). */
+		if (flow->ended && reply->flags == XG_TCP_ACK &&
+		    flow->time_waits & bit_of(reply->mac))
+			return;
 		if (bpf_map_lookup_elem(&dead, &flow->owner))
 			count->orphans_answered++;
 		else

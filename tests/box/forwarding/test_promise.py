@@ -4,6 +4,7 @@
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -100,13 +101,11 @@ class ShortConnections:
 
     def _work(self, count: int, server_closes: bool) -> None:
         for _ in range(count):
-            connection = Connection(self._box, self._family)
             try:
-                connection.connect().ask(close=server_closes)
+                with closing(Connection(self._box, self._family)) as connection:
+                    connection.connect().ask(close=server_closes)
             except (OSError, AssertionError) as error:
                 self.failures.append(repr(error))
-            finally:
-                connection.close()
             self.done += 1
 
     def running(self) -> bool:
