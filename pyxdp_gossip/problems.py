@@ -100,8 +100,14 @@ CLIENTS_UNSEEN: Final = _declare(
     WARNING,
     "client packets bypass the XDP program on {interfaces}, so connections break when next hops "
     "change",
-    'set [host] interface = "{name}"; if the other hosts are on a different interface, list both '
-    "in [host] interfaces",
+    'set [host] interface = "{name}" if it also reaches the other hosts; otherwise {advice}',
+    "The usual advice is to [name both](network.md#several-uplinks). Also reported if the default "
+    "route uses a further interface.",
+)
+CLIENTS_UNSEEN_AMONG_SEVERAL: Final = CLIENTS_UNSEEN.variant(remedy="{advice}")
+CLIENTS_UNSEEN_BY_ROUTE: Final = CLIENTS_UNSEEN_AMONG_SEVERAL.variant(
+    "the default route uses {names} without the XDP program, so connections that arrive there "
+    "break when next hops change"
 )
 CLIENTS_UNSEEN_ON_UPLINK: Final = CLIENTS_UNSEEN.variant(
     remedy="set [host] interface to the interface that receives client packets; if it is already "
@@ -358,8 +364,8 @@ ANSWERS_UNSEEN: Final = _declare(
     WARNING,
     "UDP sessions of {services} are not protected, because their replies leave through no "
     "configured interface",
-    "add the outgoing interface to [host] interfaces; if the service never replies, set `sessions "
-    '= "none"`',
+    "route the replies through a configured interface, or add theirs to [host] interfaces; if the "
+    'service never replies, set `sessions = "none"`',
     "Another [tc filter](quic.md#the-egress-program) can also cause this.",
 )
 ANSWERS_UNSEEN_BEHIND_FILTER: Final = ANSWERS_UNSEEN.variant(remedy="on {interface}, {remedy}")

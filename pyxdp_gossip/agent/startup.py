@@ -17,7 +17,7 @@ from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks import faults, interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.identity import underlay_address
+from pyxdp_gossip.dataplane.identity import conflict_of, underlay_address
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import ConfigError, HostError
@@ -75,15 +75,11 @@ def _check_interfaces(config: Config) -> None:
         fault, remedy = interface_hint.why_unusable(link, config.host.uplinks)
         if fault:
             raise ConfigError(f"{fault}: {remedy}")
-    devices = [netlink.device_of(link).name for link in links]
-    if len(set(devices)) < len(devices):
-        shared = max(devices, key=devices.count)
+    if conflict := conflict_of(links):
         raise ConfigError(
-            f"[host] interfaces: several interfaces use the same device, {shared}; list only one "
-            "of them"
+            f"[host] interfaces: {conflict}; list only one of them, and route both the clients and "
+            "the other hosts through it"
         )
-    if len({link.vrf for link in links}) > 1:
-        raise ConfigError("[host] interfaces: all interfaces must be in the same VRF")
 
 
 def _link(config: Config, name: str) -> netlink.Link:

@@ -8,6 +8,7 @@ import os
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final
@@ -23,7 +24,7 @@ from pyxdp_gossip.config.summary import collapse, format_prefix, summarize
 from pyxdp_gossip.errors import ConfigError, HostError, abbreviate_list, printable
 from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.netlink.listeners import listener_devices
-from pyxdp_gossip.netlink.routes import default_interface
+from pyxdp_gossip.netlink.routes import DefaultRoute, default_interface, default_route
 from pyxdp_gossip.netlink.table_routes import loopback_prefixes
 from pyxdp_gossip.session import Address, Prefix, format_endpoint
 
@@ -75,13 +76,16 @@ def init_command(folder: Path) -> None:
     if os.path.lexists(path):
         raise ConfigError(f"{path} already exists; edit it, or choose another --folder")
     version = 6 if default_interface(6) and not default_interface(4) else 4
-    interface = default_interface(version)
+    route = default_route(version)
+    address = _unnumbered_address(route, version)
+    prefixes = [one for one in loopback_prefixes() if not address or one != ip_network(address)]
     listeners = [(name, *one) for name in ("tcp", "udp") for one in listener_devices(name)]
     notes: list[str] = []
-    services = service_lines(loopback_prefixes(), listeners, notes)
+    services = service_lines(prefixes, listeners, notes)
     lines = [
         "# Use this file on every host of the POP. `pyxdp-gossip config example` shows all keys.",
-        *_network_lines(interface, version, notes),
+        *_gossip_lines(route, address, version, notes),
+        *_dataplane_lines(route.interfaces, version, notes),
         *services,
     ]
     try:
@@ -106,8 +110,30 @@ def _create(path: Path, text: str, mode: int) -> None:
         raise
 
 
-def _network_lines(interface: str | None, version: int, notes: list[str]) -> Iterator[str]:
+def _unnumbered_address(route: DefaultRoute, version: int) -> Address | None:
+    """Returns the address that an agent with several unnumbered uplinks uses, or else None."""
+    for name in route.interfaces:
+        with suppress(HostError):
+            netlink.first_address(name, version)
+            return None
+    return route.source if len(route.interfaces) > 1 else None
+
+
+def _gossip_lines(
+    route: DefaultRoute, address: Address | None, version: int, notes: list[str]
+) -> Iterator[str]:
     yield from ("", "[gossip]", f'key_file = "{KEY_NAME}"')
+    uplinks = f"This host has several uplinks ({', '.join(route.interfaces)})"
+    if address:
+        yield "# Several uplinks rule out multicast. List at least two hosts that are always up."
+        yield f'members = ["{address}"]'
+        notes.append(f"{uplinks}. Add a second host to [gossip] members.")
+        return
+    if len(route.interfaces) > 1:
+        notes.append(
+            f"{uplinks}. To use them all, set [gossip] members, and give each host a [host] "
+            "address that is reachable through all of them."
+        )
     yield from (
         "# The hosts find each other by multicast, which usually does not cross routers or work in",
         "# a cloud. Unless all hosts share one layer 2 network, uncomment `members` and list at",
@@ -117,6 +143,9 @@ def _network_lines(interface: str | None, version: int, notes: list[str]) -> Ite
     if version == 6:
         yield "# Remove `group` if you set `members`."
         yield f'group = "{format_endpoint(DEFAULT_GROUPS[6], DEFAULT_PORT)}"'
+
+
+def _dataplane_lines(uplinks: Sequence[str], version: int, notes: list[str]) -> Iterator[str]:
     yield from (
         "",
         "[dataplane]",
@@ -124,14 +153,12 @@ def _network_lines(interface: str | None, version: int, notes: list[str]) -> Ite
         "# runs health checks against the VIP, list its addresses in `hand_off_exempt`.",
         "hand_off = true",
     )
-    if interface is None:
+    if not uplinks:
         notes.append("This host has no default route, so set [host] interface.")
         return
     defaults = Config.from_dict({"gossip": {"insecure": True}})
-    mtu, needed = (
-        netlink.link(interface).mtu,
-        CLIENT_MTU + defaults.dataplane.tunnel.overhead(version),
-    )
+    mtu, interface = min((netlink.link(name).mtu, name) for name in uplinks)
+    needed = CLIENT_MTU + defaults.dataplane.tunnel.overhead(version)
     if mtu < needed:
         yield f"# `mss` leaves room for tunnel headers. Remove it if the MTU is {needed} or more."
         yield 'mss = "auto"'

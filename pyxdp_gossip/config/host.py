@@ -50,14 +50,14 @@ class HostConfig:
         "The interface that receives the clients' packets and reaches the other hosts, or a "
         'pattern like "en*" that matches it.',
         example='"eth0"',
-        default_is="the first of `interfaces`, or the interface of the default route",
+        default_is="the first of `interfaces`, or an interface of the default route",
     )
     address: Address | None = key(
         ADDRESS,
         "This host's address, at which the other hosts reach it.",
         example='"10.8.0.13"',
         default=None,
-        default_is="the interface's first address",
+        default_is="the interface's first address, or else the default route's `src`",
     )
     interfaces: tuple[str, ...] = key(
         INTERFACES,
@@ -65,7 +65,7 @@ class HostConfig:
         "AF_XDP is not used: the XDP program forwards all strays.",
         example='["eth0", "eth1"]',
         default=(),
-        default_is="`interface` alone",
+        default_is="`interface` alone; if that is unset, the default route's (one with multicast)",
         after="interface",
     )
     on_stop: str = key(

@@ -13,35 +13,51 @@ import contextlib
 import json
 import os
 import socket
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from itertools import combinations
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID, HOST_ID_MAX
 from pyxdp_gossip.config.text_file import read_text
 from pyxdp_gossip.errors import ConfigError, HostError
-from pyxdp_gossip.netlink.routes import default_interface
+from pyxdp_gossip.netlink.routes import default_route
 from pyxdp_gossip.session import Address
 
 
 def underlay_address(config: Config) -> Address:
     """Returns the address at which the other hosts reach this one.
 
+    An unnumbered uplink has no address. The host's address is then the default route's source.
+
     Raises:
         HostError: the interface is missing, or has no address.
     """
     vips = {service.vip for service in config.services}
-    version = config.gossip.version or 4
-    return config.host.address or netlink.first_address(config.host.interface, version, vips)
+    version, interface = config.gossip.version or 4, config.host.interface
+    try:
+        return config.host.address or netlink.first_address(interface, version, vips)
+    except HostError as error:
+        route = default_route(version)
+        if interface not in route.interfaces:
+            raise
+        if route.source and route.source not in vips:
+            return route.source
+        needs_members = len(route.interfaces) > 1 and config.gossip.group is not None
+        advice = "; with several uplinks, also set [gossip] members" * needs_members
+        raise HostError(f"{error}{advice}") from None
 
 
 def with_interface(config: Config) -> Config:
-    """Returns the configuration with an interface name, if it has none or only a glob pattern.
+    """Returns the configuration with interface names, if it has none or only a glob pattern.
+
+    Of the default route's interfaces, it takes all that the agent can serve together. With
+    multicast that is only one.
 
     Raises:
-        HostError: no interface fits, or several do.
+        HostError: no interface fits, or several do and none has the default route.
     """
     pattern = config.host.interface or "*"
     if not set(pattern) & set("*?["):
@@ -49,12 +65,45 @@ def with_interface(config: Config) -> Config:
     names = [name for _, name in socket.if_nameindex() if fnmatchcase(name, pattern)]
     if not config.host.interface or len(names) != 1:
         address = config.host.address
-        default = default_interface(address.version if address else config.gossip.version or 4)
-        if default is None or default not in names:
+        route = default_route(address.version if address else config.gossip.version or 4)
+        names = [name for name in route.interfaces if name in names]
+        if not names:
             matching = f' that matches "{pattern}"' if config.host.interface else ""
             raise HostError(f"no interface{matching} has the default route: set [host] interface")
-        names = [default]
-    return replace(config, host=replace(config.host, interface=names[0]))
+    uplinks = names[:1]
+    for name in () if config.gossip.group else names[1:]:
+        if not why_not_together([*uplinks, name]):
+            uplinks.append(name)
+    several = tuple(uplinks) if len(uplinks) > 1 else ()
+    return replace(config, host=replace(config.host, interface=uplinks[0], interfaces=several))
+
+
+def why_not_together(names: Sequence[str]) -> str:
+    """Returns why one agent cannot serve all of these interfaces, or "" if it can.
+
+    Raises:
+        HostError: an interface is missing.
+    """
+    links = [netlink.link(name) for name in names]
+    for link in links:
+        if not is_ethernet(link):
+            return f"{link.name} is not an Ethernet interface"
+    return conflict_of(links)
+
+
+def conflict_of(links: Sequence[netlink.Link]) -> str:
+    """Returns why the agent refuses to start on these interfaces together, or ""."""
+    for one, other in combinations(links, 2):
+        if (device := netlink.device_of(one).name) == netlink.device_of(other).name:
+            return f"{one.name} and {other.name} use the same device, {device}"
+        if one.vrf != other.vrf:
+            return f"{one.name} and {other.name} are not in the same VRF"
+    return ""
+
+
+def is_ethernet(link: netlink.Link) -> bool:
+    """Returns False for loopback and dummy devices, and for tunnels without MAC addresses."""
+    return any(link.mac) and link.kind != "dummy"
 
 
 def with_identity(config: Config, taken: Container[int] = ()) -> Config:

@@ -29,6 +29,7 @@ from pyxdp_gossip.netlink.messages import (
     values_of,
 )
 from pyxdp_gossip.netlink.route_messages import family_of
+from pyxdp_gossip.netlink.routes import DEFAULT_PREFIX_MAX
 from pyxdp_gossip.netlink.socket import (
     HEADER,
     NETLINK_ROUTE,
@@ -94,7 +95,7 @@ class Destinations:
     def are_covered_by(self, message: memoryview) -> bool:
         """Returns whether the route in an RTM_NEWROUTE or RTM_DELROUTE covers one of the addresses.
 
-        A message that cannot be parsed also gives True.
+        A default route and a message that cannot be parsed also give True.
         """
         try:
             family, length, *_ = ROUTE.unpack_from(message, HEADER.size)
@@ -102,6 +103,8 @@ class Destinations:
             return True
         if family not in self._bits:
             return False
+        if length <= DEFAULT_PREFIX_MAX:
+            return True
         values = values_of(message, HEADER.size + ROUTE.size)
         host_bits = ADDRESS_BITS[family] - length
         prefixes = self._prefixes.get((family, length))
@@ -148,7 +151,7 @@ class NetlinkMonitor:
         return self._changed_fd
 
     def set_destinations(self, destinations: Iterable[Address]) -> None:
-        """Limits route notifications to the routes that cover these destinations.
+        """Limits route notifications to default routes and routes to these destinations.
 
         Without this filter, a routing daemon would cause many unrelated notifications. Call this
         method before querying the route to a new destination, so that no change is missed.

@@ -19,7 +19,10 @@ from pyxdp_gossip.netlink.messages import (
     RTA_GATEWAY,
     RTA_METRICS,
     RTA_OIF,
+    RTA_PREFSRC,
+    RTA_PRIORITY,
     RTA_SRC,
+    RTA_TABLE,
     RTA_VIA,
     build_request,
     nested,
@@ -43,6 +46,8 @@ class RouteReply:
         prefix_len: The prefix length of the matching route, if the request had RTM_F_FIB_MATCH.
         index: The index of the output interface, or 0 if there is none.
         gateway: The gateway, which may be an IPv6 address for an IPv4 destination (RFC 5549).
+        table: The route's table, if the request had RTM_F_LOOKUP_TABLE.
+        source: The route's `src`, if the request had RTM_F_FIB_MATCH.
     """
 
     kind: int
@@ -50,6 +55,9 @@ class RouteReply:
     index: int
     gateway: Address | None
     mtu: int | None
+    table: int
+    metric: int
+    source: Address | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +120,9 @@ def parse_route(message: memoryview) -> RouteReply:
         index=number(values.get(RTA_OIF)),
         gateway=ip_address(via) if via else None,
         mtu=number(nested(values.get(RTA_METRICS)).get(RTAX_MTU)) or None,
+        table=number(values.get(RTA_TABLE)),
+        metric=number(values.get(RTA_PRIORITY)),
+        source=ip_address(values[RTA_PREFSRC]) if RTA_PREFSRC in values else None,
     )
 
 

@@ -11,6 +11,7 @@ import socket
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from operator import attrgetter
 
 from pyxdp_gossip.netlink.interfaces import (
     MAC_BYTES,
@@ -54,6 +55,7 @@ from pyxdp_gossip.session import Address
 RTM_NEWNEIGH = 28
 RTN_UNICAST, RTN_LOCAL = 1, 2
 NTF_EXT_MANAGED = 1
+RTM_F_LOOKUP_TABLE = 0x1000  # Without this flag, an IPv4 reply always names the main table.
 RTM_F_FIB_MATCH = 0x2000  # Requests the matching table entry instead of the resolved route.
 # Routes with prefixes up to this length serve as default routes: 0.0.0.0/1 and 2000::/3 are usual.
 DEFAULT_PREFIX_MAX = 3
@@ -71,7 +73,14 @@ NEIGHBOUR_ATTEMPTS = 3
 # The kernel returns these errors if a destination cannot be reached by unicast: there is no route,
 # the route's type is unreachable, blackhole or prohibit, or the interface is down or deleted.
 NO_ROUTE = frozenset(
-    (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES, errno.ENETDOWN)
+    (
+        errno.ENETUNREACH,
+        errno.EHOSTUNREACH,
+        errno.EINVAL,
+        errno.EACCES,
+        errno.ENETDOWN,
+        errno.ENODEV,
+    )
 )
 
 
@@ -365,6 +374,19 @@ def _use_neighbour(
     netlink.request(build_request(RTM_NEWNEIGH, flags | NLM_F_ACK, fixed, values))
 
 
+@dataclass(frozen=True, slots=True)
+class DefaultRoute:
+    """The default route, or several default routes of equal metric.
+
+    Attributes:
+        interfaces: The interfaces of all next hops. The first is the result of `default_interface`.
+        source: The route's `src`, or None if it has none.
+    """
+
+    interfaces: tuple[str, ...] = ()
+    source: Address | None = None
+
+
 def default_interface(version: int) -> str | None:
     """Returns the name of the default route's interface, or None if there is no such route.
 
@@ -372,14 +394,58 @@ def default_interface(version: int) -> str | None:
         HostError: The kernel rejected the query.
     """
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        for address in _remote_addresses(version):
-            match = _query_route(netlink, address, 0, RTM_F_FIB_MATCH)
-            if match is None or match.prefix_len > DEFAULT_PREFIX_MAX:
-                continue
-            # Only the resolved route names one interface if the route has several next hops.
-            route = _query_route(netlink, address, 0)
-            if route and route.kind == RTN_UNICAST:
-                return socket.if_indextoname(route.index)
+        found = _find_default(netlink, version, 0)
+    return socket.if_indextoname(found[2]) if found else None
+
+
+def default_route(version: int, vrf: int = 0) -> DefaultRoute:
+    """Returns the default route, which has no interfaces if there is none.
+
+    The lookup is repeated for each interface of the host. The kernel then skips the next hops on
+    other interfaces (fib_lookup_good_nhc() in net/ipv4/fib_trie.c, RT6_LOOKUP_F_IFACE in
+    net/ipv6/route.c). That treats multipath routes, next-hop groups and separate routes alike.
+
+    Args:
+        vrf: The index of the VRF device whose routes apply, or 0 outside a VRF.
+
+    Raises:
+        HostError: The kernel rejected the query.
+    """
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        found = _find_default(netlink, version, vrf)
+        if found is None:
+            return DefaultRoute()
+        address, best, first = found
+        names = [
+            name
+            for index, name in sorted(socket.if_nameindex(), key=lambda one: one[0] != first)
+            if index != vrf and _is_equal_cost(_match(netlink, address, index), best)
+        ]
+    return DefaultRoute(tuple(names), best.source)
+
+
+def _match(netlink: NetlinkSocket, address: Address, index: int) -> RouteReply | None:
+    """Returns the table entry for an address, through an interface or VRF unless `index` is 0."""
+    return _query_route(netlink, address, index, RTM_F_FIB_MATCH | RTM_F_LOOKUP_TABLE)
+
+
+def _is_equal_cost(route: RouteReply | None, best: RouteReply) -> bool:
+    rank = attrgetter("kind", "table", "prefix_len", "metric")
+    return route is not None and rank(route) == rank(best)
+
+
+def _find_default(
+    netlink: NetlinkSocket, version: int, vrf: int
+) -> tuple[Address, RouteReply, int] | None:
+    """Returns an address that takes the default route, that route, and its interface's index."""
+    for address in _remote_addresses(version):
+        match = _match(netlink, address, vrf)
+        if match is None or match.prefix_len > DEFAULT_PREFIX_MAX:
+            continue
+        # Only the resolved route names one interface if the route has several next hops.
+        route = _query_route(netlink, address, vrf)
+        if route and route.kind == RTN_UNICAST:
+            return address, match, route.index
     return None
 
 

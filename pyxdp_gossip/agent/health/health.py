@@ -30,6 +30,7 @@ from pyxdp_gossip.agent.health.status import host_report
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.sessions.event_reader import EventReader
 from pyxdp_gossip.config.key_file import Key
+from pyxdp_gossip.dataplane.checks.default_route import DefaultRouteCheck
 from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import DatagramRefused, MemberState, ReportUpdated
@@ -97,6 +98,7 @@ class Health:
         )
         nat_ingress = NatIngressCheck(context, events.sample_unclaimed, network.gossip.vrf)
         replies = UdpReplyCheck(plane)
+        default_route = DefaultRouteCheck(context.config, network.gossip.vrf)
         return [
             *pop_checks.CHECKS,
             lambda _: descriptors_exhausted(),
@@ -106,6 +108,10 @@ class Health:
             lambda _: {} if self.announcing.is_enabled else listeners.problems(context.slots),
             lambda view: {} if view.synced_at is None else ingress.problems(view.synced_at),
             lambda view: {} if view.synced_at is None else nat_ingress.problems(view.now),
+            # This check overrides the two above, which have the same code but a vaguer remedy.
+            lambda view: default_route.problems(
+                [one.link.name for one in plane.uplinks], view.services, network.underlay.refreshes
+            ),
             lambda view: replies.problems(view.now),
             lambda _: self.addresses.problems(listeners.translated_vips(context.slots)),
             lambda view: self.announcing.problems(view.now),

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import os
-import socket
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from functools import cache
@@ -13,6 +12,7 @@ from typing import Any, Final
 from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.dataplane.checks.faults import no_listener
 from pyxdp_gossip.dataplane.checks.host_settings import Check, SettingFault, Setup, checks_of
+from pyxdp_gossip.dataplane.checks.interface_hint import advice_to_add, name_of
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.dataplane.uplink import Uplink
@@ -152,11 +152,11 @@ def clients_unseen(plane: Dataplane, index: int) -> Faults:
     names = " or ".join(one.name for one in plane.uplinks)
     if plane.uplink_at(index):
         return problems.CLIENTS_UNSEEN_ON_UPLINK.faults(interfaces=names)
-    try:
-        name = socket.if_indextoname(index)
-    except OSError:  # The interface was deleted after the route lookup.
-        name = "NAME"
-    return problems.CLIENTS_UNSEEN.faults(interfaces=names, name=name)
+    name = name_of(index)
+    advice = advice_to_add(plane.settings.config, [name], "the clients")
+    if len(plane.uplinks) > 1:
+        return problems.CLIENTS_UNSEEN_AMONG_SEVERAL.faults(interfaces=names, advice=advice)
+    return problems.CLIENTS_UNSEEN.faults(interfaces=names, name=name, advice=advice)
 
 
 # `HostSettingsCheck` caches its warnings for this long, because the `top` command requests them

@@ -36,6 +36,9 @@ class Underlay:
         address: this host's underlay address.
         interfaces, queues: one monitor of each kind for each uplink.
         routing: must have been refreshed once.
+
+    Attributes:
+        refreshes: the number of refreshes so far.
     """
 
     def __init__(
@@ -52,6 +55,7 @@ class Underlay:
         self._routing = routing
         self._errors = errors
         self._refresh_at = 0
+        self.refreshes = 0
 
     @property
     def datagram_max(self) -> int:
@@ -85,6 +89,7 @@ class Underlay:
         """Reads the interfaces and the routes from the kernel again."""
         begin = time.monotonic_ns()
         self._refresh()
+        self.refreshes += 1
         end = time.monotonic_ns()
         self._refresh_at = end + REFRESH_SHARE * (end - begin)
 

@@ -21,7 +21,7 @@ from pyxdp_gossip.cli.doctor.routing_daemon import announced
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_source import MemberSource, ResolvedMembers
 from pyxdp_gossip.config.text_file import read_toml
-from pyxdp_gossip.dataplane.identity import with_identity, with_interface
+from pyxdp_gossip.dataplane.identity import underlay_address, with_identity, with_interface
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.session import Address
 
@@ -32,6 +32,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     programs,
     doctor_network.interface,
     doctor_host.features,
+    doctor_network.default_route,
     doctor_network.address,
     doctor_network.paths,
     doctor_network.multicast,
@@ -105,7 +106,7 @@ def build_context(path: Path | None, interface: str | None) -> CheckContext:
     link = None
     with suppress(HostError):  # The `interface` check reports a missing interface.
         link = netlink.link(name)
-    address = underlay_address(config, name) if config and link else None
+    address = _address_on(config, name) if config and link else None
     return CheckContext(
         config=config,
         key_problem=key_problem,
@@ -142,11 +143,9 @@ def load(path: Path) -> tuple[Config, str]:
     raise problem
 
 
-def underlay_address(config: Config, interface: str) -> Address | None:
-    """Returns the configured address, or else the interface's first address, or else None."""
+def _address_on(config: Config, interface: str) -> Address | None:
+    """Returns the address that an agent on this interface would use, or None if there is none."""
     try:
-        vips = {service.vip for service in config.services}
-        version = config.gossip.version or 4
-        return config.host.address or netlink.first_address(interface, version, vips)
+        return underlay_address(replace(config, host=replace(config.host, interface=interface)))
     except HostError:
         return None

@@ -18,6 +18,7 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.summary import LISTED_MAX, prefixes_of, summarize
 from pyxdp_gossip.dataplane.checks import faults as host_faults
 from pyxdp_gossip.dataplane.checks import interface_hint
+from pyxdp_gossip.dataplane.checks.default_route import DefaultRouteCheck
 from pyxdp_gossip.dataplane.checks.host_settings import Check, Setup, checks_of
 from pyxdp_gossip.dataplane.live_tables import is_live
 from pyxdp_gossip.dataplane.programs import link_pins
@@ -59,6 +60,19 @@ def interface(context: CheckContext) -> Iterator[Finding]:
         yield Finding("interface", "problem", *host_faults.interfaces_down([name]))
     else:
         yield Finding("interface", "ok", f"{name} is up ({link.kind or 'no driver'})")
+
+
+def default_route(context: CheckContext) -> Iterator[Finding]:
+    """Checks that the default route uses no other uplink than the configured ones."""
+    config, link = context.config, context.link
+    if config is None or link is None:
+        return
+    try:
+        uplinks = [netlink.link(name).name for name in config.host.uplinks]
+    except HostError:  # The `interface` check reports a missing interface.
+        return
+    for fault in DefaultRouteCheck(config, link.vrf).problems(uplinks, config.services).values():
+        yield Finding("default route", "warning", fault[0], fault[1])
 
 
 def address(context: CheckContext) -> Iterator[Finding]:

@@ -1,16 +1,19 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Suggests an interface for [host], if the configured one cannot be used."""
+"""Suggests an interface for [host], if the configured ones are unusable or too few."""
 
 from __future__ import annotations
 
+import json
 import socket
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.dataplane.identity import is_ethernet, why_not_together
 from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 
 
 def advice_to_use(name: str, uplinks: Collection[str] = ()) -> str:
@@ -18,6 +21,47 @@ def advice_to_use(name: str, uplinks: Collection[str] = ()) -> str:
     if len(uplinks) > 1:
         return f'replace it with "{name}" in [host] interfaces'
     return f'set [host] interface = "{name}"'
+
+
+def advice_to_add(config: Config, names: Sequence[str], traffic: str) -> str:
+    """Returns the remedy for traffic that uses the interfaces `names`, which the agent lacks.
+
+    The remedy has all changes without which the agent would refuse the resulting file.
+
+    Args:
+        traffic: describes what must be rerouted if the agent cannot serve those interfaces too.
+    """
+    host, plane = config.host, config.dataplane
+    wanted = [*host.uplinks, *names]
+    try:
+        obstacle = why_not_together(wanted)
+    except HostError:
+        obstacle = "an interface was deleted"
+    if obstacle:
+        return f"make {traffic} use only {' or '.join(host.uplinks)}, because {obstacle}"
+    changes = [f"[host] interfaces = {json.dumps(wanted)} without `interface`"]
+    if host.address is None:
+        changes.append("[host] address")
+    if config.gossip.group:
+        changes.append("[gossip] members without `group` on all hosts")
+    if plane.plane == "xdp":
+        changes.append('[dataplane] plane = "xsk"')
+    if not ENCAPSULATIONS[plane.encapsulation].is_marked:
+        changes.append('[dataplane] encapsulation = "gue" on all hosts')
+    return f"set {', '.join(changes)}, and restart the agent"
+
+
+def advice_for_route(config: Config, index: int) -> str:
+    """Returns the remedy for a route to another host through the interface with this index."""
+    return advice_to_add(config, [name_of(index)], "the routes between the hosts")
+
+
+def name_of(index: int) -> str:
+    """Returns the name of a route's interface, or a placeholder if it has just been deleted."""
+    try:
+        return socket.if_indextoname(index)
+    except OSError:
+        return "NAME"
 
 
 def why_unusable(link: netlink.Link, uplinks: Collection[str] = ()) -> tuple[str, str]:
@@ -57,6 +101,5 @@ def _may_be_uplink(name: str) -> bool:
     A host with several uplinks keeps its address on such a device, but the device is no uplink.
     """
     with suppress(HostError):
-        link = netlink.link(name)
-        return any(link.mac) and link.kind != "dummy"
+        return is_ethernet(netlink.link(name))
     return False

@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import socket
 import tomllib
+from collections.abc import Callable
 
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.host_commands import init
+from tests.kernel.namespaces import Namespace, connect
 
 
 def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> None:
@@ -43,4 +45,32 @@ def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> 
     lone_agent.configure({"dataplane": written["dataplane"]})
     process = lone_agent.start_synced()
     assert lone_agent.counters(process)["host"] == 11  # These are the low bits of 10.8.0.11.
+    lone_agent.stop(process)
+
+
+def test_agent_runs_on_two_unnumbered_uplinks_with_the_file_of_init(
+    lone_agent: AgentHost, netns: Callable[[str], Namespace]
+) -> None:
+    space, folder, router = lone_agent.namespace, lone_agent.folder / "etc", netns("router")
+    for name, mtu in (("up0", 1600), ("up1", 1500)):
+        connect(space, name, router, name)
+        space.ip(f"link set {name} mtu {mtu}")
+    for address in ("198.51.100.1", "10.99.0.1"):
+        space.ip(f"addr replace {address}/32 dev lo")
+    hops = "nexthop via inet6 fe80::1 dev up0 nexthop via inet6 fe80::1 dev up1"
+    space.ip(f"route add default src 10.99.0.1 {hops}")
+    with space.run(socket.create_server, ("", 443)):
+        status, output = init(lone_agent)
+    assert (status, "up1 has an MTU of 1500" in output) == (0, True), output
+    written = tomllib.loads((folder / "pop.toml").read_text())
+    assert [one["vip"] for one in written["service"]] == ["198.51.100.1"]
+
+    lone_agent.tables |= {
+        "host": {"id_file": str(folder / "host-id")},
+        "gossip": written["gossip"] | {"key_file": "etc/gossip.key"},
+        "service": written["service"],
+    }
+    lone_agent.configure({"gossip": {"expect": 1}})
+    process = lone_agent.start_synced()
+    assert set(lone_agent.counters(process)["interfaces"]) == {"up0", "up1"}
     lone_agent.stop(process)

@@ -1,23 +1,37 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that the default route's interface is found, whatever other routes the host has."""
+"""Tests that the default route's interfaces are found, and which of them the agent takes."""
 
 from __future__ import annotations
 
+import re
+import tomllib
 from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
 
 import pytest
 
-from pyxdp_gossip.netlink.routes import default_interface
+from pyxdp_gossip import netlink
+from pyxdp_gossip.agent.startup import dataplane_settings
+from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.dataplane.checks.default_route import DefaultRouteCheck
+from pyxdp_gossip.dataplane.identity import underlay_address, with_interface
+from pyxdp_gossip.errors import ConfigError, HostError
+from pyxdp_gossip.netlink.routes import default_interface, default_route
 from tests.kernel.namespaces import Namespace, connect
 
 BOGONS = {4: ("192.0.2.0/24", "0.0.0.0/8", "1.0.0.0/8"), 6: ("2001:db8::/32", "2000::/16")}
 GATEWAYS = {4: ("10.8.0.1", "10.8.0.2"), 6: ("fd08::1", "fd08::2")}
+MEMBERS = {"members": ["10.99.0.2"]}
+HOP0, HOP1 = "via fe80::1 dev eth0", "via fe80::1 dev eth1"
+MULTIPATH = f"route add default nexthop {HOP0} nexthop {HOP1}"
+GROUP = f"nexthop add id 1 {HOP0}; nexthop add id 2 {HOP1}; nexthop add id 3 group 1/2"
 
 
 @pytest.fixture
 def host(netns: Callable[[str], Namespace]) -> Namespace:
     made, far = netns("h"), netns("far")
-    for name in ("eth0", "eth1"):
+    for name in ("eth0", "eth1", "eth2"):
         connect(made, name, far, name)
     made.ip("addr add 10.8.0.11/24 dev eth0")
     made.ip("addr add fd08::11/64 dev eth0")
@@ -42,3 +56,124 @@ def test_default_route_may_have_several_next_hops_in_another_table(
     host.ip(f"-{family} route add default table 7 {hops}")
     host.ip(f"-{family} rule add lookup 7")
     assert host.run(default_interface, family) == "eth0"
+
+
+def set_routes(host: Namespace, commands: str, family: int = 4) -> None:
+    """Runs `ip` commands. IPv4 routes get IPv6 next hops (RFC 8950)."""
+    for one in commands.split("; "):
+        is_route = not one.startswith("nexthop")
+        host.ip(f"-{family} {one.replace('via', 'via inet6')}" if is_route else one)
+
+
+@pytest.mark.parametrize(
+    ("commands", "uplinks"),
+    [
+        pytest.param(MULTIPATH, {"eth0", "eth1"}, id="multipath"),
+        pytest.param(f"{GROUP}; route add default nhid 3", {"eth0", "eth1"}, id="group"),
+        pytest.param(
+            f"route add default {HOP1}; route append default {HOP0}", {"eth0", "eth1"}, id="equal"
+        ),
+        pytest.param(
+            f"route add default {HOP1} metric 1; route add default {HOP0} metric 2",
+            {"eth1"},
+            id="backup",
+        ),
+        pytest.param(
+            f"route add default {HOP0}; route add default {HOP1} table 7; rule add lookup 7",
+            {"eth1"},
+            id="other table",
+        ),
+    ],
+)
+def test_all_next_hops_of_equal_cost_are_found(
+    host: Namespace, family: int, commands: str, uplinks: set[str]
+) -> None:
+    host.exec("sysctl -qw net.ipv4.nexthop_compat_mode=0")
+    set_routes(host, commands, family)
+    found = host.run(default_route, family).interfaces
+    assert (set(found), found[0]) == (uplinks, host.run(default_interface, family))
+
+
+def config_of(host: dict[str, Any], gossip: dict[str, Any], **tables: Any) -> Config:
+    service = {"vip": "198.51.100.1", "port": 443, "protocol": "tcp"}
+    gossip = {"insecure": True, **gossip}
+    return Config.from_dict({"host": host, "gossip": gossip, "service": [service], **tables})
+
+
+def remedy_of(host: Namespace, config: Config) -> str:
+    found = host.run(DefaultRouteCheck(config, 0).problems, config.host.uplinks, config.services)
+    return found["clients_unseen"][1] if found else ""
+
+
+@pytest.mark.parametrize(
+    ("keys", "gossip", "count"),
+    [
+        ({}, MEMBERS, 2),
+        ({"interface": "eth*"}, MEMBERS, 2),
+        ({"interface": "eth[12]"}, MEMBERS, 1),
+        ({"interface": "eth0"}, MEMBERS, 1),
+        ({}, {}, 1),
+    ],
+)
+def test_agent_takes_all_uplinks_or_reports_the_rest(
+    host: Namespace, keys: dict[str, Any], gossip: dict[str, Any], count: int
+) -> None:
+    set_routes(host, MULTIPATH)
+    config = host.run(with_interface, config_of(keys, gossip))
+    assert len(config.host.uplinks) == count
+    assert bool(remedy_of(host, config)) == (count == 1)
+
+
+def test_default_route_of_a_management_network_is_not_reported(host: Namespace) -> None:
+    set_routes(host, MULTIPATH)
+    assert not remedy_of(host, config_of({"interface": "eth2"}, MEMBERS))
+
+
+def test_remedy_leads_to_a_file_that_the_agent_accepts(host: Namespace) -> None:
+    set_routes(host, MULTIPATH)
+    plane = {"plane": "xdp", "encapsulation": "ipip"}
+    remedy = remedy_of(host, config_of({"interface": "eth0"}, {}, dataplane=plane))
+    tables: dict[str, Any] = {"host": {}, "gossip": {}, "dataplane": plane}
+    own_values = {"address": '"10.8.0.11"', "members": '["10.8.0.12"]'}
+    for table, key, value in re.findall(r'\[(\w+)\] (\w+)(?: = (\[.*?\]|".*?"))?', remedy):
+        tables[table] |= tomllib.loads(f"{key} = {value or own_values[key]}")
+    config = config_of(**tables)
+    host.run(dataplane_settings, config, {})
+    assert not remedy_of(host, config)
+
+
+def test_vlans_of_one_device_are_neither_taken_nor_advised_together(
+    host: Namespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not every kernel has VLAN devices, so two veths are presented as VLANs of a third."""
+    real = netlink.link
+    monkeypatch.setattr(netlink, "link", lambda name: replace(real(name), below="eth2"))
+    set_routes(host, MULTIPATH)
+    both = config_of({"interfaces": ["eth0", "eth1"], "address": "10.8.0.11"}, MEMBERS)
+    with pytest.raises(ConfigError, match="same device, eth2"):
+        host.run(dataplane_settings, both, {})
+    config = host.run(with_interface, config_of({}, MEMBERS))
+    (taken,) = config.host.uplinks
+    assert f"use only {taken}, because" in remedy_of(host, config)
+
+
+def test_tunnel_in_the_default_route_is_not_taken(host: Namespace) -> None:
+    host.ip("tuntap add tun0 mode tun")
+    host.ip("link set tun0 up")
+    set_routes(host, f"route add default {HOP0}; route append default dev tun0")
+    config = host.run(with_interface, config_of({}, MEMBERS))
+    assert config.host.uplinks == ("eth0",)
+    assert "tun0 is not an Ethernet interface" in remedy_of(host, config)
+
+
+def test_address_of_an_unnumbered_uplink_is_the_routes_source(host: Namespace) -> None:
+    for address in ("198.51.100.1", "10.99.0.1"):
+        host.ip(f"addr add {address}/32 dev lo")
+    hops = f"nexthop {HOP1} nexthop via fe80::1 dev eth2"
+    config = config_of({"interface": "eth1"}, {})
+    for source in ("", "src 198.51.100.1"):
+        set_routes(host, f"route replace default {source} {hops}")
+        with pytest.raises(HostError, match=r"\[host\] address.*\[gossip\] members"):
+            host.run(underlay_address, config)
+    set_routes(host, f"route replace default src 10.99.0.1 {hops}")
+    assert str(host.run(underlay_address, config)) == "10.99.0.1"

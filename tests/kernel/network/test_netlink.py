@@ -347,7 +347,7 @@ def test_only_routes_to_monitored_destinations_are_reported(
     while "address" not in seen:
         seen |= changed(follower)
     assert "route" not in seen
-    for route in (f"{PEER4}/32 dev a0", "10.71.0.0/25 dev a0", "default dev a0"):
+    for route in (f"{PEER4}/32 dev a0", "10.71.0.0/25 dev a0", "default dev a0", "::/0 dev a0"):
         follower.drain()
         pair.a.ip(f"route add {route}")
         read_until(follower, "route")
