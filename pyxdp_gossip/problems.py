@@ -160,6 +160,7 @@ WAY_TO: Final = _declare(
 WAY_TO_OTHER_ENCAPSULATION: Final = WAY_TO.variant(
     remedy="set the same [dataplane] encapsulation on all hosts"
 )
+WAY_TO_OTHER_INTERFACE: Final = WAY_TO.variant(remedy="{advice}")
 SERVICE_MISSING: Final = _declare(
     "service_missing",
     WARNING,

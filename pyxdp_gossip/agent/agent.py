@@ -426,6 +426,8 @@ class Agent:
 
     def _on_underlay_changed(self, now: int) -> None:
         self.core.handle_event(PathChanged(self.network.underlay.datagram_max), now)
+        for host in self.network.peers.states:
+            self.core.handle_event(self.network.peers.route_of(host), now)
         self._check_addresses(now)
 
     def _check_addresses(self, now: int) -> None:
@@ -502,12 +504,13 @@ class Agent:
         # Socket events may have been missed while the interface was changing.
         self.sessions.events.resync_soon()
 
-    def _on_member_changed(self, event: MemberChanged, _now: int) -> None:
+    def _on_member_changed(self, event: MemberChanged, now: int) -> None:
         if event.state.active and self.network.peers.states.get(event.host) is MemberState.DEAD:
             self._resets.tickles.on_host_returned(event.host)
         if event.state not in (MemberState.SUSPECT, MemberState.SILENT):
             self.dataplane.maps.set_draining(event.host, event.state is MemberState.DRAINING)
         self.network.peers.on_member_changed(event)
+        self.core.handle_event(self.network.peers.route_of(event.host), now)
         self.sessions.history.on_member_changed(event)
         self.hand_off.on_peers_changed()
 

@@ -29,6 +29,7 @@ from pyxdp_gossip.gossip.events import (
     PathProbes,
     ProbeAnswered,
     ReportUpdated,
+    RouteChanged,
     ServicesChanged,
     SocketEvents,
     SocketQueryAnswered,
@@ -460,6 +461,11 @@ class GossipCore:
     def _on_path(self, event: PathChanged, _now: int) -> None:
         self._outbox.capacity = capacity_of(max(event.datagram_max, DATAGRAM_MIN))
 
+    def _on_route(self, event: RouteChanged, _now: int) -> None:
+        member = self._members.get(event.host)
+        if member is not None and member.state.active:
+            self._members.set_reachability(member, lacks_route=not event.is_usable)
+
     def _on_drain(self, event: Drain | Undrain, now: int) -> None:
         self._heartbeats.draining = isinstance(event, Drain)
         self._heartbeats.send_soon(now)
@@ -493,6 +499,7 @@ _EVENTS: dict[type, Callable[[GossipCore, Any, int], None]] = {
     OffersUpdated: lambda core, event, now: core._services.offers.change(event, now),
     KeysChanged: GossipCore._on_keys,
     PathChanged: GossipCore._on_path,
+    RouteChanged: GossipCore._on_route,
     Drain: GossipCore._on_drain,
     Undrain: GossipCore._on_drain,
     ReportUpdated: lambda core, event, now: core._reports.publish(event.report, now),

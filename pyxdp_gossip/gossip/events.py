@@ -76,11 +76,13 @@ class UnreachableReason(Enum):
     * `UNHEARD`: the host does not reply to probes.
     * `DEAF`: the tunnel to the host is blocked.
     * `FOREIGN`: the host uses a different encapsulation.
+    * `NO_ROUTE`: the route to the host leaves through an interface without the XDP program.
     """
 
     UNHEARD = "it does not answer probes"
     DEAF = "it receives gossip, but no tunnel packets"
     FOREIGN = "it uses a different tunnel format"
+    NO_ROUTE = "its route uses an interface without the XDP program"
 
 
 @dataclass(frozen=True, slots=True)
@@ -472,6 +474,17 @@ class PathChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class RouteChanged:
+    """Sets whether the data path can use the kernel's route to an active host.
+
+    The gossip and the probes take any route, so they cannot show that strays have none.
+    """
+
+    host: int
+    is_usable: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Drain:
     """Announces to the other hosts that this host expects no new sessions."""
 
@@ -530,6 +543,7 @@ IncomingEvent = (
     | OffersUpdated
     | KeysChanged
     | PathChanged
+    | RouteChanged
     | Drain
     | Undrain
     | ForgetMember

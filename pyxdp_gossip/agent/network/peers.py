@@ -11,6 +11,7 @@ from pyxdp_gossip import problems
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.agent.network.sockets import GossipSocket
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.dataplane.checks.interface_hint import advice_for_route
 from pyxdp_gossip.dataplane.settings import mss_fits
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
@@ -20,6 +21,7 @@ from pyxdp_gossip.gossip.events import (
     MemberState,
     PathMtuChanged,
     ReachabilityChanged,
+    RouteChanged,
     UnreachableReason,
 )
 from pyxdp_gossip.problems import Faults
@@ -56,7 +58,7 @@ class Peers:
         log: Any,
     ) -> None:
         self._address = address
-        self._interface = config.host.interface
+        self._config = config
         self._plane = config.dataplane
         # Without a multicast group, gossip is sent to these addresses from the start.
         self._configured: Sequence[Address] | None = (
@@ -128,11 +130,21 @@ class Peers:
         """Describes the active hosts that packets do not reach."""
         found: Faults = {}
         for host, reason in self._unreachable.items():
-            if self.reachable(host):
+            if index := self._routing.detour(host):
+                found |= problems.WAY_TO_OTHER_INTERFACE.faults(
+                    host=host,
+                    reason=UnreachableReason.NO_ROUTE.value,
+                    advice=advice_for_route(self._config, index),
+                )
+            elif self.reachable(host):
                 is_foreign = reason is UnreachableReason.FOREIGN
                 kind = problems.WAY_TO_OTHER_ENCAPSULATION if is_foreign else problems.WAY_TO
                 found |= kind.faults(host=host, reason=reason.value, tunnel_traffic=self._tunnel)
         return found
+
+    def route_of(self, host: int) -> RouteChanged:
+        """Returns the event that informs the gossip core of the current route to a host."""
+        return RouteChanged(host, is_usable=not self._routing.detour(host))
 
     def on_path_mtu_changed(self, event: PathMtuChanged) -> None:
         """Applies the measured MTU of the path to a host. Warns if client packets would not fit."""
@@ -144,7 +156,7 @@ class Peers:
         else:
             text = (
                 f"packets of more than {mtu} bytes do not reach host {event.host}: a device "
-                f"between the hosts has a smaller MTU than {self._interface}"
+                f"between the hosts has a smaller MTU than {self._config.host.interface}"
             )
             self._log.warning("path too small", text=text, peer=event.host, mtu=mtu)
 

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address
 from typing import Final, NamedTuple
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.dataplane.checks.interface_hint import advice_for_route
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError
@@ -117,6 +118,18 @@ class Routing:
         """Returns the MTU of a host's header template, or None if it has no template."""
         peer = self._peers.get(host)
         return peer.template.mtu if peer and peer.template else None
+
+    def detour(self, host: int) -> int:
+        """Returns the index of the interface towards a host if no stray can reach it, or else 0.
+
+        The data path sends only on the uplinks. A host behind another interface can therefore only
+        be reached through the flood group.
+        """
+        peer = self._peers.get(host)
+        if not (peer and peer.neighbour) or self._dataplane.settings.config.gossip.flood_group:
+            return 0
+        index = peer.neighbour.interface_index
+        return 0 if self._dataplane.uplink_at(index) else index
 
     def change_secrets(self, secrets: list[bytes]) -> None:
         """Derives the cookies of sent and accepted packets from new gossip keys."""
@@ -304,10 +317,10 @@ class Routing:
         uplink = self._dataplane.uplink_at(hop.interface_index) if hop else None
         if hop is not None and uplink is None:
             names = " or ".join(one.name for one in self._dataplane.uplinks)
+            advice = advice_for_route(self._dataplane.settings.config, hop.interface_index)
             self.error = (
-                f"the route to host {host} at {peer.address} does not use {names}, so packets for "
-                "that host are sent to all hosts; in [host] interfaces, list both the interface to "
-                "the clients and the interface to the other hosts"
+                f"the route to host {host} at {peer.address} does not use {names}, so only the "
+                f"flood group can reach that host; {advice}"
             )
         elif hop is not None and uplink is not None and peer.is_reachable:
             template = self._template(

@@ -211,10 +211,8 @@ class OwnerChecker:
         return {kind: limit.available(now) // cost for kind, limit in self._query_limits.items()}
 
     def _others(self) -> list[Member]:
-        """Returns the hosts that may own a session, and that can decapsulate a stray."""
-        return [
-            one for one in self._members if one.state.active and not one.has_other_encapsulation
-        ]
+        """Returns the hosts that may own a session, and to which a stray can be tunnelled."""
+        return [one for one in self._members if one.state.active and one.has_tunnel]
 
     def _owner(self, packet: EventRecord) -> Member | None:
         """Returns the session's owner according to the table, or None if it is unreachable.

@@ -119,6 +119,7 @@ class Member:
     is_tunnel_blocked: bool = False  # Whether the peer reports that no path probe reaches it.
     tunnel_blocked_at: int = 0  # When the peer first reported the blocked tunnel.
     has_other_encapsulation: bool = False  # Whether the peer uses a different tunnel format.
+    lacks_route: bool = False  # Whether this host's data path has no route to the peer.
     # Maps each host that accuses this peer to the time of its latest accusation.
     accusers: dict[int, int] = field(default_factory=dict)
 
@@ -128,9 +129,14 @@ class Member:
         return self.state in AGENT_RUNNING
 
     @property
+    def has_tunnel(self) -> bool:
+        """Whether this host can send tunnel packets that the peer can decapsulate."""
+        return not (self.has_other_encapsulation or self.lacks_route)
+
+    @property
     def is_unreachable(self) -> bool:
         """Whether packets that are forwarded to the peer fail to arrive."""
-        return self.fails_probes or self.is_tunnel_blocked or self.has_other_encapsulation
+        return self.fails_probes or self.is_tunnel_blocked or not self.has_tunnel
 
     @property
     def supports_path_probes(self) -> bool:

@@ -210,6 +210,7 @@ class MemberTable:
         fails_probes: bool | None = None,
         is_tunnel_blocked: bool | None = None,
         has_other_encapsulation: bool | None = None,
+        lacks_route: bool | None = None,
     ) -> None:
         """Updates the reasons why an active host is unreachable. None leaves a reason unchanged."""
         was_unreachable = member.is_unreachable
@@ -219,6 +220,8 @@ class MemberTable:
             member.is_tunnel_blocked = is_tunnel_blocked
         if has_other_encapsulation is not None:
             member.has_other_encapsulation = has_other_encapsulation
+        if lacks_route is not None:
+            member.lacks_route = lacks_route
         if member.is_unreachable != was_unreachable:
             self._on_reachability_changed(member)
             self.emit_reachability(member)
@@ -256,6 +259,7 @@ class MemberTable:
         """Emits the member's reachability, after a change or when the member is active again."""
         reason = UnreachableReason.DEAF if member.is_tunnel_blocked else UnreachableReason.UNHEARD
         reason = UnreachableReason.FOREIGN if member.has_other_encapsulation else reason
+        reason = UnreachableReason.NO_ROUTE if member.lacks_route else reason
         self._emit(ReachabilityChanged(member.host, reason if member.is_unreachable else None))
 
     def lose(self, member: Member) -> None:

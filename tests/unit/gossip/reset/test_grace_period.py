@@ -20,6 +20,7 @@ from pyxdp_gossip.gossip.events import (
     ReachabilityChanged,
     ResetWanted,
     RetransmitWanted,
+    RouteChanged,
     SocketQueryAnswered,
     SocketQueryWanted,
 )
@@ -413,6 +414,18 @@ def test_path_that_recovers_during_a_stall_is_used_again(stalled: int, carried: 
     hosts[stalled].runs = True
     pop.run(3000)
     assert carries_all_sizes(hosts[0], 2)[-1]
+
+
+def test_host_without_a_usable_route_is_not_queried() -> None:
+    """A query would take the kernel's route, and find an owner that no stray reaches."""
+    pop, (first, _) = settled(1, 2)
+    first.core.handle_event(RouteChanged(2, is_usable=False), pop.now)
+    miss(pop, first)
+    assert run_until_reset(pop, first, LATEST_MS) <= AT_ONCE_MS
+    assert not any(isinstance(row, SocketQueryWanted) for row in first.events)
+    first.core.handle_event(RouteChanged(2, is_usable=True), pop.now)
+    pop.run(1)
+    assert reachability(first, 2) == [False, True]
 
 
 def test_unreachable_path_is_reported_again_when_its_host_returns() -> None:
