@@ -455,8 +455,13 @@ class Agent:
             self._reattach(now)
 
     def _miss_totals(self) -> MissTotals:
+        plane, slots = self.dataplane, self._context.services
+        outcomes = plane.maps.outcomes
+        sent = sum(map(outcomes.agent_resets, slots)), sum(map(outcomes.kernel_resets, slots))
         return MissTotals(
-            self.core.counters.misses_dropped, self.dataplane.reports.statistics().passed_lost
+            self.core.counters.misses_dropped,
+            plane.reports.statistics().passed_lost,
+            None if plane.attachments.uncounted_resets else sent,
         )
 
     def _reattach(self, now: int) -> None:

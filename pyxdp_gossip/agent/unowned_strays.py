@@ -10,6 +10,8 @@ owns them. The check counts these resets in a short window, and rules out their 
   retransmit, and count when the XDP program resets them.
 * A few clients always send on connections that ended long ago, so the resets must amount to a
   share of this host's own sessions.
+* The stack may have a connection that no XDP program can find, as behind a data plane that
+  translates without conntrack. So the count never exceeds the resets that the kernel really sent.
 * The clients of a failed host have no owner either, so nothing counts for a while after a failure.
 
 A slow stream of forged data can still look like real clients. The agent therefore only reports the
@@ -21,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from pyxdp_gossip.event_records import needs_agent_in
+from pyxdp_gossip.event_records import needs_agent_in, session_in
 from pyxdp_gossip.gossip.events import ResetWanted
 from pyxdp_gossip.units import NS_PER_S
 
@@ -33,15 +35,18 @@ AFTER_FAILURE_NS: Final = 120 * NS_PER_S
 
 
 class MissTotals(NamedTuple):
-    """Counters that only increase.
+    """Counters that only increase while the services stay the same.
 
     Attributes:
         unqueried: the misses that exceeded the rate limit for socket queries.
         lost: the packets of failed hosts' sessions that the XDP program passed on for a reset.
+        sent: the resets that the kernel sent in reply to the agent's replays, and all its other
+            resets. It is None if the kernel does not allow counting them.
     """
 
     unqueried: int
     lost: int
+    sent: tuple[int, int] | None
 
 
 class UnownedStraysCheck:
@@ -56,7 +61,8 @@ class UnownedStraysCheck:
     def __init__(self, read_totals: Callable[[], MissTotals]) -> None:
         self._read_totals = read_totals
         self._totals = read_totals()
-        self._agent_resets = 0
+        # The rate limit for socket queries bounds the size of this set.
+        self._agent_resets: set[bytes] = set()
         self._xdp_resets_before = 0
         self._window_ends_at: int | None = None
         # The clock starts at boot, and a reboot also leaves this host's clients without an owner.
@@ -68,7 +74,8 @@ class UnownedStraysCheck:
 
     def on_reset_wanted(self, event: ResetWanted, now: int) -> None:
         """Counts a client that the agent resets, if the client has sent data."""
-        self._agent_resets += not (event.is_lost or needs_agent_in(event.record))
+        if not (event.is_lost or needs_agent_in(event.record)):
+            self._agent_resets.add(session_in(event.record))
         self._window_ends_at = self._window_ends_at or now + WINDOW_NS
 
     def check(self, xdp_resets: int, sessions: int, now: int) -> int:
@@ -89,7 +96,11 @@ class UnownedStraysCheck:
 
     def _end_window(self, xdp_resets: int) -> int:
         before, self._totals = self._totals, self._read_totals()
-        by_agent = self._agent_resets - (self._totals.unqueried - before.unqueried)
+        by_agent = len(self._agent_resets) - (self._totals.unqueried - before.unqueried)
         by_xdp = xdp_resets - self._xdp_resets_before - (self._totals.lost - before.lost)
-        self._agent_resets, self._xdp_resets_before, self._window_ends_at = 0, xdp_resets, None
+        if self._totals.sent and before.sent:
+            by_agent = min(by_agent, self._totals.sent[0] - before.sent[0])
+            by_xdp = min(by_xdp, self._totals.sent[1] - before.sent[1])
+        self._agent_resets.clear()
+        self._xdp_resets_before, self._window_ends_at = xdp_resets, None
         return max(0, by_agent) + max(0, by_xdp)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import ExitStack, closing
 
 from pyxdp_gossip.agent.unowned_strays import WINDOW_NS
 from pyxdp_gossip.popbox import Box, names
@@ -15,7 +16,7 @@ from tests.box.control import request
 from tests.box.host_commands import command
 from tests.box.host_state import problems
 from tests.box.kept import MakeBox
-from tests.box.traffic import start_storm
+from tests.box.traffic import Connection, start_storm
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 TWO_RACKS = """
@@ -26,6 +27,19 @@ table bridge racks {
     iifname { h3, h4 } oifname { h1, h2 } ip daddr 224.0.0.0/4 drop
   }
 }
+"""
+# As with Cilium's data plane, neither a socket nor conntrack has the addresses that XDP sees.
+STATELESS_NAT = """
+table ip stateless {{
+  chain in {{
+    type filter hook prerouting priority -350
+    ip saddr {client} notrack ip saddr set {other}
+  }}
+  chain out {{
+    type filter hook output priority -350
+    ip daddr {other} notrack ip daddr set {client}
+  }}
+}}
 """
 
 
@@ -88,6 +102,23 @@ def test_scan_and_failed_host_are_not_reported_as_a_second_pop(make_box: MakeBox
         box.set_next_hops([1])
         wait_for(lambda: crowd.broken_so_far() >= 30, "the resets of the failed host's clients")
         outlast_window()
+
+
+def test_live_connections_that_no_program_finds_are_not_reported(make_box: MakeBox) -> None:
+    box = make_box(hosts=2)
+    rules = STATELESS_NAT.format(client=names.client_address(1).ipv4, other="192.0.2.99")
+    box.run_in(box.host_namespace(1), ["nft", "-f", "-"], rules)
+    box.set_next_hops([1])
+    with ExitStack() as stack:
+        made = [stack.enter_context(closing(Connection(box).connect())) for _ in range(20)]
+        box.start_agents()
+        assert {one.ask() for one in made} == {1}
+        ends_at = time.monotonic() + WINDOW_NS / NS_PER_S + 1
+        while time.monotonic() < ends_at:
+            assert {one.ask() for one in made} == {1}
+            time.sleep(0.2)
+        assert box.agent_stats(1)["gossip"]["clients_told"] >= len(made)
+        assert "unowned_strays" not in problems(box, 1)
 
 
 def test_deleted_route_is_restored_logged_and_reported(make_box: MakeBox) -> None:
