@@ -116,18 +116,20 @@ def _unicast(texts: Iterable[str]) -> Iterator[Address]:
 
 
 def admit(
-    selected: Iterable[Selected], present: Collection[Service], unreachable: Mapping[Service, str]
+    selected: Collection[Selected], present: Collection[Service], unreachable: Mapping[Service, str]
 ) -> list[Selected]:
     """Sets the obstacle of each Service that cannot be kept as a whole.
 
-    If the services do not all fit, the Services that are kept already come first. The smaller ones
-    come next, so that all nodes agree, and so that one huge Service displaces no other.
+    The services that the agent has keep their places. If the others do not all fit, the Services
+    that are kept already come first. The smaller ones come next, so that all nodes agree, and so
+    that one huge Service displaces no other.
 
     Args:
         present: the services that the agent has.
         unreachable: maps the services that the agent would refuse to the reason.
     """
-    found, kept = [], set[Service]()
+    found = []
+    kept = {service for one in selected for service in one.services}.intersection(present)
     for one in sorted(
         selected, key=lambda one: (one.services.isdisjoint(present), len(one.services), one.uid)
     ):

@@ -20,7 +20,7 @@ from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.kubernetes import controller, janitor, mirror, removal, secret
 from pyxdp_gossip.kubernetes.controller import Controller
-from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, admit, select
+from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, Selected, admit, select
 from pyxdp_gossip.kubernetes.files import AgentFiles
 from pyxdp_gossip.kubernetes.labels import BOOT, READY
 from pyxdp_gossip.kubernetes.mirror import NAME
@@ -225,6 +225,24 @@ def test_a_service_is_skipped_whole_and_displaces_none_that_is_kept() -> None:
 
     assert kept(()) == {sizes["small"], sizes["medium"]}
     assert kept(selected[2].services) == {sizes["small"], sizes["large"]}
+
+
+def test_growing_service_takes_no_place_of_a_larger_one() -> None:
+    def selected(*sizes: int) -> list[Selected]:
+        objects = [
+            balancer(f"198.51.100.{number}", ports=[{"port": 1 + port} for port in range(size)])
+            for number, size in enumerate(sizes, 1)
+        ]
+        return select(map(core_v1.Service.from_dict, objects), OWN, keep_all=False)
+
+    def admitted(size: int) -> list[tuple[int, bool]]:
+        found = admit(selected(size, large), present, {})
+        return [(len(one.services), bool(one.obstacle)) for one in found]
+
+    large = SERVICES_MAX - 100
+    present = {one for each in selected(10, large) for one in each.services}
+    assert admitted(100) == [(100, False), (large, False)]
+    assert admitted(101) == [(10, True), (large, False)]
 
 
 def test_each_skipped_service_gets_one_event_and_the_others_are_kept(
