@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar
@@ -18,6 +19,7 @@ from typing import Any, Final, Generic, TypeVar
 import httpx2
 from lightkube import ApiError, AsyncClient, KubeConfig
 from lightkube import ConfigError as ClientConfigError
+from lightkube.core.selector import build_selector
 
 from pyxdp_gossip.errors import HostError
 
@@ -110,17 +112,42 @@ class Mirror(Generic[Object]):
         version = listing.resourceVersion
         self._on_change()
         while True:
-            watch = self._client.watch(self._kind, resource_version=version, **self._query)
+            watch = self._watch(version)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(WATCH_S), contextlib.aclosing(watch):
                     async for change, one in watch:
                         version = one.metadata.resourceVersion
+                        if change == "BOOKMARK":
+                            continue
                         if change == "DELETED":
                             objects.pop(one.metadata.uid, None)
                         else:
                             objects[one.metadata.uid] = one
                         self._on_change()
             self._retry_s = RETRY_MIN_S
+
+    def _watch(self, version: str) -> Any:
+        """Returns a generator of the changes and bookmarks after a resource version.
+
+        A bookmark advances the version although no selected object has changed (KEP-956). Without
+        bookmarks, the version expires in a busy cluster, and the next watch needs a new list. The
+        server sends one two seconds before `timeoutSeconds` (nextBookmarkTime() in
+        k8s.io/apiserver). lightkube's `watch` cannot request them, so its generic client is used.
+        """
+        labels, fields = self._query.get("labels"), self._query.get("fields")
+        params = {
+            "allowWatchBookmarks": "true",
+            "timeoutSeconds": math.ceil(WATCH_S),
+            "resourceVersion": version,
+            "labelSelector": build_selector(labels) if labels else None,
+            "fieldSelector": build_selector(fields, for_fields=True) if fields else None,
+        }
+        generic, namespace = self._client._client, self._query.get("namespace")
+        return generic.watch(
+            generic.prepare_request(
+                "list", self._kind, namespace=namespace, watch=True, params=params
+            )
+        )
 
 
 def status_of(error: BaseException) -> int:

@@ -27,6 +27,8 @@ PLURALS = (
     "events",
     "jobs",
 )
+# A bookmark is an empty object, which still has the fields that the schema requires.
+BOOKMARKS = {"endpointslices": {"addressType": "", "endpoints": None, "ports": None}}
 
 
 def merged(target: Any, patch: Any) -> Any:
@@ -116,7 +118,7 @@ class Handler(BaseHTTPRequestHandler):
         *_, before, last = url.path.split("/")
         query = {key: values[0] for key, values in parse_qs(url.query).items()}
         if "watch" in query:
-            return self._watch(last, int(query["resourceVersion"]))
+            return self._watch(last, query)
         if self.command == "POST":
             name = body["metadata"]["name"]
             is_new = name not in api.objects[last]
@@ -144,12 +146,16 @@ class Handler(BaseHTTPRequestHandler):
         name = found.get("metadata", {}).get("labels", {}).get("kubernetes.io/service-name", "")
         return name in self.path
 
-    def _watch(self, plural: str, since: int) -> None:
+    def _watch(self, plural: str, query: dict[str, str]) -> None:
+        since, version = int(query["resourceVersion"]), str(self.server.version)
         events: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self.server.watches.append((plural, events))
         for one in list(self.server.objects[plural].values()):
             if int(one["metadata"]["resourceVersion"]) > since:
                 events.put({"type": "MODIFIED", "object": one})
+        if query.get("allowWatchBookmarks") == "true":
+            empty = {"metadata": {"resourceVersion": version}, **BOOKMARKS.get(plural, {})}
+            events.put({"type": "BOOKMARK", "object": empty})
         self.send_response(200)
         self.end_headers()
         while True:

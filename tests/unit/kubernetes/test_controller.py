@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import os
+import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from ipaddress import ip_address
@@ -388,6 +389,24 @@ def test_deletion_is_noticed_after_an_outage_an_expired_watch_and_a_new_token(
     api.rotate_token("second")
     api.status = 0
     wait_for(lambda: agent.vips == [], "the deletion")
+
+
+def test_next_watch_begins_at_the_last_bookmark(
+    api: FakeApi, start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mirror, "WATCH_S", 0.2)
+    _, agent = start()
+    api.put("events", "unrelated", {})
+    version = api.version
+
+    def has_advanced() -> bool:
+        paths = [path for _, path in api.requests if "/services" in path]
+        return any(int(one) >= version for one in re.findall(r"Version=(\d+)", paths[-1]))
+
+    wait_for(has_advanced, "a watch from a later version")
+    assert sum("/services" in path and "watch" not in path for _, path in api.requests) == 1
+    api.put("services", "later", balancer("198.51.100.2"))
+    wait_for(lambda: agent.vips == ["198.51.100.1", "198.51.100.2"], "the later Service")
 
 
 def test_label_and_lease_follow_the_agent(api: FakeApi, start: Start) -> None:
