@@ -35,6 +35,7 @@ updateStrategy:
 config: ""
 
 # Set no CPU limit: a throttled agent delays the packets that it forwards.
+# The session tables grow to at most a quarter of a memory limit.
 resources:
   requests:
     cpu: 100m

@@ -7,6 +7,8 @@ import contextlib
 import mmap
 import os
 from collections.abc import Iterator
+from functools import cache
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -67,8 +69,28 @@ def _limit_files(cgroups: Path, listing: str) -> Iterator[Path]:
     for line in listing.splitlines():
         _, controllers, name = line.split(":", 2)
         group = Path(name.lstrip("/"))
+        if not controllers:
+            group = _find_cgroup(cgroups, group, os.getpid())
         for folder in (group, *group.parents):
             if not controllers:
                 yield cgroups / folder / "memory.max"
             elif "memory" in controllers.split(","):
                 yield cgroups / controllers / folder / "memory.limit_in_bytes"
+
+
+@cache
+def _find_cgroup(cgroups: Path, named: Path, pid: int) -> Path:
+    """Returns a process's cgroup v2 relative to the mount point, given its name in /proc.
+
+    In a container, that name is relative to the container's cgroup namespace. But the agent needs
+    the host's hierarchy mounted, in which the name leads elsewhere (cgroup_namespaces(7)). The
+    cgroup is then found by its `cgroup.procs`, which has the ids of the reader's PID namespace.
+    """
+    if not (cgroups / "cgroup.procs").exists():
+        return named
+    everywhere = (Path(folder) for folder, _, _ in os.walk(cgroups))
+    for folder in chain([cgroups / named], everywhere):
+        with contextlib.suppress(OSError):  # The cgroup is missing or threaded.
+            if str(pid) in (folder / "cgroup.procs").read_text().split():
+                return folder.relative_to(cgroups)
+    return named
