@@ -62,6 +62,8 @@ spec:
               type: Unconfined
             appArmorProfile:
               type: Unconfined
+            seLinuxOptions:
+              type: spc_t
           volumeMounts:
             - name: config
               mountPath: /etc/pyxdp-gossip

@@ -79,3 +79,10 @@ def test_it_works_as_a_subchart(tmp_path):
     objects = render({CHART.name: {"enabled": True, "image": "ours"}}, tmp_path)
     assert agents(objects)["template"]["spec"]["containers"][0]["image"] == "ours"
     assert render({CHART.name: {"enabled": False}}, tmp_path) == []
+
+
+def test_containers_that_use_bpf_have_the_selinux_type_for_it():
+    containers = agents(render({"image": "ours"}))["template"]["spec"]["containers"]
+    assert [one["securityContext"]["seLinuxOptions"] for one in containers] == [
+        {"type": "spc_t"}
+    ] * 2

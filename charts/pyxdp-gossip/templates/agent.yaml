@@ -95,6 +95,8 @@ spec:
             # The default profiles forbid bpf() (seccomp), and pins below /sys/fs/bpf (AppArmor).
             seccompProfile: {type: Unconfined}
             appArmorProfile: {type: Unconfined}
+            # SELinux's default type for containers may use neither bpf() nor the node's files.
+            seLinuxOptions: {type: spc_t}
           volumeMounts:
             - {name: settings, mountPath: /etc/pyxdp-gossip, readOnly: true}
             - {name: pins, mountPath: /sys/fs/bpf}
@@ -120,6 +122,7 @@ spec:
             capabilities: {drop: [ALL], add: [BPF]}
             seccompProfile: {type: Unconfined}
             appArmorProfile: {type: Unconfined}
+            seLinuxOptions: {type: spc_t}
           volumeMounts:
             - {name: pins, mountPath: /sys/fs/bpf}
             - {name: run, mountPath: /run/pyxdp-gossip, readOnly: true}
