@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import os
+import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from ipaddress import ip_address
@@ -20,7 +21,7 @@ from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.kubernetes import controller, janitor, mirror, removal, secret
 from pyxdp_gossip.kubernetes.controller import Controller
-from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, admit, select
+from pyxdp_gossip.kubernetes.desired import KEEP, SERVICE_NAME, Selected, admit, select
 from pyxdp_gossip.kubernetes.files import AgentFiles
 from pyxdp_gossip.kubernetes.labels import BOOT, READY
 from pyxdp_gossip.kubernetes.mirror import NAME
@@ -227,6 +228,24 @@ def test_a_service_is_skipped_whole_and_displaces_none_that_is_kept() -> None:
     assert kept(selected[2].services) == {sizes["small"], sizes["large"]}
 
 
+def test_growing_service_takes_no_place_of_a_larger_one() -> None:
+    def selected(*sizes: int) -> list[Selected]:
+        objects = [
+            balancer(f"198.51.100.{number}", ports=[{"port": 1 + port} for port in range(size)])
+            for number, size in enumerate(sizes, 1)
+        ]
+        return select(map(core_v1.Service.from_dict, objects), OWN, keep_all=False)
+
+    def admitted(size: int) -> list[tuple[int, bool]]:
+        found = admit(selected(size, large), present, {})
+        return [(len(one.services), bool(one.obstacle)) for one in found]
+
+    large = SERVICES_MAX - 100
+    present = {one for each in selected(10, large) for one in each.services}
+    assert admitted(100) == [(100, False), (large, False)]
+    assert admitted(101) == [(10, True), (large, False)]
+
+
 def test_each_skipped_service_gets_one_event_and_the_others_are_kept(
     api: FakeApi, start: Start
 ) -> None:
@@ -370,6 +389,24 @@ def test_deletion_is_noticed_after_an_outage_an_expired_watch_and_a_new_token(
     api.rotate_token("second")
     api.status = 0
     wait_for(lambda: agent.vips == [], "the deletion")
+
+
+def test_next_watch_begins_at_the_last_bookmark(
+    api: FakeApi, start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mirror, "WATCH_S", 0.2)
+    _, agent = start()
+    api.put("events", "unrelated", {})
+    version = api.version
+
+    def has_advanced() -> bool:
+        paths = [path for _, path in api.requests if "/services" in path]
+        return any(int(one) >= version for one in re.findall(r"Version=(\d+)", paths[-1]))
+
+    wait_for(has_advanced, "a watch from a later version")
+    assert sum("/services" in path and "watch" not in path for _, path in api.requests) == 1
+    api.put("services", "later", balancer("198.51.100.2"))
+    wait_for(lambda: agent.vips == ["198.51.100.1", "198.51.100.2"], "the later Service")
 
 
 def test_label_and_lease_follow_the_agent(api: FakeApi, start: Start) -> None:
