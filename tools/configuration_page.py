@@ -23,7 +23,8 @@ Numbers and booleans may be in quotes, and words such as `"TCP"` in any letter c
 value are ignored, except in a path. An IPv6 address may be in brackets. A list may be one value, or
 one string with commas: `port = "80, 443"`. Entries may repeat or overlap if they agree. A
 `[[service]]` for a single VIP or a narrower prefix overrides the keys that it sets, and inherits
-the others from the wider prefix.
+the others from the wider prefix. A value with two readings, such as `500.000` or `"8,080"`, is
+refused.
 """
 
 

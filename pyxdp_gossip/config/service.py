@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain, groupby, product
 from operator import attrgetter
@@ -19,7 +19,7 @@ from typing import Any, Final
 from pyxdp_gossip.config.announce import CHECK
 from pyxdp_gossip.config.dataplane import FORWARD
 from pyxdp_gossip.config.schema import Setting, toml_of
-from pyxdp_gossip.config.summary import collapse, format_prefix
+from pyxdp_gossip.config.summary import format_prefix
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import (
     FLAG,
@@ -31,7 +31,7 @@ from pyxdp_gossip.config.value_types import (
     one_or_list,
 )
 from pyxdp_gossip.errors import ConfigError, abbreviate_list
-from pyxdp_gossip.session import PORT_MAX, Address, Forward, Service, address_of
+from pyxdp_gossip.session import PORT_MAX, Address, Forward, Prefix, Service, address_of
 
 # The maximum number of services per host. Each host sends its whole list to every peer.
 SERVICES_MAX: Final = 4096
@@ -133,20 +133,21 @@ def read_services(tables: Sequence[TableReader], forward: Forward) -> tuple[Serv
 def _expand(table: TableReader) -> Iterator[tuple[Service, _Listing]]:
     values = table.values(KEYS)
     prefixes = dict.fromkeys(values["vip"])
-    ports = dict.fromkeys(chain.from_iterable(dict.fromkeys(values["port"])))
+    port_ranges = dict.fromkeys(values["port"])
     protocols = dict.fromkeys(values["protocol"])
     for name in ("quic", "sessions"):
         if values[name] and "udp" not in protocols:
             raise table.reject(name, 'applies only to UDP, but `protocol` is "tcp"; remove the key')
     if values["check"] == "tcp" and "tcp" not in protocols:
         raise table.reject("check", '"tcp" cannot check a UDP service; use a URL or "none"')
-    # Count the services before expanding the prefixes, because a prefix such as a /64 has too many
+    # Count the services before expanding anything, because a prefix such as a /64 has too many
     # addresses to expand.
-    count = sum(prefix.num_addresses for prefix in collapse(prefixes)) * len(ports) * len(protocols)
+    count = _count(map(_numbers_of, prefixes)) * _count(port_ranges) * len(protocols)
     if count > SERVICES_MAX:
         vips = abbreviate_list(list(map(format_prefix, prefixes)))
         cause = f"{vips} with these ports and protocols expands to"
         raise _too_many(table, cause, count)
+    ports = dict.fromkeys(chain.from_iterable(port_ranges))
     options = {name: values[name] for name in OPTIONS if table.has(name)}
     widths: dict[Address, int] = {}
     for prefix in prefixes:
@@ -156,6 +157,21 @@ def _expand(table: TableReader) -> Iterator[tuple[Service, _Listing]]:
             widths[vip] = min(prefix.num_addresses, widths.get(vip, SERVICES_MAX))
     for vip, port, protocol in product(widths, ports, protocols):
         yield Service(vip, port, protocol), _Listing(table, widths[vip], options)
+
+
+def _numbers_of(prefix: Prefix) -> range:
+    """Returns a prefix's addresses as numbers, which differ between the IP versions."""
+    first = prefix.version << 128 | int(prefix.network_address)
+    return range(first, first + (1 << prefix.max_prefixlen - prefix.prefixlen))
+
+
+def _count(ranges: Iterable[range]) -> int:
+    """Returns how many numbers are in any of the ranges, which may overlap."""
+    count = end = 0
+    for one in sorted(ranges, key=attrgetter("start")):
+        count += max(0, one.stop - max(one.start, end))
+        end = max(end, one.stop)
+    return count
 
 
 def _too_many(table: TableReader, cause: str, count: int) -> ConfigError:

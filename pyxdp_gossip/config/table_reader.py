@@ -118,10 +118,11 @@ class TableReader:
     def get(self, key: str, kind: ValueType[Any], default: Any = ABSENT) -> Any:
         """Returns a key's value, or `default` if the key is missing.
 
-        If no `default` is passed, a missing key raises ConfigError.
+        If no `default` is passed, a missing key raises ConfigError. A key whose default is the
+        empty tuple may be written as an empty list.
         """
         value = self._data.get(key)
-        if value is None and default is not ABSENT:
+        if (value is None and default is not ABSENT) or (value in ([], ()) and default == ()):
             return default
         try:
             return kind.read(value)

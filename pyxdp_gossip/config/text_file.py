@@ -11,6 +11,7 @@ import tomllib
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from pyxdp_gossip.config.value_types import parse_float
 from pyxdp_gossip.errors import ConfigError
 
 CONFIG_MAX: Final = 1 << 22
@@ -104,7 +105,7 @@ def parse_toml(text: str, label: str) -> dict[str, Any]:
         ConfigError: the text is not valid TOML. The message names the line, and the likely cause.
     """
     try:
-        return tomllib.loads(text)
+        return tomllib.loads(text, parse_float=parse_float)
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{label}: not valid TOML: {error}{_hint(text, error)}") from None
     except (ValueError, RecursionError) as error:  # A number is too long, or nesting is too deep.

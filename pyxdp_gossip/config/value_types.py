@@ -2,7 +2,8 @@
 """Defines the valid values of configuration keys, and converts them to Python objects.
 
 Templates and people spell one value in many ways. Every spelling that has a single meaning is
-accepted here, for all keys of a type: `" 443 "` is 443, and `"TCP"` is `["tcp"]`.
+accepted here, for all keys of a type: `" 443 "` is 443, and `"TCP"` is `["tcp"]`. A spelling
+with two meanings is refused, and the message names both.
 """
 
 from __future__ import annotations
@@ -25,6 +26,10 @@ Value = TypeVar("Value", covariant=True)
 INTERFACE_NAME: Final = re.compile(r"[^\s/:]{1,127}")
 # Matches a number in quotes. Helm holds numbers as floats, and writes 1000000 as 1e+06.
 QUOTED_NUMBER: Final = re.compile(r"[0-9]+(_[0-9]+)*(\.0|(\.[0-9]+)?[eE]\+?[0-9]+)?")
+# These match numbers whose point or comma may separate thousands.
+WITH_POINT: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
+WITH_COMMA: Final = re.compile(r"(?<![0-9])[1-9][0-9]{0,2},[0-9]{3}(?![0-9])")
+UNSET_WORDS: Final = ("none", "null", "nil", "undefined", "undef", "false")
 BRACKETED_IPV6: Final = re.compile(r"\[([^]]*:[^]]*)\](/[0-9]+)?")
 WITH_PORT: Final = re.compile(r"([^:]+|\[.+\]):[0-9]+")
 ZERO_PADDED_IPV4: Final = re.compile(r"(?=(.*\.)?0[0-9])[0-9]+(\.[0-9]+){3}")
@@ -69,10 +74,20 @@ def is_keyword(value: object, word: str) -> bool:
     return isinstance(value, str) and value.lower() == word
 
 
+def parse_float(text: str) -> float | str:
+    """Converts a TOML float. One that may be an integer with thousands stays text for `integer`."""
+    return text if WITH_POINT.fullmatch(text) else float(text)
+
+
 def integer(low: int, high: int) -> ValueType[int]:
     """Returns the type of an integer in low..high. It may be in quotes, or end in `.0`."""
 
     def read(value: Any) -> int:
+        if isinstance(value, str) and WITH_POINT.fullmatch(value):
+            raise ExplainedError(
+                f"{value} is ambiguous, because the point may separate thousands; write "
+                f"{value.replace('.', '')} or {float(value):g}"
+            )
         if isinstance(value, str) and QUOTED_NUMBER.fullmatch(value):
             value = float(value)  # This is exact up to 2**53, which is far above every limit.
         require(isinstance(value, int | float) and not isinstance(value, bool))
@@ -131,6 +146,12 @@ def one_or_list(item: ValueType[Value]) -> ValueType[tuple[Value, ...]]:
             raise ExplainedError(f"{entry!r} is not {item.allowed}") from None
 
     def read(value: object) -> tuple[Value, ...]:
+        for number in WITH_COMMA.findall(value) if isinstance(value, str) else ():
+            if _is_valid(item, joined := number.replace(",", "")):
+                raise ExplainedError(
+                    f"{number} is ambiguous, because the comma may separate thousands; write "
+                    f'"{joined}" for one number, or "{number.replace(",", ", ")}" for two'
+                )
         entries = _entries(value)
         require(bool(entries))
         return tuple(map(read_entry if len(entries) > 1 else item.read, entries))
@@ -138,10 +159,23 @@ def one_or_list(item: ValueType[Value]) -> ValueType[tuple[Value, ...]]:
     return ValueType(f"{item.allowed}, or a list of them", read)
 
 
+def _is_valid(kind: ValueType[Any], value: object) -> bool:
+    try:
+        kind.read(value)
+    except ValueError:
+        return False
+    return True
+
+
 def texts(allowed: str) -> ValueType[list[str]]:
     """Returns the type of a list of strings, which may be empty or be written as one string."""
 
     def read(value: object) -> list[str]:
+        if isinstance(value, str) and value.lower() in UNSET_WORDS:
+            raise ExplainedError(
+                f"{value!r} is ambiguous, because templates write it for a value that is not set; "
+                f'write [] for no entry, or ["{value}"] if that is the name'
+            )
         entries = _entries(value)
         require(all(isinstance(entry, str) for entry in entries))
         return [entry.strip() for entry in entries]
@@ -203,7 +237,7 @@ def _address(value: str) -> Address:
 def _prefix(value: str) -> Prefix:
     require(isinstance(value, str) and "%" not in value)
     if "/" not in value:
-        return ip_network(_address(value))
+        return ip_network(_address(value).packed)
     explain_address(value)
     written = ip_interface(without_brackets(value))
     if written.ip != written.network.network_address:

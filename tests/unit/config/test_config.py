@@ -183,7 +183,7 @@ WRONG = [
     ("dataplane", {"mss": 32768}, "mss is 32768"),
     ("dataplane", {"mss": True}, "mss is True"),
     ("dataplane", {"mss": "all"}, "mss is 'all'"),
-    ("dataplane", {"cpus": []}, r"cpus is \[\], expected a list of 1 to 128 integers in 0"),
+    ("dataplane", {"cpus": [-1]}, r"cpus is \[-1\], expected a list of 1 to 128 integers in 0"),
     ("dataplane", {"cpus": [2, -1]}, r"cpus: -1 "),
     ("dataplane", {"cpus": [8192]}, "cpus is "),
     ("dataplane", {"cpus": [True]}, "cpus is "),

@@ -47,7 +47,6 @@ def test_the_interface_is_the_first_uplink(host: dict[str, Any], uplinks: tuple[
 @pytest.mark.parametrize(
     ("host", "gossip", "said"),
     [
-        ({"interfaces": []}, OTHERS, "[host] interfaces is []"),
         ({"interfaces": ["eth0", "an interface"]}, OTHERS, "[host] interfaces: 'an interface'"),
         ({"interface": "eth2", "interfaces": ["eth0"]}, OTHERS, "add eth2"),
         ({"interfaces": ["eth0", "eth1"]}, OTHERS, "[host] address: "),

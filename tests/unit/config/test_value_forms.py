@@ -105,7 +105,7 @@ def test_value_is_read_like_its_plain_form(setting: str, written: object, plain:
         ("service.vip", [PREFIX] * 20 + ["www"], "vip: 'www'"),
         ("service.vip", "[198.51.100.1]", "vip is"),
         ("service.port", "80,,443", "port: ''"),
-        ("service.port", "1.000", "port is"),
+        ("service.port", "1.000", "write 1000 or 1"),
         ("service.port", "1e999", "port is"),
         ("service.port", float("nan"), "port is"),
         ("service.members", ["10.8.0.11"], r"belongs in \[gossip\]"),
@@ -216,3 +216,49 @@ def test_keygen_add_keeps_a_comment_that_is_not_ascii(
     assert CliRunner().invoke(cli, ["keygen", "--add", str(path)]).exit_code == 0
     assert read_text(path).startswith("# Z\xfcrich\n")
     assert [key.id for key in parse_keys(read_text(path), "file")] == ids
+
+
+def load_text(folder: Path, port: str = "443", more: str = "") -> Config:
+    path = folder / "pop.toml"
+    service = f'[[service]]\nvip = "198.51.100.1"\nprotocol = "tcp"\nport = {port}'
+    path.write_text(f"{service}\n[gossip]\ninsecure = true\n{more}\n")
+    return Config.load(path)
+
+
+@pytest.mark.parametrize(
+    ("port", "more", "readings"),
+    [
+        ("443", "[table]\nsessions_v4 = 500.000", "write 500000 or 500$"),
+        ("443", '[dataplane]\nflood_rate_pps = "50.000"', "write 50000 or 50$"),
+        ("[80, 8.443]", "", "write 8443 or 8.443$"),
+        ('"8,080"', "", 'write "8080" for one number, or "8, 080" for two'),
+        ('"80, 8,443"', "", 'write "8443" for one number, or "8, 443" for two'),
+        ("443", 'members = "None"', r'write \[\] for no entry, or \["None"\]'),
+    ],
+)
+def test_value_with_two_readings_is_refused_with_both(
+    tmp_path: Path, port: str, more: str, readings: str
+) -> None:
+    with pytest.raises(ConfigError, match=f"is ambiguous.*{readings}"):
+        load_text(tmp_path, port, more)
+
+
+@pytest.mark.parametrize(
+    ("port", "ports"), [("500.0", [500]), ('"80,443"', [80, 443]), ('"8, 443"', [8, 443])]
+)
+def test_number_with_one_reading_is_accepted(tmp_path: Path, port: str, ports: list[int]) -> None:
+    assert [one.port for one in load_text(tmp_path, port).services] == ports
+
+
+@pytest.mark.parametrize(
+    "setting", ["dataplane.hand_off_exempt", "dataplane.cpus", "host.interfaces", "gossip.members"]
+)
+def test_empty_list_is_the_same_as_no_key(setting: str) -> None:
+    assert load_value(setting, []) == load()
+
+
+def test_overlapping_ranges_are_counted_without_expanding_them() -> None:
+    ranges = [f"{first}-{first + 60_000}" for first in range(1, 5001)]
+    vips = ["2001:db8::/64", "2001:db8::1", PREFIX, "198.51.100.1", "198.51.100.4"]
+    with pytest.raises(ConfigError, match=f"expands to {65_000 * (2**64 + 5):,} services"):
+        load(service=[SERVICE | {"vip": vips, "port": ranges}])
