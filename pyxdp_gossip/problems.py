@@ -345,6 +345,14 @@ TOO_BIG: Final = _declare(
     'set the MTU to {size} or more on all hosts, or set [dataplane] mss = "auto"',
     "See [MTU](network.md#mtu).",
 )
+MERGED_LOST: Final = _declare(
+    "merged_lost",
+    WARNING,
+    "uploads are slow after next hops change, because TCP packets that were merged before generic "
+    "XDP cannot be forwarded",
+    "run `{commands}`",
+    "Stays listed for a minute. See [the causes](limits.md#merged-packets).",
+)
 ANSWERS_LOST: Final = _declare(
     "answers_lost",
     WARNING,

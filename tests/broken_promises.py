@@ -66,6 +66,14 @@ CHANGES: Final = (
         C_TEST.format("test_forward"),
     ),
     Change(
+        "an upload continues through a host whose device merges packets",
+        "csrc/bpf/lib/merged.h",
+        "if (devices->indexes[i] == ifindex)",
+        "if (devices->indexes[i] == ~ifindex)",
+        "tests/kernel/xdp/test_segmentation.py",
+        rebuild=True,
+    ),
+    Change(
         "a packet of a QUIC connection is not given to a server that does not know it",
         "csrc/packet/quic_session.h",
         "return type == XG_QUIC_HANDSHAKE ||",

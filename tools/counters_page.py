@@ -87,6 +87,8 @@ COUNTER_ADVICE: Final = {
     "loop_behind": f"Nothing while an agent restarts. {LOOPS}",
     "loop_lost": "Nothing after an agent was killed: clients retransmit. Otherwise report a bug.",
     "loop_stale": "Find out why the agent was frozen: a stopped process, or a suspended machine.",
+    "merged_lost": "If it keeps rising, `pyxdp-gossip status` has the command that turns merging "
+    "off ([limits.md](limits.md#merged-packets)).",
     "misdirected_dropped": "Nothing, if it is rare: clients retransmit. If it keeps rising, look "
     "for problems in `pyxdp-gossip status`.",
     "misdirected_flooded": "Nothing: another host's table was out of date, and is corrected.",
@@ -133,6 +135,7 @@ COUNTER_ADVICE: Final = {
     "path_probed": NOTHING,
     "probe_answered": NOTHING,
     "quic_forwarded": "Nothing: these packets kept a connection of another host alive.",
+    "segmented": NOTHING,
     "socket_events": NOTHING,
     "socket_events_lost": "Nothing, if it is rare. If it keeps rising, the agent gets too little "
     "CPU time.",

@@ -56,7 +56,7 @@ def measure(
     """
     assert plane.maps.udp_egress is not None
     egress = plane.maps.udp_egress.program_fd("xg_answers")
-    ingress, floor = plane.maps.program_fd("xg_redirect"), plane.maps.program_fd("xg_host_type")
+    ingress, floor = plane.maps.program_fd("xg_redirect"), plane.maps.program_fd("xg_ingress")
     known, new = (client, 30_000), (client, 30_001)
     udp, tcp = socket.IPPROTO_UDP, socket.IPPROTO_TCP
     reply = frame(udp, service, known, long_header_datagram(0xC0, CLIENT_ID, SERVER_ID))

@@ -18,7 +18,8 @@
  *    overrides the table and is claimed. The packet is then passed, or is a stray or a miss. Most
  *    segments of local sessions need no socket lookup (lib/open_sockets.h).
  * 5. forward() sends a stray to its owner. An AF_XDP loop transmits it if one is running and keeps
- *    up (lib/xsk_redirect.h). Otherwise this program encapsulates it (lib/tunnel.h).
+ *    up (lib/xsk_redirect.h). Otherwise this program encapsulates it (lib/tunnel.h). A packet
+ *    that GRO has merged is left to the tc filter, xg_ingress() (lib/merged.h).
  * 6. flood_miss() in lib/flood.h sends a miss to all other hosts within a rate limit, and notifies
  *    the agent.
  * 7. handle_from_peer() in lib/from_peer.h authenticates a tunnel packet and replies to probes and
@@ -55,6 +56,7 @@
 #include "bpf/lib/multi_buffer.h"
 #include "bpf/lib/portless.h"
 #include "bpf/lib/quic.h"
+#include "bpf/lib/segmentation.h"
 #include "bpf/lib/vlan_reply.h"
 
 /* Sends the packet to its owner. Returns XG_DECIDE_MISS if the owner has no header template yet. */
@@ -79,7 +81,8 @@ static __always_inline int forward(struct xdp_md *ctx, struct xg_config *cfg,
 		 * AF_XDP loop always uses a flow's default outer source port. So is a SYN: its
 		 * session is often just closing, and the loop would then have to drop it. */
 		if (cfg->has_loops && !packet->fragment && !packet->path &&
-		    verdict != XG_COUNT_syn_forwarded && redirect_to_xsk(ctx))
+		    verdict != XG_COUNT_syn_forwarded && !is_merged(ctx, packet) &&
+		    redirect_to_xsk(ctx))
 			return REDIRECTED;
 		return encapsulate_here(ctx, packet, found->template_index, 0, verdict);
 	}
@@ -363,7 +366,7 @@ static __always_inline int is_tunnel(const struct xg_config *cfg, const struct x
 
 static __always_inline int action_of(int verdict);
 
-/* Parses the frame and dispatches it. Returns a verdict or REDIRECTED. */
+/* Parses the frame and dispatches it. Returns a verdict, REDIRECTED or LEFT_TO_FILTER. */
 static __always_inline int handle(struct xdp_md *ctx)
 {
 	void *data = (void *)(long)ctx->data;
@@ -425,6 +428,8 @@ int xg_redirect(struct xdp_md *ctx)
 
 	if (verdict == REDIRECTED)
 		return XDP_REDIRECT;
+	if (verdict == LEFT_TO_FILTER)
+		return XDP_PASS;
 	if (verdict == XG_COUNT_probe_answered || verdict == XG_COUNT_too_big_answered)
 		verdict = tag_reply(ctx, verdict);
 	count(verdict);
@@ -476,25 +481,38 @@ int xg_question(struct xdp_md *ctx)
 	}
 }
 
-/* Sets the packet type to PACKET_HOST if the frame has this host's MAC address. It runs at tc
- * ingress, after the XDP program. veth marks a frame to the flood group as multicast before XDP
- * rewrites the frame's destination, and TCP would drop it for not being PACKET_HOST. */
-SEC("tc")
-int xg_host_type(struct __sk_buff *skb)
+/* Sets the packet type to PACKET_HOST if the frame has this host's MAC address. veth marks a frame
+ * to the flood group as multicast before XDP rewrites the frame's destination, and TCP would drop
+ * it for not being PACKET_HOST. */
+static __always_inline void restore_host_type(struct __sk_buff *skb)
 {
+	struct xg_config *cfg = the_config();
 	__u8 difference = 0, destination[6];
-	struct xg_config *cfg;
 
-	if (skb->pkt_type == 0)		/* Nearly all packets are already PACKET_HOST. */
-		return -1;	/* TC_ACT_UNSPEC continues as if this program were absent. */
-	cfg = the_config();
 	if (!cfg || bpf_skb_load_bytes(skb, 0, destination, sizeof(destination)))
-		return -1;
+		return;
 	for (int i = 0; i < 6; i++)
 		difference |= destination[i] ^ cfg->mac[i];
 	if (difference == 0)
 		bpf_skb_change_type(skb, 0);
-	return -1;
+}
+
+/* The tc ingress filter, which runs after the XDP program on a veth and in generic mode.
+ * TC_ACT_UNSPEC continues as if this program were absent. */
+SEC("tc")
+int xg_ingress(struct __sk_buff *skb)
+{
+	struct merged_frame *frame = take_merged_frame(skb);
+	int verdict;
+
+	if (!frame) {
+		if (skb->pkt_type != 0)	/* Nearly all packets are already PACKET_HOST. */
+			restore_host_type(skb);
+		return TC_ACT_UNSPEC;
+	}
+	verdict = send_merged(skb, frame);
+	count(verdict);
+	return action_of(verdict) == XDP_TX ? TC_ACT_REDIRECT : TC_ACT_SHOT;
 }
 
 /* Delivers a frame to the stack as if an interface had received it, so that the firewall and the

@@ -3,8 +3,8 @@
  * Lists every data-path counter, with a sentence that describes it.
  *
  * Each frame that reaches the XDP program gets exactly one verdict from XG_VERDICTS. The XDP
- * program counts the verdict, or the AF_XDP loop does if the frame was redirected. So the verdict
- * counters add up to the number of frames, except for frames still in the loop's ring.
+ * program counts the verdict, or the AF_XDP loop or tc filter to which it left the frame. So the
+ * verdict counters add up to the number of frames, except for frames still in the loop's ring.
  * XG_SIDE_COUNTERS count other events.
  *
  * The middle column is the only place that defines the XDP action for a verdict. Python reads this
@@ -56,6 +56,7 @@
 	X(fragment_no_frames, DROP, "An oversized packet. AF_XDP had no buffers to fragment it.") \
 	X(too_big_answered, TX, "A packet over the tunnel's MTU. Its sender got an ICMP error.") \
 	X(too_big, DROP, "A packet over the tunnel's MTU. No ICMP error could be sent.") \
+	X(merged_lost, DROP, "A merged TCP packet that could not be segmented for the tunnel.") \
 	X(no_checksum, DROP, "A packet without a checksum, which the IPv6 tunnel needs.") \
 	X(no_headroom, DROP, "A packet for which the driver left no room for tunnel headers.") \
 	X(overtaken, DROP, "A frame whose table entry changed while it was queued for AF_XDP.") \
@@ -93,6 +94,7 @@
 	X(handed_over, "Frames that the XDP program redirected to an AF_XDP loop.") \
 	X(loop_behind, "Frames that XDP sent itself because the AF_XDP loop was stopped or busy.") \
 	X(flood_copies, "Unicast packets sent to hosts that multicast does not reach.") \
+	X(segmented, "Merged TCP packets that the kernel segmented for the tunnel.") \
 	X(fragments_sent, "Fragments that the AF_XDP loops sent.") \
 	X(fragments_lost, "Fragments that an AF_XDP loop could not send.") \
 	X(flood_copies_lost, "Unicast copies of a packet for all hosts that could not be sent.") \

@@ -138,7 +138,20 @@ class Attachments:
         # program must not add the tag to replies.
         if attached.mode != "native":
             self._set_reply_vlan(uplink, attached, None)
+        self._set_segmentation(device.index, attached)
         return attached.mode
+
+    def _set_segmentation(self, index: int, attached: Attached) -> None:
+        """Lets the tc filter send merged packets in generic mode (csrc/bpf/lib/merged.h)."""
+        if attached.mode == "skb":
+            # Most devices merge nothing, and need no filter. The others then report `merged_lost`.
+            with contextlib.suppress(HostError):
+                self._attach_filter(index)
+                attached.has_filter = True
+        devices = self._maps.by_name["generic_devices"]
+        generic = (key for key, one in self._attached.items() if one.mode == "skb")
+        indexes = b"".join(key.to_bytes(4, sys.byteorder) for key in generic)
+        devices.update(bytes(4), indexes.ljust(devices.value_size, b"\0"))
 
     def _update_udp_egress(self, index: int) -> None:
         """Attaches the UDP egress program if a service needs it, and otherwise detaches it."""
@@ -226,7 +239,7 @@ class Attachments:
         return found
 
     def _attach_filter(self, index: int) -> None:
-        netlink.attach_filter(index, self._maps.redirect.program_fd("xg_host_type"), FILTER_NAME)
+        netlink.attach_filter(index, self._maps.redirect.program_fd("xg_ingress"), FILTER_NAME)
 
     # ---- Programs of the previous agent ----
 
@@ -247,7 +260,7 @@ class Attachments:
         ):
             self._attached[device.index] = Attached(
                 xdp=link,
-                has_filter=device.kind == "veth",
+                has_filter=device.kind == "veth" or libbpf.attached_mode(device.index) == "skb",
                 flood_group=FloodGroup(uplink.link.index, group) if group else None,
             )
 

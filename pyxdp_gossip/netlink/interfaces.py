@@ -89,7 +89,6 @@ ETHTOOL_GTXCSUM = 0x16
 ETHTOOL_GSTRINGS = 0x1B
 ETHTOOL_GFLAGS = 0x25
 ETHTOOL_GPFLAGS = 0x27
-ETHTOOL_GGRO = 0x2B
 ETHTOOL_GCHANNELS = 0x3C
 ETH_FLAG_RXVLAN = 1 << 8
 ETH_SS_PRIV_FLAGS = 2
@@ -314,12 +313,6 @@ def has_tx_checksum_offload(name: str) -> bool | None:
     """Returns whether TX checksum offload is enabled, or None if the driver does not report it."""
     reply = _ethtool(name, ETHTOOL_GTXCSUM, 8)
     return None if reply is None else reply[4:8] != bytes(4)
-
-
-def has_gro(name: str) -> bool:
-    """Returns whether GRO is enabled on the interface."""
-    reply = _ethtool(name, ETHTOOL_GGRO, 8)
-    return reply is not None and reply[4:8] != bytes(4)
 
 
 def has_rx_vlan_offload(name: str) -> bool:

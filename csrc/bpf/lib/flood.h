@@ -36,12 +36,23 @@ static __always_inline int flood(struct xdp_md *ctx, const struct xg_config *cfg
 				 const struct xg_packet *packet, __u8 mark)
 {
 	/* Only the loop can send copies to the hosts that the flood group does not reach. */
-	if (cfg->flood_copies && !packet->fragment && redirect_to_xsk(ctx))
+	if (cfg->flood_copies && !packet->fragment && !is_merged(ctx, packet) &&
+	    redirect_to_xsk(ctx))
 		return REDIRECTED;
 	if (cfg->flood_template == XG_NO_TEMPLATE)
 		return relay(ctx, cfg, packet, mark);
 	return encapsulate(ctx, packet, cfg->flood_template, XG_MARK_FLOOD | mark,
 			   XG_COUNT_miss_flooded);
+}
+
+/* Applies a rate limit to a miss. A merged packet counts as the full-sized segments that it holds.
+ * The function is not inlined, because its caller is on the deepest call chain. */
+static __noinline int may_flood(struct xdp_md *ctx, const struct xg_config *cfg,
+				const struct xg_packet *packet, __u32 limit)
+{
+	__u32 packets = is_merged(ctx, packet) ? 1 + packet->ip_len / CLIENT_MTU : 1;
+
+	return rate_limit_allows_many(cfg, limit, packets);
 }
 
 /* Floods a miss within the rate limit, and notifies the agent, which queries the other hosts. The
@@ -86,7 +97,7 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 		mark |= XG_MARK_NO_AGENT |
 			(retransmit == RETRANSMIT_QUERY ? XG_MARK_RETRANSMIT : 0);
 	}
-	if (!rate_limit_allows(cfg, is_new ? XG_LIMIT_NEW : XG_LIMIT_SEEN))
+	if (!may_flood(ctx, cfg, packet, is_new ? XG_LIMIT_NEW : XG_LIMIT_SEEN))
 		return is_new ? XG_COUNT_miss_over_budget_new : XG_COUNT_miss_over_budget_seen;
 	record_miss(ctx, packet, hash);
 	/* The agent is not notified of a TCP reset, because a reset needs no reply. */

@@ -437,10 +437,11 @@ static __always_inline int dedup_miss(const struct xg_packet *packet, __u64 hash
 	return dedup_event(hash, DEDUP_MISS);
 }
 
-/* Returns whether a rate limit allows one more packet. It uses the generic cell rate algorithm
- * (GCRA), with one 64-bit timestamp per limit. Two CPUs may race for the same token, which is
- * acceptable because the limit only guards against packet storms. */
-static __always_inline int rate_limit_allows(const struct xg_config *cfg, __u32 limit)
+/* Returns whether a rate limit allows one more packet, and then charges it for `packets`. It uses
+ * the generic cell rate algorithm (GCRA), with one 64-bit timestamp per limit. Two CPUs may race
+ * for the same token, which is acceptable because the limit only guards against packet storms. */
+static __always_inline int rate_limit_allows_many(const struct xg_config *cfg, __u32 limit,
+						  __u32 packets)
 {
 	__u64 *full_at = bpf_map_lookup_elem(&rate_limits, &limit);
 	__u64 now = bpf_ktime_get_ns();
@@ -453,8 +454,13 @@ static __always_inline int rate_limit_allows(const struct xg_config *cfg, __u32 
 	start = *full_at > now ? *full_at : now;
 	if (start - now > cfg->rate_burst_ns)
 		return 0;
-	*full_at = start + cfg->rate_interval_ns[XG_MASKED(limit, XG_RATE_LIMITS - 1)];
+	*full_at = start + packets * cfg->rate_interval_ns[XG_MASKED(limit, XG_RATE_LIMITS - 1)];
 	return 1;
+}
+
+static __always_inline int rate_limit_allows(const struct xg_config *cfg, __u32 limit)
+{
+	return rate_limit_allows_many(cfg, limit, 1);
 }
 
 #endif

@@ -12,6 +12,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "bpf/lib/fragments.h"
+#include "bpf/lib/merged.h"
 #include "bpf/lib/oversized.h"
 #include "packet/header_template.h"
 #include "bpf/lib/session_maps.h"
@@ -58,21 +59,25 @@ static __always_inline int handle_no_headroom(struct xdp_md *ctx, const struct x
 }
 
 /* Replaces the packet's Ethernet header with header template `index`. The IP header must be at
- * packet->l3_offset. Returns `verdict` on success, the verdict for a failure, or REDIRECTED. */
+ * packet->l3_offset. Returns `verdict` on success, the verdict for a failure, REDIRECTED or
+ * LEFT_TO_FILTER. */
 static __always_inline int encapsulate_here(struct xdp_md *ctx, const struct xg_packet *packet,
 					    __u32 index, __u8 mark, int verdict)
 {
 	struct xg_template *tmpl = bpf_map_lookup_elem(&templates, &index);
-	void *data = (void *)(long)ctx->data;
-	void *end = (void *)(long)ctx->data_end;
+	void *data, *end;
 	__u32 inner_sum;
 
 	if (!tmpl || tmpl->len == 0 || tmpl->len > XG_TEMPLATE_BYTES)
 		return XG_COUNT_miss_no_flood;
+	if (is_merged(ctx, packet) && leave_to_filter(ctx, packet, index, mark, verdict))
+		return LEFT_TO_FILTER;
 	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu) {
 		verdict = handle_too_big(ctx, packet, index, mark, xg_inner_mtu(tmpl));
 		goto not_sent_here;
 	}
+	data = (void *)(long)ctx->data;
+	end = (void *)(long)ctx->data_end;
 	if (xg_sum_for(tmpl, data + XG_MASKED(packet->l3_offset, 0x7ff), end, packet, &inner_sum))
 		return XG_COUNT_no_checksum;
 	if (move_head(ctx, (int)packet->l3_offset - (int)tmpl->len)) {

@@ -20,6 +20,7 @@ from pyxdp_gossip.agent.health.host_checks import (
     ListenerCheck,
     UdpReplyCheck,
     descriptors_exhausted,
+    merged_lost,
 )
 from pyxdp_gossip.agent.health.load import Load, LoadSampler
 from pyxdp_gossip.agent.health.lost_replies import LostRepliesCheck
@@ -207,6 +208,8 @@ class Health:
             self._load = self._sampler.sample(
                 self._context.plane.reports.statistics().as_dict(), now
             )
+            lost = merged_lost(self._context.plane, self._load.increases)
+            self._monitor.raise_transient(lost, now, time.time())
             report = host_report(*self.run_checks(now), is_ready=self._accepts_new_sessions)
             self._core.handle_event(ReportUpdated(report), now)
 

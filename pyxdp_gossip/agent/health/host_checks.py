@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from functools import cache
+from shlex import quote
 from typing import Any, Final
 
 from pyxdp_gossip import netlink, problems
@@ -157,6 +158,33 @@ def clients_unseen(plane: Dataplane, index: int) -> Faults:
     except OSError:  # The interface was deleted after the route lookup.
         name = "NAME"
     return problems.CLIENTS_UNSEEN.faults(interfaces=names, name=name)
+
+
+# `merged_lost` is reported if this many packets are lost between two reports. A slow upload loses
+# one per retransmission timeout. A single loss may be a segment that only looked merged.
+MERGED_LOST_MIN: Final = 3
+
+
+def merged_lost(plane: Dataplane, increases: Mapping[str, int]) -> Faults:
+    """Describes the loss of merged packets, if the increases of the counters show it."""
+    if increases.get("merged_lost", 0) < MERGED_LOST_MIN:
+        return {}
+    generic = [one for one in plane.uplinks if plane.attachments.for_uplink(one).mode == "skb"]
+    names = [name for one in generic for name in merging_devices(one.device)]
+    commands = (f"ethtool -K {quote(name)} gro off lro off rx-gro-hw off" for name in names)
+    return problems.MERGED_LOST.faults(commands="; ".join(commands))
+
+
+def merging_devices(device: netlink.Link) -> list[str]:
+    """Returns the names of the devices whose settings decide whether a device gets merged packets.
+
+    hv_netvsc copies its settings to each virtual function that Azure gives it, and so overwrites
+    those of the function (netvsc_set_features() and netvsc_register_vf(), Linux 6.1).
+    """
+    if device.kind != "hv_netvsc":
+        with suppress(HostError):  # The remedy then names only the device itself.
+            return netlink.lowest_devices(device.index) or [device.name]
+    return [device.name]
 
 
 # `HostSettingsCheck` caches its warnings for this long, because the `top` command requests them

@@ -31,7 +31,7 @@ from pyxdp_gossip.dataplane.drivers.quirks import (
 )
 from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.netlink import Link, has_gro, lowest_devices, private_flags, xdp_ports
+from pyxdp_gossip.netlink import Link, private_flags, xdp_ports
 from pyxdp_gossip.netlink.device import has_xdp_xmit
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of
@@ -114,16 +114,6 @@ def offloads(setup: Setup) -> Iterator[SettingFault]:
     name, device, mode = setup.uplink.name, setup.uplink.device, setup.mode
     if tags := double_tag_remedy(setup.uplink.link, device, mode):
         yield SettingFault(f"packets that the XDP program sends on {name} get two VLAN tags", tags)
-    # A generic XDP program disables GRO on its own device (netif_elide_gro() in
-    # include/linux/netdevice.h, Linux 7.3), but not on the lower devices. A packet that GRO has
-    # merged there exceeds the path MTU once it is encapsulated, so the client gets one "too big"
-    # error after another.
-    below = lowest_devices(device.index) if mode == "skb" else ()
-    if merging := [one for one in below if has_gro(one)]:
-        yield SettingFault(
-            f"GRO merges packets on a device below {name}, so large strays are lost",
-            "; ".join(f"ethtool -K {quote(one)} gro off" for one in merging),
-        )
     is_one_of_several = setup.config is not None and len(setup.config.host.uplinks) > 1
     if device.kind == "veth":
         yield from _peer_checksum_offload(setup.uplink)

@@ -44,6 +44,7 @@ NEED_A_KERNEL = {
     "loop_stale",
     "loop_lost",
     "chain_refused",
+    "merged_lost",
 }
 OF_OTHER_FORMATS = {"no_checksum"}  # tests/golden/formats.py
 NEED_A_LOOP = {"fragmented"}  # tests/golden/fragmenting.py

@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests moved uploads through a host whose lower device merges packets before generic XDP runs.
+
+As in a cloud, the POP has an MTU of 1500 and no multicast. The agents have the file of `init`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from functools import partial
+from socket import SHUT_RDWR
+from typing import Final
+
+import pytest
+
+from pyxdp_gossip.popbox import names, network
+from pyxdp_gossip.popbox.agents import init_settings
+from pyxdp_gossip.popbox.processes import is_listening
+from tests.box.control import request
+from tests.box.kept import MakeBox
+from tests.box.packets.bulk import content, receive
+from tests.box.packets.bulk_pop import MTU, OTHER, OWNER, start_server, stray_connection
+from tests.box.pop import AGENTS, RunningPop, nothing_misdelivered
+from tests.box.traffic import Connection
+from tests.waiting import wait_for
+
+# Replaces eth0 with a macvlan above it. The timer lets the veth merge segments, as a NIC's
+# interrupt moderation does.
+STACK_DEVICES: Final = """
+ip link set eth0 down
+ip addr flush dev eth0
+ip addr flush dev lo scope global
+ip link set eth0 name low0 up
+ip link add eth0 link low0 type macvlan mode passthru
+ethtool -K low0 gro on
+unshare -m sh -ec 'mount -t sysfs sysfs /sys; echo 50000 > /sys/class/net/low0/gro_flush_timeout'
+"""
+# A classic BPF filter that matches every packet, and so ends the chain before the agent's filter.
+EARLIER_FILTER: Final = "tc filter add dev eth0 ingress prio 1 bpf bytecode '1,6 0 0 4294967295'"
+
+
+@pytest.fixture
+def pop(make_box: MakeBox) -> Iterator[RunningPop]:
+    box = make_box(hosts=2, proxy="none", mtu=MTU, multicast=False)
+    script = STACK_DEVICES + network.host_script(OTHER, None)
+    box.run_in(box.host_namespace(OTHER), ["sh", "-ec", script])
+    for server in [start_server(box, host) for host in box.host_ids]:
+        wait_for(partial(is_listening, server.pid, names.VIP_PORT), "the server listens")
+    with closing(RunningPop(box, AGENTS, init_settings(lowers_mss=True))) as made:
+        yield made
+
+
+def finish(connection: Connection) -> None:
+    assert receive(connection.socket, 32) == hashlib.sha256(content()).digest()
+
+
+def test_moved_upload_finishes_with_and_without_the_agent(pop: RunningPop) -> None:
+    with (
+        nothing_misdelivered(pop.box),
+        closing(stray_connection(pop, 4, b"U")) as first,
+        closing(stray_connection(pop, 6, b"U")) as second,
+    ):
+        first.socket.sendall(content())
+        finish(first)
+        with_agent = pop.count(OTHER, "segmented")
+        pop.box.kill_agent(OTHER)
+        second.socket.sendall(content())
+        finish(second)
+    assert 0 < with_agent < pop.count(OTHER, "segmented")
+    assert pop.count(OTHER, "merged_lost", "too_big", "too_big_answered") == 0
+    assert pop.count(OWNER, "segmented") == 0
+
+
+def test_lost_merged_packets_are_reported_and_the_remedy_works(pop: RunningPop) -> None:
+    """This is also the control: without the filter, the upload crawls until merging is off."""
+
+    def remedy() -> str:
+        problems = request(pop.box, OTHER, "status")["problems"]
+        return next((one["remedy"] for one in problems if one["code"] == "merged_lost"), "")
+
+    def send() -> None:
+        with suppress(OSError):
+            connection.socket.sendall(content())
+
+    host = pop.box.host_namespace(OTHER)
+    pop.box.run_in(host, ["sh", "-ec", EARLIER_FILTER])
+    with nothing_misdelivered(pop.box), closing(stray_connection(pop, 4, b"U")) as connection:
+        sender = threading.Thread(target=send)
+        sender.start()
+        try:
+            wait_for(remedy, "the problem")
+            command = remedy().split("`")[1]
+            assert command == "ethtool -K low0 gro off lro off rx-gro-hw off"
+            pop.box.run_in(host, ["sh", "-ec", command])
+            finish(connection)
+        finally:
+            with suppress(OSError):
+                connection.socket.shutdown(SHUT_RDWR)
+            sender.join()
+    assert pop.count(OTHER, "segmented") == 0

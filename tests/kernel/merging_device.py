@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs a data path in generic mode on a tap device, which receives packets as GRO leaves them.
+
+The tap has no TX offloads, so the kernel segments what the host sends and completes its checksums.
+This module avoids scapy, which the guests lack.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from tests.golden.world import OWN_MAC, VIPS
+from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest, host_under_test, own_namespaces
+from tests.model.data_path import World, parse
+from tests.model.formats import checksum
+
+TUNSETIFF: Final = 0x400454CA
+TAP_WITH_HEADER: Final = 0x0002 | 0x1000 | 0x4000  # IFF_TAP, IFF_NO_PI and IFF_VNET_HDR
+# struct virtio_net_hdr: flags, gso_type, hdr_len, gso_size, csum_start and csum_offset.
+HEADER: Final = struct.Struct("=BBHHHH")
+NEEDS_CSUM: Final = 1
+GSO_TYPES: Final = {4: 1, 6: 4}
+CHECKSUM_AT: Final = 16
+DEVICE_MTU: Final = 1600
+
+
+def with_partial_checksum(frame: bytes) -> bytes:
+    """Returns the frame with only the sum of the pseudo-header in its TCP checksum field."""
+    packet = parse(frame)
+    first, end = (12, 20) if packet.family == 4 else (8, 40)
+    addresses = frame[packet.l3 + first : packet.l3 + end]
+    partial = checksum(addresses + struct.pack("!HH", 6, len(frame) - packet.l4)) ^ 0xFFFF
+    at = packet.l4 + CHECKSUM_AT
+    return frame[:at] + partial.to_bytes(2) + frame[at + 2 :]
+
+
+class MergingDevice:
+    """The far end of the tap. Each method returns the frames that the host sends in response.
+
+    Attributes:
+        risen: The counters that the last frame has raised.
+    """
+
+    def __init__(self, host: HostUnderTest, fd: int) -> None:
+        self.host = host
+        self.risen: dict[str, int] = {}
+        self._fd = fd
+
+    def send(self, frame: bytes, segment_bytes: int = 0) -> list[bytes]:
+        """Sends a frame unchanged. With `segment_bytes` it is merged, as a hypervisor does it."""
+        gso_type = GSO_TYPES[parse(frame).family] if segment_bytes else 0
+        return self._exchange(HEADER.pack(0, gso_type, 0, segment_bytes, 0, 0) + frame)
+
+    def send_merged(self, frame: bytes, segment_bytes: int) -> list[bytes]:
+        """Sends a frame as GRO would have merged it from segments with this much data."""
+        packet = parse(frame)
+        gso_type = GSO_TYPES[packet.family]
+        header = HEADER.pack(NEEDS_CSUM, gso_type, 0, segment_bytes, packet.l4, CHECKSUM_AT)
+        return self._exchange(header + with_partial_checksum(frame))
+
+    def _exchange(self, data: bytes) -> list[bytes]:
+        before = self.host.plane.reports.statistics()
+        os.write(self._fd, data)  # The kernel handles the frame before this call returns.
+        after = self.host.plane.reports.statistics().since(before)
+        self.risen = {name: count for name, count in after.items() if count}
+        sent = []
+        while select.select([self._fd], [], [], 0)[0]:
+            sent.append(os.read(self._fd, 1 << 17)[HEADER.size :])
+        return [frame for frame in sent if not _is_membership_report(frame)]
+
+
+def _is_membership_report(frame: bytes) -> bool:
+    """Returns whether the frame is one of the kernel's own IGMP or MLD reports."""
+    return frame[:6].hex() in ("01005e000016", "333300000016")
+
+
+def _open_tap() -> int:
+    fd = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(fd, TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), TAP_WITH_HEADER))
+    return fd
+
+
+@contextmanager
+def merging_device(world: World, **changes: Any) -> Iterator[MergingDevice]:
+    """Yields the tap of an attached data path. The arguments are those of `host_under_test`."""
+    with own_namespaces() as make:
+        inside = make("h")
+        fd = inside.run(_open_tap)
+        try:
+            # Without a qdisc and a link-local address, all frames are sent at once, and none later.
+            inside.ip(f"link set {DEVICE} address {OWN_MAC.hex(':')} mtu {DEVICE_MTU}")
+            inside.ip(f"link set {DEVICE} addrgenmode none")
+            inside.exec(f"tc qdisc replace dev {DEVICE} root noqueue")
+            inside.ip(f"link set {DEVICE} arp off up")
+            inside.ip(f"addr add {VIPS[4]}/32 dev {DEVICE}")
+            inside.ip(f"route add default dev {DEVICE}")
+            with host_under_test(inside, world, mode="skb", **changes) as host:
+                host.set_flood()
+                inside.run(host.plane.attach_packets)
+                yield MergingDevice(host, fd)
+        finally:
+            os.close(fd)
