@@ -90,12 +90,14 @@ ETHTOOL_GSTRINGS = 0x1B
 ETHTOOL_GFLAGS = 0x25
 ETHTOOL_GPFLAGS = 0x27
 ETHTOOL_GGRO = 0x2B
+ETHTOOL_GRXRINGS = 0x2D
 ETHTOOL_GCHANNELS = 0x3C
 ETH_FLAG_RXVLAN = 1 << 8
 ETH_SS_PRIV_FLAGS = 2
 ETH_GSTRING_LEN = 32
 DRVINFO_BYTES = 196  # The size of struct ethtool_drvinfo.
 N_PRIV_FLAGS_AT = 176  # The offset of its field n_priv_flags.
+RXNFC_BYTES = 192  # The size of struct ethtool_rxnfc.
 # These kinds of devices install a native XDP program on the devices below them (bond_xdp_set() and
 # netvsc_vf_setxdp() in Linux 6.12).
 PASSES_XDP_DOWN = frozenset({"bond", "hv_netvsc"})
@@ -257,7 +259,10 @@ def _channels(name: str) -> tuple[int, int, int]:
     """Returns the RX and TX channels in use and the maximum for each, or zeros if unknown."""
     reply = _ethtool(name, ETHTOOL_GCHANNELS, 36)
     if reply is None:
-        return 0, 0, 0
+        # A driver without channels may use fewer queues than it allocated. sfc allocates 64, and
+        # reports those in use only as RX rings (efx_ethtool_get_rxnfc() in Linux 6.1).
+        rings = _ethtool(name, ETHTOOL_GRXRINGS, RXNFC_BYTES) or b""
+        return int.from_bytes(rings[8:16], sys.byteorder), 0, 0
     _, rx_max, tx_max, _, combined_max, rx, tx, _, combined = struct.unpack("=9I", reply)
     return rx + combined, tx + combined, min(rx_max, tx_max) + combined_max
 
