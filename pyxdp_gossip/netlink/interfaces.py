@@ -43,6 +43,7 @@ from pyxdp_gossip.netlink.messages import (
     IFLA_NUM_RX_QUEUES,
     IFLA_NUM_TX_QUEUES,
     IFLA_VLAN_ID,
+    IFLA_VLAN_PROTOCOL,
     LINK,
     build_request,
     nested,
@@ -72,6 +73,7 @@ IFF_UP = 0x1
 IFF_LOWER_UP = 0x10000  # The interface has carrier. Python's socket module lacks this constant.
 ALTIFNAMSIZ = 128
 MAC_BYTES = 6
+ETH_P_8021AD = b"\x88\xa8"
 # The error text for ENOBUFS when joining a group. By default the kernel allows only 20 group
 # memberships, and the memberships of deleted interfaces still count.
 TOO_MANY_GROUPS = "too many multicast groups are joined; raise sysctl net.ipv4.igmp_max_memberships"
@@ -122,6 +124,7 @@ class Link:
         below: The name of a VLAN device's parent device, or "".
         master: The index of the bridge, bond or other master that receives its packets, or 0.
         carrier_changes: The number of carrier changes, including those during driver resets.
+        is_802_1ad: Whether a VLAN device uses service tags (802.1ad) instead of 802.1Q.
     """
 
     index: int
@@ -138,6 +141,7 @@ class Link:
     vlan: int | None = None
     below: str = ""
     carrier_changes: int = field(default=0, compare=False)
+    is_802_1ad: bool = False
 
 
 def device_of(interface: Link) -> Link:
@@ -211,14 +215,17 @@ class VlanFields(TypedDict, total=False):
 
     vlan: int
     below: str
+    is_802_1ad: bool
 
 
 def _vlan_fields(values: dict[int, bytes], info: dict[int, bytes]) -> VlanFields:
     """Returns a VLAN device's tag and parent, or {} if the parent is in another namespace."""
     if string(info.get(IFLA_INFO_KIND)) != "vlan" or IFLA_LINK_NETNSID in values:
         return {}
+    data = nested(info.get(IFLA_INFO_DATA))
     return {
-        "vlan": number(nested(info.get(IFLA_INFO_DATA)).get(IFLA_VLAN_ID)),
+        "vlan": number(data.get(IFLA_VLAN_ID)),
+        "is_802_1ad": data.get(IFLA_VLAN_PROTOCOL) == ETH_P_8021AD,
         "below": socket.if_indextoname(number(values.get(IFLA_LINK))),
     }
 

@@ -25,7 +25,15 @@ def why_unusable(link: netlink.Link, uplinks: Collection[str] = ()) -> tuple[str
 
     A port of a bridge or bond is unusable, because the bridge or bond (its master) receives the
     port's packets before the stack does. Addresses, routes and neighbours belong to the master.
+
+    A VLAN device is usable only with a single 802.1Q tag, which is all that a header template has.
     """
+    if link.is_802_1ad or (link.below and netlink.link(link.below).below):
+        tags = "802.1ad tags" if link.is_802_1ad else "stacked VLAN tags"
+        return (
+            f"{link.name} has {tags}, which the agent cannot send",
+            "use an interface that is untagged, or has a single 802.1Q tag",
+        )
     if not link.master:
         return "", ""
     master = netlink.link(socket.if_indextoname(link.master))
