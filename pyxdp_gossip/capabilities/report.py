@@ -256,13 +256,13 @@ def native_xdp(facts: DeviceFacts) -> Feature:
         return Feature("native-xdp", "no", "", needs)
     if facts.obstacles:
         return Feature("native-xdp", "no", "", ", and ".join(facts.obstacles))
-    needs = needed_for("native", facts.driver, facts.kernel, facts.remedy)
+    needs = needed_for("native", facts.driver, facts.remedy)
     return _by_bit(facts, "native-xdp", XDP_BASIC, needs)
 
 
 def zero_copy(facts: DeviceFacts) -> Feature:
     """Reports AF_XDP zero-copy support. The result of a bind overrides the driver's feature bit."""
-    name, needs = "af-xdp-zero-copy", needed_for("zero_copy", facts.driver, facts.kernel)
+    name, needs = "af-xdp-zero-copy", needed_for("zero_copy", facts.driver)
     if facts.bound is True:
         return Feature(name, "yes", "a zero-copy bind succeeded")
     if facts.bound is False:
@@ -287,15 +287,13 @@ def zero_copy_buffers(facts: DeviceFacts) -> Feature:
 
 def multi_buffer(facts: DeviceFacts) -> Feature:
     """Reports support for frames that are larger than one buffer (rx-sg)."""
-    needs = needed_for("multi_buffer", facts.driver, facts.kernel)
+    needs = needed_for("multi_buffer", facts.driver)
     return _by_bit(facts, "multi-buffer", XDP_RX_SG, needs)
 
 
 def redirect(facts: DeviceFacts) -> Feature:
     """Reports whether packets received on the device can be redirected (XDP_REDIRECT)."""
-    return _by_bit(
-        facts, "redirect", XDP_REDIRECT, needed_for("native", facts.driver, facts.kernel)
-    )
+    return _by_bit(facts, "redirect", XDP_REDIRECT, needed_for("native", facts.driver))
 
 
 def ndo_xdp_xmit(facts: DeviceFacts) -> Feature:

@@ -72,27 +72,24 @@ def lacks_native(driver: str | None, kernel: str, is_offered: bool | None) -> st
     known = DRIVERS.get(driver or "")
     if is_offered or known is None:
         return ""
-    if release(known.native) > release(kernel):
-        return f"Linux {known.native} for {driver}"
     # This bit depends on the queue format alone (gve_set_netdev_xdp_features() in Linux 6.12).
     if driver == "gve" and is_offered is False:
         return "a machine type with the queue format GQI-QPL, or a newer kernel"
+    if release(known.native) > release(kernel):
+        return f"the {driver} driver of Linux {known.native} or newer"
     return ""
 
 
-def needed_for(feature: str, driver: str | None, kernel: str, remedy: str = "") -> str:
+def needed_for(feature: str, driver: str | None, remedy: str = "") -> str:
     """Returns the requirement for a missing feature, worded to complete the phrase "needs ...".
 
     Args:
         feature: The name of a field of `Since`.
         driver: The device's driver.
-        kernel: The release of the running kernel.
-        remedy: The command to suggest if this driver and kernel support the feature, or "".
+        remedy: The command to suggest if this driver supports the feature, or "".
     """
     known = DRIVERS.get(driver or "")
     since: str = getattr(known, feature) if known else ""
-    if since and release(since) > release(kernel):
-        return f"Linux {since} for {driver}"
     if since:
         return remedy or (
             f"the {driver} driver of Linux {since} or newer, or different device settings"

@@ -91,7 +91,8 @@ def test_auto_is_copy_mode_although_the_driver_has_zero_copy(driver: str) -> Non
 @pytest.mark.parametrize(
     ("kernel", "netdev", "needs", "because"),
     [
-        ("6.1.0", "not told", "Linux 6.4 for gve", "has no native XDP"),
+        ("6.1.0", "not told", "the gve driver of Linux 6.4 or newer", "has no native XDP"),
+        ("5.14.0-570.el9", NetdevFeatures(xdp=0), "queue format GQI-QPL", "has no native XDP"),
         ("6.12.0", NetdevFeatures(xdp=0), "queue format GQI-QPL", "has no native XDP"),
         (
             "6.12.0",
@@ -131,10 +132,10 @@ def test_a_missing_privilege_is_no_missing_feature() -> None:
     assert str(found["sockops"]) == "no: needs Linux 4.13 with CONFIG_CGROUP_BPF"
 
 
-def test_newer_kernel_is_advised_if_the_driver_gained_the_feature_later() -> None:
-    assert needed_for("zero_copy", "virtio_net", "6.1.0") == "Linux 6.13 for virtio_net"
-    assert "ice" in needed_for("zero_copy", "veth", "6.18.0")
-    assert needed_for("native", None, "6.18.0") == "another driver"
+def test_missing_feature_names_the_first_driver_that_has_it() -> None:
+    assert "virtio_net driver of Linux 6.13 or newer" in needed_for("zero_copy", "virtio_net")
+    assert "ice" in needed_for("zero_copy", "veth")
+    assert needed_for("native", None) == "another driver"
 
 
 @pytest.mark.parametrize(
