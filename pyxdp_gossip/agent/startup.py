@@ -20,6 +20,7 @@ from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.identity import underlay_address
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.dataplane.xsk_loops import needs_generic_mode
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.gossip import GossipCore, LocalHost
@@ -188,6 +189,12 @@ def log_attachment(plane: Dataplane, uplink: Uplink, log: Any) -> None:
         (log.info if missing.is_inherent else log.warning)("no AF_XDP", text=text, interface=name)
     if attached.refused_native:
         text = f"the XDP program runs in generic mode, which is slower: {attached.refused_native}"
+        if needs_generic_mode(device, plane.settings.config):
+            # A later start may get native mode, because generic_xdp_install() has turned LRO off.
+            text = (
+                f"the XDP program runs in generic mode, which {device.name} needs without "
+                'multicast; to keep this mode, set [dataplane] mode = "skb"'
+            )
         log.warning("generic mode", text=text, interface=name)
 
 

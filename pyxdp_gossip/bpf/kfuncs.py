@@ -22,6 +22,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -81,6 +82,13 @@ def link() -> Obstacle | None:
             if fd == -errno.EPERM:
                 return Obstacle.NO_PRIVILEGE
             return None if fd >= 0 and _use(CONNTRACK, module, fd) else Obstacle.NO_BTF
+
+
+@cache
+def can_pull_data() -> bool:
+    """Returns whether `link` finds the kfunc that moves a frame's headers into its first buffer."""
+    with _freed(lib.btf__load_vmlinux_btf()) as kernel:
+        return all(_type_id(kernel, name, lib.BTF_KIND_FUNC) for name in PULL_DATA)
 
 
 def kernel_has_struct(name: str) -> bool:

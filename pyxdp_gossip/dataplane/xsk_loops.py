@@ -17,6 +17,7 @@ from pyxdp_gossip.afxdp.plane import NoRedirectError, XskPlane
 from pyxdp_gossip.afxdp.umem import WHOLE_KIB_DRIVERS
 from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
 from pyxdp_gossip.bpf.kernel_release import running_release
+from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.settings import DataplaneSettings, xsk_mode
@@ -70,6 +71,15 @@ def plan_for(device: netlink.Link, mode: str) -> SocketPlan | NoLoop:
     size = frame_size_for(device.mtu, device.kind in WHOLE_KIB_DRIVERS)
     is_multi_buffer = needs_multi_buffer("long", True, device.mtu, size)
     return SocketPlan(mode, size, zero_copy.driver_frames(device.name), is_multi_buffer)
+
+
+def needs_generic_mode(device: netlink.Link, config: Config) -> bool:
+    """Returns whether native mode would leave the host with neither loops nor a flood group.
+
+    Nothing may advise native mode then, because its problem `no_af_xdp` advises generic mode.
+    """
+    floods_by_loops = config.gossip.flood_group is None and len(config.host.uplinks) == 1
+    return floods_by_loops and not _sockets_get_native_frames(device)
 
 
 def _sockets_get_native_frames(device: netlink.Link) -> bool:

@@ -11,6 +11,7 @@ from functools import cache
 from typing import Any, Final
 
 from pyxdp_gossip import netlink, problems
+from pyxdp_gossip.bpf.kfuncs import can_pull_data
 from pyxdp_gossip.dataplane.checks.faults import no_listener
 from pyxdp_gossip.dataplane.checks.host_settings import Check, SettingFault, Setup, checks_of
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -203,7 +204,8 @@ class HostSettingsCheck:
             present = Uplink(uplink.name)  # its MTU may have changed
         except (HostError, OSError):
             return []
-        setup = Setup(present, mode, settings.config, settings.address.version, settings.services)
+        version = settings.address.version
+        setup = Setup(present, mode, settings.config, version, settings.services, can_pull_data())
         found: list[tuple[Check, SettingFault]] = []
         for check in checks_of(is_first=uplink is self._plane.uplinks[0]):
             with suppress(HostError, OSError, RuntimeError):

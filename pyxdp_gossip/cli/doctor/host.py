@@ -13,7 +13,9 @@ from pyxdp_gossip.capabilities.report import Feature
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
 from pyxdp_gossip.dataplane.drivers.quirks import release
+from pyxdp_gossip.dataplane.xsk_loops import needs_generic_mode
 from pyxdp_gossip.errors import HostError, format_count
+from pyxdp_gossip.netlink import device_of
 
 KERNEL_MIN: Final = (6, 1)
 CAPABILITIES: Final = {
@@ -69,9 +71,16 @@ def _feature(context: CheckContext, feature: Feature) -> Finding:
         return Finding(feature.name, "problem", "no", f'set [dataplane] mode = "auto"; {remedy}')
     if feature.name == "af-xdp-zero-copy" and mode == "zero-copy":
         return Finding(feature.name, "problem", "no", f'set [dataplane] mode = "auto"; {remedy}')
+    if feature.name == "native-xdp" and _needs_generic_mode(context):
+        return Finding(feature.name, "ok", "no: this device needs generic mode without multicast")
     if feature.name in FALLBACKS:
         return Finding(feature.name, "warning", f"no: {FALLBACKS[feature.name]}", remedy)
     return Finding(feature.name, "ok", str(feature))
+
+
+def _needs_generic_mode(context: CheckContext) -> bool:
+    link, config = context.link, context.config
+    return link is not None and config is not None and needs_generic_mode(device_of(link), config)
 
 
 def missing_capabilities(context: CheckContext) -> list[str]:

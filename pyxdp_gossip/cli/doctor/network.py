@@ -12,7 +12,7 @@ from shlex import quote
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.network.sockets import bind_local
-from pyxdp_gossip.bpf import dispatcher, libbpf
+from pyxdp_gossip.bpf import dispatcher, kfuncs, libbpf
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding, State
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.summary import LISTED_MAX, prefixes_of, summarize
@@ -234,6 +234,9 @@ def settings(context: CheckContext) -> Iterator[Finding]:
         config,
         own.version if own else 4,
         config.services if config else (),
+        # A kernel that is too old to report native XDP refuses the program instead of hiding the
+        # headers from it (mlx5e_params_validate_xdp() in Linux 6.1).
+        reads_any_buffer=kfuncs.can_pull_data() or not context.features.auto,
     )
     for check in checks_of(is_first=not config or context.interface not in config.host.uplinks[1:]):
         if link or check.is_host_wide:

@@ -16,8 +16,9 @@ from pyxdp_gossip.session import Address, Service
 
 
 def small_mtu(
-    plane: DataplaneConfig, what: str, mtu: int, own_mtu: int, version: int, advice: str = ""
-) -> Fault | None:
+    plane: DataplaneConfig, what: str, mtu: int, own_mtu: int, version: int, advice: str = "",
+    *, mtu_max: int = 0,
+) -> Fault | None:  # fmt: skip
     """Returns a fault if a client's largest packet exceeds the MTU once it is encapsulated.
 
     Args:
@@ -25,17 +26,19 @@ def small_mtu(
         own_mtu: The MTU of this host's interface.
         version: The IP version that is used between the hosts.
         advice: Extra instructions for raising the MTU, if any are needed.
+        mtu_max: The largest MTU with which the driver keeps native XDP, or 0 for no limit.
     """
     overhead = plane.tunnel.overhead(version)
-    if mtu >= CLIENT_MTU + overhead or mss_fits(plane.mss, own_mtu, mtu, overhead):
+    needed = CLIENT_MTU + overhead
+    if mtu >= needed or mss_fits(plane.mss, own_mtu, mtu, overhead):
         return None
     mss4, mss6 = announced_mss("auto", mtu, overhead)
     mss = f"{min(mss4, mss6)}" if mtu < own_mtu else f'"auto" ({mss4} over IPv4, {mss6} over IPv6)'
+    larger = "" if 0 < mtu_max < needed else f"set its MTU to {needed} or more{advice}, or "
     return (
         f"{what} has an MTU of {mtu}, so strays of more than {mtu - overhead} bytes do not fit "
         "into the tunnel",
-        f"set its MTU to {CLIENT_MTU + overhead} or more{advice}, or set [dataplane] mss = {mss}; "
-        "see docs/network.md",
+        f"{larger}set [dataplane] mss = {mss}; see docs/network.md",
     )
 
 

@@ -17,12 +17,7 @@ from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.bpf.mounts import OWN_MOUNTS, is_private
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import small_mtu
-from pyxdp_gossip.dataplane.drivers.native_xdp import (
-    MLX5_HIDES_HEADERS_BEFORE,
-    MLX5_HIDES_HEADERS_FROM,
-    STRIDING,
-    disable_striding,
-)
+from pyxdp_gossip.dataplane.drivers.native_xdp import STRIDING, disable_striding, largest_mtu
 from pyxdp_gossip.dataplane.drivers.quirks import (
     KEEP_PROGRAM,
     double_tag_remedy,
@@ -49,6 +44,7 @@ class Setup:
         config: The configuration, or None if `doctor` was run without one.
         version: The IP version that is used between the hosts.
         services: The services of the configuration or of the running agent.
+        reads_any_buffer: Whether the program also finds headers behind a frame's first buffer.
     """
 
     uplink: Uplink
@@ -56,6 +52,7 @@ class Setup:
     config: Config | None
     version: int
     services: Collection[Service]
+    reads_any_buffer: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +101,10 @@ def mtu(setup: Setup) -> Iterator[SettingFault]:
     if setup.config is None:
         return
     name, size = setup.uplink.name, setup.uplink.link.mtu
-    advice = max((mtu_advice(one, setup.mode) for one in _native_devices(setup)), default="")
-    if fault := small_mtu(setup.config.dataplane, name, size, size, setup.version, advice):
+    plane, devices = setup.config.dataplane, _native_devices(setup)
+    advice = max((mtu_advice(one, setup.mode) for one in devices), default="")
+    limit = largest_mtu(devices)
+    if fault := small_mtu(plane, name, size, size, setup.version, advice, mtu_max=limit):
         yield SettingFault(*fault, {"mtu": size})
 
 
@@ -175,9 +174,7 @@ def driver(setup: Setup) -> Iterator[SettingFault]:
 
 def hidden_headers(setup: Setup) -> Iterator[SettingFault]:
     """Checks for mlx5 with jumbo frames, where the XDP program may not see any packet's headers."""
-    if not MLX5_HIDES_HEADERS_FROM <= running_release() < MLX5_HIDES_HEADERS_BEFORE:
-        return
-    for device in _native_devices(setup):
+    for device in () if setup.reads_any_buffer else _native_devices(setup):
         if (command := disable_striding(device)) and private_flags(device.name).get(STRIDING):
             yield SettingFault(
                 f"at an MTU of {device.mtu}, the XDP program cannot read the packets of "

@@ -11,7 +11,8 @@ from shlex import quote
 from typing import Final, NamedTuple
 
 from pyxdp_gossip.dataplane.drivers.kernel_support import lacks_native
-from pyxdp_gossip.netlink import Link, xdp_ports
+from pyxdp_gossip.dataplane.drivers.quirks import resets_link
+from pyxdp_gossip.netlink import Link, device_of, xdp_ports
 from pyxdp_gossip.netlink.device import XDP_BASIC, native_refusal, offers
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of
 
@@ -20,18 +21,21 @@ class Limits(NamedTuple):
     """A driver's requirements for attaching an XDP program in native mode.
 
     Attributes:
-        source: The file and function in Linux 7.3 that enforce the requirements.
+        source: The file and function that enforce the requirements, in Linux 7.3 by default.
         mtu: The largest MTU with pages of 4 KiB, or 0 for no limit.
         half_of_queues: The arguments of `ethtool -L IF` that enable at most half of the queues.
             Some drivers need the other half for XDP transmission. For all other drivers, it is "".
         undetectable: The commands that fix obstacles which this module cannot detect, because it
             cannot read those settings from the device. `{name}` stands for the interface.
+        is_mtu_lifted: Whether newer drivers have no MTU limit. Distributions backport drivers, so
+            only a refusal shows that the limit applies.
     """
 
     source: str
     mtu: int = 0
     half_of_queues: str = ""
     undetectable: str = ""
+    is_mtu_lifted: bool = False
 
 
 DISABLE_LRO: Final = "ethtool -K {name} lro off rx-gro-hw off"
@@ -50,6 +54,8 @@ LIMITS: Final[Mapping[str, Limits]] = {
         f"{DISABLE_LRO}, and ethtool -G {{name}} rx-buf-len 2048",
     ),
     "hv_netvsc": Limits("netvsc_bpf.c, netvsc_xdp_set()", 3506, undetectable=DISABLE_LRO),
+    "i40e": Limits("i40e_xdp_setup() in Linux 6.1", 3046, is_mtu_lifted=True),
+    "ice": Limits("ice_xdp_setup_prog() in Linux 6.1", 3046, is_mtu_lifted=True),
     "igb": Limits("igb_main.c, igb_xdp_setup()", 3046),
     "igc": Limits("igc_xdp.c, igc_xdp_set_prog()", 1500),
     "ixgbe": Limits(
@@ -61,6 +67,7 @@ LIMITS: Final[Mapping[str, Limits]] = {
     "ixgbevf": Limits("ixgbevf_main.c, ixgbevf_xdp_setup()", 3050),
     "mana": Limits("mana_bpf.c, mana_xdp_set()", 3506),
     "mlx5_core": Limits("en_main.c, mlx5e_xdp_allowed()", undetectable=DISABLE_LRO),
+    "sfc": Limits("efx_xdp_max_mtu() in Linux 6.1", 3530),
     "veth": Limits("veth.c, veth_xdp_set()"),
     "virtio_net": Limits(
         "virtio_net.c, virtnet_xdp_set()",
@@ -72,11 +79,11 @@ LIMITS: Final[Mapping[str, Limits]] = {
 """The key is the driver name. README.md in this folder describes each limit."""
 
 SMALL_PAGE: Final = 4096
-MTU_FOLLOWS_PAGE_SIZE: Final = frozenset({"ena", "hv_netvsc", "mana", "vmxnet3"})
+MTU_FOLLOWS_PAGE_SIZE: Final = frozenset({"ena", "hv_netvsc", "mana", "sfc", "vmxnet3"})
 """Drivers whose largest MTU is what fits into a page. With larger pages, jumbo frames fit.
 
 Source: ENA_XDP_MAX_MTU, netvsc_xdp_set(), MANA_XDP_MTU_MAX and VMXNET3_XDP_MAX_MTU in Linux
-6.12."""
+6.12, and efx_xdp_max_mtu() in Linux 6.1."""
 
 MLX5_LINEAR_MTU: Final = 3498
 """Above this MTU, a frame does not fit into one page of 4 KiB.
@@ -84,7 +91,6 @@ MLX5_LINEAR_MTU: Final = 3498
 With striding receive queues, which are the default, mlx5 then refuses the program before Linux 6.4
 (mlx5e_params_validate_xdp()). Later releases give it an empty first buffer
 (mlx5e_skb_from_cqe_mpwrq_nonlinear()), into which it can pull the headers from Linux 6.18 on."""
-MLX5_HIDES_HEADERS_FROM, MLX5_HIDES_HEADERS_BEFORE = (6, 4), (6, 18)
 STRIDING: Final = "rx_striding_rq"
 
 QUEUE_FOR_EACH_CPU: Final[Mapping[str, str]] = {
@@ -102,16 +108,19 @@ queues.
 Source: bnxt_xdp_set(), ice_xdp_setup_prog() and ixgbe_xdp_setup() in Linux 7.3."""
 
 
-def obstacles(link: Link, ports: Sequence[Link] = ()) -> tuple[str, ...]:
+def obstacles(
+    link: Link, ports: Sequence[Link] = (), *, was_refused: bool = False
+) -> tuple[str, ...]:
     """Returns the commands that are known to be required before the driver accepts native XDP.
 
     Args:
         ports: The result of `xdp_ports`. Their MTU is set through `link`.
+        was_refused: Whether the driver has refused native XDP with its present settings.
     """
     devices = (link, *ports)
     found = []
-    if mtus := [mtu for one in devices if 0 < (mtu := _largest_mtu(one)) < one.mtu]:
-        found.append(f"ip link set dev {quote(link.name)} mtu {min(mtus)}")
+    if 0 < (mtu := largest_mtu(devices, was_refused=was_refused)) < link.mtu:
+        found.append(f"ip link set dev {quote(link.name)} mtu {mtu}")
     for one in devices:
         limits, half = LIMITS.get(one.kind or ""), one.max_queues // 2
         if limits and limits.half_of_queues and 0 < half < max(one.rx_queues, one.tx_queues):
@@ -119,10 +128,14 @@ def obstacles(link: Link, ports: Sequence[Link] = ()) -> tuple[str, ...]:
     return tuple(found)
 
 
-def _largest_mtu(device: Link) -> int:
-    limits = LIMITS.get(device.kind or "")
-    is_lifted = mmap.PAGESIZE > SMALL_PAGE and device.kind in MTU_FOLLOWS_PAGE_SIZE
-    return 0 if limits is None or is_lifted else limits.mtu
+def largest_mtu(devices: Sequence[Link], *, was_refused: bool = False) -> int:
+    """Returns the largest MTU with which all devices accept native XDP, or 0 for no known limit."""
+    kinds = {one.kind or "" for one in devices}
+    if mmap.PAGESIZE > SMALL_PAGE:
+        kinds -= MTU_FOLLOWS_PAGE_SIZE
+    rows = [LIMITS[kind] for kind in kinds & LIMITS.keys()]
+    mtus = [one.mtu for one in rows if one.mtu and (was_refused or not one.is_mtu_lifted)]
+    return min(mtus, default=0)
 
 
 def disable_striding(device: Link) -> str:
@@ -149,7 +162,7 @@ def remedy(link: Link, code: int = 0, ports: Sequence[Link] = ()) -> str:
         peer = veth_peer_of(link)
         commands = [f"{peer.command}ethtool -L {quote(peer.name)} tx {link.rx_queues}"]
     else:
-        commands = list(obstacles(link, ports)) or [
+        commands = list(obstacles(link, ports, was_refused=True)) or [
             command for one in devices for command in (disable_striding(one), _undetectable(one))
         ]
     return ", and ".join(filter(None, commands))
@@ -158,6 +171,17 @@ def remedy(link: Link, code: int = 0, ports: Sequence[Link] = ()) -> str:
 def _undetectable(device: Link) -> str:
     limits = LIMITS.get(device.kind or "")
     return limits.undetectable.format(name=quote(device.name)) if limits else ""
+
+
+def first_start_warnings(interface: Link) -> list[str]:
+    """Returns a sentence for each link that will go down when the agent first attaches natively."""
+    device = device_of(interface)
+    ports = xdp_ports(device)
+    return [
+        f"Start the agent on one host at a time: {warning}."
+        for one in (() if obstacles(device, ports) else (device, *ports))
+        if (warning := resets_link(one))
+    ]
 
 
 def why_refused(link: Link, program_fd: int, code: int) -> str:

@@ -6,8 +6,23 @@ from __future__ import annotations
 import socket
 import tomllib
 
+import pytest
+from click.testing import CliRunner
+
+from pyxdp_gossip.cli.init import init_command
+from pyxdp_gossip.dataplane.drivers import quirks
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.host_commands import init
+
+
+def test_init_warns_if_the_first_start_resets_the_link(
+    lone_agent: AgentHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(quirks, "RESETS_LINK", {"veth"})
+    lone_agent.namespace.ip(f"route add default via 10.8.0.1 dev {DEVICE}")
+    words = ["--folder", str(lone_agent.folder / "etc")]
+    output = lone_agent.namespace.run(CliRunner().invoke, init_command, words).output
+    assert f"one host at a time: the link of {DEVICE} goes down" in output
 
 
 def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> None:

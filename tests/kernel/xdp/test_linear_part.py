@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from pyxdp_gossip.bpf.kfuncs import can_pull_data
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.packets import Golden, plain_rows
 from tests.golden.tunnel import tunnel_rows
@@ -27,7 +28,9 @@ def samples() -> list[Golden]:
 
 @pytest.mark.parametrize("linear", LINEAR)
 def test_headers_are_parsed_in_any_buffer(host: HostUnderTest, linear: int) -> None:
-    if "bpf_xdp_pull_data" not in Path("/proc/kallsyms").read_text():
+    has_kfunc = "bpf_xdp_pull_data" in Path("/proc/kallsyms").read_text()
+    assert can_pull_data() == has_kfunc
+    if not has_kfunc:
         pytest.skip("this kernel cannot bring headers into the first buffer: Linux 6.18 can")
     program = host.plane.maps.program_fd("xg_redirect")
     ifindex = host.plane.link.index

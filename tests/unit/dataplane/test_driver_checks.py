@@ -4,15 +4,20 @@
 from __future__ import annotations
 
 import mmap
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from pyxdp_gossip.bpf import kfuncs
+from pyxdp_gossip.cli.doctor import network as doctor
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks import host_settings
 from pyxdp_gossip.dataplane.checks.host_settings import CHECKS, SettingFault, Setup
-from pyxdp_gossip.netlink import Link
+from pyxdp_gossip.dataplane.drivers import native_xdp
+from pyxdp_gossip.netlink import Link, interfaces
 from pyxdp_gossip.session import Service
 
 
@@ -23,48 +28,83 @@ def link(driver: str, name: str = "eth0", mtu: int = 1500) -> Link:
 @pytest.fixture
 def host(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     """Replaces the queries of the kernel with values that a test may change."""
-    facts = SimpleNamespace(kernel=(6, 12), ports=[], flags={"rx_striding_rq": True})
-    monkeypatch.setattr(host_settings, "running_release", lambda: facts.kernel)
+    facts = SimpleNamespace(ports=[], flags={"rx_striding_rq": True})
+    monkeypatch.setattr(host_settings, "running_release", lambda: (5, 14))
     monkeypatch.setattr(host_settings, "xdp_ports", lambda _: facts.ports)
     monkeypatch.setattr(host_settings, "private_flags", lambda _: facts.flags)
     monkeypatch.setattr(mmap, "PAGESIZE", 4096)
     return facts
 
 
-def faults(check: str, device: Link, attached: str = "native", **plane: str) -> list[SettingFault]:
+def faults(
+    check: str, device: Link, attached: str = "native", *, pulls: bool = False, **plane: str
+) -> list[SettingFault]:
     config = Config.lan(
         host_id=1, interface=device.name, services=[Service("198.51.100.1", 443, "tcp")],
         insecure=True, tables={"dataplane": plane},
     )  # fmt: skip
     uplink: Any = SimpleNamespace(name=device.name, link=device, device=device)
     [find] = [one.find for one in CHECKS if one.name == check]
-    return list(find(Setup(uplink, attached, config, 4, ())))
+    return list(find(Setup(uplink, attached, config, 4, (), pulls)))
 
 
 @pytest.mark.parametrize(
-    ("kernel", "mtu", "is_striding", "attached", "is_found"),
+    ("pulls", "mtu", "is_striding", "attached", "is_found"),
     [
-        ((6, 12), 3499, True, "native", True),
-        ((6, 12), 3498, True, "native", False),
-        ((6, 12), 9000, False, "native", False),
-        ((6, 12), 9000, True, "skb", False),
-        ((6, 18), 9000, True, "native", False),
-        ((6, 1), 9000, True, "native", False),  # The driver refuses the program.
+        (False, 3499, True, "native", True),
+        (False, 3498, True, "native", False),
+        (False, 9000, False, "native", False),
+        (False, 9000, True, "skb", False),
+        (True, 9000, True, "native", False),
     ],
 )
 def test_mlx5_that_hides_the_headers_is_reported(
     host: SimpleNamespace,
-    kernel: tuple[int, int],
+    pulls: bool,
     mtu: int,
     is_striding: bool,
     attached: str,
     is_found: bool,
 ) -> None:
     """mlx5e_skb_from_cqe_mpwrq_nonlinear() gives the program an empty first buffer."""
-    host.kernel, host.flags = kernel, {"rx_striding_rq": is_striding}
-    found = faults("jumbo frames", link("mlx5_core", mtu=mtu), attached)
+    host.flags = {"rx_striding_rq": is_striding}
+    found = faults("jumbo frames", link("mlx5_core", mtu=mtu), attached, pulls=pulls)
     command = "ethtool --set-priv-flags eth0 rx_striding_rq off"
     assert [one.remedy for one in found] == [command] * is_found
+
+
+@pytest.mark.usefixtures("host")
+@pytest.mark.parametrize(
+    ("has_kfunc", "auto", "states"),
+    [(False, "copy", ["problem"]), (True, "copy", []), (False, "", [])],
+)
+def test_doctor_judges_hidden_headers_by_the_kfunc_and_the_predicted_mode(
+    monkeypatch: pytest.MonkeyPatch, has_kfunc: bool, auto: str, states: list[str]
+) -> None:
+    device = link("mlx5_core", mtu=9000)
+    monkeypatch.setattr(kfuncs, "can_pull_data", lambda: has_kfunc)
+    monkeypatch.setattr(doctor, "Uplink", lambda _: Mock(link=device, device=device))
+    monkeypatch.setattr(host_settings, "CHECKS", [c for c in CHECKS if c.name == "jumbo frames"])
+    context = Mock(config=None, link=device, features=Mock(auto=auto))
+    assert [one.state for one in doctor.settings(context)] == states
+
+
+@pytest.mark.usefixtures("host")
+@pytest.mark.parametrize(
+    ("driver", "mtu", "is_warned"),
+    [("ixgbe", 1500, True), ("ixgbe", 9000, False), ("ice", 1500, False)],
+)
+def test_first_start_warns_of_the_link_resets_of_a_bonds_ports(
+    monkeypatch: pytest.MonkeyPatch, driver: str, mtu: int, is_warned: bool
+) -> None:
+    """The interface is a VLAN on the bond. ixgbe refuses jumbo frames before it resets."""
+    vlan = replace(link("vlan", "bond0.7", mtu), vlan=7, below="bond0")
+    monkeypatch.setattr(interfaces, "link", lambda _: link("bond", "bond0", mtu))
+    monkeypatch.setattr(
+        native_xdp, "xdp_ports", lambda one: [link(driver, "port0", mtu)] * (one.kind == "bond")
+    )
+    found = native_xdp.first_start_warnings(vlan)
+    assert ["the link of port0 goes down" in one for one in found] == [True] * is_warned
 
 
 @pytest.mark.parametrize(

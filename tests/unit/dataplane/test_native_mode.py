@@ -58,6 +58,12 @@ def test_invisible_settings_are_advised_only_after_a_failed_attach() -> None:
     assert remedy(link("ice")) == ""
 
 
+@pytest.mark.parametrize("driver", ["i40e", "ice"])
+def test_mtu_limit_of_older_drivers_is_advised_only_after_a_failed_attach(driver: str) -> None:
+    assert obstacles(link(driver, mtu=9000)) == ()
+    assert remedy(link(driver, mtu=3047), errno.EINVAL) == "ip link set dev eth0 mtu 3046"
+
+
 def test_mlx5_with_jumbo_frames_is_advised_to_turn_striding_off() -> None:
     """mlx5e_params_validate_xdp() refuses the program in Linux 6.1."""
     command = "ethtool --set-priv-flags eth0 rx_striding_rq off"
