@@ -79,7 +79,9 @@ def _newest_package(architecture: str) -> Path:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("systems", nargs="+", choices=SYSTEMS)
-    parser.add_argument("--first-day", action="store_true", help="stop after the README's commands")
+    parser.add_argument(
+        "--first-day", action="store_true", help="only install and remove the package"
+    )
     parser.add_argument("--package", type=Path, help="test this package, such as an older one")
     arguments = parser.parse_args()
     if os.geteuid():

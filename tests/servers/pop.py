@@ -2,7 +2,7 @@
 """Builds a POP of three servers behind an ECMP router. Router and client are network namespaces.
 
 client ── router ══ bridge ─┬─ host1: plain
-                            ├─ host2: a stateful firewall
+                            ├─ host2: a VLAN on a bond, and a stateful firewall
                             └─ host3: the proxy behind DNAT
 """
 
@@ -16,16 +16,19 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from pyxdp_gossip.popbox import commands, names, network, routes
+from tests import bpf_builds, c_programs
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace, connect
 from tests.servers.clients import Clients
 from tests.servers.disks import FILES, Disk
-from tests.servers.server import QUEUES, Server
+from tests.servers.server import QUEUES, Server, taps_of
 
 Result = TypeVar("Result")
 
 # The driver needs one more queue for the frames that the XDP program sends.
-MORE_QUEUES: Final = f"ethtool -L $(ls /sys/class/net | grep ^en) combined {QUEUES - 1}"
+MORE_QUEUES: Final = (
+    f"ls /sys/class/net | grep ^en | xargs -I NIC ethtool -L NIC combined {QUEUES - 1}"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,8 +91,7 @@ def booted(disk: Disk, kernel: str, logs: Path, images: Sequence[Path] = ()) -> 
         _connect(router, client)
         servers = []
         for number in (1, 2, 3):
-            router.ip(f"tuntap add host{number} mode tap multi_queue")
-            router.ip(f"link set host{number} mtu {names.POP_MTU} master {names.BRIDGE} up")
+            _add_ports(router, taps_of(number))
             server = Server(number, disk, kernel, router.name, logs, images)
             servers.append(stack.enter_context(closing(server)))
         pop = Pop(router, client, servers)
@@ -116,6 +118,18 @@ def move_behind_nat(server: Server) -> None:
     server.upload(FILES / "dnat.nft", "/etc/dnat.nft")
     server.upload(FILES / "behind-nat.service", "/etc/systemd/system/")
     server.run("systemctl mask --now nginx; systemctl enable --now behind-nat")
+
+
+def _add_ports(router: Namespace, taps: Sequence[str]) -> None:
+    """Adds a server's ports to the bridge. The ports of a bond carry only its VLAN."""
+    for tap in taps:
+        router.ip(f"tuntap add {tap} mode tap multi_queue")
+        router.ip(f"link set {tap} mtu {names.POP_MTU} master {names.BRIDGE} up")
+        if len(taps) > 1:
+            program = bpf_builds.compiled(c_programs.PROGRAMS / "vlan_port.bpf.c")
+            router.exec(f"tc qdisc add dev {tap} clsact")
+            for hook in ("ingress", "egress"):
+                router.exec(f"tc filter add dev {tap} {hook} bpf da object {program} sec {hook}")
 
 
 def _connect(router: Namespace, client: Namespace) -> None:

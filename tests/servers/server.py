@@ -7,7 +7,7 @@ import json
 import os
 import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -38,13 +38,28 @@ COMMAND_LINE: Final = (
     "systemd.default_timeout_start_sec=900 systemd.default_device_timeout_sec=900 "
 ) + " ".join(f"systemd.mask={one}" for one in UNUSED_UNITS)
 SSH_FAILED: Final = 255
+BONDED: Final = 2  # The number of the server for which files/set-up.sh configures a bond.
+# systemd-networkd gives up on a new device after 25 s, which a slow server needs for the module.
+BOND_MODULES: Final = "modules_load=bonding,8021q"
+
+
+def taps_of(number: int) -> list[str]:
+    """Returns the names of the tap devices behind a server's NICs."""
+    return [f"host{number}-{port}" for port in range(2 if number == BONDED else 1)]
+
+
+def _nic_options(number: int) -> Iterator[str]:
+    for port, tap in enumerate(taps_of(number)):
+        nic = f"mac=02:00:00:00:{number:02x}:{port:02x},mq=on,vectors={2 * QUEUES + 2},romfile="
+        yield from ("-netdev", f"tap,id={tap},ifname={tap},queues={QUEUES},script=no,downscript=no")
+        yield from ("-device", f"virtio-net-pci,netdev={tap},{nic}")
 
 
 class Server:
     """One host of the POP. What it writes to its disk lasts until `close()`, also over a reboot.
 
     Args:
-        router: the network namespace with the server's tap device, which has the server's name.
+        router: the network namespace with the devices of `taps_of`.
         logs: the folder for the output of the console and of all commands.
         images: further disk images, which the server sees as /dev/vdb and so on.
     """
@@ -67,7 +82,7 @@ class Server:
         ]  # fmt: skip
         emulator = debian_packages.emulator(disk.architecture)
         console = CONSOLES[disk.architecture]
-        nic = f"mac={names.host_address(number).mac},mq=on,vectors={2 * QUEUES + 2},romfile="
+        own = f"systemd.hostname={self.name} {BOND_MODULES * (number == BONDED)}"
         drives = [f"file={one},format=raw,if=virtio,snapshot=on" for one in (disk.image, *images)]
         words = [
             "setpriv", "--pdeathsig", "KILL", *self._enter, emulator.qemu,
@@ -76,10 +91,9 @@ class Server:
             "-display", "none", "-serial", f"file:{logs / self.name}.console",
             "-kernel", f"{disk.folder}/vmlinuz-{kernel}",
             "-initrd", f"{disk.folder}/initrd.img-{kernel}",
-            "-append", f"{COMMAND_LINE} console={console} systemd.hostname={self.name}",
+            "-append", f"{COMMAND_LINE} console={console} {own}",
             *(word for one in drives for word in ("-drive", one)),
-            "-netdev", f"tap,id=n,ifname={self.name},queues={QUEUES},script=no,downscript=no",
-            "-device", f"virtio-net-pci,netdev=n,{nic}", "-device", "virtio-rng-pci",
+            *_nic_options(number), "-device", "virtio-rng-pci",
         ]  # fmt: skip
         with self._log.open("w") as log:
             self._qemu = subprocess.Popen(

@@ -30,8 +30,15 @@ UNIT: Final = "pyxdp-gossip.service"
 OWN_UNIT: Final = f"/etc/systemd/system/{UNIT}"
 CONFIG: Final = "/etc/pyxdp-gossip/pop.toml"
 STATUS: Final = "pyxdp-gossip status"
+FLOOD_GROUP: Final = "239.192.7.2"
 READY: Final = "/run/pyxdp-gossip/ready"
 UDP_SERVICE: Final = '[[service]]\nvip = "198.51.100.1"\nport = 443\nprotocol = "udp"'
+# Prints a server's addresses, routes, qdiscs and memberships, except those that the steps change
+# themselves: DNAT adds a veth and makes the server a router, and a reboot removes TX queues.
+NETWORKING: Final = (
+    "{ ip -br address; ip route show table all; tc qdisc; ip -o maddress; }"
+    " | grep -Ev 'proxy0|^anycast|ff0[125]::2$|33:33:00:00:00:02| parent :' | sort"
+)
 
 
 def control(pop: Pop, _package: Path) -> None:
@@ -46,6 +53,7 @@ def readme(pop: Pop, package: Path) -> None:
     before the installation, and later ones, then survive going through each host.
     """
     with _kept(pop) as clients:
+        pop.on_each(lambda one: one.run(f"{NETWORKING} > networking"))
         pop.on_each(lambda one: one.upload(package, package.name))
         for command, where in _readme_commands():
             _type(pop, command, where)
@@ -199,11 +207,13 @@ def no_modules(pop: Pop, _package: Path) -> None:
 
 
 def removal(pop: Pop, _package: Path) -> None:
-    """`apt remove` on all hosts leaves no program attached and nothing pinned, and breaks no
-    connection.
+    """`apt purge` on all hosts leaves no program attached and nothing pinned, and breaks no
+    connection. Addresses, routes, qdiscs and multicast memberships are as before the installation.
     """
+    compare = f"{NETWORKING} | diff networking -"
     with pop.clients() as clients:
-        pop.on_each(lambda one: one.run("apt remove -y pyxdp-gossip"))
+        pop.on_each(lambda one: one.run(f"{compare} | grep {FLOOD_GROUP}"))  # The control.
+        pop.on_each(lambda one: one.run(f"apt purge -y pyxdp-gossip; {compare}"))
         clients.request_all()
     assert not clients.broken, clients.broken
     for server in pop.servers:

@@ -14,8 +14,9 @@ from tests.servers.pop import Pop
 
 Step = Callable[[Pop, Path], None]
 
-FIRST_DAY: Final[tuple[Step, ...]] = (steps.control, steps.readme)
-OPERATION: Final = (*FIRST_DAY, steps.restart, steps.upgrade, steps.reboot)
+INSTALLATION: Final[tuple[Step, ...]] = (steps.control, steps.readme)
+FIRST_DAY: Final = (*INSTALLATION, steps.removal)
+OPERATION: Final = (*INSTALLATION, steps.restart, steps.upgrade, steps.reboot)
 MODULES: Final = (steps.privileges, steps.released_unit, steps.late_module, steps.no_modules)
 ALL_STEPS: Final = (*OPERATION, *MODULES, steps.removal, steps.container, steps.proxy_restart)
 
@@ -48,6 +49,6 @@ SYSTEMS: Final = {
     "arm64": System(
         "Debian 12, arm64",
         Disk("bookworm", "arm64"),
-        steps=(*FIRST_DAY, steps.restart, steps.removal),
+        steps=(*INSTALLATION, steps.restart, steps.removal),
     ),
 }

@@ -12,12 +12,57 @@ echo '/dev/vda / ext4 defaults 0 0' > /etc/fstab
 rm -f /etc/hostname /etc/resolv.conf /etc/apt/sources.list
 printf '127.0.0.1 localhost\n' > /etc/hosts
 
+# The uplink of host2 is VLAN 100 on a bond of its two NICs. The bond is active-backup, because the
+# test's bridge has no LACP.
+cat > /etc/systemd/network/bond0.netdev <<END
+[Match]
+Host=host2
+
+[NetDev]
+Name=bond0
+Kind=bond
+MTUBytes=1600
+
+[Bond]
+Mode=active-backup
+MIIMonitorSec=1
+END
+cat > /etc/systemd/network/bond0.100.netdev <<END
+[Match]
+Host=host2
+
+[NetDev]
+Name=bond0.100
+Kind=vlan
+
+[VLAN]
+Id=100
+END
+cat > /etc/systemd/network/bond0.network <<END
+[Match]
+Name=bond0
+
+[Network]
+VLAN=bond0.100
+LinkLocalAddressing=no
+END
+cat > /etc/systemd/network/bond0-ports.network <<END
+[Match]
+Host=host2
+Driver=virtio_net
+
+[Network]
+Bond=bond0
+END
+
 for host in 1 2 3; do
+	uplink=Driver=virtio_net
+	[ $host != 2 ] || uplink=Name=bond0.100
 	echo "10.8.0.1$host host$host" >> /etc/hosts
 	cat > /etc/systemd/network/host$host.network <<END
 [Match]
 Host=host$host
-Driver=virtio_net
+$uplink
 
 [Link]
 MTUBytes=1600
