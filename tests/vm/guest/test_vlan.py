@@ -9,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from pyxdp_gossip import netlink
+from pyxdp_gossip.dataplane.checks.interface_hint import why_unusable
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, wait_for
+from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import both, configure
 from tests.vm.guest.two_hosts import (
@@ -92,3 +95,19 @@ def test_bound_proxy_on_a_vlan_of_a_bond_keeps_its_connections(tmp_path: Path, m
             assert works(*outlives), "only the XDP program forwards now"
         for one in (listener, *control, *stays, *moves, *outlives, *handed_off):
             one.close()
+
+
+def test_stacked_vlans_and_802_1ad_are_refused() -> None:
+    with own_namespaces() as make:
+        host = make("v")
+        host.ip("link add port0 type veth peer name far0")
+        host.ip("link add link port0 name single type vlan id 7")
+        host.ip("link add link single name stacked type vlan id 8")
+        host.ip("link add link port0 name service type vlan protocol 802.1ad id 9")
+
+        def objection(name: str) -> str:
+            return why_unusable(netlink.link(name))[0]
+
+        assert host.run(objection, "single") == ""
+        assert "stacked VLAN tags" in host.run(objection, "stacked")
+        assert "802.1ad tags" in host.run(objection, "service")
