@@ -20,7 +20,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from typing import Any, Final, NamedTuple
 
 from pyxdp_gossip.bpf import mounts
@@ -32,7 +32,7 @@ from pyxdp_gossip.bpf.failures import (
     messages,
     system_error,
 )
-from pyxdp_gossip.bpf.libbpf import OBJECT_DIR
+from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.errors import HostError
 
@@ -75,6 +75,18 @@ class Entry(NamedTuple):
 
     program: int
     priority: int
+
+
+class Support(NamedTuple):
+    """Whether and how an entry program in the dispatcher can tail-call a program on this host.
+
+    Attributes:
+        obstacle: A remedy if the dispatcher cannot be used, or "".
+        clears_attach_type: Whether the called program must be loaded without an attach type.
+    """
+
+    obstacle: str
+    clears_attach_type: bool = False
 
 
 @contextmanager
@@ -120,8 +132,8 @@ def entries(ifindex: int, array: int) -> list[Entry]:
 
 
 @contextmanager
-def _open_entry() -> Iterator[Any]:
-    """Opens the BPF object of a new entry program without loading it."""
+def _open_entry(array: int) -> Iterator[Any]:
+    """Opens the BPF object of a new entry that tail-calls through an array, without loading it."""
     lib.xg_capture_messages()
     lib.xg_capture_libxdp()
     lib.xg_clear_message()
@@ -129,6 +141,8 @@ def _open_entry() -> Iterator[Any]:
     if found == ffi.NULL:
         raise system_error("cannot open dispatcher_entry.bpf.o", ffi.errno)
     try:
+        own_array = lib.bpf_object__find_map_by_name(found, ARRAY)
+        checked("cannot reuse the program array", lib.bpf_map__reuse_fd(own_array, array))
         yield found
     finally:
         lib.bpf_object__close(found)
@@ -145,27 +159,51 @@ def _closing(program: Any, what: str) -> Iterator[Any]:
 
 
 def obstacle() -> str:
-    """Returns a remedy if the dispatcher cannot be used on this host, or "" if it can.
+    """Returns a remedy if the dispatcher cannot be used on this host, or "" if it can."""
+    return probe().obstacle
 
-    The check loads libxdp's dispatcher and an entry program for it, but attaches neither.
+
+def probe() -> Support:
+    """Loads libxdp's dispatcher, an entry program and a program for it to call. Attaches nothing.
+
+    A tail call's target must have the attach type of its caller. Linux 7.3.8 takes an extension's
+    attach type from the program that it extends (__bpf_prog_map_compatible() in kernel/bpf/core.c).
+    Earlier kernels take none, or do not compare the types. Both changes were backported, so the
+    probe tries both forms.
     """
-    with _open_entry() as entry:
-        found = lib.xdp_program__find_file(b"xdp-dispatcher.o", SECTION, ffi.NULL)
-        if lib.libxdp_get_error(found):
-            return NO_PROGRAM
-        with _closing(found, "cannot open libxdp's dispatcher"):
-            target = lib.xdp_program__bpf_obj(found)
-            if lib.bpf_object__load(target) < 0:
-                return f"the kernel refuses libxdp's dispatcher ({load_failure(messages())})"
-            main = lib.bpf_object__find_program_by_name(target, DISPATCHER)
-            extension = lib.bpf_object__find_program_by_name(entry, PROGRAM)
-            lib.bpf_program__set_type(extension, lib.BPF_PROG_TYPE_EXT)
-            lib.bpf_program__set_expected_attach_type(extension, 0)
-            target_fd = lib.bpf_program__fd(main)
-            if lib.bpf_program__set_attach_target(extension, target_fd, DISPATCHER) == -errno.EPERM:
-                return NO_PRIVILEGE  # Reading the target's BTF types needs CAP_SYS_ADMIN.
-            if lib.bpf_object__load(entry) == 0:
-                return ""
+    lib.xg_capture_messages()
+    lib.xg_capture_libxdp()
+    lib.xg_clear_message()
+    found = lib.xdp_program__find_file(b"xdp-dispatcher.o", SECTION, ffi.NULL)
+    if lib.libxdp_get_error(found):
+        return Support(NO_PROGRAM)
+    with _closing(found, "cannot open libxdp's dispatcher"):
+        loaded = lib.xdp_program__bpf_obj(found)
+        if lib.bpf_object__load(loaded) < 0:
+            return Support(f"the kernel refuses libxdp's dispatcher ({load_failure(messages())})")
+        main = lib.bpf_program__fd(lib.bpf_object__find_program_by_name(loaded, DISPATCHER))
+        if not _try_extension(main, clears_attach_type=False):
+            return Support("")
+        return Support(_try_extension(main, clears_attach_type=True), clears_attach_type=True)
+
+
+def _try_extension(dispatcher_fd: int, *, clears_attach_type: bool) -> str:
+    """Loads an entry whose array holds a program. Returns a remedy if that fails, or else ""."""
+    name = PROGRAM.decode()
+    with ExitStack() as stack:
+        # A second copy of the entry, as an ordinary XDP program, stands in for the real program.
+        called = BpfObject("dispatcher_entry", no_attach_type=name if clears_attach_type else "")
+        stack.enter_context(closing(called))
+        array = checked("cannot create a program array", lib.xg_chain_to(called.program_fd(name)))
+        stack.callback(os.close, array)
+        entry = stack.enter_context(_open_entry(array))
+        extension = lib.bpf_object__find_program_by_name(entry, PROGRAM)
+        lib.bpf_program__set_type(extension, lib.BPF_PROG_TYPE_EXT)
+        lib.bpf_program__set_expected_attach_type(extension, 0)
+        if lib.bpf_program__set_attach_target(extension, dispatcher_fd, DISPATCHER) == -errno.EPERM:
+            return NO_PRIVILEGE  # Reading the target's BTF types needs CAP_SYS_ADMIN.
+        if lib.bpf_object__load(entry) == 0:
+            return ""
     return OLD_LIBRARY if PACKET_WRITE_REFUSED in messages() else NO_EXTENSIONS
 
 
@@ -181,23 +219,23 @@ def attach(array: int, ifindex: int, mode: str, priority: int) -> None:
         KernelError: The kernel, the driver or libxdp rejected the entry.
         HostError: The program that is already attached cannot share the interface.
     """
-    with _open_entry() as entry:
-        found = lib.bpf_object__find_map_by_name(entry, ARRAY)
-        checked("cannot reuse the program array", lib.bpf_map__reuse_fd(found, array))
-        with _closing(
+    with (
+        _open_entry(array) as entry,
+        _closing(
             lib.xdp_program__from_bpf_obj(entry, SECTION),
             "cannot open the entry program for libxdp's dispatcher",
-        ) as program:
-            lib.xdp_program__set_run_prio(program, priority)
-            lib.xdp_program__set_chain_call_enabled(program, PASS, True)
-            lib.xdp_program__set_xdp_frags_support(program, True)
-            rc = lib.xdp_program__attach(program, ifindex, MODE_NUMBERS[mode], 0)
-            what = f"cannot attach to libxdp's dispatcher ({mode})"
-            # These errors mean that the interface is occupied by an older dispatcher, or by a
-            # program that was attached without a dispatcher. libxdp's message has the details.
-            if -rc in OCCUPIED_ERRNOS:
-                raise HostError(str(system_error(what, -rc, {})))
-            checked(what, rc, ERROR_HINTS)
+        ) as program,
+    ):
+        lib.xdp_program__set_run_prio(program, priority)
+        lib.xdp_program__set_chain_call_enabled(program, PASS, True)
+        lib.xdp_program__set_xdp_frags_support(program, True)
+        rc = lib.xdp_program__attach(program, ifindex, MODE_NUMBERS[mode], 0)
+        what = f"cannot attach to libxdp's dispatcher ({mode})"
+        # These errors mean that the interface is occupied by an older dispatcher, or by a program
+        # that was attached without a dispatcher. libxdp's message has the details.
+        if -rc in OCCUPIED_ERRNOS:
+            raise HostError(str(system_error(what, -rc, {})))
+        checked(what, rc, ERROR_HINTS)
 
 
 def detach(program: int, ifindex: int) -> None:

@@ -241,8 +241,8 @@ class BpfObject:
             must have the same shape as the map that it replaces.
         multi_buffer: The name of the XDP program that accepts multi-buffer frames, such as jumbo
             frames, or "" if no program does.
-        for_extension: The name of the XDP program that an extension will tail-call (see
-            dispatcher.py), or "".
+        no_attach_type: The name of the XDP program that is loaded without an attach type (see
+            `dispatcher.probe`), or "".
 
     Attributes:
         conntrack_obstacle: The reason why the programs' conntrack lookups find nothing, or None.
@@ -260,7 +260,7 @@ class BpfObject:
         shared: Mapping[str, BpfMap] | None = None,
         adopted: Mapping[str, BpfMap] | None = None,
         multi_buffer: str = "",
-        for_extension: str = "",
+        no_attach_type: str = "",
     ) -> None:
         lib.xg_capture_messages()
         lib.xg_clear_message()
@@ -281,12 +281,9 @@ class BpfObject:
                 program = self._program(multi_buffer)
                 rc = lib.bpf_program__set_flags(program, lib.BPF_F_XDP_HAS_FRAGS)
                 checked(f"cannot set the flags of {multi_buffer}", rc)
-            # The target of a tail call must have the same attach type as the calling program
-            # (bpf_prog_map_compatible()). An extension has no attach type, so the target's attach
-            # type is cleared.
-            if for_extension:
-                rc = lib.bpf_program__set_expected_attach_type(self._program(for_extension), 0)
-                checked(f"cannot set the attach type of {for_extension}", rc)
+            if no_attach_type:
+                rc = lib.bpf_program__set_expected_attach_type(self._program(no_attach_type), 0)
+                checked(f"cannot set the attach type of {no_attach_type}", rc)
             self.conntrack_obstacle = kfuncs.link() if self._calls_kfuncs() else None
             if (rc := lib.bpf_object__load(self._object)) < 0:
                 raise load_error(path.name, -rc, is_locked_down=not may_read_kernel())

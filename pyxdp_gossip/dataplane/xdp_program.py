@@ -34,10 +34,12 @@ class AttachResult(NamedTuple):
     refused_native: str = ""
 
 
-def require_dispatcher() -> None:
-    """Raises HostError with a remedy if libxdp's dispatcher cannot be used on this host."""
-    if why := dispatcher.obstacle():
-        raise HostError(f"cannot use libxdp's dispatcher: {why}")
+def require_dispatcher() -> dispatcher.Support:
+    """Probes libxdp's dispatcher, and raises HostError with a remedy if it cannot be used."""
+    support = dispatcher.probe()
+    if support.obstacle:
+        raise HostError(f"cannot use libxdp's dispatcher: {support.obstacle}")
+    return support
 
 
 class XdpProgram:
@@ -131,18 +133,19 @@ class XdpProgram:
         return AttachResult(self._attach_to_dispatcher(device, mode), mode, why)
 
     def _attach_to_dispatcher(self, device: Link, mode: str) -> DispatcherSlot:
-        require_dispatcher()
         with closing(self._load_for_dispatcher()) as copy:
             return DispatcherSlot.create(
                 self._pins, copy.program_fd(PROGRAM), device.index, mode, self._priority
             )
 
     def _load_for_dispatcher(self) -> BpfObject:
-        # In the dispatcher, our program is loaded without an attach type, to match the entry
-        # program. It then cannot tail-call the next program, which has an attach type.
+        support = require_dispatcher()
+        # In the dispatcher, our program is loaded to match the entry program: without the
+        # multi-buffer flag, and on some kernels without an attach type. It then cannot tail-call
+        # every next program.
         if self._config.next_program:
             raise HostError(
                 "[dataplane] next_program cannot be used together with libxdp's dispatcher: remove "
                 "the setting, and load the other XDP program with `xdp-loader load`"
             )
-        return self._maps.load_for_dispatcher()
+        return self._maps.load_for_dispatcher(clears_attach_type=support.clears_attach_type)

@@ -143,6 +143,7 @@ class HostMaps:
         shared: Mapping[str, BpfMap] = NO_MAPS,
         *,
         for_dispatcher: bool = False,
+        clears_attach_type: bool = False,
         sizes: Mapping[str, int] | None = None,
     ) -> BpfObject:
         is_multi_buffer = self.is_multi_buffer and not for_dispatcher
@@ -152,7 +153,7 @@ class HostMaps:
             adopted=adopted,
             shared=shared,
             multi_buffer=PROGRAM if is_multi_buffer else "",
-            for_extension=PROGRAM if for_dispatcher else "",
+            no_attach_type=PROGRAM if clears_attach_type else "",
         )
 
     @staticmethod
@@ -248,7 +249,7 @@ class HostMaps:
         """Loads another copy of the XDP object over the same maps. The caller must close it."""
         return self._load_redirect(NO_MAPS, self.by_name)
 
-    def load_for_dispatcher(self) -> BpfObject:
+    def load_for_dispatcher(self, *, clears_attach_type: bool) -> BpfObject:
         """Loads the copy of the XDP object that an entry in libxdp's dispatcher will tail-call.
 
         The caller must close the copy. It is loaded without the multi-buffer flag, because neither
@@ -256,7 +257,9 @@ class HostMaps:
         whether the program gets multi-buffer frames.
         """
         own = {name: one for name, one in self.by_name.items() if name != next_program.NAME}
-        return self._load_redirect(NO_MAPS, own, for_dispatcher=True)
+        return self._load_redirect(
+            NO_MAPS, own, for_dispatcher=True, clears_attach_type=clears_attach_type
+        )
 
     def program_fd(self, name: str) -> int:
         """Returns the descriptor of a program in the XDP object."""

@@ -100,7 +100,10 @@ def dropped(host: Namespace) -> int:
 
 @pytest.mark.parametrize(
     ("priority", "order"),
-    [(None, f"{FILTER}, xg_entry"), (FIRST, f"xg_entry, {FILTER}")],
+    [
+        pytest.param(None, f"{FILTER}, xg_entry", marks=pytest.mark.core),
+        (FIRST, f"xg_entry, {FILTER}"),
+    ],
     ids=["behind", "before"],
 )
 def test_dispatcher_forwards_strays_beside_xdp_filter(

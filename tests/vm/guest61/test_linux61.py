@@ -188,6 +188,7 @@ def connection_events(
     return events, port
 
 
+@pytest.mark.core
 def test_dispatcher_of_this_machines_libxdp_forwards_strays(host_link: Ends) -> None:
     inside, _ = host_link
     with linked(host_link, "xdp", run_priority=50) as link:
