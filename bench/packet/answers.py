@@ -44,19 +44,26 @@ def frame(
 
 
 def measure(
-    plane: Dataplane, service: tuple[IPv4Address, int], client: IPv4Address, repeats: int, runs: int
+    plane: Dataplane,
+    ingress: int,
+    service: tuple[IPv4Address, int],
+    client: IPv4Address,
+    *,
+    repeats: int,
+    runs: int,
 ) -> list[dict[str, Any]]:
     """Returns a row for each kind of packet.
 
     Call this function from the network namespace of `plane`.
 
     Args:
+        ingress: the descriptor of the XDP program.
         service: the address and port of a UDP service whose `sessions` mode is "quic".
         runs: the number of program runs for one sample.
     """
     assert plane.maps.udp_egress is not None
     egress = plane.maps.udp_egress.program_fd("xg_answers")
-    ingress, floor = plane.maps.program_fd("xg_redirect"), plane.maps.program_fd("xg_host_type")
+    floor = plane.maps.program_fd("xg_host_type")
     known, new = (client, 30_000), (client, 30_001)
     udp, tcp = socket.IPPROTO_UDP, socket.IPPROTO_TCP
     reply = frame(udp, service, known, long_header_datagram(0xC0, CLIENT_ID, SERVER_ID))

@@ -69,12 +69,17 @@ class Feeder:
         self._plane, self._count = plane, count
         self._acked: Counter[int] = Counter()
         self._object = programs.load("host_packets", {"order": 3 * count})
-        self.close = self._object.close
+        self._entry = plane.maps.load_entry()
         with memoryview(self._object.maps["order"].memory()) as order:
             order[: 3 * count * SESSION.size] = fill(plane, count, seed)
-        fds = plane.maps.program_fd(PROGRAM), self._object.program_fd("bench_nothing")
+        fds = self._entry.program_fd(PROGRAM), self._object.program_fd("bench_nothing")
         for index, fd in enumerate(fds):
             self._object.maps["measured"].update(struct.pack("I", index), struct.pack("I", fd))
+
+    def close(self) -> None:
+        """Frees the programs."""
+        self._object.close()
+        self._entry.close()
 
     def time(self, kind: Kind, frame: bytes) -> float:
         """Sends one packet of each session, and returns the ns per packet without the feeding."""

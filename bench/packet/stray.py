@@ -116,10 +116,10 @@ def measure(
     # a power of two anyway.
     capacity = 1 << entries.bit_length()
     sizes = {"order": entries, "flows": capacity, "flows_hash": capacity}
-    with closing(programs.load("stray", sizes)) as bpf:
+    with closing(programs.load("stray", sizes)) as bpf, closing(plane.maps.load_entry()) as entry:
         with memoryview(bpf.maps["order"].memory()) as order:
             order[: len(sessions)] = sessions
-        ours = plane.maps.program_fd("xg_redirect")
+        ours = entry.program_fd("xg_redirect")
         for number, program in enumerate((ours, bpf.program_fd("bench_nothing"))):
             bpf.maps["measured"].update(number.to_bytes(4, "little"), program.to_bytes(4, "little"))
         with memoryview(bpf.maps["running"].memory()) as running:

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Measures the XDP program's cost per packet with BPF_PROG_TEST_RUN, in a separate namespace.
 
+The program is called through its entry program, as on an interface.
+
 The kernel does not restore a frame between repeats, so there are two methods. If the program leaves
 a frame unchanged, the same frame is simply repeated. All data then stays in the CPU cache, so the
 cost depends on the number of instructions and not on memory latency.
@@ -14,7 +16,7 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -27,6 +29,7 @@ from pyxdp_gossip._native import pack_key4
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.programs.entry import PROGRAM
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.session import Service
 
@@ -124,9 +127,14 @@ def measure(pins: Path, seed: int, effort: Effort) -> list[dict[str, Any]]:
         plane.maps.heartbeat(1 << 62)
         # Skip conntrack lookups, as an agent does on a host without NAT rules.
         plane.program_config.set_tracked(False)
-        of_udp = answers.measure(plane, (VIP, PORT), CLIENT, effort.repeats, effort.runs)
+        with closing(plane.maps.load_entry()) as entry:
+            ingress = entry.program_fd(PROGRAM)
+            of_udp = answers.measure(
+                plane, ingress, (VIP, PORT), CLIENT, repeats=effort.repeats, runs=effort.runs
+            )
+            of_tcp = passed(ingress, effort)
         frames = {stray.SYN: frame(PORT, SYN), stray.SEGMENT: frame(PORT, ACK)}
-        rows = passed(plane, effort) + of_udp + strays(plane, frames, 0, seed, effort)
+        rows = of_tcp + of_udp + strays(plane, frames, 0, seed, effort)
     for count in effort.own:
         rows += busy_host(pins, count, seed, effort.rounds)
     with Dataplane(settings(pins)) as plane:
@@ -165,9 +173,8 @@ def strays(
     )  # fmt: skip
 
 
-def passed(plane: Dataplane, effort: Effort) -> list[dict[str, Any]]:
+def passed(program_fd: int, effort: Effort) -> list[dict[str, Any]]:
     """Returns the rows for packets that pass to the stack. Each row repeats a single packet."""
-    fd = plane.maps.program_fd("xg_redirect")
     kinds = {
         "no service": frame(80, ACK),
         "reset of an own session": frame(PORT, RST),  # A reset always needs a socket lookup.
@@ -177,7 +184,7 @@ def passed(plane: Dataplane, effort: Effort) -> list[dict[str, Any]]:
     for what, packet in kinds.items():
 
         def time_packet(packet: bytes = packet) -> float:
-            run = libbpf.run_program(fd, packet, repeat=effort.runs)
+            run = libbpf.run_program(program_fd, packet, repeat=effort.runs)
             return float(run.duration_ns)
 
         timed = repeat(time_packet, effort.repeats)

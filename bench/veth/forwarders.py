@@ -37,9 +37,10 @@ from bench.veth.link import (
 )
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
-from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink
+from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.forward.encapsulation import ETH_LEN, overhead
 from pyxdp_gossip.forward.stats import VERDICTS
@@ -313,9 +314,10 @@ def _attach(plane: Dataplane, cpus: Sequence[int]) -> None:
 def _redirect_everything(plane: Dataplane) -> None:
     shared = {name: plane.maps.by_name[name] for name in ("queues", "xsks", "counters")}
     link = plane.attachments.for_uplink(plane.uplinks[0]).xdp
-    assert isinstance(link, PinnedLink)
+    assert isinstance(link, EntryLink)
     with contextlib.closing(programs.load("to_loop", shared=shared)) as loaded:
-        link.replace(loaded.program_fd("bench_to_loop"))
+        if not link.set_program(loaded.program_fd("bench_to_loop")):
+            raise RuntimeError("the entry program cannot call bench_to_loop")
 
 
 def tunnelling(

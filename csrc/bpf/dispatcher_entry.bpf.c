@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Tail-calls the XDP program from libxdp's dispatcher.
+ * Tail-calls the real XDP program through a program array.
  *
- * The dispatcher runs this stub, and the stub jumps to the real XDP program through a program
- * array. This keeps the real program replaceable: the kernel cannot replace an attached extension
- * program, but it can replace an entry of the array.
+ * libxdp's dispatcher or the driver runs this entry program, which stays attached while the real
+ * program is replaced. The kernel cannot replace an attached extension program, and some drivers
+ * restart the NIC for a new program.
  */
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>

@@ -6,7 +6,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -487,12 +487,23 @@ class PinnedLink:
             os.close(fd)
 
 
-def related_links(ifindex: int) -> Iterator[tuple[int, PinnedLink]]:
+def maps_of(program_id: int) -> frozenset[int]:
+    """Returns the ids of a program's maps."""
+    ids = ffi.new("uint32_t[]", MAPS_MAX)
+    count = lib.xg_program_maps(program_id, ids, MAPS_MAX)
+    if count == -errno.ENOENT:  # The program was unloaded in the meantime.
+        return frozenset()
+    return frozenset(ids[number] for number in range(checked("cannot query a BPF program", count)))
+
+
+def related_links(
+    ifindex: int, maps: Callable[[int], frozenset[int]] = maps_of
+) -> Iterator[tuple[int, PinnedLink]]:
     """Yields the links whose programs share a map with an interface's XDP program.
 
     The XDP program's own link is included. The search covers all links in the kernel, so it does
     not depend on their pins. Each item is the link type (`lib.BPF_LINK_TYPE_*`) and the open link,
-    whose `pin` is None.
+    whose `pin` is None. `maps` returns the maps that count as a program's.
 
     Raises:
         KernelError: CAP_SYS_ADMIN is missing.
@@ -501,23 +512,14 @@ def related_links(ifindex: int) -> Iterator[tuple[int, PinnedLink]]:
     checked(
         "cannot query the interface's XDP program", lib.xg_xdp_attached(ifindex, program_id, mode)
     )
-    wanted = maps_of(program_id[0]) if program_id[0] else frozenset()
+    wanted = maps(program_id[0]) if program_id[0] else frozenset()
     link_id, kind = ffi.new("uint32_t *"), ffi.new("uint32_t *")
     while wanted and (fd := lib.xg_next_link(link_id, kind, program_id)) != -errno.ENOENT:
         link = PinnedLink(None, checked("cannot list the BPF links", fd))
-        if wanted & maps_of(program_id[0]):
+        if wanted & maps(program_id[0]):
             yield int(kind[0]), link
         else:
             link.close()
-
-
-def maps_of(program_id: int) -> frozenset[int]:
-    """Returns the ids of a program's maps."""
-    ids = ffi.new("uint32_t[]", MAPS_MAX)
-    count = lib.xg_program_maps(program_id, ids, MAPS_MAX)
-    if count == -errno.ENOENT:  # The program was unloaded in the meantime.
-        return frozenset()
-    return frozenset(ids[number] for number in range(checked("cannot query a BPF program", count)))
 
 
 def attach_xdp(

@@ -16,6 +16,7 @@ from pyxdp_gossip.dataplane import detach
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, udp_egress
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
+from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
 from pyxdp_gossip.dataplane.programs.mss_clamp import clamp_listeners
 from pyxdp_gossip.dataplane.settings import FILTER_NAME, DataplaneSettings
@@ -128,6 +129,9 @@ class Attachments:
         if old and self._program.replace(old):
             attached.xdp = old
             attached.mode = libbpf.attached_mode(device.index) or "native"
+            # A veth runs no program on the queues that were added while no agent ran.
+            if isinstance(old, EntryLink) and device.kind == "veth" and device.rx_queues > 1:
+                self._program.renew(old)
         else:
             attached.xdp = None
             if old:
@@ -170,7 +174,7 @@ class Attachments:
                 _clear(self._pins, link, self._config.gossip.flood_group)
 
     def renew_program(self, uplink: Uplink) -> None:
-        """Replaces the XDP program with a copy, so that the driver installs the copy on all queues.
+        """Replaces the entry program, so that the driver installs the new one on all queues.
 
         The replacement is needed after a driver has created new queues without the program.
         """
@@ -203,7 +207,8 @@ class Attachments:
         """
         found = []
         links = [self._sockops, *(attached.xdp for attached in self._attached.values())]
-        pinned = [(one, one.pin) for one in links if one and one.pin]
+        arrays = [one.array for one in links if isinstance(one, EntryLink)]
+        pinned = [(one, one.pin) for one in (*arrays, *links) if one and one.pin]
         missing = [(one, pin) for one, pin in pinned if not pin.exists()]
         for link, pin in missing:
             link.pin_at(pin)

@@ -9,7 +9,8 @@ stages:
    maps (csrc/table/session_growth.h).
 3. The new programs replace the attached ones, and the old map is freed.
 
-Both maps are complete during the last stage, so no packet notices the change.
+Both maps are complete during the last stage. The XDP program is replaced behind its entry program
+(programs/entry.py), so the driver is not involved and no packet is lost.
 """
 
 from __future__ import annotations

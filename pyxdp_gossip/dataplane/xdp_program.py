@@ -1,18 +1,20 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Attaches the XDP program to a device, by its own link or through libxdp's dispatcher."""
+"""Attaches the XDP program to a device, behind a link or libxdp's dispatcher."""
 
 from __future__ import annotations
 
 import errno
 from contextlib import closing
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from pyxdp_gossip.bpf import dispatcher, libbpf
-from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink
+from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.dataplane.drivers.native_xdp import why_refused
 from pyxdp_gossip.dataplane.maps.host_maps import PROGRAM, HostMaps
-from pyxdp_gossip.dataplane.programs import link_pins
+from pyxdp_gossip.dataplane.programs import entry, link_pins
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
+from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
 from pyxdp_gossip.dataplane.settings import ATTACH_MODES, DataplaneSettings
 from pyxdp_gossip.errors import HostError, KernelError
@@ -49,6 +51,7 @@ class XdpProgram:
         self._config = settings.config.dataplane
         self._pins = settings.pins
         self._maps = maps
+        self._prefix = entry.PIN if len(settings.config.host.uplinks) == 1 else entry.PIN_OF_SEVERAL
 
     @property
     def _priority(self) -> int:
@@ -69,21 +72,28 @@ class XdpProgram:
             HostError: The kernel rejected the program, or the dispatcher is required but cannot be
                 used. The old program stays attached.
         """
-        if isinstance(old, PinnedLink):
+        if isinstance(old, EntryLink):
             if self._config.run_priority is None:
-                return old.replace(self._maps.redirect.program_fd(PROGRAM))
+                fd = self._maps.program_fd(PROGRAM)
+                return old.is_attached and (old.set_program(fd) or self._renew_link(old))
             require_dispatcher()  # Fail here, before the caller detaches a working program.
             return False
         with closing(self._load_for_dispatcher()) as copy:
             return old.replace(copy.program_fd(PROGRAM), self._priority)
 
     def renew(self, attachment: XdpAttachment) -> None:
-        """Replaces the program with a copy, so that the driver installs the copy on all queues."""
+        """Replaces the entry program, so that the driver installs the new one on all queues."""
         if isinstance(attachment, DispatcherSlot):
             attachment.renew(self._priority)
-            return
-        with closing(self._maps.load_copy()) as copy:
-            attachment.replace(copy.program_fd(PROGRAM))
+        else:
+            self._renew_link(attachment)
+
+    def _renew_link(self, link: EntryLink) -> bool:
+        with closing(self._maps.load_entry()) as loaded:
+            return link.set_entry(self._array_pin(link.ifindex), loaded)
+
+    def _array_pin(self, ifindex: int) -> Path:
+        return self._pins / f"{self._prefix}{ifindex}"
 
     # ---- Attaching a new program ----
 
@@ -117,8 +127,8 @@ class XdpProgram:
         if self._config.run_priority is not None:
             return self._attach_to_dispatcher(device, mode)
         pin = link_pins.new_pin_path(self._pins)
-        fd = self._maps.redirect.program_fd(PROGRAM)
-        return libbpf.attach_xdp(pin, fd, device.index, mode)[0]
+        with closing(self._maps.load_entry()) as loaded:
+            return EntryLink.attach(pin, self._array_pin(device.index), loaded, device.index, mode)
 
     def _join_dispatcher(self, device: Link, mode: str) -> AttachResult:
         """Adds the program to an existing dispatcher, which determines the mode."""

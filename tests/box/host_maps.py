@@ -12,6 +12,7 @@ import json
 import mmap
 import os
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip._native import (
@@ -27,10 +28,12 @@ from pyxdp_gossip._native import (
     sum_counters,
 )
 from pyxdp_gossip.bpf.libbpf import BpfMap, possible_cpus
+from pyxdp_gossip.dataplane.programs.entry import array_pins
 from pyxdp_gossip.forward.stats import NAMES
 from pyxdp_gossip.popbox import Box, leftovers
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.session import Session
+from tests.kernel.called_program import called_program
 
 # Maps each address family to the slot of its service, in the order that the box configures them.
 SLOTS: Final = {4: 0, 6: 1}
@@ -39,18 +42,29 @@ WANTED: Final = frozenset({"counters", "owners", "queues", "sessions4", "session
 _libbpf = ctypes.CDLL(ctypes.util.find_library("bpf"))
 
 
+def pins_of(host: int) -> Path:
+    """Returns a host's pin folder."""
+    return leftovers.pin_folder(os.getpid()) / f"host-{host}"
+
+
 def program_id(box: Box, host: int, pin: str = "xdp") -> int:
     """Returns the id of the program behind a host's pinned link."""
-    path = leftovers.pin_folder(os.getpid()) / f"host-{host}" / pin
+    path = pins_of(host) / pin
     text = run("reading a link", ["bpftool", "-j", "link", "show", "pinned", str(path)])
     return int(json.loads(text)["prog_id"])
+
+
+def forwarding_program(box: Box, host: int) -> int:
+    """Returns the id of a host's real XDP program, which a released agent attaches directly."""
+    pins = pins_of(host)
+    return called_program(pins) if array_pins(pins) else program_id(box, host)
 
 
 class HostMaps:
     """The maps of the program currently attached on a host. A new agent may create other maps."""
 
     def __init__(self, box: Box, host: int) -> None:
-        argv = ["bpftool", "-j", "prog", "show", "id", str(program_id(box, host))]
+        argv = ["bpftool", "-j", "prog", "show", "id", str(forwarding_program(box, host))]
         identifiers = json.loads(run("reading a program", argv))["map_ids"]
         shown = json.loads(run("reading the maps", ["bpftool", "-j", "map", "show"]))
         attached = {row["name"]: row for row in shown

@@ -17,6 +17,7 @@ from typing import Any
 from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.bpf.libbpf import XDP_ACTIONS, ProgramRun
 from pyxdp_gossip.popbox.agents import to_toml
+from tests.kernel.called_program import called_program
 from tests.kernel.commands import start_command
 from tests.kernel.namespaces import Namespace, command
 from tests.waiting import WAIT_TIMEOUT_S as WAIT_TIMEOUT_S
@@ -143,6 +144,10 @@ class AgentHost:
         """Returns the id of the XDP program that is attached to the interface, or None."""
         (link,) = json.loads(self.namespace.ip(f"-j -d link show dev {device}"))
         return link["xdp"]["prog"]["id"] if "xdp" in link else None
+
+    def called_program(self) -> int:
+        """Returns the id of the program that the attached entry program tail-calls."""
+        return called_program(self.pins)
 
     def xdp_link(self) -> int:
         """Returns the id of the BPF link that holds the XDP program."""

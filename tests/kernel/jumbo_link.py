@@ -36,8 +36,11 @@ ROUTE = replace(ROUTES[PEER], mtu=MTU)
 class JumboLink:
     """A link with a host at one end and a packet socket at the other."""
 
-    def __init__(self, namespace: Any, host: HostUnderTest, far: socket.socket) -> None:
+    def __init__(
+        self, namespace: Any, outside: Any, host: HostUnderTest, far: socket.socket
+    ) -> None:
         self.namespace = namespace
+        self.outside = outside
         self.has_loop = host.plane.settings.config.dataplane.plane == "xsk"
         self.host = host
         self.far = far
@@ -110,4 +113,4 @@ def jumbo_link(how: str) -> Iterator[JumboLink]:
             attached = inside.run(host.plane.attach_packets)
             assert attached == mode
             with outside.run(passing_program), outside.run(packet_socket) as far:
-                yield JumboLink(inside, host, far)
+                yield JumboLink(inside, outside, host, far)

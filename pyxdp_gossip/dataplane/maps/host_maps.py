@@ -30,7 +30,7 @@ from pyxdp_gossip.dataplane.maps.outcomes import OutcomeCounter
 from pyxdp_gossip.dataplane.maps.services import ARRAY_BYTES, write_layouts
 from pyxdp_gossip.dataplane.maps.table_memory import TableMemory
 from pyxdp_gossip.dataplane.maps.template_slots import TemplateSlots
-from pyxdp_gossip.dataplane.programs import next_program, udp_egress
+from pyxdp_gossip.dataplane.programs import entry, next_program, udp_egress
 from pyxdp_gossip.dataplane.settings import (
     ANOMALY_RING_BYTES,
     RING_BYTES,
@@ -245,10 +245,6 @@ class HostMaps:
             self.outcomes.clear(slot)
             udp_egress.clear_service(self.by_name, slot)
 
-    def load_copy(self) -> BpfObject:
-        """Loads another copy of the XDP object over the same maps. The caller must close it."""
-        return self._load_redirect(NO_MAPS, self.by_name)
-
     def load_for_dispatcher(self, *, clears_attach_type: bool) -> BpfObject:
         """Loads the copy of the XDP object that an entry in libxdp's dispatcher will tail-call.
 
@@ -260,6 +256,10 @@ class HostMaps:
         return self._load_redirect(
             NO_MAPS, own, for_dispatcher=True, clears_attach_type=clears_attach_type
         )
+
+    def load_entry(self) -> BpfObject:
+        """Loads an entry program that tail-calls the XDP program. The caller must close it."""
+        return entry.load(self.program_fd(PROGRAM), is_multi_buffer=self.is_multi_buffer)
 
     def program_fd(self, name: str) -> int:
         """Returns the descriptor of a program in the XDP object."""

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Attaches, pins and runs individual BPF programs, mainly on behalf of `Attachments`.
 
+* `entry.py` attaches the fixed entry program that tail-calls the XDP program.
 * `link_pins.py` names and finds the pins of the XDP programs.
 * `dispatcher_slot.py` manages the XDP program's slot in libxdp's dispatcher.
 * `next_program.py` chains the operator's own XDP program behind ours.

@@ -2,46 +2,25 @@
 """Manages the XDP program's slot in libxdp's dispatcher, which runs several programs on one device.
 
 An entry program in the dispatcher tail-calls the XDP program through a pinned program array (see
-bpf/dispatcher.py). A new agent replaces the program atomically by updating that array. The array
-must be pinned, because the kernel empties a program array once it has no open descriptor and no
-pin. With an empty array, the entry program passes all packets.
+bpf/dispatcher.py and entry.py). A new agent replaces the program atomically by updating that array.
 """
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
-from typing import Final, Self
+from string import ascii_lowercase
+from typing import Self
 
 from pyxdp_gossip.bpf import dispatcher
 from pyxdp_gossip.bpf.dispatcher import Entry
 from pyxdp_gossip.bpf.failures import checked
-from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.dataplane.programs.entry import PIN, EntryArray
 from pyxdp_gossip.errors import HostError
 
-PIN: Final = "entry"  # The pin's name is this prefix followed by the interface index.
-FIRST: Final = bytes(4)  # The key of the array's only element.
 
-
-class DispatcherSlot:
-    """A slot in the dispatcher, identified by its program array and used like a `PinnedLink`.
-
-    Args:
-        pin: The path at which the array is pinned.
-        fd: The array's descriptor.
-    """
-
-    def __init__(self, pin: Path, fd: int) -> None:
-        self.pin = pin
-        self.fd = fd
-        self._index = int(pin.name.removeprefix(PIN))
-
-    @classmethod
-    def find(cls, pin: Path) -> Self | None:
-        """Opens the slot that a previous process pinned, or returns None if there is none."""
-        fd = lib.bpf_obj_get(os.fsencode(pin))
-        return cls(pin, fd) if fd >= 0 else None
+class DispatcherSlot(EntryArray):
+    """A slot in the dispatcher, identified by its program array and used like a `PinnedLink`."""
 
     @classmethod
     def create(cls, pins: Path, program_fd: int, ifindex: int, mode: str, priority: int) -> Self:
@@ -59,16 +38,16 @@ class DispatcherSlot:
         slot = cls(pins / f"{PIN}{ifindex}", array)
         try:
             # The array is pinned first, because an entry without a pin could not be found again.
-            slot._array.pin(slot.pin)
+            slot.pin_at(slot.pin)
             dispatcher.attach(array, ifindex, mode, priority)
         except HostError:
-            slot._unpin()
+            slot.unpin()
             raise
         return slot
 
     @property
-    def _array(self) -> BpfMap:
-        return BpfMap(self.pin.name, self.fd, max_entries=1, value_size=4)
+    def _index(self) -> int:
+        return int(self.pin.name.lstrip(ascii_lowercase))
 
     def _entries(self) -> list[Entry]:
         return dispatcher.entries(self._index, self.fd)
@@ -86,7 +65,7 @@ class DispatcherSlot:
         """Replaces the program atomically. Returns False if the entry no longer exists."""
         found = self._entries()
         if found:
-            self._array.update(FIRST, program_fd.to_bytes(4, "little"))
+            self.set_program(program_fd)
         if any(entry.priority != priority for entry in found):
             self.renew(priority)
         return bool(found)
@@ -115,18 +94,4 @@ class DispatcherSlot:
         try:
             self._detach_entries(self._entries())
         finally:
-            self._unpin()
-
-    def _unpin(self) -> None:
-        self.pin.unlink(missing_ok=True)
-        self.close()
-
-    def pin_at(self, pin: Path) -> None:
-        """Pins the program array again."""
-        self._array.pin(pin)
-
-    def close(self) -> None:
-        """Closes the descriptor. The pin keeps the program attached."""
-        if self.fd >= 0:
-            os.close(self.fd)
-            self.fd = -1
+            self.unpin()

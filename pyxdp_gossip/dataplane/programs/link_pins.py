@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Names and finds the pins of a host's XDP programs, one pin for each interface.
+"""Names and finds the pins of a host's XDP programs.
 
-A pin refers either to a BPF link, which is the usual case, or to a slot in libxdp's dispatcher. The
-name of a link's pin does not identify the interface, so the interface is read from the kernel.
+Each interface has a pin for the array of its entry program, and one for its BPF link unless the
+entry is in libxdp's dispatcher. The name of a link's pin does not identify the interface, so the
+interface is read from the kernel.
 """
 
 from __future__ import annotations
@@ -12,16 +13,19 @@ from contextlib import closing
 from itertools import count
 from pathlib import Path
 
-from pyxdp_gossip.bpf.libbpf import PinnedLink
-from pyxdp_gossip.dataplane.programs import dispatcher_slot
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
+from pyxdp_gossip.dataplane.programs.entry import EntryLink, array_pins
 
-XdpAttachment = PinnedLink | DispatcherSlot
+XdpAttachment = EntryLink | DispatcherSlot
 
 
 def pin_paths(pins: Path) -> list[Path]:
-    """Returns the existing pins: first the links, sorted by name, and then the dispatcher slots."""
-    return [*sorted(pins.glob("xdp*")), *sorted(pins.glob(f"{dispatcher_slot.PIN}*"))]
+    """Returns the existing pins: first the links, sorted by name, and then the arrays."""
+    return [*_link_pins(pins), *array_pins(pins)]
+
+
+def _link_pins(pins: Path) -> list[Path]:
+    return sorted(pins.glob("xdp*"))
 
 
 def new_pin_path(pins: Path) -> Path:
@@ -31,11 +35,18 @@ def new_pin_path(pins: Path) -> Path:
 
 
 def links(pins: Path) -> Iterator[XdpAttachment]:
-    """Opens and yields all pinned links and dispatcher slots. The caller must close them."""
-    for pin in pin_paths(pins):
-        is_dispatched = pin.name.startswith(dispatcher_slot.PIN)
-        if link := (DispatcherSlot if is_dispatched else PinnedLink).find(pin):
-            yield link
+    """Opens and yields all pinned links and dispatcher slots. The caller must close them.
+
+    An array that no entry uses any more is yielded as a slot that is on no interface.
+    """
+    of_links = set()
+    for link in filter(None, map(EntryLink.open, _link_pins(pins))):
+        if link.array:
+            of_links.add(link.array.pin)
+        yield link
+    for pin in array_pins(pins):
+        if pin not in of_links and (slot := DispatcherSlot.find(pin)):
+            yield slot
 
 
 def pins_of_other_id(pins: Path, index: int) -> Path | None:

@@ -10,7 +10,7 @@ from typing import Final
 from pyxdp_gossip.bpf import libbpf, mounts, tcx
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.programs import link_pins
+from pyxdp_gossip.dataplane.programs import entry, link_pins
 from pyxdp_gossip.errors import HostError, KernelError, RunningError
 
 # The names that identify an attached XDP program as ours. "unknown" is included because the kernel
@@ -41,7 +41,7 @@ def repin(config: Config, indexes: Iterable[int]) -> None:
 def _pin_links(config: Config, index: int) -> None:
     pins = mounts.ensure_bpffs(config.dataplane.pins)
     try:
-        for kind, link in libbpf.related_links(index):
+        for kind, link in libbpf.related_links(index, entry.maps_behind):
             if kind == lib.BPF_LINK_TYPE_XDP:
                 link.pin_at(link_pins.new_pin_path(pins))
             elif kind == lib.BPF_LINK_TYPE_CGROUP and not (pins / "sockops").exists():

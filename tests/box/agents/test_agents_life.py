@@ -10,7 +10,7 @@ import pytest
 from pyxdp_gossip.popbox import Box, BoxError, agents, leftovers
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.crowd import Crowd
-from tests.box.host_maps import program_id
+from tests.box.host_maps import forwarding_program, program_id
 from tests.box.kept import SETTINGS, KeepPop, MakeBox
 from tests.box.pop import (
     AGENTS,
@@ -84,9 +84,9 @@ def test_connections_survive_killed_and_frozen_agents(keep_pop: KeepPop) -> None
         assert pop.count(1, "stray_forwarded") > forwarded, "a dead agent's table goes on"
         while_dead = open_everywhere(box)
         ask_everywhere(box, while_dead)
-        program = program_id(box, 1)
+        program = forwarding_program(box, 1)
         pop.start_agent(1)
-        assert program_id(box, 1) != program, "the new agent's program took the old one's place"
+        assert forwarding_program(box, 1) != program, "the new agent replaced the program"
         wait_state(box, 2, 1, "alive")
         pop.wait_owner(session_of(while_dead[0].port), 1)
         box.freeze_agent(2)
@@ -228,7 +228,7 @@ def program_exists(identifier: int) -> bool:
 def test_stopped_agent_leaves_nothing_behind(keep_pop: KeepPop) -> None:
     pop = keep_pop()
     box = pop.box
-    programs = [program_id(box, 1), program_id(box, 1, "sockops")]
+    programs = [program_id(box, 1), forwarding_program(box, 1), program_id(box, 1, "sockops")]
     assert set(attached(box, 1).values()) == {True}
     assert box.stop_agent(1) == 0
     assert [name for name, there in attached(box, 1).items() if there] == []

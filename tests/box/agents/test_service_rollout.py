@@ -10,7 +10,7 @@ import pytest
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.session import Session
-from tests.box.host_maps import program_id
+from tests.box.host_maps import forwarding_program
 from tests.box.kept import MakeBox
 from tests.box.pop import (
     AGENTS,
@@ -100,7 +100,7 @@ def owners(pop: RunningPop, connection: NewConnection) -> list[int | None]:
 @pytest.mark.full
 def test_rolling_reload_adds_a_service_and_breaks_nothing(pop: RunningPop) -> None:
     box = pop.box
-    programs = [program_id(box, host) for host in box.host_ids]
+    programs = [forwarding_program(box, host) for host in box.host_ids]
     # These connections open before any agent has the service.
     opened = [open_on(box, host) for host in box.host_ids]
     with nothing_misdelivered(box), Crowd(box, connections=60, seed=8) as crowd:
@@ -122,7 +122,7 @@ def test_rolling_reload_adds_a_service_and_breaks_nothing(pop: RunningPop) -> No
         for connection in opened:
             assert connection.ask() == connection.host
     assert pop.count_all("miss_flooded") == flooded
-    assert [program_id(box, host) for host in box.host_ids] == programs
+    assert [forwarding_program(box, host) for host in box.host_ids] == programs
     for connection in opened:
         connection.close()
     # The agents detect the close of connections from before the reload only by querying the kernel.

@@ -9,12 +9,15 @@ from signal import SIGHUP
 
 import pytest
 
+from pyxdp_gossip.dataplane.programs.entry import array_pins
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.crowd import Crowd
+from tests.box.host_maps import pins_of
 from tests.box.host_state import runs_release
 from tests.box.http3 import pop as http3
 from tests.box.http3 import servers
 from tests.box.kept import MakeBox
+from tests.box.network import two_uplinks
 from tests.box.pop import assert_nothing_broke, nothing_misdelivered, released_agents
 from tests.released import build
 
@@ -67,8 +70,34 @@ def test_upgrade_from_the_newest_release_and_back_keeps_tcp_and_udp_sessions(
                 with released_agents(build.NEWEST) if is_rollback else nullcontext():
                     box.start_agent(host, settings)
                 assert runs_release(box, host, build.NEWEST) == is_rollback
+                assert len(array_pins(pins_of(host))) == (0 if is_rollback else 1)
                 box.set_next_hops([host])
                 tcp.wait_report()
         assert_nothing_broke(tcp.finish())
         result = udp.finish_now()
     assert result.broken == 0, result
+
+
+@pytest.mark.full
+@pytest.mark.skipif(bool(build.missing(build.NEWEST)), reason=build.missing(build.NEWEST) or "")
+def test_rollback_with_two_uplinks_empties_no_entrys_array(make_box: MakeBox) -> None:
+    """The release replaces one uplink's program after the other, and cleans up in between."""
+    box = make_box(hosts=2, multicast=False)
+    two_uplinks.plug(box)
+    settings = {host: two_uplinks.settings(box, host) | LONG_GRACE_PERIOD for host in box.host_ids}
+    for host in box.host_ids:
+        box.agent(host).spawn(settings[host])
+    for host in box.host_ids:
+        box.agent(host).wait_ready()
+    with Crowd(box, CONNECTIONS, seed=1) as crowd:
+        crowd.wait_ready()
+        two_uplinks.route_clients(box, [1], [1])
+        for is_rollback in (True, False):
+            box.agent(1).stop(SIGHUP)
+            with released_agents(build.NEWEST) if is_rollback else nullcontext():
+                box.start_agent(1, settings[1])
+            crowd.wait_report()
+            assert len(array_pins(pins_of(1))) == len(two_uplinks.BOTH)
+        assert_nothing_broke(crowd.finish())
+    assert box.stop_agent(1) == 0
+    assert not pins_of(1).exists()

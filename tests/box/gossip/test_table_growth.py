@@ -13,7 +13,7 @@ from pyxdp_gossip.popbox import Box, agents
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.control import request
-from tests.box.host_maps import program_id
+from tests.box.host_maps import forwarding_program, program_id
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke, change_hops
 from tests.box.traffic import Connection, session_of
@@ -57,7 +57,7 @@ def bpftool(*words: str):
 
 def table_ids(box: Box, host: int) -> set[int]:
     """Returns the ids of the session tables that a host's XDP program reads."""
-    used = bpftool("prog", "show", "id", str(program_id(box, host)))["map_ids"]
+    used = bpftool("prog", "show", "id", str(forwarding_program(box, host)))["map_ids"]
     return {one["id"] for one in bpftool("map", "show") if one["id"] in used and
             one.get("name", "").startswith("sessions")}  # fmt: skip
 
@@ -69,7 +69,7 @@ def test_tables_grow_while_connections_move(
 ) -> None:
     box, settings = make_box(hosts=2), {**SMALL, "dataplane": {"plane": plane, "silence_s": 30}}
     pop = opened.enter_context(closing(RunningPop(box, AGENTS, settings)))
-    first_tables = table_ids(box, 1)
+    first_tables, attached = table_ids(box, 1), program_id(box, 1)
     with Crowd(box, connections=40, seed=1) as crowd:
         crowd.wait_ready()
         owners = connect(box, opened, 300) | connect(box, opened, 300, 6)
@@ -92,6 +92,7 @@ def test_tables_grow_while_connections_move(
     box.start_agent(1, settings)
     assert "maps adopted" in box.agent(1).log.read_text()
     assert request(box, 1, "status")["sessions_max"] == sizes
+    assert program_id(box, 1) == attached, "the driver must not get a new program"
 
     def are_forwarded_by_the_tables(host: int) -> bool:
         box.set_next_hops([host])

@@ -44,9 +44,9 @@ def assert_receives(sockets: xg.XskSockets, host: AgentHost, client: socket.sock
 
 def test_socket_borrows_the_queues_and_outlives_restarts_of_the_agent(hosts, client) -> None:
     host, agent = hosts[0], hosts[0].start_synced()
-    program = host.xdp_program()
+    program = host.called_program()
     with opened(host, udp=53) as sockets, nodes.running(hosts[1]) as other:
-        assert (host.xdp_program(), forwarding(host)) == (program, "xdp")
+        assert (host.called_program(), forwarding(host)) == (program, "xdp")
         assert_receives(sockets, host, client)
         nodes.wait_for_state(other, 1, xg.MemberState.ALIVE)
         with pytest.raises(xg.HostError, match="other AF_XDP sockets"):

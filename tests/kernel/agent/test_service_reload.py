@@ -33,11 +33,11 @@ def end(process: subprocess.Popen[str], how: signal.Signals = signal.SIGTERM) ->
 
 def test_service_added_by_reload_does_not_prevent_map_adoption(lone_agent: AgentHost) -> None:
     process = lone_agent.start_synced()
-    program = lone_agent.xdp_program()
+    program = lone_agent.called_program()
     configure(lone_agent, OLD, NEW)
     for added in (["tcp 198.51.100.1:443"], []):
         assert send_request(lone_agent.folder / "control.sock", "reload")["added"] == added
-    assert lone_agent.xdp_program() == program
+    assert lone_agent.called_program() == program
     log = end(process, signal.SIGHUP)
     (message,) = (line for line in log if "services added" in line)
     assert "198.51.100.1:443" in message

@@ -58,12 +58,12 @@ def test_agent_logs_why_it_rebuilds_the_maps(lone_agent: AgentHost) -> None:
 
 def test_second_agent_on_the_same_pin_folder_is_refused(lone_agent: AgentHost) -> None:
     first = lone_agent.start_synced()
-    program = lone_agent.xdp_program()
+    program = lone_agent.called_program()
     refusal = lone_agent.refusal()
     assert refusal.startswith("another agent")
     assert str(lone_agent.pins) in refusal
     assert "[dataplane] pins" in refusal
-    assert lone_agent.xdp_program() == program
+    assert lone_agent.called_program() == program
     lone_agent.stop(first)
 
 

@@ -46,14 +46,14 @@ def test_foreign_xdp_program_is_a_problem_until_it_is_removed(
 ) -> None:
     host, others = lone_agent, pass_all(tmp_path)
     agent = host.start_synced()
-    own = host.xdp_program()
+    own = host.called_program()
     detach_program(host)
     host.namespace.ip(f"link set dev {DEVICE} xdp obj {others} sec xdp")
     wait_for(lambda: "interface_wrong" in problems(host), "the problem")
     assert "cannot be attached" in problems(host)["interface_wrong"]
     host.namespace.ip(f"link set dev {DEVICE} xdp off")
-    wait_for(lambda: host.xdp_program() == own, "the agent's own program")
     wait_for(lambda: "interface_wrong" not in problems(host), "the end of the problem")
+    assert (host.attached(), host.called_program()) == (EVERYTHING, own)
     host.stop(agent)
     assert host.attached() == []
 

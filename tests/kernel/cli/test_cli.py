@@ -149,13 +149,14 @@ def test_kill_9_leaves_the_programs_and_the_next_agent_replaces_them(
 ) -> None:
     agent = host.start_synced()
     program, before = host.xdp_program(), host.attached()
-    link = host.xdp_link()
+    link, called = host.xdp_link(), host.called_program()
     agent.kill()
     agent.wait(WAIT_TIMEOUT_S)
     assert (host.xdp_program(), host.attached()) == (program, before)
     successor = host.start_synced()
-    assert host.xdp_program() != program
-    assert host.xdp_link() == link  # The program was replaced in place, so no packet bypassed it.
+    assert host.called_program() != called
+    # The program was replaced behind its entry, so neither a packet nor the driver noticed.
+    assert (host.xdp_link(), host.xdp_program()) == (link, program)
     assert host.attached() == before
     host.stop(successor)
     assert host.attached() == []

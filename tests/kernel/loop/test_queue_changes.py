@@ -29,6 +29,7 @@ from tests.kernel.dataplane_fixture import (
     host_under_test,
     make_pair,
     own_namespaces,
+    successor,
 )
 from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import running
@@ -147,6 +148,16 @@ def monitored(
             RxQueueMonitor, *host.plane.uplinks, host.plane, log, recorder.events.append
         )
         yield host, far, monitor, recorder
+
+
+def test_queue_that_was_added_without_an_agent_gets_the_next_agents_program(
+    ends: tuple[Namespace, Namespace],
+) -> None:
+    with monitored(ends) as (host, far, _, _):
+        resize(ends)
+        with successor(host) as after:
+            ends[0].run(after.plane.attach_packets)
+            send_stray(after, far, 2)
 
 
 def test_new_queue_is_served_by_xdp_until_it_has_a_loop(

@@ -330,7 +330,7 @@ def test_key_change_affects_accepted_and_sent_cookies(beside: RoutingHarness) ->
 
 def packed_template(host: AgentHost, peer: int) -> bytes | None:
     """Returns the header template for a peer, from the maps of the attached program."""
-    shown = command("bpftool", "-j", "prog", "show", "id", str(host.xdp_program()))
+    shown = command("bpftool", "-j", "prog", "show", "id", str(host.called_program()))
     program = json.loads(shown)
     maps = {
         row["name"]: row["id"]

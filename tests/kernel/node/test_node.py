@@ -255,7 +255,7 @@ def test_failed_event_loop_is_reported_and_leaves_the_programs_attached(
     host: AgentHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with running(host) as node:
-        link, program = host.xdp_link(), host.xdp_program()
+        link, program = host.xdp_link(), host.called_program()
 
         def broken(agent: Agent) -> None:
             raise OSError("it broke")
@@ -269,10 +269,10 @@ def test_failed_event_loop_is_reported_and_leaves_the_programs_attached(
         assert list(node.events()) == [Synced(partial=False)]
     monkeypatch.undo()
     assert host.attached() == EVERYTHING
-    assert (host.xdp_link(), host.xdp_program()) == (link, program)
+    assert (host.xdp_link(), host.called_program()) == (link, program)
     with running(host):
         assert (host.xdp_link(), host.attached()) == (link, EVERYTHING)
-        assert host.xdp_program() != program
+        assert host.called_program() != program
     assert_nothing_is_left(host)
 
 
@@ -284,7 +284,7 @@ def test_start_without_descriptors_leaves_the_old_programs_attached(
     host: AgentHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with running(host) as node:
-        link, program = host.xdp_link(), host.xdp_program()
+        link, program = host.xdp_link(), host.called_program()
         node.stop(stay_attached=True)
 
     def refuse(*_: object, **__: object) -> None:
@@ -297,7 +297,7 @@ def test_start_without_descriptors_leaves_the_old_programs_attached(
         with pytest.raises(OSError, match="Too many open files"):
             host.namespace.run(late.start)
     assert host.attached() == EVERYTHING
-    assert (host.xdp_link(), host.xdp_program()) == (link, program)
+    assert (host.xdp_link(), host.called_program()) == (link, program)
     with running(host):
         assert host.xdp_link() == link
     assert_nothing_is_left(host)
@@ -322,14 +322,14 @@ def test_host_that_stayed_attached_is_silent_until_its_next_node_starts(
 
 def test_sighup_ends_the_agent_and_leaves_the_programs_attached(host: AgentHost) -> None:
     agent = host.start_synced()
-    link, program = host.xdp_link(), host.xdp_program()
+    link, program = host.xdp_link(), host.called_program()
     host.stop(agent, signal.SIGHUP)
     assert not host.ready.exists()
     assert host.attached() == EVERYTHING
-    assert (host.xdp_link(), host.xdp_program()) == (link, program)
+    assert (host.xdp_link(), host.called_program()) == (link, program)
     successor = host.start_synced()
     assert host.xdp_link() == link
-    assert host.xdp_program() != program
+    assert host.called_program() != program
     host.stop(successor)
     assert_nothing_is_left(host)
 

@@ -17,7 +17,9 @@ from tests.kernel.packaging.source_distribution import run, tracked
 
 sdist = source_distribution.sdist
 
-PROGRAMS = ("redirect", "sessions", "observer", "xsk_all", "sent_resets", "dispatcher_entry")
+PROGRAMS = (
+    "redirect", "sessions", "observer", "xsk_all", "sent_resets", "dispatcher_entry", "link_entry",
+)  # fmt: skip
 OBJECTS = {f"pyxdp_gossip/bpf/{name}.bpf.o" for name in PROGRAMS}
 
 

@@ -13,16 +13,18 @@ import pytest
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.dataplane.attachments import Attachments
+from pyxdp_gossip.dataplane.programs.entry import EntryLink
 
 INDEX = 3
 
 
-class Link(PinnedLink):
+class Link(EntryLink):
     """A fake link on the interface. It accepts any program, and holds a real descriptor."""
 
     ifindex = INDEX
+    is_attached = True
 
-    def replace(self, program_fd: int) -> bool:
+    def set_program(self, program_fd: int) -> bool:
         return True
 
     def detach(self) -> None:
@@ -36,10 +38,10 @@ def test_repeated_attach_leaks_no_link_descriptor(
     (tmp_path / "xdp").touch()
 
     def find(pin: Path) -> Link:
-        found.append(Link(pin, os.open(os.devnull, os.O_RDONLY)))
+        found.append(Link(PinnedLink(pin, os.open(os.devnull, os.O_RDONLY)), None))
         return found[-1]
 
-    monkeypatch.setattr(PinnedLink, "find", find)
+    monkeypatch.setattr(EntryLink, "open", find)
     monkeypatch.setattr(libbpf, "attached_mode", lambda index: "native")
     gossip, dataplane = (
         SimpleNamespace(flood_group=None),
@@ -50,8 +52,9 @@ def test_repeated_attach_leaks_no_link_descriptor(
         pins=tmp_path, config=SimpleNamespace(gossip=gossip, dataplane=dataplane, host=host)
     )
     vlans = SimpleNamespace(delete=lambda _key: None)
-    redirect = SimpleNamespace(program_fd=lambda name: 0)
-    maps = SimpleNamespace(redirect=redirect, by_name={"uplink_vlans": vlans}, udp_egress=None)
+    maps = SimpleNamespace(
+        program_fd=lambda name: 0, by_name={"uplink_vlans": vlans}, udp_egress=None
+    )
     attachments = Attachments(settings, maps)  # type: ignore[arg-type]
     link = SimpleNamespace(index=INDEX, kind="", vlan=None)
     uplink: Any = SimpleNamespace(link=link, device=link)

@@ -50,6 +50,7 @@ PROGRAMS = {
     "xsk_udp": ("xg_to_socket",),
     "assess": ("xg_resets", "xg_quic_clients"),
     "dispatcher_entry": ("xg_entry",),
+    "link_entry": ("xg_redirect",),
     "sent_resets": ("xg_sent_reset", "xg_answered_by_reset"),
     "gossip_wakeup": ("xg_gossip_call",),
     "udp_egress": ("xg_answers",),

@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests when the entry program stays attached, and when the driver must get a new one."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from pyxdp_gossip.bpf import libbpf, mounts
+from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink
+from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.dataplane.detach import detach_all
+from pyxdp_gossip.dataplane.programs.entry import array_pins
+from pyxdp_gossip.errors import KernelError
+from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.world import State
+from tests.kernel.called_program import called_program
+from tests.kernel.dataplane_fixture import OUTSIDE, opened, successor
+from tests.kernel.jumbo_link import JumboLink, jumbo_link
+from tests.waiting import wait_for
+
+STRAY = bytes(ethernet() / ip(4) / tcp(State.OTHER))
+
+
+@pytest.fixture
+def link() -> Iterator[JumboLink]:
+    with jumbo_link("native") as made:
+        yield made
+
+
+@pytest.fixture
+def single_buffer_program() -> Iterator[Path]:
+    """Yields the pin of an XDP program that does not accept multi-buffer frames."""
+    pin = mounts.BPFFS / f"xgt{os.getpid()}-single-buffer"
+    with closing(BpfObject("xsk_all")) as other:
+        assert lib.bpf_obj_pin(other.program_fd("xg_to_socket"), bytes(pin)) == 0
+    yield pin
+    pin.unlink()
+
+
+def pinned_link(link: JumboLink) -> closing[PinnedLink]:
+    found = PinnedLink.find(link.host.plane.settings.pins / "xdp")
+    assert found
+    return closing(found)
+
+
+def programs(link: JumboLink) -> tuple[int, int]:
+    """Returns the ids of the driver's program and of the program in the pinned array."""
+    with pinned_link(link) as attached:
+        return attached.program_id, called_program(link.host.plane.settings.pins)
+
+
+def assert_forwards(link: JumboLink) -> None:
+    link.far.send(STRAY)
+    assert link.receive_tunnelled().endswith(STRAY[14:])
+
+
+def test_restart_keeps_the_entry_and_frees_the_old_program(link: JumboLink) -> None:
+    entry, called = programs(link)
+    with successor(link.host) as after:
+        assert_forwards(link)
+        link.namespace.run(after.plane.attach_packets)
+        assert_forwards(link)
+        assert programs(link)[0] == entry
+        wait_for(lambda: not libbpf.maps_of(called), "the end of the old program")
+
+
+def test_detach_frees_both_programs(link: JumboLink) -> None:
+    plane, ids = link.host.plane, programs(link)
+    link.namespace.run(plane.close)
+    assert link.namespace.run(detach_all, plane.settings.config).count("the XDP program") == 1
+    assert not plane.settings.pins.exists()
+    wait_for(lambda: not any(map(libbpf.maps_of, ids)), "the end of the programs")
+
+
+def test_other_multi_buffer_setting_gets_a_new_entry(
+    link: JumboLink, single_buffer_program: Path
+) -> None:
+    entry, _ = programs(link)
+    link.outside.ip(f"link set {OUTSIDE} mtu 1500")  # A veth checks its peer's MTU.
+    with successor(link.host, next_program=single_buffer_program) as after:
+        link.namespace.run(after.plane.attach_packets)
+        assert programs(link)[0] != entry
+        assert_forwards(link)
+
+
+def test_old_program_stays_if_the_driver_refuses_the_new_entry(
+    link: JumboLink, single_buffer_program: Path
+) -> None:
+    before = programs(link)
+    link.namespace.run(link.host.plane.close)
+    with opened(link.host, next_program=single_buffer_program) as after:
+        with pytest.raises(KernelError, match="cannot replace the program"):
+            link.namespace.run(after.plane.attach_packets)
+        assert programs(link) == before
+        assert_forwards(link)
+    link.namespace.run(detach_all, link.host.plane.settings.config)
+
+
+def test_array_that_a_rollback_left_is_not_mistaken_for_the_links(link: JumboLink) -> None:
+    """Release 1f737ca replaces the link's program, and does not remove the array's pin."""
+    passing = BpfObject("xsk_all", multi_buffer="xg_to_socket")
+    with closing(passing), pinned_link(link) as attached:
+        assert attached.replace(passing.program_fd("xg_to_socket"))
+    with successor(link.host) as after:
+        link.namespace.run(after.plane.attach_packets)
+        assert_forwards(link)
+        assert len(array_pins(after.plane.settings.pins)) == 1
