@@ -3,8 +3,8 @@
 
 A restart, a table's growth and the first UDP service each load a new XDP program. Giving that
 program to the driver would restart the NIC on some drivers (bnxt_xdp_set(), mana_xdp_set()), and a
-bond would never free the old one (bond_xdp_set()). An update of the array is atomic, and does not
-involve the driver.
+bond would never free the old one (bond_xdp_set() in Linux 6.12). An update of the array is atomic,
+and does not involve the driver.
 
 The kernel empties a program array once it has no open descriptor and no pin (bpf_map_put_uref() in
 kernel/bpf/syscall.c). The entry then passes all packets.
