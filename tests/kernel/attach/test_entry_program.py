@@ -30,6 +30,8 @@ STRAY = bytes(ethernet() / ip(4) / tcp(State.OTHER))
 def link() -> Iterator[JumboLink]:
     with jumbo_link("native") as made:
         yield made
+        made.namespace.run(made.host.plane.close)
+        made.namespace.run(detach_all, made.host.plane.settings.config)
 
 
 @pytest.fixture
@@ -98,7 +100,6 @@ def test_old_program_stays_if_the_driver_refuses_the_new_entry(
             link.namespace.run(after.plane.attach_packets)
         assert programs(link) == before
         assert_forwards(link)
-    link.namespace.run(detach_all, link.host.plane.settings.config)
 
 
 def test_array_that_a_rollback_left_is_not_mistaken_for_the_links(link: JumboLink) -> None:
@@ -107,6 +108,8 @@ def test_array_that_a_rollback_left_is_not_mistaken_for_the_links(link: JumboLin
     with closing(passing), pinned_link(link) as attached:
         assert attached.replace(passing.program_fd("xg_to_socket"))
     with successor(link.host) as after:
+        stale, _ = programs(link)
         link.namespace.run(after.plane.attach_packets)
+        assert programs(link)[0] != stale
         assert_forwards(link)
         assert len(array_pins(after.plane.settings.pins)) == 1
