@@ -46,6 +46,10 @@ def start() -> None:
         mount(kind, mount_point)
     for path in sorted(glob.glob("/modules/*.ko")):
         load(path)
+    # The kernel leaves a packet that was read on another CPU for the receiving CPU to free
+    # (skb_attempt_defer_free() in net/core/skbuff.c). An idle CPU keeps it for minutes, and the
+    # kernel then logs "stalled pool shutdown" as if a test had leaked the page.
+    Path("/proc/sys/net/core/skb_defer_max").write_text("0")
 
 
 def send_message(**what: object) -> None:
