@@ -129,7 +129,8 @@ class Attachments:
         if old and self._program.replace(old):
             attached.xdp = old
             attached.mode = libbpf.attached_mode(device.index) or "native"
-            # A veth runs no program on the queues that were added while no agent ran.
+            # Queues may have been added while no agent ran. In older kernels, a veth runs no
+            # program on them until it gets a new one (veth_enable_range_safe()).
             if isinstance(old, EntryLink) and device.kind == "veth" and device.rx_queues > 1:
                 self._program.renew(old)
         else:

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 import threading
@@ -153,10 +154,17 @@ def monitored(
 def test_queue_that_was_added_without_an_agent_gets_the_next_agents_program(
     ends: tuple[Namespace, Namespace],
 ) -> None:
+    """Linux 7.3 needs no new entry for this, so the test also checks the entry's id."""
+
+    def entry() -> int:
+        return int(json.loads(ends[0].ip(f"-j -d link show {DEVICE}"))[0]["xdp"]["prog"]["id"])
+
     with monitored(ends) as (host, far, _, _):
         resize(ends)
+        before = entry()
         with successor(host) as after:
             ends[0].run(after.plane.attach_packets)
+            assert entry() != before
             send_stray(after, far, 2)
 
 
