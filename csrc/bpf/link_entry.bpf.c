@@ -6,4 +6,4 @@
  * of the interface's program.
  */
 #define xg_entry xg_redirect
-#include "dispatcher_entry.bpf.c"
+#include "bpf/dispatcher_entry.bpf.c"
