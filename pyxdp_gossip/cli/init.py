@@ -157,7 +157,8 @@ def _dataplane_lines(uplinks: Sequence[str], version: int, notes: list[str]) -> 
     if not uplinks:
         notes.append("This host has no default route, so set [host] interface.")
         return
-    notes += first_start_warnings(netlink.link(interface))
+    for name in uplinks:
+        notes += first_start_warnings(netlink.link(name))
     defaults = Config.from_dict({"gossip": {"insecure": True}})
     mtu, interface = min((netlink.link(name).mtu, name) for name in uplinks)
     needed = CLIENT_MTU + defaults.dataplane.tunnel.overhead(version)

@@ -18,6 +18,7 @@ from pyxdp_gossip.dataplane.drivers.quirks import removes_tags
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, udp_egress
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
+from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
 from pyxdp_gossip.dataplane.programs.mss_clamp import clamp_listeners
 from pyxdp_gossip.dataplane.settings import FILTER_NAME, DataplaneSettings
@@ -130,6 +131,10 @@ class Attachments:
         if old and self._program.replace(old):
             attached.xdp = old
             attached.mode = libbpf.attached_mode(device.index) or "native"
+            # Queues may have been added while no agent ran. In older kernels, a veth runs no
+            # program on them until it gets a new one (veth_enable_range_safe()).
+            if isinstance(old, EntryLink) and device.kind == "veth" and device.rx_queues > 1:
+                self._program.renew(old)
         else:
             attached.xdp = None
             if old:
@@ -181,7 +186,7 @@ class Attachments:
                 _clear(self._pins, link, self._config.gossip.flood_group)
 
     def renew_program(self, uplink: Uplink) -> None:
-        """Replaces the XDP program with a copy, so that the driver installs the copy on all queues.
+        """Replaces the entry program, so that the driver installs the new one on all queues.
 
         The replacement is needed after a driver has created new queues without the program.
         """
@@ -214,7 +219,8 @@ class Attachments:
         """
         found = []
         links = [self._sockops, *(attached.xdp for attached in self._attached.values())]
-        pinned = [(one, one.pin) for one in links if one and one.pin]
+        arrays = [one.array for one in links if isinstance(one, EntryLink)]
+        pinned = [(one, one.pin) for one in (*arrays, *links) if one and one.pin]
         missing = [(one, pin) for one, pin in pinned if not pin.exists()]
         for link, pin in missing:
             link.pin_at(pin)

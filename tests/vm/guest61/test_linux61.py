@@ -50,6 +50,7 @@ PROGRAMS = {
     "xsk_udp": ("xg_to_socket",),
     "assess": ("xg_resets", "xg_quic_clients"),
     "dispatcher_entry": ("xg_entry",),
+    "link_entry": ("xg_redirect",),
     "sent_resets": ("xg_sent_reset", "xg_answered_by_reset"),
     "gossip_wakeup": ("xg_gossip_call",),
     "udp_egress": ("xg_answers",),
@@ -188,6 +189,7 @@ def connection_events(
     return events, port
 
 
+@pytest.mark.core
 def test_dispatcher_of_this_machines_libxdp_forwards_strays(host_link: Ends) -> None:
     inside, _ = host_link
     with linked(host_link, "xdp", run_priority=50) as link:
