@@ -113,6 +113,11 @@ CLIENTS_UNSEEN_ON_UPLINK: Final = CLIENTS_UNSEEN.variant(
     remedy="set [host] interface to the interface that receives client packets; if it is already "
     'correct, the driver skips XDP, so set [dataplane] mode = "skb"'
 )
+CLIENTS_UNSEEN_ON_BRIDGE: Final = CLIENTS_UNSEEN.variant(
+    remedy="if NAT rules serve the clients, set net.bridge.bridge-nf-call-iptables and -ip6tables "
+    "to 0, and nf_call_iptables to 1 on the bridges that need it; otherwise set [host] interface "
+    "to the interface that receives client packets"
+)
 
 # ---- membership ----
 

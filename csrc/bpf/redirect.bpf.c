@@ -521,6 +521,8 @@ int xg_ingress(struct __sk_buff *skb)
 	int verdict;
 
 	if (!frame) {
+		if (take_decapsulation())
+			return bpf_redirect(skb->ifindex, BPF_F_INGRESS);
 		if (skb->pkt_type != 0)	/* Nearly all packets are already PACKET_HOST. */
 			restore_host_type(skb);
 		return TC_ACT_UNSPEC;

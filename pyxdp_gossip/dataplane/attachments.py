@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from array import array
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -49,6 +50,7 @@ class Attached:
     mode: str = ""
     refused_native: str = ""
     has_filter: bool = False
+    is_bridge: bool = False
     flood_group: FloodGroup | None = None
     replaced_pins: Path | None = None
     missing_modules: str = ""
@@ -114,7 +116,7 @@ class Attachments:
         if group := self._config.gossip.flood_group:
             attached.flood_group = attached.flood_group or FloodGroup(uplink.link.index, group)
             attached.flood_group.join()
-        attached.missing_modules = ""
+        attached.missing_modules, attached.is_bridge = "", device.kind == "bridge"
         try:
             self._update_udp_egress(device.index)
             # A veth classifies a flood as not addressed to this host before XDP rewrites the frame,
@@ -153,9 +155,11 @@ class Attachments:
                 self._attach_filter(index)
                 attached.has_filter = True
         devices = self._maps.by_name["generic_devices"]
-        generic = (key for key, one in self._attached.items() if one.mode == "skb")
-        indexes = b"".join(key.to_bytes(4, sys.byteorder) for key in generic)
-        devices.update(bytes(4), indexes.ljust(devices.value_size, b"\0"))
+        generic = [key for key, one in self._attached.items() if one.mode == "skb"]
+        bridges = [key for key in generic if self._attached[key].is_bridge]
+        lists = (array("I", one).tobytes() for one in (generic, bridges))
+        size = devices.value_size // 2
+        devices.update(bytes(4), b"".join(one.ljust(size, b"\0") for one in lists))
 
     def _update_udp_egress(self, index: int) -> None:
         """Attaches the UDP egress program if a service needs it, and otherwise detaches it."""

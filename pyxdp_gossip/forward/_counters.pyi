@@ -218,6 +218,10 @@ class CounterAttributes:
         """A packet over the tunnel's MTU. No ICMP error could be sent. The frame is dropped."""
 
     @property
+    def merged_lost(self) -> int:
+        """A merged TCP packet that could not be segmented for the tunnel. The frame is dropped."""
+
+    @property
     def no_checksum(self) -> int:
         """A packet without a checksum, which the IPv6 tunnel needs. The frame is dropped."""
 
@@ -401,6 +405,13 @@ class CounterAttributes:
     @property
     def flood_copies(self) -> int:
         """Unicast packets sent to hosts that multicast does not reach.
+
+        This counter is not a verdict.
+        """
+
+    @property
+    def segmented(self) -> int:
+        """Merged TCP packets that the kernel segmented for the tunnel.
 
         This counter is not a verdict.
         """

@@ -37,6 +37,7 @@
 /* The indexes of the devices on which the XDP program runs in generic mode, followed by zeros. */
 struct generic_devices {
 	__u32 indexes[XG_UPLINKS];
+	__u32 bridges[XG_UPLINKS];	/* Those that are bridges (bridge.h). */
 };
 
 struct {
@@ -56,6 +57,7 @@ struct merged_frame {
 	__u8 path;
 	__u8 is_tagged;		/* The XDP program saw a VLAN tag in the frame. */
 	__u8 is_pending;	/* The filter has not received the frame yet. */
+	__u32 is_decapsulated;	/* The frame is not a merged one, but needs bridge.h. */
 };
 
 struct {
@@ -64,6 +66,21 @@ struct {
 	__type(key, __u32);
 	__type(value, struct merged_frame);
 } merged_frames SEC(".maps");
+
+static __always_inline const struct generic_devices *the_generic_devices(void)
+{
+	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&generic_devices, &zero);
+}
+
+static __always_inline int is_listed(const __u32 indexes[XG_UPLINKS], __u32 ifindex)
+{
+	for (int i = 0; i < XG_UPLINKS; i++)
+		if (indexes[i] == ifindex)
+			return 1;
+	return 0;
+}
 
 static __always_inline struct merged_frame *the_merged_frame(void)
 {
@@ -98,26 +115,20 @@ static __always_inline int exceeds_device_mtu(void *ctx, __u32 ip_len)
 __noinline int looks_merged(struct xdp_md *ctx, const struct xg_packet *packet,
 			    const struct generic_devices *devices)
 {
-	__u32 ifindex = ctx->ingress_ifindex;
-
 	if (!packet || !devices || packet->protocol != XG_PROTO_TCP || packet->is_error ||
 	    packet->fragment || packet->l3_offset > XG_L2_MAX)
 		return 0;
 	if (!has_partial_checksum(ctx, packet) &&
 	    (packet->ip_len <= CLIENT_MTU || !exceeds_device_mtu(ctx, packet->ip_len)))
 		return 0;
-	for (int i = 0; i < XG_UPLINKS; i++)
-		if (devices->indexes[i] == ifindex)
-			return 1;
-	return 0;
+	return is_listed(devices->indexes, ctx->ingress_ifindex);
 }
 
 /* Returns whether a client's packet may be a merged one. A host in native mode skips the call,
  * which would add a tenth to the cost of a stray. */
 static __always_inline int is_merged(struct xdp_md *ctx, const struct xg_packet *packet)
 {
-	__u32 zero = 0;
-	const struct generic_devices *devices = bpf_map_lookup_elem(&generic_devices, &zero);
+	const struct generic_devices *devices = the_generic_devices();
 
 	return devices && devices->indexes[0] && looks_merged(ctx, packet, devices);
 }

@@ -11,6 +11,7 @@
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
+#include "bpf/lib/bridge.h"
 #include "bpf/lib/fragments.h"
 #include "bpf/lib/merged.h"
 #include "bpf/lib/oversized.h"
@@ -167,6 +168,7 @@ __noinline int decapsulate(struct xdp_md *ctx, const struct xg_packet *inner, __
 	__builtin_memcpy(l2, data, XG_L2_MAX);
 	if (move_head(ctx, (int)inner->l3_offset - (int)l2_len))
 		return XG_COUNT_no_headroom;
+	note_decapsulation(ctx);
 	data = (void *)(long)ctx->data;
 	end = (void *)(long)ctx->data_end;
 	return xg_finish_decap(data, end, l2, l2_len, cfg->mac, inner, ecn, verdict);

@@ -152,7 +152,9 @@ class IngressCheck:
 def clients_unseen(plane: Dataplane, index: int) -> Faults:
     """Describes clients that the XDP program does not see. `index` is their route's interface."""
     names = " or ".join(one.name for one in plane.uplinks)
-    if plane.uplink_at(index):
+    if uplink := plane.uplink_at(index):
+        if uplink.device.kind == "bridge":
+            return problems.CLIENTS_UNSEEN_ON_BRIDGE.faults(interfaces=names)
         return problems.CLIENTS_UNSEEN_ON_UPLINK.faults(interfaces=names)
     name = name_of(index)
     advice = advice_to_add(plane.settings.config, [name], "the clients")

@@ -53,7 +53,7 @@ class NatIngressCheck:
         return {}
 
     def _unseen(self, now: int) -> list[tuple[int, int]]:
-        """Returns the slot and the interface index of each client behind another interface."""
+        """Returns the slot and the interface index of each client that XDP cannot see."""
         records, before = self._sample(now), self._last
         self._last = set(map(session_in, records))
         lasting = (EventRecord.unpack(one) for one in records if session_in(one) in before)
@@ -62,4 +62,6 @@ class NatIngressCheck:
             (one.slot, netlink.gateway_ifindex(one.client, services[one.slot].vip, self._vrf))
             for one in islice(lasting, ROUTE_LOOKUPS_MAX)
         ]
-        return [(slot, index) for slot, index in routes if index and not plane.uplink_at(index)]
+        # br_netfilter translates a packet before the bridge's XDP program runs.
+        seen = {0, *(one.link.index for one in plane.uplinks if one.device.kind != "bridge")}
+        return [(slot, index) for slot, index in routes if index not in seen]
