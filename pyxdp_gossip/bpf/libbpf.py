@@ -6,7 +6,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -241,8 +241,8 @@ class BpfObject:
             must have the same shape as the map that it replaces.
         multi_buffer: The name of the XDP program that accepts multi-buffer frames, such as jumbo
             frames, or "" if no program does.
-        for_extension: The name of the XDP program that an extension will tail-call (see
-            dispatcher.py), or "".
+        no_attach_type: The name of the XDP program that is loaded without an attach type (see
+            `dispatcher.probe`), or "".
 
     Attributes:
         conntrack_obstacle: The reason why the programs' conntrack lookups find nothing, or None.
@@ -260,7 +260,7 @@ class BpfObject:
         shared: Mapping[str, BpfMap] | None = None,
         adopted: Mapping[str, BpfMap] | None = None,
         multi_buffer: str = "",
-        for_extension: str = "",
+        no_attach_type: str = "",
     ) -> None:
         lib.xg_capture_messages()
         lib.xg_clear_message()
@@ -281,12 +281,9 @@ class BpfObject:
                 program = self._program(multi_buffer)
                 rc = lib.bpf_program__set_flags(program, lib.BPF_F_XDP_HAS_FRAGS)
                 checked(f"cannot set the flags of {multi_buffer}", rc)
-            # The target of a tail call must have the same attach type as the calling program
-            # (bpf_prog_map_compatible()). An extension has no attach type, so the target's attach
-            # type is cleared.
-            if for_extension:
-                rc = lib.bpf_program__set_expected_attach_type(self._program(for_extension), 0)
-                checked(f"cannot set the attach type of {for_extension}", rc)
+            if no_attach_type:
+                rc = lib.bpf_program__set_expected_attach_type(self._program(no_attach_type), 0)
+                checked(f"cannot set the attach type of {no_attach_type}", rc)
             self.conntrack_obstacle = kfuncs.link() if self._calls_kfuncs() else None
             if (rc := lib.bpf_object__load(self._object)) < 0:
                 raise load_error(path.name, -rc, is_locked_down=not may_read_kernel())
@@ -490,12 +487,23 @@ class PinnedLink:
             os.close(fd)
 
 
-def related_links(ifindex: int) -> Iterator[tuple[int, PinnedLink]]:
+def maps_of(program_id: int) -> frozenset[int]:
+    """Returns the ids of a program's maps."""
+    ids = ffi.new("uint32_t[]", MAPS_MAX)
+    count = lib.xg_program_maps(program_id, ids, MAPS_MAX)
+    if count == -errno.ENOENT:  # The program was unloaded in the meantime.
+        return frozenset()
+    return frozenset(ids[number] for number in range(checked("cannot query a BPF program", count)))
+
+
+def related_links(
+    ifindex: int, maps: Callable[[int], frozenset[int]] = maps_of
+) -> Iterator[tuple[int, PinnedLink]]:
     """Yields the links whose programs share a map with an interface's XDP program.
 
     The XDP program's own link is included. The search covers all links in the kernel, so it does
     not depend on their pins. Each item is the link type (`lib.BPF_LINK_TYPE_*`) and the open link,
-    whose `pin` is None.
+    whose `pin` is None. `maps` returns the maps that count as a program's.
 
     Raises:
         KernelError: CAP_SYS_ADMIN is missing.
@@ -504,23 +512,14 @@ def related_links(ifindex: int) -> Iterator[tuple[int, PinnedLink]]:
     checked(
         "cannot query the interface's XDP program", lib.xg_xdp_attached(ifindex, program_id, mode)
     )
-    wanted = maps_of(program_id[0]) if program_id[0] else frozenset()
+    wanted = maps(program_id[0]) if program_id[0] else frozenset()
     link_id, kind = ffi.new("uint32_t *"), ffi.new("uint32_t *")
     while wanted and (fd := lib.xg_next_link(link_id, kind, program_id)) != -errno.ENOENT:
         link = PinnedLink(None, checked("cannot list the BPF links", fd))
-        if wanted & maps_of(program_id[0]):
+        if wanted & maps(program_id[0]):
             yield int(kind[0]), link
         else:
             link.close()
-
-
-def maps_of(program_id: int) -> frozenset[int]:
-    """Returns the ids of a program's maps."""
-    ids = ffi.new("uint32_t[]", MAPS_MAX)
-    count = lib.xg_program_maps(program_id, ids, MAPS_MAX)
-    if count == -errno.ENOENT:  # The program was unloaded in the meantime.
-        return frozenset()
-    return frozenset(ids[number] for number in range(checked("cannot query a BPF program", count)))
 
 
 def attach_xdp(

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from array import array
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +19,7 @@ from pyxdp_gossip.dataplane.drivers.quirks import removes_tags
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, udp_egress
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
+from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
 from pyxdp_gossip.dataplane.programs.mss_clamp import clamp_listeners
 from pyxdp_gossip.dataplane.settings import FILTER_NAME, DataplaneSettings
@@ -48,6 +50,7 @@ class Attached:
     mode: str = ""
     refused_native: str = ""
     has_filter: bool = False
+    is_bridge: bool = False
     flood_group: FloodGroup | None = None
     replaced_pins: Path | None = None
     missing_modules: str = ""
@@ -113,7 +116,7 @@ class Attachments:
         if group := self._config.gossip.flood_group:
             attached.flood_group = attached.flood_group or FloodGroup(uplink.link.index, group)
             attached.flood_group.join()
-        attached.missing_modules = ""
+        attached.missing_modules, attached.is_bridge = "", device.kind == "bridge"
         try:
             self._update_udp_egress(device.index)
             # A veth classifies a flood as not addressed to this host before XDP rewrites the frame,
@@ -130,6 +133,10 @@ class Attachments:
         if old and self._program.replace(old):
             attached.xdp = old
             attached.mode = libbpf.attached_mode(device.index) or "native"
+            # Queues may have been added while no agent ran. In older kernels, a veth runs no
+            # program on them until it gets a new one (veth_enable_range_safe()).
+            if isinstance(old, EntryLink) and device.kind == "veth" and device.rx_queues > 1:
+                self._program.renew(old)
         else:
             attached.xdp = None
             if old:
@@ -137,7 +144,22 @@ class Attachments:
             attached.replaced_pins = detach.detach_other(self._pins, device.index)
             attached.xdp, attached.mode, attached.refused_native = self._program.attach(device)
         self._set_vlan(uplink, attached.mode)
+        self._set_segmentation(device.index, attached)
         return attached.mode
+
+    def _set_segmentation(self, index: int, attached: Attached) -> None:
+        """Lets the tc filter send merged packets in generic mode (csrc/bpf/lib/merged.h)."""
+        if attached.mode == "skb":
+            # Most devices merge nothing, and need no filter. The others then report `merged_lost`.
+            with contextlib.suppress(HostError):
+                self._attach_filter(index)
+                attached.has_filter = True
+        devices = self._maps.by_name["generic_devices"]
+        generic = [key for key, one in self._attached.items() if one.mode == "skb"]
+        bridges = [key for key in generic if self._attached[key].is_bridge]
+        lists = (array("I", one).tobytes() for one in (generic, bridges))
+        size = devices.value_size // 2
+        devices.update(bytes(4), b"".join(one.ljust(size, b"\0") for one in lists))
 
     def _update_udp_egress(self, index: int) -> None:
         """Attaches the UDP egress program if a service needs it, and otherwise detaches it."""
@@ -168,7 +190,7 @@ class Attachments:
                 _clear(self._pins, link, self._config.gossip.flood_group)
 
     def renew_program(self, uplink: Uplink) -> None:
-        """Replaces the XDP program with a copy, so that the driver installs the copy on all queues.
+        """Replaces the entry program, so that the driver installs the new one on all queues.
 
         The replacement is needed after a driver has created new queues without the program.
         """
@@ -201,7 +223,8 @@ class Attachments:
         """
         found = []
         links = [self._sockops, *(attached.xdp for attached in self._attached.values())]
-        pinned = [(one, one.pin) for one in links if one and one.pin]
+        arrays = [one.array for one in links if isinstance(one, EntryLink)]
+        pinned = [(one, one.pin) for one in (*arrays, *links) if one and one.pin]
         missing = [(one, pin) for one, pin in pinned if not pin.exists()]
         for link, pin in missing:
             link.pin_at(pin)
@@ -224,7 +247,7 @@ class Attachments:
         return found
 
     def _attach_filter(self, index: int) -> None:
-        netlink.attach_filter(index, self._maps.redirect.program_fd("xg_host_type"), FILTER_NAME)
+        netlink.attach_filter(index, self._maps.redirect.program_fd("xg_ingress"), FILTER_NAME)
 
     # ---- Programs of the previous agent ----
 
@@ -245,7 +268,7 @@ class Attachments:
         ):
             self._attached[device.index] = Attached(
                 xdp=link,
-                has_filter=device.kind == "veth",
+                has_filter=device.kind == "veth" or libbpf.attached_mode(device.index) == "skb",
                 flood_group=FloodGroup(uplink.link.index, group) if group else None,
             )
 

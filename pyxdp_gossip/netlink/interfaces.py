@@ -43,6 +43,7 @@ from pyxdp_gossip.netlink.messages import (
     IFLA_NUM_RX_QUEUES,
     IFLA_NUM_TX_QUEUES,
     IFLA_VLAN_ID,
+    IFLA_VLAN_PROTOCOL,
     LINK,
     build_request,
     nested,
@@ -72,6 +73,7 @@ IFF_UP = 0x1
 IFF_LOWER_UP = 0x10000  # The interface has carrier. Python's socket module lacks this constant.
 ALTIFNAMSIZ = 128
 MAC_BYTES = 6
+ETH_P_8021AD = b"\x88\xa8"
 # The error text for ENOBUFS when joining a group. By default the kernel allows only 20 group
 # memberships, and the memberships of deleted interfaces still count.
 TOO_MANY_GROUPS = "too many multicast groups are joined; raise sysctl net.ipv4.igmp_max_memberships"
@@ -89,13 +91,14 @@ ETHTOOL_GTXCSUM = 0x16
 ETHTOOL_GSTRINGS = 0x1B
 ETHTOOL_GFLAGS = 0x25
 ETHTOOL_GPFLAGS = 0x27
-ETHTOOL_GGRO = 0x2B
+ETHTOOL_GRXRINGS = 0x2D
 ETHTOOL_GCHANNELS = 0x3C
 ETH_FLAG_RXVLAN = 1 << 8
 ETH_SS_PRIV_FLAGS = 2
 ETH_GSTRING_LEN = 32
 DRVINFO_BYTES = 196  # The size of struct ethtool_drvinfo.
 N_PRIV_FLAGS_AT = 176  # The offset of its field n_priv_flags.
+RXNFC_BYTES = 192  # The size of struct ethtool_rxnfc.
 # These kinds of devices install a native XDP program on the devices below them (bond_xdp_set() and
 # netvsc_vf_setxdp() in Linux 6.12).
 PASSES_XDP_DOWN = frozenset({"bond", "hv_netvsc"})
@@ -120,6 +123,7 @@ class Link:
         below: The name of a VLAN device's parent device, or "".
         master: The index of the bridge, bond or other master that receives its packets, or 0.
         carrier_changes: The number of carrier changes, including those during driver resets.
+        is_802_1ad: Whether a VLAN device uses service tags (802.1ad) instead of 802.1Q.
     """
 
     index: int
@@ -136,6 +140,7 @@ class Link:
     vlan: int | None = None
     below: str = ""
     carrier_changes: int = field(default=0, compare=False)
+    is_802_1ad: bool = False
 
 
 def device_of(interface: Link) -> Link:
@@ -209,14 +214,17 @@ class VlanFields(TypedDict, total=False):
 
     vlan: int
     below: str
+    is_802_1ad: bool
 
 
 def _vlan_fields(values: dict[int, bytes], info: dict[int, bytes]) -> VlanFields:
     """Returns a VLAN device's tag and parent, or {} if the parent is in another namespace."""
     if string(info.get(IFLA_INFO_KIND)) != "vlan" or IFLA_LINK_NETNSID in values:
         return {}
+    data = nested(info.get(IFLA_INFO_DATA))
     return {
-        "vlan": number(nested(info.get(IFLA_INFO_DATA)).get(IFLA_VLAN_ID)),
+        "vlan": number(data.get(IFLA_VLAN_ID)),
+        "is_802_1ad": data.get(IFLA_VLAN_PROTOCOL) == ETH_P_8021AD,
         "below": socket.if_indextoname(number(values.get(IFLA_LINK))),
     }
 
@@ -257,7 +265,10 @@ def _channels(name: str) -> tuple[int, int, int]:
     """Returns the RX and TX channels in use and the maximum for each, or zeros if unknown."""
     reply = _ethtool(name, ETHTOOL_GCHANNELS, 36)
     if reply is None:
-        return 0, 0, 0
+        # A driver without channels may use fewer queues than it allocated. sfc allocates 64, and
+        # reports those in use only as RX rings (efx_ethtool_get_rxnfc() in Linux 6.1).
+        rings = _ethtool(name, ETHTOOL_GRXRINGS, RXNFC_BYTES) or b""
+        return int.from_bytes(rings[8:16], sys.byteorder), 0, 0
     _, rx_max, tx_max, _, combined_max, rx, tx, _, combined = struct.unpack("=9I", reply)
     return rx + combined, tx + combined, min(rx_max, tx_max) + combined_max
 
@@ -314,12 +325,6 @@ def has_tx_checksum_offload(name: str) -> bool | None:
     """Returns whether TX checksum offload is enabled, or None if the driver does not report it."""
     reply = _ethtool(name, ETHTOOL_GTXCSUM, 8)
     return None if reply is None else reply[4:8] != bytes(4)
-
-
-def has_gro(name: str) -> bool:
-    """Returns whether GRO is enabled on the interface."""
-    reply = _ethtool(name, ETHTOOL_GGRO, 8)
-    return reply is not None and reply[4:8] != bytes(4)
 
 
 def has_rx_vlan_offload(name: str) -> bool:

@@ -7,9 +7,11 @@ import os
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from functools import cache
+from shlex import quote
 from typing import Any, Final
 
 from pyxdp_gossip import netlink, problems
+from pyxdp_gossip.bpf.kfuncs import can_pull_data
 from pyxdp_gossip.dataplane.checks.faults import no_listener
 from pyxdp_gossip.dataplane.checks.host_settings import Check, SettingFault, Setup, checks_of
 from pyxdp_gossip.dataplane.checks.interface_hint import advice_to_add, name_of
@@ -150,13 +152,42 @@ class IngressCheck:
 def clients_unseen(plane: Dataplane, index: int) -> Faults:
     """Describes clients that the XDP program does not see. `index` is their route's interface."""
     names = " or ".join(one.name for one in plane.uplinks)
-    if plane.uplink_at(index):
+    if uplink := plane.uplink_at(index):
+        if uplink.device.kind == "bridge":
+            return problems.CLIENTS_UNSEEN_ON_BRIDGE.faults(interfaces=names)
         return problems.CLIENTS_UNSEEN_ON_UPLINK.faults(interfaces=names)
     name = name_of(index)
     advice = advice_to_add(plane.settings.config, [name], "the clients")
     if len(plane.uplinks) > 1:
         return problems.CLIENTS_UNSEEN_AMONG_SEVERAL.faults(interfaces=names, advice=advice)
     return problems.CLIENTS_UNSEEN.faults(interfaces=names, name=name, advice=advice)
+
+
+# `merged_lost` is reported if this many packets are lost between two reports. A slow upload loses
+# one per retransmission timeout. A single loss may be a segment that only looked merged.
+MERGED_LOST_MIN: Final = 3
+
+
+def merged_lost(plane: Dataplane, increases: Mapping[str, int]) -> Faults:
+    """Describes the loss of merged packets, if the increases of the counters show it."""
+    if increases.get("merged_lost", 0) < MERGED_LOST_MIN:
+        return {}
+    generic = [one for one in plane.uplinks if plane.attachments.for_uplink(one).mode == "skb"]
+    names = [name for one in generic for name in merging_devices(one.device)]
+    commands = (f"ethtool -K {quote(name)} gro off lro off rx-gro-hw off" for name in names)
+    return problems.MERGED_LOST.faults(commands="; ".join(commands))
+
+
+def merging_devices(device: netlink.Link) -> list[str]:
+    """Returns the names of the devices whose settings decide whether a device gets merged packets.
+
+    hv_netvsc copies its settings to each virtual function that Azure gives it, and so overwrites
+    those of the function (netvsc_set_features() and netvsc_register_vf(), Linux 6.1).
+    """
+    if device.kind != "hv_netvsc":
+        with suppress(HostError):  # The remedy then names only the device itself.
+            return netlink.lowest_devices(device.index) or [device.name]
+    return [device.name]
 
 
 # `HostSettingsCheck` caches its warnings for this long, because the `top` command requests them
@@ -203,7 +234,8 @@ class HostSettingsCheck:
             present = Uplink(uplink.name)  # its MTU may have changed
         except (HostError, OSError):
             return []
-        setup = Setup(present, mode, settings.config, settings.address.version, settings.services)
+        version = settings.address.version
+        setup = Setup(present, mode, settings.config, version, settings.services, can_pull_data())
         found: list[tuple[Check, SettingFault]] = []
         for check in checks_of(is_first=uplink is self._plane.uplinks[0]):
             with suppress(HostError, OSError, RuntimeError):

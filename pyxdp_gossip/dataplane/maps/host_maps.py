@@ -30,7 +30,7 @@ from pyxdp_gossip.dataplane.maps.outcomes import OutcomeCounter
 from pyxdp_gossip.dataplane.maps.services import ARRAY_BYTES, write_layouts
 from pyxdp_gossip.dataplane.maps.table_memory import TableMemory
 from pyxdp_gossip.dataplane.maps.template_slots import TemplateSlots
-from pyxdp_gossip.dataplane.programs import next_program, udp_egress
+from pyxdp_gossip.dataplane.programs import entry, next_program, udp_egress
 from pyxdp_gossip.dataplane.settings import (
     ANOMALY_RING_BYTES,
     RING_BYTES,
@@ -143,6 +143,7 @@ class HostMaps:
         shared: Mapping[str, BpfMap] = NO_MAPS,
         *,
         for_dispatcher: bool = False,
+        clears_attach_type: bool = False,
         sizes: Mapping[str, int] | None = None,
     ) -> BpfObject:
         is_multi_buffer = self.is_multi_buffer and not for_dispatcher
@@ -152,7 +153,7 @@ class HostMaps:
             adopted=adopted,
             shared=shared,
             multi_buffer=PROGRAM if is_multi_buffer else "",
-            for_extension=PROGRAM if for_dispatcher else "",
+            no_attach_type=PROGRAM if clears_attach_type else "",
         )
 
     @staticmethod
@@ -253,11 +254,7 @@ class HostMaps:
         value = self.by_name["bound_devices"].lookup(slot.to_bytes(4, sys.byteorder))
         return max(0, int.from_bytes(value or b"", sys.byteorder, signed=True))
 
-    def load_copy(self) -> BpfObject:
-        """Loads another copy of the XDP object over the same maps. The caller must close it."""
-        return self._load_redirect(NO_MAPS, self.by_name)
-
-    def load_for_dispatcher(self) -> BpfObject:
+    def load_for_dispatcher(self, *, clears_attach_type: bool) -> BpfObject:
         """Loads the copy of the XDP object that an entry in libxdp's dispatcher will tail-call.
 
         The caller must close the copy. It is loaded without the multi-buffer flag, because neither
@@ -265,7 +262,13 @@ class HostMaps:
         whether the program gets multi-buffer frames.
         """
         own = {name: one for name, one in self.by_name.items() if name != next_program.NAME}
-        return self._load_redirect(NO_MAPS, own, for_dispatcher=True)
+        return self._load_redirect(
+            NO_MAPS, own, for_dispatcher=True, clears_attach_type=clears_attach_type
+        )
+
+    def load_entry(self) -> BpfObject:
+        """Loads an entry program that tail-calls the XDP program. The caller must close it."""
+        return entry.load(self.program_fd(PROGRAM), is_multi_buffer=self.is_multi_buffer)
 
     def program_fd(self, name: str) -> int:
         """Returns the descriptor of a program in the XDP object."""

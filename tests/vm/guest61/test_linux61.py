@@ -42,7 +42,7 @@ from tests.vm.rows import golden_rows, more_rows, rows_of
 
 OBJECTS = sorted(path.name.removesuffix(".bpf.o") for path in OBJECT_DIR.glob("*.bpf.o"))
 PROGRAMS = {
-    "redirect": ("xg_redirect", "xg_question", "xg_host_type"),
+    "redirect": ("xg_redirect", "xg_question", "xg_ingress"),
     "sessions": ("xg_sessions", "xg_clamp_listeners", "xg_read_sockets"),
     "observer": ("observe", "clear_hash"),
     "xsk_all": ("xg_to_socket",),
@@ -50,6 +50,7 @@ PROGRAMS = {
     "xsk_udp": ("xg_to_socket",),
     "assess": ("xg_resets", "xg_quic_clients"),
     "dispatcher_entry": ("xg_entry",),
+    "link_entry": ("xg_redirect",),
     "sent_resets": ("xg_sent_reset", "xg_answered_by_reset"),
     "gossip_wakeup": ("xg_gossip_call",),
     "udp_egress": ("xg_answers",),
@@ -188,6 +189,7 @@ def connection_events(
     return events, port
 
 
+@pytest.mark.core
 def test_dispatcher_of_this_machines_libxdp_forwards_strays(host_link: Ends) -> None:
     inside, _ = host_link
     with linked(host_link, "xdp", run_priority=50) as link:
