@@ -21,10 +21,6 @@ def _members(pop: Pop) -> None:
     pop.set("gossip", members=own)
 
 
-def _encapsulation(name: str) -> Value:
-    return Value(lambda pop: pop.set("dataplane", encapsulation=name))
-
-
 def _still_drains(pop: Pop) -> None:
     if pop.has_agent(SPECIAL):
         is_draining = request(pop.box, SPECIAL, "status")["draining"]
@@ -61,8 +57,8 @@ FILES: Final = {
     "xdp-plane": Value(lambda pop: pop.set("dataplane", plane="xdp")),
     "no-hand-off": Value(lambda pop: pop.set("dataplane", hand_off=None)),
     "announce": Value(lambda pop: pop.set("announce", table=ANNOUNCE_TABLE, check="tcp")),
-    "geneve": _encapsulation("geneve"),
-    "ipip": _encapsulation("ipip"),
+    "geneve": Value(lambda pop: pop.set("dataplane", encapsulation="geneve")),
+    "ipip": Value(lambda pop: pop.set("dataplane", encapsulation="ipip", hand_off=None)),
 }
 STATES: Final = {
     "normal": Value(),

@@ -30,6 +30,7 @@ class OwnConnections:
     def __init__(self, pop: Pop) -> None:
         self._pop = pop
         self._listeners: list[socket.socket] = []
+        self._threads: list[threading.Thread] = []
         self._stopped = threading.Event()
         self._failures: Counter[tuple[int, str]] = Counter()
         box, client = pop.box, names.client_address(1)
@@ -39,7 +40,9 @@ class OwnConnections:
             space = box.host_namespace(host)
             self._listen(space)
             for way in (("outgoing", space, origin), ("incoming", outside, pop.address_of(host))):
-                threading.Thread(target=self._repeat, args=(host, *way), daemon=True).start()
+                thread = threading.Thread(target=self._repeat, args=(host, *way), daemon=True)
+                self._threads.append(thread)
+                thread.start()
 
     def _listen(self, space: str) -> None:
         family = FAMILIES[self._pop.family]
@@ -60,7 +63,11 @@ class OwnConnections:
     def stop(self) -> list[str]:
         """Returns a message for each host whose connections failed while its link was up."""
         self._stopped.set()
-        failed = (one for one in self._failures.copy().items() if one[1])
+        for thread in self._threads:
+            thread.join()
+        for listener in self._listeners:
+            listener.close()
+        failed = (one for one in self._failures.items() if one[1])
         return [f"{count} {way} connections of host {host} failed" for (host, way), count in failed]
 
 

@@ -113,7 +113,6 @@ class Script:
         stage = self._pop.stage
         group = Visitors(name, stage.box.client_namespace(1), ports, family=self._family)
         stage.outcomes += [one.outcome for one in group.members]
-        stage.visitors[name] = group
         group.request()
         return group
 
@@ -134,6 +133,7 @@ class Script:
             for one in group.members:
                 one.outcome.host = one.host
             group.request()
+            group.close()
 
     def _problems(self) -> set[str]:
         """Returns the problems that the agents report, except for those that the events justify."""
