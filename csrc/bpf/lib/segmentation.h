@@ -94,9 +94,15 @@ static __always_inline long push_headers(struct __sk_buff *skb, const struct mer
 	const __u64 ethertype_at = has_tag ? MACS_LEN + XG_VLAN_LEN : MACS_LEN;
 	__u64 rest = len - ethertype_at;
 
+	/* The barriers keep the compiler from merging both checks into one of a derived value, from
+	 * which some verifiers do not learn the bounds of `rest`. */
 	XG_BARRIER_VAR(rest);
-	if (rest < XG_IPV4_LEN || rest > XG_TEMPLATE_BYTES - MACS_LEN)
+	if (rest > XG_TEMPLATE_BYTES - MACS_LEN)
 		return -1;
+	XG_BARRIER_VAR(rest);
+	if (rest < XG_IPV4_LEN)
+		return -1;
+	XG_BARRIER_VAR(rest);
 	if ((has_tag || frame->is_tagged) && (bpf_skb_vlan_pop(skb) || bpf_skb_vlan_pop(skb)))
 		return -1;
 	return bpf_skb_adjust_room(skb, rest - sizeof(__u16), BPF_ADJ_ROOM_MAC, flags) ||
