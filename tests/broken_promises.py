@@ -68,8 +68,8 @@ CHANGES: Final = (
     Change(
         "an upload continues through a host whose device merges packets",
         "csrc/bpf/lib/merged.h",
-        "if (devices->indexes[i] == ifindex)",
-        "if (devices->indexes[i] == ~ifindex)",
+        "if (indexes[i] == ifindex)",
+        "if (indexes[i] == ~ifindex)",
         "tests/kernel/xdp/test_segmentation.py",
         rebuild=True,
     ),

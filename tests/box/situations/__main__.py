@@ -92,7 +92,8 @@ class Results:
         }
         failures = missing | self.failures
         text = page(self.rows, GROUPS, failures, NOT_PLAYED, self.described, earlier)
-        PAGE.write_text(text + "".join(PAGE.read_text().partition(COMBINATIONS)[1:]))
+        old = PAGE.read_text() if PAGE.exists() else ""
+        PAGE.write_text(text + "".join(old.partition(COMBINATIONS)[1:]))
 
 
 @click.command()

@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -51,10 +52,8 @@ def test_repeated_attach_leaks_no_link_descriptor(
     settings = SimpleNamespace(
         pins=tmp_path, config=SimpleNamespace(gossip=gossip, dataplane=dataplane, host=host)
     )
-    vlans = SimpleNamespace(delete=lambda _key: None)
-    maps = SimpleNamespace(
-        program_fd=lambda name: 0, by_name={"uplink_vlans": vlans}, udp_egress=None
-    )
+    by_name = dict.fromkeys(("uplink_vlans", "generic_devices"), Mock(value_size=8))
+    maps = SimpleNamespace(program_fd=lambda name: 0, by_name=by_name, udp_egress=None)
     attachments = Attachments(settings, maps)  # type: ignore[arg-type]
     link = SimpleNamespace(index=INDEX, kind="", vlan=None)
     uplink: Any = SimpleNamespace(link=link, device=link)

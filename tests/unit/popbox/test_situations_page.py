@@ -53,24 +53,24 @@ def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
     busy = [name for name, one in SITUATIONS.items() if one.is_busy]
     red, last, played = busy[0], busy[-1], []
 
-    def play_with_faults(name: str, how: str) -> Play:
+    def play_with_faults(_module: str, name: str, how: str) -> Play:
         if name == last:
             raise KeyboardInterrupt
         return play_of(LIMIT_S if (name, how) == (red, "with") else 0.1)
 
-    def play_well(name: str, how: str) -> Play:
+    def play_well(_module: str, name: str, how: str) -> Play:
         played.append(name)
         return play_of(0.1)
 
     monkeypatch.setattr(runner, "PAGE", tmp_path / "page.md")
-    monkeypatch.setattr(runner, "play", play_with_faults)
+    monkeypatch.setattr("tests.box.situations.runner.play", play_with_faults)
     assert CliRunner().invoke(runner.main, []).exit_code == 1
     text = runner.PAGE.read_text()
     assert f"* {last}: not played yet" in text
     missing = SITUATIONS.keys() - lines_of(text).keys()
     assert {red, last} <= missing <= set(busy)
 
-    monkeypatch.setattr(runner, "play", play_well)
+    monkeypatch.setattr("tests.box.situations.runner.play", play_well)
     assert CliRunner().invoke(runner.main, ["--resume"]).exit_code == 0
     assert {red, last} <= set(played) <= set(busy)
     assert f"{len(SITUATIONS)} situations, 0 red." in runner.PAGE.read_text()
