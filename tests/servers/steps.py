@@ -33,11 +33,13 @@ STATUS: Final = "pyxdp-gossip status"
 FLOOD_GROUP: Final = "239.192.7.2"
 READY: Final = "/run/pyxdp-gossip/ready"
 UDP_SERVICE: Final = '[[service]]\nvip = "198.51.100.1"\nport = 443\nprotocol = "udp"'
+# An IPv6 router joins the all-routers groups, and that of its subnet's anycast address.
+ROUTERS_GROUPS: Final = "ff0[125]::2|33:33:00:00:00:02|ff02::1:ff00:0|33:33:ff:00:00:00"
 # Prints a server's addresses, routes, qdiscs and memberships, except those that the steps change
 # themselves: DNAT adds a veth and makes the server a router, and a reboot removes TX queues.
 NETWORKING: Final = (
     "{ ip -br address; ip route show table all; tc qdisc; ip -o maddress; }"
-    " | grep -Ev 'proxy0|^anycast|ff0[125]::2$|33:33:00:00:00:02| parent :' | sort"
+    f" | grep -Ev 'proxy0|^anycast|{ROUTERS_GROUPS}| parent :' | sort"
 )
 
 
