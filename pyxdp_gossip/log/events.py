@@ -58,7 +58,8 @@ EVENTS: Final = {
     "no AF_XDP": "AF_XDP cannot be used, so the XDP program forwards all strays itself: see `text`",
     "no control socket": "commands such as status and drain cannot reach the agent",
     "no counters": "the counters cannot be read from the agent",
-    "no listener": "a service has no listener in the interface's VRF, so its connections break",
+    "no listener": "a service's listener is bound to another device, so its connections do not "
+    "survive a change of next hops",
     "node label": "the label pyxdp-gossip/ready of a Kubernetes node is set or removed",
     "not ready": "this host is not ready to be announced",
     "not reloaded": "the new configuration was not applied",

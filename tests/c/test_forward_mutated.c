@@ -205,7 +205,8 @@ static void test_frames_changed_at_random_are_read_within_their_bounds(void)
 		       i == XG_COUNT_passed_stale_entry || i == XG_COUNT_miss_over_budget_new ||
 		       i == XG_COUNT_miss_over_budget_seen || i == XG_COUNT_miss_relayed ||
 		       i == XG_COUNT_no_checksum || i == XG_COUNT_fragment_forwarded ||
-		       i == XG_COUNT_icmp_dropped || i == XG_COUNT_fragment_over_budget);
+		       i == XG_COUNT_icmp_dropped || i == XG_COUNT_fragment_over_budget ||
+		       i == XG_COUNT_merged_lost);
 	destroy(&f);
 }
 

@@ -147,7 +147,9 @@ def test_vlans_of_one_device_are_neither_taken_nor_advised_together(
 ) -> None:
     """Not every kernel has VLAN devices, so two veths are presented as VLANs of a third."""
     real = netlink.link
-    monkeypatch.setattr(netlink, "link", lambda name: replace(real(name), below="eth2"))
+    monkeypatch.setattr(
+        netlink, "link", lambda name: replace(real(name), below="eth2" * (name != "eth2"))
+    )
     set_routes(host, MULTIPATH)
     both = config_of({"interfaces": ["eth0", "eth1"], "address": "10.8.0.11"}, MEMBERS)
     with pytest.raises(ConfigError, match="same device, eth2"):

@@ -159,7 +159,7 @@ def test_session_claimed_only_from_packets_ends_with_its_socket(
 def test_resync_works_without_an_interface(
     events: EventReader, kernel: FakeKernel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(frame: bytes) -> KernelView:
+    def refuse(frame: bytes, slot: int) -> KernelView:
         raise HostError("no such device")
 
     monkeypatch.setattr(kernel, "kernel_view", refuse)
