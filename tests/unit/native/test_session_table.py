@@ -95,6 +95,7 @@ class TableAgainstDict(RuleBasedStateMachine):
         self.owners, self.table = make(4, 14)
         self.model: dict[bytes, Entry] = {}
         self.epochs = dict.fromkeys(HOSTS, 0)
+        self.evicted = 0
 
     keys = st.integers(0, 50).map(key4)
     hosts = st.sampled_from(list(HOSTS))
@@ -129,8 +130,17 @@ class TableAgainstDict(RuleBasedStateMachine):
     def sweep_what_is_void(self, buckets: int) -> None:
         self.table.sweep(buckets, 10, linger_ms=1000, unowned_ms=1000)
 
+    def drop_evicted(self) -> None:
+        """A new entry may take the slot of one that lingers or has no owner."""
+        gone = [key for key in self.model if self.table.get(key) is None]
+        assert len(gone) <= self.table.evicted - self.evicted
+        self.evicted = self.table.evicted
+        for entry in map(self.model.pop, gone):
+            assert entry.flags == LINGER or entry.owner == UNOWNED
+
     @invariant()
     def agrees(self) -> None:
+        self.drop_evicted()
         keys = [key4(number) for number in range(51)]
         expected = [self.model[key].owner if key in self.model else ABSENT for key in keys]
         assert list(self.table.find_burst(b"".join(keys))) == expected
