@@ -50,7 +50,8 @@ def test_red_row_is_on_the_page_and_is_reduced_to_the_values_that_matter(
     assert result.exit_code == 1
     assert result.output.endswith("tests.box.combinations uplink=bridge,firewall=drops\n")
     text = page.read_text()
-    assert text.startswith("situations\n") and "earlier run" not in text
+    assert text.startswith("situations\n")
+    assert "earlier run" not in text
     assert "2 combinations, of which 1 were red" in text
     assert f"* `{name_of(red)}`: RED: lost" in text
 
