@@ -225,7 +225,8 @@ __noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *p
  *
  * The entry may be stale, and the client may have reused its port at another host. Without this
  * program, a segment from the router would go to the stack all the same. A segment from a peer
- * would not, so for it the entry counts only while the agent removes closed sessions.
+ * would not. Only the agent removes closed sessions, so for such a segment the entry counts until
+ * the agent has been down for the grace period.
  *
  * The function is global so that the verifier checks it once.
  */
@@ -252,7 +253,7 @@ __noinline int find_hidden_session(struct xdp_md *ctx, const struct xg_packet *p
 	if (!found.meta || xg_meta_owner(found.meta) != cfg->host)
 		return otherwise;
 	is_open = !(xg_meta_flags(found.meta) & XG_META_LINGER);
-	if (!is_from_router && !(is_open && agent_alive(cfg)))
+	if (!is_from_router && !(is_open && xg_agent_recently_alive(cfg, bpf_ktime_get_ns())))
 		return otherwise;
 	return is_open && (packet->tcp_flags & XG_TCP_ACK) ? XG_SOCK_ESTABLISHED :
 							     XG_SOCK_TRANSIENT;

@@ -454,10 +454,12 @@ def test_table_stands_in_for_a_bound_socket_but_not_in_the_poll_for_its_close(pa
         host.put(CLIENTS[4], port, slot, Entry(OWN_HOST))
         assert host.namespace.run(view, segment) is KernelView.ABSENT
         initial_events(host, events)
-        host.plane.maps.heartbeat(0)
+        maps = host.plane.maps
+        maps.heartbeat(time.monotonic_ns() - 2 * NS_PER_S)
+        maps.publish(maps.config._replace(silence_s=0))
         assert host.namespace.run(view, segment) is KernelView.ABSENT, "no agent removes entries"
-        host.plane.maps.heartbeat(time.monotonic_ns() + 3600 * NS_PER_S)
-        assert host.namespace.run(view, segment) is KernelView.FULL
+        maps.publish(maps.config._replace(silence_s=3600))
+        assert host.namespace.run(view, segment) is KernelView.FULL, "the agent has only stalled"
         assert host.namespace.run(view, segment, slot) is KernelView.FULL
         live.server.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, ABORT)
         live.server.close()

@@ -4,12 +4,15 @@
 from __future__ import annotations
 
 import socket
+import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip._native import HEARTBEAT_LIMIT_NS
 from pyxdp_gossip.dataplane.checks.interface_hint import why_unusable
 from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost, wait_for
 from tests.kernel.dataplane_fixture import own_namespaces
@@ -59,7 +62,7 @@ def test_bound_proxy_on_a_vlan_of_a_bond_keeps_its_connections(tmp_path: Path, m
     with two_hosts(tmp_path, partial(connect, is_bond=True), TAG) as (hosts, router):
         owner, other = hosts
         for host in hosts:
-            host.tables["dataplane"] |= {"mode": mode, "hand_off": True}
+            host.tables["dataplane"] |= {"mode": mode, "hand_off": True, "silence_s": 3600}
             configure(host, interface=VLAN)
         listener = owner.namespace.run(bound, VLAN)
         listener.bind((VIP, PORT))
@@ -70,6 +73,16 @@ def test_bound_proxy_on_a_vlan_of_a_bond_keeps_its_connections(tmp_path: Path, m
             server, _ = listener.accept()
             server.settimeout(WAIT_TIMEOUT_S)
             return client, server
+
+        def dial_until_accepted() -> tuple[socket.socket, socket.socket]:
+            """Nothing is handed off while an agent is stalled, which is common in a guest."""
+
+            def attempt() -> tuple[socket.socket, socket.socket] | None:
+                with suppress(ConnectionRefusedError):
+                    return dial()
+                return None
+
+            return wait_for(attempt, "a connection to be handed off")
 
         def works(client: socket.socket, server: socket.socket) -> bool:
             client.sendall(b"request")
@@ -88,11 +101,13 @@ def test_bound_proxy_on_a_vlan_of_a_bond_keeps_its_connections(tmp_path: Path, m
             wait_for(lambda: second.status()["services"][0]["takers"], "the owner's offer")
             lead_to(other, router)
             assert works(*moves)
-            handed_off = dial()
+            handed_off = dial_until_accepted()
             assert works(*handed_off)
             assert first.status()["services"][0]["connections_kept"] == 1
+            first.stop(stay_attached=True)
             second.stop(stay_attached=True)
-            assert works(*outlives), "only the XDP program forwards now"
+            time.sleep(HEARTBEAT_LIMIT_NS / 1e9)
+            assert works(*outlives), "only the XDP programs run now"
         for one in (listener, *control, *stays, *moves, *outlives, *handed_off):
             one.close()
 
