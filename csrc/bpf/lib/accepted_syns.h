@@ -205,7 +205,7 @@ __noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *p
 	if (packet->protocol != XG_PROTO_TCP || sock_state == XG_SOCK_ESTABLISHED)
 		return sock_state;
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
-	/* A hidden socket is left to find_hidden_session(), which can also tell that it is open. */
+	/* find_hidden_session() handles sockets that the lookup misses, and finds their state. */
 	if (service && ((sock_state & ~XG_SOCK_OPENING) != XG_SOCK_NONE ||
 			!has_hidden_sockets(service->slot, ctx->ingress_ifindex))) {
 		hash = session_hash(packet, service->slot);

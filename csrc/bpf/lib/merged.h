@@ -37,7 +37,7 @@
 /* The indexes of the devices on which the XDP program runs in generic mode, followed by zeros. */
 struct generic_devices {
 	__u32 indexes[XG_UPLINKS];
-	__u32 bridges[XG_UPLINKS];	/* Those that are bridges (bridge.h). */
+	__u32 bridges[XG_UPLINKS];	/* The indexes of the bridges among them (bridge.h). */
 };
 
 struct {
