@@ -7,7 +7,6 @@ faults when it attaches its program, and `status` shows each fault until it is f
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -18,6 +17,7 @@ from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.bpf.mounts import OWN_MOUNTS, is_private
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import small_mtu
+from pyxdp_gossip.dataplane.checks.interface_hint import name_of
 from pyxdp_gossip.dataplane.drivers.native_xdp import STRIDING, disable_striding, largest_mtu
 from pyxdp_gossip.dataplane.drivers.quirks import (
     KEEP_PROGRAM,
@@ -191,7 +191,7 @@ def bound_listeners(setup: Setup) -> Iterator[SettingFault]:
     listeners, name = Listeners(), setup.uplink.name
     for service in setup.services:
         if index := listeners.bound_elsewhere(service, setup.uplink.link):
-            other = socket.if_indextoname(index)
+            other = name_of(index)
             yield SettingFault(
                 f"{service} is bound to {other}, but other hosts forward its packets to {name}, so "
                 "its connections do not survive a change of next hops",

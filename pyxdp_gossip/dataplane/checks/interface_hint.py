@@ -57,7 +57,7 @@ def advice_for_route(config: Config, index: int) -> str:
 
 
 def name_of(index: int) -> str:
-    """Returns the name of a route's interface, or a placeholder if it has just been deleted."""
+    """Returns the name of an interface, or a placeholder if it has been deleted."""
     try:
         return socket.if_indextoname(index)
     except OSError:
