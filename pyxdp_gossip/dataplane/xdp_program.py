@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from pyxdp_gossip.bpf import dispatcher, libbpf
 from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.dataplane.drivers.native_xdp import why_refused
+from pyxdp_gossip.dataplane.drivers.native_xdp import why_refused, would_crash
 from pyxdp_gossip.dataplane.maps.host_maps import PROGRAM, HostMaps
 from pyxdp_gossip.dataplane.programs import entry, link_pins
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
@@ -18,7 +18,7 @@ from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
 from pyxdp_gossip.dataplane.settings import ATTACH_MODES, DataplaneSettings
 from pyxdp_gossip.errors import HostError, KernelError
-from pyxdp_gossip.netlink import Link
+from pyxdp_gossip.netlink import Link, xdp_ports
 
 NON_DRIVER_ERRNOS: Final = frozenset((errno.EPERM, errno.EACCES, errno.ENODEV))
 
@@ -111,6 +111,10 @@ class XdpProgram:
         wanted = ATTACH_MODES[self._config.mode]
         if wanted == "skb":
             return AttachResult(self._attach_in_mode(device, "skb"), "skb")
+        if why := would_crash((device, *xdp_ports(device)), libbpf.possible_cpus()):
+            if wanted == "native":
+                raise HostError(why)
+            return AttachResult(self._attach_in_mode(device, "skb"), "skb", why)
         try:
             return AttachResult(self._attach_in_mode(device, "native"), "native")
         except KernelError as error:

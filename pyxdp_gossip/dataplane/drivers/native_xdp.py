@@ -128,6 +128,24 @@ def obstacles(
     return tuple(found)
 
 
+def would_crash(devices: Sequence[Link], cpus: int) -> str:
+    """Returns why a native program must not be attached to these devices, or "".
+
+    With more queues than possible CPUs, virtnet_xdp_get_sq() assumes that each CPU has an extra
+    queue for XDP_TX. If the device had too few left, it reads beyond its array (Linux 7.3).
+
+    Args:
+        devices: Devices without a program, because the extra queues would count as used.
+    """
+    for one in devices:
+        if one.kind == "virtio_net" and (most := max(cpus, one.max_queues - cpus)) < one.rx_queues:
+            return (
+                f"virtio_net would crash the kernel in native mode, because {one.name} has no "
+                f"queues left for XDP; to enable it: ethtool -L {quote(one.name)} combined {most}"
+            )
+    return ""
+
+
 def largest_mtu(devices: Sequence[Link], *, was_refused: bool = False) -> int:
     """Returns the largest MTU with which all devices accept native XDP, or 0 for no known limit."""
     kinds = {one.kind or "" for one in devices}

@@ -9,7 +9,13 @@ from dataclasses import replace
 
 import pytest
 
-from pyxdp_gossip.dataplane.drivers.native_xdp import LIMITS, QUEUE_FOR_EACH_CPU, obstacles, remedy
+from pyxdp_gossip.dataplane.drivers.native_xdp import (
+    LIMITS,
+    QUEUE_FOR_EACH_CPU,
+    obstacles,
+    remedy,
+    would_crash,
+)
 from pyxdp_gossip.dataplane.drivers.quirks import (
     REFUSES_LARGER_MTU,
     RESETS_LINK,
@@ -125,3 +131,15 @@ def test_driver_that_resets_the_link_on_attach_is_reported() -> None:
     assert resets_link(link("virtio_net")) == ""
     assert resets_link(link("igc"), "6.12.95+deb13-amd64")
     assert resets_link(link("igc"), "7.3.4+deb13-amd64") == ""
+
+
+@pytest.mark.parametrize(
+    ("used", "most", "advised"), [(4, 4, 0), (8, 8, 4), (12, 16, 0), (13, 16, 12), (2, 4, 0)]
+)
+def test_virtio_with_more_queues_than_cpus_needs_a_spare_one_for_each(
+    used: int, most: int, advised: int
+) -> None:
+    device = replace(link("virtio_net"), rx_queues=used, max_queues=most)
+    why = would_crash([device], cpus=4)
+    assert why.endswith(f"combined {advised}") if advised else why == ""
+    assert would_crash([replace(device, kind="ena")], cpus=4) == ""

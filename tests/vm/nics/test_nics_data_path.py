@@ -58,12 +58,17 @@ def tagged(frame: bytes) -> bytes:
 
 def check(link: Link, row: Row) -> None:
     """Sends the row's frame with a tag, and checks its verdict and any output."""
-    link.check_verdict(Row(row.description, tagged(row.frame), row.ending, row.output, True))
+    sent = Row(row.description, tagged(row.frame), row.ending, row.output, True)
+    risen = link.check_verdict(sent)
     if VERDICTS[row.ending] != "tx":
         return
     is_icmp_error = row.ending == "too_big_answered"
     got = (link.far.receive_too_big if is_icmp_error else link.far.receive_tunnelled)(OWN_MAC)
-    expected = tagged(row.output) if row.ending in ANSWERED else row.output
+    # The golden templates have no tag. In generic mode, a packet that the program sends keeps the
+    # tag of the client's frame.
+    keeps_tag = link.host.plane.mode == "skb" and "handed_over" not in risen
+    has_tag = keeps_tag or row.ending in ANSWERED
+    expected = tagged(row.output) if has_tag else row.output
     assert got[: len(expected)] == expected, row.description
     assert not any(got[len(expected) :]), f"{row.description}: more than padding follows"
 

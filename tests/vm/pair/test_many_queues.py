@@ -14,6 +14,7 @@ from tests.vm.pair.world import PATIENCE_S, VIP, VIP_PORT, Host, deliver, single
 from tests.vm.remote import DEVICE
 
 QUEUES_MAX = 128
+CPUS = 2
 FLOWS = 32
 # More than all the frames of a queue, so that the driver must reuse those of passed packets.
 UPLOAD_BYTES = 4 << 20
@@ -40,7 +41,7 @@ def no_kernel_errors(guest: tuple[Host, Namespace]) -> Iterator[None]:
     assert guest[0].ask("kernel_complaints") == []
 
 
-@pytest.mark.parametrize("queues", [16, QUEUES_MAX])
+@pytest.mark.parametrize("queues", [16, QUEUES_MAX - CPUS])
 def test_each_queue_gets_a_zero_copy_socket_and_the_host_keeps_receiving(
     guest: tuple[Host, Namespace], queues: int
 ) -> None:
@@ -57,6 +58,17 @@ def test_each_queue_gets_a_zero_copy_socket_and_the_host_keeps_receiving(
         with client.run(socket.create_connection, (VIP, VIP_PORT), PATIENCE_S) as connection:
             deliver(connection, bytes(size))
     assert "no_af_xdp" not in host.ask("agent_log")
+    assert host.ask("stop_agent") == []
+
+
+def test_nic_without_spare_queues_gets_generic_mode(guest: tuple[Host, Namespace]) -> None:
+    """In native mode, the first packet that the program sends would crash the kernel."""
+    host, _ = guest
+    host.run(f"ethtool -L {DEVICE} combined {QUEUES_MAX}")
+    host.start([], mode="auto", plane="xdp")
+    host.ask("ready")
+    assert host.counters()["attached"] == "skb"
+    assert f"combined {QUEUES_MAX - CPUS}" in host.ask("agent_log")
     assert host.ask("stop_agent") == []
 
 

@@ -49,7 +49,7 @@ def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int)
     a.check_the_loops()
     assert [socket_losses(pop, number) for number in range(2)] == losses
     each = [a.driver[f"rx{queue}_xdp_redirects"] for queue in range(QUEUES)]
-    assert sum(each) == a.program["handed_over"]
+    assert sum(each) == a.driver["rx_xdp_redirects"]
     assert all(each), "the flows are spread over the queues"
 
 

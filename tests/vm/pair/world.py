@@ -96,7 +96,7 @@ class Host:
             self.run(words)
         self.ask(server, address=VIP, port=VIP_PORT)
 
-    def start(self, others: Sequence[Host], mode: str = "zero-copy") -> None:
+    def start(self, others: Sequence[Host], mode: str = "zero-copy", plane: str = "xsk") -> None:
         """Starts the agent, by default with its AF_XDP loops in zero-copy mode.
 
         The loop sends a copy of each flood to each peer, because this driver drops XDP_TX frames.
@@ -108,7 +108,8 @@ class Host:
                 "key_file": "/run/gossip.key", "preset": "loopback",
                 **({"members": members, "port": 7946} if members else {"expect": 1}),
             },
-            "dataplane": {"plane": "xsk", "mode": mode},
+            # On a busy machine, a guest may stand still for longer than the usual grace period.
+            "dataplane": {"plane": plane, "mode": mode, "silence_s": 3600},
             "table": {"sessions_v4": 4096, "sessions_v6": 4096},
             "control": {"socket": "/run/control.sock"},
             "service": [{"vip": VIP, "port": VIP_PORT, "protocol": "tcp"}],
@@ -138,12 +139,12 @@ class Change:
 
     def __init__(self, host: Host) -> None:
         self.host = host
-        self._before = self._now()
+        self._before = self._after = self._now()
 
     def _now(self) -> list[dict[str, int]]:
         """Reads the driver's counters both before and after the XDP program's counters.
 
-        Gossip frames keep arriving between the readings. The driver's two readings are therefore a
+        Probes keep arriving between the readings. The driver's two readings are therefore a
         lower and an upper bound on the number of frames that the program had seen.
         """
         early = self.host.ask("ethtool_statistics")
@@ -153,12 +154,11 @@ class Change:
     def refresh(self) -> Change:
         """Reads the counters again, updates the differences, and returns this object."""
         now = self._now()
+        self._after = now
         _, self.program, self.driver = (
             {name: count - old.get(name, 0) for name, count in new.items()}
             for new, old in zip(now, self._before, strict=True)
         )
-        self.seen_at_least = now[0][SEEN] - self._before[2][SEEN]
-        self.seen_at_most = now[2][SEEN] - self._before[0][SEEN]
         return self
 
     def sent(self) -> int:
@@ -172,14 +172,17 @@ class Change:
 
     def check_one_verdict_per_frame(self) -> None:
         """Asserts that each frame from the driver, including gossip, got exactly one verdict."""
-        ended = sum(self.program[name] for name in VERDICTS)
-        assert self.seen_at_least <= ended <= self.seen_at_most
+        self._check_driver(SEEN, sum(self.program[name] for name in VERDICTS))
 
     def check_the_loops(self) -> None:
         """Asserts, by the driver's counters, that the loops sent every frame redirected to them."""
-        assert self.driver["rx_xdp_redirects"] == self.program["handed_over"]
-        sent = self.sent() + self.program["flood_copies"]
-        assert self.driver["tx_xdp_tx"] == sent, (self.driver, self.program)
+        self._check_driver("rx_xdp_redirects", self.program["handed_over"])
+        self._check_driver("tx_xdp_tx", self.sent() + self.program["flood_copies"])
+
+    def _check_driver(self, name: str, counted: int) -> None:
+        before, after = self._before, self._after
+        at_least, at_most = after[0][name] - before[2][name], after[2][name] - before[0][name]
+        assert at_least <= counted <= at_most, (name, self.driver, self.program)
 
 
 class Pair:
