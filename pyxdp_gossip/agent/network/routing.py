@@ -14,6 +14,7 @@ from pyxdp_gossip.dataplane.checks.interface_hint import advice_for_route
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.templates import MARK_FLOOD, HeaderTemplate, multicast_mac
 from pyxdp_gossip.forward.tunnel_receiver import PeerCookies
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
@@ -333,9 +334,11 @@ class Routing:
             )
             if len(self._dataplane.uplinks) > 1:
                 template = template.leaving_by(uplink.device.index)
-        needs_copy = self._dataplane.settings.config.gossip.flood_group is None
-        is_far = hop is not None and (needs_copy or hop.gateway is not None)
-        peer.needs_flood_copy = is_far and peer.is_reachable
+        config = self._dataplane.settings.config
+        is_far = hop is not None and (config.gossip.flood_group is None or hop.gateway is not None)
+        # Without a mark, a copy looks like a stray. Its receiver would flood it again, and so on.
+        is_marked = ENCAPSULATIONS[config.dataplane.encapsulation].is_marked
+        peer.needs_flood_copy = is_far and peer.is_reachable and is_marked
         if template != peer.template:
             self._dataplane.peers.set_template(host, template)
             peer.template = template

@@ -151,3 +151,14 @@ def test_headers_follow_routes_neighbours_mtu_and_peer_removal(ways: RoutingHarn
     assert ways.host.run(frame).ending == "delivered_syn"
     ways.inside.run(ways.routing.remove, HOST)
     assert ways.host.run(frame).ending == "tunnel_bad_source"
+
+
+@pytest.mark.parametrize(("name", "copies"), [("gue", {FAR_HOST}), ("ipip", set())])
+def test_host_behind_a_gateway_gets_flood_copies_only_with_a_mark(
+    netns: Callable[[str], Namespace], name: str, copies: set[int]
+) -> None:
+    flavour = next(one for one in FLAVOURS if one.name == name)
+    ways = RoutingHarness(netns, flavour)
+    with host_under_test(ways.inside, flavoured_world(flavour)) as host:
+        ways.begin(host)
+        assert host.plane.program_config.copy_hosts == copies
