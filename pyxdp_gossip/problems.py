@@ -118,6 +118,12 @@ CLIENTS_UNSEEN_ON_BRIDGE: Final = CLIENTS_UNSEEN.variant(
     "to 0, and nf_call_iptables to 1 on the bridges that need it; otherwise set [host] interface "
     "to the interface that receives client packets"
 )
+CLIENTS_TRANSLATED_ON_BRIDGE: Final = CLIENTS_UNSEEN.variant(
+    "a bridge translates clients to {services} before the XDP program sees them, so their "
+    "connections are only observed",
+    "set net.bridge.bridge-nf-call-iptables and -ip6tables to 0, and nf_call_iptables to 1 on the "
+    "other bridges that need it",
+)
 
 # ---- membership ----
 
@@ -164,6 +170,10 @@ WAY_TO: Final = _declare(
 )
 WAY_TO_OTHER_ENCAPSULATION: Final = WAY_TO.variant(
     remedy="set the same [dataplane] encapsulation on all hosts"
+)
+WAY_TO_UNHEARD: Final = WAY_TO.variant(
+    remedy="start its agent if that is down, because it must learn of each new host; otherwise "
+    "allow {tunnel_traffic} between the hosts"
 )
 WAY_TO_OTHER_INTERFACE: Final = WAY_TO.variant(remedy="{advice}")
 WAY_FROM: Final = _declare(
@@ -352,6 +362,13 @@ HAND_OFF_MTU: Final = _declare(
     "new connections to {services} are not handed off, because full-sized packets do not fit "
     "into the tunnel",
     'raise the MTU between the hosts; without NAT, [dataplane] mss = "auto" also works',
+)
+HAND_OFF_UNCHECKED: Final = _declare(
+    "hand_off_unchecked",
+    WARNING,
+    "this host is draining but keeps new connections to {services}, because no host takes those of "
+    "a service behind NAT without a health check",
+    "give the service a `check` on all hosts, or withdraw this host's route",
 )
 
 # ---- forwarding ----

@@ -265,6 +265,20 @@ CHANGES: Final = (
         rebuild=True,
     ),
     Change(
+        "a copy of a flood does not circle between hosts",
+        "pyxdp_gossip/agent/network/routing.py",
+        " and peer.is_reachable and is_marked",
+        " and peer.is_reachable",
+        "tests/kernel/network/test_routing_formats.py",
+    ),
+    Change(
+        "no stray is sent to a listener that is bound to another device",
+        "pyxdp_gossip/agent/agent.py",
+        "self._lookups.hold_bound(self.health.bound_elsewhere)",
+        "",
+        "tests/box/proxies/test_bound_listeners.py",
+    ),
+    Change(
         "a connection whose socket is bound to a device survives the first agent's start",
         "csrc/bpf/lib/socket_iter.h",
         "record_bound_device(service->slot, sk->skc_bound_dev_if);",

@@ -438,6 +438,7 @@ class Agent:
         self.network.poll_discovery()
         self._lookups.check_if_due(now)
         self.health.housekeeping(now)
+        self._lookups.hold_bound(self.health.bound_elsewhere)
         self.sessions.set_unusable(self.health.unusable_vips(now), self.health.failing_udp(), now)
         self.sessions.housekeeping(now)
         xdp_resets = self.sessions.history.xdp_resets

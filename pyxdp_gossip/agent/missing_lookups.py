@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Only observes the services whose sessions the programs cannot find for lack of a kernel module.
+"""Only observes the services whose sessions the programs cannot find.
 
-The packets of such a session would count as misses, and the agent would reset a live connection.
-While its service is only observed, they go to the local stack, as they would without an agent.
+The cause is a missing kernel module, a bridge that translates packets before the program runs, or a
+listener that is bound to another device. The agent or the owner's stack would then reset a live
+connection. While its service is only observed, its packets go to the local stack, as they would
+without an agent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -18,7 +20,8 @@ from pyxdp_gossip.agent.sessions.claims import slot_of
 from pyxdp_gossip.bpf.kfuncs import Obstacle
 from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.errors import HostError, abbreviate_list
-from pyxdp_gossip.netlink.conntrack import translated_services
+from pyxdp_gossip.netlink.conntrack import translated_services, translation_targets
+from pyxdp_gossip.netlink.nat_rules import bridges_translate
 from pyxdp_gossip.netlink.socket import NoModuleError
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
@@ -26,6 +29,8 @@ from pyxdp_gossip.units import NS_PER_S
 
 NO_CONNTRACK: Final = problems.CONNTRACK_UNAVAILABLE.code
 NO_MODULE: Final = problems.MODULE_MISSING.code
+ON_BRIDGE: Final = problems.CLIENTS_TRANSLATED_ON_BRIDGE.code
+BOUND: Final = "listener"  # The name of the check of host settings that reports it.
 # Until the next check finds a new NAT rule, the cache of accepted SYNs keeps its connections local.
 INTERVAL_NS: Final = 5 * NS_PER_S
 # The most conntrack entries that one check reads, which takes about 10 ms.
@@ -50,6 +55,16 @@ class MissingLookups:
         self._nat_sessions = nat_sessions
         self._due_at = 0
 
+    def hold_bound(self, bound: Collection[Service]) -> None:
+        """Only observes the services whose listeners are bound to another device than an uplink."""
+        changes = self._changes
+        try:
+            changes.release([one for one in self._held(BOUND) if one not in bound])
+            new = [one for one in bound if one in self._context.slots and one not in changes.held]
+            changes.hold(new, BOUND)
+        except HostError as error:  # The next call retries it.
+            self._context.errors.log_once(error)
+
     def check_if_due(self, now: int) -> None:
         """Runs `check` every INTERVAL_NS; `now` is in ns."""
         if now >= self._due_at:
@@ -64,6 +79,7 @@ class MissingLookups:
                 self._release_untranslated()
                 others = [one for one in context.slots if one not in held]
                 self._changes.hold(self._translated(others), NO_CONNTRACK)
+            self._check_bridges()
             if self._modules_for_replies():
                 udp = context.services.values()
                 tracked = [one for one in udp if one.sessions in REPLY_TRACKED_SESSIONS]
@@ -71,9 +87,18 @@ class MissingLookups:
         except HostError as error:  # The next check retries it.
             context.errors.log_once(error)
 
+    def _check_bridges(self) -> None:
+        """A translated packet looks like a client of its target, whose owner cannot answer it."""
+        has_bridge = any(one.device.kind == "bridge" for one in self._context.plane.uplinks)
+        if has_bridge and bridges_translate():
+            others = [one for one in self._context.slots if one not in self._changes.held]
+            self._changes.hold(list(translation_targets(others, SAMPLE_ENTRIES)), ON_BRIDGE)
+        else:
+            self._changes.release(self._held(ON_BRIDGE))
+
     def _release_untranslated(self) -> None:
         """Forwards the held services again once the NAT rules and their connections are gone."""
-        held = [one for one, why in self._changes.held.items() if why == NO_CONNTRACK]
+        held = self._held(NO_CONNTRACK)
         with suppress(NoModuleError):  # The connections cannot be listed.
             if held and not netlink.has_dnat_rules():
                 remaining = translated_services(held, SAMPLE_ENTRIES)
@@ -102,18 +127,20 @@ class MissingLookups:
     def problems(self) -> Faults:
         """Returns the current faults, by problem code."""
         plane, found = self._context.plane, Faults()
-        if services := self._held_for(NO_CONNTRACK):
+        if services := abbreviate_list(self._held(NO_CONNTRACK)):
             # Without an obstacle, the programs were loaded again after they had one.
             obstacle = plane.maps.redirect.conntrack_obstacle or Obstacle.NOT_LOADED
             found |= problems.CONNTRACK_UNAVAILABLE.faults(
                 services=services, reason=obstacle.reason, remedy=obstacle.remedy
             )
+        if services := abbreviate_list(self._held(ON_BRIDGE)):
+            found |= problems.CLIENTS_TRANSLATED_ON_BRIDGE.faults(services=services)
         for uplink in plane.uplinks:
             if modules := plane.attachments.for_uplink(uplink).missing_modules:
-                services = self._held_for(NO_MODULE)
+                services = abbreviate_list(self._held(NO_MODULE))
                 kind = problems.MODULE_MISSING if services else problems.MODULE_MISSING_FOR_FLOODS
                 found |= kind.faults(services=services, modules=modules)
         return found
 
-    def _held_for(self, code: str) -> str:
-        return abbreviate_list([one for one, why in self._changes.held.items() if why == code])
+    def _held(self, code: str) -> list[Service]:
+        return [one for one, why in self._changes.held.items() if why == code]

@@ -75,6 +75,9 @@ ENTRIES_PER_PART: Final = 512  # Parsing this many entries takes a few milliseco
 COUNT_PATH: Final = "/proc/sys/net/netfilter/nf_conntrack_count"
 NUMBER_BYTES: Final = 32
 
+Tuple = tuple[int, bytes, bytes, bytes, bytes, bytes]
+"""The IP version and the protocol, and the source and destination addresses, each with its port."""
+
 
 def tracked_connections() -> int:
     """Returns the number of conntrack entries in the calling thread's network namespace.
@@ -104,11 +107,20 @@ def translated_services(services: Iterable[Service], entries_max: int) -> set[Se
         HostError: The kernel rejected the query.
     """
     tuples = map(_original_tuple, islice(_entries(DST_NAT, DST_NAT), entries_max))
-    found = {(protocol, vip, port) for _, protocol, _, _, vip, port in tuples}
+    return _among(services, {(protocol, vip, port) for _, protocol, _, _, vip, port in tuples})
+
+
+def translation_targets(services: Iterable[Service], entries_max: int) -> set[Service]:
+    """Like `translated_services`, for the services to whose address and port DNAT leads."""
+    entries = islice(_entries(DST_NAT, DST_NAT), entries_max)
+    return _among(services, {_tuple(one, TUPLE_REPLY)[1:4] for one in entries})
+
+
+def _among(services: Iterable[Service], ends: set[tuple[bytes, bytes, bytes]]) -> set[Service]:
     return {
         one
         for one in services
-        if (PROTOCOLS[one.protocol], one.vip.packed, one.port.to_bytes(2)) in found
+        if (PROTOCOLS[one.protocol], one.vip.packed, one.port.to_bytes(2)) in ends
     }
 
 
@@ -293,15 +305,18 @@ def _pass_only_closes(events: socket.socket) -> None:
     events.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, fprog)
 
 
-def _original_tuple(message: memoryview) -> tuple[int, bytes, bytes, bytes, bytes, bytes]:
-    """Returns an entry's IP version and protocol, and its two addresses, each with its port."""
+def _original_tuple(message: memoryview) -> Tuple:
     if len(message) >= HEADERS + IPV4_TUPLE.size:
         found = IPV4_TUPLE.unpack_from(message, HEADERS)
         if found[::2] == IPV4_TUPLE_HEADERS:
             source, destination, protocol, port, destination_port = found[1::2]
             return 4, protocol, source, port, destination, destination_port
-    original = nested(_attribute(message, TUPLE_ORIGINAL))
-    addresses, ports = nested(original.get(TUPLE_IP)), nested(original.get(TUPLE_PROTOCOL))
+    return _tuple(message, TUPLE_ORIGINAL)
+
+
+def _tuple(message: memoryview, direction: int) -> Tuple:
+    parts = nested(_attribute(message, direction))
+    addresses, ports = nested(parts.get(TUPLE_IP)), nested(parts.get(TUPLE_PROTOCOL))
     # The source is attribute 1 (CTA_IP_V4_SRC) or 3 (CTA_IP_V6_SRC). The destination's attribute
     # has the next number.
     first = 1 if 1 in addresses else 3
@@ -317,8 +332,7 @@ def _original_tuple(message: memoryview) -> tuple[int, bytes, bytes, bytes, byte
 
 def _backend(message: memoryview) -> bytes:
     """Returns the address to which an entry's destination is translated."""
-    addresses = nested(nested(_attribute(message, TUPLE_REPLY)).get(TUPLE_IP))
-    return addresses.get(1) or addresses.get(3, b"")
+    return _tuple(message, TUPLE_REPLY)[2]
 
 
 def _attribute(message: memoryview, wanted: int) -> bytes:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import cache
 from ipaddress import ip_address
 from typing import Final
@@ -52,16 +52,21 @@ class Listeners:
         """Like `serve`, but a socket on the wildcard address does not count."""
         return bool(self._devices(service))
 
-    def bound_elsewhere(self, service: Service, link: Link) -> int:
-        """Returns the index of a listener's device if no listener gets an interface's packets.
+    def bound_elsewhere(self, service: Service, link: Link, uplinks: Collection[str]) -> int:
+        """Returns the index of a device whose sockets miss the strays that arrive on `link`, or 0.
 
-        The result is 0 if a listener does get them, or if the service has none. On a host with NAT
-        rules, a listener on the wildcard address may be another program's, and so proves nothing.
+        A connection stays bound to the device of its SYN, so a listener on each of the `uplinks`
+        does not help. On a host with NAT rules, a listener on the wildcard address may be another
+        program's, and so proves nothing.
         """
         devices = self._devices(service, NO_ADDRESS)
-        if not devices or not devices.isdisjoint((0, link.index, link.vrf)):
+        if not devices.isdisjoint((0, link.vrf)):
             return 0
-        return min(devices) if self.are_bound_to_vip(service) or not self._has_dnat_rules() else 0
+        if link.index in devices:
+            siblings = {index for index, name in socket.if_nameindex() if name in uplinks}
+            devices &= siblings - {link.index}
+        is_ours = devices and (self.are_bound_to_vip(service) or not self._has_dnat_rules())
+        return max(devices) if is_ours else 0  # The lowest index may be that of `lo`.
 
     def _devices(self, service: Service, *addresses: bytes) -> set[int]:
         """Returns the devices of the listeners on the VIP or on `addresses`; 0 means any device."""

@@ -8,7 +8,13 @@ from typing import Final
 
 from pyxdp_gossip.netlink.conntrack import COUNT_PATH, FAMILY, HEADERS, NETLINK_NETFILTER
 from pyxdp_gossip.netlink.messages import build_request, nested, string, values_of
-from pyxdp_gossip.netlink.socket import NLM_F_DUMP, NetlinkError, NetlinkSocket, NoFamilyError
+from pyxdp_gossip.netlink.socket import (
+    NLM_F_DUMP,
+    NetlinkError,
+    NetlinkSocket,
+    NoFamilyError,
+    host_error,
+)
 
 GETCHAIN: Final = 10 << 8 | 4  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETCHAIN
 GETGEN: Final = 10 << 8 | 16  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN
@@ -30,6 +36,19 @@ def has_dnat_rules() -> bool:
     if not Path(COUNT_PATH).exists():
         return False
     return _has_legacy_table() or any(_is_dnat_chain(one) for one in _chains())
+
+
+def bridges_translate() -> bool:
+    """Returns whether br_netfilter applies DNAT rules before a bridge's XDP program runs.
+
+    Raises:
+        HostError: The settings cannot be read.
+    """
+    switches = Path("/proc/sys/net/bridge").glob("bridge-nf-call-ip*tables")
+    try:
+        return any(one.read_text().strip() == "1" for one in switches) and has_dnat_rules()
+    except OSError as error:
+        raise host_error(error, "read the settings of br_netfilter") from error
 
 
 def may_have_kube_proxy() -> bool:

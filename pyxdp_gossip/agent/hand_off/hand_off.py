@@ -171,7 +171,6 @@ class HandOff:
         inputs = (
             self._listeners, self._ruleset, self._has_nat_rules, set(self._behind_nat), may_offer,
             readiness.is_draining, self._health.addresses.local, self._health.announcing.results,
-            self._health.bound_elsewhere,
         )  # fmt: skip
         if inputs != self._inputs:
             self._inputs = inputs
@@ -232,7 +231,6 @@ class HandOff:
                 passes_check=service not in self._without_backend and passes_check,
                 has_check=result is not None,
                 has_vip=has_vip,
-                gets_strays=service not in self._health.bound_elsewhere,
             )
             # A hidden listener may have been replaced by one that the XDP program cannot find.
             is_hidden = evidence.server is Server.HIDDEN_LISTENER
@@ -267,7 +265,7 @@ class HandOff:
 
     def problems(self, now: int) -> Faults:
         """Returns the current faults, by problem code."""
-        return self._failing_checks(now) | self._failing_takers() | self._small_paths()
+        return self._failing_checks(now) | self._failing_takers() | self._stuck_drain()
 
     def _failing_checks(self, now: int) -> Faults:
         """Reports the failing health checks of a host without [announce].
@@ -309,13 +307,19 @@ class HandOff:
         services = abbreviate_list(sorted({str(self._services[slot]) for slot, _ in suspended}))
         return problems.TAKER_FAILING.faults(services=services, hosts=hosts)
 
-    def _small_paths(self) -> Faults:
-        """Reports that a draining host keeps its connections only because of the MTU."""
-        stuck = [
-            self._services[slot]
-            for slot, evidence in self._evidence.items()
-            if self._health.readiness.is_draining
-            and not self._rules.takers(slot)
-            and self._takers.are_all_narrow(slot, evidence)
-        ]
-        return problems.HAND_OFF_MTU.faults(services=abbreviate_list(stuck)) if stuck else {}
+    def _stuck_drain(self) -> Faults:
+        """Reports that a draining host keeps its new connections because of a setting."""
+        narrow, unchecked = [], []
+        for slot, evidence in self._evidence.items() if self._health.readiness.is_draining else ():
+            if self._rules.takers(slot):
+                continue
+            if self._takers.are_all_narrow(slot, evidence):
+                narrow.append(self._services[slot])
+            elif evidence.server is Server.NAT and not evidence.has_check:
+                unchecked.append(self._services[slot])
+        found = Faults()
+        if narrow:
+            found |= problems.HAND_OFF_MTU.faults(services=abbreviate_list(narrow))
+        if unchecked:
+            found |= problems.HAND_OFF_UNCHECKED.faults(services=abbreviate_list(unchecked))
+        return found

@@ -323,12 +323,12 @@ class ListenerCheck:
 
 def bound_elsewhere(plane: Dataplane) -> frozenset[Service]:
     """Returns the services whose listeners do not get the packets that other hosts forward here."""
-    listeners = Listeners()
+    listeners, names = Listeners(), plane.settings.config.host.uplinks
     try:
         return frozenset(
             one
             for one in plane.settings.services
-            if any(listeners.bound_elsewhere(one, uplink.link) for uplink in plane.uplinks)
+            if any(listeners.bound_elsewhere(one, uplink.link, names) for uplink in plane.uplinks)
         )
     except HostError:  # The next check retries the query.
         return frozenset()

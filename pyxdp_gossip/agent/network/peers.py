@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
-from typing import Any
+from typing import Any, Final
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.agent.network.routing import Routing
@@ -26,6 +26,11 @@ from pyxdp_gossip.gossip.events import (
 )
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address
+
+WAY_TO: Final = {
+    UnreachableReason.FOREIGN: problems.WAY_TO_OTHER_ENCAPSULATION,
+    UnreachableReason.UNHEARD: problems.WAY_TO_UNHEARD,
+}
 
 
 class Fit(IntEnum):
@@ -137,8 +142,7 @@ class Peers:
                     advice=advice_for_route(self._config, index),
                 )
             elif self.reachable(host):
-                is_foreign = reason is UnreachableReason.FOREIGN
-                kind = problems.WAY_TO_OTHER_ENCAPSULATION if is_foreign else problems.WAY_TO
+                kind = WAY_TO.get(reason, problems.WAY_TO)
                 found |= kind.faults(host=host, reason=reason.value, tunnel_traffic=self._tunnel)
         return found
 

@@ -187,14 +187,15 @@ def zero_copy(setup: Setup) -> Iterator[SettingFault]:
 
 
 def bound_listeners(setup: Setup) -> Iterator[SettingFault]:
-    """Checks for listeners that are bound to a device on which no stray arrives."""
+    """Checks for listeners that are bound to a device on which not all strays arrive."""
     listeners, name = Listeners(), setup.uplink.name
+    uplinks = setup.config.host.uplinks if setup.config else ()
     for service in setup.services:
-        if index := listeners.bound_elsewhere(service, setup.uplink.link):
+        if index := listeners.bound_elsewhere(service, setup.uplink.link, uplinks):
             other = name_of(index)
             yield SettingFault(
                 f"{service} is bound to {other}, but other hosts forward its packets to {name}, so "
-                "its connections do not survive a change of next hops",
+                "it is only observed, and its connections break when the next hops change",
                 f"bind the listener to no device, or name only {other} in [host] interface",
                 {"services": [str(service)]},
             )
