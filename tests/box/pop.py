@@ -2,25 +2,21 @@
 """Runs pyxdp-gossip in a box, with or without agents, and lets tests inspect and alter it."""
 
 import os
-import sys
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
-
-import pytest
+from contextlib import contextmanager
 
 from pyxdp_gossip._native import LINGER
-from pyxdp_gossip.popbox import Box, agents
+from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.agents import Settings
 from pyxdp_gossip.popbox.changes import ChangeSource
 from pyxdp_gossip.popbox.crowd import Crowd, Tally
 from pyxdp_gossip.popbox.observer import Observed
-from pyxdp_gossip.popbox.processes import Process, python_command
+from pyxdp_gossip.popbox.processes import Process
 from pyxdp_gossip.session import Session
 from tests.box.control import request
 from tests.box.host_maps import HostMaps, session_key
 from tests.box.static_host import attach_static_host
 from tests.box.traffic import Connection
-from tests.released import build
 from tests.waiting import wait_for
 
 NO_AGENT, AGENTS = "no agent", "agents"
@@ -190,36 +186,3 @@ def nothing_misdelivered(box: Box) -> Iterator[None]:
     resets = seen.resets - seen.late_resets
     assert (seen.misdelivered, resets, seen.flows_full) == (0, 0, 0), seen
     assert seen.packets > 0, "the observer saw nothing"
-
-
-# A table without a configured size starts with a million sessions, which a test cannot open.
-GROWING_AGENT = """
-import runpy
-from pyxdp_gossip.config.config import TableConfig
-TableConfig.grows = lambda table, family: True
-runpy.run_module("pyxdp_gossip", run_name="__main__")
-"""
-
-
-@contextmanager
-def other_agents(release: str | None = None, *, grow: bool = False) -> Iterator[None]:
-    """Changes the agents that start inside this context.
-
-    Args:
-        release: The commit of the released version that they run.
-        grow: Whether their tables grow from the configured sizes.
-    """
-    prefix = ["env", "-C", str(build.released(release))] if release else []
-
-    def command(module: str, *words: str) -> list[str]:
-        python = [sys.executable, "-c", GROWING_AGENT] if grow else python_command(module)
-        return [*prefix, *python, *words]
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(agents, "python_command", command)
-        yield
-
-
-def released_agents(release: str = build.FIRST) -> AbstractContextManager[None]:
-    """Makes the agents that start inside this context run the released version."""
-    return other_agents(release)

@@ -1,74 +1,68 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""A blocking QUIC client for a box, which drives an aioquic connection without an event loop."""
+"""Drives HTTP/3 connections with blocking calls: one alone, or a group that may share sockets."""
 
 from __future__ import annotations
 
 import os
+import select
 import socket
-import ssl
 import time
-from collections.abc import Callable
-from typing import Any
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
-from aioquic.h3.connection import H3_ALPN, H3Connection
-from aioquic.h3.events import DataReceived
-from aioquic.quic import events
-from aioquic.quic.configuration import QuicConfiguration
-from aioquic.quic.connection import QuicConnection
-
-from pyxdp_gossip.popbox import Box
-from tests.box.quic_server import ALPN, FIXED_BIT, LONG_HEADER
+from pyxdp_gossip.popbox.http3.connection import Connection, Response
 from tests.kernel.namespaces import call_inside
 from tests.waiting import WAIT_TIMEOUT_S
 
-DATAGRAM_MAX = 2048
-# The length of a request line, chosen so that the line and its echo each take several datagrams.
-LINE_BYTES = 3000
-# On a slow machine, idle clients of a situation outlast aioquic's default of 60 s.
-IDLE_TIMEOUT_S = 600
+LONG_HEADER, FIXED_BIT = 0x80, 0x40
+BODY_BYTES: Final = 3000  # A request and its echo each take several datagrams.
+PARALLEL_OPENS: Final = 20  # More handshakes at once could overflow a server's socket buffer.
+# A waiting connection of a group sends a PING this often, so that no backoff delays its recovery.
+PING_S: Final = 0.5
+
+Dial = Callable[[], socket.socket]
+"""Returns a new socket that is connected to the server."""
 
 
 class NoReplyError(Exception):
-    """No reply arrived in time, or the server's port was unreachable."""
+    """No reply arrived in time, or the connection has ended."""
 
 
-class QuicClient:
-    """One QUIC connection from a client of the box to the VIP. Its socket can be replaced.
+def dialer(space: str, vip: str, port: int, next_port: Callable[[], int] = int) -> Dial:
+    """Returns the `Dial` of a namespace. If `next_port` returns 0, the kernel chooses the port."""
 
-    Args:
-        vip: The IPv4 or IPv6 address of the service.
-        client: The client in whose namespace the socket is created.
-        next_port: Returns the port for each new socket, or 0 to let the kernel choose.
+    def dial() -> socket.socket:
+        family = socket.AF_INET6 if ":" in vip else socket.AF_INET
+        made = call_inside(space, socket.socket, family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        made.bind(("", next_port()))
+        made.connect((vip, port))
+        return made
+
+    return dial
+
+
+class QuicClient(Connection):
+    """One connection, whose socket can be replaced.
+
+    Attributes:
+        is_greased: Whether it clears the fixed bit of short headers, as RFC 9287 allows.
+        silent_until: The time before which its timers do not run.
+        response: The response to its last request.
+        host: The host that sent its first response, or 0.
     """
 
-    _alpn = ALPN
-
-    def __init__(
-        self, box: Box, vip: str, port: int, client: int = 1, next_port: Callable[[], int] = int
-    ) -> None:
+    def __init__(self, dial: Dial) -> None:
+        self._dial = dial
         self.is_greased = False
-        """Whether the client clears the fixed bit of short headers, as RFC 9287 allows."""
-        self._next_port = next_port
-        self._space = box.client_namespace(client)
-        self._peer = (vip, port)
-        self._received = bytearray()
-        self._connected = False
-        configuration = QuicConfiguration(
-            alpn_protocols=[self._alpn],
-            server_name="pop",
-            verify_mode=ssl.CERT_NONE,
-            idle_timeout=IDLE_TIMEOUT_S,
-        )
-        self.quic = QuicConnection(configuration=configuration)
-        self.socket = self._open()
-        self._stream = 0
+        self.silent_until = self.sent_at = 0.0
+        self.response = Response(is_complete=True)
+        self.host = 0
+        super().__init__(dial())
 
-    def _open(self) -> socket.socket:
-        family = socket.AF_INET6 if ":" in self._peer[0] else socket.AF_INET
-        made = call_inside(self._space, socket.socket, family, socket.SOCK_DGRAM)
-        made.bind(("", self._next_port()))
-        made.connect(self._peer)
-        return made
+    def receive(self, data: bytes) -> None:
+        super().receive(data)
+        self.host = self.host or self.response.host
 
     def close(self) -> None:
         self.socket.close()
@@ -76,103 +70,102 @@ class QuicClient:
     def rebind(self) -> None:
         """Moves to a new source port, as after a NAT rebinding."""
         self.socket.close()
-        self.socket = self._open()
+        self.socket = self._dial()
 
-    def begin(self) -> None:
-        """Sends the first flight."""
-        self.quic.connect(self._peer, now=time.monotonic())
-        self._stream = self.quic.get_next_available_stream_id()
-        self._send()
+    def change_id(self) -> None:
+        before = self.quic._peer_cid.cid
+        self.quic.change_connection_id()
+        assert self.quic._peer_cid.cid != before, "the server has issued no spare id"
 
     def connect(self) -> None:
-        """Performs the whole handshake."""
-        self.begin()
-        self.finish()
+        """Completes the handshake."""
+        self._wait(lambda: self.is_connected, WAIT_TIMEOUT_S)
 
-    def finish(self) -> None:
-        """Completes the handshake that `begin` started."""
-        self._run_until(lambda: self._connected)
-
-    def receive_one(self) -> None:
-        """Receives one datagram, and sends nothing in reply."""
-        self.socket.settimeout(WAIT_TIMEOUT_S)
-        self.quic.receive_datagram(self.socket.recv(DATAGRAM_MAX), self._peer, now=time.monotonic())
+    def send_request(self, body: bytes = b"") -> None:
+        self.response = self.request(b"/", body)
 
     def ask(self, timeout_s: float = WAIT_TIMEOUT_S) -> int:
-        """Sends a line, checks every byte of the echo, and returns the host that replied."""
-        line = os.urandom(LINE_BYTES // 2).hex().encode() + b"\n"
-        self._send_line(line)
-        self._run_until(lambda: self._received.endswith(b"\n"), timeout_s)
-        host, _, echoed = bytes(self._received).partition(b" ")
-        self._received.clear()
-        assert echoed == line
-        return int(host)
+        """Sends a request, checks every byte of the echo, and returns the host that replied."""
+        self.send_request(body := os.urandom(BODY_BYTES))
+        self._wait(lambda: self.response.is_complete, timeout_s)
+        assert self.response.body == body
+        return self.response.host
 
-    def discard_late_reply(self) -> None:
-        """Waits for the late reply to a request that timed out, and discards it."""
-        self._run_until(lambda: self._received.endswith(b"\n"))
-        self._received.clear()
+    def _wait(self, done: Callable[[], bool], timeout_s: float) -> None:
+        run([self], timeout_s, lambda: done() or self.is_refused or bool(self.ended))
+        if not done():
+            raise NoReplyError(self.ended)
 
-    def _send_line(self, line: bytes) -> None:
-        self.quic.send_stream_data(self._stream, line)
-
-    def _on_stream_data(self, event: events.StreamDataReceived) -> None:
-        self._received += event.data
-
-    def _send(self) -> None:
-        for data, _ in self.quic.datagrams_to_send(now=time.monotonic()):
-            if self.is_greased and not data[0] & LONG_HEADER:
-                self.socket.send(bytes([data[0] & ~FIXED_BIT]) + data[1:])
-            else:
-                self.socket.send(data)
-
-    def _run_until(self, done: Callable[[], bool], timeout_s: float = WAIT_TIMEOUT_S) -> None:
-        deadline = time.monotonic() + timeout_s
-        while True:
-            self._send()
-            self._handle_events()
-            if done():
-                return
-            now = time.monotonic()
-            if now >= deadline:
-                raise NoReplyError
-            timer = self.quic.get_timer()
-            self.socket.settimeout(max(0.001, min(deadline, timer or deadline) - now))
-            try:
-                data = self.socket.recv(DATAGRAM_MAX)
-            except TimeoutError:
-                self.quic.handle_timer(now=time.monotonic())
-                continue
-            except ConnectionRefusedError as error:
-                raise NoReplyError from error
-            self.quic.receive_datagram(data, self._peer, now=time.monotonic())
-
-    def _handle_events(self) -> None:
-        while (event := self.quic.next_event()) is not None:
-            if isinstance(event, events.HandshakeCompleted):
-                self._connected = True
-            elif isinstance(event, events.StreamDataReceived):
-                self._on_stream_data(event)
-            elif isinstance(event, events.ConnectionTerminated):
-                raise AssertionError(f"the connection ended: {event}")
+    def _send(self, data: bytes) -> None:
+        self.sent_at = time.monotonic()
+        if self.is_greased and not data[0] & LONG_HEADER:
+            data = bytes([data[0] & ~FIXED_BIT]) + data[1:]
+        super()._send(data)
 
 
-class Http3Client(QuicClient):
-    """Sends each line as the body of an HTTP/3 request."""
+def run(clients: Sequence[QuicClient], seconds: float, until: Callable[[], bool] = bool) -> None:
+    """Receives datagrams and handles timers for a time, or until a condition holds."""
+    poller, by_socket = select.poll(), defaultdict(list)
+    for one in clients:
+        poller.register(one.socket, select.POLLIN)
+        by_socket[one.socket.fileno()].append(one)
+    deadline = time.monotonic() + seconds
+    while (now := time.monotonic()) < deadline and not until():
+        timers = (max(one.quic.get_timer() or deadline, one.silent_until) for one in clients)
+        for number, _ in poller.poll(1000 * max(0.001, min((deadline, *timers)) - now)):
+            if data := by_socket[number][0].read():
+                for one in by_socket[number]:
+                    one.receive(data)
+                    one.flush()
+        for one in clients:
+            if (now := time.monotonic()) >= one.silent_until:
+                one.handle_timer(now)
 
-    _alpn = H3_ALPN[0]
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        self._http = H3Connection(self.quic)
+class QuicGroup:
+    """Connections that outlast a stall. They make progress only inside the group's methods."""
 
-    def _send_line(self, line: bytes) -> None:
-        stream = self.quic.get_next_available_stream_id()
-        target = [(b":scheme", b"https"), (b":authority", b"pop"), (b":path", b"/")]
-        self._http.send_headers(stream, [(b":method", b"POST"), *target])
-        self._http.send_data(stream, line, end_stream=True)
+    def __init__(self, dial: Dial, patience_s: float) -> None:
+        self._dial = dial
+        self._patience_s = patience_s
+        self._members: list[QuicClient] = []
 
-    def _on_stream_data(self, event: events.StreamDataReceived) -> None:
-        for part in self._http.handle_event(event):
-            if isinstance(part, DataReceived):
-                self._received += part.data
+    def open(self, count: int) -> list[QuicClient]:
+        """Opens connections from new sockets, and completes one request on each."""
+        opened = self._open([self._dial] * count)
+        assert all(one.host for one in opened)
+        return opened
+
+    def open_beside(self, others: Sequence[QuicClient]) -> list[QuicClient]:
+        """Opens a second connection from each one's socket, and tries one request on it."""
+        return self._open([lambda one=one: one.socket for one in others])
+
+    def _open(self, dials: Sequence[Dial]) -> list[QuicClient]:
+        known = len(self._members)
+        for first in range(0, len(dials), PARALLEL_OPENS):
+            batch = [QuicClient(dial) for dial in dials[first : first + PARALLEL_OPENS]]
+            self._members += batch
+            self.unanswered(batch)
+        return self._members[known:]
+
+    def unanswered(self, clients: Iterable[QuicClient], patience_s: float = 0) -> list[QuicClient]:
+        """Sends a request on each connection, and returns those without a response in time."""
+        asked = list(clients)
+        for one in asked:
+            one.send_request()
+        self.run(patience_s or self._patience_s, lambda: not _waiting(asked))
+        return _waiting(asked)
+
+    def run(self, seconds: float, until: Callable[[], bool] = bool) -> None:
+        """Works like the function `run`, for all connections."""
+        deadline = time.monotonic() + seconds
+        while (now := time.monotonic()) < deadline and not until():
+            for one in _waiting(self._members):
+                if now >= max(one.silent_until, one.sent_at + PING_S):
+                    one.quic.send_ping(uid=0)
+                    one.flush()
+            run(self._members, min(PING_S / 4, deadline - now), until)
+
+
+def _waiting(clients: Iterable[QuicClient]) -> list[QuicClient]:
+    return [one for one in clients if not one.response.is_complete]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""A QUIC server for one host of a box, which echoes each line with the host's id in front.
+"""Runs the box's HTTP/3 server for one host, with connection ids that name the host.
 
 Its connection ids follow the QUIC-LB layout in the host's configuration. aioquic generates ids with
 `os.urandom`, so this module replaces the `os` that aioquic sees. A request for as many bytes as an
@@ -16,18 +16,14 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
-from typing import Any
 
-from aioquic.asyncio import serve
 from aioquic.asyncio.server import QuicServer
 from aioquic.quic import connection as quic_connection
-from aioquic.quic.configuration import QuicConfiguration
 
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.popbox.certificate import write_certificate
-
-ALPN = "lines"
-LONG_HEADER, FIXED_BIT = 0x80, 0x40
+from pyxdp_gossip.popbox.http3.server import listen
+from tests.box.quic_client import FIXED_BIT
 
 
 def accept_greased_packets(server: QuicServer) -> None:
@@ -55,24 +51,12 @@ def use_quic_lb_ids(config: Config) -> int:
     return layout.length
 
 
-async def answer(host: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    while line := await reader.readline():
-        writer.write(b"%d %s" % (host, line))
-
-
 async def main(path: str, vip: str, port: str, ready: str) -> None:
     config = Config.load(path)
-    configuration = QuicConfiguration(
-        is_client=False, alpn_protocols=[ALPN], connection_id_length=use_quic_lb_ids(config)
-    )
+    host, length = config.host.id, use_quic_lb_ids(config)
     with TemporaryDirectory() as folder:
-        configuration.load_cert_chain(*write_certificate(Path(folder)))
-    tasks: set[Any] = set()
-
-    def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        tasks.add(asyncio.ensure_future(answer(config.host.id, reader, writer)))
-
-    server = await serve(vip, int(port), configuration=configuration, stream_handler=handle)
+        write_certificate(Path(folder))
+        server = await listen(vip, int(port), host, Path(folder), connection_id_length=length)
     accept_greased_packets(server)
     Path(ready).touch()
     await asyncio.Event().wait()

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Generates client traffic for tests: kernel sockets, crafted TCP, packet loss and ACK storms."""
 
-import ctypes
 import os
 import random
 import socket
@@ -21,9 +20,9 @@ from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.processes import Process
 from pyxdp_gossip.popbox.proxy import SMALL_BYTES
 from pyxdp_gossip.session import Session
+from tests.box.sockets import FAMILIES, VIPS, inside
 from tests.waiting import WAIT_TIMEOUT_S
 
-CLONE_NEWNET: Final = 0x40000000
 ETH_P_ALL: Final = 3
 # The source ports of crafted connections. They lie below the kernel's ephemeral ports, which start
 # at 32768.
@@ -32,32 +31,15 @@ MASK32: Final = 0xFFFFFFFF
 WINDOW: Final = 65000
 # Offsets in an untagged IPv4 frame without options.
 IP_ID, IP_SOURCE_LOW, TCP_PORT, TCP_SEQ = 18, 28, 34, 38
-FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-VIPS: Final = {4: names.VIP4, 6: names.VIP6}
 PORT_REUSE_S: Final = 0.03
 
 _free_ports = iter(RAW_PORTS)
 _connected_at: dict[int, float] = {}
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def scaled_by_load(seconds: float) -> float:
     """Scales a duration that suffices on an idle machine by the current load per CPU."""
     return seconds * max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
-
-
-@contextmanager
-def inside(namespace: str) -> Iterator[None]:
-    """Moves the calling thread into a network namespace. Sockets created there stay there."""
-    with (
-        open("/proc/thread-self/ns/net", "rb") as home,
-        open(f"/run/netns/{namespace}", "rb") as there,
-    ):
-        try:
-            assert _libc.setns(there.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
-            yield
-        finally:
-            assert _libc.setns(home.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
 
 
 @contextmanager

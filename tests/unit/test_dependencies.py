@@ -25,7 +25,8 @@ sys.meta_path.insert(0, Hide())
 modules = pkgutil.walk_packages(pyxdp_gossip.__path__, "pyxdp_gossip.", lambda name: None)
 names = [one.name for one in modules]
 for name in names:
-    needs_extra = ".kubernetes" in name or name.endswith((".janitor", ".in_cluster"))
+    of_extras = (".janitor", ".in_cluster", ".http3.connection", ".http3.server")
+    needs_extra = ".kubernetes" in name or name.endswith(of_extras)
     if not needs_extra and not name.endswith(("__main__", "libxdp_build")):
         importlib.import_module(name)
 print(len(names))

@@ -18,12 +18,12 @@ import shutil
 import subprocess
 import sys
 import sysconfig
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib import metadata
 from pathlib import Path
 from typing import Final
 
-from bench.harness import programs
+from bench.harness.programs import plain_tasks
 from tests.vm import cpio, rows, xdp_tools
 from tests.vm.cpio import Archive
 from tests.vm.rows import PLACE
@@ -37,7 +37,7 @@ MODULES: Final = (
     "cls_matchall", "act_tunnel_key", "tcp_diag", "udp_diag", "xsk_diag", "ifb", "act_mirred",
 )  # fmt: skip
 TOOLS: Final = ("ip", "tc", "ethtool", "sysctl", "nsenter", "setpriv", "bpftool")
-DISTRIBUTIONS: Final = ("pyxdp-gossip", "pytest", "pytest-timeout", "aioquic")
+DISTRIBUTIONS: Final = ("pyxdp-gossip", "pytest", "pytest-timeout", "aioquic", "covertable")
 # Matches large parts of the standard library and of packages that no test in the guest imports.
 LEFT_OUT: Final = re.compile(
     r"/(test|tests|idlelib|tkinter|turtledemo|ensurepip|lib2to3|distutils|pydoc_data"
@@ -48,18 +48,27 @@ PROJECT: Final = ("pyxdp_gossip", "tests", "bench", "tools", "examples")
 PROJECT_SUFFIXES: Final = {".py", ".pyc", ".so", ".o"}
 # The golden packets are serialized again after a change of one of these files.
 GOLDEN_SOURCES: Final = ("tests/golden/*.py", "tests/model/*.py", "tests/*.py", "tests/vm/rows.py")
-KEPT_IMAGES: Final = 4
+KEPT_IMAGES: Final = 6
 
 
-def build(parts: Parts) -> list[Path]:
-    """Returns the guest's archives in order, and builds any that are not cached."""
+def build(
+    parts: Parts,
+    module_names: Sequence[str] = MODULES,
+    programs: Sequence[str] = TOOLS,
+    trees: Sequence[Path] = (),
+) -> list[Path]:
+    """Returns the guest's archives in order, and builds any that are not cached.
+
+    Args:
+        trees: The folders of further Python packages.
+    """
     folder = CACHE / "image"
     folder.mkdir(parents=True, exist_ok=True)
-    modules = _modules(parts.modules)
-    tools = [Path(_tool(name)).resolve() for name in TOOLS]
+    modules = _modules(parts.modules, module_names)
+    tools = [Path(_tool(name)) for name in programs]
     # The *.o files are libxdp's BPF programs. Without them, the guest would have no dispatcher.
     system = [*_python_files(), *tools, *Path("/usr/lib").glob("*/bpf/*.o"), *xdp_tools.files()]
-    project = list(_project_files())
+    project = list(_project_files(trees))
     golden = [path for pattern in GOLDEN_SOURCES for path in sorted(ROOT.glob(pattern))]
     return [
         _cached(folder, "kernel", modules, lambda archive: _fill_kernel(archive, modules)),
@@ -100,6 +109,7 @@ def _fill_system(archive: Archive, files: list[Path]) -> None:
     for folder in ("/proc", "/sys", "/dev", "/tmp", "/run/netns", "/root"):
         archive.folder(folder)
     archive.write("/etc/passwd", b"root:x:0:0:root:/root:/bin/sh\n")
+    archive.write("/etc/group", b"root:x:0:\n")
     archive.write("/etc/hosts", b"127.0.0.1 localhost\n")
 
 
@@ -117,21 +127,21 @@ def _add(archive: Archive, files: list[Path]) -> None:
 # ---- Kernel modules ----
 
 
-def _modules(folder: Path) -> list[Path]:
-    """Returns the files of MODULES and their dependencies, in a valid load order."""
+def _modules(folder: Path, names: Sequence[str]) -> list[Path]:
+    """Returns the files of these modules and their dependencies, in a valid load order."""
     # The result is cached, because every module must be decompressed, which takes seconds.
     known = CACHE / "image" / f"modules-{folder.parent.name}.json"
-    key = [str(folder), folder.stat().st_mtime_ns, *MODULES]
+    key = [str(folder), folder.stat().st_mtime_ns, *names]
     if known.exists():
         found = json.loads(known.read_text())
         if found["key"] == key:
             return [Path(one) for one in found["paths"]]
-    paths = _in_order(folder)
+    paths = _in_order(folder, names)
     known.write_text(json.dumps({"key": key, "paths": [str(one) for one in paths]}))
     return paths
 
 
-def _in_order(folder: Path) -> list[Path]:
+def _in_order(folder: Path, names: Sequence[str]) -> list[Path]:
     by_name = {path.name.split(".")[0].replace("-", "_"): path for path in folder.rglob("*.ko*")}
     ordered: dict[str, Path] = {}
 
@@ -144,7 +154,7 @@ def _in_order(folder: Path) -> list[Path]:
                 visit(one.replace("-", "_"))
         ordered[name] = path
 
-    for name in MODULES:
+    for name in names:
         visit(name)
     return list(ordered.values())
 
@@ -204,11 +214,11 @@ def _tree(folder: Path) -> Iterator[Path]:
             yield path
 
 
-def _project_files() -> Iterator[Path]:
-    programs.plain_tasks()  # This must be compiled here, because a guest has no compiler.
+def _project_files(trees: Sequence[Path]) -> Iterator[Path]:
+    plain_tasks()  # This must be compiled here, because a guest has no compiler.
     yield ROOT / "pyproject.toml"
-    for name in PROJECT:
-        for path in sorted((ROOT / name).rglob("*")):
+    for tree in (*(ROOT / name for name in PROJECT), *trees):
+        for path in sorted(tree.rglob("*")):
             if path.suffix in PROJECT_SUFFIXES and path.is_file():
                 yield path
 

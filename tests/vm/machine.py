@@ -23,8 +23,7 @@ from typing import Any, BinaryIO, Final
 from tests.vm.cpio import Archive
 from tools.debian_packages import CACHE, CannotRunError, Parts
 
-MEMORY: Final = "1G"
-CPUS: Final = "2"
+HARDWARE: Final = ("-m", "1G", "-smp", "2")
 # The number of virtio NICs on hubs. They form pairs, and each pair has its own hub.
 NICS: Final = 4
 # The guest kernel's command line. It makes an oops end the guest. The other parameters speed up the
@@ -88,6 +87,7 @@ class Machine:
         nics: the QEMU arguments for the guest's NICs.
         namespace: the network namespace to run QEMU in, or "" for that of this process.
         name: the base name of the console log file.
+        hardware: the QEMU arguments for memory, processors and clock.
 
     Attributes:
         console: the file with the output of the kernel and the tests.
@@ -101,12 +101,13 @@ class Machine:
         nics: Sequence[str] = (),
         namespace: str = "",
         name: str = "console",
+        hardware: Sequence[str] = HARDWARE,
     ) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="guest-", dir=CACHE))
         self.console = CACHE / f"{name}.log"
         self._pending = b""
         self._lines: deque[bytes] = deque()
-        self._nics = list(nics) or hub_nics()
+        self._devices = [*hardware, *(nics or hub_nics())]
         self._enter = ["nsenter", f"--net=/run/netns/{namespace}"] if namespace else []
         try:
             initrd = self._initrd(images, job)
@@ -130,11 +131,11 @@ class Machine:
         words = [
             "setpriv", "--pdeathsig", "KILL",  # The guest must not outlive a killed test run.
             *self._enter, parts.qemu, *(word for one in parts.firmware for word in ("-L", one)),
-            "-M", "q35,accel=tcg", "-cpu", "max", "-m", MEMORY, "-smp", CPUS,
+            "-M", "q35,accel=tcg", "-cpu", "max",
             "-display", "none", "-no-reboot", "-nodefaults",
             "-kernel", str(parts.kernel), "-initrd", str(initrd), "-append", COMMAND_LINE,
             "-serial", f"file:{self.console}", "-serial", "stdio",
-            *self._nics,
+            *self._devices,
         ]  # fmt: skip
         environment = {**os.environ, "LD_LIBRARY_PATH": parts.libraries}
         try:

@@ -227,7 +227,7 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
         if not listeners.serve(one):
             (behind_nat if has_nat() else unserved).append(one)
         # The `settings` check reports a listener that is bound to another device.
-        elif link is None or not listeners.bound_elsewhere(one, link):
+        elif link is None or not listeners.bound_elsewhere(one, link, config.host.uplinks):
             served.append(one)
     for line in summarize(served):
         yield Finding("listener", "ok", f"{line} has a listener")

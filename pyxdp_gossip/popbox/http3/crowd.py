@@ -17,6 +17,7 @@ from pyxdp_gossip.popbox.processes import python_command
 PORT: Final = 443
 ALPN: Final = "h3"
 HOST_HEADER: Final = b"x-host"  # The box's HTTP/1.1 proxies send the same header.
+IDLE_TIMEOUT_S: Final = 600.0  # No test is this long, but some outlast the default of 60 s.
 START_S: Final = 60.0
 
 

@@ -16,7 +16,8 @@ from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.control import request
 from tests.box.kept import MakeBox
-from tests.box.pop import assert_nothing_broke, change_hops, released_agents
+from tests.box.other_agents import released_agents
+from tests.box.pop import assert_nothing_broke, change_hops
 from tests.released import build
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
@@ -115,6 +116,7 @@ def test_control_without_agents_breaks_connections(make_box: MakeBox) -> None:
         assert crowd.finish().broken > 0
 
 
+@pytest.mark.full
 def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
     box = make_box(hosts=10)
     eight, added, clone = list(range(1, 9)), 9, 10
@@ -182,6 +184,7 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
     assert len(doctor.stdout.splitlines()) < 60, doctor.stdout
 
 
+@pytest.mark.full
 def test_ten_thousand_service_changes_break_no_connection(make_box: MakeBox) -> None:
     box = make_box(hosts=3)
     start(box, list(box.host_ids), [WEB])

@@ -18,7 +18,8 @@ from tests.box.http3 import pop as http3
 from tests.box.http3 import servers
 from tests.box.kept import MakeBox
 from tests.box.network import two_uplinks
-from tests.box.pop import assert_nothing_broke, nothing_misdelivered, released_agents
+from tests.box.other_agents import released_agents
+from tests.box.pop import assert_nothing_broke, nothing_misdelivered
 from tests.released import build
 
 CONNECTIONS = 100
@@ -26,6 +27,7 @@ LONG_GRACE_PERIOD = {"dataplane": {"silence_s": 30}}  # A busy machine takes lon
 
 
 @pytest.mark.skipif(build.missing() is not None, reason=build.missing() or "")
+@pytest.mark.full
 def test_upgrade_from_killed_released_agents_breaks_no_connection(
     make_box: MakeBox,
 ) -> None:

@@ -6,7 +6,8 @@ so is played without and with agents.
 
 * `covering.py` lists the dimensions, and generates the combinations.
 * `links.py`, `servers.py`, `agents.py` and `events.py` define their values, which act on `pop.py`.
-* `play.py` has the steps of a play and the further rules, one of which `own_network.py` checks.
+* `play.py` has the steps of a play and the further rules. `own_network.py` and `visits.py` help it.
+* `guest.py` runs a play on a kernel that has VLANs and bonds.
 """
 
 from __future__ import annotations
@@ -20,14 +21,17 @@ from typing import Final
 import click
 
 from bench.harness import machine
-from tests.box.combinations import play
-from tests.box.combinations.covering import DIMENSIONS, PLAIN, changed, covering, name_of, parse
+from tests.box.combinations import links, play
+from tests.box.combinations.covering import DIMENSIONS, PLAIN, changed, name_of, of_seed, parse
 from tests.box.situations.page import COMBINATIONS, PAGE
 from tests.box.situations.row import Row
 from tests.box.situations.runner import PlayError, run
 from tests.released.build import NEWEST
 
 Result = Row | PlayError
+IN_GUEST: Final = (
+    "This kernel has no VLANs or bonds, so only one combination has them, and it runs in a guest."
+)
 INTRODUCTION: Final = """
 `make combinations` generates POPs in which every possible pair of the values below occurs, and \
 plays each as a situation.
@@ -37,7 +41,8 @@ the second event, and the next hops change. Further clients connect before and a
 A row is also red if:
 
 * a host's own connection fails, or its addresses, routes, qdiscs or groups differ afterwards;
-* a connection is lost whose host could serve it, and the agents neither refuse nor report anything;
+* a connection is lost whose host could serve it, or is not handed off, and the agents neither \
+refuse nor report anything;
 * nothing is lost, and `status` names a problem that the events do not justify.
 """
 
@@ -81,7 +86,8 @@ def section(seed: int, results: Mapping[str, Result], minutes: float) -> str:
         f"\nSeed {seed} has {len(results)} combinations, of which "
         f"{sum(map(is_red, results.values()))} were red. {broken[0]:,} connections broke without "
         f"agents, and {broken[1]:,} with them.\nIt took {minutes:.0f} minutes on "
-        f"{described['cpu']}, {described['cores']} processors; source {described['source']}.\n",
+        f"{described['cpu']}, {described['cores']} processors; source {described['source']}.",
+        IN_GUEST + "\n" if links.missing_uplinks() else "",
         *(
             f"* `{name}`: {verdict_of(one)}"
             for name, one in results.items()
@@ -107,9 +113,12 @@ def main(
     is 1 if a row is red, and 0 otherwise. A whole seed writes docs/measurements/reliability.md.
     """
     try:
-        chosen = [name_of(one) for one in (map(parse, names) if names else covering(seed))]
+        rows = [parse(name) for name in names] or of_seed(seed, links.missing_uplinks())
     except ValueError as error:
         raise click.UsageError(str(error)) from None
+    chosen = [name_of(one) for one in rows]
+    if not names and links.missing_uplinks():
+        click.echo(IN_GUEST, err=True)
     if is_list:
         click.echo("\n".join(chosen))
         return

@@ -21,6 +21,11 @@ def _members(pop: Pop) -> None:
     pop.set("gossip", members=own)
 
 
+def _drains(pop: Pop) -> None:
+    host_drained(SPECIAL)(pop.stage)
+    pop.out_of_service.add(SPECIAL)
+
+
 def _still_drains(pop: Pop) -> None:
     if pop.has_agent(SPECIAL):
         is_draining = request(pop.box, SPECIAL, "status")["draining"]
@@ -30,6 +35,12 @@ def _still_drains(pop: Pop) -> None:
 def _agent_down(pop: Pop) -> None:
     agents_killed(SPECIAL)(pop.stage)
     pop.true_problems.add(f"agent_down_{SPECIAL}")
+
+
+def _runs_last_release(pop: Pop) -> None:
+    pop.stage.releases[SPECIAL] = build.NEWEST
+    if len(pop.uplinks) > 1:  # That release does not read them from the default route.
+        pop.set("host", (SPECIAL,), interfaces=list(pop.uplinks))
 
 
 def _starts_small(pop: Pop) -> None:
@@ -48,7 +59,7 @@ def _has_grown(pop: Pop) -> None:
 def _observes(pop: Pop) -> None:
     """The stack of such a host resets the strays of all others, as its operator has asked."""
     pop.set("dataplane", (SPECIAL,), forward="observe")
-    pop.stage.excuse(*pop.box.host_ids)
+    pop.stage.excuse(*(host for host in pop.box.host_ids if host != SPECIAL))
 
 
 FILES: Final = {
@@ -62,9 +73,9 @@ FILES: Final = {
 }
 STATES: Final = {
     "normal": Value(),
-    "draining": Value(start=lambda pop: host_drained(SPECIAL)(pop.stage), verify=_still_drains),
+    "draining": Value(start=_drains, verify=_still_drains),
     "agent-down": Value(start=_agent_down),
-    "last-release": Value(lambda pop: pop.stage.releases.update({SPECIAL: build.NEWEST})),
+    "last-release": Value(_runs_last_release),
     "growing": Value(_starts_small, verify=_has_grown),
     "observing": Value(_observes),
 }

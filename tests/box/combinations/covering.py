@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import random
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import count
 from typing import Final
 
 import covertable
@@ -12,8 +14,9 @@ from tests.box.combinations import agents, events, links, servers
 
 Combination = dict[str, str]
 """Maps each dimension to the name of its value."""
+Values = Mapping[str, list[str]]
 
-DIMENSIONS: Final[Mapping[str, list[str]]] = {
+DIMENSIONS: Final[Values] = {
     "uplink": list(links.UPLINKS),
     "mode": list(links.MODES),
     "offloads": list(links.OFFLOADS),
@@ -36,20 +39,53 @@ IMPOSSIBLE: Final = (
     {"server": list(servers.WITH_NODE), "first": _OF_AGENTS},
     {"server": list(servers.WITH_NODE), "second": _OF_AGENTS},
     {"state": ["agent-down"], "first": ["agent-reloads"]},
+    {"uplink": ["two"], "file": ["ipip", "xdp-plane"]},  # The agent refuses these with `members`.
 )
-"""Each entry lists values of two dimensions that cannot occur together."""
+"""Each entry lists values of several dimensions that cannot occur together."""
+FAULTS_OF_LAST_RELEASE: Final = (
+    {"uplink": ["/32"], "first": ["carrier-lost"]},
+    {"uplink": ["macvlan", *links.STACKED], "server": ["HAProxy-on-device"]},
+    {"uplink": ["bridge"], "firewall": ["drops", "rejects"]},
+    {"uplink": ["bridge"], "server": ["DNAT"]},
+    {"uplink": ["bridge"], "offloads": ["on"]},
+    {"uplink": ["VLAN-on-bond"], "mode": ["generic"]},
+    {"mode": ["generic"], "offloads": ["on"]},
+    {"server": ["direct-and-DNAT", "node-on-AF_XDP"]},
+    {"first": ["proxy-pauses"]},
+)
+"""The values with which one host of the last release makes a row red, whatever the others do."""
+EXCLUDED: Final = IMPOSSIBLE + tuple(
+    {"state": ["last-release"], **one} for one in FAULTS_OF_LAST_RELEASE
+)
 
 
-def is_possible(combination: Mapping[str, str]) -> bool:
+def is_possible(combination: Mapping[str, str], excluded: Sequence[Values] = EXCLUDED) -> bool:
     """Returns whether these values can occur together. Dimensions may be missing."""
     return not any(
-        all(combination.get(name) in values for name, values in entry.items())
-        for entry in IMPOSSIBLE
+        all(combination.get(name) in values for name, values in entry.items()) for entry in excluded
     )
 
 
-def covering(seed: int) -> list[Combination]:
-    """Returns combinations that contain every possible pair. Each seed gives other ones."""
+def of_seed(seed: int, missing: Sequence[str]) -> list[Combination]:
+    """Returns the combinations to play. Each seed gives other ones.
+
+    Args:
+        missing: The uplinks that need a guest. A play there takes up to ten minutes, so a
+            seed has only one combination with one of them.
+    """
+    rows = covering(seed, [one for one in DIMENSIONS["uplink"] if one not in missing])
+    return [*rows, random_row(seed, missing[seed % len(missing)])] if missing else rows
+
+
+def random_row(seed: int, uplink: str) -> Combination:
+    """Returns a possible combination with this uplink."""
+    choose = random.Random(seed).choice
+    rows = ({name: choose(values) for name, values in DIMENSIONS.items()} for _ in count())
+    return next(filter(is_possible, (row | {"uplink": uplink} for row in rows)))
+
+
+def covering(seed: int, uplinks: list[str]) -> list[Combination]:
+    """Returns combinations of these uplinks that contain every possible pair."""
     constraints = [
         {
             "operator": "not",
@@ -61,9 +97,10 @@ def covering(seed: int) -> list[Combination]:
                 ],
             },
         }
-        for entry in IMPOSSIBLE
+        for entry in EXCLUDED
     ]
-    rows = covertable.make(dict(DIMENSIONS), salt=str(seed), constraints=constraints)
+    values = {**DIMENSIONS, "uplink": uplinks}
+    rows = covertable.make(values, salt=str(seed), constraints=constraints)
     return [{name: row[name] for name in DIMENSIONS} for row in rows]
 
 
@@ -87,7 +124,7 @@ def parse(name: str) -> Combination:
         if value not in DIMENSIONS[dimension]:
             raise ValueError(f"{dimension} must be one of {', '.join(DIMENSIONS[dimension])}")
         combination[dimension] = value
-    if not is_possible(combination):
+    if not is_possible(combination, IMPOSSIBLE):
         raise ValueError(f"the values of {name} exclude each other")
     return combination
 

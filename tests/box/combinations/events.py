@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from itertools import filterfalse
 from signal import SIGHUP
 from typing import Final
 
+from tests.box.combinations import visits
 from tests.box.combinations.pop import Pop
 from tests.box.control import request
 from tests.box.situations import events
@@ -26,10 +28,24 @@ def wait_joined(pop: Pop, host: int) -> None:
     expect_status(pop.stage, host, has_joined, "peer")
 
 
-def next_hops_change(pop: Pop, _host: int = 0) -> None:
+def move_all(pop: Pop) -> None:
+    """Moves every client, and none back to its first host.
+
+    A stalled client that returned would resume at its next retransmission. Its wait would then
+    double if one play were only slightly slower than the other.
+    """
+    first, *others = sorted(pop.next_hops)
+    pop.set_next_hops([*others, first])
+
+
+def _next_hops_change(pop: Pop, _host: int) -> None:
     """Swaps the first two next hops, so that the connections of the others stay where they are."""
     first, second, *others = pop.next_hops
     pop.set_next_hops([second, first, *others])
+
+
+def _proxy_pauses(pop: Pop, host: int) -> None:
+    visits.arrive(pop, f"visitors while host {host} pauses", paused=[host])
 
 
 def _proxy_reloads(pop: Pop, host: int) -> None:
@@ -41,6 +57,7 @@ def _proxy_reloads(pop: Pop, host: int) -> None:
 def _proxy_stops(pop: Pop, host: int) -> None:
     pop.stage.excuse(host)
     pop.true_problems |= {"no_listener", "proxy_down", "not_announced"}
+    pop.out_of_service.add(host)
     process, _, stop = pop.proxies[host]
     process.send(stop)
 
@@ -62,6 +79,9 @@ def _host_added(pop: Pop, _host: int) -> None:
     spare = pop.spares.pop(0)
     if not pop.nodes:
         pop.stage.start_agents([spare])
+    for host in filterfalse(pop.has_agent, pop.next_hops):
+        # It does not learn of the new host, and so does not answer that one's probes.
+        pop.true_problems |= {f"way_to_{host}", f"host_dead_{host}"}
     pop.set_next_hops([*pop.next_hops, spare])
 
 
@@ -78,6 +98,7 @@ def _carrier_lost(pop: Pop, host: int) -> None:
     """Meanwhile the addresses are gone, because systemd-networkd removes its own."""
     own = pop.addresses(host).replace("replace", "del").replace(" nodad", "").splitlines()
     pop.without_carrier.add(host)
+    pop.was_unreachable.add(host)
     events.link_is("down", host)(pop.stage)
     pop.ip(host, "".join(f"{line}\n" for line in own if line.startswith("addr")))
     time.sleep(NO_CARRIER_S)
@@ -89,8 +110,8 @@ def _carrier_lost(pop: Pop, host: int) -> None:
 
 OF_AGENTS: Final = {"agent-restarts": _agent_restarts, "agent-reloads": _agent_reloads}
 EVENTS: Final[dict[str, Callable[[Pop, int], None]]] = {
-    "next-hops-change": next_hops_change,
-    "proxy-pauses": lambda pop, host: events.proxy_pauses(host)(pop.stage),
+    "next-hops-change": _next_hops_change,
+    "proxy-pauses": _proxy_pauses,
     "proxy-reloads": _proxy_reloads,
     "proxy-stops": _proxy_stops,
     **OF_AGENTS,

@@ -7,6 +7,7 @@ an ordinary socket, and otherwise AF_XDP. It prints "ready" when it listens.
 
 from __future__ import annotations
 
+import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -50,6 +51,7 @@ def main(config: str, host: str, vip: str, port: str, device: str, kind: str) ->
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         main(*sys.argv[1:])
     except (xg.ConfigError, xg.HostError) as error:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import socket
 import threading
 from collections import Counter
-from signal import SIGINT
+from signal import SIGTERM
 from typing import Final
 
 from pyxdp_gossip.popbox import names
@@ -14,10 +14,11 @@ from tests.box.combinations.agents import ANNOUNCE_TABLE
 from tests.box.combinations.pop import ADMIN_PORT, Pop
 from tests.box.host_commands import done
 from tests.box.situations.measured import LIMIT_S
-from tests.box.traffic import FAMILIES, inside
+from tests.box.sockets import FAMILIES, inside
 
 PAUSE_S: Final = 0.5
 BACKLOG: Final = 1024  # No connection is accepted, so all of a play must fit.
+REFLOODED_MAX: Final = 20_000  # All clients of a play together send fewer packets.
 STATE: Final = """ip -o address; ip -o link; ip -o maddress; tc qdisc
 ip -o -4 route show table all; ip -o -6 route show table all
 ip neighbour | grep -E 'managed|extern' || true
@@ -77,12 +78,20 @@ def network_state(pop: Pop, host: int) -> set[str]:
     return {" ".join(one.split()) for one in lines if f"table {ANNOUNCE_TABLE}" not in one}
 
 
+def expect_no_storm(pop: Pop) -> None:
+    """Makes the row red if a packet circles between the hosts, which no client would notice."""
+    for host in filter(pop.has_agent, pop.box.host_ids):
+        if host not in pop.nodes:
+            count = pop.box.agent_stats(host)["dataplane"]["misdirected_flooded"]
+            pop.stage.expect(count <= REFLOODED_MAX, f"host {host} flooded {count} packets again")
+
+
 def remove_agents(pop: Pop) -> None:
     """Stops the agents and the nodes, and runs `detach` where an agent was killed."""
     box = pop.box
     for host in box.live_hosts() if pop.stage.has_agents else ():
         if host in pop.nodes:
-            pop.nodes[host].stop(SIGINT)
+            pop.nodes[host].stop(SIGTERM)
         elif box.agent(host).process is not None:
             box.stop_agent(host)
         elif box.agent(host).log.exists():

@@ -2,12 +2,13 @@
 """Turns a combination into a situation, and adds the three rules by which it is judged.
 
 1. The hosts' own connections work throughout, and their network is as before in the end.
-2. If a connection is lost whose host could serve it, the agent has refused the set-up or `status`
-   names a problem.
+2. If a connection is lost whose host could serve it, or is not handed off as promised, the agent
+   has refused the set-up or `status` names a problem.
 3. If none is lost, `status` names no problem that the events do not justify.
 
 Run it as `python -m tests.box.combinations.play NAME HOW`, like `situations/stage.py`. NAME may end
-with `@COMMIT`, so that all hosts run that release.
+with `@COMMIT`, so that all hosts run that release. If this kernel lacks the uplink's devices, the
+play runs in a guest.
 """
 
 from __future__ import annotations
@@ -23,14 +24,21 @@ from pyxdp_gossip.dataplane.checks.host_settings import CHECKS
 from pyxdp_gossip.forward.encapsulation import overhead
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.failures import BoxError
-from tests.box.combinations import agents, events, links, own_network, servers
+from tests.box.combinations import agents, events, guest, links, own_network, servers, visits
 from tests.box.combinations.covering import Combination, parse
 from tests.box.combinations.pop import HOSTS, SPECIAL, Pop
 from tests.box.control import request
 from tests.box.situations import judge, stage
-from tests.box.situations.situation import BUSY, DOWNLOADS, IDLE, Clients, Event, Situation
+from tests.box.situations.situation import (
+    BUSY,
+    DOWNLOADS,
+    IDLE,
+    PLAY_TIMEOUT_S,
+    Clients,
+    Event,
+    Situation,
+)
 from tests.box.situations.stage import Stage
-from tests.box.situations.visitors import Visitors
 
 CLIENTS: Final = (
     replace(BUSY, count=15),
@@ -39,7 +47,6 @@ CLIENTS: Final = (
     replace(BUSY, name="uploads", count=9, pause_s=0.5, padding=7000),
     Clients("short connections", "opens", 3, pause_s=0.2),
 )
-LATE_PORTS: Final = range(4000, 4030)
 LEARN_S: Final = 3.0  # The time in which the agents learn the UDP sessions and their takers.
 PAUSE_S: Final = 1.5  # The time between two steps of a play.
 # The time in which a problem must appear or disappear: two rounds of the health checks.
@@ -52,6 +59,7 @@ class Script:
 
     def __init__(self, combination: Combination, release: str) -> None:
         self._release = release
+        self.needs_guest = combination["uplink"] in links.missing_uplinks()
         self._family, self._mtu = int(combination["family"][-1]), int(combination["mtu"])
         self._events = [combination["first"], combination["second"]]
         # The server comes last, because a node starts with the finished file.
@@ -61,21 +69,28 @@ class Script:
             agents.FILES[combination["file"]], agents.STATES[combination["state"]],
             servers.SERVERS[combination["server"]],
         ]  # fmt: skip
+        lacks_agent = combination["state"] == "agent-down" or "agent-restarts" in self._events
+        # Without marks, only an agent can reset a dead host's clients (docs/limits.md).
+        has_marks = combination["file"] != "ipip"
+        self._may_wait = "host-dies" in self._events and lacks_agent and not has_marks
         self._first_hops = HOSTS + (self._events.count("host-dies") == 2)
 
     def situation(self, name: str) -> Situation:
         hosts = self._first_hops + self._events.count("host-added")
         own = [group for value in self._values for group in value.clients]
+        mix = tuple(replace(group, family=self._family) for group in (*CLIENTS, *own))
         return Situation(
             name,
             "",
             (Event(0, self._run),),
             hosts=hosts,
-            mix=tuple(replace(group, family=self._family) for group in (*CLIENTS, *own)),
+            mix=mix,
+            may_wait=mix if self._may_wait else (),
             before=(self._prepare,),
             after=(self._judge,),
             box={"proxy": "none", "mtu": self._mtu},
             late=tuple(range(1, hosts + 1)),
+            timeout_s=guest.PLAY_TIMEOUT_S if self.needs_guest else PLAY_TIMEOUT_S,
         )
 
     def _prepare(self, stage: Stage) -> None:
@@ -84,8 +99,6 @@ class Script:
         pop = Pop(stage, self._family, self._mtu, used, spares, box.set_next_hops, links.addresses)
         self._pop = pop
         stage.releases |= dict.fromkeys(hosts if self._release else (), self._release)
-        is_small = self._mtu < names.CLIENT_MTU + overhead("gue", self._family)
-        pop.set("dataplane", mss="auto" if is_small else None)
         for host in hosts:
             pop.ip(host, links.addresses(host))
             stage.settings[host]["service"] = []
@@ -95,6 +108,9 @@ class Script:
         *others, server = self._values
         for value in others:
             value.prepare(pop)
+        tunnel = stage.settings[SPECIAL]["dataplane"].get("encapsulation", "gue")
+        is_small = self._mtu < names.CLIENT_MTU + overhead(tunnel, self._family)
+        pop.set("dataplane", mss="auto" if is_small else None)
         self._network = {host: own_network.network_state(pop, host) for host in hosts}
         server.prepare(pop)
         pop.set_next_hops(used)
@@ -109,13 +125,6 @@ class Script:
         for host in pop.next_hops:
             events.wait_joined(pop, host)
 
-    def _visitors(self, name: str, ports: range) -> Visitors:
-        stage = self._pop.stage
-        group = Visitors(name, stage.box.client_namespace(1), ports, family=self._family)
-        stage.outcomes += [one.outcome for one in group.members]
-        group.request()
-        return group
-
     def _run(self, _: Stage) -> None:
         pop = self._pop
         self._start_agents()
@@ -123,17 +132,13 @@ class Script:
         for value in self._values:
             value.start(pop)
         time.sleep(PAUSE_S)
-        early = self._visitors("early visitors", servers.VISITOR_PORTS)
+        visits.arrive(pop, "early visitors")
         for host, name in enumerate(self._events, SPECIAL):
             events.EVENTS[name](pop, host)
             time.sleep(PAUSE_S)
-        late = self._visitors("late visitors", LATE_PORTS)
-        events.next_hops_change(pop)
-        for group in (early, late):
-            for one in group.members:
-                one.outcome.host = one.host
-            group.request()
-            group.close()
+        visits.arrive(pop, "late visitors")
+        events.move_all(pop)
+        visits.leave(pop)
 
     def _problems(self) -> set[str]:
         """Returns the problems that the agents report, except for those that the events justify."""
@@ -149,7 +154,13 @@ class Script:
         for value in self._values:
             value.verify(pop)
         stage.unmet += self._own.stop()
-        lost = Counter(judge.lost_with_live_owner(stage.outcomes, stage.gone))
+        # Any host may answer a plain datagram while its owner is unreachable.
+        promised = [
+            one
+            for one in stage.outcomes
+            if one.group != servers.DATAGRAMS.name or one.owner not in pop.was_unreachable
+        ]
+        lost = Counter(judge.lost_with_live_owner(promised, stage.gone)) + pop.misplaced
         deadline = time.monotonic() + REPORT_S
         while bool(problems := self._problems()) != bool(lost) and stage.has_agents:
             if time.monotonic() > deadline:
@@ -160,12 +171,18 @@ class Script:
         elif lost:
             groups = ", ".join(f"{count} {group}" for group, count in lost.items())
             stage.expect(False, f"{groups} were lost, and no problem was reported")
-        elif not stage.gone.keys() >= set(pop.box.host_ids):
+        elif not stage.gone.keys() >= set(pop.box.host_ids) - {SPECIAL}:
             stage.expect(not problems, f"false alarm: {', '.join(sorted(problems))}")
+        own_network.expect_no_storm(pop)
         own_network.remove_agents(pop)
         for host in pop.box.live_hosts():
             difference = sorted(self._network[host] ^ own_network.network_state(pop, host))
             stage.unmet += [f"host {host} has another network: {one}" for one in difference[:2]]
+
+
+def _script_of(name: str) -> Script:
+    values, _, release = name.partition("@")
+    return Script(parse(values), release)
 
 
 def situation_of(name: str) -> Situation:
@@ -174,9 +191,15 @@ def situation_of(name: str) -> Situation:
     Raises:
         ValueError: There is no such combination.
     """
-    values, _, release = name.partition("@")
-    return Script(parse(values), release).situation(name)
+    return _script_of(name).situation(name)
+
+
+def main(name: str, how: str) -> None:
+    if _script_of(name).needs_guest:
+        print(guest.last_line_of(["-m", "tests.box.combinations.play", name, how]))
+    else:
+        print(json.dumps(asdict(stage.play(situation_of(name), **stage.PLAYS[how]))))
 
 
 if __name__ == "__main__":
-    print(json.dumps(asdict(stage.play(situation_of(sys.argv[1]), **stage.PLAYS[sys.argv[2]]))))
+    main(*sys.argv[1:])

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from signal import Signals
@@ -13,6 +14,7 @@ from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.processes import Process
 from tests.box.situations.situation import Clients
 from tests.box.situations.stage import Stage
+from tests.box.situations.visitors import Visitors
 
 HOSTS: Final = 3
 REFUSED: Final = 2  # The exit status of an agent that cannot start.
@@ -34,7 +36,14 @@ class Pop:
         proxies: The process that serves each host's TCP port, with its signals to reload and stop.
         nodes: The servers that have a `Node` in place of an agent.
         without_carrier: The hosts whose link is down, or is not configured again yet.
+        was_unreachable: The hosts whose link has been down.
         true_problems: The problem codes that the state and the events justify.
+        out_of_service: The hosts that drain, or whose proxy has stopped.
+        hides_listener: Whether the agents cannot notice that a proxy has stopped.
+        rewrites_ports: Whether conntrack gives some sockets a random client port. A visitor from
+            such a port opens on that socket's host.
+        misplaced: Counts the visitors of each group that a hand-off should have served elsewhere.
+        visitors: The groups of clients that have connected after the agents started.
     """
 
     stage: Stage
@@ -49,7 +58,13 @@ class Pop:
     proxies: dict[int, tuple[Process, Signals, Signals]] = field(default_factory=dict)
     nodes: dict[int, Process] = field(default_factory=dict)
     without_carrier: set[int] = field(default_factory=set)
+    was_unreachable: set[int] = field(default_factory=set)
     true_problems: set[str] = field(default_factory=set)
+    out_of_service: set[int] = field(default_factory=set)
+    hides_listener: bool = False
+    rewrites_ports: bool = False
+    misplaced: Counter[str] = field(default_factory=Counter)
+    visitors: list[Visitors] = field(default_factory=list)
 
     @property
     def box(self) -> Box:

@@ -9,20 +9,20 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from signal import SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2
+from signal import SIGHUP, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2
 from typing import Final
 
 from pyxdp_gossip.popbox import names, proxy
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.processes import Process, is_listening, python_command
 from tests.box.combinations.pop import Pop, Value
+from tests.box.combinations.visits import FIRST_PORTS
 from tests.box.situations.hand_off_events import SECOND_PORT, visit
 from tests.box.situations.servers import HTTP3_PORT
 from tests.box.situations.situation import BUSY, Clients
 from tests.box.situations.visitors import SERVED
 from tests.released import build
 
-VISITOR_PORTS: Final = range(3000, 3030)
 NODE_SERVER: Final = str(Path(__file__).with_name("node_server.py"))
 DATAGRAMS: Final = Clients("UDP", "sends", 12, pause_s=0.1)
 HTTP3: Final = Clients("HTTP/3", "speaks QUIC", 6, pause_s=0.5, is_http3=True)
@@ -68,8 +68,11 @@ def _on_wildcard(_: Pop, text: str, port: int = names.VIP_PORT) -> str:
 
 
 def _on_devices(pop: Pop, text: str) -> str:
+    """A health check can only reach a listener on `lo`."""
+    devices = [*pop.uplinks, *["lo"] * ("announce" in pop.stage.settings[1])]
+
     def on_each(bind: re.Match[str]) -> str:
-        return "\n".join(f"{bind[0]} interface {device}" for device in pop.uplinks)
+        return "\n".join(f"{bind[0]} interface {device}" for device in devices)
 
     return re.sub(r"  bind .*", on_each, text)
 
@@ -84,6 +87,7 @@ def _translate(pop: Pop, port: int, target: Callable[[int], str], target_port: i
 
 def _behind_dnat(pop: Pop) -> None:
     port = names.BACKEND_PORT
+    pop.hides_listener = "announce" not in pop.stage.settings[1]  # Only that file has a check.
     _start_proxies(pop, edit=partial(_on_wildcard, port=port), port=port)
     _translate(pop, names.VIP_PORT, pop.address_of, port)
 
@@ -92,6 +96,7 @@ def _direct_and_dnat(pop: Pop) -> None:
     _start_proxies(pop)
     _translate(pop, SECOND_PORT, lambda _: pop.vip, names.VIP_PORT)
     pop.add_service(SECOND_PORT, "tcp")
+    pop.rewrites_ports = True
 
 
 def _wait_ready(servers: list[Process]) -> None:
@@ -123,7 +128,7 @@ def _with_node(pop: Pop, *, uses_af_xdp: bool) -> None:
     except BoxError as error:
         pop.on_refusal(error)
         for one in pop.nodes.values():
-            one.stop(SIGINT)
+            one.stop(SIGTERM)
         _start_nodes(pop, device)
 
 
@@ -152,7 +157,7 @@ SERVERS: Final = {
     "direct-and-DNAT": Value(
         _direct_and_dnat,
         # The visitors then come from the same ports, so conntrack must rewrite them.
-        start=lambda pop: visit(VISITOR_PORTS, SECOND_PORT, SERVED, pop.family)(pop.stage),
+        start=lambda pop: visit(FIRST_PORTS, SECOND_PORT, SERVED, pop.family)(pop.stage),
         clients=(replace(BUSY, name="second port", count=9, vip_port=SECOND_PORT),),
     ),
     "HTTP/3": Value(_http3, clients=(HTTP3, DATAGRAMS)),

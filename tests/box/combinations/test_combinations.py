@@ -10,22 +10,22 @@ import pytest
 from click.testing import CliRunner
 
 from tests.box.combinations import __main__ as command
-from tests.box.combinations.covering import DIMENSIONS, covering, is_possible, name_of, parse
+from tests.box.combinations.covering import DIMENSIONS, is_possible, name_of, of_seed, parse
+from tests.box.combinations.links import STACKED
 from tests.box.combinations.play import situation_of
 from tests.box.situations.measured import Play
-from tests.box.situations.row import Row
-from tests.box.situations.stage import play
+from tests.box.situations.stage import row_of
 
 SAMPLE = {
     "uplink=bridge,offloads=on,server=HAProxy-on-device,firewall=drops,state=draining,"
     "first=agent-restarts": [],
-    "uplink=bridge,server=DNAT": ["reported: clients_unseen"],
+    "uplink=bridge,server=direct-and-DNAT,first=proxy-stops": ["reported: clients_unseen"],
 }
 """Maps each combination to what its agents must report."""
 
 
 def test_seed_has_every_possible_pair() -> None:
-    rows = covering(1)
+    rows = of_seed(1, missing=())
     assert all(is_possible(row) and parse(name_of(row)) == row for row in rows)
     for first, second in combinations(DIMENSIONS, 2):
         pairs = product(DIMENSIONS[first], DIMENSIONS[second])
@@ -33,10 +33,17 @@ def test_seed_has_every_possible_pair() -> None:
         assert {(row[first], row[second]) for row in rows} == wanted
 
 
+def test_each_missing_uplink_is_in_one_of_three_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.box.combinations.covering.covering", lambda *_: [])
+    rows = [row for seed in (1, 2, 3) for row in of_seed(seed, list(STACKED))]
+    assert sorted(row["uplink"] for row in rows) == sorted(STACKED)
+    assert all(map(is_possible, rows))
+
+
 def test_red_row_is_on_the_page_and_is_reduced_to_the_values_that_matter(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    def fake_play(_module: str, name: str, _how: str) -> Play:
+    def fake_play(_module: str, name: str, *_: object) -> Play:
         is_red = "uplink=bridge" in name and "firewall=drops" in name
         return Play([], {}, 0, 1.0, ["lost"] * is_red)
 
@@ -44,7 +51,7 @@ def test_red_row_is_on_the_page_and_is_reduced_to_the_values_that_matter(
     page = tmp_path / "page.md"
     page.write_text("situations\n\n## Combinations\nof an earlier run\n")
     monkeypatch.setattr("tests.box.situations.runner.play", fake_play)
-    monkeypatch.setattr(command, "covering", lambda _seed: [parse("plain"), red])
+    monkeypatch.setattr(command, "of_seed", lambda *_: [parse("plain"), red])
     monkeypatch.setattr(command, "PAGE", page)
     result = CliRunner().invoke(command.main, [])
     assert result.exit_code == 1
@@ -59,7 +66,6 @@ def test_red_row_is_on_the_page_and_is_reduced_to_the_values_that_matter(
 @pytest.mark.usefixtures("no_box")
 @pytest.mark.parametrize("name", SAMPLE, ids=["bridge with a firewall", "bridge with DNAT"])
 def test_combination_keeps_its_connections_or_reports_why_not(name: str) -> None:
-    without, with_agents = (play(situation_of(name), has_agents) for has_agents in (False, True))
-    row = Row.of(situation_of(name), without, with_agents)
-    assert not all(one.has_survived for one in without.outcomes), "no connection was moved"
+    row = row_of(situation_of(name))
+    assert row.without.broken + row.without.never_served, "no connection was moved"
     assert (row.reasons, row.limits) == ([], SAMPLE[name])

@@ -13,7 +13,7 @@ from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.kept import SETTINGS, MakeBox
-from tests.box.pop import released_agents
+from tests.box.other_agents import released_agents
 from tests.released import build
 from tests.waiting import wait_for
 

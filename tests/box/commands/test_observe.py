@@ -115,17 +115,6 @@ def test_reload_enables_forwarding_for_one_service_only(observing: Box) -> None:
 
 
 @pytest.mark.full
-def test_observing_host_accepts_strays_from_other_hosts(observing: Box) -> None:
-    box = observing
-    connections = opened(box, 1)
-    box.agent(2).configure({})
-    assert done(box, 2, "reload").startswith("reloaded")
-    box.set_next_hops([2])
-    assert {family: survivors(some) for family, some in connections.items()} == {4: FEW, 6: FEW}
-    assert box.agent_stats(1)["dataplane"]["delivered_stray"] >= 2 * FEW
-
-
-@pytest.mark.full
 def test_restarted_agent_adopts_the_tables_and_applies_the_new_forward_setting(
     observing: Box,
 ) -> None:

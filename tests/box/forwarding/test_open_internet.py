@@ -19,11 +19,11 @@ from tests.box.bgp_hosts import stop_proxy
 from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, NO_AGENT, RunningPop
+from tests.box.sockets import inside
 from tests.box.traffic import (
     Connection,
     RawClient,
     hide_raw_ports,
-    inside,
     new_port,
     session_of,
     start_storm,

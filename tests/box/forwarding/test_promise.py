@@ -19,15 +19,8 @@ from tests.box.pop import (
     change_hops,
     nothing_misdelivered,
 )
-from tests.box.traffic import (
-    VIPS,
-    Connection,
-    RawClient,
-    hide_raw_ports,
-    lost,
-    new_port,
-    session_of,
-)
+from tests.box.sockets import VIPS
+from tests.box.traffic import Connection, RawClient, hide_raw_ports, lost, new_port, session_of
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 DELIVERED = ("delivered_stray", "delivered_flood")

@@ -19,7 +19,8 @@ from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, RunningPop
-from tests.box.quic_client import NoReplyError, QuicClient
+from tests.box.quic_client import NoReplyError, QuicClient, dialer
+from tests.waiting import wait_for
 
 PORT = 4433
 HOSTS = 3
@@ -46,6 +47,10 @@ def settings(folder: Path, *, sealed: bool, quic: bool = True) -> dict[str, Any]
         ],
         "quic": [layout],
     }
+
+
+def dial(box: Box, vip: str) -> QuicClient:
+    return QuicClient(dialer(box.client_namespace(1), vip, PORT))
 
 
 def start_servers(box: Box) -> None:
@@ -87,7 +92,7 @@ def test_quic_connection_survives_ecmp_and_client_address_changes(
     box = pop.box
     for family, vip in VIPS.items():
         box.set_next_hops([1])
-        with closing(QuicClient(box, vip, PORT)) as client:
+        with closing(dial(box, vip)) as client:
             client.connect()
             assert client.ask() == 1
             before = pop.count(2, "quic_forwarded"), pop.count(3, "quic_forwarded")
@@ -102,7 +107,7 @@ def test_quic_connection_survives_ecmp_and_client_address_changes(
             client.rebind()
             box.set_next_hops([2])
             assert [client.ask() for _ in range(5)] == [1] * 5
-            with closing(QuicClient(box, vip, PORT)) as another:
+            with closing(dial(box, vip)) as another:
                 another.connect()  # A new connection stays on the host where it arrives.
                 assert another.ask() == 2, family
     assert pop.count(1, "delivered_udp") > 0
@@ -113,11 +118,10 @@ def test_quic_connection_survives_ecmp_and_client_address_changes(
 def test_quic_handshake_survives_an_ecmp_change(make_pop: Callable[..., RunningPop]) -> None:
     pop = make_pop(sealed=True)
     pop.box.set_next_hops([1])
-    with closing(QuicClient(pop.box, names.VIP4, PORT)) as client:
-        client.begin()
-        client.receive_one()  # Receive the server's Initial packet, which has its connection id.
+    with closing(dial(pop.box, names.VIP4)) as client:
+        client.receive(wait_for(client.read, "the server's Initial, with its connection id"))
         pop.box.set_next_hops([2])
-        client.finish()
+        client.connect()
         assert client.ask() == 1
     assert pop.count(2, "quic_forwarded") > 0
     assert pop.count(2, "passed_udp_new") == 0  # The client's Initial packets were forwarded too.
@@ -130,7 +134,7 @@ def test_quic_connection_breaks_without_the_quic_setting(
     pop = make_pop(sealed=False, quic=False)
     box = pop.box
     box.set_next_hops([1])
-    with closing(QuicClient(box, names.VIP4, PORT)) as client:
+    with closing(dial(box, names.VIP4)) as client:
         client.connect()
         assert client.ask() == 1
         box.set_next_hops([2])
@@ -141,7 +145,6 @@ def test_quic_connection_breaks_without_the_quic_setting(
         assert pop.count_all("quic_forwarded") == 0
         # The connection recovers on its owner, so only the route was at fault.
         box.set_next_hops([1])
-        client.discard_late_reply()
         assert client.ask() == 1
 
 

@@ -14,9 +14,9 @@ from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.control import request
 from tests.box.host_maps import forwarding_program, program_id
 from tests.box.kept import MakeBox
-from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke, change_hops, other_agents
+from tests.box.other_agents import other_agents
+from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke, change_hops
 from tests.box.traffic import Connection, session_of
-from tests.kernel.cases import full
 from tests.waiting import wait_for
 
 SESSIONS = 64
@@ -54,11 +54,8 @@ def table_ids(box: Box, host: int) -> set[int]:
 
 
 @pytest.mark.usefixtures("growing_agents")
-@pytest.mark.parametrize("plane", ["xsk", full("xdp")])
-def test_tables_grow_while_connections_move(
-    make_box: MakeBox, opened: ExitStack, plane: str
-) -> None:
-    box, settings = make_box(hosts=2), {**SMALL, "dataplane": {"plane": plane, "silence_s": 30}}
+def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack) -> None:
+    box, settings = make_box(hosts=2), {**SMALL, "dataplane": {"silence_s": 30}}
     pop = opened.enter_context(closing(RunningPop(box, AGENTS, settings)))
     first_tables, attached = table_ids(box, 1), program_id(box, 1)
     with Crowd(box, connections=40, seed=1) as crowd:

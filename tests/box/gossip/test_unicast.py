@@ -13,8 +13,9 @@ from pyxdp_gossip.popbox.agents import GOSSIP_PORT
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.kept import KeepPop, MakeBox
 from tests.box.pop import RunningPop, assert_nothing_broke, change_hops, nothing_misdelivered
+from tests.box.sockets import inside
 from tests.box.table_truth import wait_tables_match
-from tests.box.traffic import Connection, inside, lost, session_of
+from tests.box.traffic import Connection, lost, session_of
 from tests.waiting import POLL_S, WAIT_TIMEOUT_S, wait_for
 
 Fetch = Callable[[Box, int, int], list[int]]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs a POP whose agents hand off new connections, and lets a scene disturb its proxies."""
+"""Runs a POP whose agents hand off new connections, and lets a test disturb its proxies."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import subprocess
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -19,21 +18,12 @@ from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.processes import python_command
 from pyxdp_gossip.popbox.stream import HOST_HEADER, REQUEST, Counts, Plan, Stream
 from tests.box.control import request
-from tests.box.traffic import inside
+from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 FAST_OPEN_KEY = "00000001-00000002-00000003-00000004"
 CHECKED = [{"vip": names.VIP4, "port": 80, "protocol": "tcp", "check": f"tcp://{names.VIP4}:80"}]
 """A service with a check, whose takers are preferred even if they are no next hop."""
-
-
-@dataclass(frozen=True)
-class Variant:
-    """The proxies, the network and the TCP options of a POP. `box` has arguments of `Box`."""
-
-    name: str
-    box: dict[str, Any] = field(default_factory=dict)
-    fast_open: bool = False
 
 
 class Pop:

@@ -12,7 +12,7 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from tests.box.hand_off.pop import Pop
-from tests.box.traffic import inside
+from tests.box.sockets import inside
 from tests.waiting import wait_for
 
 CHECK_PORT = 10256
@@ -83,6 +83,18 @@ def test_a_node_without_a_pod_gets_nothing_and_hands_off_its_own(make_box):
     assert counts.served_by == {"3": counts.opened}
     pop.wait_takers(2, [3])
     assert pop.problems(2) == set(), "it is normal that a node without clients has no pod"
+
+
+def test_a_drain_behind_nat_without_a_check_is_reported(make_box):
+    pop, port = Pop(make_box(hosts=2)), 8000
+    for host in pop.box.host_ids:
+        pop.shell(host, RULES.format(nat=f"tcp dport {port} dnat to {names.VIP4}:80", drop=""))
+    pop.box.port = port
+    pop.start_agents(service=[service(port)])
+    pop.box.set_next_hops([1])
+    pop.drain(1)
+    assert set(pop.connect(20, hold_s=0.5).served_by) == {"1"}
+    wait_for(lambda: "hand_off_unchecked" in pop.problems(1), "the problem", poll_s=0.1)
 
 
 def test_a_proxy_that_moves_behind_nat_gets_its_connections_again(make_box):

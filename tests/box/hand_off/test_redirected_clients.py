@@ -5,7 +5,7 @@ import socket
 
 from pyxdp_gossip.popbox import names
 from tests.box.hand_off.pop import Pop
-from tests.box.traffic import inside
+from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 PAGE_PORT = 8099

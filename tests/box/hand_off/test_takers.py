@@ -10,7 +10,7 @@ import pytest
 from pyxdp_gossip.popbox import names
 from tests.box.control import request
 from tests.box.hand_off.pop import CHECKED, Pop
-from tests.box.pop import released_agents
+from tests.box.other_agents import released_agents
 from tests.released import build
 from tests.waiting import wait_for
 
@@ -226,6 +226,7 @@ def test_exempt_clients_see_the_dead_proxy_and_a_reload_switches_the_hand_off(po
         pop.box.start_proxy(1)
 
 
+@pytest.mark.full
 def test_earlier_releases_and_hosts_without_the_key_get_nothing(make_box):
     pop = Pop(make_box(hosts=4))
     with released_agents(build.BEFORE_HAND_OFF):

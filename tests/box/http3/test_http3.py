@@ -14,10 +14,10 @@ from tests.box.http3.pop import SETTINGS, change_hops, crowd, learn, start_serve
 from tests.box.kept import MakeBox
 
 HOSTS = 3
-OTHERS = [pytest.param(name, marks=pytest.mark.full) for name in ("caddy", "envoy")]
+OTHERS = [pytest.param(name, marks=pytest.mark.full) for name in ("haproxy", "caddy", "envoy")]
 
 
-@pytest.mark.parametrize("server", ["nginx", "haproxy", *OTHERS])
+@pytest.mark.parametrize("server", ["nginx", *OTHERS])
 def test_http3_connections_survive_next_hop_changes(make_box: MakeBox, server: str) -> None:
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.SERVERS[server])

@@ -14,7 +14,7 @@ from tests.box.host_state import runs_release
 from tests.box.http3 import servers
 from tests.box.http3.pop import DETECTION_S, SETTINGS, change_hops, crowd, learn, start_servers
 from tests.box.kept import MakeBox
-from tests.box.pop import released_agents
+from tests.box.other_agents import released_agents
 from tests.released import build
 from tests.waiting import wait_for
 

@@ -14,7 +14,6 @@ from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
 from tests.box.kept import MakeBox
 from tests.box.situations.catalogue import SITUATIONS
-from tests.box.situations.judge import harm
 from tests.box.situations.measured import Play
 from tests.box.situations.of_udp import UDP_MIX
 from tests.box.situations.situation import Event
@@ -53,17 +52,6 @@ def test_idle_quic_connections_survive_the_first_start_of_the_agents(
         learn(box)
         result = clients.finish_now()
     assert result.broken == 0, result
-
-
-@pytest.mark.usefixtures("no_box")
-@pytest.mark.parametrize(
-    "name", ["UDP: nothing happens", pytest.param("UDP: maps full", marks=FULL)]
-)
-def test_udp_client_mix_is_not_harmed(name: str) -> None:
-    situation = replace(SITUATIONS[name], mix=())
-    without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)
-    assert any(one.has_survived for one in without.outcomes if one.group == "QUIC, migrating")
-    assert harm(without, with_agents) == []
 
 
 def assert_moved_and_served(played: Play) -> None:

@@ -3,10 +3,7 @@
 
 from __future__ import annotations
 
-import pytest
-
 from pyxdp_gossip.popbox import Box, names
-from pyxdp_gossip.popbox.agents import Settings
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.kept import SETTINGS, KeepPop
 from tests.box.pop import assert_nothing_broke, change_hops, nothing_misdelivered
@@ -31,13 +28,8 @@ def set_link(box: Box, state: str) -> None:
     box.run_in(box.host_namespace(VICTIM), ["ip", "-batch", "-"], text)
 
 
-@pytest.mark.parametrize(
-    "settings",
-    [SETTINGS, pytest.param({"dataplane": {"plane": "xdp"}}, marks=pytest.mark.full)],
-    ids=["xsk", "xdp"],
-)
-def test_link_flap_breaks_no_connection(keep_pop: KeepPop, settings: Settings) -> None:
-    pop = keep_pop(settings=settings)
+def test_link_flap_breaks_no_connection(keep_pop: KeepPop) -> None:
+    pop = keep_pop(settings=SETTINGS)
     box = pop.box
     with nothing_misdelivered(box), Crowd(box, connections=60, seed=1) as crowd:
         crowd.wait_ready()

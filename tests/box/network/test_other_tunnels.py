@@ -14,7 +14,7 @@ from scapy.layers.inet import IP, TCP, UDP
 
 from pyxdp_gossip.popbox import names
 from tests.box.kept import SETTINGS, KeepPop
-from tests.box.traffic import inside
+from tests.box.sockets import inside
 from tests.kernel.cases import full
 from tests.waiting import WAIT_TIMEOUT_S
 

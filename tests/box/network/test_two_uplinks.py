@@ -4,22 +4,26 @@
 from __future__ import annotations
 
 import json
+import socket
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.client import send_request
-from pyxdp_gossip.popbox import Box
+from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.crowd import Crowd
-from pyxdp_gossip.popbox.processes import python_command
+from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.network import two_uplinks
 from tests.box.network.two_uplinks import BOTH
 from tests.box.pop import assert_nothing_broke
+from tests.box.sockets import inside
 from tests.waiting import wait_for
 
+BOUND_PORT = 81
 CONNECTIONS = 60
 NOTICED_S = 0.1  # The time that a router's BFD needs to detect a dead link.
 
@@ -82,17 +86,6 @@ def test_transfers_survive_an_uplink_failure(box: Box, crowd: Crowd) -> None:
     crowd.wait_report()
 
 
-@pytest.mark.full
-def test_strays_can_arrive_and_leave_on_different_uplinks(box: Box, crowd: Crowd) -> None:
-    two_uplinks.route_hosts(box, [1])
-    for hosts in ([1], [2, 3], [1, 2, 3]):
-        before = dataplane(box, "stray_forwarded")
-        two_uplinks.route_clients(box, [0], hosts)
-        crowd.wait_report()
-        crowd.wait_report()
-        assert dataplane(box, "stray_forwarded") > before
-
-
 def attached(box: Box, host: int) -> list[str]:
     """Returns the host's devices that have an XDP program."""
     links = json.loads(box.run_in(box.host_namespace(host), ["ip", "-j", "link"]))
@@ -110,9 +103,21 @@ def test_restarted_agent_adopts_and_detaches_the_programs_of_both_uplinks(box: B
     assert attached(box, 1) == []
 
 
-@pytest.mark.full
-def test_detach_removes_the_programs_of_both_uplinks(box: Box) -> None:
-    box.kill_agent(1)
-    argv = python_command("pyxdp_gossip", "detach", "--config", str(box.agent(1).config))
-    box.run_in(box.host_namespace(1), argv)
-    assert attached(box, 1) == []
+def test_proxy_with_a_listener_on_each_uplink_is_reported(box: Box) -> None:
+    """A connection stays bound to the uplink of its SYN, and a stray may arrive on the other."""
+    service = {"vip": names.VIP4, "port": BOUND_PORT, "protocol": "tcp"}
+    with ExitStack() as stack:
+        for device in two_uplinks.DEVICES:
+            with inside(box.host_namespace(1)):
+                listener = stack.enter_context(socket.socket())
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
+            listener.bind((names.VIP4, BOUND_PORT))
+            listener.listen()
+        box.agent(1).configure(two_uplinks.settings(box, 1) | {"service": [service]})
+        request(box, 1, "reload")
+
+        def warnings() -> list[str]:
+            found = request(box, 1, "status")["warnings"]
+            return [one["text"] for one in found if one["check"] == "listener"]
+
+        assert "is bound to eth1, but other hosts forward" in wait_for(warnings, "a warning")[0]

@@ -20,7 +20,8 @@ from tests.box.kept import MakeBox
 from tests.box.packets.bulk_pop import MTU
 from tests.box.packets.udp_sockets import IP_MTU_DISCOVER, IP_PMTUDISC_DONT, udp_socket
 from tests.box.pop import AGENTS, RunningPop
-from tests.box.traffic import VIPS, session_of
+from tests.box.sockets import VIPS
+from tests.box.traffic import session_of
 from tests.waiting import wait_for
 
 OWNER, OTHER = 1, 2

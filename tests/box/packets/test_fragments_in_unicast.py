@@ -24,7 +24,8 @@ from tests.box.host_maps import session_key
 from tests.box.kept import KeepPop
 from tests.box.packets.udp_sockets import udp_socket
 from tests.box.pop import RunningPop, nothing_misdelivered
-from tests.box.traffic import VIPS, WINDOW, RawClient, hide_raw_ports, session_of
+from tests.box.sockets import VIPS
+from tests.box.traffic import WINDOW, RawClient, hide_raw_ports, session_of
 from tests.waiting import wait_for
 
 HOSTS = 4

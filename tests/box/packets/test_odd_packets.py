@@ -16,8 +16,9 @@ from tests.box.host_maps import session_key
 from tests.box.kept import KeepPop
 from tests.box.packets.udp_sockets import udp_socket
 from tests.box.pop import AGENTS, NO_AGENT, RunningPop, nothing_misdelivered
+from tests.box.sockets import VIPS
 from tests.box.static_host import services
-from tests.box.traffic import VIPS, Connection, session_of
+from tests.box.traffic import Connection, session_of
 
 OWNER, OTHER = 1, 2
 DATAGRAM_BYTES = 4000  # This makes three fragments at the client's MTU of 1500.

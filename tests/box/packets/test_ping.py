@@ -11,7 +11,7 @@ from typing import Final
 
 from tests.box.families import ipv6_first
 from tests.box.kept import KeepPop
-from tests.box.traffic import FAMILIES, VIPS, inside
+from tests.box.sockets import FAMILIES, VIPS, inside
 from tests.model.formats import checksum
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 

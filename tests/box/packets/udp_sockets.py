@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import socket
 
-from tests.box.traffic import FAMILIES, inside
+from tests.box.sockets import FAMILIES, inside
 from tests.waiting import WAIT_TIMEOUT_S
 
 IP_MTU_DISCOVER, IP_PMTUDISC_DONT = 10, 0  # From linux/in.h; the socket module lacks them.

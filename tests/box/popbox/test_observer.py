@@ -10,7 +10,8 @@ from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.popbox import names
 from tests.box.kept import MakeBox
-from tests.box.traffic import hide_raw_ports, inside, new_port
+from tests.box.sockets import inside
+from tests.box.traffic import hide_raw_ports, new_port
 from tests.waiting import wait_for
 
 

@@ -6,6 +6,7 @@ A macvlan stands for a VLAN or a bond, which only the guests have (tests/vm/gues
 
 from __future__ import annotations
 
+import socket
 import sys
 from functools import partial
 from pathlib import Path
@@ -18,6 +19,7 @@ from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.proxies.listener import MACVLAN
+from tests.box.sockets import inside
 from tests.box.traffic import Connection, session_of
 from tests.waiting import wait_for
 
@@ -46,6 +48,12 @@ def test_bound_connections_that_are_older_than_the_agent_survive(make_box: MakeB
     box = with_bound_proxy(make_box)
     old = [Connection(box).connect() for _ in range(10)]
     assert {one.ask() for one in old} == {OWNER}, "without agents"
+    with inside(box.host_namespace(OWNER)):
+        on_uplink = socket.socket()
+    # With this listener the service is forwarded, as it is if the proxy's VLAN is the interface.
+    on_uplink.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+    on_uplink.bind((names.VIP4, names.VIP_PORT))
+    on_uplink.listen()
     pop = RunningPop(box, AGENTS, init_settings())
     assert {one.ask() for one in old[:5]} == {OWNER}
     box.freeze_agent(OWNER)
@@ -60,11 +68,21 @@ def test_bound_connections_that_are_older_than_the_agent_survive(make_box: MakeB
         one.vanish()
     pop.wait_owner(session, None)
 
-    status = request(box, OWNER, "status")
-    [warning] = [one for one in status["warnings"] if one["check"] == "listener"]
-    assert f"is bound to {MACVLAN}, but other hosts forward" in warning["text"]
-    takers = [one["takers"] for one in request(box, OTHER, "status")["services"]]
-    assert not any(takers), "the owner's stack would reset a connection that is handed to it"
+    def forwarding() -> str:
+        return request(box, OWNER, "status")["services"][0]["forward"]
+
+    def warnings() -> list[str]:
+        found = request(box, OWNER, "status")["warnings"]
+        return [one["text"] for one in found if one["check"] == "listener"]
+
+    def has_no_takers() -> bool:
+        return not any(one["takers"] for one in request(box, OTHER, "status")["services"])
+
+    assert forwarding() != "observe"
+    on_uplink.close()
+    wait_for(lambda: forwarding() == "observe", "the service to be only observed")
+    assert f"is bound to {MACVLAN}, but other hosts forward" in wait_for(warnings, "a warning")[0]
+    wait_for(has_no_takers, "the end of the offer, whose connections the stack would reset")
     pop.close()
 
 

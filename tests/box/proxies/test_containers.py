@@ -59,12 +59,11 @@ def ask(connection: Connection) -> int:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("plane", ["xsk", "xdp"])
-def test_sessions_behind_nat_survive_a_change_of_next_hops(make_box: MakeBox, plane: str) -> None:
+def test_sessions_behind_nat_survive_a_change_of_next_hops(make_box: MakeBox) -> None:
     box = make_box(hosts=3, proxy="none")
     for host in box.host_ids:
         publish(box, host)
-    pop = RunningPop(box, AGENTS, {"dataplane": {"plane": plane}})
+    pop = RunningPop(box, AGENTS)
     try:
         connections = [Connection(box).connect() for _ in range(CONNECTIONS)]
         owners = [ask(connection) for connection in connections]

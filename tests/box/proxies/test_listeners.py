@@ -20,7 +20,8 @@ from pyxdp_gossip.popbox import Box, names
 from tests.box.kept import KEEPER
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.proxies.listener import TCP_ULP, response_of, serve
-from tests.box.traffic import Connection, RawClient, hide_raw_ports, inside, new_port, session_of
+from tests.box.sockets import inside
+from tests.box.traffic import Connection, RawClient, hide_raw_ports, new_port, session_of
 from tests.kernel.cases import full
 from tests.waiting import wait_for
 

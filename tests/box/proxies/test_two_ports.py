@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.box.hand_off.pop import Pop
-from tests.box.traffic import inside
+from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S
 
 SECOND_PORT = 8000

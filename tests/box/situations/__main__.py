@@ -7,6 +7,7 @@ play without agents is the baseline for the play with agents.
 
 * `situation.py` defines a situation. The `of_*.py` files list them, and `catalogue.py` joins those.
 * `events.py` and the `*_events.py` files hold the actions that situations are made of.
+  `udp/` has those with real UDP servers.
 * `stage.py` runs one play, with the clients of `crowd.py` or `many.py`. Events may add those of
   `visitors.py`.
 * `runner.py` starts the plays, several at a time.

@@ -11,22 +11,25 @@ from tests.box.situations import (
     of_hosts,
     of_internet,
     of_network,
+    of_new_clients,
     of_outages,
     of_size,
     of_traffic,
     of_udp,
+    of_udp_servers,
     of_xdp,
 )
 
 GROUPS: Final = {
     "Router, hosts and proxies": of_hosts.SITUATIONS,
-    "Hand-offs and drains": of_hand_off.SITUATIONS,
+    "Hand-offs and drains": of_hand_off.SITUATIONS + of_new_clients.SITUATIONS,
     "Outages that heal": of_outages.SITUATIONS,
     "Agents": of_agents.SITUATIONS,
     "The network between the hosts": of_network.SITUATIONS,
     "Clients and services": of_traffic.SITUATIONS,
     "On the open Internet": of_internet.SITUATIONS,
     "UDP and QUIC": of_udp.SITUATIONS,
+    "UDP servers with their own clients": of_udp_servers.SITUATIONS,
     "Python servers on AF_XDP": of_xdp.SITUATIONS,
     "With 100,000 connections": of_size.SITUATIONS,
 }

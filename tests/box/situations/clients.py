@@ -13,11 +13,11 @@ from contextlib import suppress
 from typing import Any, Final
 
 from bench.harness.world import enter
-from pyxdp_gossip.popbox import names
 from tests.box.situations.lwip import LwipSocket
 from tests.box.situations.measured import LIMIT_S, Clock, Outcome, UntimedClock
 from tests.box.situations.situation import Clients
 from tests.box.situations.slow_proxy import UPLOAD_BYTES
+from tests.box.sockets import FAMILIES, VIPS
 
 FIRST_PORT: Final = 10000
 PORTS: Final = 50000
@@ -41,8 +41,6 @@ TCP_ESTABLISHED: Final = 1
 TCP_REPAIR: Final = 19  # Closing a socket in repair mode sends nothing to its peer.
 ENDS_WITH_THE_PLAY: Final = ("downloads", "pauses", "uploads")
 """Clients with these habits send no final request if they have already closed their connection."""
-VIPS: Final = {4: names.VIP4, 6: names.VIP6}
-FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
 class EndedError(OSError):
@@ -195,8 +193,9 @@ class Client(threading.Thread):
         lines = [f"GET {self._path} HTTP/1.1", "Host: vip"]
         lines += ["Connection: close"] if is_last else []
         lines += ["X-Padding: " + "x" * group.padding] if group.padding else []
+        lines += [f"Content-Length: {group.body}"] if group.body else []
         connection.settimeout(self._left_s())
-        connection.sendall("\r\n".join([*lines, "", ""]).encode())
+        connection.sendall("\r\n".join([*lines, "", ""]).encode() + bytes(group.body))
         if group.habit == "half-closes":
             connection.shutdown(socket.SHUT_WR)
         self._receive_response(connection)

@@ -270,18 +270,6 @@ def proxy_crashes(host: int) -> Action:
     return act
 
 
-def proxy_reconfigured(host: int) -> Action:
-    """Reloads nginx with a changed configuration. The old workers finish their responses."""
-
-    def act(stage: Stage) -> None:
-        path = stage.box.host_folder(host) / "nginx.conf"
-        text = path.read_text()
-        path.write_text(text.replace("send_timeout 300s", "send_timeout 200s"))
-        signal_nginx(stage, host, signal.SIGHUP)
-
-    return act
-
-
 def proxy_drained(host: int) -> Action:
     """Shuts nginx down gracefully: it accepts no new connections and finishes its responses.
 

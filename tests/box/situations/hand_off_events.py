@@ -8,7 +8,6 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -17,12 +16,9 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.processes import is_listening, python_command
 from tests.box.control import request
-from tests.box.quic_client import NoReplyError, QuicClient
 from tests.box.situations.events import paused_proxies, proxy_drained, signal_nginx
-from tests.box.situations.measured import LIMIT_S, Outcome
 from tests.box.situations.situation import Action
 from tests.box.situations.stage import SERVICES, Stage
-from tests.box.situations.udp_clients import QUIC_PORT
 from tests.box.situations.visitors import PATH, SERVED, Visitors
 from tests.waiting import wait_for
 
@@ -35,8 +31,6 @@ CHECKER: Final = "203.0.113.200"
 CHECKER_PORTS: Final = range(9000, 10000)
 CHECK_INTERVAL_S: Final = 1.0
 CHECKS_BEFORE_DRAIN: Final = 4
-# A client gets a session after two replies that are at least a second apart.
-QUIC_ROUNDS, QUIC_PAUSE_S = 4, 0.7
 
 # ---- Visitors ----
 
@@ -185,8 +179,7 @@ def expect_status(
 
 
 def _web_service(status: dict[str, Any]) -> dict[str, Any]:
-    endpoint = f"{names.VIP4}:{names.VIP_PORT}"
-    return next(one for one in status["services"] if endpoint in one["service"])
+    return next(one for one in status["services"] if one["service"].endswith(f":{names.VIP_PORT}"))
 
 
 def takers_known(host: int) -> Action:
@@ -194,6 +187,15 @@ def takers_known(host: int) -> Action:
     return lambda stage: expect_status(
         stage, host, lambda status: _web_service(status).get("takers"), "taker"
     )
+
+
+def drains_known(host: int, count: int) -> Action:
+    """Waits until a host lists this many members as draining."""
+
+    def lists_them(status: dict[str, Any]) -> bool:
+        return [one["state"] for one in status["members"]].count("draining") == count
+
+    return lambda stage: expect_status(stage, host, lists_them, "draining peers")
 
 
 def release_runs(host: int, release: str) -> Action:
@@ -276,50 +278,3 @@ def drained_while_checked(host: int) -> Action:
             _expect_permission(stage, drain, "machine_may_stop")
 
     return act
-
-
-# ---- QUIC ----
-
-
-def quic_clients_connect(ports: Sequence[int], hosts: set[int]) -> Action:
-    """Opens a QUIC connection from each port, in place of any earlier one, and uses it for 3 s.
-
-    Args:
-        hosts: The hosts that the connections must reach.
-    """
-
-    def act(stage: Stage) -> None:
-        for earlier in stage.quic_clients:
-            earlier.close()
-        clients = stage.quic_clients = [
-            QuicClient(stage.box, names.VIP4, QUIC_PORT, next_port=iter([port]).__next__)
-            for port in ports
-        ]
-        for client in clients:
-            client.connect()
-        for _ in range(QUIC_ROUNDS):
-            answered_by = {client.ask(LIMIT_S) for client in clients}
-            assert answered_by == hosts, f"the QUIC clients reached the hosts {answered_by}"
-            time.sleep(QUIC_PAUSE_S)
-
-    return act
-
-
-def quic_clients_change_ids(stage: Stage) -> None:
-    """Makes each client of `quic_clients_connect` send a request with a new connection id."""
-
-    def change_id(client: QuicClient) -> Outcome:
-        outcome, began = Outcome("QUIC, second connection"), time.monotonic()
-        client.quic.change_connection_id()
-        try:
-            client.ask(LIMIT_S)
-        except NoReplyError:
-            outcome.gave_up = 1
-        outcome.served_s = outcome.notified_s = min(time.monotonic() - began, LIMIT_S)
-        return outcome
-
-    with ThreadPoolExecutor(len(stage.quic_clients)) as pool:
-        outcomes = list(pool.map(change_id, stage.quic_clients))
-    stage.outcomes += outcomes
-    stalled = sum(one.gave_up for one in outcomes)
-    stage.expect(not stalled, f"{stalled} of {len(outcomes)} QUIC connections stalled")

@@ -22,8 +22,9 @@ def harm(without: Play, played: Play) -> list[str]:
         f"{count} {group} survived only without agents"
         for group, count in Counter(broken_only_with_agents(without, played)).items()
     ]
-    if moved := sum(before.owner != after.owner for before, after in _pairs(without, played)):
-        found.append(f"the plays differ: {moved} connections opened on another host")
+    pairs = _pairs(without, played)
+    moved = Counter(after.group for before, after in pairs if before.owner != after.owner)
+    found += [f"the plays differ: {n} {group} opened on another host" for group, n in moved.items()]
     innocent = [] if played.reported else list(resets_of_live_owners(played))
     if innocent:
         owners = ", ".join(sorted({"unknown" if one is None else str(one) for one in innocent}))

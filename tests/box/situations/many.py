@@ -20,10 +20,10 @@ from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.processes import keep_priority
 from pyxdp_gossip.popbox.proxy import SMALL_BYTES
 from tests import c_programs
-from tests.box.situations.clients import VIPS
 from tests.box.situations.crowd import Crowd, Plan
 from tests.box.situations.measured import LIMIT_S, Outcome
 from tests.box.situations.situation import Clients
+from tests.box.sockets import VIPS
 
 SOURCE: Final = Path(__file__).with_name("many_clients.c")
 # The most clients in one process, which must stay below its limit on file descriptors.

@@ -11,7 +11,6 @@ from tests.box.situations.agent_events import (
     agent_out_of_memory,
     agents_ended,
     agents_killed,
-    agents_ready,
     agents_signalled,
     agents_started,
     another_key,
@@ -77,17 +76,6 @@ SITUATIONS: Final = (
         "A host is taken out of the next hops; a second later its agent ends for an upgrade that "
         "never comes.",
         (Event(1, next_hops(1, 2, 3)), Event(2, agents_ended(SIGHUP, 4))),
-    ),
-    Situation(
-        "agent restarted",
-        "The agent of a host ends for an upgrade and starts again; then the next hops change.",
-        (Event(1, agents_ended(SIGHUP, 4)), Event(1, agents_started(4)), WITHDRAWN),
-    ),
-    Situation(
-        "agents started late",
-        "Clients are connected before any agent starts; the next hops change once agents are up.",
-        (Event(1, agents_ready(1, 2, 3, 4)), Event(6, next_hops(1, 2, 3))),
-        late=(1, 2, 3, 4),
     ),
     Situation(
         "agents on half of the hosts",

@@ -23,11 +23,10 @@ from tests.box.situations.hand_off_events import (
     client_redirected,
     drained_until_proxy_may_stop,
     drained_while_checked,
+    drains_known,
     firewall_rejects,
     proxy_fails_visitors,
     proxy_stops,
-    quic_clients_change_ids,
-    quic_clients_connect,
     redirection_removed,
     release_runs,
     second_port_translated,
@@ -38,6 +37,7 @@ from tests.box.situations.hand_off_events import (
     visitors_arrive,
     visitors_request,
 )
+from tests.box.situations.quic_events import quic_clients_change_ids, quic_clients_connect
 from tests.box.situations.server_events import UNMODIFIED_QUIC_SETTINGS, quic_servers
 from tests.box.situations.situation import Clients, Event, Situation
 from tests.box.situations.visitors import SERVED
@@ -160,6 +160,7 @@ SITUATIONS: Final = (
             Event(0, quic_clients_connect(QUIC_PORTS, {2, 3})),
             Event(4, host_drained(2)),
             Event(4, host_drained(3)),
+            Event(4, drains_known(1, 2)),
             Event(5, next_hops(1)),
             Event(5, quic_clients_connect(QUIC_PORTS, {1})),
             Event(9, udp_service_removed(2)),

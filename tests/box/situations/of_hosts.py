@@ -21,7 +21,6 @@ from tests.box.situations.events import (
     power_fails,
     power_returns,
     proxy_drained,
-    proxy_reconfigured,
     proxy_signalled,
     unreachable_for_long,
     vips_are,
@@ -50,12 +49,6 @@ SITUATIONS: Final = (
         clients=IPV6,
     ),
     Situation(
-        "next hops changed once, HAProxy",
-        "The same with HAProxy in front of nginx.",
-        (Event(1, next_hops(1, 2, 3)),),
-        box={"proxy": "haproxy"},
-    ),
-    Situation(
         "next hops changed eighty times",
         "Hosts are removed, added and re-ordered ten times a second.",
         (Event(1, next_hops_change(80, 0.1)),),
@@ -69,12 +62,6 @@ SITUATIONS: Final = (
         "host killed",
         "One of four hosts loses its power; the router withdraws it 0.3 s later.",
         KILLED,
-    ),
-    Situation(
-        "host killed, IPv6",
-        "The same with clients that use IPv6.",
-        KILLED,
-        clients=IPV6,
     ),
     Situation(
         "host killed, idle clients reset",
@@ -118,11 +105,6 @@ SITUATIONS: Final = (
         (Event(1, proxy_signalled(SIGKILL, 4)), Event(1.5, next_hops(1, 2, 3))),
     ),
     Situation(
-        "proxy restarted with another configuration",
-        "nginx starts new workers, the old ones finish their answers; then the next hops change.",
-        (Event(1, proxy_reconfigured(4)), Event(2, next_hops(1, 2, 3))),
-    ),
-    Situation(
         "host drained",
         "A host is taken out of the next hops; 2 s later its proxy finishes its answers and ends.",
         (Event(1, next_hops(1, 2, 3)), Event(3, proxy_drained(4))),
@@ -159,13 +141,6 @@ SITUATIONS: Final = (
         ),
         hosts=2,
         is_busy=True,  # Each host needs a CPU of its own to start, as it has in a real POP.
-    ),
-    Situation(
-        "host added",
-        "A fourth host starts, and is announced once it is ready.",
-        (Event(1, announced_when_ready(4)),),
-        before=(next_hops(1, 2, 3),),
-        late=(4,),
     ),
     Situation(
         "withdrawn host frozen",

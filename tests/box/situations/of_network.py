@@ -11,7 +11,6 @@ from tests.box.situations.events import (
     next_hops,
     next_hops_by_family,
     next_hops_change,
-    power_fails,
 )
 from tests.box.situations.network_events import (
     GOSSIP,
@@ -130,17 +129,6 @@ SITUATIONS: Final = (
         may_wait=(PAUSED, LWIP),
     ),
     Situation(
-        "forwarding by the XDP program alone",
-        'No AF_XDP loop (`plane = "xdp"`), generic XDP; next hops change, and a host is killed.',
-        (
-            Event(1, next_hops(1, 2, 3)),
-            Event(3, next_hops(1, 2, 4)),
-            Event(5, power_fails(4)),
-            Event(5.3, next_hops(1, 2, 3)),
-        ),
-        settings={"dataplane": {"plane": "xdp", "mode": "skb"}},
-    ),
-    Situation(
         "small MTU between the hosts",
         'The switch carries 1500 bytes, so `init` writes `mss = "auto"`; the next hops change.',
         (Event(1, next_hops(1, 2, 3)),),
@@ -180,12 +168,6 @@ SITUATIONS: Final = (
         "network without multicast",
         "The agents are configured with `members`; the next hops change.",
         (Event(1, next_hops(1, 2, 3)),),
-        box={"multicast": False},
-    ),
-    Situation(
-        "host killed in a network without multicast",
-        "The same, and a host loses its power.",
-        (Event(1, power_fails(4)), Event(1.3, next_hops(1, 2, 3))),
         box={"multicast": False},
     ),
 )

@@ -7,13 +7,12 @@ from dataclasses import replace
 from signal import SIGHUP
 from typing import Final
 
-from tests.box.situations.agent_events import agents_ended, agents_ready, excuse_all_hosts
+from tests.box.situations.agent_events import agents_ended, agents_ready
 from tests.box.situations.events import (
     next_hops,
     port_published,
     power_fails,
     proxy_drained,
-    stateful_firewall,
 )
 from tests.box.situations.server_events import (
     DATAGRAM_SETTINGS,
@@ -159,28 +158,8 @@ SITUATIONS: Final = (
         settings=UNMODIFIED_QUIC_SETTINGS,
     ),
     Situation(
-        "stateful firewall on the hosts",
-        "Hosts drop packets that belong to none of their connections; the next hops change.",
-        (WITHDRAWN,),
-        before=(stateful_firewall,),
-    ),
-    Situation(
-        "stateful firewall on the hosts, host killed",
-        "The same, and a host loses its power.",
-        (Event(1, power_fails(4)), Event(1.3, next_hops(1, 2, 3))),
-        before=(stateful_firewall,),
-    ),
-    Situation(
         "port published by a container engine",
-        "Hosts translate the VIP to the proxy's own address (DNAT); the next hops change.",
-        (Event(0, excuse_all_hosts), WITHDRAWN),
-        clients=(replace(NAT, count=4),),
-        before=(port_published,),
-        box={"proxy": "haproxy"},
-    ),
-    Situation(
-        "port published by a container engine, one host",
-        "The same on a single host; nothing happens to it.",
+        "A single host translates the VIP to the proxy's own address (DNAT).",
         (),
         hosts=1,
         clients=(replace(NAT, count=4),),

@@ -56,6 +56,9 @@ A client that migrates to another host is never answered, in both plays.
 The situations of *Hand-offs and drains* add clients that connect during the play. A refusal or an
 HTTP error counts as broken, and with agents each of them must be served.
 
+The *new clients* and the *UDP servers with their own clients* run without the mix, and are counted
+but not timed.
+
 The waits of each group of clients are compared in order: the longest without agents with the
 longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
 proxy are not compared. Nor is the survival of a client on the slow link whose host is away for

@@ -15,28 +15,27 @@ from tests.box.situations.row import Row
 from tests.box.situations.situation import Situation
 from tools.paths import ROOT
 
-PLAY_TIMEOUT_S: Final = 600
 STAGE: Final = "tests.box.situations.stage"
 
 
 class PlayError(Exception):
-    """A situation could not be played. The message holds the last line of the error output."""
+    """A situation could not be played. The message holds the error, and where it was raised."""
 
 
 Result = tuple[str, Row | PlayError]
 
 
-def play(module: str, name: str, how: str) -> Play:
+def play(module: str, name: str, how: str, timeout_s: float) -> Play:
     """Runs one play in its own process, because a process can have only one box."""
     argv = [sys.executable, "-m", module, name, how]
     try:
-        done = subprocess.run(
-            argv, cwd=ROOT, capture_output=True, text=True, timeout=PLAY_TIMEOUT_S
-        )
+        done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=timeout_s)
     except subprocess.TimeoutExpired:
-        raise PlayError(f"{how}: no end after {PLAY_TIMEOUT_S} s") from None
+        raise PlayError(f"{how}: no end after {timeout_s} s") from None
     if done.returncode != 0:
-        raise PlayError(f"{how}: {(done.stderr.splitlines() or ['no message'])[-1]}")
+        lines = done.stderr.splitlines() or ["no message"]
+        place = next((one.strip() for one in reversed(lines) if one.startswith("  File ")), "")
+        raise PlayError(f"{how}: {lines[-1]} {place}")
     return Play.from_json(json.loads(done.stdout))
 
 
@@ -52,7 +51,7 @@ def run(
         module: The module that plays a situation by its name.
     """
     light = [one for one in chosen if not one.is_busy]
-    light.sort(key=lambda one: one.scheduled_s, reverse=True)
+    light.sort(key=lambda one: (one.timeout_s, one.scheduled_s), reverse=True)
     with ThreadPoolExecutor(jobs) as baselines, ThreadPoolExecutor(jobs) as others:
         yield from compare(module, light, how, baselines, others)
     with ThreadPoolExecutor(1) as alone:
@@ -68,8 +67,8 @@ def compare(
     try:
         for one in chosen:
             if (name := one.baseline or one.name) not in without:
-                without[name] = baselines.submit(play, module, name, "without")
-            with_agents[others.submit(play, module, one.name, how)] = one
+                without[name] = baselines.submit(play, module, name, "without", one.timeout_s)
+            with_agents[others.submit(play, module, one.name, how, one.timeout_s)] = one
         for job in as_completed(with_agents):
             one = with_agents.pop(job)
             try:

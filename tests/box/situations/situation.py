@@ -19,6 +19,7 @@ Habit = Literal[
 Action = Callable[["Stage"], None]
 """A change to the POP. An action that only affects agents does nothing in the play without them."""
 
+PLAY_TIMEOUT_S: Final = 600
 SETTLE_S: Final = 4.0
 """The time to run on after the last event.
 
@@ -55,11 +56,12 @@ class Clients:
         pause_s: The pause between a response and the next request.
         ports: The number of source ports that a client cycles through, or 0 for no limit.
         padding: The size in bytes of an extra header that lengthens the request.
+        body: The size in bytes of the request's body, which the proxy discards.
         keepalive_s: The interval of TCP keep-alive probes, or 0 for none.
         has_slow_link: Whether the clients are in the namespace behind the slow link.
         is_lwip: Whether the clients use lwIP's TCP stack instead of Linux's.
         is_greased: Whether the clients clear QUIC's fixed bit.
-        is_http3: Whether the QUIC clients send HTTP/3 requests, to the server of `xdp_servers.py`.
+        is_http3: Whether the QUIC clients use the server of `xdp_servers.py`.
         last_s: The time over which `many.py` spreads the final requests, or 0 for the usual pace.
         patience_s: The wait after which a client of `many.py` gives up, or 0 for `LIMIT_S`.
     """
@@ -71,6 +73,7 @@ class Clients:
     family: int = 4
     ports: int = 0
     padding: int = 0
+    body: int = 0
     vip_port: int = names.VIP_PORT
     keepalive_s: int = 0
     has_slow_link: bool = False
@@ -139,6 +142,7 @@ class Situation:
         needs_hand_off: Whether the situation is left out of a run without `hand_off`.
         baseline: The name of a situation whose play without agents is identical. A run of both
             makes that play only once.
+        timeout_s: The time after which a play is ended without a result.
     """
 
     name: str
@@ -158,6 +162,7 @@ class Situation:
     may_wait: tuple[Clients, ...] = ()
     needs_hand_off: bool = False
     baseline: str = ""
+    timeout_s: float = PLAY_TIMEOUT_S
 
     @property
     def scheduled_s(self) -> float:

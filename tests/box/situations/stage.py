@@ -11,11 +11,11 @@ import copy
 import json
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.client import send_request
@@ -25,13 +25,16 @@ from pyxdp_gossip.popbox.agents import Agent, init_settings
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
 from pyxdp_gossip.popbox.processes import is_listening, python_command
-from tests.box.pop import other_agents
-from tests.box.quic_client import QuicClient
+from tests.box.other_agents import other_agents
 from tests.box.situations import lwip
 from tests.box.situations.crowd import Plan
 from tests.box.situations.measured import Outcome, Play
+from tests.box.situations.row import Row
 from tests.box.situations.situation import SLOW_PROXY_PORT, Clients, Situation
 from tests.box.situations.visitors import Visitors
+
+if TYPE_CHECKING:
+    from tests.box.quic_client import QuicClient
 
 POLL_S: Final = 0.1
 SAME_HASH: Final = "echo 1 > /proc/sys/net/ipv4/fib_multipath_hash_seed"
@@ -93,6 +96,11 @@ class Stage:
         if self.has_agents and not holds:
             self.unmet.append(otherwise)
 
+    def count_broken(self, group: str, broken: int, allowed: int = 0) -> None:
+        """Records the failures of a group whose clients an event has counted, but not timed."""
+        self.outcomes.append(Outcome(group, broken=broken))
+        self.expect(broken <= allowed, f"{broken} {group}")
+
     def excuse(self, *hosts: int) -> None:
         """Allows the sessions of these hosts to be reset for the rest of the play.
 
@@ -102,14 +110,16 @@ class Stage:
         for host in hosts:
             self.gone.setdefault(host, time.monotonic())
 
-    def prepare_mix(self) -> None:
-        """Sets up the route to the lwIP clients, and the slow proxies."""
+    def prepare_clients(self, groups: Sequence[Clients]) -> None:
+        """Sets up the route to the lwIP clients, and the slow proxies, if a group needs them."""
         box = self.box
-        gateway = f"via {names.client_address(1).ipv4} dev {names.client_port(1)}"
-        box.run_in(box.router_namespace(), f"ip route add {lwip.NETWORK} {gateway}".split())
-        box.run_in(box.client_namespace(1), ["sysctl", "-qw", "net.ipv4.ip_forward=1"])
-        lwip.relay_program()
-        self.start_slow_proxies(box.host_ids)
+        if any(one.is_lwip for one in groups):
+            gateway = f"via {names.client_address(1).ipv4} dev {names.client_port(1)}"
+            box.run_in(box.router_namespace(), f"ip route add {lwip.NETWORK} {gateway}".split())
+            box.run_in(box.client_namespace(1), ["sysctl", "-qw", "net.ipv4.ip_forward=1"])
+            lwip.relay_program()
+        if any(one.vip_port == SLOW_PROXY_PORT for one in groups):
+            self.start_slow_proxies(box.host_ids)
 
     def throttle_slow_link(self) -> None:
         """Limits the slow link's rate in both directions.
@@ -180,13 +190,15 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
     with Box(hosts=situation.hosts, clients=SLOW_CLIENT, **situation.box) as box:
         box.run_in(box.router_namespace(), ["sh", "-ec", SAME_HASH])
         stage = Stage(box, situation, has_agents, hand_off)
-        stage.prepare_mix()
+        groups = (*situation.clients, *situation.mix)
+        stage.prepare_clients(groups)
         for action in situation.before:
             action(stage)
         stage.start_agents([host for host in box.host_ids if host not in situation.late])
-        clients = stage.start_clients((*situation.clients, *situation.mix), situation.crowd)
+        clients = stage.start_clients(groups, situation.crowd)
         clients.wait_for("ready")
-        stage.throttle_slow_link()
+        if any(one.has_slow_link for one in groups):
+            stage.throttle_slow_link()
         opened = time.monotonic()
         for event in situation.events:
             time.sleep(max(0.0, opened + event.at_s - time.monotonic()))
@@ -201,6 +213,11 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
             action(stage)
     seconds = time.monotonic() - begin
     return Play(stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet, stage.reported)
+
+
+def row_of(situation: Situation) -> Row:
+    """Plays a situation without and then with agents, both in this process."""
+    return Row.of(situation, play(situation, has_agents=False), play(situation, has_agents=True))
 
 
 def main() -> None:

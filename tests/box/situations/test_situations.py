@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests `make situations` end to end: two quick situations are played, evaluated and reported."""
+"""Plays a few quick situations, and tests `make situations` end to end."""
 
 from __future__ import annotations
 
@@ -10,7 +10,23 @@ from pathlib import Path
 
 import pytest
 
+from tests.box.situations.catalogue import SITUATIONS
+from tests.box.situations.stage import row_of
 from tools.paths import ROOT
+
+QUICK = (
+    "second host sends to a client",
+    "two HTTP/3 connections on one socket",
+    "new clients while a proxy hangs",
+)
+
+
+@pytest.mark.usefixtures("no_box")
+@pytest.mark.parametrize("name", QUICK)
+def test_agents_keep_the_clients_that_the_control_loses(name: str) -> None:
+    row = row_of(SITUATIONS[name])
+    assert row.reasons == []
+    assert row.with_agents.broken < row.without.broken
 
 
 @pytest.mark.full

@@ -15,7 +15,7 @@ from tests.box.control import request
 from tests.box.situations.catalogue import SITUATIONS
 from tests.box.situations.stage import play
 from tests.box.situations.xdp_events import wait_until_joined
-from tests.box.traffic import inside
+from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools.paths import ROOT
 

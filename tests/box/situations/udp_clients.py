@@ -10,9 +10,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from tests.box.quic_client import Http3Client, NoReplyError, QuicClient
-from tests.box.situations.clients import FAMILIES, RETRY_S, VIPS, Client, EndedError
+from tests.box.quic_client import NoReplyError, QuicClient, dialer
+from tests.box.situations.clients import RETRY_S, Client, EndedError
 from tests.box.situations.servers import HTTP3_PORT
+from tests.box.sockets import FAMILIES, VIPS
 
 QUIC_PORT: Final = 4433
 REQUEST_BYTES: Final = 100
@@ -66,39 +67,25 @@ class OneShotClient(DatagramClient):
         self._drop()
 
 
-class CurrentNamespace:
-    """A stand-in for `Box` that gives `QuicClient` the namespace that the process is already in."""
-
-    def __init__(self, space: str) -> None:
-        self._space = space
-
-    def client_namespace(self, client: int) -> str:
-        return self._space
-
-
 class QuicRequester(Client):
     """Sends repeated requests on one QUIC connection."""
 
     def _open(self) -> Any:
-        kind, port = (Http3Client, HTTP3_PORT) if self._group.is_http3 else (QuicClient, QUIC_PORT)
-        space, vip = CurrentNamespace(self.space), VIPS[self._group.family]
-        self._socket = kind(space, vip, port, next_port=self._next_port)
+        port = HTTP3_PORT if self._group.is_http3 else QUIC_PORT
+        vip = VIPS[self._group.family]
+        self._socket = QuicClient(dialer(self.space, vip, port, self._next_port))
         self._socket.is_greased = self._group.is_greased
         self._owner = None
         self._with_socket_errors(self._socket.connect)
         return self._socket
 
-    @staticmethod
-    def _with_socket_errors(act: Callable[[], Any]) -> Any:
+    def _with_socket_errors(self, act: Callable[[], Any]) -> Any:
         """Calls `act`, and converts the QUIC client's errors to those that a socket raises."""
         try:
             return act()
         except NoReplyError as error:
-            if isinstance(error.__cause__, ConnectionRefusedError):
-                raise EndedError from error
-            raise TimeoutError from error
-        except AssertionError as error:  # The host closed the connection.
-            raise EndedError from error
+            has_ended = self._socket.is_refused or self._socket.ended
+            raise (EndedError if has_ended else TimeoutError) from error
 
     def _exchange(self, connection: Any) -> None:
         if self._owner and self._group.habit in ("rotates", "migrates"):

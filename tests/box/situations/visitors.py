@@ -14,7 +14,7 @@ from typing import Final
 
 from pyxdp_gossip.popbox import names
 from tests.box.situations.measured import LIMIT_S, Outcome
-from tests.box.traffic import FAMILIES, VIPS, inside
+from tests.box.sockets import FAMILIES, VIPS, inside
 
 PATH: Final = "/one-segment"
 """The page that visitors request. No other client does, so a host may fail for visitors alone."""
@@ -60,9 +60,12 @@ class Visitor:
     async def _exchange(self) -> str:
         loop = asyncio.get_running_loop()
         await loop.sock_sendall(self.socket, REQUEST)
-        status, _, fields = (await loop.sock_recv(self.socket, HEAD_BYTES_MAX)).partition(b"\r\n")
-        if not status:
-            return "closed"
+        head = b""
+        while not head.endswith(b"\r\n\r\n"):  # After a loss of carrier, segments may be tiny.
+            if not (part := await loop.sock_recv(self.socket, HEAD_BYTES_MAX)):
+                return "closed"
+            head += part
+        status, _, fields = head.partition(b"\r\n")
         self.host = int(parse_headers(BytesIO(fields))["X-Host"])
         return status.split()[1].decode()
 

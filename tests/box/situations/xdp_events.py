@@ -13,7 +13,7 @@ from typing import Any, Final
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.control import request
-from tests.box.quic_client import Http3Client
+from tests.box.quic_client import QuicClient, dialer
 from tests.box.situations.hand_off_events import PATIENCE_S, POLL_S, expect_status
 from tests.box.situations.measured import LIMIT_S
 from tests.box.situations.servers import HTTP3_PORT
@@ -100,8 +100,8 @@ def http3_is_handed_off(host: int, ports: Sequence[int]) -> Action:
         return any(endpoint in one["service"] and one["takers"] for one in status["services"])
 
     def host_of(box: Box, port: int) -> int:
-        with closing(Http3Client(box, names.VIP4, HTTP3_PORT, next_port=lambda: port)) as client:
-            client.connect()
+        dial = dialer(box.client_namespace(1), names.VIP4, HTTP3_PORT, lambda: port)
+        with closing(QuicClient(dial)) as client:
             return client.ask(LIMIT_S)
 
     def act(stage: Stage) -> None:

@@ -16,65 +16,29 @@ import runpy
 import socket
 import sys
 import threading
-from collections import defaultdict
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
-from typing import Any
-
-from aioquic.asyncio import QuicConnectionProtocol, serve
-from aioquic.h3.connection import H3_ALPN, H3Connection
-from aioquic.h3.events import DataReceived
-from aioquic.quic.configuration import QuicConfiguration
-from aioquic.quic.events import ProtocolNegotiated, QuicEvent
 
 import pyxdp_gossip as xg
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.certificate import write_certificate
-from tests.box.quic_client import IDLE_TIMEOUT_S
+from pyxdp_gossip.popbox.http3.server import listen
 from tests.box.situations.servers import HTTP3_PORT, response_of, serve_datagrams
 from tools.paths import ROOT
-
-
-class Http3Echo(QuicConnectionProtocol):
-    """Responds to each request with the host's id and the request's body."""
-
-    def __init__(self, host: int, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        self._host = host
-        self._http: H3Connection | None = None
-        self._bodies: dict[int, bytes] = defaultdict(bytes)
-
-    def quic_event_received(self, event: QuicEvent) -> None:
-        if isinstance(event, ProtocolNegotiated):
-            self._http = H3Connection(self._quic)
-        for part in self._http.handle_event(event) if self._http else ():
-            if isinstance(part, DataReceived):
-                self._on_data(part)
-
-    def _on_data(self, part: DataReceived) -> None:
-        self._bodies[part.stream_id] += part.data
-        if part.stream_ended:
-            body = b"%d %s" % (self._host, self._bodies.pop(part.stream_id))
-            self._http.send_headers(part.stream_id, [(b":status", b"200")])
-            self._http.send_data(part.stream_id, body, end_stream=True)
 
 
 async def serve_aioquic(path: str, vip: str, has_node: bool, is_ordinary: bool) -> None:
     """Serves until the process is interrupted."""
     host = xg.Config.load(path).host.id
-    configuration = QuicConfiguration(
-        is_client=False, alpn_protocols=H3_ALPN, idle_timeout=IDLE_TIMEOUT_S
-    )
-    with TemporaryDirectory() as folder:
-        configuration.load_cert_chain(*write_certificate(Path(folder)))
     async with xg.Node(path) if has_node else nullcontext():
         if not is_ordinary:
             asyncio.get_running_loop().create_datagram_endpoint = xg.create_datagram_endpoint
-        protocol = partial(Http3Echo, host)
-        await serve(vip, HTTP3_PORT, configuration=configuration, create_protocol=protocol)
+        with TemporaryDirectory() as folder:
+            write_certificate(Path(folder))
+            await listen(vip, HTTP3_PORT, host, Path(folder))
         await serve_datagrams(vip, response_of(str(host), b""))
         print("ready", flush=True)
         await asyncio.Event().wait()

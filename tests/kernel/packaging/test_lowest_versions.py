@@ -64,6 +64,7 @@ def test_every_command_starts(environment: dict[str, str]) -> None:
     run(environment, "-c", EACH_HELP, environment["PYTHONPATH"].partition(":")[0])
 
 
+@pytest.mark.full
 def test_unit_tests_pass_with_the_lowest_versions(environment: dict[str, str]) -> None:
     files = [str(Path("tests/unit", f"{name}.py")) for name in SUITES]
     run(environment, "-m", "pytest", "-q", "-p", "no:cacheprovider", *files)

@@ -37,7 +37,11 @@ def frames_and_calls(folder: Path, *defines: str) -> tuple[dict[str, int], dict[
     return frames, calls
 
 
-@pytest.mark.parametrize("defines", [[], [WEAK_ORDER]], ids=["x86-64", "weak order"])
+@pytest.mark.parametrize(
+    "defines",
+    [[], pytest.param([WEAK_ORDER], marks=pytest.mark.full)],
+    ids=["x86-64", "weak order"],
+)
 def test_deepest_call_chain_leaves_96_bytes_of_stack(tmp_path: Path, defines: list[str]) -> None:
     frames, calls = frames_and_calls(tmp_path, *defines)
 

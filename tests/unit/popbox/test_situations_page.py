@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.box.situations import __main__ as runner
+from tests.box.situations import of_new_clients, of_udp_servers
 from tests.box.situations.catalogue import GROUPS, NOT_PLAYED, SITUATIONS
 from tests.box.situations.measured import LIMIT_S, Outcome, Play
 from tests.box.situations.page import lines_of, page
@@ -16,6 +17,8 @@ from tests.box.situations.row import Row
 from tests.box.situations.situation import MIX
 
 MACHINE = {"cpu": "a processor", "cores": 2, "memory_gib": 8.0, "kernel": "6.1", "source": "abc"}
+
+WITH_OWN_CLIENTS = of_new_clients.SITUATIONS + of_udp_servers.SITUATIONS
 
 
 def play_of(*waits_s: float) -> Play:
@@ -30,7 +33,7 @@ def test_situation_names_are_unique_and_events_are_sorted() -> None:
         assert times == sorted(times), one.name
         groups = [group.name for group in (*one.clients, *one.mix)]
         assert len(set(groups)) == len(groups), one.name
-        assert one.mix == MIX, one.name
+        assert one.mix == (() if one in WITH_OWN_CLIENTS else MIX), one.name
 
 
 def test_each_situation_can_be_selected_alone_by_its_name() -> None:
@@ -53,12 +56,12 @@ def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
     busy = [name for name, one in SITUATIONS.items() if one.is_busy]
     red, last, played = busy[0], busy[-1], []
 
-    def play_with_faults(_module: str, name: str, how: str) -> Play:
+    def play_with_faults(_module: str, name: str, how: str, _timeout_s: float) -> Play:
         if name == last:
             raise KeyboardInterrupt
         return play_of(LIMIT_S if (name, how) == (red, "with") else 0.1)
 
-    def play_well(_module: str, name: str, how: str) -> Play:
+    def play_well(_module: str, name: str, how: str, _timeout_s: float) -> Play:
         played.append(name)
         return play_of(0.1)
 

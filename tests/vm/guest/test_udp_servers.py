@@ -16,7 +16,7 @@ import pytest
 from pyxdp_gossip import MemberState, Session
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox.processes import python_command
-from tests.box.quic_client import Http3Client
+from tests.box.quic_client import QuicClient, dialer
 from tests.box.situations.servers import HTTP3_PORT
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE
@@ -151,9 +151,8 @@ def test_example_proxy_keeps_its_clients_in_zero_copy_mode(pop):
 
 
 def test_aioquic_keeps_its_clients_in_zero_copy_mode(pop):
-    box = SimpleNamespace(client_namespace=lambda _: pop.router.name)
     with serving(pop, "aioquic"), ExitStack() as stack:
-        clients = [Http3Client(box, VIP, HTTP3_PORT) for _ in range(CLIENTS)]
+        clients = [QuicClient(dialer(pop.router.name, VIP, HTTP3_PORT)) for _ in range(CLIENTS)]
         for client in clients:
             stack.enter_context(closing(client)).connect()
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Plays a scene twice in one box: first without agents, as the control, and then with them."""
+"""Makes a situation of a scene, which is a function that brings its own UDP servers and clients."""
 
 from __future__ import annotations
 
@@ -8,16 +8,18 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.processes import Process
 from pyxdp_gossip.session import Session
 from tests.box.host_maps import HostMaps
 from tests.box.http3.pop import is_bound
-from tests.box.traffic import inside
+from tests.box.situations.situation import Event, Situation
+from tests.box.situations.stage import Stage
+from tests.box.sockets import inside
 
-BOX: Final[Mapping[str, Any]] = {"hosts": 3, "proxy": "none"}
+HOSTS: Final = (1, 2, 3)
 VIP: Final = names.VIP4
 # A client counts as harmed if it is not served within this time. The time is far below the idle
 # timeouts of the agents and the servers (300 s), which would otherwise hide the harm.
@@ -37,9 +39,6 @@ class Count(NamedTuple):
     harmed: int
     of: int
 
-    def __str__(self) -> str:
-        return f"{self.harmed} of {self.of}"
-
 
 Counts = dict[str, Count]
 """Maps the description of each kind of harm to its count."""
@@ -48,17 +47,18 @@ Counts = dict[str, Count]
 class Pop:
     """A box during one play of a scene. Closing `stack` releases all that the play has opened."""
 
-    def __init__(self, box: Box, stack: ExitStack, *, has_agents: bool) -> None:
-        self.box = box
+    def __init__(self, stage: Stage, stack: ExitStack) -> None:
+        self.box, self.has_agents = stage.box, stage.has_agents
         self.stack = stack
-        self.has_agents = has_agents
+        self._stage = stage
         self._ports = count(FIRST_PORT)
 
     def start_agents(self, *ports: int, **keys: str) -> None:
         """Starts the agents with a UDP service on each port, unless this play is the control."""
-        if self.has_agents:
-            services = [{"vip": VIP, "port": port, "protocol": "udp", **keys} for port in ports]
-            self.box.start_agents(settings={"service": services})
+        services = [{"vip": VIP, "port": port, "protocol": "udp", **keys} for port in ports]
+        for settings in self._stage.settings.values():
+            settings["service"] = services
+        self._stage.start_agents(HOSTS)
 
     def start_server(self, host: int, name: str, argv: list[str], port: int) -> Process:
         """Starts a server, and waits until it has bound its UDP port."""
@@ -136,10 +136,21 @@ def _session(client: socket.socket) -> Session:
 Scene = Callable[[Pop], Counts]
 
 
-def play(box: Box, scene: Scene) -> tuple[Counts, Counts]:
-    """Returns the counts of a scene without and with agents. The box must be a new `Box(**BOX)`."""
-    with ExitStack() as stack:
-        without = scene(Pop(box, stack, has_agents=False))
-    box.restore()
-    with ExitStack() as stack:
-        return without, scene(Pop(box, stack, has_agents=True))
+def situation(name: str, sentence: str, scene: Scene, *, needs_agents: bool = False) -> Situation:
+    """Returns the situation in which agents must harm no client of a scene.
+
+    Args:
+        needs_agents: Whether the control harms clients. Otherwise it must harm none either.
+    """
+
+    def act(stage: Stage) -> None:
+        with ExitStack() as stack:
+            counts = scene(Pop(stage, stack))
+        assert all(one.of for one in counts.values()), f"a group is empty: {counts}"
+        is_harmed = any(one.harmed for one in counts.values())
+        assert stage.has_agents or is_harmed == needs_agents, f"the control has {counts}"
+        for harm, one in counts.items():
+            stage.count_broken(harm, one.harmed)
+
+    box, events = {"proxy": "none"}, (Event(0, act),)
+    return Situation(name, sentence, events, len(HOSTS), mix=(), box=box, settle_s=0, late=HOSTS)

@@ -11,8 +11,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from tests.box.udp.datagrams import exchange
-from tests.box.udp.pop import PATIENCE_S, REPLY_GAP_S, VIP, Count, Counts, Pop
+from tests.box.situations.udp.datagrams import exchange
+from tests.box.situations.udp.pop import PATIENCE_S, REPLY_GAP_S, VIP, Count, Counts, Pop
 from tools import udp_programs
 
 PHONES: Final = 30

@@ -13,8 +13,17 @@ from pyxdp_gossip.popbox import names
 from tests.box.control import request
 from tests.box.http3 import servers
 from tests.box.http3.pop import start_servers
-from tests.box.udp.http3_clients import Clients, Connection
-from tests.box.udp.pop import HOPELESS_S, PATIENCE_S, POLL_S, REPLY_GAP_S, VIP, Count, Counts, Pop
+from tests.box.quic_client import QuicClient, QuicGroup
+from tests.box.situations.udp.pop import (
+    HOPELESS_S,
+    PATIENCE_S,
+    POLL_S,
+    REPLY_GAP_S,
+    VIP,
+    Count,
+    Counts,
+    Pop,
+)
 from tests.waiting import wait_for
 
 OTHER_PORT: Final = 8443
@@ -29,6 +38,10 @@ FLOOD_GROUP: Final = "239.192.7.2"
 FLOOD_OUTAGE_S: Final = 3.0
 
 
+def group_of(pop: Pop, port: int) -> QuicGroup:
+    return QuicGroup(lambda: pop.connect(port), PATIENCE_S)
+
+
 def start_nginx(pop: Pop) -> None:
     """Serves HTTP/3 on port 443 and on OTHER_PORT."""
     for host in pop.box.host_ids:
@@ -38,7 +51,7 @@ def start_nginx(pop: Pop) -> None:
         pop.stack.callback(server.stop, signal.SIGTERM)
 
 
-def open_on_each_host(pop: Pop, clients: Clients) -> None:
+def open_on_each_host(pop: Pop, clients: QuicGroup) -> None:
     """Lets the server of each host answer a handshake, so that the port is recognised as QUIC."""
     for host in pop.box.host_ids:
         pop.box.set_next_hops([host])
@@ -46,7 +59,7 @@ def open_on_each_host(pop: Pop, clients: Clients) -> None:
     pop.box.set_next_hops(pop.box.host_ids)
 
 
-def wait_sessions(pop: Pop, clients: Clients, connections: list[Connection]) -> None:
+def wait_sessions(pop: Pop, clients: QuicGroup, connections: list[QuicClient]) -> None:
     """Sends requests until all agents have the sessions of the connections."""
     deadline = time.monotonic() + PATIENCE_S
     while not pop.knows_owners({one.socket: one.host for one in connections}):
@@ -75,7 +88,7 @@ def route_flaps(
     start_nginx(pop)
     if not agents_start_late:
         pop.start_agents(port)
-    clients = Clients(pop, port)
+    clients = group_of(pop, port)
     connections = [one for one in clients.open(CONNECTIONS) if one.host == 3]
     if agents_start_late:
         clients.run(REPLY_GAP_S)  # The last acknowledgements pass before the agents start.
@@ -86,7 +99,7 @@ def route_flaps(
     with link_down(pop, 3) if loses_link else nullcontext():
         pop.box.set_next_hops([1, 2])
         for one in connections:
-            one.request()
+            one.send_request()
         clients.run(LINK_DOWN_S if loses_link else FLAP_S)
     pop.box.set_next_hops(pop.box.host_ids)
     return {"connections break": Count(len(clients.unanswered(connections)), len(connections))}
@@ -103,17 +116,17 @@ def switch_drops(pop: Pop, match: str) -> Iterator[None]:
     pop.on_router("nft delete table bridge loss")
 
 
-def change_ports(clients: Clients, connections: list[Connection]) -> None:
+def change_ports(clients: QuicGroup, connections: list[QuicClient]) -> None:
     """Sends one request from a new port on each connection, which is then slow to retransmit."""
     for first in range(0, len(connections), REBINDS_AT_ONCE):
         for one in connections[first : first + REBINDS_AT_ONCE]:
-            clients.rebind(one)
-            one.request()
+            one.rebind()
+            one.send_request()
             one.silent_until = time.monotonic() + RETRANSMIT_S
         clients.run(REBIND_PAUSE_S)
 
 
-def count_stalls(pop: Pop, clients: Clients, connections: list[Connection]) -> Counts:
+def count_stalls(pop: Pop, clients: QuicGroup, connections: list[QuicClient]) -> Counts:
     """Counts the stalled connections, and then those that even their own host does not serve."""
     stalled = clients.unanswered(connections, PATIENCE_S if pop.has_agents else HOPELESS_S)
     broken = []
@@ -126,11 +139,11 @@ def count_stalls(pop: Pop, clients: Clients, connections: list[Connection]) -> C
     }
 
 
-def open_known(pop: Pop, count: int) -> tuple[Clients, list[Connection]]:
+def open_known(pop: Pop, count: int) -> tuple[QuicGroup, list[QuicClient]]:
     """Starts servers and agents on port 443, and opens connections that all agents know."""
     start_nginx(pop)
     pop.start_agents(servers.PORT)
-    clients = Clients(pop, servers.PORT)
+    clients = group_of(pop, servers.PORT)
     open_on_each_host(pop, clients)
     connections = clients.open(count)
     wait_sessions(pop, clients, connections)
@@ -168,14 +181,14 @@ def one_socket(pop: Pop) -> Counts:
         request(pop.box, 3, "drain")
         wait_for(lambda: _state_of_3(pop) == "draining", "the drain at host 1", poll_s=POLL_S)
     pop.box.set_next_hops([1])
-    second = clients.open_on([one.socket for one in first])
+    second = clients.open_beside(first)
     elsewhere = sum(one.host != 1 for one in second)
     counts = {"second connections miss host 1": Count(elsewhere, len(second))}
 
     def count_broken(when: str) -> None:
         # A host that claims the address needs two replies and its gossip to take the client.
         for one in (*first, *second):
-            one.request()
+            one.send_request()
         clients.run(REPLY_GAP_S)
         broken = clients.unanswered(first + second, PATIENCE_S if pop.has_agents else HOPELESS_S)
         for name, group in (("first", first), ("second", second)):

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.popbox.processes import Process
-from tests.box.udp.pop import PATIENCE_S, POLL_S, REPLY_GAP_S, VIP, Count, Counts, Pop
+from tests.box.situations.udp.pop import PATIENCE_S, POLL_S, REPLY_GAP_S, VIP, Count, Counts, Pop
 from tools import udp_programs
 
 CLIENTS: Final = 24

@@ -13,7 +13,16 @@ from functools import partial
 from typing import Final, Literal
 
 from pyxdp_gossip.popbox.processes import Process
-from tests.box.udp.pop import DATAGRAM_MAX, PATIENCE_S, POLL_S, REPLY_GAP_S, VIP, Count, Counts, Pop
+from tests.box.situations.udp.pop import (
+    DATAGRAM_MAX,
+    PATIENCE_S,
+    POLL_S,
+    REPLY_GAP_S,
+    VIP,
+    Count,
+    Counts,
+    Pop,
+)
 from tests.waiting import wait_for
 from tools import udp_programs
 

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Connects new clients during a play, and checks which hosts they open on."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from tests.box.combinations.pop import Pop
+from tests.box.situations.events import paused_proxies
+from tests.box.situations.hand_off_events import expect_status
+from tests.box.situations.visitors import Visitors
+
+FIRST_PORTS: Final = range(3000, 3150)  # Each further group has the next ports.
+
+
+def _hands_off(pop: Pop, host: int) -> bool:
+    """Returns whether docs/hand-off.md promises that other hosts take this one's new clients."""
+    keys = pop.stage.settings[host]["dataplane"]
+    is_on = bool(keys["hand_off"]) and keys.get("forward") != "observe"
+    is_unnoticed = pop.hides_listener and host in pop.stage.gone
+    return is_on and pop.has_agent(host) and not is_unnoticed
+
+
+def _has_settled(status: dict[str, Any]) -> bool:
+    """Returns whether the web service has a taker, or the agent reports why it has none."""
+    service = status["services"][0]
+    is_reported = any(one["code"].startswith("hand_off") for one in status["problems"])
+    return bool(service.get("takers")) or service["forward"] == "observe" or is_reported
+
+
+def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
+    """Connects a group of visitors, while the proxies of some hosts may pause.
+
+    If all hosts are in service, each visitor must open on the same host as without agents.
+    """
+    stage, shift = pop.stage, len(pop.visitors) * len(FIRST_PORTS)
+    avoided = pop.out_of_service.intersection(pop.next_hops)
+    handing_off = {host for host in avoided if _hands_off(pop, host)}
+    for host in handing_off:
+        expect_status(stage, host, _has_settled, "taker")
+    ports = [port + shift for port in FIRST_PORTS]
+    with paused_proxies(stage, paused):
+        group = Visitors(name, stage.box.client_namespace(1), ports, family=pop.family)
+    group.request()
+    pop.visitors.append(group)
+    for one in group.members:
+        stage.outcomes.append(one.outcome)
+        one.outcome.host = one.host
+        one.outcome.owner = None if avoided or pop.rewrites_ports else one.host
+        is_refused = one.host is None and handing_off == avoided
+        if is_refused or one.host in handing_off:
+            pop.misplaced[name] += 1
+
+
+def leave(pop: Pop) -> None:
+    """Sends a last request on each visitor's connection."""
+    for group in pop.visitors:
+        group.request()
+        group.close()

@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Makes a box start the agents of an earlier release, or agents whose small tables grow."""
+
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from unittest import mock
+
+from pyxdp_gossip.popbox import agents
+from pyxdp_gossip.popbox.processes import python_command
+from tests.released import build
+
+# A table without a configured size starts with a million sessions, which a test cannot open.
+GROWING_AGENT = """
+import runpy
+from pyxdp_gossip.config.config import TableConfig
+TableConfig.grows = lambda table, family: True
+runpy.run_module("pyxdp_gossip", run_name="__main__")
+"""
+
+
+@contextmanager
+def other_agents(release: str | None = None, *, grow: bool = False) -> Iterator[None]:
+    """Changes the agents that start inside this context.
+
+    Args:
+        release: The commit of the released version that they run.
+        grow: Whether their tables grow from the configured sizes.
+    """
+    prefix = ["env", "-C", str(build.released(release))] if release else []
+
+    def command(module: str, *words: str) -> list[str]:
+        python = [sys.executable, "-c", GROWING_AGENT] if grow else python_command(module)
+        return [*prefix, *python, *words]
+
+    with mock.patch.object(agents, "python_command", command):
+        yield
+
+
+def released_agents(release: str = build.FIRST) -> AbstractContextManager[None]:
+    """Makes the agents that start inside this context run the released version."""
+    return other_agents(release)
