@@ -93,14 +93,32 @@ EXAMPLES := 50
 REGRESSION = $(SUDO) env ZEROCOPY=$(ZEROCOPY) EXAMPLES=$(EXAMPLES) $(RUN) $(PYTEST) \
 	-m "not full" --durations=10
 
-# This does the work of lint, test-unit, test-kernel and test-first-day. It uses a single pytest
-# run, so that the unit tests fill the time in which workers would wait for the slow tests.
+FOR_SERVERS := $(MAKE) --no-print-directory DIST=build/servers/packages
+FIRST_DAY := $(SUDO) $(RUN) -m tests.servers --first-day bookworm
+HAS_GUESTS = $(filter-out off,$(ZEROCOPY))
+
+# This does the work of lint, test-unit, test-kernel and test-first-day. Their builds and downloads
+# run in parallel, because each uses one processor at most. A single pytest run lets the unit tests
+# fill the time in which workers would wait for the slow tests.
 ## Run lint, the tests that are not marked `full`, and test-first-day.
-test: test-setup lint guest udp-servers released
+test: test-setup lint
+	@$(MAKE) --no-print-directory -j 3 ZEROCOPY=$(ZEROCOPY) \
+		$(if $(HAS_GUESTS),first-day-package first-day-disk) downloads released
 	@echo "running the tests that are not marked full"
 	@$(REGRESSION) tests
-	@$(if $(filter off,$(ZEROCOPY)),echo "ZEROCOPY=off: skipping the emulated servers", \
-		$(MAKE) --no-print-directory test-first-day)
+	@$(if $(HAS_GUESTS),$(FIRST_DAY),echo "ZEROCOPY=off: skipping the emulated servers")
+
+.PHONY: downloads first-day-package first-day-disk
+# These two share apt's lists, and so cannot run in parallel.
+downloads: guest
+	@$(MAKE) --no-print-directory udp-servers
+
+first-day-package: setup
+	+@$(FOR_SERVERS) deb
+
+first-day-disk: test-setup
+	$(call install_debian,$(DEBIAN_SERVERS))
+	@$(FIRST_DAY) --only-disks
 
 ## Run the unit tests of `make test`.
 test-unit: test-setup
@@ -111,13 +129,12 @@ test-kernel: test-setup guest udp-servers released
 	@$(REGRESSION) --ignore=tests/unit tests
 
 ## Install the package on three emulated Debian 12 servers, and move connections.
-test-first-day:
-	@$(MAKE) --no-print-directory test-servers SERVERS="--first-day bookworm"
+test-first-day: first-day-package first-day-disk
+	@$(FIRST_DAY)
 
 # Boots three servers for each system, installs the package as the README describes, and writes
 # docs/measurements/systems.md. SERVERS=trixie tests one system.
 SERVERS ?= bookworm trixie backports container arm64
-FOR_SERVERS := $(MAKE) --no-print-directory DIST=build/servers/packages
 ## Test the package and the image on emulated servers of each supported system.
 test-servers: test-setup
 	$(call install_debian,$(DEBIAN_SERVERS) $(if $(filter arm64,$(SERVERS)),qemu-user-static))

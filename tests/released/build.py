@@ -67,5 +67,5 @@ def released(release: str = FIRST) -> Path:
 
 
 if __name__ == "__main__":
-    for one in (FIRST, BEFORE_HAND_OFF, NEWEST):
-        print(f"released version: {missing(one) or released(one)}")
+    # Only tests that are marked `full` run the older releases, and they build them.
+    print(f"released version: {missing(NEWEST) or released(NEWEST)}")

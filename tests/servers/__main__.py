@@ -23,7 +23,6 @@ def play(name: str, chosen: Sequence[Step], package: Path) -> tuple[str, dict[St
     """Boots a system's POP, and runs the steps until one fails. Returns the kernel and results."""
     system, logs = SYSTEMS[name], WORK / "logs" / name
     logs.mkdir(parents=True, exist_ok=True)
-    system.disk.build()
     images = [_container_disk()] if steps.container in chosen else []
     results = {}
     with booted(system.disk, system.disk.kernels()[system.kernel], logs, images) as pop:
@@ -83,6 +82,7 @@ def main() -> int:
         "--first-day", action="store_true", help="only install and remove the package"
     )
     parser.add_argument("--package", type=Path, help="test this package, such as an older one")
+    parser.add_argument("--only-disks", action="store_true", help="build the disks, and boot none")
     arguments = parser.parse_args()
     if os.geteuid():
         parser.error("run it as root")
@@ -90,6 +90,9 @@ def main() -> int:
     for name in arguments.systems:
         system = SYSTEMS[name]
         try:
+            system.disk.build()
+            if arguments.only_disks:
+                continue
             package = arguments.package or _newest_package(system.disk.architecture)
             chosen = FIRST_DAY if arguments.first_day else system.steps
             kernel, results = play(name, chosen, package.resolve(strict=True))
@@ -98,7 +101,8 @@ def main() -> int:
         outcomes += results.values()
         if not (arguments.first_day or arguments.package):
             page.write(system, kernel, results)
-    print(f"servers: {outcomes.count(True)} passed, {outcomes.count(False)} failed")
+    if outcomes:
+        print(f"servers: {outcomes.count(True)} passed, {outcomes.count(False)} failed")
     return int(not all(outcomes))
 
 
