@@ -64,11 +64,11 @@ def check(link: Link, row: Row) -> None:
         return
     is_icmp_error = row.ending == "too_big_answered"
     got = (link.far.receive_too_big if is_icmp_error else link.far.receive_tunnelled)(OWN_MAC)
-    # The golden templates have no tag. In generic mode, a packet that the program sends keeps the
-    # tag of the client's frame.
-    keeps_tag = link.host.plane.mode == "skb" and "handed_over" not in risen
-    has_tag = keeps_tag or row.ending in ANSWERED
-    expected = tagged(row.output) if has_tag else row.output
+    expected = tagged(row.output) if row.ending in ANSWERED else row.output
+    if link.host.plane.mode == "skb" and "handed_over" not in risen:
+        # The client's tag stays, in place of any that a golden template has.
+        has_own = expected[12:14] == b"\x81\0"
+        expected = tagged(expected[:12] + expected[16:] if has_own else expected)
     assert got[: len(expected)] == expected, row.description
     assert not any(got[len(expected) :]), f"{row.description}: more than padding follows"
 
