@@ -6,6 +6,7 @@ The temporary files that it uses for this must be gone afterwards.
 
 from __future__ import annotations
 
+import fcntl
 import subprocess
 from pathlib import Path
 
@@ -27,6 +28,13 @@ APT = """#!/bin/sh
 /usr/sbin/policy-rc.d nginx start; echo "policy $?"
 cat /run/systemd/system-preset/*
 """
+APT_CONF = """
+Dir::Etc "{folder}/empty";
+Dir::Cache "{folder}";
+Dir::State "{folder}";
+Dir::State::status "{folder}/status";
+"""
+INSTALLED = "Package: nginx-light\nStatus: install ok installed\nVersion: 1\nArchitecture: all\n"
 
 
 def install(folder: Path, apt: str, policy: str = "") -> list[str]:
@@ -55,3 +63,23 @@ def test_existing_policy_rc_d_is_used_and_kept(tmp_path: Path) -> None:
     output = install(tmp_path, APT, own)
     left = "status 0, left: /usr/sbin/policy-rc.d"
     assert output == ["policy 104", "disable *", left, *own.splitlines()]
+
+
+@pytest.mark.parametrize("lock", ["lists/lock", "lock-frontend", "archives/lock"])
+def test_installation_waits_while_apt_is_locked(tmp_path: Path, lock: str) -> None:
+    """The real apt runs on empty folders. The lock ends when apt has failed to get it."""
+    for name in ("lists/partial", "archives/partial", "empty"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "status").write_text(INSTALLED)
+    (tmp_path / "apt.conf").write_text(APT_CONF.format(folder=tmp_path))
+    apt = f"""#!/bin/sh
+APT_CONFIG={tmp_path}/apt.conf /usr/bin/apt-get "$@" && exit
+find /usr/sbin -type f > {tmp_path}/policy
+rm {tmp_path}/{lock}
+exit 100
+"""
+    with (tmp_path / lock).open("w") as file:
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        assert install(tmp_path, apt)[-1] == "status 0, left: "
+    policy = (tmp_path / "policy").read_text()
+    assert not policy or lock == "archives/lock", "a running upgrade could not restart services"
