@@ -22,7 +22,7 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 .PHONY: help setup demo test test-unit test-kernel test-first-day test-setup test-full \
 	test-zerocopy guest udp-servers released sim lint stubs pictures docs bench bench-setup \
 	report scaling situations combinations chaos wheel deb image test-systems test-servers \
-	test-cluster cluster-programs manifest fuzz clean
+	test-cluster cluster-programs manifest fuzz release clean
 
 ## List the targets.
 help:
@@ -43,7 +43,7 @@ define install_debian
 		|| missing="$$missing $$package"; done; \
 if [ -n "$$missing" ]; then \
 	echo "installing Debian packages without starting their services:$$missing"; \
-	mkdir -p build; $(SUDO) sh packages/install.sh $$missing > build/apt.log 2>&1 \
+	mkdir -p build; $(SUDO) sh packages/install.sh $$missing > build/apt.log \
 		|| { cat build/apt.log; exit 1; }; fi
 endef
 
@@ -115,6 +115,7 @@ downloads: guest
 
 first-day-package: setup
 	+@$(FOR_SERVERS) deb
+	@$(BIN)/python -m tests.package_contents build/servers/packages
 
 first-day-disk: test-setup
 	$(call install_debian,$(DEBIAN_SERVERS))
@@ -256,7 +257,7 @@ WHEELS = "$(DIST)"/pyxdp_gossip-*_$(if $(CROSS),aarch64,$$(uname -m)).whl
 PYTHONS ?= $(BIN)/python
 
 # These checks run while the file is read, and so before `setup`, which takes minutes.
-ifneq ($(filter wheel deb,$(MAKECMDGOALS)),)
+ifneq ($(filter wheel deb release,$(MAKECMDGOALS)),)
 ifneq ($(words $(ARCH)) $(filter $(ARCH),$(ARCHES)),1 $(ARCH))
 $(error ARCH=$(ARCH): this machine builds only for: $(ARCHES))
 endif
@@ -285,6 +286,7 @@ wheel: setup
 	@PATH="$$PWD/$(BIN):$$PATH" $(CROSS) $(BIN)/auditwheel repair --strip \
 		-w build/wheels/repaired build/wheels/*.whl \
 		> build/auditwheel.log 2>&1 || { cat build/auditwheel.log; exit 1; }
+	@$(BIN)/python packages/licences.py build/wheels/repaired/*.whl
 	@rm -f $(WHEELS) "$(DIST)"/pyxdp_gossip-*.tar.gz "$(DIST)"/pyxdp-gossip_*_$(ARCH).deb
 	@mv build/wheels/*.tar.gz build/wheels/repaired/*.whl "$(DIST)"
 	@ls "$(DIST)"/pyxdp_gossip-*.tar.gz $(WHEELS)
@@ -302,6 +304,35 @@ image: deb
 	@$(SUDO) sh examples/kubernetes/image.sh "$(DIST)"/pyxdp-gossip_*_$(NATIVE_ARCH).deb \
 		$(BIN)/python > build/image.log 2>&1 || { cat build/image.log; exit 1; }
 	@$(SUDO) buildah images --filter reference=pyxdp-gossip
+
+RELEASE := $(shell sed -n 's/^RELEASE: Final = "\(.*\)"/\1/p' pyxdp_gossip/release.py)
+STAGE := build/release
+FOR_RELEASE := $(MAKE) --no-print-directory DIST=$(STAGE)
+# The workflow passes the git tag, which must name this release.
+TAG := v$(RELEASE)
+ifneq ($(TAG),v$(RELEASE))
+$(error TAG=$(TAG): pyxdp_gossip/release.py has the version $(RELEASE))
+endif
+
+# The wheels are those of the Debian packages, which work with every supported Python.
+## Build and check all files of a release, with checksums, in DIST/VERSION.
+release: cluster-programs
+	$(call install_debian,lintian)
+	@rm -rf $(STAGE)
+	@$(FOR_RELEASE) image
+	@for arch in $(filter-out $(NATIVE_ARCH),$(ARCHES)); do \
+		$(FOR_RELEASE) deb ARCH=$$arch || exit 1; done
+	@echo "checking the packages"
+	@$(BIN)/python -m tests.package_contents $(STAGE)
+	@lintian --allow-root --fail-on error $(STAGE)/*.deb
+	@$(SUDO) buildah push -q pyxdp-gossip \
+		oci-archive:$(STAGE)/pyxdp-gossip_$(RELEASE)_$(NATIVE_ARCH).oci.tar:pyxdp-gossip:$(RELEASE)
+	@build/cluster/bin/helm package charts/pyxdp-gossip --destination $(STAGE) > /dev/null
+	@cp charts/pyxdp-gossip.yaml $(STAGE)
+	@cd $(STAGE) && sha256sum pyxdp* > SHA256SUMS
+	@mkdir -p "$(DIST)/$(RELEASE)" && rm -f "$(DIST)/$(RELEASE)"/pyxdp[-_]gossip*
+	@mv $(STAGE)/* "$(DIST)/$(RELEASE)"
+	@ls "$(DIST)/$(RELEASE)"/*
 
 # Writes docs/measurements/builds.md. SYSTEMS=trixie tests one system.
 SYSTEMS ?= bookworm,trixie,testing

@@ -91,6 +91,15 @@ class BuildAll(build_ext):
                 shutil.copy(ROOT / "pyxdp_gossip" / "bpf" / f"{source.stem}.o", built)
         super().run()
 
+    def build_extensions(self) -> None:
+        """Links without the RUNPATH that the Pythons of pyenv and conda add to each extension.
+
+        It names a folder of the build machine, which the agent would search as root on every host.
+        """
+        linker = self.compiler.linker_so
+        self.compiler.linker_so = [word for word in linker if not word.startswith("-Wl,-rpath")]
+        super().build_extensions()
+
     def copy_extensions_to_source(self) -> None:
         """Removes the old modules first, because a running agent may have them mapped."""
         for module in (ROOT / "pyxdp_gossip").rglob("*.so"):

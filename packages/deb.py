@@ -70,6 +70,8 @@ def install(wheel: Path, glibc: int, machine: str, target: Path) -> None:
     _pip(oldest, glibc, machine, target, str(wheel))
     # The shebang lines of these scripts point to the build environment.
     shutil.rmtree(target / "bin", ignore_errors=True)
+    for origin in target.glob("*.dist-info/direct_url.json"):  # It has the wheel's path.
+        origin.unlink()
     (dist_info,) = target.glob("cffi-*.dist-info")
     cffi = dist_info.stem.replace("-", "==")
     for python in newer:
@@ -112,8 +114,9 @@ def add_documents(tree: Path) -> None:
     manual.parent.mkdir(parents=True)
     manual.write_bytes(gzip.compress(page, mtime=0))
     documents = tree / "usr/share/doc" / NAME
-    shutil.copytree(ROOT / "docs", documents / "docs", ignore=shutil.ignore_patterns("benchmarks"))
-    shutil.copytree(ROOT / "examples", documents / "examples")  # The pages link to the examples.
+    shutil.copytree(ROOT / "docs", documents / "docs")
+    bytecode = shutil.ignore_patterns("__pycache__")
+    shutil.copytree(ROOT / "examples", documents / "examples", ignore=bytecode)
     for name in ("README.md", "SECURITY.md", "CHANGELOG.md"):
         shutil.copy(ROOT / name, documents)
     shutil.copy(HERE / "debian" / "copyright", documents)

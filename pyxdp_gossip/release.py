@@ -1,10 +1,27 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Names the release and the version of this build. `setup.py` takes both from here."""
+"""Names this release, the version of this build, and the earlier releases that it works with."""
 
 import os
 from typing import Final
 
-RELEASE: Final = "0.1.0"
+RELEASE: Final = "0.2.0"
+"""It adds the gossip section IDLE, echoed path probes, and `control` 2 for unknown QUIC ids."""
+
+COMPATIBLE: Final = (
+    "1f737ca30606",  # Version 1 of the gossip, the configuration, the key file and the state file.
+    "c4b9a342de41",  # Adds the history file, and the sections LOST, REPORT and (ASK_)HISTORY.
+    "0ab949e750e3",  # Adds the tunnel marks that request a socket query for a host without agent.
+    "3afdccdb3391",  # Adds no section, mark or file.
+    "b8376504316c",  # Adds FORGET, confirmed UDP floods, the host id file and the chart's Secret.
+    "aef7e266417e",  # Adds the hand-off, with OFFERS and its two tunnel marks.
+)
+"""The commits of the earlier releases, oldest first. All of them have the version 0.1.0.
+
+This release shares a POP with each of them, reads their files, and runs programs that were written
+for them. A host ignores the sections and marks that it does not know (docs/wire-format.md). Code
+that mentions "earlier releases" is needed for as long as they are listed here.
+"""
+
 VERSION_FILE: Final = os.path.join(os.path.dirname(__file__), "version.txt")
 """The file in which each build records its version."""
 

@@ -11,12 +11,13 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+from pyxdp_gossip.release import COMPATIBLE
 from tools.paths import ROOT
 
-FIRST: Final = "1f737ca30606792abb6fb7fccbc7382b53ccb62c"
-BEFORE_HAND_OFF: Final = "b8376504316c56ed9da4f92238da2776060825f1"
+FIRST: Final = COMPATIBLE[0]
+BEFORE_HAND_OFF: Final = "b8376504316c"
 """The last release without the hand-off, and without XG_MARK_HANDED_OFF and XG_MARK_UNKNOWN_ID."""
-NEWEST: Final = "aef7e266417e802f73b574074f276deff84e1304"
+NEWEST: Final = COMPATIBLE[-1]
 QUICK: Final = {"CFLAGS": "-O0 -fno-lto", "LDFLAGS": "-fno-lto"}
 
 

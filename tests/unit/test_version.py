@@ -7,9 +7,12 @@ import itertools
 import subprocess
 from pathlib import Path
 
+import yaml
 from packaging.version import Version
 
 from packages.version import version_of
+from pyxdp_gossip.release import RELEASE
+from tools.paths import ROOT
 
 DATES = ("2026-12-21T23:59:59+01:00", "2026-12-21T23:00:00+00:00", "2026-12-21T23:00:00+00:00")
 
@@ -35,3 +38,17 @@ def test_the_version_grows_with_each_commit(tmp_path: Path) -> None:
         for newer in (after, f"{after}+py3.11"):
             older = f"{before}+py3.11"
             subprocess.run(["dpkg", "--compare-versions", older, "lt", newer], check=True)
+
+
+def test_chart_manifest_and_changelog_name_this_release() -> None:
+    chart = yaml.safe_load((ROOT / "charts/pyxdp-gossip/Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == RELEASE
+    assert f'/version: "{RELEASE}"' in (ROOT / "charts/pyxdp-gossip.yaml").read_text()
+    assert f"\n## {RELEASE}\n" in (ROOT / "CHANGELOG.md").read_text()
+
+
+def test_release_is_refused_for_the_tag_of_another_version() -> None:
+    command = ["make", "--dry-run", "release", "TAG=v0.0.1"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 2
+    assert f"has the version {RELEASE}" in done.stderr

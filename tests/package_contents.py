@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Checks built packages: `python -m tests.package_contents FOLDER`.
+
+No file may name a folder of the build machine, no library may search an absolute path, and each
+bundled library must have its licence. `make test` and `make release` check what they have built.
+"""
+
+from __future__ import annotations
+
+import gzip
+import io
+import re
+import subprocess
+import sys
+import tarfile
+import tempfile
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from elftools.elf.elffile import ELFFile
+
+from tools.paths import ROOT
+
+
+def files_of(package: Path) -> dict[str, bytes]:
+    """Returns the content of each file in a wheel, a Debian package or a tar archive."""
+    if package.suffix == ".whl":
+        with zipfile.ZipFile(package) as wheel:
+            return {name: wheel.read(name) for name in wheel.namelist()}
+    unpack = ["dpkg-deb", "--fsys-tarfile", package]
+    data = subprocess.check_output(unpack) if package.suffix == ".deb" else package.read_bytes()
+    with tarfile.open(fileobj=io.BytesIO(data)) as tar:
+        return {one.name: tar.extractfile(one).read() for one in tar if one.isfile()}
+
+
+def build_folders() -> list[bytes]:
+    """Returns the checkout, pip's temporary folders, and Python's folder unless it is Debian's."""
+    folders = {f"{ROOT}/", f"{sys.base_prefix}/", f"{tempfile.gettempdir()}/pip-"}
+    return [one.encode() for one in folders - {"/usr/", "/usr/local/"}]
+
+
+def search_paths(library: bytes) -> Iterator[str]:
+    for segment in ELFFile(io.BytesIO(library)).iter_segments("PT_DYNAMIC"):
+        for tag in segment.iter_tags():
+            yield from filter(None, getattr(tag, "runpath", getattr(tag, "rpath", "")).split(":"))
+
+
+def faults_of(package: Path) -> Iterator[str]:
+    files, folders = files_of(package), build_folders()
+    for name, data in files.items():
+        plain = gzip.decompress(data) if name.endswith(".gz") else data
+        for folder in filter(plain.__contains__, folders):
+            # A short name such as /src/ also occurs inside other paths.
+            if re.search(rb"(?<![\w.-])" + re.escape(folder), plain):
+                yield f"{name} names {folder.decode()}"
+        if data.startswith(b"\x7fELF"):
+            for path in search_paths(data):
+                if not path.startswith("$ORIGIN"):
+                    yield f"{name} searches {path}"
+        bundled = re.search(r"pyxdp_gossip\.libs/(\w+)", name)
+        if bundled and not any(one.endswith(f"licenses/{bundled[1]}/copyright") for one in files):
+            yield f"{name} has no licence"
+
+
+def main(folder: str) -> str | None:
+    packages = [one for end in ("whl", "deb", "tar.gz") for one in Path(folder).glob(f"*.{end}")]
+    if not packages:
+        return f"{folder} has no packages"
+    return "\n".join(f"{one.name}: {fault}" for one in packages for fault in faults_of(one)) or None
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
