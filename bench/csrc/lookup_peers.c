@@ -70,7 +70,7 @@ static void lookup_ours(struct contest *c, enum xg_burst_isa isa)
 
 static void lookup_widest(struct contest *c)
 {
-	lookup_ours(c, xg_session_burst_widest());
+	lookup_ours(c, xg_session_burst_preferred());
 }
 
 static void lookup_avx2(struct contest *c)

@@ -186,7 +186,7 @@ static uint32_t send_runs(struct xg_forwarder *forwarder, struct xg_frame *frame
 		const __u64 layout = layout_of(&view, half, &half->runs[i]);
 
 		if (layout && !is_hashed)
-			xg_hash_flows(xg_session_burst_widest(), &half->matched, half->hashes);
+			xg_hash_flows(xg_session_burst_preferred(), &half->matched, half->hashes);
 		is_hashed |= layout != 0;
 		sent += send_run(&view, frames, pipeline, half, &half->runs[i], layout);
 	}

@@ -174,7 +174,7 @@ struct steps {
 	next_step probe4, probe6, finish4, finish6;
 };
 
-static enum xg_burst_isa widest = XG_BURST_ANY;
+static enum xg_burst_isa widest = XG_BURST_ANY, preferred = XG_BURST_ANY;
 
 #define STEPS(isa) { \
 	plan4_##isa, plan6_##isa, probe4_##isa, probe6_##isa, finish4_##isa, finish6_##isa, \
@@ -202,6 +202,11 @@ static __attribute__((constructor)) void find_widest(void)
 		widest = XG_BURST_AVX512;
 	else if (__builtin_cpu_supports("avx2"))
 		widest = XG_BURST_AVX2;
+	/* Skylake and Cascade Lake lower a core's clock after AVX-512 instructions, which slows the
+	 * kernel and the proxy too. They are recognized by their lack of VBMI2. */
+	preferred = widest;
+	if (widest == XG_BURST_AVX512 && !__builtin_cpu_supports("avx512vbmi2"))
+		preferred = XG_BURST_AVX2;
 }
 
 #endif
@@ -209,6 +214,11 @@ static __attribute__((constructor)) void find_widest(void)
 enum xg_burst_isa xg_session_burst_widest(void)
 {
 	return widest;
+}
+
+enum xg_burst_isa xg_session_burst_preferred(void)
+{
+	return preferred;
 }
 
 static void plan_by(const struct xg_session_table *t, enum xg_burst_isa isa, const void *keys,
@@ -221,7 +231,7 @@ static void plan_by(const struct xg_session_table *t, enum xg_burst_isa isa, con
 void xg_session_table_plan(const struct xg_session_table *t, const void *keys, unsigned int count,
 			   struct xg_burst_plan *plan)
 {
-	plan_by(t, widest, keys, count, plan);
+	plan_by(t, preferred, keys, count, plan);
 }
 
 void xg_session_table_probe(const struct xg_session_table *t, struct xg_burst_plan *plan)
@@ -257,5 +267,5 @@ int xg_session_table_find_burst_by(const struct xg_session_table *t, enum xg_bur
 int xg_session_table_find_burst(const struct xg_session_table *t, const void *keys,
 				unsigned int count, __u64 *metas)
 {
-	return xg_session_table_find_burst_by(t, widest, keys, count, metas);
+	return xg_session_table_find_burst_by(t, preferred, keys, count, metas);
 }

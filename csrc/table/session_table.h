@@ -93,8 +93,11 @@ int xg_session_table_find_burst(const struct xg_session_table *table, const void
 /* The instruction sets that a burst look-up can use. XG_BURST_ANY runs on every CPU. */
 enum xg_burst_isa { XG_BURST_ANY, XG_BURST_AVX2, XG_BURST_AVX512 };
 
-/* Returns the widest instruction set that this CPU supports. Burst look-ups use that set. */
+/* Returns the widest instruction set that this CPU supports. */
 enum xg_burst_isa xg_session_burst_widest(void);
+
+/* Returns the set that burst look-ups use: the widest one that does not slow the core down. */
+enum xg_burst_isa xg_session_burst_preferred(void);
 
 /* Works like xg_session_table_find_burst() with a given instruction set, for tests and benchmarks.
  * Returns -EOPNOTSUPP if this CPU does not support `isa`. */

@@ -54,6 +54,10 @@ static void find_by_each(struct xg_session_table *t, const void *keys, unsigned 
 		assert(xg_session_table_find_burst_by(t, isa, keys, count, metas) == 0);
 		assert(memcmp(metas, expected, count * sizeof(*metas)) == 0);
 	}
+#ifdef __x86_64__
+	if (__builtin_cpu_is("skylake-avx512") || __builtin_cpu_is("cascadelake"))
+		assert(xg_session_burst_preferred() < XG_BURST_AVX512);
+#endif
 	assert(widest == XG_BURST_AVX512 ||
 	       xg_session_table_find_burst_by(t, widest + 1, keys, 0, metas) == -EOPNOTSUPP);
 }
