@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Generates the tables of counters and metrics in docs/troubleshooting.md.
+"""Generates the tables of counters and metrics in docs/reference.md.
 
 Their sources are csrc/packet/stats.h and the exporter. `make docs` runs this module.
 """
@@ -17,7 +17,7 @@ from pyxdp_gossip.forward.stats import COUNTERS, Statistics
 from pyxdp_gossip.session import Service
 from tools.paths import ROOT
 
-PAGE = ROOT / "docs" / "troubleshooting.md"
+PAGE = ROOT / "docs" / "reference.md"
 COUNTERS_HEAD = """\
 ## Counters
 
@@ -29,7 +29,8 @@ happened to the frame. The others count events. [decision-table.md](decision-tab
 behind each counter. Terms:
 
 * A *stray* is a packet of a live session that arrived at a host that does not own the session.
-* A *miss* is a TCP packet, not a SYN, whose session is neither in the table nor in this kernel.
+* A *miss* is a TCP or QUIC packet that opens no connection, and whose session is neither in the
+  table nor in this kernel.
 * A *flood* is a miss that is sent to all hosts. Only the host that has the session accepts it.
 * The *budget* is the rate limit for floods, so that an attack cannot overload the hosts.
 * The *loop* is the agent's AF_XDP thread for an RX queue, which sends strays.
@@ -188,7 +189,7 @@ METRIC_ADVICE: Final = {
     "sessions_max": "Compare it with the sum of `pyxdp_gossip_sessions` over all hosts.",
     "table_used_ratio": "Above 0.9: raise `[table]` on all hosts, and restart each agent in turn.",
     "vip_resets": "If it rises without a change of next hops: `pyxdp-gossip history CLIENT` gives "
-    "the reason ([what happened to this client](#what-happened-to-this-client)).",
+    "the reason ([example](troubleshooting.md#what-happened-to-this-client)).",
 }
 """Maps each of the exporter's metrics to the action that an operator should take."""
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Generates the table of problem codes in docs/troubleshooting.md.
+"""Generates the table of problem codes in docs/reference.md.
 
 Its source is pyxdp_gossip/problems.py. `make docs` runs this module.
 """
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pyxdp_gossip.problems import KINDS
 from tools.paths import ROOT
 
-PAGE = ROOT / "docs" / "troubleshooting.md"
+PAGE = ROOT / "docs" / "reference.md"
 PROBLEMS_HEAD = "| code | severity | what is wrong, and what to do |\n|---|---|---|\n"
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that the troubleshooting page lists problems, counters and metrics as in the code."""
+"""Tests that the reference page lists problems, counters and metrics as in the code."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that the log events agree between the source, the event list and docs/operating.md."""
+"""Tests that the log events agree between the source, the event list and docs/reference.md."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from pyxdp_gossip.log.events import EVENTS
 from tests import log_calls
 from tools.paths import ROOT
 
-PAGE = ROOT / "docs" / "operating.md"
+PAGE = ROOT / "docs" / "reference.md"
 
 
 def test_every_log_call_uses_a_listed_event() -> None:
     assert sorted(log_calls.events()) == sorted(EVENTS)
 
 
-def test_the_operators_page_has_each_event_with_its_fields() -> None:
+def test_the_reference_page_has_each_event_with_its_fields() -> None:
     page = PAGE.read_text().partition("\n| event | fields | meaning |\n")[2]
     rows = ["|---|---|---|"]
     for event, fields in sorted(log_calls.events().items(), key=lambda one: one[0].lower()):
