@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Renders the README's pictures of `status` and `top` from a real run (`make pictures`)."""
+"""Renders the manual's pictures from real runs of the demo's POP (`make pictures`)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ from typing import Final
 
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox import Box
+from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.comparison import DemoOptions
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.processes import python_command
+from tools import survival_chart
 from tools.paths import ROOT
 from tools.terminal import Terminal
 
@@ -76,11 +78,8 @@ def capture_screens(box: Box) -> dict[str, list[str]]:
         return {"status": strip_trailing_blanks(terminal.lines), "top": strip_trailing_blanks(top)}
 
 
-def main() -> None:
-    """Starts the demo's POP, changes its next hops, and writes the pictures."""
-    if os.geteuid() != 0:
-        sys.exit("the POP needs root: run `make pictures`")
-    options = DemoOptions()
+def draw_screens(options: DemoOptions) -> dict[str, str]:
+    """Returns the pictures of `status` and `top` after a change of next hops, by name."""
     with Box(options.hosts, 1, options.proxy, seed=options.seed) as box:
         box.start_agents()
         with Crowd(box, options.connections, options.seed) as crowd:
@@ -88,9 +87,27 @@ def main() -> None:
             box.set_next_hops(NEXT_HOPS)
             found = capture_screens(box)
             crowd.finish()
+    return {name: svg(f"pyxdp-gossip {name}", lines) for name, lines in found.items()}
+
+
+def draw_survival(options: DemoOptions) -> str:
+    """Returns the chart of connections alive, from a POP without agents and one with them."""
+    with Box(options.hosts, 1, options.proxy, seed=options.seed) as box:
+        without = survival_chart.record(box, options)
+    with Box(options.hosts, 1, options.proxy, seed=options.seed) as box:
+        box.start_agents(settings=init_settings())
+        with_agents = survival_chart.record(box, options)
+    return survival_chart.svg(without, with_agents, options)
+
+
+def main() -> None:
+    """Writes all pictures."""
+    if os.geteuid() != 0:
+        sys.exit("the POP needs root: run `make pictures`")
+    options = DemoOptions()
     FOLDER.mkdir(exist_ok=True)
-    for name, lines in found.items():
-        (FOLDER / f"{name}.svg").write_text(svg(f"pyxdp-gossip {name}", lines))
+    for name, picture in {"survival": draw_survival(options), **draw_screens(options)}.items():
+        (FOLDER / f"{name}.svg").write_text(picture)
         print(FOLDER / f"{name}.svg")
 
 
