@@ -429,7 +429,7 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("pyxdp-gossip detach", Operator.detach),
     ("pyxdp-gossip leave", Operator.leave),
     ("touch /run/pyxdp-gossip/ready", Operator.touch),
-    ("rm -r /sys/fs/bpf/pyxdp-gossip/host-3", "tests/kernel/cli/test_detach.py"),
+    ("rm -r /sys/fs/bpf/pyxdp-gossip/host-auto", "tests/kernel/cli/test_detach.py"),
     ("journalctl -u pyxdp-gossip -p warning", "tests/unit/cli/test_daemon.py"),
     ("pyxdp-gossip top", Operator.top),
     ("pyxdp-gossip export", Operator.export),

@@ -95,7 +95,7 @@ def test_documented_manual_removal_leaves_nothing_attached(host: AgentHost) -> N
     text = (ROOT / "docs/operating.md").read_text().partition("## Emergency removal")[2]
     block = text.partition("by hand")[2].partition("```sh\n")[2].partition("```")[0]
     typed = [line.partition("#")[0].split() for line in block.splitlines()]
-    names = {"/sys/fs/bpf/pyxdp-gossip/host-3": str(host.pins), "eth0": DEVICE}
+    names = {"/sys/fs/bpf/pyxdp-gossip/host-auto": str(host.pins), "eth0": DEVICE}
     assert len(typed) == 3
     for words in typed:
         here = ["nsenter", f"--net=/run/netns/{host.namespace.name}"]
