@@ -89,8 +89,9 @@ def test_long_table_is_truncated_with_a_note() -> None:
     assert len(table.lines(10)) == 10
 
 
-def test_readme_pictures_have_the_current_columns() -> None:
+def test_manual_pictures_have_the_current_columns() -> None:
     pictures = ROOT / "docs" / "pictures"
+    pages = (ROOT / "README.md").read_text() + (ROOT / "docs" / "operating.md").read_text()
     commands = {
         "status": (status_view.COLUMNS, status_view.SERVICE_COLUMNS),
         "top": (HOST_COLUMNS, SERVICE_COLUMNS),
@@ -98,4 +99,4 @@ def test_readme_pictures_have_the_current_columns() -> None:
     for name, wanted in commands.items():
         shown = set(re.findall(r">([^<>]+)</text>", (pictures / f"{name}.svg").read_text()))
         assert {word.strip() for words in wanted for word in words} <= shown, "run `make pictures`"
-        assert f"docs/pictures/{name}.svg" in (ROOT / "README.md").read_text()
+        assert f"pictures/{name}.svg" in pages
