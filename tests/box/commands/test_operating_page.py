@@ -402,7 +402,7 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("pyxdp-gossip init", Operator.init),
     ("pyxdp-gossip config check FILE", Operator.type_on_all),
     ("validate: pyxdp-gossip config check --as ", Operator.type_on_all),
-    ("pyxdp-gossip doctor ", Operator.type_on_all),
+    ("pyxdp-gossip doctor", Operator.type_on_all),
     ("systemctl enable --now pyxdp-gossip", Operator.enable),
     ("pyxdp-gossip status", Operator.status),
     ("pyxdp-gossip ready", Operator.type_on_all),
