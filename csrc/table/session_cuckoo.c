@@ -6,7 +6,6 @@
  * for an open session longer.
  */
 #include "table/session_slots.h"
-#include "table/session_table.h"
 
 /* The maximum number of buckets that one search visits, which bounds the time of a put. The search
  * is breadth-first, so few entries move: typically two or three at 80 % load. */
@@ -116,7 +115,7 @@ static __u32 expand_node(struct xg_session_table *t, struct search *search, __u1
 
 static bool is_overloaded(const struct xg_session_table *t)
 {
-	return xg_session_table_sessions(t) * 16 > (__u64)slots_of(t) * 15;
+	return (t->used - t->evictable) * 16 > (__u64)slots_of(t) * 15;
 }
 
 /* Finds the nearest free slot and shifts entries towards it. The breadth-first search finds the

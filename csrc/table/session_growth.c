@@ -7,6 +7,20 @@
 
 #include <errno.h>
 
+static void copy_to_successor(struct xg_session_table *t, __u32 slot)
+{
+	const __u64 *key = entry_at(t, slot);
+	const __u64 hash = hash_of(t, key);
+
+	(void)xg_session_store(t->successor, xg_session_table_locate(t->successor, key, hash), key,
+			       hash, meta_at(t, slot) & ~PLACEMENT_BITS, &t->cold[slot]);
+}
+
+static void remove_from_successor(struct xg_session_table *t, __u32 slot)
+{
+	xg_session_table_remove(t->successor, entry_at(t, slot));
+}
+
 int xg_session_table_begin_growth(struct xg_session_table *t, __u32 buckets, void *memory,
 				  size_t len)
 {
@@ -16,21 +30,9 @@ int xg_session_table_begin_growth(struct xg_session_table *t, __u32 buckets, voi
 	if ((__u64)buckets * 4 < (__u64)t->buckets * 5)
 		return -EINVAL;
 	t->copy_cursor = 0;
+	t->on_store = copy_to_successor;
+	t->on_clear = remove_from_successor;
 	return xg_session_table_create_like(&t->successor, t, buckets, memory, len);
-}
-
-void xg_session_copy_to_successor(struct xg_session_table *t, __u32 slot)
-{
-	const __u64 *key = entry_at(t, slot);
-	const __u64 hash = hash_of(t, key);
-
-	(void)xg_session_store(t->successor, xg_session_table_locate(t->successor, key, hash), key,
-			       hash, meta_at(t, slot) & ~PLACEMENT_BITS, &t->cold[slot]);
-}
-
-void xg_session_remove_from_successor(struct xg_session_table *t, __u32 slot)
-{
-	xg_session_table_remove(t->successor, entry_at(t, slot));
 }
 
 int xg_session_table_continue_growth(struct xg_session_table *t, __u32 slots)
@@ -39,7 +41,7 @@ int xg_session_table_continue_growth(struct xg_session_table *t, __u32 slots)
 		return -EINVAL;
 	for (; slots && t->copy_cursor < slots_of(t); slots--, t->copy_cursor++)
 		if (must_keep(t, meta_at(t, t->copy_cursor)))
-			xg_session_copy_to_successor(t, t->copy_cursor);
+			copy_to_successor(t, t->copy_cursor);
 	return t->copy_cursor == slots_of(t);
 }
 

@@ -37,6 +37,9 @@ struct xg_session_table {
 	struct xg_session_table *replaced_by;	/* Readers load it. */
 	struct xg_session_table *predecessor;
 	__u32 copy_cursor;
+	/* While there is a successor, these hooks apply each change of a slot to it. */
+	void (*on_store)(struct xg_session_table *t, __u32 slot);
+	void (*on_clear)(struct xg_session_table *t, __u32 slot);
 };
 
 /* USED is the meta word bit that marks an occupied slot. USED_AND_CHECK is the mask for that bit
@@ -170,9 +173,6 @@ static inline void decrement_overflow(struct xg_session_table *t, __u32 bucket)
 			   meta - ((__u64)XG_META_OVERFLOW_ONE << XG_META_FLAGS_SHIFT));
 }
 
-void xg_session_copy_to_successor(struct xg_session_table *t, __u32 slot);
-void xg_session_remove_from_successor(struct xg_session_table *t, __u32 slot);
-
 static inline void clear_slot(struct xg_session_table *t, __u32 slot)
 {
 	__u64 meta = meta_at(t, slot);
@@ -180,7 +180,7 @@ static inline void clear_slot(struct xg_session_table *t, __u32 slot)
 	if (!is_used(meta))
 		return;
 	if (t->successor)
-		xg_session_remove_from_successor(t, slot);
+		t->on_clear(t, slot);
 	set_meta(t, slot, 0);
 	t->used--;
 	if (is_displaced(meta))
@@ -241,7 +241,7 @@ void xg_session_table_release_pages(struct xg_session_table *t);
 static inline void mirror_slot(struct xg_session_table *t, __u32 slot)
 {
 	if (t->successor)
-		xg_session_copy_to_successor(t, slot);
+		t->on_store(t, slot);
 }
 
 #endif
