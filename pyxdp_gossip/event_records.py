@@ -78,7 +78,7 @@ class ResetCause(IntEnum):
     OWNER_RESTARTED = 3
     UNCLAIMED = 4
     NO_AGENT = 5
-    DENIED = 6
+    NO_SOCKET = 6
     NO_REPLY = 7
     OUT_OF_WINDOW = 8
 

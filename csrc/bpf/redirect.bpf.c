@@ -466,7 +466,7 @@ int xg_redirect(struct xdp_md *ctx)
  * For an ICMP error, it returns XDP_PASS if this host has the quoted session, and else XDP_DROP.
  */
 SEC(XG_XDP_WITH_KFUNCS)
-int xg_question(struct xdp_md *ctx)
+int xg_query(struct xdp_md *ctx)
 {
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
@@ -536,7 +536,7 @@ int xg_ingress(struct __sk_buff *skb)
  * NAT rules treat it like a client's. The agent runs this program through BPF_PROG_TEST_RUN. The
  * last four bytes of the frame's source MAC address hold the index of the interface. */
 SEC("tc")
-int xg_replay(struct __sk_buff *skb)
+int xg_inject(struct __sk_buff *skb)
 {
 	__u32 ifindex = 0;
 

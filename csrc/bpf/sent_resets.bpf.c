@@ -85,7 +85,7 @@ static __always_inline int is_from_here(const struct sk_buff *skb)
 	return BPF_CORE_READ(skb, skb_iif) == LOOPBACK;
 }
 
-/* Returns whether the agent replayed the segment for a client whose session no host has. */
+/* Returns whether the agent injected the segment for a client whose session no host has. */
 static __always_inline int is_from_agent(const struct endpoint *vip)
 {
 	return vip->urgent_be == bpf_htons(XG_URGENT_OF_AGENT);

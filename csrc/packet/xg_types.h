@@ -186,7 +186,7 @@ enum xg_reset_cause {
 	XG_RESET_UNCLAIMED = 4,	/* The tables are complete, and no host claimed the flood. */
 	XG_RESET_NO_AGENT = 5,		/* No agent was running that could query the hosts. */
 	/* Only the agent records these causes, after a socket query. */
-	XG_RESET_DENIED = 6,		/* All queried hosts denied having the session. */
+	XG_RESET_NO_SOCKET = 6,		/* All queried hosts denied having the session. */
 	XG_RESET_NO_REPLY = 7,		/* `host` did not reply, and no other host has it. */
 	XG_RESET_OUT_OF_WINDOW = 8,	/* `host` has a socket that does not accept the segment. */
 };

@@ -40,7 +40,7 @@ class MissTotals(NamedTuple):
     Attributes:
         unqueried: the misses that exceeded the rate limit for socket queries.
         lost: the packets of failed hosts' sessions that the XDP program passed on for a reset.
-        sent: the resets that the kernel sent in reply to the agent's replays, and all its other
+        sent: the resets that the kernel sent in reply to injected segments, and all its other
             resets. It is None if the kernel does not allow counting them.
     """
 

@@ -34,7 +34,7 @@ from pyxdp_gossip.forward.live_steps import live_step
 from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
 from pyxdp_gossip.session import KernelView
 
-VIEWS: Final = {  # Maps the XDP action that xg_question returns to its meaning.
+VIEWS: Final = {  # Maps the XDP action that xg_query returns to its meaning.
     "pass": KernelView.FULL,
     "tx": KernelView.TRANSIENT,
     "drop": KernelView.ABSENT,
@@ -79,7 +79,7 @@ def kernel_view(query_fd: int, frame: bytes, ifindex: int) -> KernelView:
     """Queries whether a local socket has the frame's session and would accept the segment.
 
     Args:
-        query_fd: The descriptor of the program xg_question.
+        query_fd: The descriptor of the program xg_query.
         frame: A TCP or UDP frame, starting with the Ethernet header.
 
     Raises:
@@ -95,11 +95,11 @@ def explain_live(
     """Explains the verdict of this host's XDP program for a frame that arrives now.
 
     The kernel's sockets are only queried if the verdict depends on them. The query is a test run
-    (BPF_PROG_TEST_RUN) of xg_question. It changes no counter, and sends no packet or event.
+    (BPF_PROG_TEST_RUN) of xg_query. It changes no counter, and sends no packet or event.
 
     Args:
         forwarder: A forwarder over the live tables.
-        query_fd: The descriptor of the program xg_question.
+        query_fd: The descriptor of the program xg_query.
         maps: The running program's maps, by name.
     """
     found = explain(frame, forwarder)

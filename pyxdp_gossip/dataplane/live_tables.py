@@ -210,7 +210,7 @@ def _read(
         peers=receiver.peers(),
         quic=unpack_layouts(quic),
         hand_off=hand_off,
-        _query_fd=program.program_fd("xg_question"),
+        _query_fd=program.program_fd("xg_query"),
         _ifindex=link.ifindex,
         _maps={**maps, **{name: stack.enter_context(pinned_map(pins, name)) for name in CACHES}},
     )

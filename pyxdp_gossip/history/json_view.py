@@ -31,16 +31,7 @@ CLOSE_REASON_NAMES: Final = {
     CloseReason.ABORTED: "killed",
     CloseReason.DISOWNED: "lost_by_client",
 }
-RESET_CAUSE_NAMES: Final = {
-    ResetCause.OWNER_DOWN: "owner_down",
-    ResetCause.OWNER_UNREACHABLE: "owner_unreachable",
-    ResetCause.OWNER_RESTARTED: "owner_restarted",
-    ResetCause.UNCLAIMED: "unclaimed",
-    ResetCause.NO_AGENT: "no_agent",
-    ResetCause.DENIED: "no_socket",
-    ResetCause.NO_REPLY: "no_reply",
-    ResetCause.OUT_OF_WINDOW: "out_of_window",
-}
+RESET_CAUSE_NAMES: Final = {cause: cause.name.lower() for cause in ResetCause}
 # These causes name a host that was queried for the session, and that need not be its owner.
 QUERY_CAUSES: Final = (ResetCause.NO_REPLY, ResetCause.OUT_OF_WINDOW)
 

@@ -9,7 +9,7 @@
  * A SYN flood overwrites the whole cache within a second, so no connection depends on its entry. A
  * handshake is also recognised by its socket or its SYN cookie, and an open connection by its
  * socket or its conntrack entry. A connection with none of these goes to the stack as soon as all
- * other hosts have denied it (agent/reset/resetter.py).
+ * other hosts have denied it (agent/reset/resets.py).
  */
 #ifndef XG_BPF_ACCEPTED_SYNS_H
 #define XG_BPF_ACCEPTED_SYNS_H

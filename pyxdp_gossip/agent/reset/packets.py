@@ -21,7 +21,7 @@ from pyxdp_gossip.session import Address, Service
 ACK: Final = 0x10
 IPV4_BYTES: Final = 20
 TTL: Final = 64
-# The urgent pointer value that marks the segments which the agent replays into the local stack
+# The urgent pointer value that marks the segments which the agent injects into the local stack
 # (XG_URGENT_OF_AGENT).
 URGENT_OF_AGENT: Final = 0x5847
 IPV6_HDRINCL: Final = 36  # linux/in6.h; Linux 4.5 and later
@@ -188,14 +188,14 @@ def _raw_socket(family: socket.AddressFamily) -> socket.socket:
     return raw
 
 
-def replayed_segment(
+def injected_segment(
     service: Service, client: Address, client_port: int, seq: int, ack: int
 ) -> bytes:
-    """Rebuilds the client's last segment without its data, for replay into the local stack.
+    """Rebuilds the client's last segment without its data, for injection into the local stack.
 
     The segment carries URGENT_OF_AGENT in its urgent pointer, which TCP ignores without the URG
     flag. csrc/bpf/sent_resets.bpf.c uses this mark to recognize the resets that the kernel sends in
-    reply to replayed segments.
+    reply to injected segments.
     """
     addresses = client.packed + service.vip.packed
     fields = client_port, service.port, seq, ack, 0x50, ACK, 0, 0, URGENT_OF_AGENT

@@ -1,14 +1,21 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Ties together the resetter and the tickle scheduler."""
+"""Carries out the resets that the gossip core orders.
+
+A client whose session no other host has is handed to the local stack, as if no agent ran. The stack
+normally resets the client. But the firewall may drop the segment, and a NAT rule may lead it to a
+socket that the XDP program could not find, for example after `conntrack -F`. The agent cannot
+foresee that, so it sends a reset itself only if the session is known to have been on a failed host.
+"""
 
 from __future__ import annotations
 
 from pyxdp_gossip.agent.context import AgentContext
-from pyxdp_gossip.agent.reset.packets import ClientPackets
-from pyxdp_gossip.agent.reset.resetter import ClientResetter
+from pyxdp_gossip.agent.reset.packets import ClientPackets, injected_segment, tcp_rows
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
-from pyxdp_gossip.event_records import reset_record, slot_in
+from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.event_records import EventRecord, each_record, reset_record, slot_in
 from pyxdp_gossip.gossip.events import OwnerFound, ResetWanted
+from pyxdp_gossip.session import Service
 
 
 class Resets:
@@ -25,11 +32,10 @@ class Resets:
     """
 
     def __init__(self, context: AgentContext, vrf: int) -> None:
-        plane = context.plane
+        self._plane = plane = context.plane
         self._services = context.services
         self._packets = ClientPackets(vrf)
         self.tickles = TickleScheduler(context.config, plane.maps, self._services, self._packets)
-        self._resetter = ClientResetter(plane, self._packets)
         self._batch: list[bytes] = []
         self._done: list[bytes] = []
 
@@ -50,18 +56,51 @@ class Resets:
             return
         if event.is_lost:
             self._batch.append(event.record)
-        elif not self._resetter.pass_to_stack(event.record, service, now):
+        elif not self._pass_to_stack(event.record, service, now):
             return
         self._done.append(reset_record(event.record, event.cause, event.host))
 
     def on_owner_found(self, event: OwnerFound) -> None:
         """Cancels a client's reset, because a host has its session after all."""
-        self._resetter.cancel_reset(event.record)
+        miss = EventRecord.unpack(event.record)
+        self._plane.maps.lost_clients.cancel_reset(miss.family, miss.key)
 
     def flush(self) -> bytes:
         """Sends the batched resets, and returns the records of all resets since the last call."""
         if batch := b"".join(self._batch):
-            self._resetter.reset_many(batch, self._services)
+            self._reset_many(batch)
         done = b"".join(self._done)
         self._batch, self._done = [], []
         return done
+
+    def _pass_to_stack(self, record: bytes, service: Service, now: int) -> bool:
+        """Passes a client's next segments to the stack, and injects its last flooded one.
+
+        Args:
+            record: the struct xg_event of a recent segment of the client.
+
+        Returns:
+            False if the segment could not be injected, because the interface is gone.
+        """
+        miss, clients = EventRecord.unpack(record), self._plane.maps.lost_clients
+        seq, ack = clients.last_numbers(miss.family, miss.key) or (miss.seq, miss.ack)
+        clients.pass_to_stack(miss.family, miss.key, seq, now)
+        try:
+            self._plane.queries.inject(
+                injected_segment(service, miss.client, miss.client_port, seq, ack)
+            )
+        except HostError:
+            return False
+        return True
+
+    def _reset_many(self, records: bytes) -> None:
+        """Sends resets to many clients of a failed host, given their struct xg_event records.
+
+        These clients arrive at a host without an agent. The table shows that their sessions were on
+        the failed host, so no other stack could serve them.
+        """
+        slots = [slot_in(record) for record in each_record(records)]
+        services = {slot: self._services[slot] for slot in set(slots)}
+        self._packets.reset_known(records, tcp_rows(services))
+        for slot in slots:
+            self._plane.maps.outcomes.count_agent_reset(slot)

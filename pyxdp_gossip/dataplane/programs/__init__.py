@@ -9,6 +9,5 @@
 * `sent_resets.py` attaches the tracepoint programs that count resets.
 * `mss_clamp.py` clamps the MSS of listeners that already exist.
 * `socket_reader.py` reads the services' connections from the kernel.
-* `replay.py` hands a client's packet to the local stack.
 * `repin.py` pins programs again after a second BPF file system has hidden their pins.
 """

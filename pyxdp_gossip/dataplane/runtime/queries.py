@@ -3,21 +3,24 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.dataplane.live_explain import explain_live, kernel_view, live_forwarder
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
-from pyxdp_gossip.dataplane.programs.replay import replay
 from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.explanation import Explanation
+from pyxdp_gossip.forward.query_frames import ETHERTYPES
 from pyxdp_gossip.session import KernelView
 
 
 class Queries:
-    """Socket queries, replays and explanations.
+    """Queries the local sockets, injects packets into the stack, and explains verdicts.
 
     Args:
         settings: Returns the settings with the current services.
@@ -42,11 +45,22 @@ class Queries:
         index = 0 if slot is None else self._maps.bound_device(slot)
         if not (index and netlink.link_exists(index)):
             index = self._uplinks[0].link.index
-        return kernel_view(self._maps.program_fd("xg_question"), frame, index)
+        return kernel_view(self._maps.program_fd("xg_query"), frame, index)
 
-    def replay(self, packet: bytes) -> None:
-        """Delivers an IP packet to the local stack, as `programs.replay.replay` describes."""
-        replay(self._maps.program_fd("xg_replay"), packet, self._uplinks)
+    def inject(self, packet: bytes) -> None:
+        """Delivers an IP packet to the local stack as if the first working uplink had received it.
+
+        Raises:
+            HostError: No uplink is up.
+        """
+        for link in (uplink.latest for uplink in self._uplinks):
+            if link.up:
+                # The program reads the interface's index from the source MAC address.
+                source = b"\2\0" + link.index.to_bytes(4, sys.byteorder)
+                frame = link.mac + source + ETHERTYPES[packet[0] >> 4] + packet
+                libbpf.run_program(self._maps.program_fd("xg_inject"), frame)
+                return
+        raise HostError("no interface is up")
 
     def explain(self, frame: bytes) -> Explanation:
         """Explains this host's verdict for a frame, without counting, sending or reporting it.
@@ -58,7 +72,7 @@ class Queries:
         forwarder = live_forwarder(
             self._maps, self._settings(), self._config.flood, can_fragment=can_fragment
         )
-        query_fd = self._maps.program_fd("xg_question")
+        query_fd = self._maps.program_fd("xg_query")
         return explain_live(
             frame, forwarder, query_fd, self._uplinks[0].link.index, self._maps.by_name
         )

@@ -6,7 +6,7 @@ The client        Noticed by   What happens                             Where
 ================  ===========  =======================================  ==========================
 sends, and no     XDP, which   The agent queries all hosts. It resets   owner_checker.py
 table has its     floods and   the client at once if all deny the       socket_queries.py
-session           reports the  session, or after the grace period if    agent/reset/resetter.py
+session           reports the  session, or after the grace period if    agent/reset/resets.py
                   miss         a host does not reply.
 
 is one of too     the agent's  The agent checks that the tables are     overflow.py
@@ -36,7 +36,7 @@ owner failed                   recently forwarded its packets, or if
 
 arrives at a      XDP there,   The running agent with the lowest host   lib/retransmits.h
 host whose agent  which marks  id acts for that host: it sends the      owner_checker.py
-is down           its floods   queries and the reset.                   agent/reset/resetter.py
+is down           its floods   queries and the reset.                   agent/reset/resets.py
 
 is in no table,   XDP          XDP floods its packets. Once the client  lib/lost_clients.h
 and no agent                   has retransmitted for nearly half the

@@ -23,4 +23,4 @@ def reset_cause(
         return ResetCause(cause), owner
     if query is not None and query.waiting:
         return ResetCause.NO_REPLY, min(member.host for member in query.waiting.values())
-    return ResetCause.DENIED, UNOWNED
+    return ResetCause.NO_SOCKET, UNOWNED

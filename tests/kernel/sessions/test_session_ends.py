@@ -13,7 +13,7 @@ from contextlib import contextmanager
 import pytest
 from scapy.layers.inet import TCP
 
-from pyxdp_gossip.agent.reset.packets import replayed_segment
+from pyxdp_gossip.agent.reset.packets import injected_segment
 from pyxdp_gossip.session import Service
 from tests.golden.packets import ip
 from tests.golden.tunnel import flooded, tunnelled
@@ -272,14 +272,14 @@ def test_reset_caused_by_the_agent_is_counted_separately(
     host: HostUnderTest, pair: Pair, family: int, is_served: bool
 ) -> None:
     slot, agent_resets = TCP_SLOTS[family], host.plane.maps.outcomes.agent_resets
-    segment = replayed_segment(
+    segment = injected_segment(
         host.plane.settings.by_slot[slot], CLIENTS[family], next(_ports), 7, 9
     )
     before = agent_resets(slot)
     with contextlib.ExitStack() as stack:
         if is_served:
             stack.enter_context(contextlib.closing(pair[0].run(listen, family)))
-        pair[0].run(host.plane.queries.replay, segment)
+        pair[0].run(host.plane.queries.inject, segment)
         wait_for(lambda: agent_resets(slot) == before + 1, "a reset")
 
 

@@ -252,7 +252,7 @@ def reset_in_file(path: Path, reset: bytes) -> dict[str, Any]:
         (ResetCause.OWNER_UNREACHABLE, 2, {"cause": "owner_unreachable", "owner": 2}),
         (ResetCause.OWNER_DOWN, 0, {"cause": "owner_down", "owner": 0}),
         (ResetCause.NO_REPLY, 3, {"cause": "no_reply", "queried": 3}),
-        (ResetCause.DENIED, 0xFFFF, {"cause": "no_socket"}),
+        (ResetCause.NO_SOCKET, 0xFFFF, {"cause": "no_socket"}),
         (99, 2, {"cause": "99", "owner": 2}),
     ],
 )
@@ -273,7 +273,7 @@ def test_reset_of_an_earlier_release_has_no_cause(path: Path, seq: int, ack: int
 @pytest.mark.parametrize("cause", ResetCause, ids=lambda cause: cause.name)
 def test_timeline_names_the_recorded_host_of_a_reset(cause: ResetCause, host: int) -> None:
     summary = timeline(h1=[reset_record(record(), cause, host)]).splitlines()[-1]
-    has_host = cause not in (ResetCause.UNCLAIMED, ResetCause.NO_AGENT, ResetCause.DENIED)
+    has_host = cause not in (ResetCause.UNCLAIMED, ResetCause.NO_AGENT, ResetCause.NO_SOCKET)
     assert ("host 7" in summary) == (has_host and host == 7)
     assert "unknown" not in summary
 

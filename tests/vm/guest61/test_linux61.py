@@ -42,7 +42,7 @@ from tests.vm.rows import golden_rows, more_rows, rows_of
 
 OBJECTS = sorted(path.name.removesuffix(".bpf.o") for path in OBJECT_DIR.glob("*.bpf.o"))
 PROGRAMS = {
-    "redirect": ("xg_redirect", "xg_question", "xg_ingress"),
+    "redirect": ("xg_redirect", "xg_query", "xg_ingress"),
     "sessions": ("xg_sessions", "xg_clamp_listeners", "xg_read_sockets"),
     "observer": ("observe", "clear_hash"),
     "xsk_all": ("xg_to_socket",),

@@ -34,7 +34,7 @@ def causes(pop: ScriptedPop, host: ScriptedHost, kind: EventKind) -> list[tuple[
 @pytest.mark.parametrize(
     ("kernel", "expected"),
     [
-        ({}, (ResetCause.DENIED, UNOWNED)),
+        ({}, (ResetCause.NO_SOCKET, UNOWNED)),
         (None, (ResetCause.NO_REPLY, 3)),
         ({CLIENT: KernelView.UNCONFIRMED}, (ResetCause.OUT_OF_WINDOW, 3)),
     ],
