@@ -15,9 +15,8 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Final
 
-from pyxdp_gossip._native import buckets_for
+from pyxdp_gossip._native import ENTRIES_PER_BUCKET, buckets_for
 from pyxdp_gossip.config.timing import Timing
-from pyxdp_gossip.dataplane.settings import ENTRIES_PER_BUCKET
 from pyxdp_gossip.event_records import RECORD_BYTES
 from pyxdp_gossip.gossip.wire.codec import CAPACITY_MAX, SECTION, TAG_BYTES, encode_message
 from pyxdp_gossip.gossip.wire.header import HEADER

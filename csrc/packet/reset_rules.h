@@ -40,6 +40,27 @@
  * sequence numbers every 64 ns (net/core/secure_seq.c). */
 #define XG_SEQ_DISTANCE_MAX (4u << 20)
 
+/* The bits of an entry in the cache of accepted SYNs, which bpf/lib/accepted_syns.h explains. */
+#define SYN_TAG 0xfffffffc00000000ull
+#define SYN_PASS_FOR_RESET 0x0000000200000000ull
+#define SYN_ESTABLISHED 0x0000000100000000ull
+#define SYN_NAT (SYN_PASS_FOR_RESET | SYN_ESTABLISHED)
+
+/* Converts a time to the timestamp of a SYN_PASS_FOR_RESET entry, whose unit is 1.07 s. */
+#define PASSED_TIME(ns) ((__u16)((ns) >> 30))
+#define PASSED_SEQ 0xffff0000u
+
+/* The record of a flow's last event, which limits how often the flow is reported. */
+struct event_dedup {
+	__u32 tag;	/* The upper half of the flow's keyed hash. */
+	__u32 at_ms;	/* The time of the last event. */
+	__u32 packets;	/* The number of packets since that event. */
+	/* The numbers of the flow's last miss, which the agent injects into the local stack
+	 * (dataplane/maps/lost_clients.py). The event has those of an earlier packet. */
+	__u32 seq;
+	__u32 ack;
+};
+
 /* The state of a client whose packets were flooded, because its session is lost or in no table. */
 struct xg_lost_client {
 	__u64 flooded_ns;	/* The time when `seq` was first flooded. */

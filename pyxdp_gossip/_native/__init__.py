@@ -7,8 +7,10 @@ three extension modules:
 * `core`: `core.pxd` declares the C headers. `core.pyx` checks arguments, turns return codes into
   exceptions, and includes these files:
 
+  * `constants.pxi`: the constants that Python shares with the headers.
   * `owners.pxi`: the owner states.
   * `table.pxi`: the session table.
+  * `constants.pxi`: the constants that Python shares with the headers.
   * `ownership_log.pxi`: the ownership record codec and the digests.
   * `fast_path.pxi`: the fast path for in-order gossip datagrams.
   * `replay_window.pxi`: the anti-replay window.

@@ -50,6 +50,33 @@ WAITS: int
 OVER: int
 DOUBT: int
 
+# constants.pxi takes these from the C headers.
+BUFFERS_MAX: int
+BURST: int
+CLAIM_DELAY_NS: int
+ENTRIES_PER_BUCKET: int
+EXEMPT_MAX: int
+FIRST_ANSWERS: int
+FLAG_CHECK_FAILS: int
+FLAG_CONNECTIONS: int
+FLAG_DATAGRAMS: int
+FLAG_DETECTS_QUIC: int
+FLAG_OBSERVE: int
+FLAG_QUIC: int
+FLAG_VIP_GONE: int
+HOST_MAX: int
+LIMIT_NEW: int
+LIMIT_SEEN: int
+PEERS_MAX: int
+PROBED_NS: int
+READ_BATCH: int
+RELAYS: int
+SERVICE_SLOTS: int
+SOCKET_RING_BYTES: int
+TAKERS_MAX: int
+TEMPLATES: int
+URGENT_OF_AGENT: int
+
 def pack_key4(address: Buffer, port: int, slot: int) -> bytes: ...
 def pack_key6(address: Buffer, port: int, slot: int) -> bytes: ...
 def parse_ipv4_session(text: str) -> tuple[bytes, str] | None:
@@ -1368,6 +1395,10 @@ def c_structs() -> dict[str, tuple[int, dict[str, tuple[int, int, int]]]]:
     The result has the form {struct name: (size, {field name: (offset, size, element size)})}.
     """
 
+def hash_key_in(header: Buffer) -> bytes: ...
+def last_miss_in(entry: Buffer, hashed: int) -> tuple[int, int] | None: ...
+def lost_client_flags(entry: Buffer) -> tuple[bool, bool, bool]: ...
+def pass_for_reset_entry(hashed: int, seq: int, now_ns: int) -> int: ...
 def publish_config(live: Buffer, config: ConfigStruct) -> None:
     """Overwrites the `struct xg_config` that the BPF programs read, except for its heartbeat.
 

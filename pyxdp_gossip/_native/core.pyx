@@ -219,6 +219,7 @@ def session_hash(hash_key not None, key not None):
     return xg_hash6(secret_words, words)
 
 
+include "constants.pxi"
 include "owners.pxi"
 include "table.pxi"
 

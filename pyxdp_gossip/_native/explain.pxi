@@ -60,9 +60,6 @@ cdef extern from "forward/explain_miss.h" nogil:
         XG_LOST_GRACE
         XG_LOST_EXPIRED
 
-    struct xg_lost_client:
-        u64 flooded_ns
-
     struct xg_miss_state:
         xg_config config
         xg_lost_client client

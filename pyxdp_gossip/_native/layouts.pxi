@@ -140,6 +140,47 @@ NO_TEMPLATE = XG_NO_TEMPLATE
 STAMP_MAGIC = XG_STAMP_MAGIC
 
 
+cdef extern from "packet/reset_rules.h" nogil:
+    const u64 SYN_TAG, SYN_PASS_FOR_RESET, PASSED_SEQ
+    u16 PASSED_TIME(u64 ns) noexcept
+
+    struct xg_table_header:
+        u64 hash_key[2]
+
+    struct event_dedup:
+        u32 tag, seq, ack
+
+    struct xg_lost_client:
+        u64 flooded_ns
+        bint is_done, is_reset, has_data
+
+
+def hash_key_in(header not None):
+    """Returns the hash key of the `struct xg_table_header` at the start of a buffer."""
+    cdef xg_table_header found
+    memcpy(&found, first_of(octets(header), "xg_table_header", sizeof(found)), sizeof(found))
+    return copy_out(found.hash_key, sizeof(found.hash_key))
+
+
+def last_miss_in(entry not None, u64 hashed):
+    """Returns the seq and ack of a `struct event_dedup`, or None if it is another session's."""
+    cdef event_dedup miss
+    copy_in(&miss, sizeof(miss), "struct event_dedup", entry)
+    return (miss.seq, miss.ack) if miss.tag == hashed >> 32 else None
+
+
+def lost_client_flags(entry not None):
+    """Returns `is_done`, `is_reset` and `has_data` of a `struct xg_lost_client`."""
+    cdef xg_lost_client client
+    copy_in(&client, sizeof(client), "struct xg_lost_client", entry)
+    return client.is_done, client.is_reset, client.has_data
+
+
+def pass_for_reset_entry(u64 hashed, u32 seq, long long now_ns):
+    """Returns the entry for the cache of accepted SYNs that passes a session to the stack."""
+    return hashed & SYN_TAG | SYN_PASS_FOR_RESET | seq & PASSED_SEQ | PASSED_TIME(now_ns)
+
+
 def publish_config(u8[::1] live not None, config not None):
     """Overwrites the `struct xg_config` that the BPF programs read, except for its heartbeat.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
+from pyxdp_gossip._native import BUFFERS_MAX
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, frame_capacity
 from pyxdp_gossip.netlink.device import query_netdev
 
@@ -20,9 +21,6 @@ MultiBufferMode = bool | Literal["long"]
 # The kernel adds these bytes to the MTU before it compares the MTU with the buffer size: Ethernet,
 # two VLAN tags and the checksum (ETH_PAD_LEN in net/xdp/xsk_buff_pool.c, Linux 6.18.24).
 ETH_PAD_LEN: Final = 26
-# The maximum number of buffers per frame. It mirrors XG_BUFFERS_MAX, which is the usual value of
-# the kernel's MAX_SKB_FRAGS.
-BUFFERS_MAX: Final = 17
 
 
 def fits_one_buffer(mtu: int, frame_size: int, whole_kib: bool = False) -> bool:

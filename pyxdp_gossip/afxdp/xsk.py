@@ -21,6 +21,7 @@ import weakref
 from typing import Any, Final, Self
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip._native import BUFFERS_MAX
 from pyxdp_gossip._native.rings import (
     FORKED,
     CompletionRing,
@@ -32,7 +33,6 @@ from pyxdp_gossip._native.rings import (
 from pyxdp_gossip.afxdp.closing import Closing
 from pyxdp_gossip.afxdp.frame_filter import Addresses, Numbers, make_filter
 from pyxdp_gossip.afxdp.multi_buffer import (
-    BUFFERS_MAX,
     MultiBufferMode,
     fits_one_buffer,
     frame_size_for,

@@ -15,6 +15,9 @@ from typing import Final, cast
 
 from pyxdp_gossip._native import (
     HEARTBEAT_LIMIT_NS,
+    LIMIT_NEW,
+    LIMIT_SEEN,
+    NO_TEMPLATE,
     ConfigStruct,
     FloodList,
     explain_miss,
@@ -26,7 +29,7 @@ from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
 from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.programs import udp_egress
-from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.event_records import ResetCause
 from pyxdp_gossip.forward.explanation import Action, Explanation, Step, explain
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services
@@ -39,7 +42,6 @@ VIEWS: Final = {  # Maps the XDP action that xg_query returns to its meaning.
     "tx": KernelView.TRANSIENT,
     "drop": KernelView.ABSENT,
 }
-LIMIT_NEW, LIMIT_SEEN = 0, 1  # XG_LIMIT_NEW and XG_LIMIT_SEEN in csrc/packet/map_layout.h
 FLOOD_STEPS: Final = ("flood_headers", "flood_no_headers")
 # The XDP program has its own code for the packets with these steps, without the reset rules.
 OTHER_PATHS: Final = frozenset(("tunnel", "icmp_error", "taker"))

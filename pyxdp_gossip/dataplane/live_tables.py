@@ -14,6 +14,7 @@ from pathlib import Path
 
 from pyxdp_gossip._native import (
     LAYOUT_DIGEST,
+    NO_TEMPLATE,
     QUEUE_BYTES,
     QUEUES,
     QUIC_LAYOUT_BYTES,
@@ -34,7 +35,6 @@ from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.dataplane.programs.udp_egress import resolve_auto
-from pyxdp_gossip.dataplane.settings import NO_TEMPLATE
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services, unpack_layouts, unpack_services

@@ -9,20 +9,17 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Final, Literal
 
-from pyxdp_gossip._native import ConfigStruct, buckets_for
+from pyxdp_gossip._native import (
+    RELAYS,
+    ConfigStruct,
+    buckets_for,
+)
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.session import Address, Service, packed16
 from pyxdp_gossip.units import NS_PER_S
 
-NO_TEMPLATE: Final = 0xFFFF
-# The most hosts that can be listed as relays for this host's floods (XG_RELAYS).
-RELAYS: Final = 511
-ENTRIES_PER_BUCKET: Final = 4
 SESSIONS_PER_BUCKET: Final = 3.2  # A table is sized for a load of four fifths.
-RING_BYTES: Final = 1 << 20  # XG_RING_BYTES
-SOCKET_RING_BYTES: Final = 1 << 22  # XG_SOCKET_RING_BYTES
-ANOMALY_RING_BYTES: Final = 1 << 19  # The size must match csrc/bpf/lib/stray_maps.h.
 # The most events that one read takes from a ring. The limit bounds the duration of one iteration of
 # the agent's loop.
 EVENTS_PER_READ: Final = 4096

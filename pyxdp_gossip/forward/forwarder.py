@@ -8,11 +8,21 @@ from collections.abc import Iterable, Mapping
 from typing import Final, Self
 
 from pyxdp_gossip import _native
-from pyxdp_gossip._native import OwnerStates, ServiceStruct, SessionTable
+from pyxdp_gossip._native import (
+    FLAG_CONNECTIONS,
+    FLAG_DATAGRAMS,
+    FLAG_DETECTS_QUIC,
+    FLAG_OBSERVE,
+    FLAG_QUIC,
+    HOST_MAX,
+    OwnerStates,
+    ServiceStruct,
+    SessionTable,
+)
 from pyxdp_gossip.forward import explanation
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.hand_off import HandOffRules
-from pyxdp_gossip.forward.quic_lb import HOST_MAX, QuicLb
+from pyxdp_gossip.forward.quic_lb import QuicLb
 from pyxdp_gossip.forward.templates import HeaderTemplate
 from pyxdp_gossip.forward.tunnel_receiver import TunnelReceiver
 from pyxdp_gossip.session import (
@@ -29,14 +39,12 @@ from pyxdp_gossip.session import (
 )
 
 SLOT_MAX: Final = 65534
-FLAG_QUIC: Final = 0x01  # XG_SERVICE_QUIC
-FLAG_OBSERVE: Final = 0x02  # XG_SERVICE_OBSERVE
 FLAGS_OF_SESSIONS: Final[Mapping[Sessions | None, int]] = {
     None: 0,
     "none": 0,
-    "datagrams": 0x04,  # XG_SERVICE_DATAGRAMS
-    "quic": 0x0C,  # XG_SERVICE_DATAGRAMS | XG_SERVICE_CONNECTIONS
-    "auto": 0x24,  # XG_SERVICE_DATAGRAMS | XG_SERVICE_DETECTS_QUIC
+    "datagrams": FLAG_DATAGRAMS,
+    "quic": FLAG_DATAGRAMS | FLAG_CONNECTIONS,
+    "auto": FLAG_DATAGRAMS | FLAG_DETECTS_QUIC,
 }
 
 

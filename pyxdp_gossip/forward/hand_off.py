@@ -9,14 +9,13 @@ from enum import IntEnum
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final
 
+from pyxdp_gossip._native import EXEMPT_MAX as EXEMPT_MAX
+from pyxdp_gossip._native import SERVICE_SLOTS, TAKERS_MAX
 from pyxdp_gossip.session import Prefix, packed16, unpacked16
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-TAKERS_MAX: Final = 62  # XG_TAKERS
-EXEMPT_MAX: Final = 64  # XG_EXEMPT_PREFIXES
-RULES: Final = 4096  # XG_SERVICES
 
 # The layout of struct xg_hand_off, in csrc/packet/hand_off.h.
 _WORD: Final = struct.Struct("=I")
@@ -25,7 +24,7 @@ _PREFIX: Final = struct.Struct("16s16s")
 _RULES_AT: Final = _EXEMPT_AT + EXEMPT_MAX * _PREFIX.size
 _RULE_BYTES: Final = 130
 _COUNT, _PREFERRED, _REFUSAL, _LISTENER, _LISTENER_REFUSAL, _, _TAKERS = range(7)
-HAND_OFF_BYTES: Final = _RULES_AT + RULES * _RULE_BYTES
+HAND_OFF_BYTES: Final = _RULES_AT + SERVICE_SLOTS * _RULE_BYTES
 
 
 class Refusal(IntEnum):
@@ -98,7 +97,7 @@ class HandOffRules:
         _WORD.pack_into(self.memory, _EXEMPT_COUNT_AT, len(prefixes))
 
     def _rule(self, slot: int) -> memoryview:
-        at = _RULES_AT + slot % RULES * _RULE_BYTES
+        at = _RULES_AT + slot % SERVICE_SLOTS * _RULE_BYTES
         return self.memory[at : at + _RULE_BYTES]
 
     def takers(self, slot: int) -> list[int]:

@@ -15,8 +15,8 @@ from typing import Final
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from pyxdp_gossip._compat.pickles import pickle_by_name
+from pyxdp_gossip._native import HOST_MAX
 
-HOST_MAX: Final = 65000  # XG_HOST_MAX
 # The highest config id. The field has three bits, and the value 7 means "not routable".
 CONFIG_ID_MAX: Final = 6
 # The range of the server id's length in octets. A host id needs at least two.

@@ -15,7 +15,7 @@ import struct
 from collections.abc import Container, Iterator
 from typing import Self
 
-from pyxdp_gossip._native import DatagramReader
+from pyxdp_gossip._native import READ_BATCH, DatagramReader
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 
@@ -46,7 +46,6 @@ RECEIVE_BYTES = 64 * 1024
 # One call of `notifications` reads at most this many datagrams, so that a storm of notifications
 # cannot block its caller. The socket stays readable if more datagrams are pending.
 DATAGRAMS_PER_CALL = 4096
-BURST = 64  # The number of datagrams per system call (XG_DATAGRAMS_MAX).
 
 # A dump is tried up to this many times if the kernel marks it as interrupted by a change. Each
 # attempt reads everything again. If all attempts are interrupted, the table changes too fast for a
@@ -183,9 +182,9 @@ class NetlinkSocket:
         """
         if self._reader is None:
             self._reader = DatagramReader(self.socket.fileno())
-        for _burst in range(DATAGRAMS_PER_CALL // BURST):
+        for _burst in range(DATAGRAMS_PER_CALL // READ_BATCH):
             try:
-                datagrams = self._reader.read(BURST)
+                datagrams = self._reader.read(READ_BATCH)
             except OSError as error:
                 if error.errno != errno.ENOBUFS:
                     return
@@ -195,7 +194,7 @@ class NetlinkSocket:
                 for found, _flags, _sequence, message in messages(memoryview(datagram)):
                     if found in kinds:
                         yield found, message
-            if len(datagrams) < BURST:
+            if len(datagrams) < READ_BATCH:
                 return
 
     def request(self, message: bytes) -> memoryview | None:

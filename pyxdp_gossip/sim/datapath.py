@@ -6,17 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from pyxdp_gossip._native import HOLD, RESET_ON_RETRANSMIT
+from pyxdp_gossip._native import (
+    CLAIM_DELAY_NS,
+    HEARTBEAT_LIMIT_NS,
+    HOLD,
+    PROBED_NS,
+    RESET_ON_RETRANSMIT,
+)
 from pyxdp_gossip.event_records import EventKind, each_key
-from pyxdp_gossip.sim.host import HEARTBEAT_LIMIT_NS, MS, Host, key_of
+from pyxdp_gossip.sim.host import Host, key_of
 from pyxdp_gossip.sim.network import RECOVERY_NS, Network
-
-# The time from a flood until the owner's claim is in the table. The value is that of CLAIM_DELAY_NS
-# in csrc/packet/reset_rules.h.
-CLAIM_DELAY_NS = 400 * MS
-# The time after a probe during which the probing agent is assumed to handle the retransmissions
-# that arrive at the probed host. The value is that of XG_PROBED_NS in packet/reset_rules.h.
-PROBED_NS = 2000 * MS
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,10 @@ from collections.abc import Mapping
 from functools import partial
 from random import Random
 
+from pyxdp_gossip._native import HEARTBEAT_LIMIT_NS
 from pyxdp_gossip.gossip.events import MemberChanged, MemberState, OffersChanged, OffersUpdated
 from pyxdp_gossip.sim.agents import VirtualAgents
-from pyxdp_gossip.sim.host import HEARTBEAT_LIMIT_NS, MS, Host
+from pyxdp_gossip.sim.host import MS, Host
 from pyxdp_gossip.sim.network import Network
 
 HOUSEKEEPING_NS = 300 * MS

@@ -10,7 +10,7 @@ from functools import cache
 from ipaddress import IPv4Address, ip_address
 from typing import NamedTuple, cast
 
-from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable
+from pyxdp_gossip._native import LINGER, OwnershipLog, OwnerStates, SessionTable
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind, EventRecord, session_key
 from pyxdp_gossip.gossip import LocalHost
@@ -21,10 +21,6 @@ from pyxdp_gossip.sim.core import SimulatedCore
 from pyxdp_gossip.sim.merge_invariants import CheckedLog
 
 MS = 1_000_000
-LINGER = 1  # The flag of a lingering table entry, as XG_META_LINGER in C.
-# After this long without the agent's heartbeat, the XDP program assumes that there is no agent. The
-# value is that of XG_HEARTBEAT_LIMIT_NS in csrc/packet/map_layout.h.
-HEARTBEAT_LIMIT_NS = 1000 * MS
 WALL_OFFSET_NS = 1_700_000_000 * 1_000_000_000
 SERVICES = {0: Service(IPv4Address("198.51.100.1"), 443, "tcp")}
 PORT = 40_000

@@ -35,12 +35,9 @@
  * Connections behind a NAT rule are recorded too (SYN_NAT), because conntrack may forget them: it
  * drops an entry after a long idle time, and all entries on `conntrack -F`. Such a connection still
  * works, because the NAT rule translates its next segment again.
+ *
+ * packet/reset_rules.h defines the bits, because the agent uses them too.
  */
-#define SYN_TAG 0xfffffffc00000000ull
-#define SYN_PASS_FOR_RESET 0x0000000200000000ull
-#define SYN_ESTABLISHED 0x0000000100000000ull
-#define SYN_NAT (SYN_PASS_FOR_RESET | SYN_ESTABLISHED)
-
 static __always_inline __u64 *accepted_syn_slot(__u64 hash)
 {
 	struct flow_slot *slot = flow_slot_of(hash);
@@ -106,10 +103,6 @@ static __always_inline void record_opening(const struct xg_packet *packet, __u64
 	else
 		mark_maybe_local(packet, hash);
 }
-
-/* Converts a time to the timestamp of a SYN_PASS_FOR_RESET entry, whose unit is 1.07 s. */
-#define PASSED_TIME(ns) ((__u16)((ns) >> 30))
-#define PASSED_SEQ 0xffff0000u
 
 static __always_inline int is_passed_for_reset(const struct xg_packet *packet, __u64 entry)
 {

@@ -60,16 +60,6 @@ struct {
 	__uint(max_entries, XG_RING_BYTES);
 } packet_events SEC(".maps");
 
-struct event_dedup {
-	__u32 tag;	/* The upper half of the flow's keyed hash. */
-	__u32 at_ms;	/* The time of the last event. */
-	__u32 packets;	/* The number of packets since that event. */
-	/* The numbers of the flow's last miss, which the agent injects into the local stack
-	 * (dataplane/maps/lost_clients.py). The event has those of an earlier packet. */
-	__u32 seq;
-	__u32 ack;
-};
-
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 2 * XG_RECENT);

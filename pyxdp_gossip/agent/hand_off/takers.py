@@ -7,10 +7,10 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
 
+from pyxdp_gossip._native import TAKERS_MAX
 from pyxdp_gossip.agent.hand_off.evidence import Evidence
 from pyxdp_gossip.agent.hand_off.suspension import Taker
 from pyxdp_gossip.agent.network.peers import Fit
-from pyxdp_gossip.forward.hand_off import TAKERS_MAX
 
 AVOIDED_AFTER: Final = 10
 """An idle host counts as avoided after this many housekeepings with new clients on this host.

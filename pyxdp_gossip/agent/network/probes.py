@@ -8,7 +8,8 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
-from pyxdp_gossip.agent.network.routing import PEERS_MAX, PeerPath, Routing
+from pyxdp_gossip._native import PEERS_MAX
+from pyxdp_gossip.agent.network.routing import PeerPath, Routing
 from pyxdp_gossip.agent.network.sockets import ProbeSocket
 from pyxdp_gossip.forward import query_frames
 from pyxdp_gossip.forward.templates import (

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address
 from typing import Final, NamedTuple
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip._native import PEERS_MAX
 from pyxdp_gossip.dataplane.checks.interface_hint import advice_for_route
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
@@ -22,8 +23,6 @@ from pyxdp_gossip.session import Address, packed16
 
 # A placeholder for deriving cookies when no flood group is configured. No packet is sent to it.
 NO_FLOOD_GROUP: Final = IPv4Address(0)
-# The number of hosts whose tunnel packets can be accepted: XG_PEERS of csrc/packet/map_layout.h.
-PEERS_MAX: Final = 1024
 DEAD_PEERS_MAX: Final = 256  # the most dead hosts whose tunnel packets are still accepted
 
 

@@ -18,7 +18,7 @@ from ipaddress import IPv6Address
 from typing import Self
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip._native import DatagramReader
+from pyxdp_gossip._native import READ_BATCH, DatagramReader
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.vrf import bind_to_device, bind_to_vrf
@@ -31,8 +31,6 @@ RECEIVE_BUFFER_PAGES = 2048
 # The size of a socket's send buffer, in bytes. It holds a burst of unicast gossip to each of 50
 # hosts.
 SEND_BUFFER = 8 << 20
-# The most datagrams that one system call reads (XG_DATAGRAMS_MAX of csrc/io/datagram_reader.h).
-READ_BATCH = 64
 PROBE_REPLY_MAX = 256  # the maximum size of a probe reply, in bytes
 HOPS = 1  # the TTL of multicast gossip, which keeps it within the broadcast domain
 SO_RXQ_OVFL = 40  # include/uapi/asm-generic/socket.h; not in the socket module

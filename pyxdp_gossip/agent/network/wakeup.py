@@ -11,9 +11,6 @@ from pyxdp_gossip.agent.network.sockets import GossipSocket
 from pyxdp_gossip.bpf.libbpf import BpfObject
 
 PROGRAM: Final = "xg_gossip_call"
-# The size of the ring buffer through which the filter wakes the agent. It must match the size in
-# gossip_wakeup.bpf.c.
-RING_BYTES: Final = 65536
 ZERO_COUNT: Final = bytes(8)
 
 
@@ -27,7 +24,8 @@ class GossipWakeup:
     def __init__(self, gossip: GossipSocket) -> None:
         with ExitStack() as stack:
             loaded = stack.enter_context(closing(BpfObject("gossip_wakeup")))
-            self._ring = EventRing(loaded.maps["calls"].fd, RING_BYTES)
+            ring = loaded.maps["calls"]
+            self._ring = EventRing(ring.fd, ring.max_entries)
             self._deferred_count = memoryview(loaded.maps["quiet"].memory())[: len(ZERO_COUNT)]
             self._fileno = loaded.maps["calls"].fd
             gossip.attach_filter(loaded.program_fd(PROGRAM))

@@ -9,7 +9,12 @@ import struct
 from collections.abc import Mapping
 from typing import Final, Self
 
-from pyxdp_gossip._native import revert_client_backoff, tickle_clients, tickle_known_clients
+from pyxdp_gossip._native import (
+    URGENT_OF_AGENT,
+    revert_client_backoff,
+    tickle_clients,
+    tickle_known_clients,
+)
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.forward.checksum import folded_sum
@@ -21,9 +26,6 @@ from pyxdp_gossip.session import Address, Service
 ACK: Final = 0x10
 IPV4_BYTES: Final = 20
 TTL: Final = 64
-# The urgent pointer value that marks the segments which the agent injects into the local stack
-# (XG_URGENT_OF_AGENT).
-URGENT_OF_AGENT: Final = 0x5847
 IPV6_HDRINCL: Final = 36  # linux/in6.h; Linux 4.5 and later
 SEND_BYTES: Final = 8 << 20
 """The size of a raw socket's send buffer, in bytes.

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from contextlib import ExitStack, closing
 from typing import Final
 
-from pyxdp_gossip._native import OwnershipLog
+from pyxdp_gossip._native import ENTRIES_PER_BUCKET, OwnershipLog
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
@@ -19,7 +19,6 @@ from pyxdp_gossip.agent.sessions.lookup import SessionLookup
 from pyxdp_gossip.agent.sessions.nat import ConntrackMonitor
 from pyxdp_gossip.agent.sessions.table_sizes import TableSizes
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
-from pyxdp_gossip.dataplane.settings import ENTRIES_PER_BUCKET
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import IncomingEvent, ServicesChanged

@@ -20,7 +20,6 @@ FILTERS: Final[Mapping[Protocol, tuple[str, Direction]]] = {
     "udp": ("xg_quic_clients", "ingress"),
 }
 """Maps each protocol to its BPF program and to the direction in which the program is attached."""
-RING_BYTES: Final = 1 << 20
 BURST: Final = 4096
 
 
@@ -49,7 +48,8 @@ class ResetCapture:
                 number = PROTOCOL_NUMBERS[service.protocol].to_bytes(2, sys.byteorder)
                 key = packed16(service.vip) + service.port.to_bytes(2, "big") + number
                 self._object.maps["services"].update(key, slot.to_bytes(4, "little"))
-            self._ring = EventRing(self._object.maps["resets"].fd, RING_BYTES)
+            ring = self._object.maps["resets"]
+            self._ring = EventRing(ring.fd, ring.max_entries)
             indices = [netlink.link(name).index for name in self._interfaces]
             for protocol in {service.protocol for service in self._services}:
                 program, direction = FILTERS[protocol]

@@ -14,11 +14,12 @@ from typing import Any, Final
 
 import click
 
+from pyxdp_gossip._native import BURST
 from pyxdp_gossip.cli.hardening import make_stdout_private
 from pyxdp_gossip.cli.options import STDOUT, config_option, json_option, write_json
 from pyxdp_gossip.cli.replay.normalize import first_segment, pad_truncated
 from pyxdp_gossip.cli.replay.pcap import Capture, Captured, CaptureWriter, is_capture
-from pyxdp_gossip.cli.replay.replay import BURST, Outcome, Replay, replay
+from pyxdp_gossip.cli.replay.replay import Outcome, Replay, replay
 from pyxdp_gossip.cli.replay.session_file import SESSIONS_MAX, read_sessions
 from pyxdp_gossip.cli.replay.state_file import PopState, load_state, state_of_config
 from pyxdp_gossip.cli.replay.text_input import frames_of

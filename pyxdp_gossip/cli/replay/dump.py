@@ -8,9 +8,8 @@ from ipaddress import ip_address
 from operator import itemgetter
 from typing import Any
 
-from pyxdp_gossip._native import LINGER, UNOWNED, TemplateStruct
+from pyxdp_gossip._native import LINGER, NO_TEMPLATE, UNOWNED, TemplateStruct
 from pyxdp_gossip.dataplane.live_tables import LiveTables
-from pyxdp_gossip.dataplane.settings import NO_TEMPLATE
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.explanation import FORMATS
 from pyxdp_gossip.forward.forwarder import unpack_services

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final, NamedTuple, Protocol
 
+from pyxdp_gossip._native import BURST
 from pyxdp_gossip.cli.replay.link_layers import IPV4, IPV6
 from pyxdp_gossip.cli.replay.normalize import first_segment, pad_truncated
 from pyxdp_gossip.cli.replay.pcap import Captured
@@ -18,7 +19,6 @@ from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
 from pyxdp_gossip.forward.templates import MARK_FLOOD, MARK_HOP, HeaderTemplate
 from pyxdp_gossip.session import Address
 
-BURST: Final = 64  # This equals XG_BURST in the C code.
 FLOODED: Final = {"miss_flooded": MARK_FLOOD, "misdirected_flooded": MARK_FLOOD | MARK_HOP}
 """Maps each flood verdict to the tunnel mark that the flood's unicast copies carry.
 

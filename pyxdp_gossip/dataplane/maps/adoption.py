@@ -21,13 +21,12 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from pyxdp_gossip._native import OwnerStates, PeerStruct
+from pyxdp_gossip._native import HOST_MAX, NO_TEMPLATE, TEMPLATES, OwnerStates, PeerStruct
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.pins import MapPins
-from pyxdp_gossip.dataplane.maps.template_slots import FLOOD, TEMPLATES
-from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings
-from pyxdp_gossip.forward.quic_lb import HOST_MAX
+from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.session import Address, unpacked16
 
 NS_PER_MS: Final = 1_000_000

@@ -31,12 +31,7 @@ from pyxdp_gossip.dataplane.maps.services import ARRAY_BYTES, write_layouts
 from pyxdp_gossip.dataplane.maps.table_memory import TableMemory
 from pyxdp_gossip.dataplane.maps.template_slots import TemplateSlots
 from pyxdp_gossip.dataplane.programs import entry, next_program, udp_egress
-from pyxdp_gossip.dataplane.settings import (
-    ANOMALY_RING_BYTES,
-    RING_BYTES,
-    SOCKET_RING_BYTES,
-    DataplaneSettings,
-)
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.session import Address
 
@@ -127,9 +122,10 @@ class HostMaps:
             self.services = memoryview(self.by_name["services"].memory())[:ARRAY_BYTES]
             self.quic = write_layouts(self.by_name["quic_lb"].memory(), settings.config.quic)
             self.queues = memoryview(self.by_name["queues"].memory())[: QUEUES * QUEUE_BYTES]
-            self.socket_events = EventRing(self.by_name["socket_events"].fd, SOCKET_RING_BYTES)
-            self.packet_events = EventRing(self.by_name["packet_events"].fd, RING_BYTES)
-            self.anomalies = EventRing(self.by_name["anomalies"].fd, ANOMALY_RING_BYTES)
+            self.socket_events, self.packet_events, self.anomalies = (
+                EventRing(self.by_name[name].fd, self.by_name[name].max_entries)
+                for name in ("socket_events", "packet_events", "anomalies")
+            )
             self.outcomes = OutcomeCounter(self.by_name["outcomes"], self.by_name["strayed"])
             self.lost_clients = LostClientMaps(self.by_name)
             self.hand_off = HandOffRules(self.by_name["hand_off"].memory())

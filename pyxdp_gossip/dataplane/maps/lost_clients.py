@@ -3,23 +3,19 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Mapping
 from typing import Final
 
-from pyxdp_gossip._native import order_stores, session_hash
+from pyxdp_gossip._native import (
+    hash_key_in,
+    last_miss_in,
+    lost_client_flags,
+    order_stores,
+    pass_for_reset_entry,
+    session_hash,
+)
 from pyxdp_gossip.bpf.libbpf import BpfMap
 
-# The bits of an entry that hold the upper part of the session's hash (SYN_TAG in accepted_syns.h).
-TAG: Final = 0xFFFF_FFFC_0000_0000
-# The flag that passes a client's segments to the local stack, which then resets the client
-# (SYN_PASS_FOR_RESET in accepted_syns.h).
-PASS_FOR_RESET: Final = 1 << 33
-PASSED_SEQ: Final = 0xFFFF_0000
-HASH_KEY: Final = slice(16, 32)  # The position of the hash key in struct xg_table_header.
-FLAGS_AT: Final = 15  # The offset of the flag bits in struct xg_lost_client.
-IS_DONE, IS_RESET, HAS_DATA = 1, 2, 4
-LAST_MISS: Final = struct.Struct("=I8xII")  # The tag, seq and ack of struct event_dedup.
 FIRST: Final = bytes(4)  # The key of an array's first element.
 
 
@@ -39,8 +35,7 @@ class LostClientMaps:
         misses, hashed = self._maps["event_dedup"], session_hash(self._hash_keys[family], key)
         entry = misses.lookup((hashed % misses.max_entries).to_bytes(4, "little"))
         assert entry is not None  # An array lookup succeeds for every index.
-        tag, seq, ack = LAST_MISS.unpack(entry)
-        return (seq, ack) if tag == hashed >> 32 else None
+        return last_miss_in(entry, hashed)
 
     def pass_to_stack(self, family: int, key: bytes, seq: int, now: int) -> None:
         """Passes an unowned session's packets to the local stack for one to two seconds.
@@ -49,7 +44,7 @@ class LostClientMaps:
             seq: The sequence number of the client's last segment.
         """
         syns, hashed = self._maps["flow_slots"], session_hash(self._hash_keys[family], key)
-        entry = hashed & TAG | PASS_FOR_RESET | seq & PASSED_SEQ | now >> 30 & 0xFFFF
+        entry = pass_for_reset_entry(hashed, seq, now)
         # `entry` fills `accepted_syn` of struct flow_slot, and the padding clears `open_marks`.
         slot = entry.to_bytes(syns.value_size, "little")
         syns.update((hashed % syns.max_entries).to_bytes(4, "little"), slot)
@@ -73,7 +68,8 @@ class LostClientMaps:
         No follow-up is needed for a client that was reset while its retransmission timeout was
         short. If that reset is lost, the client soon retransmits by itself.
         """
-        return not self._flags(family, key) & IS_DONE
+        is_done, _, _ = self._flags(family, key)
+        return not is_done
 
     def is_quiet(self, family: int, key: bytes) -> bool:
         """Returns whether a client needs a tickle, because it may send nothing by itself.
@@ -81,11 +77,12 @@ class LostClientMaps:
         Returns False if the client was already reset, or if it sent data to this host and will
         therefore retransmit.
         """
-        return not self._flags(family, key) & (IS_RESET | HAS_DATA)
+        _, is_reset, has_data = self._flags(family, key)
+        return not (is_reset or has_data)
 
-    def _flags(self, family: int, key: bytes) -> int:
+    def _flags(self, family: int, key: bytes) -> tuple[bool, bool, bool]:
         client = self._maps["lost_clients"].lookup(self._client_key(family, key))
-        return client[FLAGS_AT] if client else 0
+        return lost_client_flags(client) if client else (False, False, False)
 
     def _client_key(self, family: int, key: bytes) -> bytes:
         return session_hash(self._hash_keys[family], key).to_bytes(8, "little")
@@ -95,4 +92,4 @@ def hash_key(maps: Mapping[str, BpfMap], family: int) -> bytes:
     """Returns the secret key with which the programs hash the sessions of an address family."""
     header = maps[f"sessions{family}"].lookup(FIRST)
     assert header is not None
-    return header[HASH_KEY]
+    return hash_key_in(header)

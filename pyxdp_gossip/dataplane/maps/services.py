@@ -9,7 +9,13 @@ from mmap import mmap
 from operator import attrgetter
 from typing import Final
 
-from pyxdp_gossip._native import SERVICE_TABLE_ENTRIES, ServiceStruct, sync_service_table
+from pyxdp_gossip._native import (
+    FLAG_CHECK_FAILS,
+    FLAG_VIP_GONE,
+    SERVICE_TABLE_ENTRIES,
+    ServiceStruct,
+    sync_service_table,
+)
 from pyxdp_gossip.config.service import SERVICES_MAX
 from pyxdp_gossip.forward.forwarder import pack_layouts, pack_services
 from pyxdp_gossip.forward.quic_lb import QuicLb
@@ -17,8 +23,6 @@ from pyxdp_gossip.session import Address, Service, unpacked16
 
 SERVICE_BYTES: Final = ServiceStruct.size
 ARRAY_BYTES: Final = SERVICE_TABLE_ENTRIES * SERVICE_BYTES
-FLAG_VIP_GONE: Final = 0x10  # XG_SERVICE_VIP_GONE
-FLAG_CHECK_FAILS: Final = 0x40  # XG_SERVICE_CHECK_FAILS
 PROTOCOL_AT: Final = 18
 """The offset of the protocol byte in a row.
 

@@ -6,12 +6,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from pyxdp_gossip._native import TemplateStruct
+from pyxdp_gossip._native import TEMPLATES, TemplateStruct
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.templates import HeaderTemplate
 
-# The number of slots in the array of header templates (XG_TEMPLATES).
-TEMPLATES: Final = 1024
 FLOOD: Final = -1
 """The pseudo host id of the flood template."""
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip._native import FIRST_ANSWERS
 from pyxdp_gossip.bpf import tcx
 from pyxdp_gossip.bpf.libbpf import (
     LRU_HASH,
@@ -38,9 +39,6 @@ FILTER: Final = "xg_answers"
 HANDLE: Final = 0x5841
 CLIENT_BYTES: Final = 24  # struct xg_client_key
 ID_BYTES: Final = 8
-# The capacity of the map of clients that have received a reply, but whose address may still be
-# forged (XG_FIRST_ANSWERS).
-FIRST_ANSWERS: Final = 65536
 NAMES: Final = ("answered_clients", "answered_ids", "first_answers")
 UDP_SERVICE: Final = struct.Struct("=B7xI")  # struct xg_udp_service: id_len, unanswered
 PIN_PREFIX: Final = "answers-"  # The interface index follows this prefix.

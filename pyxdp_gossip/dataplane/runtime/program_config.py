@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip._native import FloodList
+from pyxdp_gossip._native import NO_TEMPLATE, FloodList
 from pyxdp_gossip.afxdp.zero_copy import DROPS_XDP_TX
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
-from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings, config_for_programs
+from pyxdp_gossip.dataplane.settings import DataplaneSettings, config_for_programs
 from pyxdp_gossip.dataplane.uplink import Uplink
 
 

@@ -6,16 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from pyxdp_gossip._native import SERVICE_SLOTS
 from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes, read_outcomes
 from pyxdp_gossip.dataplane.programs.socket_reader import read_sockets
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.forward.hand_off import RULES
 from pyxdp_gossip.forward.stats import NAMES, Statistics
 from pyxdp_gossip.session import Service
 
-_HAS_OTHER: Final = RULES  # The offset of that flag, which follows one flag for each slot.
+_HAS_OTHER: Final = SERVICE_SLOTS  # The offset of that flag, which follows one flag for each slot.
 
 
 class Reports:

@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.agent.network.sockets import PROBE_PORTS, READ_BATCH, GossipSocket, ProbeSocket
+from pyxdp_gossip._native import READ_BATCH
+from pyxdp_gossip.agent.network.sockets import PROBE_PORTS, GossipSocket, ProbeSocket
 from pyxdp_gossip.agent.network.wakeup import GossipWakeup
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.sealing import Envelope

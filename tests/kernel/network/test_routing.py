@@ -14,8 +14,7 @@ import pytest
 from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Ether
 
-from pyxdp_gossip._native import TemplateStruct
-from pyxdp_gossip.dataplane.settings import NO_TEMPLATE
+from pyxdp_gossip._native import NO_TEMPLATE, TemplateStruct
 from pyxdp_gossip.forward.templates import overhead
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16

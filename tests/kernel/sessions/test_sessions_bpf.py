@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.dataplane.settings import SOCKET_RING_BYTES
+from pyxdp_gossip._native import SOCKET_RING_BYTES
 from tests.golden.world import CLIENTS, PORT, TCP_ONLY_PORT, VIPS
 from tests.kernel.dataplane_fixture import (
     TCP_SLOTS,

@@ -12,7 +12,7 @@ import pytest
 from scapy.packet import Raw
 
 from pyxdp_gossip._native import pack_key4, session_hash
-from pyxdp_gossip.dataplane.maps.lost_clients import HASH_KEY
+from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.tunnel import FLOOD_MARK, NO_AGENT_MARK, RETRANSMIT_MARK, probe_rows, tunnelled
 from tests.golden.world import CLIENTS, PEER, State
@@ -93,7 +93,7 @@ def test_second_retransmission_is_reported_to_the_agent(host: HostUnderTest) -> 
 def colliding_ports(host: HostUnderTest) -> list[int]:
     """Returns two client ports whose sessions hash to the same entry of the program's cache."""
     maps = host.plane.maps.by_name
-    key, ports = maps["sessions4"].lookup(bytes(4))[HASH_KEY], {}
+    key, ports = hash_key(maps, 4), {}
     for port in range(2000, 20_000):
         found = session_hash(key, pack_key4(CLIENTS[4].packed, port, TCP_SLOTS[4]))
         other, others_hash = ports.setdefault(

@@ -10,11 +10,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from pyxdp_gossip._native import NO_TEMPLATE
 from pyxdp_gossip.agent.network.peers import Peers
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks import host_settings
 from pyxdp_gossip.dataplane.settings import (
-    NO_TEMPLATE,
     DataplaneSettings,
     announced_mss,
     config_for_programs,

@@ -6,7 +6,12 @@ from __future__ import annotations
 from ipaddress import ip_address
 from random import Random
 
-from pyxdp_gossip._native import SERVICE_TABLE_ENTRIES, ServiceStruct, build_service_table
+from pyxdp_gossip._native import (
+    FLAG_OBSERVE,
+    SERVICE_TABLE_ENTRIES,
+    ServiceStruct,
+    build_service_table,
+)
 from pyxdp_gossip.config.service import SERVICES_MAX
 from pyxdp_gossip.dataplane.maps.services import (
     ARRAY_BYTES,
@@ -15,7 +20,7 @@ from pyxdp_gossip.dataplane.maps.services import (
     read_services,
     write_services,
 )
-from pyxdp_gossip.forward.forwarder import FLAG_OBSERVE, pack_services, unpack_services
+from pyxdp_gossip.forward.forwarder import pack_services, unpack_services
 from pyxdp_gossip.session import Forward, Service
 
 PROBES = 32  # XG_SERVICE_PROBES

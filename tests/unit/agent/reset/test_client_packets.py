@@ -9,7 +9,8 @@ import pytest
 from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
 
-from pyxdp_gossip.agent.reset.packets import URGENT_OF_AGENT, injected_segment
+from pyxdp_gossip._native import URGENT_OF_AGENT
+from pyxdp_gossip.agent.reset.packets import injected_segment
 from pyxdp_gossip.session import Service
 
 VIPS = {4: ip_address("198.51.100.1"), 6: ip_address("2001:db8::1")}
