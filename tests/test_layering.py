@@ -60,7 +60,7 @@ LAYERS = {
     ],
     "dataplane": [
         {"drivers", "identity", "settings", "uplink"}, {"programs"}, {"checks", "maps"},
-        {"live_explain", "table_growth"}, {"detach", "live_tables", "xdp_program", "xsk_loops"},
+        {"live_explain", "table_growth"}, {"detach", "live_tables", "loops", "xdp_program"},
         {"attachments"}, {"runtime"}, {"dataplane"},
     ],
     "agent": [

@@ -25,8 +25,8 @@ from typing import Final
 from pyxdp_gossip.agent.health.health import CHECK_INTERVAL_NS
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.errors import PeerError
+from pyxdp_gossip.forward.control_messages import path_payload
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
-from pyxdp_gossip.forward.templates import path_payload
 from pyxdp_gossip.gossip.membership.path_mtu import INTERVAL_NS, INTERVAL_PER_HOST_NS
 from pyxdp_gossip.gossip.membership.reports import RESEND_EVERY
 from pyxdp_gossip.gossip.replication.service_map import ServiceMap

@@ -25,9 +25,9 @@ from bench.veth.link import HOST, SENDER
 from bench.veth.rounds import Bench, Effort, Measured
 from bench.veth.sender import send_method
 from pyxdp_gossip._native import XskLoop
-from pyxdp_gossip.afxdp import plane as xsk_plane
-from pyxdp_gossip.afxdp.loop_socket import LoopSocket
-from pyxdp_gossip.dataplane import xsk_loops
+from pyxdp_gossip.dataplane.loops import plane as xsk_plane
+from pyxdp_gossip.dataplane.loops import xsk_loops
+from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
 from pyxdp_gossip.errors import HostError
 
 TARGET: Final = "no setting is faster than the defaults"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Provides AF_XDP for Python, usable without an agent, and runs an agent's AF_XDP loops.
+"""Provides AF_XDP for Python, usable without an agent.
 
 An AF_XDP socket is bound to one RX queue of one interface. An XDP program selects the frames that
 the socket receives; all other frames go to the kernel's stack. The program finds the socket of each
@@ -13,10 +13,8 @@ sending. Four rings pass the frames between the application and the kernel:
 
 In zero-copy mode the driver uses the same memory; in copy mode the kernel copies each frame.
 
-There are two entry points. A Python application uses an `XskSocket`, which either manages the
-frames itself (`_native/frame_pool.pxi`) or exposes the four rings for bursts. An agent uses an
-`XskPlane`, which runs a C loop (`csrc/loop/`) in one thread per queue, so that no packet passes
-through Python.
+The entry point is `XskSocket`, which either manages the frames itself (`_native/frame_pool.pxi`) or
+exposes the four rings for bursts. An agent runs C loops on such sockets (`dataplane/loops/`).
 
 Close the sockets before the XDP program is detached, because the opposite order has crashed
 kernels. After `kill -9` the kernel releases everything in a safe order: the pinned link holds the
@@ -41,8 +39,6 @@ program, the program holds the map, and the map drops a socket when that socket 
     multi_buffer.py   decides when a socket needs multi-buffer frames
     open_mode.py      chooses the mode and the frames of `open()`
     zero_copy.py      lists what zero-copy mode requires if the host shares the queue
-    plane.py          runs an agent's loops
-    loop_socket.py    sizes and binds the socket of such a loop
     affinity.py       pins a loop to a CPU, and finds a device's NUMA node
     busy_poll.py      enables busy polling
 """

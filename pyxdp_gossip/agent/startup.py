@@ -18,9 +18,9 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks import faults, interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.identity import conflict_of, underlay_address
+from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.dataplane.xsk_loops import needs_generic_mode
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.gossip import GossipCore, LocalHost

@@ -25,12 +25,12 @@ tables, from one thread. The programs, the loops and other processes read them w
 * `uplink.py` describes an interface that receives client traffic.
 * `attachments.py` attaches, restores and detaches all programs.
 * `xdp_program.py` attaches the XDP program by a link or through libxdp's dispatcher.
-* `xsk_loops.py` starts the AF_XDP loops.
 * `table_growth.py` enlarges a session table while packets flow.
 * `detach.py` removes the programs and pins that a killed agent left behind.
 * `live_tables.py` copies a running agent's tables for another process.
 * `live_explain.py` explains a frame's verdict from the live tables and sockets.
 * `runtime/` configures and queries the running programs.
+* `loops/` runs the AF_XDP loops.
 * `maps/` opens, pins, reads and writes the maps.
 * `programs/` attaches, pins and runs individual programs.
 * `drivers/` lists the features and quirks of NIC drivers.

@@ -17,11 +17,12 @@ the verdicts.
     live_steps.py       holds the text of the steps that only a running host has
     hand_off.py         holds the rules by which new connections go to other hosts
     stats.py            holds a snapshot of the counters
-    templates.py        builds header templates, and the payloads of probes and socket queries
+    templates.py        builds header templates
     encapsulation.py    defines the tunnel formats
     tunnel.py           holds a POP's tunnel settings
     tunnel_receiver.py  holds the addresses and cookies that decapsulation checks
     query_frames.py     builds the frame that queries a kernel for a session's socket
+    control_messages.py builds and parses the payloads of probes and socket queries
     quic_lb.py          encodes and decodes QUIC-LB connection ids
     checksum.py         computes the Internet checksum
 """

@@ -1,32 +1,30 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Builds the header template for the route to a host, and the tunnel's control messages."""
+"""Builds the header template for the route to a host."""
 
 from __future__ import annotations
 
 import struct
 from dataclasses import dataclass, replace
-from enum import IntEnum
 from typing import Final
 
 from pyxdp_gossip import _native
 from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.forward.checksum import folded_sum
+from pyxdp_gossip.forward.control_messages import (
+    parse_query_reply,
+    path_payload,
+    probe_payload,
+    probe_reply_nonce,
+    query_payload,
+)
 from pyxdp_gossip.forward.encapsulation import (
     CLIENT_MTU,
     ENCAPSULATIONS,
     ETHERTYPE_IPV4,
     ETHERTYPE_IPV6,
-    GUE_CONTROL,
-    GUE_LEN,
-    GUE_PATH,
-    GUE_PROBE,
-    GUE_PROBE_REPLY,
-    GUE_QUERY,
-    GUE_QUERY_REPLY,
     IP_LEN,
     MARK_FLOOD,
     MARK_HOP,
-    PRIVATE_FORMAT,
     UDP_LEN,
     VNI_MAX,
     Address,
@@ -36,8 +34,9 @@ from pyxdp_gossip.forward.encapsulation import (
     overhead,
     shim_headers,
 )
-from pyxdp_gossip.session import KernelView, address_of
+from pyxdp_gossip.session import address_of
 
+# Programs for earlier releases also import the control messages from here.
 __all__ = [
     "CLIENT_MTU",
     "MARK_FLOOD",
@@ -67,8 +66,6 @@ IP_LEN_MAX: Final = 0xFFFF
 VNI_OFFSET: Final = 4  # The offset of the VNI in a Geneve or VXLAN header.
 FLAG_IPV6: Final = 0x01
 FLAG_SUM: Final = 0x02
-# Maps each value of `enum xg_sock_state` to its `KernelView`.
-_VIEWS: Final = {view.value: view for view in KernelView}
 
 
 def ipv4_header_sum(header: bytes) -> int:
@@ -434,95 +431,3 @@ def _outer_ip(source: Address, destination: Address, protocol: int) -> bytes:
         0x45, 0, 0, 0, DONT_FRAGMENT, OUTER_TTL, protocol, 0,
         source.packed, destination.packed,
     )  # fmt: skip
-
-
-def probe_payload(cookie: bytes, nonce: int) -> bytes:
-    """Builds the 24-byte UDP payload of a liveness probe to a peer's tunnel port.
-
-    Args:
-        cookie: the 8-byte cookie for the direction from this host to the peer.
-        nonce: a number in 0..2^64-1, which the reply echoes.
-    """
-    header = struct.pack("!BBHBBH8s", GUE_CONTROL, GUE_PROBE, 0, PRIVATE_FORMAT, 0, 0, cookie)
-    return header + struct.pack("!Q", nonce)
-
-
-def probe_reply_nonce(payload: bytes, cookie: bytes) -> int | None:
-    """Returns the nonce of a probe reply, or None for any other payload or a wrong cookie.
-
-    Args:
-        payload: the received UDP payload.
-        cookie: the 8-byte cookie for the direction from the peer to this host.
-    """
-    if len(payload) != GUE_LEN + 8:
-        return None
-    head = struct.pack("!BBHBBH", GUE_CONTROL, GUE_PROBE_REPLY, 0, PRIVATE_FORMAT, 0, 0)
-    if payload[:GUE_LEN] != head + cookie:
-        return None
-    nonce: int = struct.unpack_from("!Q", payload, GUE_LEN)[0]
-    return nonce
-
-
-class Echo(IntEnum):
-    """The echo field of a path probe: XG_ECHO_* of csrc/packet/decap.h."""
-
-    NONE = 0
-    OFFERED = 0x4501
-    BY_PROGRAM = 0x4502
-    BY_LOOP = 0x4503
-
-
-def path_payload(
-    cookie: bytes, size: int, largest: int, version: int, echo: Echo = Echo.NONE
-) -> bytes:
-    """Builds the UDP payload of a path MTU probe to a peer's tunnel port.
-
-    Args:
-        cookie: the 8-byte cookie for the direction from this host to the peer.
-        size: the length in bytes to which the outer IP packet is padded.
-        largest: the length in bytes of the largest probe that this host sends.
-        version: the version of the outer IP header, 4 or 6.
-        echo: offers echoes to the peer, or requests one.
-    """
-    header = struct.pack(
-        "!BBHBBH8sIH", GUE_CONTROL, GUE_PATH, 0, PRIVATE_FORMAT, 0, 0, cookie, largest, echo
-    )
-    return header.ljust(size - IP_LEN[version] - UDP_LEN, b"\0")
-
-
-QUERY_SEGMENT_LEN: Final = 60  # A socket query reserves enough bytes for an IPv6 and a TCP header.
-
-
-def query_payload(cookie: bytes, nonce: int, segment: bytes) -> bytes:
-    """Builds the 84-byte UDP payload of a socket query to a peer's tunnel port.
-
-    The peer's XDP program replies whether the peer's kernel has a socket for the segment's session.
-
-    Args:
-        cookie: the 8-byte cookie for the direction from this host to the peer.
-        nonce: a number in 0..2^64-1, which the reply echoes.
-        segment: the IP and TCP headers of one of the session's segments, 40 or 60 bytes.
-    """
-    inner = 4 if segment[0] >> 4 == 4 else 41
-    header = struct.pack(
-        "!BBHBBH8sQ", GUE_CONTROL, GUE_QUERY, 0, PRIVATE_FORMAT, inner, 0, cookie, nonce
-    )
-    return header + segment.ljust(QUERY_SEGMENT_LEN, b"\0")
-
-
-def parse_query_reply(payload: bytes, cookie: bytes) -> tuple[int, KernelView] | None:
-    """Parses the reply to a socket query into its nonce and the result of the peer's lookup.
-
-    Returns None if the payload is not such a reply or has a wrong cookie.
-
-    Args:
-        payload: the received UDP payload.
-        cookie: the 8-byte cookie for the direction from the peer to this host.
-    """
-    if len(payload) != GUE_LEN + 8 + QUERY_SEGMENT_LEN or payload[5] not in _VIEWS:
-        return None
-    head = struct.pack("!BBHBBH", GUE_CONTROL, GUE_QUERY_REPLY, 0, PRIVATE_FORMAT, payload[5], 0)
-    if payload[:GUE_LEN] != head + cookie:
-        return None
-    nonce: int = struct.unpack_from("!Q", payload, GUE_LEN)[0]
-    return nonce, _VIEWS[payload[5]]

@@ -19,7 +19,7 @@ from typing import Final
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.event_records import unpack_records
-from pyxdp_gossip.forward.templates import Echo
+from pyxdp_gossip.forward.control_messages import Echo
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.units import NS_PER_S
 

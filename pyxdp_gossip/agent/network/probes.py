@@ -12,8 +12,7 @@ from pyxdp_gossip._native import PEERS_MAX
 from pyxdp_gossip.agent.network.routing import PeerPath, Routing
 from pyxdp_gossip.agent.network.sockets import ProbeSocket
 from pyxdp_gossip.forward import query_frames
-from pyxdp_gossip.forward.templates import (
-    CLIENT_MTU,
+from pyxdp_gossip.forward.control_messages import (
     Echo,
     parse_query_reply,
     path_payload,
@@ -21,6 +20,7 @@ from pyxdp_gossip.forward.templates import (
     probe_reply_nonce,
     query_payload,
 )
+from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip.events import (
     ProbeAnswered,
     ProbeWanted,

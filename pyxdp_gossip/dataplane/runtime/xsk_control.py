@@ -7,12 +7,12 @@ from collections.abc import Sequence
 
 from pyxdp_gossip.afxdp.guest import SLOT, Loan
 from pyxdp_gossip.dataplane.attachments import Attachments
+from pyxdp_gossip.dataplane.loops.xsk_loops import XskLoops
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import next_program
 from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.dataplane.xsk_loops import XskLoops
 from pyxdp_gossip.errors import HostError
 
 

@@ -18,11 +18,11 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import zero_copy
-from pyxdp_gossip.afxdp.loop_socket import SocketPlan, frames_per_queue
 from pyxdp_gossip.afxdp.xsk import XskSocket, address_of
-from pyxdp_gossip.dataplane import xsk_loops
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.xsk_loops import NoLoop, plan_for
+from pyxdp_gossip.dataplane.loops import xsk_loops
+from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan, frames_per_queue
+from pyxdp_gossip.dataplane.loops.xsk_loops import NoLoop, plan_for
 from tests.golden.packets import plain_rows
 from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import (

@@ -16,7 +16,7 @@ import pytest
 from pyxdp_gossip import Node, QueuesChanged
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
 from pyxdp_gossip.agent.network.rx_queues import POLL_INTERVAL_NS, RxQueueMonitor
-from pyxdp_gossip.dataplane import xsk_loops
+from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.log.adapter import log_of
 from tests.golden.fragmenting import fragmented_rows

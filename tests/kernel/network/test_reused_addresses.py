@@ -9,7 +9,7 @@ from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.agent.network import routing
-from pyxdp_gossip.forward.templates import path_payload
+from pyxdp_gossip.forward.control_messages import path_payload
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16
 from tests.golden.world import OWN_ADDRESS, OWN_MAC, TUNNEL_PORT

@@ -10,12 +10,12 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import open_mode
-from pyxdp_gossip.afxdp.loop_socket import SocketPlan
 from pyxdp_gossip.afxdp.open_mode import choose_mode, frames_for_host
 from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.dataplane import xsk_loops
+from pyxdp_gossip.dataplane.loops import xsk_loops
+from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan
+from pyxdp_gossip.dataplane.loops.xsk_loops import NoLoop, plan_for
 from pyxdp_gossip.dataplane.settings import xsk_mode
-from pyxdp_gossip.dataplane.xsk_loops import NoLoop, plan_for
 from pyxdp_gossip.errors import HostError
 
 ALL_FRAMES: Any = SimpleNamespace(takes_all=True, is_generic=False, is_attached_here=True)
