@@ -6,15 +6,25 @@ from __future__ import annotations
 import os
 import warnings
 import weakref
-from typing import TYPE_CHECKING, Self
+from typing import Protocol, Self
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.umem import PROGRAM_HINTS
 from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
 
-if TYPE_CHECKING:
-    from pyxdp_gossip.afxdp.xsk import XskSocket
+
+class QueueSocket(Protocol):
+    """The members of `XskSocket` that a program uses."""
+
+    interface: str
+    index: int
+    queue: int
+    mode: str
+
+    def register(self, xskmap: BpfMap, /) -> None: ...
+    def unregister(self) -> None: ...
+    def close(self) -> None: ...
 
 
 class XskProgram:
@@ -43,7 +53,7 @@ class XskProgram:
         if mode not in ("auto", "native", "skb"):
             raise ValueError(f"mode is {mode!r}, expected auto, native or skb")
         self.interface = interface
-        self._sockets: list[XskSocket] = []
+        self._sockets: list[QueueSocket] = []
         self._index = netlink.link(interface).index
         self._object = BpfObject("xsk_all")
         try:
@@ -54,11 +64,11 @@ class XskProgram:
             raise
         _programs.add(self)
 
-    def add(self, socket: XskSocket) -> None:
+    def add(self, socket: QueueSocket) -> None:
         """Redirects a queue's frames to its socket. Closing the program also closes the socket.
 
         Args:
-            socket: a socket on this interface whose mode is compatible with the program's mode.
+            socket: an `XskSocket` on this interface whose mode is compatible with the program's.
 
         Raises:
             ValueError: the socket is closed, is on another interface, or has an incompatible mode.
@@ -75,7 +85,7 @@ class XskProgram:
         if socket not in self._sockets:
             self._sockets.append(socket)
 
-    def remove(self, socket: XskSocket) -> None:
+    def remove(self, socket: QueueSocket) -> None:
         """Stops redirecting to a socket, so that the frames of its queue are passed to the stack.
 
         Args:
