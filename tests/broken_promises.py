@@ -118,14 +118,14 @@ CHANGES: Final = (
     ),
     Change(
         "no client is reset while a host that was asked may have its session",
-        "pyxdp_gossip/gossip/reset/owner_checker.py",
+        "pyxdp_gossip/gossip/reset/verdicts.py",
         "if query.waiting or query.is_out_of_window",
         "if query.is_out_of_window",
         "tests/unit/gossip/reset/test_socket_queries.py",
     ),
     Change(
         "a client that retransmits is not reset while its owner is alive",
-        "pyxdp_gossip/gossip/reset/owner_checker.py",
+        "pyxdp_gossip/gossip/reset/verdicts.py",
         "self._emit(SegmentsLost())",
         "self._reset_client(check, query)",
         "tests/unit/gossip/reset/test_owner_checks.py",

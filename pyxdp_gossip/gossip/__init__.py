@@ -18,7 +18,7 @@ parts:
   A lost batch is repaired by a NACK and a retransmission (`replication/nack.py`). Any remaining
   difference is found by the digest in each heartbeat (`replication/anti_entropy.py`).
 * `reset/` decides when a client is reset because no reachable host has its session.
-  `reset/owner_checker.py` decides for one client, by querying the other hosts' XDP programs, and
+  `reset/verdicts.py` decides for one client, from the replies of the other hosts' XDP programs, and
   `reset/failed_hosts.py` decides for all clients of a failed host. The reset itself is triggered
   outside the core, by `agent/reset/` or by the XDP program. `reset/__init__.py` lists all cases.
 * `state/` holds the state that these parts share: members, clock, counters and outgoing datagrams.

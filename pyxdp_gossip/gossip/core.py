@@ -54,10 +54,13 @@ from pyxdp_gossip.gossip.replication.peer_logs import PeerLogs
 from pyxdp_gossip.gossip.replication.service_exchange import ServiceExchange
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.replication.snapshot_server import SnapshotServer
+from pyxdp_gossip.gossip.reset.admission import Admission
 from pyxdp_gossip.gossip.reset.completeness import Completeness
 from pyxdp_gossip.gossip.reset.failed_hosts import FailedHosts
 from pyxdp_gossip.gossip.reset.owner_checker import OwnerChecker
+from pyxdp_gossip.gossip.reset.pending import PendingChecks
 from pyxdp_gossip.gossip.reset.socket_queries import SocketQueries
+from pyxdp_gossip.gossip.reset.verdicts import Verdicts
 from pyxdp_gossip.gossip.sealing import (
     Envelope,
     ReplayedError,
@@ -224,10 +227,13 @@ class GossipCore:
         self._paths = paths = PathProber(context, members, now)
         queries = SocketQueries(context.emit, nonces(envelope.secret_of_start(b"questions")))
         completeness = Completeness(timing, members, join, comparer, tables)
+        self._pending = pending = PendingChecks(context, members, tables, queries)
+        self._admission = admission = Admission(context, members, pending, completeness)
+        verdicts = Verdicts(context, members, join, pending, admission, peer_logs, completeness)
         self._owner_checker = owner_checker = OwnerChecker(
-            context, members, join, tables, queries, peer_logs, completeness
+            context, members, queries, pending, admission, verdicts
         )
-        self._failed_hosts = FailedHosts(context, members, owner_checker)
+        self._failed_hosts = FailedHosts(context, members, pending)
         self._histories = histories = Histories(context)
 
         self._sections: dict[type[Message], Callable[[MemberDatagram, Any], None]] = {
@@ -420,7 +426,7 @@ class GossipCore:
             self._local_log.resume_after_stall(now)
             self._failure_detector.resume_after_stall(now)
             self._members.resume_after_stall(now, pause)
-            self._owner_checker.resume_after_stall(now)
+            self._pending.resume_after_stall(now)
             self._paths.resume_after_stall(now)
         self._last_call_at = now
 
@@ -449,9 +455,9 @@ class GossipCore:
 
     def _on_misses(self, event: Misses, now: int) -> None:
         if event.are_repeated:
-            self._owner_checker.on_retransmits(event.records, now)
+            self._admission.on_retransmits(event.records, now)
         else:
-            self._owner_checker.on_misses(event.records, now)
+            self._admission.on_misses(event.records, now)
         self._owner_checker.handle_timer(now)
 
     def _on_keys(self, event: KeysChanged, _now: int) -> None:

@@ -24,7 +24,7 @@ from pyxdp_gossip.gossip.core import GossipCore
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.membership import challenge
 from pyxdp_gossip.gossip.replication.fast_path import FastPath
-from pyxdp_gossip.gossip.reset import owner_checker, socket_queries
+from pyxdp_gossip.gossip.reset import pending, socket_queries
 from pyxdp_gossip.gossip.reset.socket_queries import SocketQueries, SocketQuery
 from pyxdp_gossip.gossip.state.member_table import Ownership
 from pyxdp_gossip.gossip.state.outbox import Endpoint
@@ -298,7 +298,7 @@ def test_simulator_detects_a_host_that_never_resets_a_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The agent never retries an inconclusive query, and the XDP program resets no client."""
-    monkeypatch.setattr(owner_checker.OwnerChecker, "_schedule_retry", lambda *_: None)
+    monkeypatch.setattr(pending.PendingChecks, "schedule_retry", lambda *_: None)
     monkeypatch.setattr(Datapath, "_should_reset", lambda *_: False)
     results = (simulate(6, seed, seconds=6.0) for seed in range(12))
     assert any("was not reset" in line for result in results for line in result.violations)

@@ -7,9 +7,10 @@ import pytest
 
 from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.gossip.events import RetransmitWanted
-from pyxdp_gossip.gossip.reset import owner_checker
+from pyxdp_gossip.gossip.reset import verdicts
+from pyxdp_gossip.gossip.reset.failed_hosts import FailedHosts
 from pyxdp_gossip.gossip.reset.owner_check import CheckState
-from pyxdp_gossip.gossip.reset.owner_checker import OwnerChecker, QueryResult
+from pyxdp_gossip.gossip.reset.verdicts import QueryResult
 from pyxdp_gossip.sim import datapath
 from pyxdp_gossip.sim.host import record
 from pyxdp_gossip.sim.network import MS
@@ -72,11 +73,11 @@ def test_simulator_detects_the_reset_of_a_slow_client(
 
     def give_up(self, check, query, now):
         if now - check.since < self._grace_ns:
-            self._schedule_retry(check, now)
+            self._pending.schedule_retry(check, now)
         else:
             self._reset_client(check, query)
 
-    monkeypatch.setitem(owner_checker._STEPS, (CheckState.RETRANSMITTING, finding), give_up)
+    monkeypatch.setitem(verdicts._STEPS, (CheckState.RETRANSMITTING, finding), give_up)
     pop = pop_with_session()
     stall(pop, has_segment=has_segment)
     assert "client 1 of host 1 was reset by host 2" in pop.violations[0]
@@ -151,7 +152,7 @@ def test_an_agent_that_prompts_an_idle_client_is_a_violation(
     """The injected bug makes the agent prompt the idle clients of a host that fails."""
     pop = pop_with_session()
     idle = RetransmitWanted(record(EventKind.MISS, CLIENT, session=1).pack(), are_many=True)
-    monkeypatch.setattr(OwnerChecker, "drop_failed_hosts_clients", lambda self: self._emit(idle))
+    monkeypatch.setattr(FailedHosts, "_report", lambda self, *_: self._emit(idle))
     pop.hosts[1].crash()
     pop.run_until(pop.now + 3 * pop.timing.death_ms * MS)
     assert "client 1 retransmit" in pop.violations[0]

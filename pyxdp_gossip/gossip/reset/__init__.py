@@ -4,8 +4,8 @@
 ================  ===========  =======================================  ==========================
 The client        Noticed by   What happens                             Where
 ================  ===========  =======================================  ==========================
-sends, and no     XDP, which   The agent queries all hosts. It resets   owner_checker.py
-table has its     floods and   the client at once if all deny the       socket_queries.py
+sends, and no     XDP, which   The agent queries all hosts. It resets   admission.py
+table has its     floods and   the client at once if all deny the       verdicts.py
 session           reports the  session, or after the grace period if    agent/reset/resets.py
                   miss         a host does not reply.
 
@@ -16,7 +16,7 @@ query             limit        next retransmission to the stack, which  lib/lost
                                client retransmit (RFC 6069).
 
 retransmits to    XDP of the   XDP tries another path, and the agent    lib/retransmits.h
-a live owner      forwarding   queries the owner. There is no reset     owner_checker.py
+a live owner      forwarding   queries the owner. There is no reset     verdicts.py
                   host         unless the owner denies the session.
                                In that case the first row applies.
 
@@ -35,7 +35,7 @@ owner failed                   recently forwarded its packets, or if
                                leads to the reset.
 
 arrives at a      XDP there,   The running agent with the lowest host   lib/retransmits.h
-host whose agent  which marks  id acts for that host: it sends the      owner_checker.py
+host whose agent  which marks  id acts for that host: it sends the      admission.py
 is down           its floods   queries and the reset.                   agent/reset/resets.py
 
 is in no table,   XDP          XDP floods its packets. Once the client  lib/lost_clients.h
@@ -50,9 +50,13 @@ In the table, "lib/" stands for `csrc/bpf/lib/`, and files without a folder are 
 The grace period is `Timing.silence_ms` (`[dataplane] silence_s`, 3 s by default). It gives a host
 that is briefly unreachable the time to come back.
 
-`GossipCore` calls two entry classes. `OwnerChecker` decides for single clients, and keeps the state
-of each in an `OwnerCheck` (`owner_check.py`). `FailedHosts` decides once for all clients of a host.
-Neither sends a packet to a client: they emit the events `ResetWanted`, `RetransmitWanted`,
-`SessionsLost` and `TablesComplete`, on which the agent acts. `cause.py` determines the cause that
-the history records for a reset.
+A single client gets an `OwnerCheck` (`owner_check.py`), which passes through these files in order:
+
+1. `admission.py` starts the check, if the rate limits allow it.
+2. `pending.py` keeps the check until its query is due.
+3. `owner_checker.py` queries the hosts, through `socket_queries.py`.
+4. `verdicts.py` ends or retries the check. `cause.py` names the cause of a reset for the history.
+
+`FailedHosts` decides once for all clients of a host. Nothing here sends a packet to a client: the
+agent acts on the events `ResetWanted`, `RetransmitWanted`, `SessionsLost` and `TablesComplete`.
 """

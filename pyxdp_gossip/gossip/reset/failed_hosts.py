@@ -7,7 +7,7 @@ from typing import Final
 
 from pyxdp_gossip._native import HOLD, RESET, RESET_ON_RETRANSMIT
 from pyxdp_gossip.gossip.events import SessionsLost
-from pyxdp_gossip.gossip.reset.owner_checker import OwnerChecker
+from pyxdp_gossip.gossip.reset.pending import PendingChecks
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member_table import HostFailure, MemberTable
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
@@ -36,11 +36,11 @@ class FailedHosts:
       port, which is in no table.
     """
 
-    def __init__(self, context: Context, members: MemberTable, owner_checker: OwnerChecker) -> None:
+    def __init__(self, context: Context, members: MemberTable, pending: PendingChecks) -> None:
         self._grace_ns = context.timing.silence_ms * NS_PER_MS
         self._emit = context.emit
         self._members = members
-        self._owner_checker = owner_checker
+        self._pending = pending
 
     def next_timer(self) -> int | None:
         """Returns when the next grace period ends, in ns.
@@ -56,7 +56,7 @@ class FailedHosts:
         for host, failure in list(self._members.failures.items()):
             if failure.decided_at is None:
                 failure.decided_at = now
-                self._owner_checker.drop_failed_hosts_clients()
+                self._pending.drop_failed_hosts_clients()
                 self._report(host, failure)
             if now >= failure.decided_at + RETAIN_NS and not failure.is_unreachable:
                 self._members.forget_failure(host)

@@ -7,7 +7,7 @@ import pytest
 
 from pyxdp_gossip.event_records import EventKind, EventRecord, unpack_records
 from pyxdp_gossip.gossip.events import Misses, ResetWanted, RetransmitWanted, TablesComplete
-from pyxdp_gossip.gossip.reset.owner_checker import DATA_QUERIES_BURST
+from pyxdp_gossip.gossip.reset.admission import DATA_QUERIES_BURST
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
 
 CLIENTS = 6000

@@ -17,7 +17,7 @@ from pyxdp_gossip.gossip.events import (
     SocketQueryAnswered,
     SocketQueryWanted,
 )
-from pyxdp_gossip.gossip.reset import owner_checker
+from pyxdp_gossip.gossip.reset import admission
 from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.scripted_pop import HTTP, ScriptedHost, ScriptedPop, event
 
@@ -238,7 +238,7 @@ def test_dead_hosts_client_at_an_agentless_host_is_reset_without_a_query() -> No
 def test_client_beyond_the_check_limit_is_reset_when_it_retransmits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(owner_checker, "CHECKS_MAX", 1)
+    monkeypatch.setattr(admission, "CHECKS_MAX", 1)
     pop, (first, owner, _) = owned()
     pop.happens(owner, event(EventKind.OPEN, CLIENT + 1))
     pop.run(500)
@@ -277,7 +277,7 @@ def test_queries_are_rate_limited_if_all_clients_retransmit() -> None:
     pop.run(1000)
     assert (
         sum(isinstance(row, SocketQueryWanted) for row in first.events)
-        == owner_checker.RETRANSMITS_BURST
+        == admission.RETRANSMITS_BURST
     )
 
 

@@ -14,8 +14,8 @@ from pyxdp_gossip.gossip.events import (
     ResetWanted,
     SocketQueryWanted,
 )
-from pyxdp_gossip.gossip.reset import owner_checker
-from pyxdp_gossip.gossip.reset.owner_checker import DATA_QUERIES_BURST
+from pyxdp_gossip.gossip.reset import admission
+from pyxdp_gossip.gossip.reset.admission import DATA_QUERIES_BURST
 from pyxdp_gossip.session import KernelView
 from tests.unit.gossip.reset.settled_pop import miss, settled
 from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
@@ -105,7 +105,7 @@ def test_queries_are_rate_limited_in_a_storm_of_misses() -> None:
 def test_pop_larger_than_the_query_burst_queries_one_session_at_a_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(owner_checker, "DATA_QUERIES_BURST", 2)
+    monkeypatch.setattr(admission, "DATA_QUERIES_BURST", 2)
     pop, (first, *others) = settled(1, 2, 3, 4)
     for client in (5, 6):
         miss(pop, first, client)
