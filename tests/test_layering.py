@@ -56,7 +56,7 @@ ENTRY_POINTS = {"__init__", "__main__", "cli"}  # These may import anything.
 LAYERS = {
     "gossip": [
         {"wire"}, {"events", "sealing"}, {"state"}, {"replication"}, {"membership"}, {"reset"},
-        {"core"},
+        {"parts"}, {"sections"}, {"core"},
     ],
     "dataplane": [
         {"drivers", "identity", "settings", "uplink"}, {"programs"}, {"checks", "maps"},

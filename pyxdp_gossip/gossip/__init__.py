@@ -7,8 +7,8 @@ A session that is missing from a table causes a flood or a socket query, but its
 survives. There is no leader, and each host decides from the messages that it has received.
 
 The entry point is `GossipCore` (`core.py`). Its caller passes in datagrams, events (`events.py`)
-and the time, and gets back datagrams, events and the next timer. The core dispatches to these
-parts:
+and the time, and gets back datagrams, events and the next timer. `parts.py` creates the following
+parts, and `sections.py` passes the received sections to them:
 
 * `membership/` finds out which hosts are alive and reachable. A new host sends HELLOs, and proves
   that it is running. If its heartbeats stop, the other hosts probe it, and declare it dead by

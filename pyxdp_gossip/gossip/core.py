@@ -35,72 +35,27 @@ from pyxdp_gossip.gossip.events import (
     SocketQueryAnswered,
     Undrain,
 )
-from pyxdp_gossip.gossip.membership.challenge import Challenger
-from pyxdp_gossip.gossip.membership.failure_detector import FailureDetector
-from pyxdp_gossip.gossip.membership.heartbeats import Heartbeats
-from pyxdp_gossip.gossip.membership.hello import HelloSender
-from pyxdp_gossip.gossip.membership.join import Join
-from pyxdp_gossip.gossip.membership.path_mtu import PathProber
-from pyxdp_gossip.gossip.membership.reports import Histories, MemberView, Reports
-from pyxdp_gossip.gossip.membership.senders import DuplicateIdDetector, Senders
-from pyxdp_gossip.gossip.membership.version_mismatch import VersionMismatches
-from pyxdp_gossip.gossip.membership.vm_rollback import RollbackDetector
-from pyxdp_gossip.gossip.membership.welcome import HelloResponder
-from pyxdp_gossip.gossip.replication.anti_entropy import DigestComparer, DigestServer
-from pyxdp_gossip.gossip.replication.fast_path import FastPath
-from pyxdp_gossip.gossip.replication.local_log import LocalLog
-from pyxdp_gossip.gossip.replication.nack import NackSender, Retransmitter
-from pyxdp_gossip.gossip.replication.peer_logs import PeerLogs
-from pyxdp_gossip.gossip.replication.service_exchange import ServiceExchange
-from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
-from pyxdp_gossip.gossip.replication.snapshot_server import SnapshotServer
-from pyxdp_gossip.gossip.reset.admission import Admission
-from pyxdp_gossip.gossip.reset.completeness import Completeness
-from pyxdp_gossip.gossip.reset.failed_hosts import FailedHosts
-from pyxdp_gossip.gossip.reset.owner_checker import OwnerChecker
-from pyxdp_gossip.gossip.reset.pending import PendingChecks
-from pyxdp_gossip.gossip.reset.socket_queries import SocketQueries
-from pyxdp_gossip.gossip.reset.verdicts import Verdicts
+from pyxdp_gossip.gossip.membership.reports import MemberView
+from pyxdp_gossip.gossip.parts import Parts
 from pyxdp_gossip.gossip.sealing import (
     Envelope,
     ReplayedError,
     UnreadableVersionError,
-    nonces,
 )
+from pyxdp_gossip.gossip.sections import SectionDispatcher
 from pyxdp_gossip.gossip.state.clock import HybridClock
 from pyxdp_gossip.gossip.state.context import Context, LocalHost, MemberDatagram
 from pyxdp_gossip.gossip.state.counters import CounterSet, GossipCounters
 from pyxdp_gossip.gossip.state.member import Incarnation
-from pyxdp_gossip.gossip.state.member_table import MemberTable, Ownership
+from pyxdp_gossip.gossip.state.member_table import Ownership
 from pyxdp_gossip.gossip.state.outbox import Destination, Outbox
+from pyxdp_gossip.gossip.state.stalls import StallDetector
 from pyxdp_gossip.gossip.wire.codec import DATAGRAM_MIN, capacity_of
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import (
-    Accusation,
-    Batch,
-    DigestBuckets,
-    DigestRequest,
     Forget,
-    Heartbeat,
-    Hello,
-    History,
-    HistoryQuery,
-    HostReport,
-    IdleOffers,
     Leaving,
     MemberEntry,
-    Members,
-    Message,
-    Nack,
-    Offers,
-    PathLoss,
-    PullBuckets,
-    Records,
-    Services,
-    SnapshotEnd,
-    SnapshotPart,
-    Unknown,
-    Welcome,
 )
 from pyxdp_gossip.units import NS_PER_MS
 
@@ -115,9 +70,6 @@ MISCONFIGURATION_REASONS = frozenset(
 )
 """The reasons for refusing a datagram that indicate a misconfigured host. The other reasons are
 caused by noise and unrelated traffic."""
-# The margin for detecting a stall, in iterations of the agent's event loop. The agent counts as
-# stalled if it did not run for a heartbeat interval plus this margin.
-STALL_ITERATIONS = 2
 
 
 class GossipCore:
@@ -164,12 +116,6 @@ class GossipCore:
         self._outbox = Outbox(envelope, self._counters)
         self._events: deque[OutgoingEvent] = deque()
         self._refused_at: dict[str, int] = {}
-        self._last_call_at = now
-        self._grace_ns = timing.silence_ms * NS_PER_MS
-        self._stalled_at = now - self._grace_ns
-        self._stall_threshold_ns = (
-            timing.heartbeat_ms + STALL_ITERATIONS * timing.turn_ms
-        ) * NS_PER_MS
         self._has_left = False
         context = Context(
             local=local,
@@ -190,103 +136,13 @@ class GossipCore:
         ownership = Ownership(owners, log)
         ownership.begin(local.host, envelope.salt)
 
-        # Each part's constructor is given the parts that it calls. A part never calls back into a
-        # part that calls it.
-        self._local_log = local_log = LocalLog(context)
-        self._heartbeats = heartbeats = Heartbeats(context, local_log, now)
-        self._members = members = MemberTable(context, ownership, now)
-        hellos = HelloSender(context, heartbeats)
-        snapshot_client = SnapshotClient(context, members, hellos, now)
-        self._join = join = Join(context, members, heartbeats, hellos, snapshot_client, now)
-        self._services = services = ServiceExchange(
-            context, local_log, members, snapshot_client, now
-        )
-        self._failure_detector = failure_detector = FailureDetector(
-            context,
-            members,
-            snapshot_client,
-            heartbeats,
-            nonces(envelope.secret_of_start(b"probes")),
-        )
-        self._version_mismatches = VersionMismatches(context, members, join)
-        snapshot_server = SnapshotServer(context, local_log)
-        self._reports = reports = Reports(context, members)
-        hello_responder = HelloResponder(
-            context, members, heartbeats, services, snapshot_server, reports
-        )
-        challenger = Challenger(context, failure_detector, hellos, snapshot_server)
-        self._senders = Senders(context, members, failure_detector, challenger, hello_responder)
-        self._duplicate_id = DuplicateIdDetector(context, members, heartbeats)
-        self._rollback = RollbackDetector(context, members)
-        nack_sender = NackSender(context, members)
-        retransmitter = Retransmitter(context, local_log)
-        self._peer_logs = peer_logs = PeerLogs(context, local_log, snapshot_client, nack_sender)
-        self._comparer = comparer = DigestComparer(context, members, snapshot_client)
-        self._fast_path = FastPath(context, envelope, peer_logs, comparer)
-        digests = DigestServer(context, local_log)
-        self._paths = paths = PathProber(context, members, now)
-        queries = SocketQueries(context.emit, nonces(envelope.secret_of_start(b"questions")))
-        completeness = Completeness(timing, members, join, comparer, tables)
-        self._pending = pending = PendingChecks(context, members, tables, queries)
-        self._admission = admission = Admission(context, members, pending, completeness)
-        verdicts = Verdicts(context, members, join, pending, admission, peer_logs, completeness)
-        self._owner_checker = owner_checker = OwnerChecker(
-            context, members, queries, pending, admission, verdicts
-        )
-        self._failed_hosts = FailedHosts(context, members, pending)
-        self._histories = histories = Histories(context)
-
-        self._sections: dict[type[Message], Callable[[MemberDatagram, Any], None]] = {
-            Heartbeat: self._on_heartbeat,
-            Hello: hello_responder.on_hello,
-            Welcome: join.on_welcome,
-            Members: self._on_members,
-            Forget: lambda _, message: members.forget(message.host),
-            Leaving: failure_detector.on_leave,
-            Accusation: failure_detector.on_accusation,
-            PathLoss: paths.on_path_loss,
-            Services: services.on_services,
-            Offers: services.offers.on_offers,
-            IdleOffers: services.offers.on_idle_offers,
-            Batch: peer_logs.on_batch,
-            SnapshotPart: peer_logs.on_snapshot_part,
-            Records: peer_logs.on_records,
-            SnapshotEnd: snapshot_client.on_snapshot_end,
-            Nack: retransmitter.on_nack,
-            DigestRequest: digests.on_digest_request,
-            DigestBuckets: comparer.on_digest_buckets,
-            PullBuckets: snapshot_server.on_pull_buckets,
-            HostReport: reports.on_report,
-            HistoryQuery: histories.on_query,
-            History: histories.on_reply,
-            Unknown: self._on_unknown,
-        }
-        """Maps each type of section to its handler.
-
-        The DUPLICATE section is not listed, because these handlers see only members' datagrams, and
-        a DUPLICATE is accepted from any host. `DuplicateIdDetector` and `RollbackDetector` handle
-        that section.
-        """
-        timed = (
-            local_log,
-            failure_detector,
-            join,
-            heartbeats,
-            services,
-            services.offers,
-            nack_sender,
-            retransmitter,
-            comparer,
-            digests,
-            snapshot_server,
-            owner_checker,
-            paths,
-            self._failed_hosts,  # This runs last, because it uses the results of the other parts.
-        )
-        self._timers = tuple(part.next_timer for part in timed)
-        self._timer_handlers = tuple(part.handle_timer for part in timed)
+        self._parts = parts = Parts(context, envelope, ownership, tables, now)
+        self._sections = SectionDispatcher(parts, self._counters)
+        self._stalls = StallDetector(context, parts.resume_after_stall, now)
+        self._timers = tuple(part.next_timer for part in parts.timed)
+        self._timer_handlers = tuple(part.handle_timer for part in parts.timed)
         for entry in adopted:
-            failure_detector.add_indirect(entry, now)
+            parts.failure_detector.add_indirect(entry, now)
 
     # ---- public methods ----
 
@@ -306,14 +162,14 @@ class GossipCore:
             received: pairs of a datagram, as it was read from the socket, and its source. A source
                 is a host and a port; further elements are ignored.
         """
-        self._check_stall(now)
+        self._stalls.check(now)
         self._counters.add("datagrams_in", len(received))
         self._counters.add("bytes_in", sum([len(data) for data, _ in received]))
         if self._has_left:
             for data, address in received:
                 self._receive(data, address, now)
         else:
-            self._fast_path.receive(received, now, self._receive)
+            self._parts.fast_path.receive(received, now, self._receive)
 
     def _receive(self, data: bytes, address: Sequence[Any], now: int) -> None:
         """Handles a datagram that the fast path declined. This is the slow path."""
@@ -325,22 +181,22 @@ class GossipCore:
             if error.reason in MISCONFIGURATION_REASONS:
                 self._report_refusal(error.reason, endpoint, now)
             if isinstance(error, UnreadableVersionError):
-                self._version_mismatches.on_datagram(error.header, endpoint)
-                self._fast_path.forget(error.header.sender)
+                self._parts.version_mismatches.on_datagram(error.header, endpoint)
+                self._parts.fast_path.forget(error.header.sender)
             elif isinstance(error, ReplayedError):
-                self._rollback.on_replay(error.header, now)
+                self._parts.rollback.on_replay(error.header, now)
             return
         if self._has_left:
             return
         if header.sender == self._host:
-            self._duplicate_id.on_datagram(header, messages, endpoint, now)
+            self._parts.duplicate_id.on_datagram(header, messages, endpoint, now)
             return
-        self._rollback.on_datagram(messages)
-        member = self._senders.identify(header, messages, endpoint, now)
+        self._parts.rollback.on_datagram(messages)
+        member = self._parts.senders.identify(header, messages, endpoint, now)
         if member is not None:
             delivery = MemberDatagram(member, header, endpoint, now)
-            self._handle_sections(delivery, messages)
-            self._fast_path.update_eligibility(delivery, data, messages)
+            self._sections.dispatch(delivery, messages)
+            self._parts.fast_path.update_eligibility(delivery, data, messages)
 
     def handle_event(self, event: IncomingEvent, now: int) -> None:
         """Handles an event that happened on this host.
@@ -351,7 +207,7 @@ class GossipCore:
         Raises:
             ValueError: the length of the event's records is not a multiple of struct xg_event.
         """
-        self._check_stall(now)
+        self._stalls.check(now)
         if not self._has_left:
             _EVENTS[type(event)](self, event, now)
 
@@ -361,9 +217,9 @@ class GossipCore:
         One call returns at most one burst. If more datagrams are queued, `next_timer` returns the
         time at which to call `datagrams_to_send` again.
         """
-        self._check_stall(now)
+        self._stalls.check(now)
         if not self._has_left:
-            self._local_log.handle_timer(now)
+            self._parts.local_log.handle_timer(now)
         return self._outbox.pop_datagrams()
 
     def next_timer(self) -> int | None:
@@ -371,7 +227,7 @@ class GossipCore:
 
         The time may be in the past.
         """
-        earliest = self._last_call_at + NS_PER_MS if self._outbox else None
+        earliest = self._stalls.last_call_at + NS_PER_MS if self._outbox else None
         if self._has_left:
             return earliest
         for next_timer in self._timers:
@@ -382,7 +238,7 @@ class GossipCore:
 
     def handle_timer(self, now: int) -> None:
         """Runs the timers that are due. An early or unnecessary call is harmless."""
-        self._check_stall(now)
+        self._stalls.check(now)
         if not self._has_left:
             for handle_timer in self._timer_handlers:
                 handle_timer(now)
@@ -393,7 +249,7 @@ class GossipCore:
 
     def members(self) -> list[MemberView]:
         """Returns the other hosts, each with its latest report."""
-        return self._reports.members()
+        return self._parts.reports.members()
 
     @property
     def counters(self) -> GossipCounters:
@@ -409,108 +265,68 @@ class GossipCore:
             self._refused_at[reason] = now
             self._events.append(DatagramRefused(reason, endpoint))
 
-    def _check_stall(self, now: int) -> None:
-        """Detects that this agent was stalled since the previous call, and notifies the parts.
-
-        The parts then extend their timeouts, so that the stall does not make other hosts look
-        failed. The parts are notified at most once per grace period, because an agent on a busy
-        machine is late all the time. Such an agent still reads all queued datagrams in each
-        iteration, so it does not miss any heartbeats. Extending its timeouts again and again would
-        only delay the reset of a failed host's clients.
-        """
-        pause = now - self._last_call_at
-        if pause > self._stall_threshold_ns:
-            self._counters.add("stalls")
-        if pause > self._stall_threshold_ns and now - self._stalled_at > self._grace_ns:
-            self._stalled_at = now
-            self._local_log.resume_after_stall(now)
-            self._failure_detector.resume_after_stall(now)
-            self._members.resume_after_stall(now, pause)
-            self._pending.resume_after_stall(now)
-            self._paths.resume_after_stall(now)
-        self._last_call_at = now
-
-    # ---- received sections ----
-
-    def _handle_sections(self, delivery: MemberDatagram, messages: list[Message]) -> None:
-        for message in messages:
-            handle = self._sections.get(type(message))
-            if handle is not None:
-                handle(delivery, message)
-        self._peer_logs.finish(delivery)
-
-    def _on_heartbeat(self, delivery: MemberDatagram, beat: Heartbeat) -> None:
-        self._failure_detector.on_heartbeat(delivery, beat)
-        self._peer_logs.on_heartbeat(delivery, beat)
-        self._comparer.on_heartbeat(delivery, beat)
-
-    def _on_members(self, delivery: MemberDatagram, members: Members) -> None:
-        self._failure_detector.on_members(delivery, members)
-        self._duplicate_id.on_members(members)
-
-    def _on_unknown(self, _delivery: MemberDatagram, _unknown: Unknown) -> None:
-        self._counters.add("unknown_section")
-
     # ---- events from the caller ----
 
     def _on_misses(self, event: Misses, now: int) -> None:
         if event.are_repeated:
-            self._admission.on_retransmits(event.records, now)
+            self._parts.admission.on_retransmits(event.records, now)
         else:
-            self._admission.on_misses(event.records, now)
-        self._owner_checker.handle_timer(now)
+            self._parts.admission.on_misses(event.records, now)
+        self._parts.owner_checker.handle_timer(now)
 
     def _on_keys(self, event: KeysChanged, _now: int) -> None:
         self._envelope.change_keys(event.keys)
-        self._fast_path.forget_all()
+        self._parts.fast_path.forget_all()
 
     def _on_path(self, event: PathChanged, _now: int) -> None:
         self._outbox.capacity = capacity_of(max(event.datagram_max, DATAGRAM_MIN))
 
     def _on_route(self, event: RouteChanged, _now: int) -> None:
-        member = self._members.get(event.host)
+        member = self._parts.members.get(event.host)
         if member is not None and member.state.active:
-            self._members.set_reachability(member, lacks_route=not event.is_usable)
+            self._parts.members.set_reachability(member, lacks_route=not event.is_usable)
 
     def _on_drain(self, event: Drain | Undrain, now: int) -> None:
-        self._heartbeats.draining = isinstance(event, Drain)
-        self._heartbeats.send_soon(now)
+        self._parts.heartbeats.draining = isinstance(event, Drain)
+        self._parts.heartbeats.send_soon(now)
 
     def _on_forget(self, event: ForgetMember, _now: int) -> None:
-        self._members.forget(event.host)
+        self._parts.members.forget(event.host)
         for _ in range(REPEATS):
             self._outbox.put(None, DatagramType.MEMBERSHIP, Forget(event.host))
 
     def _on_leave(self, _event: Leave, now: int) -> None:
-        self._local_log.flush(now)
+        self._parts.local_log.flush(now)
         for _ in range(REPEATS):
             self._outbox.put(None, DatagramType.MEMBERSHIP, Leaving())
         self._has_left = True
 
 
 _EVENTS: dict[type, Callable[[GossipCore, Any, int], None]] = {
-    SocketEvents: lambda core, event, now: core._local_log.append(event.records, now),
-    FlushNow: lambda core, _event, _now: core._local_log.flush_soon(),
+    SocketEvents: lambda core, event, now: core._parts.local_log.append(event.records, now),
+    FlushNow: lambda core, _event, _now: core._parts.local_log.flush_soon(),
     Misses: GossipCore._on_misses,
-    Misdirected: lambda core, event, now: core._local_log.close_misdirected(event.records, now),
-    PathProbes: lambda core, event, now: core._paths.on_path_probes(event.records, now),
-    ProbeAnswered: lambda core, event, now: core._failure_detector.on_probe_reply(
+    Misdirected: lambda core, event, now: core._parts.local_log.close_misdirected(
+        event.records, now
+    ),
+    PathProbes: lambda core, event, now: core._parts.paths.on_path_probes(event.records, now),
+    ProbeAnswered: lambda core, event, now: core._parts.failure_detector.on_probe_reply(
         event.host, event.nonce, now
     ),
-    SocketQueryAnswered: lambda core, event, now: core._owner_checker.on_query_reply(
+    SocketQueryAnswered: lambda core, event, now: core._parts.owner_checker.on_query_reply(
         event.nonce, event.view, now
     ),
     KernelAnswer: lambda _core, _event, _now: None,
-    ServicesChanged: lambda core, event, now: core._services.change(event.services, now),
-    OffersUpdated: lambda core, event, now: core._services.offers.change(event, now),
+    ServicesChanged: lambda core, event, now: core._parts.services.change(event.services, now),
+    OffersUpdated: lambda core, event, now: core._parts.services.offers.change(event, now),
     KeysChanged: GossipCore._on_keys,
     PathChanged: GossipCore._on_path,
     RouteChanged: GossipCore._on_route,
     Drain: GossipCore._on_drain,
     Undrain: GossipCore._on_drain,
-    ReportUpdated: lambda core, event, now: core._reports.publish(event.report, now),
-    HistoryWanted: lambda core, event, _now: core._histories.send_query(event.question),
-    HistoryFound: lambda core, event, _now: core._histories.send_reply(event),
+    ReportUpdated: lambda core, event, now: core._parts.reports.publish(event.report, now),
+    HistoryWanted: lambda core, event, _now: core._parts.histories.send_query(event.question),
+    HistoryFound: lambda core, event, _now: core._parts.histories.send_reply(event),
     ForgetMember: GossipCore._on_forget,
     Leave: GossipCore._on_leave,
 }

@@ -26,7 +26,7 @@ class SimulatedCore(GossipCore):
         The member's first heartbeat sets the start of its log. That heartbeat also makes the member
         fully synced, because the digests on both sides are empty and therefore equal.
         """
-        service_map = self._services.service_map
+        service_map = self._parts.services.service_map
         member = Member(
             host=peer.host,
             incarnation=peer.number,
@@ -41,17 +41,17 @@ class SimulatedCore(GossipCore):
             services=dict(service_map.services),
             translation=service_map.translate(service_map.services),
         )
-        self._members.add(member)
-        self._failure_detector.schedule_check(member)
+        self._parts.members.add(member)
+        self._parts.failure_detector.schedule_check(member)
 
     def end_join(self) -> None:
         """Stops sending hellos to the group, and announces this host as active."""
-        self._join.end(synced=True)
+        self._parts.join.end(synced=True)
 
     @property
     def joined(self) -> bool:
         """Whether this host announces itself as active."""
-        return self._heartbeats.joined
+        return self._parts.heartbeats.joined
 
     @property
     def own_incarnation(self) -> Incarnation:
@@ -66,4 +66,4 @@ class SimulatedCore(GossipCore):
     @property
     def batches_missing(self) -> int:
         """The largest number of batches that this host is missing from any one member."""
-        return max((len(member.batches.missing) for member in self._members), default=0)
+        return max((len(member.batches.missing) for member in self._parts.members), default=0)

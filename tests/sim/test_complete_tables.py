@@ -28,7 +28,7 @@ def missing_session_flags(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 
     def turned(pop, host, core):
         take(pop, host, core)
-        if (as_of := core._admission._completeness.as_of(pop.now)) is not None:
+        if (as_of := core._parts.admission._completeness.as_of(pop.now)) is not None:
             found.extend(
                 host.entry(client) is None
                 for client, owner in pop.live.items()

@@ -20,7 +20,9 @@ hosts = nodes.hosts
 def test_host_replies_to_doctor_without_adding_it_as_a_member(hosts: nodes.Pair) -> None:
     here, there = hosts
     with nodes.running(there) as node:
-        wait_for(lambda: bool(node._call(lambda agent: agent.core._reports.own(0))), "a report")
+        wait_for(
+            lambda: bool(node._call(lambda agent: agent.core._parts.reports.own(0))), "a report"
+        )
         (line,) = lines(here, "others", "ok")
         assert re.search(r"host 2 at 10\.8\.0\.12 answers, key 1, its clock is \d+ ms", line)
         assert node.members() == {}

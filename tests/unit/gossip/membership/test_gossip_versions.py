@@ -165,7 +165,7 @@ def test_heartbeat_interval_follows_the_host_with_the_shortest_timeout() -> None
 def test_host_that_announces_no_timeout_gets_ten_heartbeats_a_second() -> None:
     pop = ScriptedPop(Timing())
     first, second = pop.start_all(1, 2)
-    heartbeat = second.core._heartbeats.flush(pop.now)._replace(pause_ms=0)
+    heartbeat = second.core._parts.heartbeats.flush(pop.now)._replace(pause_ms=0)
     pop.forge(second, DatagramType.LOG, encode_message(heartbeat), first)
     # Host 2 sends no more gossip, but stays a member because its XDP program answers probes.
     second.runs = False

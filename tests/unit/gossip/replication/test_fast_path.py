@@ -37,6 +37,6 @@ def test_fast_path_detects_a_digest_mismatch_in_unchanged_heartbeats() -> None:
     pop.run(1000)
     assert first.core.counters.digests_differ == 0
     # Clear the digest, as if the table had been too full for the session.
-    first.core._peer_logs._log.begin_owner(2, second.envelope.salt)
+    first.core._parts.peer_logs._log.begin_owner(2, second.envelope.salt)
     pop.run(1500)
     assert first.core.counters.digests_differ > 0

@@ -112,7 +112,7 @@ def test_tables_are_incomplete_exactly_while_a_digest_differs(heartbeats: int) -
     The fast path does not end mismatches, so the peer must stay on the slow path until then.
     """
     pop, (first, second) = settled(1, 2)
-    clear_digest = partial(first.core._peer_logs._log.begin_owner, 2, second.envelope.salt)
+    clear_digest = partial(first.core._parts.peer_logs._log.begin_owner, 2, second.envelope.salt)
     pop.happens(second, event(EventKind.OPEN, 5))
     pop.run(pop.timing.heartbeat_ms)
     pop.loses = lambda _source, _target, data: decode_header(data).type is not DatagramType.LOG

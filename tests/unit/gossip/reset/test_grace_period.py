@@ -258,7 +258,7 @@ def test_host_without_query_support_prevents_the_reset() -> None:
     second.kernel = None
     second.runs = False
     pop.run(1000)
-    member = first.core._members.get(2)
+    member = first.core._parts.members.get(2)
     assert member is not None
     member.control = 0
     for _ in range(10):
