@@ -16,6 +16,7 @@ from typing import Any, Self, TypeVar
 import pyxdp_gossip as xg
 from pyxdp_gossip.agent.agent import Agent
 from pyxdp_gossip.agent.node_events import EventStream
+from pyxdp_gossip.agent.runtime.reports import collect_counters, collect_status
 from pyxdp_gossip.agent.sessions.claims import ClaimQueue, claimable, close_record
 from pyxdp_gossip.agent.sessions.confirm import confirm
 from pyxdp_gossip.agent.sessions.history import as_json
@@ -324,7 +325,9 @@ class Node:
         records = b"".join(walk)
         behind_nat = self._call(lambda agent: agent.sessions.events.nat_sessions())
         records += b"".join(close_record(one, 0) for one in behind_nat)
-        return sessions_of(records, services) + self._call(Agent.udp_sessions)
+        return sessions_of(records, services) + self._call(
+            lambda agent: agent.sessions.udp.sessions()
+        )
 
     def claim(self, session: Session | str) -> None:
         """Declares that this host owns a session that has no kernel socket of its own (UDP, QUIC).
@@ -425,7 +428,7 @@ class Node:
         Raises:
             RuntimeError: the node is not running.
         """
-        return self._call(lambda agent: agent.report())
+        return self._call(lambda agent: collect_counters(agent.parts, agent.synced))
 
     def explain(self, frame: bytes) -> Explanation:
         """Explains what this host does with a packet and why, without counting or sending it.
@@ -516,7 +519,7 @@ class Node:
         Raises:
             RuntimeError: the node is not running.
         """
-        return self._call(lambda agent: agent.status())
+        return self._call(lambda agent: collect_status(agent.parts))
 
     def change_keys(self, keys: Iterable[Key] | Key) -> None:
         """Replaces the gossip keys without a restart. The first key encrypts, and any key decrypts.

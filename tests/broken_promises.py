@@ -273,8 +273,8 @@ CHANGES: Final = (
     ),
     Change(
         "no stray is sent to a listener that is bound to another device",
-        "pyxdp_gossip/agent/agent.py",
-        "self._lookups.hold_bound(self.health.bound_elsewhere)",
+        "pyxdp_gossip/agent/runtime/housekeeping.py",
+        "parts.lookups.hold_bound(parts.health.bound_elsewhere)",
         "",
         "tests/box/proxies/test_bound_listeners.py",
     ),

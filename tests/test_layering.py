@@ -66,7 +66,7 @@ LAYERS = {
     "agent": [
         {"context", "drain_file", "loop", "startup"}, {"network", "reset"},
         {"node_events", "sessions"}, {"health", "reload", "unowned_strays"},
-        {"hand_off", "missing_lookups"}, {"agent"}, {"thread"},
+        {"hand_off", "missing_lookups"}, {"runtime"}, {"agent"}, {"thread"},
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12

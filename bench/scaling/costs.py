@@ -27,7 +27,7 @@ from pyxdp_gossip._native import (
     SessionTable,
     buckets_for,
 )
-from pyxdp_gossip.agent.agent import DATAGRAMS_PER_ITERATION
+from pyxdp_gossip.agent.runtime.dispatcher import DATAGRAMS_PER_ITERATION
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.gossip import GossipCore, LocalHost

@@ -14,8 +14,8 @@ The agent passes events between four things:
 * The other hosts exchange gossip with this one. While a host's agent is down, its XDP program
   still answers probes and socket queries.
 
-`Agent` (`agent.py`) is the entry class. It builds four parts and dispatches the core's events to
-them. The parts share an `AgentContext` (`context.py`):
+`Agent` (`agent.py`) is the entry class. `runtime/` builds its parts and dispatches the core's
+events to them. The parts share an `AgentContext` (`context.py`):
 
 * `network/` keeps the sockets, routes and interfaces in step with the network.
 * `sessions/` learns which sessions this host has.

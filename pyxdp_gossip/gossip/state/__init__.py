@@ -14,5 +14,5 @@ The other hosts are described by:
 * `batch_window.py`: which batches of a peer's log have arrived, and which are missing.
 
 `rate_limit.py` has the token buckets and once-per-interval limits that several parts use.
-* `stalls.py` detects that this agent did not run for a while.
+`stalls.py` detects that this agent did not run for a while.
 """

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip import InterfaceChanged, InterfaceState, Node, NodeEvent, Synced
-from pyxdp_gossip.agent.agent import HANDLERS, Agent
+from pyxdp_gossip.agent.agent import Agent
+from pyxdp_gossip.agent.runtime.dispatcher import HANDLERS, Dispatcher
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.cases import full
@@ -55,13 +56,14 @@ def vanishing(
     """Returns a function that makes the interface vanish just before the Synced event."""
     whole = HANDLERS[Synced]
 
-    def vanish_first(agent: Agent, event: Synced, now: int) -> None:
-        if agent.synced is None:
+    def vanish_first(dispatcher: Dispatcher, event: Synced, now: int) -> None:
+        if dispatcher.synced is None:
             hosts[0].namespace.ip(f"link del {DEVICE}")
             if request.param == "noticed":
-                agent.network.underlay.refresh()
-                assert agent.report()["interface"] == InterfaceState.GONE.value
-        whole(agent, event, now)
+                underlay = dispatcher._parts.network.underlay
+                underlay.refresh()
+                assert underlay.report()["interface"] == InterfaceState.GONE.value
+        whole(dispatcher, event, now)
 
     return lambda: monkeypatch.setitem(HANDLERS, Synced, vanish_first)
 

@@ -1,0 +1,241 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Passes the agent's input to the gossip core, and the core's events to the other parts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from ipaddress import ip_address
+from typing import Any, Final
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp import busy_poll
+from pyxdp_gossip.agent import startup
+from pyxdp_gossip.agent.loop import EventLoop
+from pyxdp_gossip.agent.runtime.housekeeping import Housekeeper
+from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.errors import DuplicateHostError, HostError
+from pyxdp_gossip.gossip.events import (
+    DatagramRefused,
+    DuplicateHost,
+    FlushNow,
+    HistoryQueryReceived,
+    HistoryReplyReceived,
+    IncompatibleHost,
+    MemberChanged,
+    MemberForgotten,
+    MemberState,
+    OffersChanged,
+    OwnerFound,
+    PathMtuChanged,
+    PathProbesWanted,
+    ProbeWanted,
+    ReachabilityChanged,
+    ResetWanted,
+    RetransmitWanted,
+    SegmentsLost,
+    SessionsLost,
+    SocketQueryAnswered,
+    SocketQueryWanted,
+    SupportChanged,
+    Synced,
+    TablesComplete,
+    UnknownService,
+    VmRolledBack,
+)
+from pyxdp_gossip.units import NS_PER_MS
+
+DATAGRAMS_PER_ITERATION: Final = 256
+"""The most gossip datagrams that the agent reads before it reads the kernel's events again.
+
+The limit is large enough for one heartbeat from each host.
+"""
+
+
+class Dispatcher:
+    """Creates the event loop, and handles its callbacks. `now` is CLOCK_MONOTONIC in ns.
+
+    Attributes:
+        loop: the event loop, which the caller runs and closes.
+        synced: the result of the join, or None while the join is in progress.
+        failure: the error with which the agent must end, or None.
+    """
+
+    def __init__(self, parts: Parts, housekeeper: Housekeeper) -> None:
+        self._parts = parts
+        self._config = parts.context.config
+        self._log = parts.context.log
+        self.synced: Synced | None = None
+        self.failure: Exception | None = None
+        self.loop = EventLoop(
+            self._read_events,
+            parts.network.gossip_filenos,
+            {
+                parts.network.probe_socket.fileno(): self._read_probes,
+                parts.network.changes.fileno(): housekeeper.read_changes,
+                parts.dataplane.reports.anomalies_fd: parts.sessions.history.write,
+            },
+            urgent_fds=parts.sessions.events.urgent_fds(),
+            timers=parts.core,
+            housekeeping=housekeeper.run,
+            end_iteration=self._end_iteration,
+            flush_ns=self._config.gossip.timing.flush_interval_ms * NS_PER_MS,
+        )
+
+    def attach_xdp(self) -> None:
+        """Attaches the XDP program to the uplinks that do not have it yet."""
+        parts = self._parts
+        for uplink in parts.network.attach():
+            startup.log_attachment(parts.dataplane, uplink, self._log)
+            parts.health.settings_check.log_faults(uplink)
+            if self._config.dataplane.busy_poll:
+                text = busy_poll.advice(uplink.name)
+                self._log.info("busy polling", text=text, interface=uplink.name)
+
+    def _read_events(self, now: int) -> bool:
+        parts = self._parts
+        has_backlog = parts.sessions.read(now)
+        datagrams = parts.network.receive_gossip(DATAGRAMS_PER_ITERATION)
+        parts.core.receive_datagrams(datagrams, now)
+        return has_backlog or len(datagrams) == DATAGRAMS_PER_ITERATION
+
+    def _read_probes(self, now: int) -> None:
+        parts = self._parts
+        confirmer = parts.sessions.confirmer
+        for reply in parts.network.probes.receive():
+            if not (isinstance(reply, SocketQueryAnswered) and confirmer.on_reply(reply)):
+                parts.core.handle_event(reply, now)
+
+    def _end_iteration(self, now: int) -> None:
+        parts = self._parts
+        # After one second without this heartbeat, the BPF programs assume that no agent is running.
+        parts.dataplane.maps.heartbeat(now)
+        if self.loop.has_urgent_wakeup:
+            parts.core.handle_event(FlushNow(), now)
+        self.handle_core_events(now)
+        self.send(now)
+        parts.resets.tickles.send_due(parts.network.peers.states, now)
+
+    def handle_core_events(self, now: int) -> None:
+        """Handles and publishes all of the core's pending events."""
+        parts = self._parts
+        while (event := parts.core.next_event()) is not None:
+            HANDLERS[type(event)](self, event, now)
+            parts.context.publish(event)
+        parts.hand_off.flush()
+        if records := parts.resets.flush():
+            parts.sessions.history.record_resets(records)
+
+    def send(self, now: int) -> None:
+        """Sends the core's pending datagrams."""
+        for destination, data in self._parts.core.datagrams_to_send(now):
+            self._parts.network.gossip.send(destination, data)
+
+    # ---- event handlers ----
+
+    def _on_member_changed(self, event: MemberChanged, now: int) -> None:
+        parts = self._parts
+        if event.state.active and parts.network.peers.states.get(event.host) is MemberState.DEAD:
+            parts.resets.tickles.on_host_returned(event.host)
+        if event.state not in (MemberState.SUSPECT, MemberState.SILENT):
+            parts.dataplane.maps.set_draining(event.host, event.state is MemberState.DRAINING)
+        parts.network.peers.on_member_changed(event)
+        parts.core.handle_event(parts.network.peers.route_of(event.host), now)
+        parts.sessions.history.on_member_changed(event)
+        parts.hand_off.on_peers_changed()
+
+    def _on_member_forgotten(self, event: MemberForgotten, _now: int) -> None:
+        parts = self._parts
+        parts.dataplane.maps.set_returning(event.host, False)
+        parts.network.peers.on_member_forgotten(event.host)
+        parts.hand_off.on_member_forgotten(event.host)
+
+    def _on_reachability_changed(self, event: ReachabilityChanged, now: int) -> None:
+        parts = self._parts
+        parts.network.peers.on_reachability_changed(event)
+        parts.hand_off.on_peers_changed()
+        if event.closed is None:
+            parts.resets.tickles.on_host_returned(event.host)
+
+    def _on_sessions_lost(self, event: SessionsLost, now: int) -> None:
+        self._parts.resets.tickles.on_sessions_lost(event, now)
+        self._parts.unowned.on_sessions_lost(now)
+
+    def _on_reset_wanted(self, event: ResetWanted, now: int) -> None:
+        self._parts.resets.on_reset_wanted(event, now)
+        self._parts.unowned.on_reset_wanted(event, now)
+
+    def _on_synced(self, event: Synced, now: int) -> None:
+        self.attach_xdp()
+        self.synced = event
+        # The join waits for one reply after another, and a coalescing delay would slow each step.
+        # The delay is therefore enabled only when the join has ended.
+        self.loop.coalesce_ns = self._config.gossip.timing.rest_ms * NS_PER_MS
+        if event.partial:
+            self._log.warning("synced partly")
+        else:
+            self._log.info("synced")
+        self._parts.health.on_synced(now)
+
+    def _on_duplicate(self, event: DuplicateHost, now: int) -> None:
+        address = event.address[0]
+        if not event.fatal:
+            self._log.error("duplicate host id", address=address, other=address)
+        # After a change of [host] address, the previous agent's XDP program still answers probes at
+        # the old address with this host's id. That looks like a duplicate id, but it is no error if
+        # the address belongs to this machine.
+        elif not (
+            self._parts.dataplane.has_predecessor and netlink.interface_with(ip_address(address))
+        ):
+            self.failure = DuplicateHostError(
+                f"host id {self._config.host.id} is taken by the host at {address}: "
+                "give each host of the POP its own [host] id"
+            )
+
+    def _on_incompatible(self, event: IncompatibleHost, _now: int) -> None:
+        self._log.error(
+            "incompatible host", text=str(event), peer=event.host, address=event.address[0]
+        )
+
+    def _on_rollback(self, _event: VmRolledBack, _now: int) -> None:
+        self.failure = HostError(
+            "this virtual machine was restored from a snapshot, so the agent must restart; "
+            "systemd does that automatically"
+        )
+
+
+HANDLERS: Final[dict[type, Callable[[Dispatcher, Any, int], object]]] = {
+    MemberChanged: Dispatcher._on_member_changed,
+    SupportChanged: lambda self, event, _: self._parts.dataplane.maps.set_returning(
+        event.host, event.returns_unknown_ids
+    ),
+    MemberForgotten: Dispatcher._on_member_forgotten,
+    OffersChanged: lambda self, event, _: self._parts.hand_off.on_offers_changed(event),
+    ReachabilityChanged: Dispatcher._on_reachability_changed,
+    SessionsLost: Dispatcher._on_sessions_lost,
+    PathProbesWanted: lambda self, event, _: self._parts.network.probes.send_path_probes(
+        event.hosts
+    ),
+    PathMtuChanged: lambda self, event, _: self._parts.network.peers.on_path_mtu_changed(event),
+    ProbeWanted: lambda self, event, _: self._parts.network.probes.send(event),
+    Synced: Dispatcher._on_synced,
+    SocketQueryWanted: lambda self, event, _: self._parts.network.probes.send_query(
+        event, self._parts.context.services
+    ),
+    ResetWanted: Dispatcher._on_reset_wanted,
+    SegmentsLost: lambda self, _, now: self._parts.health.on_segments_lost(now),
+    OwnerFound: lambda self, event, _: self._parts.resets.on_owner_found(event),
+    RetransmitWanted: lambda self, event, _: self._parts.resets.tickles.on_retransmit_wanted(event),
+    TablesComplete: lambda self, event, _: self._parts.dataplane.maps.lost_clients.set_complete(
+        event.as_of
+    ),
+    DatagramRefused: lambda self, event, now: self._parts.health.on_datagram_refused(event, now),
+    DuplicateHost: Dispatcher._on_duplicate,
+    VmRolledBack: Dispatcher._on_rollback,
+    IncompatibleHost: Dispatcher._on_incompatible,
+    UnknownService: lambda *_: None,  # The health check `missing_services` reports this case.
+    HistoryQueryReceived: lambda self, event, now: self._parts.sessions.history.on_query(
+        event, now
+    ),
+    HistoryReplyReceived: lambda self, event, _: self._parts.sessions.history.on_reply(event),
+}
+"""Maps each event type of the gossip core to its handler; `now` is in ns."""

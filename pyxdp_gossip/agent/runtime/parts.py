@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Creates the parts of one host's agent, and connects them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from typing import Any
+
+from pyxdp_gossip._native import OwnershipLog
+from pyxdp_gossip.agent import startup
+from pyxdp_gossip.agent.context import AgentContext, slots_of
+from pyxdp_gossip.agent.drain_file import DrainFile
+from pyxdp_gossip.agent.hand_off.hand_off import HandOff
+from pyxdp_gossip.agent.health.health import Health
+from pyxdp_gossip.agent.health.load import Arrivals
+from pyxdp_gossip.agent.health.monitor import HealthCheck
+from pyxdp_gossip.agent.missing_lookups import MissingLookups
+from pyxdp_gossip.agent.network.network import Network
+from pyxdp_gossip.agent.reload import ServiceChanges
+from pyxdp_gossip.agent.reset.resets import Resets
+from pyxdp_gossip.agent.sessions.sessions import Sessions
+from pyxdp_gossip.agent.unowned_strays import MissTotals, UnownedStraysCheck
+from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.maps.pins import FolderLock
+from pyxdp_gossip.dataplane.programs import repin
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
+from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.log.adapter import ErrorThrottle
+
+
+class Parts:
+    """The parts of one agent, whose BPF programs are loaded but not yet attached.
+
+    Args:
+        stack: takes over the closing of the parts, also if the constructor fails.
+    """
+
+    def __init__(
+        self,
+        settings: DataplaneSettings,
+        log: Any,
+        publish: Callable[[object], None],
+        stack: ExitStack,
+    ) -> None:
+        config, enter = settings.config, stack.enter_context
+        self.pins_lock = enter(closing(FolderLock(config.dataplane.pins)))
+        self.drain_file = DrainFile(config, log)
+        repin.repin(config, [Uplink(one).device.index for one in config.host.uplinks])
+        self.dataplane = plane = enter(Dataplane(settings))
+        startup.log_adoption(plane, log)
+        services = plane.settings.by_slot
+        self.context = context = AgentContext(
+            config, plane, services, slots_of(services), log, ErrorThrottle(log), publish
+        )
+        self.network = network = enter(closing(Network(context, self._on_interface_changed)))
+        ownership = OwnershipLog(plane.table4, plane.table6, config.host.id)
+        self.core = core = startup.make_core(config, plane, ownership, services)
+        now = time.monotonic_ns()
+        self.resets = resets = enter(closing(Resets(context, network.gossip.vrf)))
+        self.sessions = sessions = enter(
+            closing(Sessions(context, core, ownership, network, resets.tickles, now))
+        )
+        self.reload = ServiceChanges(context, sessions)
+        self.lookups = MissingLookups(context, self.reload, sessions.events.nat_sessions)
+        self.arrivals = Arrivals(plane.reports)
+        self.unowned = UnownedStraysCheck(self._miss_totals)
+        checks: list[HealthCheck] = [
+            lambda _: self.lookups.problems(),
+            lambda view: self.hand_off.problems(view.now),
+        ]
+        self.health = enter(closing(Health(context, core, network, sessions.events, checks, now)))
+        self.hand_off = HandOff(context, core, network, self.health, sessions.events.behind_nat)
+
+    def _on_interface_changed(self) -> None:
+        # Socket events may have been missed while the interface was changing.
+        self.sessions.events.resync_soon()
+
+    def _miss_totals(self) -> MissTotals:
+        plane, slots = self.dataplane, self.context.services
+        outcomes = plane.maps.outcomes
+        sent = sum(map(outcomes.agent_resets, slots)), sum(map(outcomes.kernel_resets, slots))
+        return MissTotals(
+            self.core.counters.misses_dropped,
+            plane.reports.statistics().passed_lost,
+            None if plane.attachments.uncounted_resets else sent,
+        )
