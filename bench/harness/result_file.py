@@ -61,9 +61,11 @@ def as_dict(result: Result) -> dict[str, Any]:
 
 
 def write(path: Path, result: Result) -> None:
-    """Writes a result, and creates any missing folders."""
+    """Writes a result with one row on a line, and creates any missing folders."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(json.dumps(as_dict(result), indent=1) + "\n")
+    values = {key: json.dumps(value) for key, value in as_dict(result).items()}
+    values["rows"] = "[" + ",".join(f"\n  {json.dumps(row)}" for row in result.rows) + "\n ]"
+    path.write_text("{" + ",".join(f'\n "{key}": {text}' for key, text in values.items()) + "\n}\n")
 
 
 def read(path: Path) -> Result:
