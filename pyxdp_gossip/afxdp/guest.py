@@ -160,14 +160,14 @@ class Guest:
             os.close(array_fd)
 
 
-class Loan:
-    """The agent's side: the connection to a guest."""
+class GuestConnection:
+    """The agent's connection to a guest."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
 
     @classmethod
-    def requested_on(cls, ifindex: int) -> Loan | None:
+    def requested_on(cls, ifindex: int) -> GuestConnection | None:
         """Connects to an interface's guest, or returns None if it has none. It does not block.
 
         Any user can bind an abstract address, so a guest is accepted only if it runs as root or as

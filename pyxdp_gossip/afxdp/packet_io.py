@@ -35,7 +35,8 @@ class PacketIo(WaitableSocket):
         self.fileno()  # This raises if the socket is closed.
         if self._frames is None:
             raise ValueError(
-                "this method needs a socket from XskSocket.open(); on this socket, use the rings"
+                "this method needs a socket from XskSocket.open(); a socket from XskSocket() "
+                "receives and sends only through its rx and tx rings"
             )
         return self._frames
 

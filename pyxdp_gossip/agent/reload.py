@@ -20,7 +20,7 @@ class ServiceChanges:
     """Applies service changes to the BPF programs, the gossip core and the history.
 
     Attributes:
-        held: maps each service that `hold` keeps observed to the code of its problem.
+        held: maps each service whose forwarding `hold` has suspended to its problem code.
     """
 
     def __init__(self, context: AgentContext, sessions: Sessions) -> None:
@@ -34,7 +34,7 @@ class ServiceChanges:
         self._configured: dict[Service, Service] = {}  # The held services, with their `forward`.
 
     def hold(self, services: Sequence[Service], code: str) -> None:
-        """Only observes these services until `release`, whatever a reload sets.
+        """Sets these services to `forward = "observe"` until `release`, even across a reload.
 
         Raises:
             HostError: the kernel refused the change; nothing was changed.
@@ -106,7 +106,9 @@ class ServiceChanges:
     def _remove(self, services: Sequence[Service]) -> None:
         now, slots = time.monotonic_ns(), {self._slots[service] for service in services}
         self._plane.change_services([one for n, one in self._services.items() if n not in slots])
-        self._sessions.read(now)  # The waiting events may still refer to these slots.
+        # Events in the ring buffers identify their service by its slot, so they must be read before
+        # the removed services' slots are forgotten.
+        self._sessions.read(now)
         for slot in slots:
             del self._slots[self._services.pop(slot)]
         for service in services:

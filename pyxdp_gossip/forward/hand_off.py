@@ -9,7 +9,7 @@ from enum import IntEnum
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final
 
-from pyxdp_gossip._native import EXEMPT_MAX as EXEMPT_MAX
+from pyxdp_gossip._native import EXEMPT_MAX as EXEMPT_MAX  # config/ imports it from here.
 from pyxdp_gossip._native import SERVICE_SLOTS, TAKERS_MAX
 from pyxdp_gossip.session import Prefix, packed16, unpacked16
 

@@ -69,5 +69,6 @@ def _fail_if_running(config: Config) -> None:
         except OSError:
             return
     raise RunningError(
-        "an agent is running, and a second BPF file system hides its pins: stop the agent first"
+        "an agent is running: stop it first. Its pinned programs are not visible, because another "
+        f"BPF file system was mounted over {config.dataplane.pins}"
     )

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Decides who has the interface's AF_XDP queues: the agent's loops, a guest, or nobody."""
+"""Assigns the interface's AF_XDP queues to the agent's loops, or to another program (a guest)."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from pyxdp_gossip.afxdp.guest import SLOT, Loan
+from pyxdp_gossip.afxdp.guest import SLOT, GuestConnection
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.loops.xsk_loops import XskLoops
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
@@ -34,13 +34,13 @@ class XskControl:
         self._settings, self._maps, self._uplinks = settings, maps, uplinks
         self._attachments, self._config = attachments, config
         self.loops: XskLoops | None = None
-        self._loan: Loan | None = None
+        self._guest: GuestConnection | None = None
 
     def close(self) -> None:
-        """Stops the loops, and ends a loan. Idempotent."""
+        """Stops the loops, and disconnects any program that borrows the queues. Idempotent."""
         self.stop()
-        if self._loan:
-            self._loan.close()
+        if self._guest:
+            self._guest.close()
 
     @property
     def mode(self) -> str:
@@ -55,7 +55,7 @@ class XskControl:
         device, and with several uplinks the route to a host may use another device.
         """
         is_wanted = self._settings.config.dataplane.plane == "xsk" and len(self._uplinks) == 1
-        return is_wanted and not self._loan
+        return is_wanted and not self._guest
 
     def start(self, *, is_stepwise: bool = False) -> None:
         """Starts the AF_XDP loops. The XDP program must already be attached.
@@ -108,14 +108,14 @@ class XskControl:
         afxdp/guest.py describes the protocol.
 
         Returns:
-            True if a loan has begun, False if one has ended, and otherwise None.
+            True if the queues were lent, False if they were taken back, and otherwise None.
         """
-        if self._loan is None:
+        if self._guest is None:
             return self.lend(uplink) or None
-        if not self._loan.has_ended:
+        if not self._guest.has_ended:
             return None
-        self._loan.close()
-        self._loan = None
+        self._guest.close()
+        self._guest = None
         self._maps.by_name[next_program.NAME].delete(SLOT)
         if not self.lend(uplink) and self.is_wanted:
             self.start(is_stepwise=True)
@@ -123,20 +123,20 @@ class XskControl:
 
     def lend(self, uplink: Uplink) -> bool:
         """Lends the queues to a program that requests them (a guest). Returns whether it did."""
-        loan = None if self._loan else Loan.requested_on(uplink.device.index)
-        if loan is None:
+        guest = None if self._guest else GuestConnection.requested_on(uplink.device.index)
+        if guest is None:
             return False
         if (
             self._settings.config.dataplane.next_program
             or self._attachments.for_uplink(uplink).is_dispatched
         ):
-            loan.refuse(
+            guest.refuse(
                 "the agent shares the interface with another XDP program: let that program "
                 "redirect the frames, pass its socket map as xskmap=, and set [dataplane] plane = "
                 '"xdp"'
             )
             return False
-        self._loan = loan
+        self._guest = guest
         self.stop()
-        loan.grant(self._maps.by_name[next_program.NAME])
+        guest.grant(self._maps.by_name[next_program.NAME])
         return True

@@ -170,7 +170,7 @@ def test_busy_queue_does_not_keep_the_others_from_opening(site: Site) -> None:
     site.assert_nothing_is_left()
 
 
-def test_open_stops_after_one_queue_if_its_time_is_used_up(site: Site) -> None:
+def test_open_with_no_time_budget_binds_one_queue_per_call(site: Site) -> None:
     plane = site.plane()
     for count in range(1, QUEUES + 1):
         site.near.run(lambda: plane.open(budget_s=0))
