@@ -321,9 +321,11 @@ lint: setup
 pictures: setup
 	$(SUDO) $(BIN)/python -m tools.pictures
 
-## Generate the counters' type stub from csrc/packet/stats.h.
+## Generate the counters' type stub, and the docstrings in the stubs of the compiled modules.
 stubs: setup
 	$(BIN)/python -m tools.counters_stub
+	$(BIN)/python -m tools.native_stubs
+	$(BIN)/ruff format -q pyxdp_gossip/_native/*.pyi
 
 ## Generate the manual's reference tables, and the API reference in build/api.
 docs: setup

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Declares the types of the compiled core.
 
-A docstring that appears both here and in the Cython source must be the same in both places.
+Write docstrings in the Cython source. `make stubs` copies those of the public classes to this file.
 
 Buffers must be contiguous, and may have any item type unless a format is specified. `position` and
 `now_ms` may be any non-negative integer, and are stored and compared modulo 2^32. A clock is a
@@ -79,14 +79,7 @@ URGENT_OF_AGENT: int
 
 def pack_key4(address: Buffer, port: int, slot: int) -> bytes: ...
 def pack_key6(address: Buffer, port: int, slot: int) -> bytes: ...
-def parse_ipv4_session(text: str) -> tuple[bytes, str] | None:
-    """Parses the most common session notation, `A.B.C.D:PORT -> SERVICE`.
-
-    Returns:
-        The client's address and port as the first (6,) bytes of `pack_key4`, and the unparsed
-        SERVICE text. Returns None if the text has any other form.
-    """
-
+def parse_ipv4_session(text: str) -> tuple[bytes, str] | None: ...
 def session_hash(hash_key: Buffer, key: Buffer) -> int: ...
 
 QUIC_LAYOUTS: int
@@ -94,26 +87,10 @@ QUIC_LAYOUTS: int
 QUIC_LAYOUT_BYTES: int
 """The size of `struct xg_quic_lb` in bytes."""
 
-def pack_quic_layout(server_id_length: int, nonce_length: int, key: Buffer | None = None) -> bytes:
-    """Returns a packed `struct xg_quic_lb`, including the key schedule of the (16,) byte `key`.
-
-    Without a key, the connection ids are not encrypted.
-
-    Raises:
-        ValueError: the key has the wrong length.
-        OSError: EINVAL if no connection id can have these lengths.
-    """
-
-def quic_owner(layouts: Buffer, datagram: Buffer) -> int | None:
-    """Returns the host id that a datagram's connection id encodes, or None.
-
-    Args:
-        layouts: (8 * 184,) bytes, an array of `struct xg_quic_lb`.
-        datagram: the bytes starting at the QUIC header.
-
-    Raises:
-        ValueError: `layouts` has the wrong length.
-    """
+def pack_quic_layout(
+    server_id_length: int, nonce_length: int, key: Buffer | None = None
+) -> bytes: ...
+def quic_owner(layouts: Buffer, datagram: Buffer) -> int | None: ...
 
 @disjoint_base
 class OwnerStates:
@@ -209,8 +186,6 @@ class OwnerStates:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """The table's entry for one session."""
-
     owner: int
     """The owner's host id, or UNOWNED."""
     flags: int
@@ -223,8 +198,7 @@ class Entry:
     changed_at_ms: int
     """When the entry began to linger or was marked unowned, modulo 2^32. It is 0 while open."""
 
-def buckets_for(sessions: int) -> int:
-    """Returns the even number of buckets that a table needs to hold `sessions` sessions."""
+def buckets_for(sessions: int) -> int: ...
 
 @disjoint_base
 class SessionTable:
@@ -508,23 +482,9 @@ class SessionTable:
     def moves(self) -> int:
         """The number of entries moved to their other bucket by cuckoo displacement."""
 
-def map_over(pages: Buffer, fd: int) -> None:
-    """Replaces the pages of a memory mapping, and keeps its address.
-
-    Args:
-        pages: a whole `mmap.mmap`.
-        fd: the file to map, shared and writable; or -1 for pages that read as zeros.
-
-    Raises:
-        OSError: the kernel refused the mapping.
-    """
+def map_over(pages: Buffer, fd: int) -> None: ...
 
 class ApplyResult(NamedTuple):
-    """The outcome of applying one section.
-
-    Each record is counted in exactly one of the first five fields.
-    """
-
     applied: int
     stale: int
     """Records older than the table's entry, and CLOSEs of sessions that the sender does not own."""
@@ -544,8 +504,6 @@ class ApplyResult(NamedTuple):
 
 @disjoint_base
 class FollowResult:
-    """The result of `OwnershipLog.follow`."""
-
     @property
     def clock(self) -> int | None:
         """The batch's clock, or None if the payload had no batch."""
@@ -995,69 +953,16 @@ DATAGRAM_BYTES_MAX: int
 
 def tickle_clients(
     fd: int, family: int, services: Buffer, keys: Buffer, share: int = 0, shares: int = 1
-) -> int:
-    """Sends tickles (out-of-window segments) to TCP clients, which reply with an ACK.
-
-    Args:
-        fd: a raw socket of `family` that sends complete IP packets.
-        family: 4 or 6.
-        services: (n * 24,) bytes of `struct xg_service`, indexed by slot. The clients of an
-            all-zero entry are skipped.
-        keys: (n * 8,) or (n * 24,) bytes of session keys.
-        share, shares: divide the clients among several sending hosts. Only the clients for which
-            `crc32(key) % shares == share` are tickled.
-
-    Returns:
-        The number of clients that were tickled.
-
-    Raises:
-        ValueError: a buffer has the wrong length, or `shares` is below 1.
-    """
-
+) -> int: ...
 def tickle_known_clients(
     fd: int, family: int, services: Buffer, events: Buffer, resets: bool
-) -> None:
-    """Sends one tickle segment to each TCP client, based on the client's own sequence numbers.
-
-    Args:
-        fd, family, services: as for `revert_client_backoff`.
-        events: (n * 40,) bytes of `struct xg_event`, each describing a packet from one client.
-        resets: whether to send a reset instead of a tickle.
-
-    Raises:
-        ValueError: a buffer has the wrong length.
-    """
-
+) -> None: ...
 def revert_client_backoff(
     fd: int, family: int, services: Buffer, events: Buffer, doublings: int
-) -> None:
-    """Makes backed-off TCP clients retransmit now (RFC 6069).
-
-    Args:
-        fd: a raw socket of `family` that sends complete IP packets.
-        family: 4 or 6. Clients of the other family are skipped.
-        services: (n * 24,) bytes of `struct xg_service`, indexed by slot. The clients of an
-            all-zero entry are skipped.
-        events: (n * 40,) bytes of `struct xg_event`, each describing a segment to retransmit.
-        doublings: the number of RTO backoff steps to revert.
-
-    Raises:
-        ValueError: a buffer has the wrong length.
-    """
+) -> None: ...
 
 @disjoint_base
 class DatagramReader:
-    """Receives datagrams from one UDP or netlink socket, many per system call.
-
-    Netlink messages have no source address.
-
-    Args:
-        fd: the socket's file descriptor. The caller keeps ownership of it.
-
-    Raises:
-        MemoryError: the buffers for a burst cannot be allocated.
-    """
-
     def __init__(self, fd: int) -> None: ...
     def read(self, limit: int) -> list[tuple[bytes, tuple[str, int]]]: ...
     @property
@@ -1068,17 +973,6 @@ REPLAY_WINDOW: int
 
 @disjoint_base
 class ReplayWindow:
-    """An anti-replay window, which accepts each datagram counter only once.
-
-    One window covers the datagrams of one incarnation of one sender. After `close`, the window
-    rejects every counter.
-
-    Args:
-        highest: all counters up to this value count as seen. With -1, no counter does.
-
-    Source: RFC 6479.
-    """
-
     def __init__(self, highest: int = -1) -> None: ...
     @property
     def highest(self) -> int: ...
@@ -1087,16 +981,6 @@ class ReplayWindow:
 
 @final
 class FastPathPeer:
-    """A fully synced peer, whose in-order datagrams the fast path can apply.
-
-    Args:
-        member: the peer's `gossip.state.member.Member`.
-        decrypt: returns the payload, given the nonce, the ciphertext and the cleartext header.
-        accept: records the counter of an authentic datagram, and returns False for a replay.
-        beat: (28,) bytes, the constant prefix of the peer's heartbeat section. Only the batch
-            number, the digest and the session count follow it.
-    """
-
     def __init__(
         self,
         member: Any,
@@ -1107,8 +991,6 @@ class FastPathPeer:
 
 @final
 class FastPathResult:
-    """The result of one call of `FastPathReceiver.receive`."""
-
     @property
     def end(self) -> int:
         """The index of the first datagram that was not applied.
@@ -1133,17 +1015,6 @@ class FastPathResult:
 
 @disjoint_base
 class FastPathReceiver:
-    """Applies the datagrams of fast-path peers.
-
-    The fast path applies a peer's next batch and its heartbeats. The caller must process every
-    other datagram on the slow path.
-
-    Args:
-        log: an `OwnershipLog`, or an object with the same interface.
-        alive: the state that a member must have to use the fast path.
-        forged: the exception that a peer's `decrypt` raises if authentication fails.
-    """
-
     def __init__(self, log: Any, alive: object, forged: type[Exception]) -> None: ...
     def __len__(self) -> int: ...
     def add(self, datagram: bytes, member: FastPathPeer) -> None: ...
@@ -1160,69 +1031,19 @@ QUEUE_BYTES: int
 FLOOD_COPIES: int
 """The maximum number of hosts outside the flood group that can receive a copy of a flood."""
 
-def sum_counters(per_cpu: Buffer, queues: Buffer) -> tuple[int, ...]:
-    """Sums the data path's counters over the XDP program's CPUs and the AF_XDP loops.
-
-    Args:
-        per_cpu: (cpus * counters * 8,) bytes, as read from the per-CPU map.
-        queues: (n * QUEUE_BYTES,) bytes, an array of `struct xg_queue`.
-
-    Returns:
-        One total for each counter, in the order of `counter_list`.
-
-    Raises:
-        ValueError: a buffer's length is not a multiple of its row size.
-    """
-
-def queue_progress(queues: Buffer) -> list[tuple[int, int]]:
-    """Returns the progress of each RX queue's AF_XDP loop.
-
-    Args:
-        queues: (n * QUEUE_BYTES,) bytes, an array of `struct xg_queue`.
-
-    Returns:
-        For each queue, the number of frames redirected to its loop, and the number that the loop
-        has consumed or lost. The list ends with the last queue that received any frame.
-
-    Raises:
-        ValueError: the buffer's length is not a multiple of QUEUE_BYTES.
-    """
+def sum_counters(per_cpu: Buffer, queues: Buffer) -> tuple[int, ...]: ...
+def queue_progress(queues: Buffer) -> list[tuple[int, int]]: ...
 
 SERVICES_PER_ROW: int
 """The number of services whose counters share one value of the BPF map `service_counts`."""
 SERVICE_ROW_BYTES: int
 """The size in bytes of `struct xg_service_row`, which is one CPU's value in `service_counts`."""
 
-def sum_service_row(per_cpu: Buffer) -> list[tuple[int, int]]:
-    """Sums the counters of one row of 512 services over all CPUs.
-
-    Args:
-        per_cpu: (cpus * SERVICE_ROW_BYTES,) bytes, as read from the per-CPU map.
-
-    Returns:
-        The (strays, misses) of each service, in slot order.
-
-    Raises:
-        ValueError: the buffer's length is not a multiple of SERVICE_ROW_BYTES.
-    """
-
-def release_dead_queues(queues: Buffer) -> None:
-    """Revokes the credit of queues whose loops no longer exist, so that XDP stops redirecting.
-
-    A queue's credit is the number of frames that the XDP program may redirect to its loop. Frames
-    that the loops of a dead process left unread are counted as lost.
-
-    Args:
-        queues: (n * QUEUE_BYTES,) writable bytes.
-
-    Raises:
-        ValueError: the buffer's length is not a multiple of QUEUE_BYTES.
-    """
+def sum_service_row(per_cpu: Buffer) -> list[tuple[int, int]]: ...
+def release_dead_queues(queues: Buffer) -> None: ...
 
 @disjoint_base
 class FloodList:
-    """The destinations of a flood: the multicast group, and each host outside that group."""
-
     def __init__(self) -> None: ...
     def set(self, group: int | None, copies: list[int]) -> None:
         """Publishes the template indices, each in 0..65535.
@@ -1246,14 +1067,6 @@ class FloodList:
 
 @disjoint_base
 class XskLoop:
-    """The AF_XDP loop of one RX queue, which receives, forwards, sends, reaps and refills.
-
-    The constructor fills the fill ring and publishes the loop's credit, which is the number of
-    frames that the XDP program may redirect to the loop. One thread calls `run`, which releases the
-    GIL. Any other thread may call `revoke_credit` and `stop`. After `close`, all three methods
-    raise RuntimeError.
-    """
-
     def __init__(
         self,
         *,
@@ -1358,11 +1171,6 @@ class _Event(NamedTuple):
     at: int
 
 class EventStruct(_Event):
-    """`struct xg_event` of csrc/packet/xg_types.h: one record in the rings, dumps and logs.
-
-    This class has the interface of `structs.Struct`, but is compiled.
-    """
-
     size: ClassVar[int]
     def pack(self) -> bytes: ...
     @classmethod
@@ -1380,41 +1188,17 @@ def pack_event(
     host: int = 0,
     seq: int = 0,
     ack: int = 0,
-) -> bytes:
-    """Packs a `struct xg_event` like `EventStruct(...).pack()`, but without building the tuple.
-
-    Skipping the tuple saves time when an event is packed for each of a million sockets.
-    """
+) -> bytes: ...
 
 NO_TEMPLATE: int
 STAMP_MAGIC: int
 
-def c_structs() -> dict[str, tuple[int, dict[str, tuple[int, int, int]]]]:
-    """Returns the layouts of the shared C structs, with all offsets and sizes in bytes.
-
-    The result has the form {struct name: (size, {field name: (offset, size, element size)})}.
-    """
-
+def c_structs() -> dict[str, tuple[int, dict[str, tuple[int, int, int]]]]: ...
 def hash_key_in(header: Buffer) -> bytes: ...
 def last_miss_in(entry: Buffer, hashed: int) -> tuple[int, int] | None: ...
 def lost_client_flags(entry: Buffer) -> tuple[bool, bool, bool]: ...
 def pass_for_reset_entry(hashed: int, seq: int, now_ns: int) -> int: ...
-def publish_config(live: Buffer, config: ConfigStruct) -> None:
-    """Overwrites the `struct xg_config` that the BPF programs read, except for its heartbeat.
-
-    Args:
-        live: a writable buffer that begins with the struct.
-    """
-
-def increment(counters: Buffer, index: int) -> None:
-    """Atomically adds 1 to a 64-bit counter that the BPF programs also add to."""
-
-def order_stores() -> None:
-    """Makes this thread's earlier stores visible before its later ones."""
-
-def set_heartbeat(live: Buffer, now_ns: int) -> None:
-    """Publishes, in a single store, the CLOCK_MONOTONIC time at which the agent last ran.
-
-    Args:
-        live: a writable buffer that begins with the `struct xg_config`.
-    """
+def publish_config(live: Buffer, config: ConfigStruct) -> None: ...
+def increment(counters: Buffer, index: int) -> None: ...
+def order_stores() -> None: ...
+def set_heartbeat(live: Buffer, now_ns: int) -> None: ...

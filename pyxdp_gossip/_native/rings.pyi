@@ -12,6 +12,8 @@ A burst is either a list or a buffer of 64-bit words such as `array("Q")`, which
 per entry. An entry takes one word (the address) on the fill and completion rings, and two words
 (address and length) on the RX and TX rings.
 
+Write docstrings in the Cython source. `make stubs` copies them to this file.
+
 Source: Documentation/networking/af_xdp.rst of the kernel.
 """
 

@@ -20,9 +20,8 @@ import pytest
 import pyxdp_gossip as xg
 from pyxdp_gossip import _native, gossip
 from pyxdp_gossip._native import rings
+from tools.native_stubs import FOLDER, STUBS, updated
 from tools.paths import ROOT
-
-STUB = ROOT / "pyxdp_gossip" / "_native" / "__init__.pyi"
 
 # The names that mypy's stubtest cannot compare. Constructors of Cython classes have no signature at
 # run time. Cython's own names, and constants that only Cython needs, are in no stub. The stub of
@@ -223,25 +222,25 @@ def test_a_docstring_names_every_exception_that_is_raised_here(
 # ---- the compiled module ----
 
 
-def stub_docstrings() -> Iterator[tuple[str, str]]:
-    """Yields the docstrings of the public classes in both stubs, and of their methods."""
-    stubs = STUB.read_text() + STUB.with_name("rings.pyi").read_text()
-    shown = {*xg.__all__, *vars(rings)}
-    for node in ast.parse(stubs).body:
-        if isinstance(node, ast.ClassDef) and node.name in shown:
-            yield node.name, ast.get_docstring(node) or ""
-            for part in node.body:
-                if isinstance(part, ast.FunctionDef) and not part.name.startswith("__"):
-                    yield f"{node.name}.{part.name}", ast.get_docstring(part) or ""
+@pytest.mark.parametrize("path", STUBS, ids=lambda path: path.name)
+def test_stub_has_the_current_docstrings(path: Path) -> None:
+    assert updated(path.read_text(), STUBS[path]) == path.read_text(), "run `make stubs`"
 
 
-@pytest.mark.parametrize(("name", "text"), list(stub_docstrings()), ids=lambda value: value[:40])
-def test_stub_and_compiled_module_have_the_same_docstrings(name: str, text: str) -> None:
-    found: object = rings if hasattr(rings, name.partition(".")[0]) else _native
-    for part in name.split("."):
-        found = getattr(found, part)
-    assert text == (inspect.getdoc(found) or "")
-    assert text
+@pytest.mark.parametrize("body", [" ...", '\n        """Stale.\n\n        Text.\n        """'])
+def test_missing_or_stale_docstring_of_a_stub_is_replaced(body: str) -> None:
+    stub = f"class OwnerStates:\n    @final\n    def void(self, host: int) -> None:{body}\n"
+    (found,) = ast.parse(updated(stub, _native)).body
+    assert ast.get_docstring(found) == inspect.getdoc(xg.OwnerStates)
+    assert ast.get_docstring(found.body[1]) == inspect.getdoc(xg.OwnerStates.void)
+
+
+def test_ring_classes_and_their_methods_have_docstrings() -> None:
+    for node in ast.walk(ast.parse((FOLDER / "rings.pyi").read_text())):
+        if isinstance(node, ast.ClassDef) and hasattr(rings, node.name):
+            methods = [one for one in node.body if isinstance(one, ast.FunctionDef)]
+            for one in (node, *methods):
+                assert one.name.startswith("__") or ast.get_docstring(one), one.name
 
 
 @pytest.mark.full
