@@ -4,15 +4,18 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 
 class Closing:
     """A context manager for both `with` and `async with`, which calls `close` at the end."""
 
-    @abstractmethod
-    def close(self) -> None:
-        """Releases the object's resources."""
+    # If this method existed at run time, pdoc would omit the override in `XskSockets`, because it
+    # searches the bases of a generic class before the class itself.
+    if TYPE_CHECKING:
+
+        @abstractmethod
+        def close(self) -> None: ...
 
     def __enter__(self) -> Self:
         return self
