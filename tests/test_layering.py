@@ -56,17 +56,17 @@ ENTRY_POINTS = {"__init__", "__main__", "cli"}  # These may import anything.
 LAYERS = {
     "gossip": [
         {"wire"}, {"events", "sealing"}, {"state"}, {"replication"}, {"membership"}, {"reset"},
-        {"core"},
+        {"parts"}, {"sections"}, {"core"},
     ],
     "dataplane": [
         {"drivers", "identity", "settings", "uplink"}, {"programs"}, {"checks", "maps"},
-        {"live_explain", "table_growth"}, {"detach", "live_tables", "xdp_program", "xsk_loops"},
+        {"live_explain", "table_growth"}, {"detach", "live_tables", "loops", "xdp_program"},
         {"attachments"}, {"runtime"}, {"dataplane"},
     ],
     "agent": [
         {"context", "drain_file", "loop", "startup"}, {"network", "reset"},
         {"node_events", "sessions"}, {"health", "reload", "unowned_strays"},
-        {"hand_off", "missing_lookups"}, {"agent"}, {"thread"},
+        {"hand_off", "missing_lookups"}, {"runtime"}, {"agent"}, {"thread"},
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12

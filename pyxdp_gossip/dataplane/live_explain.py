@@ -15,6 +15,9 @@ from typing import Final, cast
 
 from pyxdp_gossip._native import (
     HEARTBEAT_LIMIT_NS,
+    LIMIT_NEW,
+    LIMIT_SEEN,
+    NO_TEMPLATE,
     ConfigStruct,
     FloodList,
     explain_miss,
@@ -26,7 +29,7 @@ from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
 from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.programs import udp_egress
-from pyxdp_gossip.dataplane.settings import NO_TEMPLATE, DataplaneSettings
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.event_records import ResetCause
 from pyxdp_gossip.forward.explanation import Action, Explanation, Step, explain
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services
@@ -34,12 +37,11 @@ from pyxdp_gossip.forward.live_steps import live_step
 from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
 from pyxdp_gossip.session import KernelView
 
-VIEWS: Final = {  # Maps the XDP action that xg_question returns to its meaning.
+VIEWS: Final = {  # Maps the XDP action that xg_query returns to its meaning.
     "pass": KernelView.FULL,
     "tx": KernelView.TRANSIENT,
     "drop": KernelView.ABSENT,
 }
-LIMIT_NEW, LIMIT_SEEN = 0, 1  # XG_LIMIT_NEW and XG_LIMIT_SEEN in csrc/packet/map_layout.h
 FLOOD_STEPS: Final = ("flood_headers", "flood_no_headers")
 # The XDP program has its own code for the packets with these steps, without the reset rules.
 OTHER_PATHS: Final = frozenset(("tunnel", "icmp_error", "taker"))
@@ -79,7 +81,7 @@ def kernel_view(query_fd: int, frame: bytes, ifindex: int) -> KernelView:
     """Queries whether a local socket has the frame's session and would accept the segment.
 
     Args:
-        query_fd: The descriptor of the program xg_question.
+        query_fd: The descriptor of the program xg_query.
         frame: A TCP or UDP frame, starting with the Ethernet header.
 
     Raises:
@@ -95,11 +97,11 @@ def explain_live(
     """Explains the verdict of this host's XDP program for a frame that arrives now.
 
     The kernel's sockets are only queried if the verdict depends on them. The query is a test run
-    (BPF_PROG_TEST_RUN) of xg_question. It changes no counter, and sends no packet or event.
+    (BPF_PROG_TEST_RUN) of xg_query. It changes no counter, and sends no packet or event.
 
     Args:
         forwarder: A forwarder over the live tables.
-        query_fd: The descriptor of the program xg_question.
+        query_fd: The descriptor of the program xg_query.
         maps: The running program's maps, by name.
     """
     found = explain(frame, forwarder)

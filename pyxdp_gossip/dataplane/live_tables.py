@@ -14,6 +14,7 @@ from pathlib import Path
 
 from pyxdp_gossip._native import (
     LAYOUT_DIGEST,
+    NO_TEMPLATE,
     QUEUE_BYTES,
     QUEUES,
     QUIC_LAYOUT_BYTES,
@@ -34,7 +35,6 @@ from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.dataplane.programs.udp_egress import resolve_auto
-from pyxdp_gossip.dataplane.settings import NO_TEMPLATE
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services, unpack_layouts, unpack_services
@@ -210,7 +210,7 @@ def _read(
         peers=receiver.peers(),
         quic=unpack_layouts(quic),
         hand_off=hand_off,
-        _query_fd=program.program_fd("xg_question"),
+        _query_fd=program.program_fd("xg_query"),
         _ifindex=link.ifindex,
         _maps={**maps, **{name: stack.enter_context(pinned_map(pins, name)) for name in CACHES}},
     )

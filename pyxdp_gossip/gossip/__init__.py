@@ -7,8 +7,8 @@ A session that is missing from a table causes a flood or a socket query, but its
 survives. There is no leader, and each host decides from the messages that it has received.
 
 The entry point is `GossipCore` (`core.py`). Its caller passes in datagrams, events (`events.py`)
-and the time, and gets back datagrams, events and the next timer. The core dispatches to these
-parts:
+and the time, and gets back datagrams, events and the next timer. `parts.py` creates the following
+parts, and `sections.py` passes the received sections to them:
 
 * `membership/` finds out which hosts are alive and reachable. A new host sends HELLOs, and proves
   that it is running. If its heartbeats stop, the other hosts probe it, and declare it dead by
@@ -18,7 +18,7 @@ parts:
   A lost batch is repaired by a NACK and a retransmission (`replication/nack.py`). Any remaining
   difference is found by the digest in each heartbeat (`replication/anti_entropy.py`).
 * `reset/` decides when a client is reset because no reachable host has its session.
-  `reset/owner_checker.py` decides for one client, by querying the other hosts' XDP programs, and
+  `reset/verdicts.py` decides for one client, from the replies of the other hosts' XDP programs, and
   `reset/failed_hosts.py` decides for all clients of a failed host. The reset itself is triggered
   outside the core, by `agent/reset/` or by the XDP program. `reset/__init__.py` lists all cases.
 * `state/` holds the state that these parts share: members, clock, counters and outgoing datagrams.

@@ -11,11 +11,11 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip._native import XskLoop
-from pyxdp_gossip.afxdp.loop_socket import FRAMES_PER_QUEUE, SocketPlan
-from pyxdp_gossip.afxdp.plane import XskPlane
 from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
-from pyxdp_gossip.dataplane import xsk_loops
+from pyxdp_gossip.dataplane.loops import xsk_loops
+from pyxdp_gossip.dataplane.loops.loop_socket import FRAMES_PER_QUEUE, SocketPlan
+from pyxdp_gossip.dataplane.loops.plane import XskPlane
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.packets import plain_rows
@@ -170,7 +170,7 @@ def test_busy_queue_does_not_keep_the_others_from_opening(site: Site) -> None:
     site.assert_nothing_is_left()
 
 
-def test_open_stops_after_one_queue_if_its_time_is_used_up(site: Site) -> None:
+def test_open_with_no_time_budget_binds_one_queue_per_call(site: Site) -> None:
     plane = site.plane()
     for count in range(1, QUEUES + 1):
         site.near.run(lambda: plane.open(budget_s=0))
