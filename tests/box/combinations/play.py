@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Turns a combination into a situation, and adds the three rules by which it is judged.
 
-1. The hosts' own connections work throughout, and their network is as before in the end.
+1. The hosts' own connections work throughout, and their network is as before in the end. No
+   client is reset before the first event.
 2. If a connection is lost whose host could serve it, or is not handed off as promised, the agent
    has refused the set-up or `status` names a problem.
 3. If none is lost, `status` names no problem that the events do not justify.
@@ -70,7 +71,7 @@ class Script:
             servers.SERVERS[combination["server"]],
         ]  # fmt: skip
         lacks_agent = combination["state"] == "agent-down" or "agent-restarts" in self._events
-        # Without marks, only an agent can reset a dead host's clients (docs/limits.md).
+        # Without marks, only an agent can reset a dead host's clients (docs/corner-cases.md).
         has_marks = combination["file"] != "ipip"
         self._may_wait = "host-dies" in self._events and lacks_agent and not has_marks
         self._first_hops = HOSTS + (self._events.count("host-dies") == 2)
@@ -133,6 +134,7 @@ class Script:
             value.start(pop)
         time.sleep(PAUSE_S)
         visits.arrive(pop, "early visitors")
+        self._events_began = time.monotonic()
         for host, name in enumerate(self._events, SPECIAL):
             events.EVENTS[name](pop, host)
             time.sleep(PAUSE_S)
@@ -154,6 +156,10 @@ class Script:
         for value in self._values:
             value.verify(pop)
         stage.unmet += self._own.stop()
+        # Without agents, the last change breaks every connection. The comparison of the two plays
+        # would therefore miss this harm, which no report excuses.
+        early = sum(at < self._events_began for one in stage.outcomes for _, at in one.resets)
+        stage.expect(not early, f"{early} connections were reset before the first event")
         # Any host may answer a plain datagram while its owner is unreachable.
         promised = [
             one
