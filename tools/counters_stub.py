@@ -14,6 +14,8 @@ HEAD = '''# SPDX-License-Identifier: BSD-2-Clause
 Written by `make stubs`; do not edit.
 """
 
+from typing import Final
+
 class CounterAttributes:
     """One attribute for each counter."""
 
@@ -26,12 +28,12 @@ def stub() -> str:
     lines = [HEAD]
     for name, action, sentence in COUNTERS:
         text = attribute_docstring(action, sentence)
-        line = f'        """{text}"""'
+        line = f'    """{text}"""'
         if len(line) > COLUMNS:
             sentence, _, rest = text.rpartition(". ")
-            line = f'        """{sentence}.\n\n        {rest}\n        """'
-        lines.append(f"    @property\n    def {name}(self) -> int:\n{line}\n")
-    return "\n".join(lines).replace("()\n\n    @property", "()\n    @property", 1)
+            line = f'    """{sentence}.\n\n    {rest}\n    """'
+        lines.append(f"    {name}: Final[int]\n{line}\n")
+    return "".join(lines)
 
 
 if __name__ == "__main__":
