@@ -22,6 +22,8 @@ from tools.paths import ROOT
 
 FOLDER: Final = ROOT / "pyxdp_gossip" / "_native"
 STUBS: Final = {FOLDER / "__init__.pyi": _native, FOLDER / "rings.pyi": rings}
+# These classes of `rings` are not part of the API.
+INTERNAL: Final = ("FramePool", "UdpPort", "UdpQueues")
 
 Definition = ast.ClassDef | ast.FunctionDef
 
@@ -57,7 +59,8 @@ def updated(stub: str, module: ModuleType) -> str:
     """Returns a stub's text with current docstrings. `ruff format` then sets the blank lines."""
     lines = stub.split("\n")
     for top in reversed(ast.parse(stub).body):  # An edit shifts only the lines after it.
-        is_public = module is rings or getattr(top, "name", "") in pyxdp_gossip.__all__
+        name = getattr(top, "name", "")
+        is_public = name in pyxdp_gossip.__all__ or (module is rings and name not in INTERNAL)
         for node, text in reversed([*_documented(top, module)]):
             wanted = text if is_public else None
             if ast.get_docstring(node) != wanted:

@@ -12,7 +12,7 @@ A burst is either a list or a buffer of 64-bit words such as `array("Q")`, which
 per entry. An entry takes one word (the address) on the fill and completion rings, and two words
 (address and length) on the RX and TX rings.
 
-Write docstrings in the Cython source. `make stubs` copies them to this file.
+Write docstrings in the Cython source. `make stubs` copies the public ones to this file.
 
 Source: Documentation/networking/af_xdp.rst of the kernel.
 """
@@ -168,25 +168,6 @@ class CompletionRing(_Consumer):
 
 @disjoint_base
 class FramePool:
-    """Manages all frames of one socket, to receive packets into Python and to send them.
-
-    Each frame is either free, on one of the four rings, referenced by a packet's memoryview, or in
-    the burst of the last `receive_into`. No other code may use the rings.
-
-    Args:
-        rings: the addresses of libxdp's structs for the fill, completion, RX and TX ring. The RX
-            and TX rings must be large enough for all frames.
-        memory: the UMEM, (frames * frame_size,) bytes.
-        frame_size: the size of one frame in bytes.
-        fd: the socket's file descriptor.
-        zero_copy: whether the socket is in zero-copy mode, where the driver keeps sending after
-            one wake-up.
-        longest: the maximum length of a frame to send, in bytes. A value above `frame_size` needs a
-            socket with XDP_USE_SG.
-        spare_frames: the number of frames at the end of `memory` that are never passed to the
-            kernel. `receive_into` uses them to reassemble packets that span several frames.
-    """
-
     def __init__(
         self,
         rings: tuple[int, int, int, int],
@@ -198,46 +179,13 @@ class FramePool:
         longest: int,
         spare_frames: int = 0,
     ) -> None: ...
-    def detach(self, forked: bool = False) -> None:
-        """Detaches from the rings. Existing packet views stay valid.
-
-        Call this method before the rings' memory is unmapped. In a forked child, call it with
-        `forked=True`.
-        """
-
-    def prepare_wait(self) -> None:
-        """Submits pending TX entries, and tops up the fill ring from the free frames.
-
-        Raises:
-            BufferError: the kernel has no frame to receive into, because the program holds all.
-        """
-
-    def end_burst(self) -> None:
-        """Frees the frames of the last `receive_into` that `send_from` did not send."""
-
-    def receive_into(self, places: Any, base: int = 0) -> int:
-        """Writes the address and length of each received packet to `places`, without waiting.
-
-        This method implements `XskSocket.receive_into`, and returns the number of packets. `base`
-        is added to each address.
-        """
-
-    def send(self, frames: Buffer | Iterable[object]) -> int:
-        """Copies frames into the UMEM and sends them. This method implements `XskSocket.send`.
-
-        Raises:
-            OSError: the kernel returned an error, or it made no progress (ETIMEDOUT).
-        """
-
-    def send_from(self, places: Any, base: int = 0) -> int:
-        """Sends packets from the last `receive_into` without copying them.
-
-        This method implements `XskSocket.send_from`. It raises OSError in the same cases as `send`.
-        `base` is subtracted from each address.
-        """
-
-    def drain(self) -> None:
-        """Waits until a zero-copy driver has sent all packets. Raises OSError like `send`."""
+    def detach(self, forked: bool = False) -> None: ...
+    def prepare_wait(self) -> None: ...
+    def end_burst(self) -> None: ...
+    def receive_into(self, places: Any, base: int = 0) -> int: ...
+    def send(self, frames: Buffer | Iterable[object]) -> int: ...
+    def send_from(self, places: Any, base: int = 0) -> int: ...
+    def drain(self) -> None: ...
 
 @disjoint_base
 class PacketReader:
@@ -296,34 +244,10 @@ class Datagram:
 
 @final
 class UdpQueues:
-    """Distributes received datagrams to their ports, and sends the ports' replies.
-
-    The kernel allows one AF_XDP socket on a queue. So whichever port reads a ring moves the other
-    ports' datagrams to their backlogs.
-
-    Args:
-        pools: the frame pool of each socket. Without any, all traffic goes through the stack.
-    """
-
     def __init__(self, pools: Sequence[FramePool]) -> None: ...
 
 @disjoint_base
 class UdpPort:
-    """Receives and sends the datagrams of one port, without waiting.
-
-    The object closes none of the descriptors that it is given. Call `detach` before closing them.
-
-    Args:
-        number: the port number.
-        prefixes: the served destinations, as `ipaddress` networks.
-        epoll_fd: watches the AF_XDP sockets, `event_fd` and `receivers`.
-        event_fd: an eventfd, which is kept readable while the backlog has datagrams.
-        netlink_fd, ifindex, is_tracked: the fields of struct xg_route_cache.
-        receivers: the descriptors of the ordinary sockets.
-        senders: one of them for IPv4 and one for IPv6, or -1.
-        send_error: turns an OSError of an AF_XDP socket into the exception to raise.
-    """
-
     def __init__(
         self,
         queues: UdpQueues,
@@ -340,41 +264,18 @@ class UdpPort:
         send_error: Callable[[OSError], Exception],
     ) -> None: ...
     @property
-    def invalid(self) -> int:
-        """The number of frames that were dropped because they held no valid datagram."""
-
+    def invalid(self) -> int: ...
     @property
-    def unread(self) -> int:
-        """The number of datagrams that were dropped because the backlog was full."""
-
+    def unread(self) -> int: ...
     @property
-    def unsent(self) -> int:
-        """The number of datagrams that were dropped because the send buffer was full."""
-
-    def detach(self) -> None:
-        """Stops using the rings and the descriptors. Later calls raise ValueError."""
-
-    def receive(self, most: int) -> list[Datagram]:
-        """Returns up to `most` waiting datagrams."""
-
-    def has_packets(self) -> bool:
-        """Returns whether a ring, the backlog or an ordinary socket has input."""
-
-    def prepare_wait(self) -> bool:
-        """Returns True if there is input. Otherwise it hands all free frames to the kernel."""
-
-    def reply(self, datagrams: Iterable[Datagram], payloads: Iterable[Buffer | None]) -> int:
-        """Replies to each datagram whose payload is not None, and returns how many were sent."""
-
-    def send_to(self, payload: Buffer, source: bytes, to: bytes, port: int) -> None:
-        """Sends a datagram through the stack. The addresses have 4 or 16 bytes.
-
-        Raises:
-            OSError: the kernel refused the datagram. A full send buffer drops it instead.
-        """
-
-    def flush(self) -> bool:
-        """Sends the queued replies. Returns False if the kernel has left some on the TX ring."""
+    def unsent(self) -> int: ...
+    def detach(self) -> None: ...
+    def receive(self, most: int) -> list[Datagram]: ...
+    def has_packets(self) -> bool: ...
+    def prepare_wait(self) -> bool: ...
+    def reply(self, datagrams: Iterable[Datagram], payloads: Iterable[Buffer | None]) -> int: ...
+    def send_to(self, payload: Buffer, source: bytes, to: bytes, port: int) -> None: ...
+    def flush(self) -> bool: ...
 
 @final
 class UdpEndpoint:

@@ -20,7 +20,7 @@ import pytest
 import pyxdp_gossip as xg
 from pyxdp_gossip import _native, gossip
 from pyxdp_gossip._native import rings
-from tools.native_stubs import FOLDER, STUBS, updated
+from tools.native_stubs import FOLDER, INTERNAL, STUBS, updated
 from tools.paths import ROOT
 
 # The names that mypy's stubtest cannot compare. Constructors of Cython classes have no signature at
@@ -237,7 +237,7 @@ def test_missing_or_stale_docstring_of_a_stub_is_replaced(body: str) -> None:
 
 def test_ring_classes_and_their_methods_have_docstrings() -> None:
     for node in ast.walk(ast.parse((FOLDER / "rings.pyi").read_text())):
-        if isinstance(node, ast.ClassDef) and hasattr(rings, node.name):
+        if isinstance(node, ast.ClassDef) and node.name in vars(rings).keys() - INTERNAL:
             methods = [one for one in node.body if isinstance(one, ast.FunctionDef)]
             for one in (node, *methods):
                 assert one.name.startswith("__") or ast.get_docstring(one), one.name
