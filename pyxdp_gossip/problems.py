@@ -2,7 +2,7 @@
 """Declares each problem that a host can report: its code, severity, text and remedy.
 
 A health check selects a problem and supplies the values for the placeholders. `make docs` writes
-the table of docs/troubleshooting.md from `KINDS`. Scripts match the codes, so a released code never
+the table of docs/reference.md from `KINDS`. Scripts match the codes, so a released code never
 changes. A problem is only a report: it does not affect readiness or routes.
 """
 

@@ -41,7 +41,7 @@ class Effort:
     steady_s: float = 300
     hosts: int = 4
     opens_per_s: int = 50_000  # On each host.
-    sessions: int = 5_000_000  # In the POP.
+    sessions: int = 5_000_000  # The total over all hosts.
 
 
 QUICK: Final = Effort(baseline_s=0.5, steady_s=1, hosts=2, opens_per_s=1000, sessions=520)

@@ -49,7 +49,7 @@ spec:
           resources:
             requests:
               cpu: 500m
-              memory: 200Mi
+              memory: 256Mi
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

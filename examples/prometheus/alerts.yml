@@ -11,7 +11,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} drops packets of unknown sessions"
-          description: "Live clients may stall. Either next hops changed while the session tables were full, or the host is under attack. See over_budget in docs/troubleshooting.md."
+          description: "Live clients may stall. Either next hops changed while the session tables were full, or the host is under attack. See over_budget in docs/reference.md."
       - alert: SessionTableFull
         expr: pyxdp_gossip_table_used_ratio > 0.9
         labels: {severity: page}
@@ -30,7 +30,7 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "Connections on {{ $labels.instance }} break when next hops change: {{ $labels.code }}"
-          description: "Look up the code in docs/troubleshooting.md. The agent's log has the details."
+          description: "Look up the code in docs/reference.md. The agent's log has the details."
       - alert: ProxyDown
         expr: pyxdp_gossip_problem{code=~"proxy_down|not_announced"} == 1
         for: 1m

@@ -68,7 +68,7 @@ EVENTS: Final = {
     "path": "path MTU changed",
     "path too small": "large packets do not reach another host",
     "private mounts": "the BPF mount is private, so forwarding stops if the agent is killed",
-    "problem": "a problem was detected; docs/troubleshooting.md explains its `code`",
+    "problem": "a problem was detected; docs/reference.md explains its `code`",
     "problem over": "a problem is resolved",
     "program replaced": "the XDP program has replaced another agent's program",
     "queues": "RX queue count changed",

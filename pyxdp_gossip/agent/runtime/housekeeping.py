@@ -7,9 +7,7 @@ from typing import Final
 
 from pyxdp_gossip.agent.runtime.parts import Parts
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.gossip.events import (
-    PathChanged,
-)
+from pyxdp_gossip.gossip.events import PathChanged
 from pyxdp_gossip.units import NS_PER_S
 
 REATTACH_INTERVAL_NS: Final = 5 * NS_PER_S
