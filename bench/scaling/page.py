@@ -53,7 +53,7 @@ SUMMARY: Final = """\
   {sessions:,}. In a larger POP, sessions that arrive too late are found by flooding.
 * The agent reads the gossip on one core. In a POP of {largest:,} hosts, that is enough for
   {most_opens:,.0f} opens a second on all hosts together. Beyond that, datagrams are lost.
-  The data path has its own [limit of hosts](../limits.md#sizes)."""
+  That size is the data path's [limit](../limits.md#sizes)."""
 SIMULATED: Final = """\
 In simulated POPs of {sizes} hosts that run the real gossip code, the datagrams and bytes
 differed from the formulas by at most {percent:g} %. A new session reached every host within

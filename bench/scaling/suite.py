@@ -33,7 +33,8 @@ from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX
 
 NAME: Final = "scaling"
-HOSTS: Final = (10, 30, 100, 200, 500, 1000)
+# A host has header templates for 766 others (XG_TEMPLATES in csrc/packet/map_layout.h).
+HOSTS: Final = (10, 30, 100, 200, 500, 767)
 HOSTS_MAX: Final = MEMBERS_MAX + 1  # The most peers that a host tracks, plus the host itself.
 OPENS_MAX: Final = 10_000_000_000
 MBIT: Final = 1e6
