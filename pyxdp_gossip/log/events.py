@@ -92,7 +92,7 @@ EVENTS: Final = {
 }
 """Maps each event name to its meaning, which is also the default `text` of its log line.
 
-Scripts match the event names, so the names stay the same across releases. docs/operating.md has
+Scripts match the event names, so the names stay the same across releases. docs/reference.md has
 the same table.
 """
 
