@@ -4,17 +4,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import truediv
+from statistics import geometric_mean
 from typing import Any, Final
 
 from bench.harness.result_file import Row, is_number
 
-# Values from this one up are rounded to integers. Smaller values are shown with two decimals.
-WHOLE_FROM: Final = 10
+# Values from this one up are rounded to integers. Smaller values have one or two decimals.
+WHOLE_FROM: Final = 100
 TENTH: Final = 0.1  # Values below this are shown with two significant digits.
 
-COLUMNS: Final = ("what", "ours", "unit", "compared with", "theirs", "ratio", "range")
+COLUMNS: Final = ("what", "ours", "unit", "compared with", "theirs", "ratio", "quartiles")
 """The columns of every table, on a page or in a terminal. Other keys appear only in the file."""
-COMPARISON: Final = ("theirs", "ratio", "ratio_min", "ratio_max")
 DISPLAY_NAMES: Final = {
     "ours-xdp": "XDP program",
     "ours-xdp-crowded": "XDP program, beside 100,000 open connections",
@@ -75,13 +76,30 @@ def short(value: Any) -> str:
         return "" if value is None else str(value)
     if abs(value) >= WHOLE_FROM or isinstance(value, int):
         return f"{value:,.0f}"
+    if abs(value) >= WHOLE_FROM / 10:
+        return f"{value:.1f}"
     return f"{value:.2f}" if abs(value) >= TENTH else f"{value:.2g}"
+
+
+def comparison(row: Row) -> tuple[Any, ...]:
+    """Returns our figure, theirs, their ratio, and the quartiles of the rounds' ratios.
+
+    The two medians may come from rounds at different speeds of the machine, so that their quotient
+    misleads. Both figures are therefore geometric means of the same rounds: the half whose ratios
+    are in the middle.
+    """
+    rounds = list(zip(row.get("samples", ()), row.get("theirs_samples", ()), strict=False))
+    if not rounds or min(map(min, rounds)) <= 0:
+        ours = row.get("ours", row.get("value"))  # A benchmark uses either key.
+        return ours, row.get("theirs"), row.get("ratio"), None, None
+    rounds.sort(key=lambda one: truediv(*one))
+    middle = rounds[len(rounds) // 4 : len(rounds) - len(rounds) // 4]
+    ours, theirs = map(geometric_mean, zip(*middle, strict=True))
+    return ours, theirs, ours / theirs, truediv(*middle[0]), truediv(*middle[-1])
 
 
 def cells(name: str, row: Row) -> tuple[str, ...]:
     """Returns the cells of one table row, in the order of `COLUMNS`."""
     peer = display_name(str(row["peer"])) if row.get("peer") else ""
-    ours = row.get("ours", row.get("value"))  # A benchmark uses either key.
-    theirs, ratio, low, high = (short(row.get(key)) for key in COMPARISON)
-    spread = f"{low} to {high}" if ratio and low and high else ""
-    return name, short(ours), str(row.get("unit", "")), peer, theirs, ratio, spread
+    ours, theirs, ratio, low, high = map(short, comparison(row))
+    return name, ours, str(row.get("unit", "")), peer, theirs, ratio, low and f"{low} to {high}"

@@ -22,10 +22,10 @@ PLOT: Final = "lookup.svg"
 INTRODUCTION: Final = """\
 # Benchmarks
 
-Both sides of a line were measured in alternating rounds of one run. `ours` and `theirs` are medians
-of the rounds, unless the line names a percentile. `ratio` is the median of each round's ours /
-theirs, and `range` has the lowest and the highest round. Where the machine's speed varies, the
-ratio differs from the quotient of the two columns, and is the better figure.
+Both sides of a line were measured in alternating rounds of one run. `quartiles` are those of the
+rounds' ratios. `ours` and `theirs` are geometric means of the rounds between those quartiles, and
+`ratio` is their quotient. A figure without a comparison is a median, or the percentile that its
+line names. A virtual machine's speed varies, so compare the figures only within a line.
 
 `make bench` measures, and `make report` writes this page. `bench/results/` has further rows, and
 each round ([how to compare your own](../../bench/results/README.md))."""

@@ -129,7 +129,7 @@ FORWARDING: Final = Section(
     "the AF_XDP loop too, because the XDP program must look up each frame to keep the host's own "
     "traffic out of the loop. The bare redirect skips that lookup, as testpmd does; an agent never "
     "runs that way.\n\n"
-    "The ranges are wide because each virtual CPU switches between a fast and a slow state within "
+    "The rounds differ because each virtual CPU switches between a fast and a slow state within "
     "seconds. The result file shows that for each round: `yardstick_us` is the time of a fixed "
     "workload.",
 )

@@ -16,13 +16,13 @@ from rich.console import Console
 from bench.__main__ import TABLE_COLUMNS_MAX, main, show
 from bench.harness.result_file import ResultError
 from bench.page import plot, report
-from bench.page.cells import display_name, short
+from bench.page.cells import cells, display_name, short
 from bench.page.sections import SECTIONS
 from bench.veth import forward, rounds
 from tests.unit.bench.bench_results import forward_row, write
 
 COMMITTED = report.read_all(report.RESULTS)
-FORWARD = [{**forward_row([2.0], [4.0]), "ratio_min": 0.4, "ratio_max": 0.6}]
+FORWARD = [forward_row([0.1, 1.0, 4.0, 9.0], [4.0, 2.5, 6.4, 1.0])]
 GOSSIP = [{"what": "join", "value": 0.25, "unit": "s"}]
 
 
@@ -31,11 +31,11 @@ def report_page(tmp_path: Path) -> str:
     return report.write(tmp_path / "results", tmp_path / "docs").read_text()
 
 
-def test_line_has_both_figures_the_ratio_and_its_range(tmp_path: Path) -> None:
+def test_line_has_both_figures_the_ratio_and_its_quartiles(tmp_path: Path) -> None:
     write(tmp_path / "results" / "forward.json", "forward", FORWARD)
     page = report_page(tmp_path)
     peer = display_name("xdp-macswap")
-    assert f"| XDP program | 2.00 | Mpps | {peer} | 4.00 | 0.50 | 0.40 to 0.60 |" in page
+    assert f"| XDP program | 2.00 | Mpps | {peer} | 4.00 | 0.50 | 0.40 to 0.62 |" in page
     assert "Measured by `python -m bench forward --seed 1`." in page
     assert "* processor: a processor" in page
 
@@ -58,14 +58,16 @@ def test_published_line_is_measured_and_paired_by_rounds(section) -> None:
         if "peer" in row:
             paired = statistics.median(map(truediv, row["samples"], row["theirs_samples"]))
             assert row["ratio"] == pytest.approx(paired, rel=0.02), name
+            _, ours, _, _, theirs, ratio, _ = (one.replace(",", "") for one in cells(name, row))
+            assert float(ratio) == pytest.approx(float(ours) / float(theirs), rel=0.05), name
 
 
 @pytest.mark.parametrize(
     ("value", "expected"),
-    [(21367.6, "21,368"), (41.12, "41"), (8.166, "8.17"), (0.5271, "0.53"), (0.0449, "0.045"),
+    [(21367.6, "21,368"), (41.12, "41.1"), (8.166, "8.17"), (0.5271, "0.53"), (0.0449, "0.045"),
      (0, "0"), (3, "3"), (None, ""), ("ours-xdp", "ours-xdp")],
 )  # fmt: skip
-def test_figure_is_a_whole_number_or_has_two_digits(value: Any, expected: str) -> None:
+def test_figure_is_rounded_by_its_size(value: Any, expected: str) -> None:
     assert short(value) == expected
 
 
