@@ -24,6 +24,8 @@ def _members(pop: Pop) -> None:
 def _drains(pop: Pop) -> None:
     host_drained(SPECIAL)(pop.stage)
     pop.out_of_service.add(SPECIAL)
+    if pop.has_unchecked_port:
+        pop.true_problems.add("hand_off_unchecked")
 
 
 def _still_drains(pop: Pop) -> None:

@@ -40,6 +40,8 @@ class Pop:
         true_problems: The problem codes that the state and the events justify.
         out_of_service: The hosts that drain, or whose proxy has stopped.
         hides_listener: Whether the agents cannot notice that a proxy has stopped.
+        has_unchecked_port: Whether a second port is behind NAT and has no health check. A draining
+            host keeps its new clients and reports that, but the visitors do not use that port.
         rewrites_ports: Whether conntrack gives some sockets a random client port. A visitor from
             such a port opens on that socket's host.
         misplaced: Counts the visitors of each group that a hand-off should have served elsewhere.
@@ -62,6 +64,7 @@ class Pop:
     true_problems: set[str] = field(default_factory=set)
     out_of_service: set[int] = field(default_factory=set)
     hides_listener: bool = False
+    has_unchecked_port: bool = False
     rewrites_ports: bool = False
     misplaced: Counter[str] = field(default_factory=Counter)
     visitors: list[Visitors] = field(default_factory=list)

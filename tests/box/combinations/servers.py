@@ -97,6 +97,7 @@ def _direct_and_dnat(pop: Pop) -> None:
     _translate(pop, SECOND_PORT, lambda _: pop.vip, names.VIP_PORT)
     pop.add_service(SECOND_PORT, "tcp")
     pop.rewrites_ports = True
+    pop.has_unchecked_port = "announce" not in pop.stage.settings[1]
 
 
 def _wait_ready(servers: list[Process]) -> None:
