@@ -78,6 +78,7 @@ class Agent:
         """
         if self._stay_attached or (kind and not issubclass(kind, DuplicateHostError)):
             self.dataplane.abandon()
+            self.parts.resets.leave_to_peers(self.members(), time.monotonic_ns())
         self._stack.close()
 
     def _start(self, now: int) -> None:

@@ -9,12 +9,15 @@ foresee that, so it sends a reset itself only if the session is known to have be
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from pyxdp_gossip._native import HEARTBEAT_LIMIT_NS, HOLD, RESET
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.reset.packets import ClientPackets, injected_segment, tcp_rows
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord, each_record, reset_record, slot_in
-from pyxdp_gossip.gossip.events import OwnerFound, ResetWanted
+from pyxdp_gossip.gossip.events import MemberState, OwnerFound, ResetWanted
 from pyxdp_gossip.session import Service
 
 
@@ -43,6 +46,19 @@ class Resets:
         """Stops the senders, and closes the raw sockets."""
         self.tickles.close()
         self._packets.close()
+
+    def leave_to_peers(self, members: Mapping[int, MemberState], now: int) -> None:
+        """Lets another agent reset the clients of dead hosts, because this one is about to exit.
+
+        The XDP program would otherwise hold those clients for another grace period, in case this
+        agent is only busy. Without a policy and a heartbeat, it marks their floods for the peers.
+        """
+        owners = self._plane.owners
+        for host, state in members.items():
+            _, flags, _ = owners.state(host)
+            if not state.active and flags & (HOLD | RESET):
+                owners.set_fate(host, 0)
+                self._plane.maps.heartbeat(now - HEARTBEAT_LIMIT_NS)
 
     def on_reset_wanted(self, event: ResetWanted, now: int) -> None:
         """Resets one client.

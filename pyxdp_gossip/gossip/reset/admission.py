@@ -127,7 +127,7 @@ class Admission:
     def _on_retransmit(self, record: EventRecord, now: int) -> None:
         owner = self._pending.owner(record)
         arrives_locally = record.kind == EventKind.RETRANSMIT
-        if arrives_locally or not record.host or self._acts_for_others(owner, record.slot):
+        if arrives_locally or not record.host or self._acts_for_others(owner, record):
             packet = record._replace(kind=EventKind.RETRANSMIT, host=0)
             self._check_retransmit(packet, owner, now, arrives_locally=arrives_locally)
 
@@ -147,19 +147,22 @@ class Admission:
             )
             self._pending.query_owner(check, owner, now)
 
-    def _acts_for_others(self, owner: Member | None, slot: int) -> bool:
+    def _acts_for_others(self, owner: Member | None, record: EventRecord) -> bool:
         """Returns whether this agent sends the queries on behalf of hosts that have no agent.
 
         The running agent with the lowest host id sends them, among the agents that have the
         service. The session's owner is not a candidate, because its XDP program accepts the flooded
-        packet without reporting the packet to its agent.
+        packet without reporting the packet to its agent. Nor is the host that has flooded the
+        packet, whose agent may have stopped too recently to be suspected.
         """
         hosts = {
             member.host
             for member in self._members
-            if member.agent_is_running and member is not owner and serves(member.translation, slot)
+            if member.agent_is_running
+            and member is not owner
+            and serves(member.translation, record.slot)
         }
-        return self._host == min(hosts | {self._host})
+        return self._host == min((hosts - {record.host}) | {self._host})
 
     def _check_miss(self, packet: EventRecord, since: int, now: int) -> None:
         check = self._pending.checks[packet.key] = OwnerCheck.for_miss(packet, since)

@@ -9,9 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from pyxdp_gossip._native import LINGER, SessionTable
-from pyxdp_gossip.event_records import (
-    EventRecord,
-)
+from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.gossip.reset.owner_check import RETRY_FIRST_NS, CheckState, OwnerCheck
 from pyxdp_gossip.gossip.reset.socket_queries import SocketQueries
 from pyxdp_gossip.gossip.state.context import Context

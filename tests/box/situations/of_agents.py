@@ -22,7 +22,7 @@ from tests.box.situations.agent_events import (
 )
 from tests.box.situations.events import link_is, next_hops, power_fails
 from tests.box.situations.network_events import clients_far_away, replies_arrive, replies_lost
-from tests.box.situations.situation import MIX, PAUSED, VANISHING, Event, Situation
+from tests.box.situations.situation import BUSY, MIX, PAUSED, VANISHING, Event, Situation
 
 WITHDRAWN: Final = Event(2, next_hops(1, 2, 3))
 REORDERED: Final = Event(2, next_hops(4, 1, 2, 3))
@@ -147,6 +147,17 @@ SITUATIONS: Final = (
         "The agent of a host is killed and does not come back; then another host loses its power.",
         (Event(1, agents_killed(1)), Event(3, power_fails(4)), Event(3.3, next_hops(1, 2, 3))),
         may_wait=(PAUSED,),
+    ),
+    Situation(
+        "host killed, and an agent stops in the grace period",
+        "A host loses its power. While its clients wait for their reset, the agent of another "
+        "host ends for an upgrade.",
+        (
+            Event(1, power_fails(4)),
+            Event(1.3, next_hops(1)),
+            Event(3.4, agents_ended(SIGHUP, 1)),
+        ),
+        mix=(BUSY,),
     ),
     Situation(
         "host killed, and all agents were dead already",

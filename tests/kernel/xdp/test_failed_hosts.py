@@ -10,12 +10,16 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 from scapy.packet import Raw
 
-from pyxdp_gossip._native import HOLD, RESET, RESET_ON_RETRANSMIT
+from pyxdp_gossip._native import HEARTBEAT_LIMIT_NS, HOLD, RESET, RESET_ON_RETRANSMIT
+from pyxdp_gossip.agent.reset.resets import Resets
 from pyxdp_gossip.event_records import EventKind, unpack_records
+from pyxdp_gossip.gossip.events import MemberState
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.tunnel import FLOOD_MARK, NO_AGENT_MARK, RETRANSMIT_MARK, flooded
 from tests.golden.world import CLIENTS, PEER, State
@@ -117,6 +121,22 @@ def test_flood_of_a_host_without_an_agent_is_reported(
     fail_peer(host, HOLD)
     assert send(mark=FLOOD_MARK | mark) == "flood_unknown"
     assert [one.kind for one in host.packet_events()] == ["RETRANSMIT_REMOTE"]
+
+
+@pytest.mark.parametrize("policy", [0, HOLD])
+def test_exiting_agent_leaves_held_clients_to_its_peers(
+    host: HostUnderTest, send: Send, policy: int
+) -> None:
+    """Without held clients, the heartbeat stays valid for the next agent's start."""
+    plane, now = host.plane, time.monotonic_ns()
+    fail_peer(host, policy)
+    plane.maps.heartbeat(now)
+    context = SimpleNamespace(plane=plane, services={}, config=plane.settings.config)
+    with closing(host.namespace.run(Resets, context, 0)) as resets:
+        resets.leave_to_peers({PEER: MemberState.DEAD}, now)
+    assert now - plane.maps.config.heartbeat_ns == (HEARTBEAT_LIMIT_NS if policy else 0)
+    assert send() == "miss_flooded"
+    assert "LOST_CLIENT" not in [one.kind for one in host.packet_events()]
 
 
 def test_new_session_of_the_same_client_opens_locally(host: HostUnderTest, send: Send) -> None:

@@ -221,6 +221,14 @@ def test_only_one_agent_queries_for_a_host_without_an_agent() -> None:
     assert queries == [1, 0, 0]
 
 
+def test_agent_queries_for_a_lower_host_whose_agent_has_just_stopped() -> None:
+    pop, (first, _, third) = owned()
+    first.runs = False
+    report_event(pop, third, EventKind.RETRANSMIT_REMOTE, 1, 1)
+    pop.run(10)
+    assert any(isinstance(row, SocketQueryWanted) for row in third.events)
+
+
 def test_dead_hosts_client_at_an_agentless_host_is_reset_without_a_query() -> None:
     """There may be thousands of such clients."""
     pop, (first, owner, _) = owned()
