@@ -134,7 +134,8 @@ def test_exiting_agent_leaves_held_clients_to_its_peers(
     context = SimpleNamespace(plane=plane, services={}, config=plane.settings.config)
     with closing(host.namespace.run(Resets, context, 0)) as resets:
         resets.leave_to_peers({PEER: MemberState.DEAD}, now)
-    assert now - plane.maps.config.heartbeat_ns == (HEARTBEAT_LIMIT_NS if policy else 0)
+    heartbeat_ns = int.from_bytes(plane.maps.by_name["config"].lookup(bytes(4))[:8], "little")
+    assert now - heartbeat_ns == (HEARTBEAT_LIMIT_NS if policy else 0)
     assert send() == "miss_flooded"
     assert "LOST_CLIENT" not in [one.kind for one in host.packet_events()]
 
