@@ -23,7 +23,8 @@ from typing import Any, BinaryIO, Final
 from tests.vm.cpio import Archive
 from tools.debian_packages import CACHE, CannotRunError, Parts
 
-HARDWARE: Final = ("-m", "1G", "-smp", "2")
+# The image, pytest and two agents with UDP services take about 200 MiB each, beside the kernel.
+HARDWARE: Final = ("-m", "2G", "-smp", "2")
 # The number of virtio NICs on hubs. They form pairs, and each pair has its own hub.
 NICS: Final = 4
 # The guest kernel's command line. It makes an oops end the guest. The other parameters speed up the
