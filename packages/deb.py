@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from email.utils import formatdate
 from pathlib import Path
 from typing import Final
 
@@ -58,6 +59,12 @@ Description: keeps connections alive when an ECMP router's next hops change
  The hosts of a point of presence use gossip to share which host owns each
  session. A host that receives a packet of another host's session tunnels it to
  the owner with XDP. The agent runs alongside nginx, HAProxy or Envoy.
+"""
+CHANGELOG: Final = """{name} ({version}) unstable; urgency=medium
+
+  * See /usr/share/doc/{name}/CHANGELOG.md.
+
+ -- {maintainer}  {date}
 """
 
 
@@ -105,8 +112,8 @@ def _pip(python: str, glibc: int, machine: str, target: Path, *arguments: str) -
     )  # fmt: skip
 
 
-def add_documents(tree: Path) -> None:
-    """Adds the man page, the documentation for operators and the copyright file."""
+def add_documents(tree: Path, fields: dict[str, str]) -> None:
+    """Adds the man page, the manual with its examples, and the files that Debian requires."""
     page = subprocess.run(
         [sys.executable, str(HERE / "man_page.py")], check=True, capture_output=True
     ).stdout
@@ -120,6 +127,11 @@ def add_documents(tree: Path) -> None:
     for name in ("README.md", "SECURITY.md", "CHANGELOG.md"):
         shutil.copy(ROOT / name, documents)
     shutil.copy(HERE / "debian" / "copyright", documents)
+    changelog = CHANGELOG.format(date=formatdate(localtime=True), **fields)
+    (documents / "changelog.gz").write_bytes(gzip.compress(changelog.encode(), mtime=0))
+    overrides = tree / "usr/share/lintian/overrides" / NAME
+    overrides.parent.mkdir(parents=True)
+    shutil.copy(HERE / "debian" / "lintian-overrides", overrides)
 
 
 def add_completions(tree: Path) -> None:
@@ -178,7 +190,7 @@ def build(wheel: Path) -> Path:
         hook.parent.mkdir(parents=True)
         shutil.copy(HERE / "debian" / "rtupdate", hook)
         hook.chmod(0o755)
-        add_documents(tree)
+        add_documents(tree, fields)
         add_completions(tree)
         add_control(tree, fields)
         package = wheel.parent / f"{NAME}_{version}_{fields['architecture']}.deb"
