@@ -11,6 +11,9 @@ from typing import Final
 # matches TRACE, such as the stack trace of a warning.
 ERROR: Final = 3
 TRACE: Final = re.compile(r"WARNING: |BUG: |Call Trace|page_pool.*stalled")
+# igb flushes its TX ring in this way if a frame was queued without a carrier, as after a change
+# of the MTU (igb_watchdog_task()). A ring that hangs causes further errors, which still count.
+FLUSH: Final = re.compile(r"igb \S+ \S+: Reset adapter$")
 
 
 class KernelLog:
@@ -32,7 +35,8 @@ class KernelLog:
 
     def errors(self) -> list[str]:
         """Returns the errors and stack traces logged since the last read."""
-        return [one for one in self.lines() if int(one[0]) <= ERROR or TRACE.search(one)]
+        lines = (one for one in self.lines() if not FLUSH.search(one))
+        return [one for one in lines if int(one[0]) <= ERROR or TRACE.search(one)]
 
     def close(self) -> None:
         """Closes /dev/kmsg."""

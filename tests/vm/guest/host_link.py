@@ -143,6 +143,9 @@ def linked(
         namespace.ip(f"link set {device} mtu {mtu}")
     # Disable IPv6, so that the kernel's own frames do not change the counters.
     outside.exec(f"sysctl -qw net.ipv6.conf.{OUTSIDE}.disable_ipv6=1")
+    # The stack would keep a golden fragment for a minute, and with it a page of the driver's pool.
+    # After that time, the kernel logs "stalled pool shutdown" as if a test had leaked the page.
+    inside.exec("sysctl -qw net.ipv6.ip6frag_time=5")
     with (
         host_under_test(inside, **plane_of(configured_mode or mode), **changes) as host,
         wire(outside, OUTSIDE) as far,
