@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import random
 import socket
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 
-from tests.vm.pair.world import POLL_S, QUEUES, Change, Pair, deliver
+from tests.vm.pair.world import POLL_S, QUEUES, VIP, Change, Pair, deliver
 from tests.waiting import wait_for
 
 FLOWS = 16  # The chance that one of the queues gets no flow is 1 in 2^15.
@@ -25,7 +27,7 @@ LOSSES = ("rx_dropped", "rx_invalid", "rx_full", "tx_invalid")
 
 @pytest.mark.parametrize("packets", [20_000, 200_000])
 def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int) -> None:
-    with pop.connections(FLOWS, MSS) as made:
+    with pop.connections(FLOWS, MSS) as made, only_from(pop, made):
         a, b = (Change(host) for host in pop.hosts)
         losses = [socket_losses(pop, number) for number in range(2)]
         before = pop.tap_drops(pop.b)
@@ -36,7 +38,8 @@ def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int)
         lost = pop.tap_drops(pop.b) - before
 
         def arrived() -> bool:
-            return a.refresh().sent() - dropped_by_driver(a) == b.refresh().tunnelled() + lost
+            strays = a.refresh().sent() - a.program["probe_answered"]
+            return strays - a.program["loop_behind"] == b.refresh().tunnelled() + lost
 
         wait_for(arrived, "all to arrive", poll_s=POLL_S)
     assert b.tunnelled() >= packets
@@ -51,6 +54,18 @@ def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int)
     each = [a.driver[f"rx{queue}_xdp_redirects"] for queue in range(QUEUES)]
     assert sum(each) == a.driver["rx_xdp_redirects"]
     assert all(each), "the flows are spread over the queues"
+
+
+@contextmanager
+def only_from(pop: Pair, connections: list[socket.socket]) -> Iterator[None]:
+    """Drops the late packets of earlier tests' connections, which no host would deliver."""
+    ports = ",".join(str(one.getsockname()[1]) for one in connections)
+    rule = f"type filter hook forward priority 0; ip daddr {VIP} tcp sport != {{ {ports} }} drop;"
+    pop.router.exec(f"nft table ip only {{ chain clients {{ {rule} }}; }}")
+    try:
+        yield
+    finally:
+        pop.router.exec("nft delete table ip only")
 
 
 def dropped_by_driver(change: Change) -> int:
