@@ -22,7 +22,7 @@ from tests.box.situations.agent_events import (
 )
 from tests.box.situations.events import link_is, next_hops, power_fails
 from tests.box.situations.network_events import clients_far_away, replies_arrive, replies_lost
-from tests.box.situations.situation import BUSY, MIX, PAUSED, VANISHING, Event, Situation
+from tests.box.situations.situation import MIX, PAUSED, VANISHING, Event, Situation
 
 WITHDRAWN: Final = Event(2, next_hops(1, 2, 3))
 REORDERED: Final = Event(2, next_hops(4, 1, 2, 3))
@@ -157,7 +157,6 @@ SITUATIONS: Final = (
             Event(1.3, next_hops(1)),
             Event(3.4, agents_ended(SIGHUP, 1)),
         ),
-        mix=(BUSY,),
     ),
     Situation(
         "host killed, and all agents were dead already",
