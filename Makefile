@@ -307,6 +307,7 @@ image: deb
 
 RELEASE := $(shell sed -n 's/^RELEASE: Final = "\(.*\)"/\1/p' pyxdp_gossip/release.py)
 STAGE := build/release
+IMAGE_FILE := $(STAGE)/pyxdp-gossip_$(RELEASE)_$(NATIVE_ARCH).oci.tar
 FOR_RELEASE := $(MAKE) --no-print-directory DIST=$(STAGE)
 # The workflow passes the git tag, which must name this release.
 TAG := v$(RELEASE)
@@ -325,8 +326,7 @@ release: cluster-programs
 	@echo "checking the packages"
 	@$(BIN)/python -m tests.package_contents $(STAGE)
 	@lintian --allow-root --fail-on error $(STAGE)/*.deb
-	@$(SUDO) buildah push -q pyxdp-gossip \
-		oci-archive:$(STAGE)/pyxdp-gossip_$(RELEASE)_$(NATIVE_ARCH).oci.tar:pyxdp-gossip:$(RELEASE)
+	@$(SUDO) buildah push -q pyxdp-gossip oci-archive:$(IMAGE_FILE):pyxdp-gossip:$(RELEASE)
 	@build/cluster/bin/helm package charts/pyxdp-gossip --destination $(STAGE) > /dev/null
 	@cp charts/pyxdp-gossip.yaml $(STAGE)
 	@cd $(STAGE) && sha256sum pyxdp* > SHA256SUMS
