@@ -194,7 +194,7 @@ bench-setup: udp-servers
 
 ## Run the benchmarks, and write their results to bench/results/.
 bench: bench-setup
-	for name in overhead xdp forward planes formats gossip lookup python; do \
+	for name in overhead xdp backlog loop forward planes formats gossip lookup python; do \
 		$(SUDO) $(BIN)/python -m bench $$name --json bench/results/$$name.json || exit 1; \
 	done
 

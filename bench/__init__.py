@@ -10,8 +10,8 @@ names that system; it does not mean another host. A "floor" is the cost of the l
 |---|---|---|
 | `host/` | overhead, busy | the cost for a host's own traffic |
 | `packet/` | xdp | one packet in the BPF programs |
-| `veth/` | forward, formats, planes, sweep | forwarding over a veth pair |
-| `table/` | lookup, sharing, instructions | the session table |
+| `veth/` | backlog, forward, formats, planes, sweep | forwarding over a veth pair |
+| `table/` | lookup, loop, sharing, instructions | the session table, and the loop without a NIC |
 | `gossip/` | gossip | the protocol, and conntrackd |
 | `scaling/` | scaling | the cost per host by the size of the POP |
 | `library/` | python | AF_XDP from Python |

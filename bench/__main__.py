@@ -26,16 +26,18 @@ from bench.library import python
 from bench.packet import xdp
 from bench.page.cells import COLUMNS, PARTS, cells, name_of
 from bench.scaling import suite as scaling
-from bench.table import instructions, lookup, sharing
-from bench.veth import formats, forward, planes, sweep
+from bench.table import instructions, lookup, loop, sharing
+from bench.veth import backlog, formats, forward, planes, sweep
 
 BENCHMARKS: Final[dict[str, Callable[..., list[dict[str, Any]]]]] = {
+    "backlog": backlog.run,
     "busy": busy.run,
     "formats": formats.run,
     "forward": forward.run,
     "gossip": lambda seed, **more: run_gossip(seed, **more),
     "instructions": instructions.run,
     "lookup": lookup.run,
+    "loop": loop.run,
     "overhead": overhead.run,
     "planes": planes.run,
     "python": python.run,
@@ -45,12 +47,14 @@ BENCHMARKS: Final[dict[str, Callable[..., list[dict[str, Any]]]]] = {
     "xdp": xdp.run,
 }
 HELP: Final = {
+    "backlog": "The time of a frame in both planes, beside testpmd, without a limiting sender.",
     "busy": "Real agents for five minutes under many short connections, with default tables.",
     "formats": "Frames a second by each tunnel format, beside IP-in-IP.",
-    "forward": "Frames a second on a veth, beside testpmd, a plain AF_XDP loop and XDP alone.",
+    "forward": "Frames a second and losses under a steady load, with one queue and with two.",
     "gossip": "Records, datagrams, delays, losses, deaths, joins and rest.",
     "instructions": "Instructions and cache lines of one stray, by callgrind.",
     "lookup": "One look-up in the session table, over its size and share of hits.",
+    "loop": "The AF_XDP loop's own time for a stray, on rings in memory.",
     "overhead": "What we cost the host's own traffic, through nginx.",
     "planes": 'CPU time for each stray of the planes "xsk" and "xdp", at several rates.',
     "python": "AF_XDP packets a second from Python, beside a plain C loop over libxdp.",

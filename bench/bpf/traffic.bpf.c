@@ -44,13 +44,30 @@ struct {
 	__type(value, __u64);
 } sunk SEC(".maps");
 
+/* Times the return of a backlog's last frame (bench/veth/backlog.py). */
+struct backlog {
+	__u64 missing;
+	__u64 completed_at_ns;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct backlog);
+} backlog SEC(".maps");
+
 static __always_inline int sink(int good)
 {
+	__u32 zero = 0;
+	struct backlog *b = bpf_map_lookup_elem(&backlog, &zero);
 	__u32 which = good ? SUNK_GOOD : SUNK_OTHER;
 	__u64 *value = bpf_map_lookup_elem(&sunk, &which);
 
 	if (value)
 		*value += 1;
+	if (good && b && b->missing && !--b->missing)
+		b->completed_at_ns = bpf_ktime_get_ns();
 	return XDP_DROP;
 }
 
@@ -127,6 +144,13 @@ int bench_macswap(struct xdp_md *ctx)
 	__builtin_memcpy(eth->source, eth->destination, 6);
 	__builtin_memcpy(eth->destination, source, 6);
 	return XDP_TX;
+}
+
+/* Leaves only the cost of the sender and the veth. */
+SEC("xdp")
+int bench_drop(struct xdp_md *ctx)
+{
+	return XDP_DROP;
 }
 
 /* The baseline for passing the host's own traffic to the stack. */

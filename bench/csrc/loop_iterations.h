@@ -26,6 +26,7 @@ struct kernel {
 	uint8_t *umem;
 	const struct queries *queries;
 	uint64_t handed, sent;
+	uint64_t loop_ns;	/* The time in the loop, without the simulated kernel. */
 	uint32_t frame_len;
 };
 
@@ -81,16 +82,18 @@ static uint64_t run_our_loop(struct kernel *k, const struct xg_forwarder *forwar
 	xg_xsk_loop_refill(loop);
 	while (k->handed < k->queries->count) {
 		receive(k);
+		k->loop_ns -= now_ns();
 		xg_xsk_loop_iterate(loop);
+		k->loop_ns += now_ns();
 		transmit(k);
 	}
 	xg_xsk_loop_destroy(loop);
 	return k->queue.counters[XG_COUNT_stray_forwarded];
 }
 
-static uint64_t run_plain_loop(struct kernel *k)
+static uint64_t run_plain_loop(struct kernel *k, const void *headers)
 {
-	struct forwarder plain = { .memory = k->umem };
+	struct forwarder plain = { .memory = k->umem, .headers = headers };
 
 	bind_prod(&plain.fill, &k->fill);
 	bind_prod(&plain.tx, &k->tx);
@@ -101,7 +104,9 @@ static uint64_t run_plain_loop(struct kernel *k)
 	plain.fill.cached_prod = RING;
 	while (k->handed < k->queries->count) {
 		receive(k);
+		k->loop_ns -= now_ns();
 		plain_turn(&plain);
+		k->loop_ns += now_ns();
 		transmit(k);
 	}
 	return k->sent;

@@ -14,6 +14,8 @@
 #include <xdp/xsk.h>
 
 #define BURST 64u
+#define OUTER_LEN 58u	/* Ethernet, IPv4, UDP and GUE. */
+#define ADDED_LEN (OUTER_LEN - 14u)
 
 struct forwarder {
 	struct xsk_umem *umem;
@@ -23,6 +25,8 @@ struct forwarder {
 	struct xsk_ring_cons rx;
 	struct xsk_ring_prod tx;
 	void *memory;
+	/* If set, these OUTER_LEN bytes replace each frame's Ethernet header. */
+	const void *headers;
 	uint32_t outstanding;	/* The number of frames submitted to TX and not yet completed. */
 };
 
@@ -84,13 +88,16 @@ static __attribute__((noipa)) uint32_t plain_turn(struct forwarder *f)
 	while (xsk_ring_prod__reserve(&f->tx, count, &to) != count)
 		complete(f);
 	for (uint32_t i = 0; i < count; i++) {
-		const struct xdp_desc *in = xsk_ring_cons__rx_desc(&f->rx, from + i);
+		struct xdp_desc frame = *xsk_ring_cons__rx_desc(&f->rx, from + i);
 
-		swap_macs(xsk_umem__get_data(f->memory, in->addr));
-		*xsk_ring_prod__tx_desc(&f->tx, to + i) = (struct xdp_desc){
-			.addr = in->addr,
-			.len = in->len,
-		};
+		if (f->headers) {
+			frame.addr -= ADDED_LEN;
+			frame.len += ADDED_LEN;
+			memcpy(xsk_umem__get_data(f->memory, frame.addr), f->headers, OUTER_LEN);
+		} else {
+			swap_macs(xsk_umem__get_data(f->memory, frame.addr));
+		}
+		*xsk_ring_prod__tx_desc(&f->tx, to + i) = frame;
 	}
 	xsk_ring_prod__submit(&f->tx, count);
 	xsk_ring_cons__release(&f->rx, count);

@@ -101,5 +101,8 @@ def comparison(row: Row) -> tuple[Any, ...]:
 def cells(name: str, row: Row) -> tuple[str, ...]:
     """Returns the cells of one table row, in the order of `COLUMNS`."""
     peer = display_name(str(row["peer"])) if row.get("peer") else ""
-    ours, theirs, ratio, low, high = map(short, comparison(row))
-    return name, ours, str(row.get("unit", "")), peer, theirs, ratio, low and f"{low} to {high}"
+    figures, unit = comparison(row), str(row.get("unit", ""))
+    if budget := row.get("budget_ns"):
+        unit += f" ({100 * figures[0] / budget:.0f} % of {budget:.0f} ns)"
+    ours, theirs, ratio, low, high = map(short, figures)
+    return name, ours, unit, peer, theirs, ratio, low and f"{low} to {high}"

@@ -111,27 +111,49 @@ PACKETS: Final = Section(
 )
 FORWARDING: Final = Section(
     "Forwarding over a veth",
+    "backlog",
+    {
+        name: {"forwarder": ours, "peer": peer}
+        for name, ours, peer in (
+            ("XDP program, compared with DPDK", "ours-xdp", "testpmd"),
+            ("XDP program, VXLAN", "ours-xdp-vxlan", "kernel-vxlan"),
+            ("XDP program, IPv6 compared with IPv4", "ours-xdp-ipv6", "ours-xdp"),
+            ("AF_XDP loop, compared with DPDK", "ours-xsk", "testpmd"),
+            ("AF_XDP loop, compared with plain C", "ours-xsk", "xdpsock-like"),
+            ("AF_XDP loop behind a bare redirect", "ours-xsk-alone", "testpmd"),
+            ("AF_XDP loop, VXLAN", "ours-xsk-vxlan", "kernel-vxlan"),
+            ("AF_XDP loop, IPv6 compared with IPv4", "ours-xsk-ipv6", "ours-xsk"),
+        )
+    },
+    "A lower ratio is better. One core receives a backlog of 1,000 frames and then forwards it, so "
+    "no sender limits the result. Ours looks up each frame among a million sessions and "
+    "encapsulates it; testpmd and plain C only swap the MAC addresses. The IPv6 lines use IPv6 for "
+    "the clients and the tunnel.\n\n"
+    "A veth has no zero-copy mode. The loop's time includes the XDP program, which must look up "
+    "each frame to keep the host's own traffic out of the loop. The bare redirect skips that "
+    "lookup, as testpmd does; an agent never runs that way.",
+)
+LOOP: Final = Section(
+    "The AF_XDP loop alone",
+    "loop",
+    {
+        f"{entries:,} sessions": {"entries": entries}
+        for entries in (1_000, 100_000, MILLION, 10 * MILLION)
+    },
+    "A lower figure is better. The loop runs on rings in memory, without the driver and the XDP "
+    "program. The other loop only copies the outer headers. A minimal frame takes 67 ns at "
+    "10 Gbit/s. The table has small pages, as in an agent, but the frames are in the core's own "
+    "cache, which a NIC's are not.",
+)
+STEADY: Final = Section(
+    "Forwarding under a steady load",
     "forward",
     {
         "XDP program": _forwarder("ours-xdp", "xdp-macswap"),
-        "XDP program, VXLAN": _forwarder("ours-xdp-vxlan", "kernel-vxlan"),
-        "XDP program, IPv6 compared with IPv4": _forwarder("ours-xdp-ipv6", "ours-xdp"),
-        "AF_XDP loop, compared with DPDK": _forwarder("ours-xsk-loop", "testpmd"),
-        "AF_XDP loop, compared with plain C": _forwarder("ours-xsk-loop", "xdpsock-like"),
-        "AF_XDP loop behind a bare redirect": _forwarder("ours-xsk-alone", "testpmd"),
-        "AF_XDP loop, VXLAN": _forwarder("ours-xsk-vxlan", "kernel-vxlan-rps"),
-        "AF_XDP loop, IPv6 compared with IPv4": _forwarder("ours-xsk-ipv6", "ours-xsk"),
+        "AF_XDP loop": _forwarder("ours-xsk-loop", "testpmd"),
     },
-    "A higher ratio is better. Ours looks up each frame among a million sessions and encapsulates "
-    "it; testpmd and plain C only swap the MAC addresses. The IPv6 lines use IPv6 for the clients "
-    "and the tunnel.\n\n"
-    "A veth has no zero-copy mode, and runs the XDP program on the sender's core. That core limits "
-    "the AF_XDP loop too, because the XDP program must look up each frame to keep the host's own "
-    "traffic out of the loop. The bare redirect skips that lookup, as testpmd does; an agent never "
-    "runs that way.\n\n"
-    "The rounds differ because each virtual CPU switches between a fast and a slow state within "
-    "seconds. The result file shows that for each round: `yardstick_us` is the time of a fixed "
-    "workload.",
+    "A higher ratio is better. A veth runs the XDP program on the sender's core, so that core "
+    "limits all four rates. The result file also counts lost frames, with one queue and with two.",
 )
 PLANES: Final = Section(
     "CPU time of the two planes",
@@ -156,7 +178,7 @@ FORMATS: Final = Section(
             ("gue-ipv6", "GUE over IPv6"),
         )
     },
-    "A higher ratio is better. The set-up is that of [forwarding](#forwarding-over-a-veth).",
+    "A higher ratio is better. The set-up is the [steady load](#forwarding-under-a-steady-load).",
 )
 GOSSIP: Final = Section(
     "Gossip",
@@ -232,4 +254,15 @@ PYTHON: Final = Section(
     "[take the stack](../python.md#differences-from-an-ordinary-socket). At 1,000 a second, "
     "both sides also pay for the veth's copy of each request, and for waking the NAPI thread.",
 )
-SECTIONS: Final = (OWN_TRAFFIC, PACKETS, FORWARDING, PLANES, FORMATS, GOSSIP, LOOKUPS, PYTHON)
+SECTIONS: Final = (
+    OWN_TRAFFIC,
+    PACKETS,
+    FORWARDING,
+    LOOP,
+    STEADY,
+    PLANES,
+    FORMATS,
+    GOSSIP,
+    LOOKUPS,
+    PYTHON,
+)

@@ -118,16 +118,20 @@ class Forwarder:
 
 
 @contextmanager
-def macswap(setting: Setting) -> Iterator[Running]:
-    """Runs a trivial XDP program that swaps the MAC addresses and returns XDP_TX."""
+def _trivial(program: str, setting: Setting) -> Iterator[Running]:
+    """Runs an XDP program of bpf/traffic.bpf.c."""
     world = setting.world
     index = world.call(HOST, socket.if_nametoindex, HOST_DEVICE)
-    attach = programs.attached(setting.traffic.program_fd("bench_macswap"), index)
+    attach = programs.attached(setting.traffic.program_fd(program), index)
     world.call(HOST, attach.__enter__)
     try:
         yield Running()
     finally:
         attach.__exit__(None, None, None)
+
+
+macswap: Final[Start] = partial(_trivial, "bench_macswap")
+dropping: Final[Start] = partial(_trivial, "bench_drop")
 
 
 @contextmanager
@@ -280,6 +284,7 @@ def ours(
             stack.callback(world.call, HOST, plane.detach)
             fill(plane, setting.sessions, family)
             plane.maps.heartbeat(time.monotonic_ns() + HEARTBEAT_AHEAD_NS)
+            plane.maps.hand_off.switch(True)  # As with the file that `init` writes.
             plane.program_config.set_tracked(world.call(HOST, netlink.tracked_connections) > 0)
             world.call(HOST, _attach, plane, setting.cpus or (setting.cpu,))
             dropped = [name for name, action in VERDICTS.items() if action == "drop"]

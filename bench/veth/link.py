@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import random
 import socket
 import struct
 import time
@@ -36,6 +37,7 @@ LINK_MTU: Final = 1600
 DRAIN_S: Final = 0.2
 
 EXPECTED: Final = struct.Struct("<6sH4s")  # struct expected
+BACKLOG: Final = struct.Struct("<QQ")  # struct backlog
 PER_CPU: Final = struct.Struct("<Q")
 
 
@@ -56,6 +58,23 @@ def make_frame(family: int = 4) -> tuple[bytes, int]:
     ip = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 40, 0, 0, 64, 6, 0, bytes(4), VIP.packed)
     frame = HOST_MAC + SENDER_MAC + b"\x08\x00" + ip + tcp
     return frame.ljust(programs.FRAME_BYTES, b"\0"), sum(struct.unpack("!10H", ip))
+
+
+def strays(count: int, sessions: int, seed: int, family: int = 4) -> list[bytes]:
+    """Returns segments of random sessions. None of them looks like a retransmission."""
+    template, ip_sum = make_frame(family)
+    frame, frames, chance = bytearray(template), [], random.Random(seed)
+    client_at, tcp_at = (26, 34) if family == 4 else (34, 54)
+    for number in range(count):
+        client, port = divmod(chance.randrange(sessions), PORTS_PER_CLIENT)
+        client += int(FIRST_CLIENT)
+        struct.pack_into("!I", frame, client_at, client)
+        struct.pack_into("!H", frame, tcp_at, FIRST_PORT + port)
+        struct.pack_into("<II", frame, tcp_at + 4, number, number)
+        if family == 4:
+            struct.pack_into("!H", frame, 24, -(ip_sum + client) % 0xFFFF)
+        frames.append(bytes(frame))
+    return frames
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +169,15 @@ class Link:
             values = self._traffic.maps["sunk"].lookup(which.to_bytes(4, "little"), size)
             sunk.append(sum(value for (value,) in PER_CPU.iter_unpack(values or b"")))
         return Counts(at_s, cpu_s, sent, *sunk)
+
+    def expect(self, frames: int) -> None:
+        """Makes the sink record the time at which this many further frames have come back."""
+        self._traffic.maps["backlog"].update(bytes(4), BACKLOG.pack(frames, 0))
+
+    def completed_at_ns(self) -> int:
+        """Returns that time on the monotonic clock, or 0 while frames are missing."""
+        value = self._traffic.maps["backlog"].lookup(bytes(4), BACKLOG.size)
+        return int(BACKLOG.unpack(value or b"")[1])
 
     @contextmanager
     def sending(self, rate_pps: float | None) -> Iterator[None]:

@@ -9,9 +9,7 @@ result is therefore the time spent in those calls, plus the CPU time of the AF_X
 from __future__ import annotations
 
 import os
-import random
 import socket
-import struct
 import time
 from dataclasses import dataclass
 from typing import Any, Final
@@ -19,16 +17,7 @@ from typing import Any, Final
 from bench.harness.machine import interleaved_order, paired
 from bench.harness.world import World
 from bench.veth.forwarders import Forwarder, tunnelling
-from bench.veth.link import (
-    DRAIN_S,
-    FIRST_CLIENT,
-    FIRST_PORT,
-    HOST,
-    PORTS_PER_CLIENT,
-    SENDER,
-    SENDER_DEVICE,
-    make_frame,
-)
+from bench.veth.link import DRAIN_S, HOST, SENDER, SENDER_DEVICE, strays
 from bench.veth.rounds import Bench
 from bench.veth.rounds import Effort as LinkEffort
 
@@ -48,18 +37,6 @@ class Effort:
 
 
 QUICK: Final = Effort(rounds=1, window_s=0.1, sessions=1 << 12, rates=(1_000,))
-
-
-def strays(count: int, sessions: int, seed: int) -> list[bytes]:
-    """Returns segments of random sessions. None of them looks like a retransmission."""
-    frame, frames, chance = bytearray(make_frame()[0]), [], random.Random(seed)
-    for number in range(count):
-        client, port = divmod(chance.randrange(sessions), PORTS_PER_CLIENT)
-        struct.pack_into("!I", frame, 26, int(FIRST_CLIENT) + client)
-        struct.pack_into("!H", frame, 34, FIRST_PORT + port)
-        struct.pack_into("<II", frame, 38, number, number)
-        frames.append(bytes(frame))
-    return frames
 
 
 def send_paced(sender: socket.socket, frames: list[bytes], rate: int) -> int:

@@ -48,13 +48,16 @@ class Effort:
     """
 
     rounds: int = 31
+    backlog_rounds: int = 101
     window_s: float = 0.15
     warm_up_s: float = 0.03
     paced_s: float = 1.0
     sessions: int = 1 << 20
 
 
-QUICK: Final = Effort(rounds=1, window_s=0.1, warm_up_s=0.0, paced_s=0.2, sessions=1 << 12)
+QUICK: Final = Effort(
+    rounds=1, backlog_rounds=1, window_s=0.1, warm_up_s=0.0, paced_s=0.2, sessions=1 << 12
+)
 
 
 @dataclass(slots=True)
@@ -122,8 +125,8 @@ class Bench:
         self.setting = Setting(world, traffic[0], cpus[-1], effort.sessions, tuple(senders))
 
     @contextmanager
-    def running(self, forwarder: Forwarder) -> Iterator[Running]:
-        """Creates a new link, starts the forwarder on it, and waits until it forwards."""
+    def running(self, forwarder: Forwarder, *, forwards: bool = True) -> Iterator[Running]:
+        """Creates a new link, starts the forwarder on it, and waits for a frame if it forwards."""
         with (
             self.link.up(
                 forwarder.sink,
@@ -134,8 +137,9 @@ class Bench:
             ),
             forwarder.start(self.setting) as running,
         ):
-            with resumed(running), self.link.sending(FIRST_PPS):
-                self._wait_for_frames(running)
+            if forwards:
+                with resumed(running), self.link.sending(FIRST_PPS):
+                    self._wait_for_frames(running)
             yield running
 
     def _wait_for_frames(self, running: Running) -> None:

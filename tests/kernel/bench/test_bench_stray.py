@@ -9,7 +9,8 @@ import pytest
 from bench.harness import result_file
 from bench.packet import host_packets, stray, xdp
 from bench.page.sections import PACKETS
-from bench.veth import planes
+from bench.table import loop
+from bench.veth import backlog, planes, rounds
 from tests.kernel.bench.leftovers import stale_resources
 
 WHATS = [stray.SYN, stray.SEGMENT, stray.HASH]
@@ -50,6 +51,22 @@ def test_packets_of_a_busy_host_are_compared_with_a_stray(rows: list[dict[str, A
 def test_planes_are_compared_by_cpu_time() -> None:
     (row,) = planes.run(1, planes.QUICK)  # This raises an error if a plane loses frames.
     assert row["ratio"] == pytest.approx(row["value"] / row["theirs"], rel=0.05)
+
+
+@pytest.mark.full
+def test_backlog_is_drained_by_a_loop_but_not_by_the_xdp_program() -> None:
+    rows = backlog.run(1, rounds.QUICK)  # This raises an error if a frame does not come back.
+    assert tuple((row["forwarder"], row["peer"]) for row in rows) == backlog.COMPARISONS
+    draining = {row["forwarder"]: row.get("draining_ns") for row in rows}
+    assert draining["ours-xdp-ipv6"] == 0 < draining["ours-xsk-ipv6"]
+    assert os.sched_getscheduler(0) == os.SCHED_OTHER
+    assert stale_resources(os.getpid()) == []
+
+
+def test_loop_in_memory_is_compared_with_a_header_copy() -> None:
+    row = loop.measure(1000, 1)  # This raises an error if a frame is not forwarded.
+    assert len(row["samples"]) == len(row["theirs_samples"]) > 1
+    assert min(row["min"], row["theirs_min"]) > 0
 
 
 def test_page_names_only_packets_that_are_measured(rows: list[dict[str, Any]]) -> None:
