@@ -143,7 +143,8 @@ LOOP: Final = Section(
     "A lower figure is better. The loop runs on rings in memory, without the driver and the XDP "
     "program. The other loop only copies the outer headers. A minimal frame takes 67 ns at "
     "10 Gbit/s. The table has small pages, as in an agent, but the frames are in the core's own "
-    "cache, which a NIC's are not.",
+    "cache, which a NIC's are not. A shared virtual CPU may run one size at half the speed of the "
+    "next.",
 )
 STEADY: Final = Section(
     "Forwarding under a steady load",
