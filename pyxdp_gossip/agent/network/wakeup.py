@@ -27,7 +27,7 @@ class GossipWakeup:
             ring = loaded.maps["calls"]
             self._ring = EventRing(ring.fd, ring.max_entries)
             self._deferred_count = memoryview(loaded.maps["quiet"].memory())[: len(ZERO_COUNT)]
-            self._fileno = loaded.maps["calls"].fd
+            self._fileno = ring.fd
             gossip.attach_filter(loaded.program_fd(PROGRAM))
             self._stack = stack.pop_all()
 

@@ -103,12 +103,12 @@ class XskControl:
         self._config.set_forwarding(self.mode)
 
     def follow_guest(self, uplink: Uplink) -> bool | None:
-        """Lends the interface to a program that opens AF_XDP sockets, or takes it back.
+        """Releases the queues for a program that opens AF_XDP sockets, or binds them again.
 
         afxdp/guest.py describes the protocol.
 
         Returns:
-            True if the queues were lent, False if they were taken back, and otherwise None.
+            True if a guest has taken the queues, False if it has released them, and else None.
         """
         if self._guest is None:
             return self.lend(uplink) or None
