@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Warns when an interface gets RX queues that no socket serves, as after `ethtool -L`."""
+"""Warns about RX queues that no socket serves, as after `ethtool -L`, or that cannot send."""
 
 from __future__ import annotations
 
@@ -10,6 +10,16 @@ from contextlib import suppress
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.loop_waiter import CHECK_INTERVAL_S
 from pyxdp_gossip.errors import HostError
+
+
+def warn_if_receive_only(link: netlink.Link, queue: int) -> None:
+    """Warns if the kernel would ignore what a socket in copy mode sends on a queue."""
+    if queue >= (count := netlink.stack_tx_queues(link) or link.tx_queues):
+        warnings.warn(
+            f"{link.name} has no TX queue {queue}, so this socket can only receive; to send, use "
+            f"a queue in 0..{count - 1}",
+            RuntimeWarning, 4,
+        )  # fmt: skip
 
 
 class QueueWatch:

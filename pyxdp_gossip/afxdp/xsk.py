@@ -41,7 +41,7 @@ from pyxdp_gossip.afxdp.multi_buffer import (
 )
 from pyxdp_gossip.afxdp.open_mode import choose_mode, frames_for_host
 from pyxdp_gossip.afxdp.packet_io import PacketIo
-from pyxdp_gossip.afxdp.queue_watch import QueueWatch
+from pyxdp_gossip.afxdp.queue_watch import QueueWatch, warn_if_receive_only
 from pyxdp_gossip.afxdp.receive_path import ReceivePath, SocketMap
 from pyxdp_gossip.afxdp.umem import (
     HINTS,
@@ -318,6 +318,8 @@ class XskSocket(PacketIo, Closing):
             if path:
                 socket._path = path.__enter__()
                 socket.register(path.xskmap)
+            if socket.mode != "zero-copy":
+                warn_if_receive_only(link, queue)
         except BaseException:
             socket.close()
             raise

@@ -38,6 +38,7 @@ from pyxdp_gossip.netlink.interfaces import (
     private_flags,
     queues,
     rx_ring_size,
+    stack_tx_queues,
     xdp_ports,
 )
 from pyxdp_gossip.netlink.monitor import NetlinkMonitor
@@ -100,6 +101,7 @@ __all__ = [
     "resolve",
     "ruleset_version",
     "rx_ring_size",
+    "stack_tx_queues",
     "tracked_connections",
     "xdp_ports",
 ]

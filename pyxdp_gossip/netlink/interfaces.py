@@ -14,6 +14,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from ipaddress import ip_address
+from pathlib import Path
 from typing import NamedTuple, TypedDict
 
 from pyxdp_gossip.errors import HostError
@@ -114,9 +115,8 @@ class Link:
         up: Whether the interface is administratively up and has carrier.
         kind: The kind of a virtual link ("veth", "bridge"), otherwise the driver's name
             ("virtio_net", "ice"), or None if neither is known.
-        rx_queues: The number of RX queues in use, excluding queues reserved for an XDP program.
-        tx_queues: The number of TX queues in use, excluding queues reserved for an XDP program. In
-            copy mode, an AF_XDP socket can only send on the queues that are counted here.
+        rx_queues: The number of RX queues in use, as ethtool reports it.
+        tx_queues: The same for TX queues. See also `stack_tx_queues`.
         max_queues: The driver's maximum number of RX and of TX queues, or 0 if it is unknown.
         vrf: The index of the VRF device whose routes apply to the interface, or 0.
         vlan: The tag of a VLAN device, or None.
@@ -285,6 +285,24 @@ def queues(device: Link) -> tuple[int, int] | None:
         return None
     rx_channels, tx_channels, _ = _channels(device.name)
     return rx_channels or device.rx_queues, tx_channels or device.tx_queues
+
+
+def stack_tx_queues(device: Link) -> int | None:
+    """Returns on how many queues the stack, and so an AF_XDP socket in copy mode, can send.
+
+    virtio_net adds queue pairs for an XDP program. ethtool counts them and they receive, but only
+    XDP_TX sends on them (virtnet_xdp_set()). A socket there binds, and then silently sends nothing
+    (__xsk_generic_xmit()). Before Linux 6.8, only sysfs has the real number.
+
+    Returns None if sysfs lacks the device, as it does if it belongs to another network namespace.
+    """
+    folder = Path("/sys/class/net", device.name)
+    try:
+        if (folder / "address").read_text().strip() != device.mac.hex(":"):
+            return None
+        return sum(name.startswith("tx-") for name in os.listdir(folder / "queues"))
+    except OSError:
+        return None
 
 
 def current_mtu(device: Link) -> int:

@@ -303,7 +303,11 @@ def _wait_healthy(server: Server, command: str = STATUS) -> None:
             and all(one["code"] == "clock" for one in status["pop_problems"])
         )
 
-    wait_for(is_healthy, f"{server}: a healthy POP", timeout_s=TIMEOUT_S, poll_s=POLL_S)
+    try:
+        wait_for(is_healthy, f"{server}: a healthy POP", timeout_s=TIMEOUT_S, poll_s=POLL_S)
+    except AssertionError as error:
+        shown = server.attempt(command)
+        raise AssertionError(f"{error}\n{shown.stdout}{shown.stderr}") from None
 
 
 def _invocation(server: Server) -> str:

@@ -151,8 +151,10 @@ class XskLoops:
         the host's own packets. `open` replaces them.
 
         Args:
-            queues: The number of queues that can both receive and send.
+            queues: The number of the device's pairs of an RX and a TX queue.
         """
+        if self._mode != "zero-copy":
+            queues = min(queues, netlink.stack_tx_queues(device) or queues)
         plan = plan_for(replace(device, mtu=netlink.current_mtu(device)), self._mode)
         if self.plane and self.plane.plan == plan:
             self.plane.interface = device.name

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests an agent in zero-copy mode on a NIC with as many queues as a large server has."""
+"""Tests an agent on a NIC with as many queues as a large server has."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 from tests.kernel.namespaces import Namespace
 from tests.vm.pair.world import PATIENCE_S, VIP, VIP_PORT, Host, deliver, single
 from tests.vm.remote import DEVICE
+from tests.waiting import wait_for
 
 QUEUES_MAX = 128
 CPUS = 2
@@ -24,6 +25,11 @@ for _ in range(3):
     with xg.Umem() as umem, xg.XskProgram("{DEVICE}") as program:
         program.add(socket := xg.XskSocket(umem, "{DEVICE}", 7, mode="zero-copy"))
         print(socket.mode)
+"""
+SEND_ON_EXTRA_QUEUE = f"""
+import sys, pyxdp_gossip as xg
+sys.stderr = sys.stdout
+xg.XskSocket.open("{DEVICE}", queue=3, mode="copy", receive=False).close()
 """
 
 
@@ -58,6 +64,23 @@ def test_each_queue_gets_a_zero_copy_socket_and_the_host_keeps_receiving(
         with client.run(socket.create_connection, (VIP, VIP_PORT), PATIENCE_S) as connection:
             deliver(connection, bytes(size))
     assert "no_af_xdp" not in host.ask("agent_log")
+    assert host.ask("stop_agent") == []
+
+
+def test_queues_that_only_xdp_can_send_on_get_no_loop_in_copy_mode(
+    guest: tuple[Host, Namespace],
+) -> None:
+    """A loop there would receive strays, and the kernel would never send them."""
+    host, _ = guest
+    host.run(f"ethtool -L {DEVICE} combined 3")
+    host.start([], mode="auto")
+    host.ask("ready")
+    wait_for(lambda: "RX queue count changed" in host.ask("agent_log"), "the added queues")
+    host.counters()  # The agent answers after the step that opens sockets.
+    assert host.ask("rx_queues") == 3 + CPUS
+    wait_for(lambda: len(host.ask("xdp_sockets")) >= 3, "the loops")
+    assert [one["queue"] for one in host.ask("xdp_sockets")] == [0, 1, 2]
+    assert "no TX queue 3" in host.ask("run", words=[sys.executable, "-c", SEND_ON_EXTRA_QUEUE])
     assert host.ask("stop_agent") == []
 
 
