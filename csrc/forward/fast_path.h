@@ -97,6 +97,20 @@ static inline struct xg_packet sent_packet(__u64 head, uint8_t family)
 	};
 }
 
+/* Works like xg_sum_for(). A TCP segment over IPv4 needs only its saved addresses, because the
+ * pattern has made all checks. */
+XG_INLINE int sum_for_matched(const struct xg_template *headers, const struct xg_frame *frame,
+			      const struct xg_packet *packet, __u64 addresses, bool is_tcp4,
+			      uint32_t *sum)
+{
+	if (!is_tcp4 || !(headers->flags & XG_TEMPLATE_SUM))
+		return xg_sum_for(headers, frame->data + XG_ETH_LEN, frame->data + frame->len,
+				  packet, sum);
+	*sum = xg_transport_sum4((__u32)addresses, addresses >> 32, XG_PROTO_TCP,
+				 packet->ip_len - XG_IPV4_LEN);
+	return 0;
+}
+
 /* Encapsulates the run's strays whose template has the given layout, and leaves the other frames to
  * the slow path. Returns the number of encapsulated frames. The last three arguments must be
  * compile-time constants. */
@@ -109,6 +123,7 @@ send_layout(const struct view view, struct xg_frame *frames, struct pipeline *pi
 	const uint32_t first = run->frame % XG_HALF_BURST;
 	const __u64 *metas = metas_of(half, run);
 	const uint8_t family = run->family;
+	const bool is_tcp4 = family == 4 && run->service->protocol == XG_PROTO_TCP;
 	uint32_t sent = 0;
 
 	for (uint32_t k = 0; k < run->count; k++) {
@@ -121,8 +136,8 @@ send_layout(const struct view view, struct xg_frame *frames, struct pipeline *pi
 		    xg_template_layout(headers) != XG_HEADER_LAYOUT(encapsulation, ipv6, l2_len) ||
 		    outer_len - l2_len + packet.ip_len > headers->mtu ||
 		    (encapsulation != XG_IPIP &&
-		     xg_sum_for(headers, frame->data + XG_ETH_LEN, frame->data + frame->len,
-				&packet, &inner_sum))) {
+		     sum_for_matched(headers, frame, &packet, half->matched.addresses[first + k],
+				     is_tcp4, &inner_sum))) {
 			leave_to_slow_path(frames, pipeline, half, run, k);
 			continue;
 		}

@@ -283,6 +283,16 @@ XG_INLINE int xg_has_checksum(const __u8 *l4, const void *end, __u8 protocol, __
 	       protocol == XG_PROTO_ICMPV6;
 }
 
+/* Returns the sum of an IPv4 packet with TCP or UDP: the complement of its pseudo-header's.
+ * The addresses are added before their bytes are swapped (RFC 1071, section 2 (B)). */
+XG_INLINE __u32 xg_transport_sum4(__u32 source_be, __u32 destination_be, __u8 protocol,
+				  __u32 l4_len)
+{
+	const __u64 both = (__u64)source_be + destination_be;
+
+	return (__u16)~xg_fold(xg_sum_of_word((__u32)(both + (both >> 32))) + l4_len + protocol);
+}
+
 XG_INLINE int xg_inner_sum4(const struct xg_ipv4 *ip, const void *l4, const void *end,
 			    __u32 l4_len, __u32 *sum)
 {
@@ -294,8 +304,7 @@ XG_INLINE int xg_inner_sum4(const struct xg_ipv4 *ip, const void *l4, const void
 	if (ip->protocol == XG_PROTO_ICMP)
 		*sum = 0;
 	else
-		*sum = (__u16)~xg_fold(xg_sum_of_word(ip->source_be) + l4_len + ip->protocol +
-				       xg_sum_of_word(ip->destination_be));
+		*sum = xg_transport_sum4(ip->source_be, ip->destination_be, ip->protocol, l4_len);
 	return 0;
 }
 
