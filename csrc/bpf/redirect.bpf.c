@@ -26,6 +26,8 @@
  *    queries. It decapsulates a client's packet if the session is local, and otherwise floods it
  *    once or drops it.
  *
+ * Most TCP segments take a shortcut through these stages (lib/header_prediction.h).
+ *
  * Each stage returns a verdict (packet/stats.h). Only the entry point, xg_redirect(), turns the
  * verdict into an XDP action. docs/decision-table.md lists every rule with its reason.
  *
@@ -53,6 +55,7 @@
 #include "bpf/lib/flood.h"
 #include "bpf/lib/from_peer.h"
 #include "bpf/lib/hand_off.h"
+#include "bpf/lib/header_prediction.h"
 #include "bpf/lib/multi_buffer.h"
 #include "bpf/lib/portless.h"
 #include "bpf/lib/quic.h"
@@ -115,19 +118,6 @@ static __always_inline void claim_if_needed(const struct xg_packet *packet, __u1
 		notify_claim(packet, slot, sock_state, 0);
 }
 
-/*
- * Returns whether another active host owns the session, and a header template for it exists.
- *
- * The callers skip the socket lookup for such a session, because the lookup costs more than all
- * other steps together. They still do the lookup if this host has passed a packet that could have
- * opened the session here. Skipping is safe: if the session is local after all, its supposed owner
- * floods the packet, which brings it back here.
- */
-static __always_inline int is_reachable_elsewhere(int decision, const struct found *found)
-{
-	return xg_is_elsewhere(decision, found->meta) && found->template_index != XG_NO_TEMPLATE;
-}
-
 /* Passes a datagram that may open a session here. */
 static __always_inline int open_datagram_session(const struct xg_packet *packet,
 						 const struct xg_service *service, __u64 hash)
@@ -154,6 +144,7 @@ static __always_inline int classify_segment(struct xdp_md *ctx, const struct xg_
 					    const struct xg_service *service,
 					    const struct found *found, int decision)
 {
+	struct flow_slot *slot = flow_slot_of(found->hash);
 	int sock_state, has_path_to_owner;
 
 	if (decision == XG_DECIDE_FORWARD_SYN)
@@ -165,10 +156,10 @@ static __always_inline int classify_segment(struct xdp_md *ctx, const struct xg_
 			record_syn(packet, found->hash);
 		return decision;
 	}
-	if (is_marked_open(packet, found->hash, decision))
+	if (is_marked_open(packet, slot, found->hash, decision))
 		return xg_decide_local(decision);
 	has_path_to_owner = is_reachable_elsewhere(decision, found);
-	if (has_path_to_owner && !is_maybe_local(found->hash))
+	if (has_path_to_owner && !is_maybe_local_in(slot, found->hash))
 		return XG_COUNT_stray_forwarded;
 	sock_state = lookup_socket_noinline(ctx, packet);
 	if ((sock_state & ~XG_SOCK_OPENING) == XG_SOCK_NONE)
@@ -302,12 +293,7 @@ static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packe
 	struct xg_config *cfg = the_config();
 	int decision, verdict;
 
-	/* Prefetch the session's flow slot and retransmission entry along with its table bucket, so
-	 * that the three CPU cache misses overlap. */
-	hash_and_prefetch(packet, service->slot, found);
-	prefetch_lines(flow_slot_of(found->hash), sizeof(struct flow_slot));
-	prefetch_lines(retransmit_slot(found->hash, 0), sizeof(__u64));
-	find_session(packet, service->slot, found);
+	find_flow(packet, service->slot, found);
 	if (!cfg)
 		return XG_COUNT_passed_unparsed;
 
@@ -441,8 +427,9 @@ struct {
 SEC(XG_XDP_WITH_KFUNCS)
 int xg_redirect(struct xdp_md *ctx)
 {
-	int verdict = handle(ctx), action;
+	int verdict = predict_from_router(ctx), action;
 
+	verdict = verdict == UNPREDICTED ? handle(ctx) : with_one_tag(ctx, XG_ETH_LEN, verdict);
 	if (verdict == REDIRECTED)
 		return XDP_REDIRECT;
 	if (verdict == LEFT_TO_FILTER)

@@ -182,18 +182,18 @@ static inline int xg_receive_decapsulate(const struct xg_forwarder *forwarder,
 {
 	int ecn = xg_combine_ecn(inner->tos, outer->tos);
 	uint32_t outer_len = (uint32_t)inner->l3_offset - outer->l3_offset;
-	uint8_t l2[XG_L2_MAX];
+	struct xg_l2 l2;
 
 	xg_trace_ecn(forwarder, inner, ecn);
 	if (ecn < 0)
 		return XG_COUNT_tunnel_ecn_dropped;
 	if (frame->len < XG_L2_MAX || frame->len < outer_len)
 		return XG_COUNT_tunnel_malformed;
-	memcpy(l2, frame->data, XG_L2_MAX);
+	memcpy(&l2, frame->data, sizeof(l2));
 	frame->data += outer_len;
 	frame->len -= outer_len;
 	frame->headroom += outer_len;
-	return xg_finish_decap(frame->data, frame->data + frame->len, l2, outer->l3_offset,
+	return xg_finish_decap(frame->data, frame->data + frame->len, &l2, outer->l3_offset,
 			       forwarder->receiver->mac, inner, ecn, verdict);
 }
 

@@ -101,34 +101,51 @@ XG_INLINE void xg_set_ecn4(struct xg_ipv4 *ip, __u8 ecn)
 	ip->check_be = XG_BE16((__u16)~xg_fold(sum));
 }
 
+/* The addresses and VLAN tags of a frame. They are words, because BPF would copy single bytes. */
+struct xg_l2 {
+	__u32 macs[3];
+	__u32 tags[XG_VLAN_TAGS];
+} XG_UNALIGNED;
+
+struct xg_mac {
+	__u16 words[3];
+} XG_UNALIGNED;
+
 /*
  * Completes a decapsulated frame. Returns `verdict`, or the verdict for a failure.
  *
  * `data` points to `l2_len` free bytes, followed by the inner packet. The function fills the free
- * bytes with the Ethernet header and VLAN tags from `l2`, a buffer of XG_L2_MAX bytes. It sets the
- * destination address to `mac`, unless `mac` is all zeros. It also updates the inner ECN field.
+ * bytes with the addresses and VLAN tags from `l2`. It sets the destination address to `own_mac`,
+ * unless that is all zeros. It also updates the inner ECN field.
  */
-XG_INLINE int xg_finish_decap(void *data, const void *end, __u8 *l2, __u32 l2_len,
-			      const __u8 *mac, const struct xg_packet *inner, int ecn, int verdict)
+XG_INLINE int xg_finish_decap(void *data, const void *end, const struct xg_l2 *l2, __u32 l2_len,
+			      const __u8 *own_mac, const struct xg_packet *inner, int ecn,
+			      int verdict)
 {
+	const __u16 ethertype_be =
+		inner->family == 4 ? XG_BE16(XG_ETHERTYPE_IPV4) : XG_BE16(XG_ETHERTYPE_IPV6);
+	const struct xg_mac mac = *(const struct xg_mac *)own_mac;
+	struct xg_vlan *vlans = data + XG_ETH_LEN;
+	struct xg_l2 *to = data;
+
 	/* Copying the Ethernet header and its VLAN tags needs at most XG_L2_MAX bytes. The bounds
 	 * check does not also require room for the IP and transport headers, because a last
 	 * fragment may be shorter than any unfragmented packet. */
 	if (data + XG_L2_MAX > end)
 		return XG_COUNT_tunnel_malformed;
-	if (mac[0] | mac[1] | mac[2] | mac[3] | mac[4] | mac[5])
-		__builtin_memcpy(l2, mac, 6);
-	__u16 ethertype_be = XG_BE16(inner->family == 4 ? XG_ETHERTYPE_IPV4 : XG_ETHERTYPE_IPV6);
-
+	for (int i = 0; i < 3; i++)
+		to->macs[i] = l2->macs[i];
+	if (mac.words[0] | mac.words[1] | mac.words[2])
+		*(struct xg_mac *)data = mac;
 	if (l2_len == XG_ETH_LEN) {
-		__builtin_memcpy(l2 + 12, &ethertype_be, 2);
-		__builtin_memcpy(data, l2, 14);
+		((struct xg_eth *)data)->ethertype_be = ethertype_be;
 	} else if (l2_len == XG_ETH_LEN + XG_VLAN_LEN) {
-		__builtin_memcpy(l2 + 16, &ethertype_be, 2);
-		__builtin_memcpy(data, l2, 18);
+		to->tags[0] = l2->tags[0];
+		vlans[0].ethertype_be = ethertype_be;
 	} else if (l2_len == XG_L2_MAX) {
-		__builtin_memcpy(l2 + 20, &ethertype_be, 2);
-		__builtin_memcpy(data, l2, 22);
+		to->tags[0] = l2->tags[0];
+		to->tags[1] = l2->tags[1];
+		vlans[1].ethertype_be = ethertype_be;
 	} else {
 		return XG_COUNT_tunnel_malformed;
 	}

@@ -29,7 +29,7 @@ int before(struct xdp_md *ctx)
 
 	if (!service)
 		return XDP_ABORTED;
-	hash_and_prefetch(&packet, service->slot, &found);
+	found.hash = session_hash(&packet, service->slot);
 	find_session(&packet, service->slot, &found);
 	return bpf_map_update_elem(&looked_up, &zero, &found, BPF_ANY) ? XDP_ABORTED : XDP_PASS;
 }

@@ -73,14 +73,32 @@ static __always_inline void mark_nat(const struct xg_packet *packet, __u64 hash)
 		*(volatile __u64 *)at = (hash & SYN_TAG) | SYN_NAT | packet->seq;
 }
 
+static __always_inline int is_maybe_local_in(const struct flow_slot *slot, __u64 hash)
+{
+	__u64 entry;
+
+	if (!slot)
+		return 0;
+	entry = XG_LOAD64(&slot->accepted_syn);
+	return !((entry ^ hash) & SYN_TAG) && (entry & SYN_NAT) != SYN_PASS_FOR_RESET;
+}
+
 static __always_inline int is_maybe_local(__u64 hash)
 {
-	__u64 *at = accepted_syn_slot(hash), entry;
+	return is_maybe_local_in(flow_slot_of(hash), hash);
+}
 
-	if (!at)
-		return 0;
-	entry = *(volatile __u64 *)at;
-	return !((entry ^ hash) & SYN_TAG) && (entry & SYN_NAT) != SYN_PASS_FOR_RESET;
+/*
+ * Returns whether another active host owns the session, and a header template for it exists.
+ *
+ * The callers skip the socket lookup for such a session, because the lookup costs more than all
+ * other steps together. They still do the lookup if this host has passed a packet that could have
+ * opened the session here. Skipping is safe: if the session is local after all, its supposed owner
+ * floods the packet, which brings it back here.
+ */
+static __always_inline int is_reachable_elsewhere(int decision, const struct found *found)
+{
+	return xg_is_elsewhere(decision, found->meta) && found->template_index != XG_NO_TEMPLATE;
 }
 
 /* Marks a session as possibly local, so that its packets get a socket lookup even if another host
@@ -229,6 +247,7 @@ __noinline int find_hidden_session(struct xdp_md *ctx, const struct xg_packet *p
 	struct xg_config *cfg = the_config();
 	struct xg_service *service;
 	struct found found = {};
+	struct flow_slot *slot;
 	union open_mark mark;
 	int is_open;
 
@@ -237,12 +256,11 @@ __noinline int find_hidden_session(struct xdp_md *ctx, const struct xg_packet *p
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
 	if (!service || !has_hidden_sockets(service->slot, ctx->ingress_ifindex))
 		return otherwise;
-	hash_and_prefetch(packet, service->slot, &found);
-	if (follow_mark(packet, found.hash, &mark))
+	slot = find_flow(packet, service->slot, &found);
+	if (follow_mark(packet, slot, found.hash, &mark))
 		return XG_SOCK_ESTABLISHED;
 	if (matches_accepted_syn(ctx, packet, found.hash, XG_SOCK_NONE, 0))
 		return XG_SOCK_TRANSIENT;
-	find_session(packet, service->slot, &found);
 	if (!found.meta || xg_meta_owner(found.meta) != cfg->host)
 		return otherwise;
 	is_open = !(xg_meta_flags(found.meta) & XG_META_LINGER);

@@ -75,6 +75,14 @@ __noinline int is_periodic_check(const struct xg_packet *packet, __u32 slot, int
 	return is_known;
 }
 
+/* Returns whether note_arrival() has nothing to do for a packet that opens no session. */
+static __always_inline int has_noted_other_arrival(void)
+{
+	struct arrivals *all = the_arrivals();
+
+	return all && all->has_other;
+}
+
 /* Notes a packet from the router. The segments of local connections need not be noted. */
 static __always_inline void note_arrival(const struct xg_packet *packet, __u32 slot, int is_opening)
 {

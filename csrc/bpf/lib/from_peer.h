@@ -8,6 +8,7 @@
 #include "bpf/lib/accepted_syns.h"
 #include "bpf/lib/flood.h"
 #include "bpf/lib/hand_off.h"
+#include "bpf/lib/header_prediction.h"
 #include "bpf/lib/path_probes.h"
 #include "bpf/lib/portless.h"
 #include "bpf/lib/stray_tracking.h"
@@ -185,8 +186,6 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 	} else if (verdict != XG_TUNNEL_NEEDS_SOCKET) {
 		return verdict;
 	}
-	if (!tunnel->is_search && is_marked_stray(inner, slot, tunnel->host))
-		return XG_COUNT_delivered_stray;
 	sock_state = find_local_session(ctx, inner);
 	if (is_without_vip(service, sock_state))
 		sock_state = XG_SOCK_NONE;
@@ -316,6 +315,9 @@ static __always_inline int handle_from_peer(struct xdp_md *ctx, struct xg_config
 		record_probe(tunnel->host);
 		return reply_to_probe(ctx, packet, tunnel);
 	}
+	verdict = predict_from_peer(ctx, cfg, packet, tunnel);
+	if (verdict != UNPREDICTED)
+		return verdict;
 	verdict = handle_encapsulated(ctx, cfg, tunnel, packet);
 	if (verdict == NEW_CONNECTION) {
 		struct found found = {};

@@ -74,6 +74,13 @@ static __always_inline const struct generic_devices *the_generic_devices(void)
 	return bpf_map_lookup_elem(&generic_devices, &zero);
 }
 
+static __always_inline int has_generic_devices(void)
+{
+	const struct generic_devices *devices = the_generic_devices();
+
+	return devices && devices->indexes[0];
+}
+
 static __always_inline int is_listed(const __u32 indexes[XG_UPLINKS], __u32 ifindex)
 {
 	for (int i = 0; i < XG_UPLINKS; i++)

@@ -73,6 +73,44 @@ static __always_inline struct flow_slot *flow_slot_of(__u64 hash)
 	return bpf_map_lookup_elem(&flow_slots, &index);
 }
 
+static __always_inline struct flow_slot *prefetch_flow_slot(__u64 hash)
+{
+	struct flow_slot *slot = flow_slot_of(hash);
+
+	prefetch(slot);
+	return slot;
+}
+
+/* Looks up a session in the table, and returns its flow slot. The slot is fetched first, so that
+ * the two cache misses overlap. */
+static __always_inline struct flow_slot *find_flow(const struct xg_packet *packet, __u16 service,
+						   struct found *found)
+{
+	struct xg_table_header *header;
+	struct flow_slot *slot;
+	__u64 hash, meta, key[3];
+
+	if (packet->family == 4) {
+		header = table_header(4);
+		if (!header)
+			return NULL;
+		key[0] = key4_of(packet, service);
+		found->hash = hash = xg_hash4(header->hash_key, key[0]);
+		slot = prefetch_flow_slot(hash);
+		meta = lookup4(header, hash, key[0], 0);
+	} else {
+		header = table_header(6);
+		if (!header)
+			return NULL;
+		key6_of(packet, service, key);
+		found->hash = hash = xg_hash6(header->hash_key, key);
+		slot = prefetch_flow_slot(hash);
+		meta = lookup6(header, hash, key, 0);
+	}
+	accept_if_valid(found, meta);
+	return slot;
+}
+
 static __always_inline __u8 current_tick(void)
 {
 	return (__u8)(bpf_ktime_get_coarse_ns() >> 26);
@@ -145,10 +183,9 @@ static __always_inline void mark_closed(__u64 hash)
 
 /* Returns whether a segment continues a marked connection. If so, it advances the mark, and leaves
  * a copy in `mark`. */
-static __always_inline int follow_mark(const struct xg_packet *packet, __u64 hash,
-				       union open_mark *mark)
+static __always_inline int follow_mark(const struct xg_packet *packet, struct flow_slot *slot,
+				       __u64 hash, union open_mark *mark)
 {
-	struct flow_slot *slot = flow_slot_of(hash);
 	volatile __u64 *at;
 	__u16 ahead;
 
@@ -168,30 +205,27 @@ static __always_inline int follow_mark(const struct xg_packet *packet, __u64 has
 
 /* Returns whether a segment from the router may be passed without a socket lookup. `decision` is
  * the result of xg_decide(). */
-static __always_inline int is_marked_open(const struct xg_packet *packet, __u64 hash, int decision)
+static __always_inline int is_marked_open(const struct xg_packet *packet, struct flow_slot *slot,
+					  __u64 hash, int decision)
 {
 	union open_mark mark;
 
-	if (decision == XG_DECIDE_STRAY || !follow_mark(packet, hash, &mark))
+	if (decision == XG_DECIDE_STRAY || !follow_mark(packet, slot, hash, &mark))
 		return 0;
 	return decision == XG_DECIDE_OWN || (__u8)(current_tick() - mark.since) < MISSING_TICKS;
 }
 
 /* Returns whether a stray from the host `forwarder` may be delivered without a socket lookup, and
- * without recording it again. The function is global so that the verifier checks it once. */
-__noinline int is_marked_stray(const struct xg_packet *packet, __u16 slot, __u16 forwarder)
+ * without recording it again. */
+static __always_inline int is_marked_stray(const struct xg_packet *packet, __u16 service,
+					   __u16 forwarder, __u16 own_host)
 {
-	struct xg_config *cfg = the_config();
 	struct found found = {};
+	struct flow_slot *slot = find_flow(packet, service, &found);
 	union open_mark mark;
 
-	if (!cfg || !packet)
-		return 0;
-	hash_and_prefetch(packet, slot, &found);
-	if (!follow_mark(packet, found.hash, &mark) || mark.forwarder != forwarder)
-		return 0;
-	find_session(packet, slot, &found);
-	return found.meta && xg_meta_owner(found.meta) == cfg->host;
+	return follow_mark(packet, slot, found.hash, &mark) && mark.forwarder == forwarder &&
+	       found.meta && xg_meta_owner(found.meta) == own_host;
 }
 
 #endif

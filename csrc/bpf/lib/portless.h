@@ -76,7 +76,7 @@ static __always_inline int handle_icmp_error(struct xdp_md *ctx, struct xg_confi
 	struct found found = {};
 	int decision;
 
-	hash_and_prefetch(session, slot, &found);
+	found.hash = session_hash(session, slot);
 	/* Always probe both buckets. Otherwise the verifier of Linux 6.1 wrongly concludes, across
 	 * the call of find_kernel_session(), that the packet cannot be a stray, and removes that
 	 * branch. The golden packets in tests/vm/guest61 detect that verifier bug. The alternative,

@@ -48,50 +48,49 @@ union retransmits {
 	};
 };
 
+#define RETRANSMIT_WAYS 4
+
+/* One cache line of entries. A flow has several candidates, because two clients that shared one
+ * entry and retransmitted alternately would both go undetected. For the same reason, its pure ACKs
+ * (set 0) and its data (set 1) have separate entries. */
+struct retransmit_line {
+	__u64 sets[2][RETRANSMIT_WAYS];
+};
+
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
-	__uint(max_entries, XG_RECENT);
+	__uint(max_entries, XG_RECENT / (2 * RETRANSMIT_WAYS));
 	__type(key, __u32);
-	__type(value, __u64);
+	__type(value, struct retransmit_line);
 } retransmits SEC(".maps");
 
-/* Returns one of a flow's candidate entries. `offset` is 0 to 7, and the eight entries share one
- * cache line. */
-static __always_inline __u64 *retransmit_slot(__u64 hash, __u32 offset)
+static __always_inline struct retransmit_line *retransmit_line_of(__u64 hash)
 {
-	__u32 index = ((__u32)hash ^ offset) & (XG_RECENT - 1);
+	__u32 index = (__u32)hash % XG_RECENT / (2 * RETRANSMIT_WAYS);
 
 	return bpf_map_lookup_elem(&retransmits, &index);
 }
 
-#define RETRANSMIT_WAYS 4
-
-/* Returns the flow's entry, or else the oldest of four candidates. There are several candidates,
- * because two clients that shared one entry and retransmitted alternately would both go undetected.
- * For the same reason, a flow's data and its pure ACKs have separate entries. */
-static __always_inline __u64 *find_retransmit_slot(__u64 hash, int data, __u64 ticks)
+/* Returns the flow's entry in a set, or else an empty one, or else the oldest. The ages are
+ * compared without a branch, which the CPU could not predict. */
+static __always_inline volatile __u64 *find_retransmit_slot(volatile __u64 *set, __u64 hash,
+							    __u64 ticks)
 {
-	__u64 *oldest = NULL;
-	int oldest_age = -1;
+	__s64 oldest = 0;	/* The age, with the way in its low bits. */
 
 	for (__u32 way = 0; way < RETRANSMIT_WAYS; way++) {
-		__u64 *at = retransmit_slot(hash, way << 1 | data);
-		union retransmits seen;
-		int age;
+		union retransmits seen = { .word = set[way] };
+		__s64 difference, is_older;
 
-		if (!at)
-			return NULL;
-		seen.word = *(volatile __u64 *)at;
 		if (!seen.word || seen.flow == hash >> FLOW_SHIFT)
-			return at;
-		age = (__u16)(ticks - seen.at);
-		if (age > oldest_age) {
-			oldest_age = age;
-			oldest = at;
-		}
+			return &set[way];
+		difference = oldest - ((__u16)(ticks - seen.at) * RETRANSMIT_WAYS + way);
+		is_older = difference >> 63;
+		XG_BARRIER_VAR(is_older);
+		oldest -= difference & is_older;
 	}
-	return oldest;
+	return &set[XG_MASKED(oldest, RETRANSMIT_WAYS - 1)];
 }
 
 /* The time of the last liveness probe from another host's agent. Peers probe this host while they
@@ -148,31 +147,29 @@ static __always_inline int classify_retransmit(const struct xg_config *cfg,
 	return RETRANSMIT_FORWARD;
 }
 
-/* Records a segment that is about to be forwarded, chooses its path, and reports a retransmission
- * to the local agent. Returns an enum retransmit. The function is global so that the verifier
- * checks it once. */
-__noinline int track_retransmit(struct xdp_md *ctx, struct xg_packet *packet, __u64 hash,
-				__u16 slot)
-{
-	void *end = (void *)(long)ctx->data_end;
-	__u8 *header = (void *)(long)ctx->data;
-	struct xg_config *cfg = the_config();
-	__u32 segment, waited;
-	union retransmits seen, now = {};
-	__u64 ticks, *at;
-	int data;
+/* A retransmission after a timeout. `entry` is NULL for any other segment. */
+struct timeout {
+	volatile __u64 *entry;
+	union retransmits updated;	/* The entry's new value, which still has the old path. */
+	int has_data;
+};
 
-	if (!cfg || cfg->is_replay || !packet || packet->protocol != XG_PROTO_TCP)
-		return RETRANSMIT_FORWARD;
-	header += XG_MASKED(packet->l4_offset, 0x7ff) + XG_TCP_WORDS_AT;
-	if ((void *)(header + 4) > end)
-		return RETRANSMIT_FORWARD;
-	data = xg_has_data(packet, header);
-	ticks = TICKS(bpf_ktime_get_coarse_ns());
-	at = find_retransmit_slot(hash, data, ticks);
-	if (!at)
-		return RETRANSMIT_FORWARD;
-	seen.word = *(volatile __u64 *)at;
+/* Sets the path of a segment whose TCP header is at `l4`, and records the segment if it is new. A
+ * retransmission is only returned. */
+static __always_inline struct timeout record_segment(struct retransmit_line *line, const __u8 *l4,
+						     struct xg_packet *packet, __u64 hash)
+{
+	const __u8 *header = l4 + XG_TCP_WORDS_AT;
+	const __u64 ticks = TICKS(bpf_ktime_get_coarse_ns());
+	const int data = xg_has_data(packet, header);
+	union retransmits seen, now = {};
+	__u32 segment, waited;
+	volatile __u64 *at;
+
+	if (!line)
+		return (struct timeout){};
+	at = find_retransmit_slot(line->sets[XG_MASKED(data, 1)], hash, ticks);
+	seen.word = *at;
 	/* A pure ACK counts as repeated if neither its number nor its window has changed. */
 	segment = data ? packet->seq : ~(packet->ack + ((__u32)header[2] << 8 | header[3]));
 	now.flow = hash >> FLOW_SHIFT;
@@ -180,24 +177,44 @@ __noinline int track_retransmit(struct xdp_md *ctx, struct xg_packet *packet, __
 	now.at = ticks;
 	now.seq_half = packet->seq >> 31;
 	now.ack_half = packet->ack >> 31;
+	if (seen.flow == now.flow)
+		now.path = seen.path;
+	packet->path = now.path;
 	if (seen.flow != now.flow || seen.segment != now.segment) {
-		if (seen.flow == now.flow)
-			now.path = seen.path;
-		*(volatile __u64 *)at = now.word;
-		packet->path = now.path;
-		return RETRANSMIT_FORWARD;
+		*at = now.word;
+		return (struct timeout){};
 	}
-	packet->path = seen.path;
 	waited = (__u16)(now.at - seen.at);
 	if (waited < RTO_TICKS_MIN)
-		return RETRANSMIT_FORWARD;
+		return (struct timeout){};
 	now.times = seen.times || (data && waited >= WAITED_TICKS) ? 2 : 1;
+	return (struct timeout){ at, now, data };
+}
+
+/* Records a segment that is about to be forwarded, chooses its path, and reports a retransmission
+ * to the local agent. Returns an enum retransmit. The function is global so that the verifier
+ * checks it once. */
+__noinline int track_retransmit(struct xdp_md *ctx, struct xg_packet *packet, __u64 hash,
+				__u16 slot)
+{
+	__u8 *l4 = (void *)(long)ctx->data;
+	struct xg_config *cfg = the_config();
+	struct timeout timeout;
+
+	if (!cfg || cfg->is_replay || !packet || packet->protocol != XG_PROTO_TCP)
+		return RETRANSMIT_FORWARD;
+	l4 += XG_MASKED(packet->l4_offset, 0x7ff);
+	if ((void *)(l4 + XG_TCP_LEN) > (void *)(long)ctx->data_end)
+		return RETRANSMIT_FORWARD;
+	timeout = record_segment(retransmit_line_of(hash), l4, packet, hash);
+	if (!timeout.entry)
+		return RETRANSMIT_FORWARD;
 	/* Switch to the next path (outer source port), unless only the AF_XDP loops can send. A
 	 * loop always uses a flow's default source port. */
-	now.path = seen.path + !cfg->only_loops_send;
-	packet->path = now.path;
-	*(volatile __u64 *)at = now.word;
-	return classify_retransmit(cfg, packet, hash, slot, data, &now);
+	timeout.updated.path += !cfg->only_loops_send;
+	packet->path = timeout.updated.path;
+	*timeout.entry = timeout.updated.word;
+	return classify_retransmit(cfg, packet, hash, slot, timeout.has_data, &timeout.updated);
 }
 
 /* Notifies the local agent of a segment that came from a host without an agent, so that the local

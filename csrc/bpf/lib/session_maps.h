@@ -249,34 +249,11 @@ static __always_inline __u64 probe6(__u32 bucket, const __u64 key[3], __u32 chec
 	return b ? xg_bucket6_find(b, key, check) : 0;
 }
 
-/* Loads one word of each cache line, because BPF has no prefetch instruction. */
-static __always_inline void prefetch_lines(void *bucket, __u32 bytes)
+/* Loads a word to fetch its cache line, because BPF has no prefetch instruction. */
+static __always_inline void prefetch(const void *line)
 {
-	if (!bucket)
-		return;
-	for (__u32 at = 0; at < bytes; at += 64)
-		(void)*(volatile __u64 *)(bucket + at);
-}
-
-/* Runs the first half of a lookup: hashes the session and prefetches its first bucket. */
-static __always_inline void hash_and_prefetch(const struct xg_packet *packet, __u16 slot,
-					      struct found *found)
-{
-	struct xg_table_header *header = table_header(packet->family);
-	struct xg_bucket6 *six;
-	__u32 bucket;
-
-	if (!header)
-		return;
-	found->hash = hash_with(header, packet, slot);
-	bucket = xg_hash_bucket1(found->hash, header->buckets) + 1;
-	if (packet->family == 4) {
-		prefetch_lines(bpf_map_lookup_elem(&sessions4, &bucket), sizeof(struct xg_bucket4));
-		return;
-	}
-	six = bpf_map_lookup_elem(&sessions6, &bucket);
-	XG_BARRIER_VAR(six);	/* Keeps the two map lookups separate, so that both are inlined. */
-	prefetch_lines(six, sizeof(struct xg_bucket6));
+	if (line)
+		(void)XG_LOAD64(line);
 }
 
 /* Returns the session's second bucket. The barrier keeps the compiler from computing it before it
@@ -296,10 +273,10 @@ static __always_inline int has_moved(const struct xg_table_header *header, __u64
 
 /* Each address family has its own function. If one call served both maps, the map lookup could not
  * be inlined. */
-static __always_inline __u64 lookup4(__u64 hash, __u64 key, const int both)
+static __always_inline __u64 lookup4(const struct xg_table_header *header, __u64 hash, __u64 key,
+				     const int both)
 {
 	__u32 check = xg_hash_check(hash);
-	struct xg_table_header *header = table_header(4);
 	__u64 meta = 0, moves;
 	int overflows;
 
@@ -317,10 +294,10 @@ static __always_inline __u64 lookup4(__u64 hash, __u64 key, const int both)
 	return meta;
 }
 
-static __always_inline __u64 lookup6(__u64 hash, const __u64 key[3], const int both)
+static __always_inline __u64 lookup6(const struct xg_table_header *header, __u64 hash,
+				     const __u64 key[3], const int both)
 {
 	__u32 check = xg_hash_check(hash);
-	struct xg_table_header *header = table_header(6);
 	__u64 meta = 0, moves;
 	int overflows;
 
@@ -338,19 +315,20 @@ static __always_inline __u64 lookup6(__u64 hash, const __u64 key[3], const int b
 	return meta;
 }
 
-/* Runs the second half of a lookup. It probes the first bucket, and then the second if the first
- * has overflowed or `both` is set. It retries if an entry was moved between the two probes. */
+/* Looks up the session with `found->hash`. It probes the first bucket, and then the second if the
+ * first has overflowed or `both` is set. It retries if an entry was moved between the probes. */
 static __always_inline void find_session_in(const struct xg_packet *packet, __u16 slot,
 					    struct found *found, const int both)
 {
 	__u64 key[3];
 
 	if (packet->family == 4) {
-		accept_if_valid(found, lookup4(found->hash, key4_of(packet, slot), both));
+		accept_if_valid(found, lookup4(table_header(4), found->hash, key4_of(packet, slot),
+					       both));
 		return;
 	}
 	key6_of(packet, slot, key);
-	accept_if_valid(found, lookup6(found->hash, key, both));
+	accept_if_valid(found, lookup6(table_header(6), found->hash, key, both));
 }
 
 static __always_inline void find_session(const struct xg_packet *packet, __u16 slot,

@@ -149,29 +149,37 @@ static __always_inline int parse_inner(struct xdp_md *ctx, const struct xg_tunne
 /* Removes the outer headers, so that the stack gets the inner packet. The Ethernet header and its
  * VLAN tags (`l2_len` bytes) are moved in front of the inner packet, and the destination is set to
  * this host's MAC address. */
-__noinline int decapsulate(struct xdp_md *ctx, const struct xg_packet *inner, __u32 l2_len,
-			   __u8 outer_tos, int verdict)
+static __always_inline int decapsulate_here(struct xdp_md *ctx, const struct xg_config *cfg,
+					    const struct xg_packet *inner, __u32 l2_len,
+					    __u8 outer_tos, int verdict)
 {
-	struct xg_config *cfg = the_config();
+	const int ecn = xg_combine_ecn(inner->tos, outer_tos);
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
-	__u8 l2[XG_L2_MAX] = {};
-	int ecn;
+	struct xg_l2 l2;
 
-	if (!cfg || !inner)
-		return XG_COUNT_tunnel_malformed;
-	ecn = xg_combine_ecn(inner->tos, outer_tos);
 	if (ecn < 0)
 		return XG_COUNT_tunnel_ecn_dropped;
 	if (data + XG_L2_MAX > end)
 		return XG_COUNT_tunnel_malformed;
-	__builtin_memcpy(l2, data, XG_L2_MAX);
+	l2 = *(const struct xg_l2 *)data;
 	if (move_head(ctx, (int)inner->l3_offset - (int)l2_len))
 		return XG_COUNT_no_headroom;
 	note_decapsulation(ctx);
 	data = (void *)(long)ctx->data;
 	end = (void *)(long)ctx->data_end;
-	return xg_finish_decap(data, end, l2, l2_len, cfg->mac, inner, ecn, verdict);
+	return xg_finish_decap(data, end, &l2, l2_len, cfg->mac, inner, ecn, verdict);
+}
+
+/* The function is global so that the verifier checks it once. */
+__noinline int decapsulate(struct xdp_md *ctx, const struct xg_packet *inner, __u32 l2_len,
+			   __u8 outer_tos, int verdict)
+{
+	struct xg_config *cfg = the_config();
+
+	if (!cfg || !inner)
+		return XG_COUNT_tunnel_malformed;
+	return decapsulate_here(ctx, cfg, inner, l2_len, outer_tos, verdict);
 }
 
 /* Sends a probe back to its sender, with the cookie for packets from this host to that sender. */

@@ -91,17 +91,17 @@ def test_second_retransmission_is_reported_to_the_agent(host: HostUnderTest) -> 
 
 
 def colliding_ports(host: HostUnderTest) -> list[int]:
-    """Returns two client ports whose sessions hash to the same entry of the program's cache."""
+    """Returns two client ports whose sessions hash to the same line of the program's cache."""
     maps = host.plane.maps.by_name
     key, ports = hash_key(maps, 4), {}
     for port in range(2000, 20_000):
         found = session_hash(key, pack_key4(CLIENTS[4].packed, port, TCP_SLOTS[4]))
         other, others_hash = ports.setdefault(
-            found % maps["retransmits"].max_entries, (port, found)
+            found // 8 % maps["retransmits"].max_entries, (port, found)
         )
         if others_hash >> TAG_SHIFT != found >> TAG_SHIFT:
             return [other, port]
-    raise AssertionError("no two sessions share a word")
+    raise AssertionError("no two sessions share a line")
 
 
 def test_two_clients_that_collide_in_the_cache_are_both_reported(host: HostUnderTest) -> None:
