@@ -93,8 +93,7 @@ UNOWNED_STRAYS: Final = _declare(
     "this POP probably serve the same VIP",
     "check that `pyxdp-gossip members` lists all other hosts; if multicast does not reach them, "
     "replace [gossip] group with [gossip] members",
-    "Stays listed for a minute. It is a false alarm if the clients sent on idle connections that a "
-    "proxy had closed, as at a reload.",
+    "Stays listed for a minute.",
 )
 CLIENTS_UNSEEN: Final = _declare(
     "clients_unseen",

@@ -213,6 +213,8 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 		/* Make the next packet from the router get a socket lookup. Otherwise it would be
 		 * forwarded to the wrong owner in the table, and return only as a flood. */
 		mark_maybe_local(inner, session_hash(inner, slot));
+	if (sock_state == XG_SOCK_TRANSIENT && inner->protocol == XG_PROTO_TCP)
+		dedup_event(session_hash(inner, slot), DEDUP_TRANSIENT);
 	claim_once(inner, slot, sock_state, 1);
 	/* Send the datagram back, to confirm to the flooding host that the session has an owner. A
 	 * claim by gossip may arrive too late, after that host has begun to pass the client's
@@ -222,6 +224,11 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 				 XG_COUNT_delivered_flood);
 	return XG_COUNT_delivered_flood;
 }
+
+/* A socket that the proxy has closed answers data with a reset, and is then gone (RFC 1122, section
+ * 4.2.2.13). The query that follows a flood would find no owner, although this host has answered
+ * the client. So a session counts as closing for this long after a flood has found it so. */
+#define STILL_CLOSING_MS 1000
 
 /* Replies to a peer's socket query. */
 static __noinline int reply_to_socket_query(struct xdp_md *ctx, const struct xg_packet *outer,
@@ -238,6 +245,9 @@ static __noinline int reply_to_socket_query(struct xdp_md *ctx, const struct xg_
 	if (!service)
 		return XG_COUNT_tunnel_no_service;
 	sock_state = find_local_session(ctx, &segment);
+	if (sock_state == XG_SOCK_NONE &&
+	    had_event(session_hash(&segment, service->slot), DEDUP_TRANSIENT, STILL_CLOSING_MS))
+		sock_state = XG_SOCK_TRANSIENT;
 	if (is_without_vip(service, sock_state))
 		sock_state = XG_SOCK_NONE;
 	if (sock_state >= XG_SOCK_ESTABLISHED)

@@ -363,6 +363,7 @@ __noinline int is_still_current(const struct xg_packet *packet, const struct fou
 #define DEDUP_CLAIM ~0ull
 #define DEDUP_MISDIRECTED 0x5555555555555555ull
 #define DEDUP_QUIC_ID 0xaaaaaaaaaaaaaaaaull
+#define DEDUP_TRANSIENT 0x3333333333333333ull
 
 static __always_inline struct event_dedup *dedup_entry(__u64 hash)
 {
@@ -391,6 +392,15 @@ static __always_inline int dedup_event(__u64 hash, __u64 kind)
 	last->at_ms = at_ms;
 	last->packets = 0;
 	return seen ? RECENT_SEEN : RECENT_NEW;
+}
+
+/* Returns whether dedup_event() has recorded the flow in the last `age_max_ms`. */
+static __always_inline int had_event(__u64 hash, __u64 kind, __u32 age_max_ms)
+{
+	struct event_dedup *last = dedup_entry(hash ^ kind);
+
+	return last && last->tag == (__u32)((hash ^ kind) >> 32) &&
+	       (__u32)(bpf_ktime_get_ns() / 1000000) - last->at_ms < age_max_ms;
 }
 
 /* Records a miss and its numbers, and returns a RECENT_* value. */

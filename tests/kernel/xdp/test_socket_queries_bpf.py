@@ -3,15 +3,19 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 
 import pytest
 
 from pyxdp_gossip.session import KernelView
+from tests.golden.tunnel import flooded
 from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.kernel.live_connection import FAMILIES, Connection, HalfOpen, numbers
 from tests.kernel.peer_messages import socket_query
 from tests.waiting import wait_for
+
+STILL_CLOSING_S = 1  # STILL_CLOSING_MS of csrc/bpf/lib/from_peer.h
 
 
 @pytest.mark.parametrize("family", FAMILIES)
@@ -53,3 +57,19 @@ def test_query_reports_a_half_open_socket(
 ) -> None:
     frame = half_open.segment("A", ack=half_open.host_isn + 1)
     assert socket_query(host, frame, family) is KernelView.TRANSIENT
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_closed_socket_that_resets_a_flooded_request_is_still_reported(
+    host: HostUnderTest, live: Connection, family: int
+) -> None:
+    """Otherwise the flooding host counts the client as unowned, and reports `unowned_strays`."""
+    request = live.segment("PA", ack=numbers(live.server).write_seq + 1)
+    live.server.close()
+    live.wait_for_state("FIN-WAIT-2")
+    flooded_at = time.monotonic()
+    assert host.run(flooded(request[14:])).ending == "delivered_flood"
+    live.client.send(b"request")
+    wait_for(lambda: host.view(request) is KernelView.ABSENT, "the end of the socket")
+    wait_for(lambda: socket_query(host, request, family) is KernelView.ABSENT, "a denial")
+    assert time.monotonic() - flooded_at > 0.99 * STILL_CLOSING_S
