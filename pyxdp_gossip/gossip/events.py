@@ -257,7 +257,7 @@ class ResetWanted:
 class SegmentsLost:
     """A client has retransmitted a segment for the whole grace period, without success.
 
-    The session's owner replies to queries, but has still not received the segment.
+    This host has forwarded it. The owner replies to queries, but has still not received it.
     """
 
 

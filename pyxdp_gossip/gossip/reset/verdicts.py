@@ -188,7 +188,7 @@ class Verdicts:
             self._pending.schedule_retry(check, now)
             return
         self._pending.drop(check.packet.key)
-        if query.is_out_of_window:
+        if query.is_out_of_window and check.arrives_locally:
             self._emit(SegmentsLost())
 
     def _received(self, check: OwnerCheck, _query: SocketQuery, _now: int) -> None:

@@ -117,6 +117,16 @@ def test_segments_are_reported_lost_only_after_a_whole_grace_period(
     assert count(first, SegmentsLost) == reports
 
 
+def test_segments_that_another_host_forwards_are_not_reported_lost_here() -> None:
+    """This host would blame its own oversized packets, such as QUIC's probes of the path MTU."""
+    pop, (first, owner, _) = owned()
+    owner.kernel = {CLIENT: KernelView.UNCONFIRMED}
+    retransmit_remote(pop, first)
+    pop.run(2 * pop.timing.silence_ms)
+    assert count(first, SocketQueryWanted)
+    assert count(first, SegmentsLost) == 0
+
+
 def test_segments_are_not_reported_lost_while_the_client_advances() -> None:
     pop, (first, owner, _) = owned()
     owner.kernel = {CLIENT: KernelView.UNCONFIRMED}
