@@ -179,9 +179,9 @@ def of_format(encapsulation: str) -> Variant:
 
 DEFAULT, *OTHER_FORMATS = ENCAPSULATIONS
 VARIANTS: Final = (
-    Variant("ours-xdp", ours("xdp", DEFAULT), encapsulation=DEFAULT, loads=ALL_LOADS),
-    Variant("ours-xsk", ours("xsk", DEFAULT), encapsulation=DEFAULT),
-    Variant("ours-xdp-crowded", ours("xdp", DEFAULT), encapsulation=DEFAULT, is_crowded=True),
+    Variant("ours-xdp", ours("xdp", DEFAULT), encapsulation=DEFAULT),
+    Variant("ours-xsk", ours("xsk", DEFAULT), encapsulation=DEFAULT, loads=ALL_LOADS),
+    Variant("ours-xsk-crowded", ours("xsk", DEFAULT), encapsulation=DEFAULT, is_crowded=True),
     *map(of_format, OTHER_FORMATS),
     Variant("assess", assess, peers=("nothing",)),
 )

@@ -83,7 +83,7 @@ class Feeder:
 
     def time(self, kind: Kind, frame: bytes) -> float:
         """Sends one packet of each session, and returns the ns per packet without the feeding."""
-        self._plane.maps.hand_off.switch(kind is CHECKED_SYN)
+        self._plane.maps.hand_off.switch(kind is not NEW_SYN)
         self._acked[kind.group] += kind.step
         before = self._plane.reports.statistics()[kind.verdict]
         whole, feeding = (self._run(program, kind, frame) for program in (OURS, NOTHING))

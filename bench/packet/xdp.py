@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from bench.harness.machine import repeat
 from bench.harness.world import World, inside
-from bench.packet import answers, host_packets, own_sockets, stray
+from bench.packet import answers, host_packets, own_sockets, stray, syn_through_stack
 from pyxdp_gossip._native import pack_key4
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.config.config import Config
@@ -49,6 +49,7 @@ class Effort:
         sessions, rounds: The number of sessions and rounds for strays. Each measurement has one
             run per session.
         own: The numbers of the host's own connections, for the rows of `host_packets.py`.
+        syn_rounds: The number of rounds in `syn_through_stack.py`.
     """
 
     repeats: int = 7
@@ -56,10 +57,11 @@ class Effort:
     sessions: int = 1_000_000
     rounds: int = 15
     own: tuple[int, ...] = (100_000, 1_000_000)
+    syn_rounds: int = 101
 
 
 FULL = Effort()
-QUICK: Final = Effort(repeats=2, runs=1000, sessions=1000, rounds=2, own=(1000,))
+QUICK: Final = Effort(repeats=2, runs=1000, sessions=1000, rounds=2, own=(1000,), syn_rounds=2)
 
 
 def frame(port: int, flags: int) -> bytes:
@@ -96,7 +98,8 @@ def settings(pins: Path, sessions: int = 1_000_000) -> DataplaneSettings:
 
 
 def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
-    """Returns a row for each kind of packet that passes, and the rows of `stray.py`."""
+    """Returns a row for each kind of packet that passes, and the rows of the other modules."""
+    effort = effort or FULL
     with World(HOST) as world:
         for address in (VIP, CLIENT):
             world.ip(HOST, f"addr add {address}/32 dev lo")
@@ -105,7 +108,8 @@ def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
             # The XDP program does a socket lookup for each datagram until it finds the service's
             # UDP server. Bind one, so that these lookups are not measured.
             server.bind((str(VIP), PORT))
-            return measure(world.pins / "host-1", seed, effort or FULL)
+            rows = measure(world.pins / "host-1", seed, effort)
+    return rows + [syn_through_stack.measure(n, effort.syn_rounds, seed) for n in effort.own]
 
 
 @contextmanager
@@ -125,6 +129,7 @@ def measure(pins: Path, seed: int, effort: Effort) -> list[dict[str, Any]]:
         plane.owners.activate(1)
         plane.table4.put(pack_key4(CLIENT.packed, CLIENT_PORT, 0), 1)
         plane.maps.heartbeat(1 << 62)
+        plane.maps.hand_off.switch(True)  # As with the file that `init` writes.
         # Skip conntrack lookups, as an agent does on a host without NAT rules.
         plane.program_config.set_tracked(False)
         with closing(plane.maps.load_entry()) as entry:
@@ -139,6 +144,7 @@ def measure(pins: Path, seed: int, effort: Effort) -> list[dict[str, Any]]:
         rows += busy_host(pins, count, seed, effort.rounds)
     with Dataplane(settings(pins)) as plane:
         plane.maps.heartbeat(1 << 62)
+        plane.maps.hand_off.switch(True)
         measured = strays(plane, {stray.DATAGRAM: datagram()}, 1, seed, effort)
         return rows + [row for row in measured if row["what"] != stray.HASH]
 

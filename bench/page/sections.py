@@ -35,7 +35,7 @@ class Section:
                 yield name, row
 
 
-def _load(what: str, variant: str = "ours-xdp", peer: str = "XDP_PASS") -> dict[str, str]:
+def _load(what: str, variant: str = "ours-xsk", peer: str = "XDP_PASS") -> dict[str, str]:
     return {"what": what, "variant": variant, "peer": peer}
 
 
@@ -60,7 +60,7 @@ OWN_TRAFFIC: Final = Section(
     "overhead",
     {
         "requests on open connections": _load("requests"),
-        "requests, beside 100,000 idle connections": _load("requests", "ours-xdp-crowded"),
+        "requests, beside 100,000 idle connections": _load("requests", "ours-xsk-crowded"),
         "HTTP/2 requests": _load("HTTP/2 requests"),
         "HTTP/3 requests": _load("HTTP/3 requests"),
         "bulk transfers": _load("bulk"),
@@ -78,6 +78,7 @@ OWN_TRAFFIC: Final = Section(
     "of client, nginx, agent and veth together. Connections that close at once are never "
     "announced, so they cost no table entry and no gossip. About a quarter of "
     "the cost of a new connection is a tc filter that only a veth needs, and not a real NIC. The "
+    "agent has the file that `init` writes. The "
     "POP has one host: [scaling.md](scaling.md) has what each further host adds.",
 )
 PACKETS: Final = Section(
@@ -100,14 +101,17 @@ PACKETS: Final = Section(
                 "received stray",
                 "SYN",
                 "SYN, with hand_off",
+                "SYN, program and stack",
             )
             for sockets in (100_000, MILLION)
         },
     },
     "A lower ratio is better. The first two lines compare all the work of forwarding with a single "
     "lookup in the kernel's LRU hash map. The others are for a host with that many open sockets. "
-    "Each packet belongs to another session, so it misses the CPU's caches. With `hand_off`, a SYN "
-    "needs a socket lookup.",
+    "Each packet belongs to another session, so it misses the CPU's caches. `hand_off` is on, "
+    "except in the two plain SYN lines. It adds a socket lookup to a SYN, whose cache misses the "
+    "stack would otherwise have. The last two lines show what remains of that: they include the "
+    "veth, the stack and its SYN-ACK.",
 )
 FORWARDING: Final = Section(
     "Forwarding over a veth",

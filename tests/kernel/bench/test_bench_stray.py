@@ -48,6 +48,12 @@ def test_packets_of_a_busy_host_are_compared_with_a_stray(rows: list[dict[str, A
     assert {found[what] for what in others} == {(forwarded, *xdp.QUICK.own)}
 
 
+def test_syn_through_the_stack_is_compared_without_hand_off(rows: list[dict[str, Any]]) -> None:
+    (row,) = (one for one in rows if one["what"] == "SYN, program and stack")
+    assert row["peer"] == "without hand_off"
+    assert len(row["samples"]) == len(row["theirs_samples"]) == xdp.QUICK.syn_rounds
+
+
 def test_planes_are_compared_by_cpu_time() -> None:
     (row,) = planes.run(1, planes.QUICK)  # This raises an error if a plane loses frames.
     assert row["ratio"] == pytest.approx(row["value"] / row["theirs"], rel=0.05)
