@@ -74,6 +74,10 @@ class Script:
         # Without marks, only an agent can reset a dead host's clients (docs/corner-cases.md).
         has_marks = combination["file"] != "ipip"
         self._may_wait = "host-dies" in self._events and lacks_agent and not has_marks
+        # The firewall of a host that only observes drops strays, as it does without agents. After a
+        # proxy's stop, chance decides in each play how many clients have reconnected and meet that.
+        drops_strays = combination["state"] == "observing" and combination["firewall"] == "drops"
+        self._may_wait |= drops_strays and "proxy-stops" in self._events
         self._first_hops = HOSTS + (self._events.count("host-dies") == 2)
 
     def situation(self, name: str) -> Situation:
@@ -143,13 +147,13 @@ class Script:
         visits.leave(pop)
 
     def _problems(self) -> set[str]:
-        """Returns the problems that the agents report, except for those that the events justify."""
+        """Returns the problems that the agents report."""
         pop, found = self._pop, set()
         for host in filter(pop.has_agent, pop.box.host_ids):
             status = request(pop.box, host, "status")
             found |= {one["code"] for one in status["problems"]}
             found |= {one["check"] for one in status["warnings"]} & BREAKING
-        return found - pop.true_problems
+        return found
 
     def _judge(self, stage: Stage) -> None:
         pop = self._pop
@@ -168,7 +172,8 @@ class Script:
         ]
         lost = Counter(judge.lost_with_live_owner(promised, stage.gone)) + pop.misplaced
         deadline = time.monotonic() + REPORT_S
-        while bool(problems := self._problems()) != bool(lost) and stage.has_agents:
+        ignored = pop.true_problems - pop.causes_of_loss if lost else pop.true_problems
+        while bool(problems := self._problems() - ignored) != bool(lost) and stage.has_agents:
             if time.monotonic() > deadline:
                 break
             time.sleep(PAUSE_S)
