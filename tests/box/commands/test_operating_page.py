@@ -191,7 +191,8 @@ class Operator:
             watching.append(self.box.start_on_host(host, "assess", argv))
             wait_for(lambda host=host: has_assess_filter(self.box, host), "its filter")
         self.box.set_next_hops([1, 2])
-        self.wait_requests()
+        # The crowd's reports do not show that each client has sent since the change.
+        wait_for(lambda: 0 < self.wait_requests() == self.wait_requests(), "the last reset")
         assert [process.stop(SIGINT) for process in watching] == [0, 0, 0]
         found = [json.loads(process.log.read_text()) for process in watching]
         self.announced_losses = sum(one["connections"] + one["others"] for one in found)
