@@ -33,7 +33,6 @@ def last_line_of(arguments: Sequence[str]) -> str:
     Raises:
         GuestError: It has failed.
     """
-    os.nice(-5)  # With an equal share of the processors, a guest outlasts all other plays.
     parts, release = debian_packages.parts(debian_packages.SUITE), build.released(build.NEWEST)
     images = image.build(parts, MODULES, (*image.TOOLS, *PROGRAMS), [release / "pyxdp_gossip"])
     job = {"arguments": list(arguments), "folder": str(ROOT), "environment": {"HOME": "/root"}}
