@@ -168,7 +168,8 @@ def search(path: Path, client: Address | None, port: int = 0, since_ms: int = 0)
         HostError: The files cannot be read.
     """
     found: deque[Anomaly] = deque(maxlen=EVENTS_MAX)
-    begins_ms, ahead_ns = 0, tai_ns() - time.time_ns()
+    # TAI is ahead by whole seconds (adjtimex(2)). The rest is the delay between the two calls.
+    begins_ms, ahead_ns = 0, round(tai_ns() - time.time_ns(), -9)
     with _as_host_error(path):
         for one in (_older(path), path):
             head = _read_head(one)

@@ -78,11 +78,21 @@ def test_search_returns_a_clients_events_and_the_global_events(path: Path) -> No
 
 
 def test_times_are_those_of_the_wall_clock(path: Path) -> None:
-    HistoryWriter(path, SERVICES).append(record(at=tai_ns() - 60 * NS_PER_S) + record())
+    now = tai_ns()
+    HistoryWriter(path, SERVICES).append(record(at=now - 60 * NS_PER_S) + record(at=now))
     old, new = search(path, CLIENT4).events
-    assert new.at_ms - old.at_ms in range(59_999, 60_002)
+    assert new.at_ms - old.at_ms == 60_000
     assert abs(new.at_ms - datetime.now().timestamp() * 1000) < 60_000
     assert search(path, CLIENT4, since_ms=old.at_ms + 1).events == [new]
+
+
+def test_times_do_not_depend_on_a_delay_between_reading_two_clocks(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    HistoryWriter(path, SERVICES).append(record())
+    events = search(path, CLIENT4).events
+    monkeypatch.setattr(store, "tai_ns", lambda: tai_ns() - NS_PER_S // 100)
+    assert search(path, CLIENT4).events == events
 
 
 def test_history_is_bounded_and_reports_where_it_begins(
