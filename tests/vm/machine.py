@@ -143,6 +143,9 @@ class Machine:
             return subprocess.Popen(
                 words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
                 env=environment,
+                # The scheduler shares the CPUs among sessions (autogroup in sched(7)), and each
+                # agent of another test has its own.
+                start_new_session=True,
             )  # fmt: skip
         except OSError as error:
             raise CannotRunError(f"{parts.qemu}: {error}") from None
