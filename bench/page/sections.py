@@ -76,10 +76,10 @@ OWN_TRAFFIC: Final = Section(
     },
     "A higher ratio is better. Each rate is what one core would reach, computed from the CPU time "
     "of client, nginx, agent and veth together. Connections that close at once are never "
-    "announced, so they cost no table entry and no gossip. About a quarter of "
-    "the cost of a new connection is a tc filter that only a veth needs, and not a real NIC. The "
-    "agent has the file that `init` writes. The "
-    "POP has one host: [scaling.md](scaling.md) has what each further host adds.",
+    "announced, so they cost no table entry and no gossip. About a quarter of the cost of a new "
+    "connection is a tc filter that only a veth needs, and not a real NIC. The agent has the file "
+    "that `init` writes. The POP has one host: [scaling.md](scaling.md) has what each further host "
+    "adds.",
 )
 PACKETS: Final = Section(
     "One packet in the XDP program",
