@@ -192,7 +192,7 @@ manifest: cluster-programs
 bench-setup: udp-servers
 	$(call install_debian,$(DEBIAN_BENCH))
 
-## Run the benchmarks, and write their results to bench/results/.
+## Run the benchmarks, and write their results to bench/results/ (an hour).
 bench: bench-setup
 	for name in overhead xdp backlog loop forward planes formats gossip lookup python; do \
 		$(SUDO) $(BIN)/python -m bench $$name --json bench/results/$$name.json || exit 1; \
