@@ -565,9 +565,20 @@ def _classify_inner(world: World, inner: Packet, is_flood: bool, is_search: bool
     return "flood_unknown" if is_flood else "misdirected"
 
 
+def _route_to_owner(world: World, frame: bytes, inner: Packet) -> Route | None:
+    """Returns where a relay that cannot flood sends its only copy."""
+    service = world.services[inner.destination, inner.destination_port, inner.protocol]
+    entry = world.table.get((inner.source, inner.source_port, service))
+    header = model_odd.read_header(frame, inner.l3, inner.family)
+    if entry is None or entry.owner not in world.active or (header and header.fragment == "first"):
+        return None
+    return world.routes.get(entry.owner)
+
+
 def _misdirected(world: World, frame: bytes, inner: Packet, mark: int) -> tuple[str, bytes]:
-    relays = world.relay is not None and not mark & MARK_RELAY
-    if mark & MARK_HOP or (world.flood is None and not relays):
+    if world.flood is None and world.relay is not None and mark & MARK_RELAY:
+        world = replace(world, flood=_route_to_owner(world, frame, inner), relay=None)
+    if mark & MARK_HOP or (world.flood is None and world.relay is None):
         return "misdirected_dropped", frame
     return _flood(world, frame, inner, MARK_FLOOD | MARK_HOP, "misdirected_flooded")
 

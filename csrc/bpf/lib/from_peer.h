@@ -26,6 +26,19 @@ static __always_inline void notify_misdirected(const struct xg_tunnel *tunnel,
 		notify_agent(inner, XG_EVENT_MISDIRECTED, slot, tunnel->host, 1);
 }
 
+/* Returns the header template of the host that owns a session according to the table, or
+ * XG_NO_TEMPLATE. The function is global so that the verifier checks it once. */
+__noinline int template_of_owner(const struct xg_packet *packet, __u32 slot)
+{
+	struct found found = {};
+
+	if (!packet)
+		return XG_NO_TEMPLATE;
+	found.hash = session_hash(packet, (__u16)slot);
+	find_session_in(packet, (__u16)slot, &found, 1);
+	return found.meta ? found.template_index : XG_NO_TEMPLATE;
+}
+
 /*
  * Handles a unicast tunnel packet whose session is not local, by flooding it at most once.
  *
@@ -38,6 +51,8 @@ static __always_inline int handle_misdirected(struct xdp_md *ctx, struct xg_conf
 					      const struct xg_packet *inner, __u16 slot,
 					      int sock_state)
 {
+	__u16 index;
+
 	if (!tunnel->is_search && sock_state == XG_SOCK_NONE)
 		notify_misdirected(tunnel, inner, slot);
 	if ((tunnel->shim.mark & XG_MARK_HOP) ||
@@ -46,14 +61,19 @@ static __always_inline int handle_misdirected(struct xdp_md *ctx, struct xg_conf
 		return XG_COUNT_misdirected_dropped;
 	if (cfg->flood_copies && !inner->fragment && redirect_to_xsk(ctx))
 		return REDIRECTED;
-	if (cfg->flood_template != XG_NO_TEMPLATE)
-		return encapsulate(ctx, inner, cfg->flood_template, XG_MARK_FLOOD | XG_MARK_HOP,
-				   XG_COUNT_misdirected_flooded);
-	/* Never relay a packet twice, or two hosts that both cannot flood could send it back and
-	 * forth. */
-	if (tunnel->shim.mark & XG_MARK_RELAY)
-		return XG_COUNT_misdirected_dropped;
-	return relay(ctx, cfg, inner, 0);
+	index = cfg->flood_template;
+	if (index == XG_NO_TEMPLATE) {
+		if (!(tunnel->shim.mark & XG_MARK_RELAY))
+			return relay(ctx, cfg, inner, 0);
+		/* A second relay could send the packet back. This host can send only one copy of
+		 * the flood, so the owner in its table gets it: that table is newer than the table
+		 * of a sender whose agent is down. Later fragments would not follow. */
+		index = inner->fragment ? XG_NO_TEMPLATE : template_of_owner(inner, slot);
+		if (index == XG_NO_TEMPLATE)
+			return XG_COUNT_misdirected_dropped;
+	}
+	return encapsulate(ctx, inner, index, XG_MARK_FLOOD | XG_MARK_HOP,
+			   XG_COUNT_misdirected_flooded);
 }
 
 /* Sends a SYN or a datagram back to the host that forwarded it. Returns `otherwise` if that is not

@@ -82,8 +82,6 @@ def _host_added(pop: Pop, _host: int) -> None:
     for host in filterfalse(pop.has_agent, pop.next_hops):
         # It does not learn of the new host, and so does not answer that one's probes.
         pop.true_problems |= {f"way_to_{host}", f"host_dead_{host}"}
-        if len(pop.uplinks) > 1:  # No host can flood, so its strays cannot reach the new host.
-            pop.causes_of_loss.add(f"way_to_{host}")
     pop.set_next_hops([*pop.next_hops, spare])
 
 

@@ -172,9 +172,8 @@ class Script:
         ]
         lost = Counter(judge.lost_with_live_owner(promised, stage.gone)) + pop.misplaced
         deadline = time.monotonic() + REPORT_S
-        ignored = pop.true_problems - pop.causes_of_loss if lost else pop.true_problems
-        while bool(problems := self._problems() - ignored) != bool(lost) and stage.has_agents:
-            if time.monotonic() > deadline:
+        while bool(problems := self._problems() - pop.true_problems) != bool(lost):
+            if not stage.has_agents or time.monotonic() > deadline:
                 break
             time.sleep(PAUSE_S)
         if lost and problems:

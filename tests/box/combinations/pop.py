@@ -38,7 +38,6 @@ class Pop:
         without_carrier: The hosts whose link is down, or is not configured again yet.
         was_unreachable: The hosts whose link has been down.
         true_problems: The problem codes that the state and the events justify.
-        causes_of_loss: Those of them that name a reason for which connections are lost.
         out_of_service: The hosts that drain, or whose proxy has stopped.
         hides_listener: Whether the agents cannot notice that a proxy has stopped.
         has_unchecked_port: Whether a second port is behind NAT and has no health check. A draining
@@ -63,7 +62,6 @@ class Pop:
     without_carrier: set[int] = field(default_factory=set)
     was_unreachable: set[int] = field(default_factory=set)
     true_problems: set[str] = field(default_factory=set)
-    causes_of_loss: set[str] = field(default_factory=set)
     out_of_service: set[int] = field(default_factory=set)
     hides_listener: bool = False
     has_unchecked_port: bool = False

@@ -173,6 +173,22 @@ def test_misses_are_relayed_to_another_host_while_no_loop_runs(
 
 
 @pytest.mark.full
+def test_relays_without_loops_reach_the_owner_by_their_tables(
+    pop: RunningPop, connection: Connection
+) -> None:
+    with nothing_misdelivered(pop.box):
+        for host in (2, 3, 4):
+            pop.box.kill_agent(host)
+        pop.forget(2, session_of(connection.port))
+        for _ in range(REQUESTS):
+            assert connection.ask() == 1
+            assert pop.count_all("misdirected_dropped") == 0
+        assert pop.count_all("misdirected_flooded") > 0, "each was sent to the owner by chance"
+        for host in (2, 3, 4):
+            pop.start_agent(host)
+
+
+@pytest.mark.full
 def test_hosts_with_one_seed_find_all_members_and_recover_from_a_partition(
     make_box: MakeBox,
 ) -> None:

@@ -12,8 +12,10 @@ from ipaddress import IPv4Address
 import pytest
 
 from tests.golden.observed import ALL_SLOTS, observed_rows
+from tests.golden.packets import ip, tcp, udp
 from tests.golden.too_big import too_big_rows
-from tests.golden.world import OWN_MAC, PEER, PEER_WITHOUT_TEMPLATE, ROUTES, golden_world
+from tests.golden.tunnel import HOP_MARK, RELAY_MARK, tunnelled
+from tests.golden.world import OWN_MAC, PEER, PEER_WITHOUT_TEMPLATE, ROUTES, State, golden_world
 from tests.kernel.dataplane_fixture import HostUnderTest, host_under_test, make_pair, own_namespaces
 from tests.kernel.namespaces import connect
 from tests.kernel.xdp.golden_check import ROWS, check_golden
@@ -42,6 +44,10 @@ def groupless() -> Iterator[HostUnderTest]:
             inside.run(host.plane.program_config.set_own_mac, OWN_MAC)
             inside.run(host.plane.peers.set_flood_copies, [PEER, PEER_WITHOUT_TEMPLATE])
             yield host
+
+
+def groupless_world() -> World:
+    return replace(golden_world(flood=False), flood_group=IPv4Address(0), relay=ROUTES[PEER])
 
 
 def check_with_model(host: HostUnderTest, world: World, frames: Sequence[bytes]) -> Counter[str]:
@@ -111,12 +117,26 @@ def test_mix_of_observing_and_forwarding_services_matches_the_model(
 def test_misses_are_relayed_without_a_group_and_a_loop(
     groupless: HostUnderTest,
 ) -> None:
-    world = replace(golden_world(flood=False), flood_group=IPv4Address(0), relay=ROUTES[PEER])
     frames = [row.frame for row in ROWS if len(row.frame) >= ETHERNET_BYTES]
     frames += fuzzed_frames(frames, MUTATIONS // 4, random.Random(7946))
-    counted = check_with_model(groupless, world, frames)
+    counted = check_with_model(groupless, groupless_world(), frames)
     assert counted["miss_relayed"] > 100
     assert counted["miss_flooded"] + counted["misdirected_flooded"] == 0
+
+
+@pytest.mark.parametrize("family", [4, 6])
+def test_relay_that_cannot_flood_sends_one_copy_to_the_owner_in_its_table(
+    groupless: HostUnderTest, family: int
+) -> None:
+    def endings(mark: int, *states: State) -> Counter[str]:
+        packets = [ip(family) / kind(state) for state in states for kind in (tcp, udp)]
+        frames = [tunnelled(packet, mark=mark) for packet in packets]
+        return check_with_model(groupless, groupless_world(), frames)
+
+    assert endings(RELAY_MARK, State.OTHER) == {"misdirected_flooded": 2}
+    assert endings(RELAY_MARK | HOP_MARK, State.OTHER) == {"misdirected_dropped": 2}
+    nowhere = State.ABSENT, State.DEAD, State.NO_TEMPLATE, State.UNOWNED_MARK
+    assert endings(RELAY_MARK, *nowhere) == {"misdirected_dropped": 8}
 
 
 def test_malformed_frames_get_the_models_verdict(golden_host: HostUnderTest) -> None:
