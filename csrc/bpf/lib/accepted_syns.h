@@ -256,11 +256,14 @@ __noinline int find_hidden_session(struct xdp_md *ctx, const struct xg_packet *p
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
 	if (!service || !has_hidden_sockets(service->slot, ctx->ingress_ifindex))
 		return otherwise;
-	slot = find_flow(packet, service->slot, &found);
+	/* find_flow() would take too much stack on this call chain. */
+	found.hash = session_hash(packet, service->slot);
+	slot = prefetch_flow_slot(found.hash);
 	if (follow_mark(packet, slot, found.hash, &mark))
 		return XG_SOCK_ESTABLISHED;
 	if (matches_accepted_syn(ctx, packet, found.hash, XG_SOCK_NONE, 0))
 		return XG_SOCK_TRANSIENT;
+	find_session(packet, service->slot, &found);
 	if (!found.meta || xg_meta_owner(found.meta) != cfg->host)
 		return otherwise;
 	is_open = !(xg_meta_flags(found.meta) & XG_META_LINGER);
