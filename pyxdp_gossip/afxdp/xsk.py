@@ -60,7 +60,7 @@ from pyxdp_gossip.afxdp.umem import (
 )
 from pyxdp_gossip.afxdp.xsk_program import XskProgram
 from pyxdp_gossip.afxdp.xsk_types import RingAddresses, XskStatistics
-from pyxdp_gossip.afxdp.zero_copy import LOSES_QUEUES_AT_DETACH
+from pyxdp_gossip.afxdp.zero_copy import vanishes_at_detach
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.bpf.libxdp import ffi, lib
@@ -601,7 +601,7 @@ class XskSocket(PacketIo, Closing):
             self._release()
             for waiter in self._waiters:
                 waiter.close()
-            if self.mode == "zero-copy" and self._link.kind in LOSES_QUEUES_AT_DETACH:
+            if self.mode == "zero-copy" and vanishes_at_detach(self._link, self.queue):
                 self._wait_for_release()
             if self._path:
                 self._path.__exit__()

@@ -36,14 +36,16 @@ DROPS_XDP_TX: Final = frozenset({"virtio_net"})
 
 The mode is not refused, because an agent's loops send most of those packets instead."""
 
-LOSES_QUEUES_AT_DETACH: Final = frozenset({"virtio_net"})
-"""Drivers whose sockets must be released, not only closed, before the XDP program is detached.
 
-The kernel releases a socket's queue some time after close(). virtio_net has extra queues while a
-program is attached, and refuses to release one that no longer exists. It then keeps a freed buffer
-pool, and the kernel crashes when the queue returns.
+def vanishes_at_detach(device: netlink.Link, queue: int) -> bool:
+    """Returns whether a queue may exist only while an XDP program is attached.
 
-Source: virtnet_xsk_pool_disable(). The crash was seen with Linux 7.3."""
+    Its socket must then be released, not only closed, before the detach. The kernel releases a
+    queue some time after close(), and virtio_net refuses to release one that no longer exists
+    (virtnet_xsk_pool_disable()). It then keeps a freed buffer pool, and Linux 7.3 crashes when the
+    queue returns.
+    """
+    return device.kind == "virtio_net" and queue >= (netlink.stack_tx_queues(device) or 0)
 
 
 def driver_frames(interface: str) -> int:
