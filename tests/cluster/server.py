@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""The ingress pod of the tests, which answers TCP, UDP and HTTP/3 with its own name.
+"""The ingress pod of the tests. Its TCP, UDP and HTTP/3 responses identify the pod.
 
 After a stop signal it keeps serving for DRAIN_S, and then until its TCP connections have closed,
 as an ingress controller does.
@@ -12,6 +12,8 @@ import contextlib
 import os
 import signal
 import sys
+import zlib
+from pathlib import Path
 from typing import Any
 
 from pyxdp_gossip.popbox.http3 import server as http3
@@ -48,10 +50,9 @@ async def main(certificates: str) -> None:
     for number in (signal.SIGTERM, signal.SIGHUP):
         loop.add_signal_handler(number, loop.call_later, DRAIN_S, exit_when_idle)
     await loop.create_datagram_endpoint(Datagrams, ("0.0.0.0", 5000))
-    ready = f"{certificates}/http3.ready"
-    quic = asyncio.create_task(http3.main("0.0.0.0", "443", NAME, certificates, ready))
-    await asyncio.start_server(answer_lines, "0.0.0.0", 80, backlog=512)
-    await quic
+    await http3.listen("0.0.0.0", 443, zlib.crc32(NAME.encode()), Path(certificates))
+    server = await asyncio.start_server(answer_lines, "0.0.0.0", 80, backlog=512)
+    await server.serve_forever()
 
 
 if __name__ == "__main__":
