@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip import MemberState
+from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.dataplane.drivers.quirks import LOSES_PROGRAM_ON_RESET
 from tests.kernel.agent_host import DEVICE, AgentHost, wait_for
 from tests.kernel.namespaces import Namespace
@@ -57,6 +58,10 @@ def test_peer_detects_a_killed_agent_its_restart_and_a_link_flap(
         agent = host.start_synced()
         with running(other) as node:
             wait_for_state(node, 1, MemberState.ALIVE)
+            # The XDP program answers only known hosts. While igb resets its link, both agents may
+            # finish their joins alone.
+            control = Path(host.tables["control"]["socket"])
+            wait_for(lambda: send_request(control, "status")["members"], "host 1 to know host 2")
             agent.kill()
             agent.wait()
             # The host is not dead, because its XDP program answers probes.
