@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable
 from itertools import filterfalse
@@ -17,6 +18,14 @@ from tests.box.situations.hand_off_events import expect_status
 
 WITHDRAWAL_S: Final = 0.3  # The time in which the router withdraws a dead host.
 NO_CARRIER_S: Final = 1.0
+RESPONSE_S: Final = 0.3  # The time in which a proxy responds to the requests that it has.
+ENDLESS_BYTES: Final = 1 << 30
+DROP_TCP: Final = """nft -f - <<'END'
+table inet dying {
+ chain input { type filter hook input priority 0; iif != lo meta l4proto tcp drop; }
+}
+END
+"""
 
 
 def wait_joined(pop: Pop, host: int) -> None:
@@ -85,9 +94,22 @@ def _host_added(pop: Pop, _host: int) -> None:
     pop.set_next_hops([*pop.next_hops, spare])
 
 
+def make_downloads_endless(pop: Pop) -> None:
+    """Prepares a play in which a host dies; see `_host_dies`."""
+    os.truncate(pop.box.folder / "content" / "long", ENDLESS_BYTES)
+
+
 def _host_dies(pop: Pop, host: int) -> None:
+    """Powers a host off, with its clients in the same states in both plays.
+
+    A client that awaits a response sends nothing, and so never learns of the death, with or without
+    agents. Chance must not decide which clients these are. The host therefore first stops
+    acknowledging requests, and answers those that it has. Downloads are endless, so none ends now.
+    """
     pop.true_problems.add(f"host_dead_{host}")
     pop.without_carrier.add(host)
+    pop.shell(host, DROP_TCP)
+    time.sleep(RESPONSE_S)
     pop.ip(host, "".join(f"link set {device} down\n" for device in pop.uplinks))
     events.power_fails(host)(pop.stage)
     time.sleep(WITHDRAWAL_S)

@@ -110,6 +110,8 @@ class Script:
             if self._family == 6:
                 pop.set("host", (host,), address=pop.address_of(host))
         pop.add_service(names.VIP_PORT, "tcp")
+        if "host-dies" in self._events:
+            events.make_downloads_endless(pop)
         *others, server = self._values
         for value in others:
             value.prepare(pop)
