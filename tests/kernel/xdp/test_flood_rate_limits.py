@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import struct
+import time
 from typing import Any
 
 from tests.golden.packets import patched
@@ -18,7 +19,8 @@ Pair = tuple[Any, Any]
 
 ETHERNET_BYTES = 14
 STORM = 200
-# The token bucket holds this many floods. At one token per second, it is empty after them.
+# The token bucket holds this many floods. It gains one token per second, so any one later packet
+# may pass, but not two in a row.
 BURST = 5
 
 
@@ -30,14 +32,15 @@ def test_storm_of_new_misses_does_not_use_the_limit_for_seen_clients(
     storm = [segment(family, 20000 + number, "A", 1, 1) for number in range(STORM)]
     with host_under_test(pair[0], **limits) as limited:
         limited.set_flood()
+        began = time.monotonic()
         (first,) = limited.run_all(storm[:1])
         assert first.ending == "miss_flooded"
         endings = [verdict.ending for verdict in limited.run_all(storm[1:])]
-        assert endings[-1] == "miss_over_budget_new"
-        assert endings.count("miss_flooded") < 2 * BURST
+        assert "miss_over_budget_new" in endings[-2:]
+        assert endings.count("miss_flooded") <= BURST + time.monotonic() - began
         again = [verdict.ending for verdict in limited.run_all(storm[-1:] * STORM)]
         assert again[:BURST] == ["miss_flooded"] * BURST
-        assert again[-1] == "miss_over_budget_seen"
+        assert "miss_over_budget_seen" in again[-2:]
 
 
 @IPV6_SUFFICES
@@ -51,7 +54,7 @@ def test_misdirected_packet_counts_against_the_limit_for_seen_clients(
         limited.set_flood()
         endings = [verdict.ending for verdict in limited.run_all(frames)]
     assert endings[0] == "misdirected_flooded"
-    assert endings[-1] == "misdirected_dropped"
+    assert "misdirected_dropped" in endings[-2:]
 
 
 @IPV4_SUFFICES

@@ -272,7 +272,7 @@ def test_flooded_later_fragment_counts_against_the_rate_limit(pair: Pair) -> Non
         found = [one.ending for one in host.run_all([first, *[later] * 50])]
         assert found[0] == "miss_flooded"
         assert set(found[1:]) <= {"fragment_forwarded", "fragment_over_budget"}
-        assert found[-1] == "fragment_over_budget"
+        assert "fragment_over_budget" in found[-2:]  # One of them may get a new token.
         follows = [first_of(4, State.OTHER, TCP, 2), *[later_of(4, TCP, 2)] * 50]
         found = [one.ending for one in host.run_all(follows)]
         assert set(found[1:]) == {"fragment_forwarded"}, "to the owner: no flood, no budget"

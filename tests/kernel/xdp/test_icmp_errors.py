@@ -149,4 +149,4 @@ def test_flooded_error_counts_against_the_rate_limit_for_new_flows(pair: Pair) -
         found = [one.ending for one in host.run_all([frame] * 50)]
         assert found[0] == "icmp_flooded"
         assert set(found) == {"icmp_flooded", "icmp_dropped"}
-        assert found[-1] == "icmp_dropped"
+        assert "icmp_dropped" in found[-2:]  # One of them may get a new token.

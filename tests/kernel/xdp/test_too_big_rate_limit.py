@@ -10,7 +10,8 @@ from tests.kernel.dataplane_fixture import Pair, host_under_test
 
 ROWS: Final = too_big_rows()
 TOO_BIG_FRAMES: Final = [row.frame for row in ROWS if row.ending == "too_big_answered"]
-# The token bucket holds this many errors. At one token per second, it is empty after them.
+# The token bucket holds this many errors. It gains one token per second, so any one later packet
+# may pass, but not two in a row.
 BURST: Final = 5
 
 
@@ -19,7 +20,7 @@ def test_too_big_packets_above_the_rate_limit_are_dropped(pair: Pair) -> None:
         limited.set_flood()
         endings = [verdict.ending for verdict in limited.run_all(TOO_BIG_FRAMES)]
     assert endings[:BURST] == ["too_big_answered"] * BURST
-    assert endings[-1] == "too_big"
+    assert "too_big" in endings[-2:]
     assert endings.count("too_big_answered") < 2 * BURST < len(endings)
 
 
