@@ -171,16 +171,20 @@ def texts(allowed: str) -> ValueType[list[str]]:
     """Returns the type of a list of strings, which may be empty or be written as one string."""
 
     def read(value: object) -> list[str]:
-        if isinstance(value, str) and value.lower() in UNSET_WORDS:
-            raise ExplainedError(
-                f"{value!r} is ambiguous, because templates write it for a value that is not set; "
-                f'write [] for no entry, or ["{value}"] if that is the name'
-            )
+        _refuse_unset(value, f'write [] for no entry, or ["{value}"]')
         entries = _entries(value)
         require(all(isinstance(entry, str) for entry in entries))
         return [entry.strip() for entry in entries]
 
     return ValueType(allowed, read)
+
+
+def _refuse_unset(value: object, remedy: str) -> None:
+    if isinstance(value, str) and value.lower() in UNSET_WORDS:
+        raise ExplainedError(
+            f"{value!r} is ambiguous, because templates write it for a value that is not set; "
+            f"{remedy} if that is the name"
+        )
 
 
 def _entries(value: object) -> list[Any]:
@@ -197,6 +201,11 @@ def _flag(value: object) -> bool:
 def _text(value: str) -> str:
     require(isinstance(value, str) and bool(value) and "\0" not in value)
     return value
+
+
+def _path(value: str) -> Path:
+    _refuse_unset(value, f'remove the key, or write "./{value}"')
+    return Path(_text(value))
 
 
 def _interface(value: str) -> str:
@@ -292,7 +301,7 @@ FLAG: Final = ValueType("true or false", _flag)
 # A string of only spaces stays valid, because earlier releases accept it as `[control] group`.
 TEXT: Final = ValueType("a non-empty string", lambda v: _text(v).strip() or v, keeps_spaces=True)
 # A file name may begin or end with a space, so removing it could select another file.
-PATH: Final = ValueType("a path", lambda value: Path(_text(value)), keeps_spaces=True)
+PATH: Final = ValueType("a path", _path, keeps_spaces=True)
 PORT: Final = integer(1, PORT_MAX)
 INTERFACE: Final = ValueType('an interface name like "eth0"', _interface)
 INTERFACES: Final = one_or_list(INTERFACE)

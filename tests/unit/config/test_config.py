@@ -153,7 +153,7 @@ WRONG = [
         "flood_group: .*`members`",
     ),
     ("gossip", {"group": "239.1.1.1:1"}, "key_file is missing.*keygen.*insecure = true"),
-    ("gossip", {"group": "239.1.1.1:1", "key_file": "none"}, "key_file.*No such file"),
+    ("gossip", {"group": "239.1.1.1:1", "key_file": "absent"}, "key_file.*No such file"),
     (
         "gossip",
         {"group": "239.1.1.1:1", "key_file": "k", "insecure": True},

@@ -234,6 +234,8 @@ def load_text(folder: Path, port: str = "443", more: str = "") -> Config:
         ('"8,080"', "", 'write "8080" for one number, or "8, 080" for two'),
         ('"80, 8,443"', "", 'write "8443" for one number, or "8, 443" for two'),
         ("443", 'members = "None"', r'write \[\] for no entry, or \["None"\]'),
+        ("443", 'members_file = "None"', 'remove the key, or write "./None"'),
+        ("443", '[host]\nid_file = "null"', 'remove the key, or write "./null"'),
     ],
 )
 def test_value_with_two_readings_is_refused_with_both(
