@@ -12,12 +12,12 @@ from pyxdp_gossip.agent.network.peers import Peers
 from pyxdp_gossip.agent.network.probes import Probes
 from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.gossip.events import SocketQueryAnswered, SocketQueryWanted
+from pyxdp_gossip.gossip.reset.socket_queries import TIMEOUT_NS, TRIES
 from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.units import NS_PER_S
 
 # The number of queries sent at once. The limit leaves capacity for the gossip core's own queries.
 BATCH: Final = 256
-TRIES: Final = 2  # A query or its reply may be lost.
-TIMEOUT_S: Final = 0.2
 
 Query = tuple[int, EventRecord]
 """A host id, and the session to query that host for."""
@@ -89,7 +89,7 @@ def confirm(
         for _ in range(TRIES):
             left = [one for one in batch if one not in answers]
             waiting = dict(zip(left, send(left), strict=True))
-            wait(waiting.values(), TIMEOUT_S)
+            wait(waiting.values(), TIMEOUT_NS / NS_PER_S)
             answers.update((one, got.result()) for one, got in waiting.items() if got.done())
         unresponsive.update(host for host, record in batch if (host, record) not in answers)
     return [answers.get(one) for one in queries]

@@ -28,7 +28,7 @@ from pyxdp_gossip.gossip.state.member_table import MemberTable
 from pyxdp_gossip.gossip.state.rate_limit import TokenBucket
 from pyxdp_gossip.units import NS_PER_MS
 
-CLAIM_DELAY_NS: Final = 50 * NS_PER_MS
+QUERY_DELAY_NS: Final = 50 * NS_PER_MS
 """The delay before the first query for a miss. If the flood reaches an owner, that host claims the
 session at once, and no query is needed."""
 DATA_QUERIES_PER_S: Final = 15
@@ -167,7 +167,7 @@ class Admission:
     def _check_miss(self, packet: EventRecord, since: int, now: int) -> None:
         check = self._pending.checks[packet.key] = OwnerCheck.for_miss(packet, since)
         self._pending.unowned.add(packet.key)
-        self._pending.schedule_query(check, now + CLAIM_DELAY_NS)
+        self._pending.schedule_query(check, now + QUERY_DELAY_NS)
 
     def handle_no_owner(self, packet: EventRecord, now: int, *, arrives_locally: bool) -> None:
         """Handles a retransmitting client whose session has no reachable owner in the table.
