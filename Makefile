@@ -348,7 +348,7 @@ lint: setup
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 
-## Render the README's pictures of `status` and `top` from a run of the demo's POP.
+## Draw the chart of surviving connections, `status` and `top` from runs of the demo's POP.
 pictures: setup
 	$(SUDO) $(BIN)/python -m tools.pictures
 
