@@ -157,7 +157,8 @@ def layout_digest(csrc: Path = ROOT / "csrc") -> int:
 def write_struct_fields() -> None:
     """Writes XG_FIELD(struct, type, name) for each field of the structs shared by Python and C."""
     headers = (
-        "packet/services.h", "packet/header_template.h", "packet/map_layout.h", "forward/receive.h",
+        "packet/services.h", "packet/header_template.h", "packet/map_layout.h", "packet/hand_off.h",
+        "forward/receive.h",
     )  # fmt: skip
     text = "\n".join((ROOT / "csrc" / name).read_text() for name in headers)
     structs = re.findall(r"^struct (xg_\w+) \{\n(.*?)^\}", text, re.MULTILINE | re.DOTALL)

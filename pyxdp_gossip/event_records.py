@@ -13,22 +13,28 @@ from enum import IntEnum
 from ipaddress import ip_address
 from typing import Self
 
-from pyxdp_gossip._native import EventStruct
+from pyxdp_gossip._native import (
+    RECORD4_LEN,
+    RECORD6_LEN,
+    SECTION_OPEN4,
+    SECTION_OPEN6,
+    SERVICE_UNKNOWN,
+    EventStruct,
+)
 from pyxdp_gossip.session import Address
 
 EVENT = EventStruct
 # The local slot to which a peer's service is mapped if this host does not have that service.
-NO_SLOT = 0xFFFF
+NO_SLOT = SERVICE_UNKNOWN
 # Truncates a position in an ownership log to 32 bits, because the record codec compares positions
 # modulo 2**32.
 POSITION_MASK = (1 << 32) - 1
-# The size of an ownership record, by IP version (XG_RECORD4_LEN, XG_RECORD6_LEN).
-RECORD_BYTES = {4: 8, 6: 20}
+# The size of an ownership record, by IP version.
+RECORD_BYTES = {4: RECORD4_LEN, 6: RECORD6_LEN}
 # The size of a session key, by IP version (struct xg_key4, struct xg_key6).
 KEY_BYTES = {4: 8, 6: 24}
-# The type of a datagram section with OPEN records, by IP version (XG_SECTION_OPEN4,
-# XG_SECTION_OPEN6).
-OPEN_KINDS = {4: 0x10, 6: 0x18}
+# The type of a datagram section with OPEN records, by IP version.
+OPEN_KINDS = {4: SECTION_OPEN4, 6: SECTION_OPEN6}
 _SLOT = struct.Struct("=H")
 
 

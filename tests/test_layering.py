@@ -30,7 +30,7 @@ PYTHON = {
     "netlink": {"_native", "errors", "session"},
     "afxdp": {"_native", "bpf", "errors", "netlink"},
     "forward": {"_compat", "_native", "event_records", "session"},
-    "config": {"_compat", "errors", "forward", "session"},
+    "config": {"_compat", "_native", "errors", "forward", "session"},
     "gossip": {"_compat", "_native", "config", "errors", "event_records", "session", "units"},
     "announce": {"config", "errors", "netlink", "session"},
     "dataplane": {

@@ -64,9 +64,6 @@ struct xg_hand_off {
 	struct xg_hand_off_rule rules[XG_SERVICES];	/* Indexed by the service's slot. */
 };
 
-_Static_assert(sizeof(struct xg_hand_off_rule) == 130, "shared with forward/hand_off.py");
-_Static_assert(__builtin_offsetof(struct xg_hand_off, exempt) == 128, "the same");
-
 /* Returns whether the hand-off concerns a packet for which xg_decide() gave `decision`. */
 XG_INLINE int xg_may_hand_off(const struct xg_packet *packet, const struct xg_service *service,
 			      int decision)

@@ -10,7 +10,6 @@ three extension modules:
   * `constants.pxi`: the constants that Python shares with the headers.
   * `owners.pxi`: the owner states.
   * `table.pxi`: the session table.
-  * `constants.pxi`: the constants that Python shares with the headers.
   * `ownership_log.pxi`: the ownership record codec and the digests.
   * `fast_path.pxi`: the fast path for in-order gossip datagrams.
   * `replay_window.pxi`: the anti-replay window.

@@ -55,6 +55,9 @@ BUFFERS_MAX: int
 BURST: int
 CLAIM_DELAY_NS: int
 ENTRIES_PER_BUCKET: int
+EVENT_CLOSE: int
+EVENT_CLOSE_LINGER: int
+EVENT_OPEN: int
 EXEMPT_MAX: int
 FIRST_ANSWERS: int
 FLAG_CHECK_FAILS: int
@@ -64,18 +67,42 @@ FLAG_DETECTS_QUIC: int
 FLAG_OBSERVE: int
 FLAG_QUIC: int
 FLAG_VIP_GONE: int
+GENEVE_CLASS: int
+GENEVE_FIRST: int
+GENEVE_LEN: int
+GENEVE_TYPE: int
+GENEVE_WORDS: int
+GUE_CONTROL: int
+GUE_DATA: int
+GUE_LEN: int
+GUE_PATH: int
+GUE_PROBE: int
+GUE_PROBE_REPLY: int
+GUE_QUERY: int
+GUE_QUERY_REPLY: int
 HOST_MAX: int
 LIMIT_NEW: int
 LIMIT_SEEN: int
+MARK_FLOOD: int
+MARK_HOP: int
 PEERS_MAX: int
 PROBED_NS: int
 READ_BATCH: int
+RECORD4_LEN: int
+RECORD6_LEN: int
 RELAYS: int
+SECTION_OPEN4: int
+SECTION_OPEN6: int
 SERVICE_SLOTS: int
+SHIM_FORMAT: int
 SOCKET_RING_BYTES: int
 TAKERS_MAX: int
 TEMPLATES: int
+TEMPLATE_IPV6: int
+TEMPLATE_SUM: int
 URGENT_OF_AGENT: int
+VXLAN_FLAGS: int
+VXLAN_LEN: int
 
 def pack_key4(address: Buffer, port: int, slot: int) -> bytes: ...
 def pack_key6(address: Buffer, port: int, slot: int) -> bytes: ...

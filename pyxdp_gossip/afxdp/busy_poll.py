@@ -10,6 +10,7 @@ import socket
 from pathlib import Path
 from typing import Final
 
+from pyxdp_gossip._native import BURST
 from pyxdp_gossip.errors import HostError
 
 AF_XDP: Final = 44
@@ -19,8 +20,8 @@ SO_BUSY_POLL_BUDGET: Final = 70  # Linux 5.11
 
 # The longest time that one system call polls. The value is from the kernel documentation.
 BUSY_POLL_US: Final = 20
-# The maximum number of frames per poll, which equals one burst of the loop (XG_BURST).
-NAPI_BUDGET: Final = 64
+# The maximum number of frames per poll, which equals one burst of the loop.
+NAPI_BUDGET: Final = BURST
 # The number of empty polls after which the kernel enables interrupts again (napi_defer_hard_irqs).
 DEFER_IRQS: Final = 2
 # The value for gro_flush_timeout. If the loop has not polled for this long, the kernel polls the

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from pyxdp_gossip._compat.pickles import pickle_by_name
+from pyxdp_gossip._native import EXEMPT_MAX, QUEUES
 from pyxdp_gossip.config.schema import Setting, key, key_table, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import (
@@ -22,7 +23,6 @@ from pyxdp_gossip.config.value_types import (
 )
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS, VNI_MAX
-from pyxdp_gossip.forward.hand_off import EXEMPT_MAX
 from pyxdp_gossip.forward.tunnel import Tunnel
 from pyxdp_gossip.session import Forward, Prefix
 
@@ -30,9 +30,6 @@ from pyxdp_gossip.session import Forward, Prefix
 # limit is the kernel's MAX_TCP_WINDOW.
 MSS_MIN, MSS_MAX = 536, 32767
 CPU_MAX = 8191  # The highest CPU number. The kernel supports at most 8192 CPUs (CONFIG_NR_CPUS).
-# The maximum length of the list of CPUs for the AF_XDP loops. Each loop is pinned to one CPU, and
-# there are at most XG_QUEUES loops.
-PINNED_CPUS_MAX = 128
 # The default grace period before a client is reset. A restarted agent is back within this time, and
 # a client waits just as long after a lost SYN.
 GRACE_PERIOD_S = 3
@@ -137,7 +134,7 @@ class DataplaneConfig:
     udp_checksum: bool = True
     """Whether the outer UDP header over IPv6 carries a checksum (RFC 8200 section 8.1)."""
     cpus: tuple[int, ...] = key(
-        integers(0, CPU_MAX, PINNED_CPUS_MAX),
+        integers(0, CPU_MAX, QUEUES),
         "Pins the AF_XDP loop of RX queue n to the n-th of these CPUs.",
         "Other work on these CPUs delays forwarded packets.",
         example="[2, 3]",

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyxdp_gossip._compat.pickles import pickle_by_name
+from pyxdp_gossip._native import HOST_MAX
 from pyxdp_gossip.config.schema import key, key_table, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import (
@@ -21,8 +22,8 @@ from pyxdp_gossip.config.value_types import (
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Address
 
-# The highest host id (XG_HOST_MAX). The session table uses higher ids as special values.
-HOST_ID_MAX: Final = 65000
+# The highest host id. The session table uses higher ids as special values.
+HOST_ID_MAX: Final = HOST_MAX
 # The placeholder id of a host that picks its own id. At startup the agent replaces it with the real
 # id, and likewise fills in an empty `interface`.
 AUTO_ID: Final = -1

@@ -7,7 +7,7 @@ import struct
 from enum import IntEnum
 from typing import Final
 
-from pyxdp_gossip.forward.encapsulation import (
+from pyxdp_gossip._native import (
     GUE_CONTROL,
     GUE_LEN,
     GUE_PATH,
@@ -15,10 +15,9 @@ from pyxdp_gossip.forward.encapsulation import (
     GUE_PROBE_REPLY,
     GUE_QUERY,
     GUE_QUERY_REPLY,
-    IP_LEN,
-    PRIVATE_FORMAT,
-    UDP_LEN,
+    SHIM_FORMAT,
 )
+from pyxdp_gossip.forward.encapsulation import IP_LEN, UDP_LEN
 from pyxdp_gossip.session import KernelView
 
 QUERY_SEGMENT_LEN: Final = 60  # A socket query reserves enough bytes for an IPv6 and a TCP header.
@@ -33,7 +32,7 @@ def probe_payload(cookie: bytes, nonce: int) -> bytes:
         cookie: the 8-byte cookie for the direction from this host to the peer.
         nonce: a number in 0..2^64-1, which the reply echoes.
     """
-    header = struct.pack("!BBHBBH8s", GUE_CONTROL, GUE_PROBE, 0, PRIVATE_FORMAT, 0, 0, cookie)
+    header = struct.pack("!BBHBBH8s", GUE_CONTROL, GUE_PROBE, 0, SHIM_FORMAT, 0, 0, cookie)
     return header + struct.pack("!Q", nonce)
 
 
@@ -46,7 +45,7 @@ def probe_reply_nonce(payload: bytes, cookie: bytes) -> int | None:
     """
     if len(payload) != GUE_LEN + 8:
         return None
-    head = struct.pack("!BBHBBH", GUE_CONTROL, GUE_PROBE_REPLY, 0, PRIVATE_FORMAT, 0, 0)
+    head = struct.pack("!BBHBBH", GUE_CONTROL, GUE_PROBE_REPLY, 0, SHIM_FORMAT, 0, 0)
     if payload[:GUE_LEN] != head + cookie:
         return None
     nonce: int = struct.unpack_from("!Q", payload, GUE_LEN)[0]
@@ -75,7 +74,7 @@ def path_payload(
         echo: offers echoes to the peer, or requests one.
     """
     header = struct.pack(
-        "!BBHBBH8sIH", GUE_CONTROL, GUE_PATH, 0, PRIVATE_FORMAT, 0, 0, cookie, largest, echo
+        "!BBHBBH8sIH", GUE_CONTROL, GUE_PATH, 0, SHIM_FORMAT, 0, 0, cookie, largest, echo
     )
     return header.ljust(size - IP_LEN[version] - UDP_LEN, b"\0")
 
@@ -92,7 +91,7 @@ def query_payload(cookie: bytes, nonce: int, segment: bytes) -> bytes:
     """
     inner = 4 if segment[0] >> 4 == 4 else 41
     header = struct.pack(
-        "!BBHBBH8sQ", GUE_CONTROL, GUE_QUERY, 0, PRIVATE_FORMAT, inner, 0, cookie, nonce
+        "!BBHBBH8sQ", GUE_CONTROL, GUE_QUERY, 0, SHIM_FORMAT, inner, 0, cookie, nonce
     )
     return header + segment.ljust(QUERY_SEGMENT_LEN, b"\0")
 
@@ -108,7 +107,7 @@ def parse_query_reply(payload: bytes, cookie: bytes) -> tuple[int, KernelView] |
     """
     if len(payload) != GUE_LEN + 8 + QUERY_SEGMENT_LEN or payload[5] not in _VIEWS:
         return None
-    head = struct.pack("!BBHBBH", GUE_CONTROL, GUE_QUERY_REPLY, 0, PRIVATE_FORMAT, payload[5], 0)
+    head = struct.pack("!BBHBBH", GUE_CONTROL, GUE_QUERY_REPLY, 0, SHIM_FORMAT, payload[5], 0)
     if payload[:GUE_LEN] != head + cookie:
         return None
     nonce: int = struct.unpack_from("!Q", payload, GUE_LEN)[0]

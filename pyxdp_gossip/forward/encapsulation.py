@@ -9,6 +9,21 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
+from pyxdp_gossip._native import (
+    GENEVE_CLASS,
+    GENEVE_FIRST,
+    GENEVE_LEN,
+    GENEVE_TYPE,
+    GENEVE_WORDS,
+    GUE_DATA,
+    GUE_LEN,
+    SHIM_FORMAT,
+    VXLAN_FLAGS,
+    VXLAN_LEN,
+)
+from pyxdp_gossip._native import MARK_FLOOD as MARK_FLOOD
+from pyxdp_gossip._native import MARK_HOP as MARK_HOP
+
 Address = IPv4Address | IPv6Address
 MAC: Final = re.compile(r"[0-9A-Fa-f]{2}(:[0-9A-Fa-f]{2}){5}")
 
@@ -19,29 +34,9 @@ ETHERTYPE_TEB: Final = 0x6558  # Transparent Ethernet Bridging: the payload is a
 IP_LEN: Final = {4: 20, 6: 40}
 UDP_LEN: Final = 8
 ETH_LEN: Final = 14
-GUE_LEN: Final = 16
-GENEVE_LEN: Final = 24
-VXLAN_LEN: Final = 8
 VNI_MAX: Final = (1 << 24) - 1
 # The clients' Ethernet MTU. The MTU between the hosts must be larger by the tunnel's `overhead`.
 CLIENT_MTU: Final = 1500
-
-GUE_DATA: Final = 0x03
-GUE_CONTROL: Final = 0x23
-GUE_PROBE: Final = 1
-GUE_PROBE_REPLY: Final = 2
-GUE_QUERY: Final = 3
-GUE_QUERY_REPLY: Final = 4
-GUE_PATH: Final = 5
-PRIVATE_FORMAT: Final = 1
-GENEVE_FIRST: Final = 0x04
-GENEVE_CLASS: Final = 0xFF58  # An option class from the experimental range (RFC 8926 section 7).
-GENEVE_TYPE: Final = 0x01
-GENEVE_WORDS: Final = 3
-VXLAN_FLAGS: Final = 0x08
-
-MARK_FLOOD: Final = 0x80
-MARK_HOP: Final = 0x01
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +123,7 @@ def shim_headers(
     Source: draft-ietf-intarea-gue-09 section 3 (private data: surplus header length); RFC 8926
     section 3.4 and 3.5; RFC 7348 section 5.
     """
-    private = struct.pack("!BBH8s", PRIVATE_FORMAT, mark, 0, cookie)
+    private = struct.pack("!BBH8s", SHIM_FORMAT, mark, 0, cookie)
     ethernet = inner_mac(destination) + inner_mac(source) + bytes(2)
     if encapsulation == "gue":
         return struct.pack("!BBH", GUE_DATA, 0, 0) + private

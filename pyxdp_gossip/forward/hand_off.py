@@ -9,22 +9,28 @@ from enum import IntEnum
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final
 
-from pyxdp_gossip._native import EXEMPT_MAX as EXEMPT_MAX  # config/ imports it from here.
-from pyxdp_gossip._native import SERVICE_SLOTS, TAKERS_MAX
+from pyxdp_gossip._native import EXEMPT_MAX, SERVICE_SLOTS, TAKERS_MAX, c_structs
 from pyxdp_gossip.session import Prefix, packed16, unpacked16
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 
-# The layout of struct xg_hand_off, in csrc/packet/hand_off.h.
+def _offsets(name: str, *fields: str) -> list[int]:
+    _, layout = c_structs()[name]
+    return [layout[field][0] for field in fields]
+
+
+HAND_OFF_BYTES: Final = c_structs()["xg_hand_off"][0]
+_IS_ON_AT, _EXEMPT_COUNT_AT, _EXEMPT_AT, _RULES_AT = _offsets(
+    "xg_hand_off", "is_on", "exempt_count", "exempt", "rules"
+)
+_RULE_BYTES: Final = c_structs()["xg_hand_off_rule"][0]
+_COUNT, _PREFERRED, _REFUSAL, _LISTENER, _LISTENER_REFUSAL, _TAKERS = _offsets(
+    "xg_hand_off_rule", "count", "preferred", "refusal", "listener", "listener_refusal", "takers"
+)
 _WORD: Final = struct.Struct("=I")
-_IS_ON_AT, _EXEMPT_COUNT_AT, _EXEMPT_AT = 0, 4, 128
 _PREFIX: Final = struct.Struct("16s16s")
-_RULES_AT: Final = _EXEMPT_AT + EXEMPT_MAX * _PREFIX.size
-_RULE_BYTES: Final = 130
-_COUNT, _PREFERRED, _REFUSAL, _LISTENER, _LISTENER_REFUSAL, _, _TAKERS = range(7)
-HAND_OFF_BYTES: Final = _RULES_AT + SERVICE_SLOTS * _RULE_BYTES
 
 
 class Refusal(IntEnum):

@@ -9,6 +9,7 @@ from typing import Final
 
 from pyxdp_gossip import _native
 from pyxdp_gossip._compat.pickles import pickle_by_name
+from pyxdp_gossip._native import MARK_FLOOD, MARK_HOP, TEMPLATE_IPV6, TEMPLATE_SUM
 from pyxdp_gossip.forward.checksum import folded_sum
 from pyxdp_gossip.forward.control_messages import (
     parse_query_reply,
@@ -23,8 +24,6 @@ from pyxdp_gossip.forward.encapsulation import (
     ETHERTYPE_IPV4,
     ETHERTYPE_IPV6,
     IP_LEN,
-    MARK_FLOOD,
-    MARK_HOP,
     UDP_LEN,
     VNI_MAX,
     Address,
@@ -64,8 +63,6 @@ IPV4_LEN: Final = IP_LEN[4]
 IP_LEN_MAX: Final = 0xFFFF
 
 VNI_OFFSET: Final = 4  # The offset of the VNI in a Geneve or VXLAN header.
-FLAG_IPV6: Final = 0x01
-FLAG_SUM: Final = 0x02
 
 
 def ipv4_header_sum(header: bytes) -> int:
@@ -348,8 +345,8 @@ class HeaderTemplate:
             mtu=found.mtu,
             sum=found.sum,
             encapsulation=names[found.encapsulation],
-            version=6 if found.flags & FLAG_IPV6 else 4,
-            udp_checksum=bool(found.flags & FLAG_SUM and found.flags & FLAG_IPV6),
+            version=6 if found.flags & TEMPLATE_IPV6 else 4,
+            udp_checksum=bool(found.flags & TEMPLATE_SUM and found.flags & TEMPLATE_IPV6),
             ifindex=found.ifindex,
         )
 
@@ -390,7 +387,7 @@ class HeaderTemplate:
             l2_len=self.l2_len,
             mtu=min(self.mtu, IP_LEN_MAX),
             encapsulation=ENCAPSULATIONS[self.encapsulation].number,
-            flags=(FLAG_IPV6 if self.version == 6 else 0) | (FLAG_SUM if has_sum else 0),
+            flags=(TEMPLATE_IPV6 if self.version == 6 else 0) | (TEMPLATE_SUM if has_sum else 0),
             sum=self.sum,
             udp4_sum=_udp_sum(addresses, self.header[udp:]) if self._is_udp4 else 0,
             generation=generation,

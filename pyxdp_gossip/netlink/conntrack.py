@@ -14,7 +14,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from pyxdp_gossip._native import pack_event
+from pyxdp_gossip._native import EVENT_CLOSE, EVENT_CLOSE_LINGER, EVENT_OPEN, pack_event
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.messages import NESTED, TYPE_MASK, build_request, nested, pack_attributes
 from pyxdp_gossip.netlink.sock_diag import Services, slots_of
@@ -48,7 +48,6 @@ PROTOCOL, SOURCE_PORT, DESTINATION_PORT = 1, 2, 3
 SRC_NAT, DST_NAT = 1 << 4, 1 << 5
 # The length of nlmsghdr and nfgenmsg, which precede a message's attributes.
 HEADERS: Final = 16 + 4
-EVENT_OPEN, EVENT_CLOSE, EVENT_LINGER = 1, 2, 3  # These are the kinds of struct xg_event.
 SOURCE_REWRITTEN: Final = 2  # The `is_nat` of struct xg_event if only the source is translated.
 OPEN_STATES: Final = range(3, 6)  # TCP_CONNTRACK_ESTABLISHED, FIN_WAIT and CLOSE_WAIT
 TIME_WAIT, CLOSED = 7, 8  # TCP_CONNTRACK_TIME_WAIT and TCP_CONNTRACK_CLOSE
@@ -192,7 +191,7 @@ class ConntrackListener:
             return b""
         # If an event is lost, `find_closed` finds that close later.
         return b"".join(
-            self._event(message, EVENT_CLOSE if kind == DESTROYED else EVENT_LINGER, now)
+            self._event(message, EVENT_CLOSE if kind == DESTROYED else EVENT_CLOSE_LINGER, now)
             for kind, message in self._netlink.notifications((UPDATED, DESTROYED))
         )
 
@@ -265,7 +264,7 @@ class ConntrackListener:
                     continue
                 state = _look_up(netlink, family, client, port, *endpoints[slot])
                 if state in (None, TIME_WAIT, CLOSED):
-                    kind = EVENT_LINGER if state == TIME_WAIT else EVENT_CLOSE
+                    kind = EVENT_CLOSE_LINGER if state == TIME_WAIT else EVENT_CLOSE
                     events.append(pack_event(kind, family, slot, port, client, now))
         return b"".join(events)
 

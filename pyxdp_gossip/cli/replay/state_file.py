@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from pyxdp_gossip._native import TAKERS_MAX, OwnerStates
+from pyxdp_gossip._native import EXEMPT_MAX, TAKERS_MAX, OwnerStates
 from pyxdp_gossip.cli.replay.session_file import (
     SESSIONS_MAX,
     KnownSession,
@@ -40,7 +40,7 @@ from pyxdp_gossip.config.value_types import (
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS, VNI_MAX
 from pyxdp_gossip.forward.forwarder import Forwarder
-from pyxdp_gossip.forward.hand_off import EXEMPT_MAX, HandOffRules, Refusal
+from pyxdp_gossip.forward.hand_off import HandOffRules, Refusal
 from pyxdp_gossip.forward.quic_lb import PLAINTEXT_MAX, QuicLb
 from pyxdp_gossip.forward.templates import CLIENT_MTU, IP_LEN_MAX, HeaderTemplate
 from pyxdp_gossip.forward.tunnel import Tunnel
