@@ -44,7 +44,7 @@ TCP connections on four busy hosts | `make situations ONLY="real size"` |
 `pytest tests/box/forwarding/test_storm_of_misses.py` |
 | short UDP exchanges, such as DNS | 10,000 a second | \
 `pytest tests/box/http3/test_datagrams.py` |
-| look-ups in a full table | 10,000,000 sessions | `python -m bench` |
+| look-ups in a full table | 100,000,000 sessions | `python -m bench lookup` |
 | gossip of a large POP, in the simulator | 200 hosts | `make scaling` |"""
 SUMMARY: Final = """\
 * It is made for POPs of up to {hosts} hosts that open {opens:,} connections a second each. There

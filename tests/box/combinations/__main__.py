@@ -13,7 +13,6 @@ so is played without and with agents.
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from typing import Final
@@ -75,7 +74,7 @@ def reduced(name: str, release: str) -> str:
     return name_of(combination)
 
 
-def section(seed: int, results: Mapping[str, Result], minutes: float) -> str:
+def section(seed: int, results: Mapping[str, Result]) -> str:
     """Returns the end of the page, with the dimensions and the rows that were not simply good."""
     rows = [one for one in results.values() if isinstance(one, Row)]
     broken = (sum(one.without.broken for one in rows), sum(one.with_agents.broken for one in rows))
@@ -86,7 +85,7 @@ def section(seed: int, results: Mapping[str, Result], minutes: float) -> str:
         *(f"| {name} | {', '.join(values)} |" for name, values in DIMENSIONS.items()),
         f"\nSeed {seed} has {len(results)} combinations, of which "
         f"{sum(map(is_red, results.values()))} were red. {broken[0]:,} connections broke without "
-        f"agents, and {broken[1]:,} with them.\nIt took {minutes:.0f} minutes on "
+        f"agents, and {broken[1]:,} with them.\nIt was played on "
         f"{described['cpu']}, {described['cores']} processors; source {described['source']}.",
         IN_GUEST + "\n" if links.missing_uplinks() else "",
         *(
@@ -123,12 +122,12 @@ def main(
     if is_list:
         click.echo("\n".join(chosen))
         return
-    release, began, results = NEWEST if released else "", time.monotonic(), {}
+    release, results = NEWEST if released else "", {}
     for name, result in play_all(chosen, release, jobs):
         results[name] = result
         click.echo(f"{name}: {verdict_of(result)}")
     if not (names or released):
-        text = section(seed, results, (time.monotonic() - began) / 60)
+        text = section(seed, results)
         PAGE.write_text(PAGE.read_text().partition(COMBINATIONS)[0] + text)
     red = [name for name, result in results.items() if is_red(result)]
     click.echo(f"{len(results)} combinations played, {len(red)} red")
