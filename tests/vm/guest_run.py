@@ -44,12 +44,12 @@ class GuestRun:
         self._console_reported = False
         self._booted = ""
         self._versions = ""
-        self._began = time.monotonic()
+        self._began = self._last_message_at = time.monotonic()
 
     @property
     def summary(self) -> str:
         """A line with the guest's versions and its run time."""
-        took = time.monotonic() - self._began
+        took = self._last_message_at - self._began
         return f"{self._versions or 'none'}{self._booted}; {took:.0f} s"
 
     def _start(self) -> None:
@@ -93,7 +93,7 @@ class GuestRun:
         return found
 
     def _on_message(self, message: dict[str, Any]) -> None:
-        kind = message["kind"]
+        kind, self._last_message_at = message["kind"], time.monotonic()
         if kind == "booted":
             self._booted = f"; Linux {message['kernel']}, booted in {message['seconds']:.0f} s"
         elif kind == "report":
