@@ -174,16 +174,17 @@ def released_unit(pop: Pop, _package: Path) -> None:
 
 
 def late_module(pop: Pop, _package: Path) -> None:
-    """The plain host loads nf_conntrack for a firewall, and its agent runs on. Then its proxy moves
-    behind DNAT, the agent restarts by itself, and the connections are kept.
+    """The plain host loads nf_conntrack for a firewall while it forwards connections, and its agent
+    restarts by itself. Then its proxy moves behind DNAT. The connections are kept in both cases.
     """
     server, before = pop.plain, _invocation(pop.plain)
     with _kept(pop):
+        pop.route_to(server)
         add_firewall(server)
-    assert _invocation(server) == before, "a firewall restarted the agent"
+        server.wait_until(f"! systemctl show -P InvocationID {UNIT} | grep {before}")
+        _wait_healthy(server)
     move_behind_nat(server)
     with _kept(pop):
-        server.wait_until(f"! systemctl show -P InvocationID {UNIT} | grep {before}")
         _wait_healthy(server)
 
 

@@ -61,8 +61,7 @@ WRONG_CONFIG: Final = 78  # This is EX_CONFIG from sysexits.h, which systemd dis
     envvar="PYXDP_GOSSIP_DROP_SYS_ADMIN",
     show_envvar=True,
     help="Drop CAP_SYS_ADMIN after opening the BTF of nf_conntrack at startup. If nf_conntrack "
-    "is loaded later and a service behind NAT needs it, the agent exits, to be restarted with the "
-    "capability.",
+    "is loaded later, the agent exits, to be restarted with the capability.",
 )
 def run_command(
     path: Path | None,
@@ -87,16 +86,16 @@ def run_command(
     _raise_soft_limit()
     # A core dump would contain the keys and the cookies derived from them.
     hardening.disable_core_dumps()
-    late = sys_admin.give_up(path) if drop_sys_admin else None
+    awaits_conntrack = drop_sys_admin and sys_admin.give_up(path)
     writer = cast(TextIO, LogWriter(_standard_error()))
     log = Log(log_level, stream=writer)
     if selected:
         from pyxdp_gossip.cli.run.in_cluster import controlled
 
         with controlled(path, log, keep_all=selected == "all") as controller:
-            _run(controller.config, ready_file, log, controller, late)
+            _run(controller.config, ready_file, log, controller, awaits_conntrack)
     elif path:
-        _run(path, ready_file, log, None, late)
+        _run(path, ready_file, log, None, awaits_conntrack)
 
 
 def _run(
@@ -104,7 +103,7 @@ def _run(
     ready_file: Path | None,
     log: Any,
     controller: Controller | None,
-    late: sys_admin.LateConntrack | None,
+    awaits_conntrack: bool,
 ) -> None:
     # Exclude the imported objects from garbage collection. They are never freed, and scanning them
     # would pause the agent for 20 ms.
@@ -139,7 +138,7 @@ def _run(
         daemon = Daemon(node, path, ready_file, log, controller)
         try:
             with ControlServer(node, daemon, log=log):
-                daemon.run(late)
+                daemon.run(awaits_conntrack=awaits_conntrack)
         except BaseException as error:
             # As after a crash, the programs stay attached, and the next start adopts them.
             daemon.ended_by = str(error) or type(error).__name__

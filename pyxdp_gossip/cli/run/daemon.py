@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol
 
 from pyxdp_gossip.cli.run.ready_file import ReadyFile, write_atomically
 from pyxdp_gossip.cli.run.sd_notify import ServiceManager
-from pyxdp_gossip.cli.run.sys_admin import LateConntrack
+from pyxdp_gossip.cli.run.sys_admin import exit_if_conntrack_loaded
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import ConfigError, GossipError, format_count
@@ -83,7 +83,7 @@ class Daemon:
         self._applied_content = _content(path)
         self.ended_by = ""
 
-    def run(self, late_conntrack: LateConntrack | None = None) -> None:
+    def run(self, *, awaits_conntrack: bool = False) -> None:
         """Handles signals until one of them stops the daemon. Raises the error of a failed node."""
         if self._controller:
             self._controller.agent = self
@@ -93,8 +93,8 @@ class Daemon:
                 raise self._node.failure
             if self._controller:
                 self._controller.check()
-            if late_conntrack:
-                late_conntrack.check(self._node)
+            if awaits_conntrack:
+                exit_if_conntrack_loaded()
             # After SIGCONT, CPython may return a siginfo that it never filled in.
             if received and received.si_signo in SIGNALS and self._on_signal(received.si_signo):
                 return

@@ -3,53 +3,34 @@
 
 from __future__ import annotations
 
-import time
-from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
-from pyxdp_gossip.agent.missing_lookups import NO_CONNTRACK
 from pyxdp_gossip.bpf import dispatcher, kfuncs
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.config.text_file import read_toml
 from pyxdp_gossip.errors import ConfigError, HostError
-from pyxdp_gossip.node import Node
-
-INTERVAL_S: Final = 2.0  # The time between two queries of the agent's problems.
 
 
-class LateConntrack:
-    """Ends an agent that needs nf_conntrack, but dropped CAP_SYS_ADMIN before the module loaded.
-
-    That happens if a container runtime starts after the agent. The service manager restarts the
-    agent with the capability, and the programs stay attached meanwhile.
-    """
-
-    def __init__(self) -> None:
-        self._due_at = 0.0
-
-    def check(self, node: Node) -> None:
-        """Raises HostError if the agent must restart."""
-        if time.monotonic() < self._due_at or not kfuncs.CONNTRACK_LOADED.exists():
-            return
-        self._due_at = time.monotonic() + INTERVAL_S
-        with suppress(OSError, RuntimeError):  # The agent is busy, or has ended.
-            if any(one["code"] == NO_CONNTRACK for one in node.status()["problems"]):
-                raise HostError(
-                    "exiting to be restarted: a service behind NAT needs nf_conntrack, which was "
-                    "loaded after the agent started"
-                )
-
-
-def give_up(config: Path | None) -> LateConntrack | None:
+def give_up(config: Path | None) -> bool:
     """Drops CAP_SYS_ADMIN, unless libxdp's dispatcher needs it. Call it before any thread starts.
 
     Returns:
-        The check that the daemon must run if nf_conntrack is not loaded yet, otherwise None.
+        Whether the daemon must call `exit_if_conntrack_loaded` from now on.
     """
     is_early = kfuncs.link() is kfuncs.Obstacle.NOT_LOADED
     had_it = _may_use_dispatcher(config) or drop_capabilities([CAP_SYS_ADMIN])
-    return LateConntrack() if is_early and had_it else None
+    return is_early and had_it
+
+
+def exit_if_conntrack_loaded() -> None:
+    """Raises HostError once nf_conntrack is loaded, as by a firewall or a container runtime.
+
+    The service manager restarts the agent with the capability, and the programs keep forwarding
+    meanwhile. The restart must not wait for a service that needs the module: that service is only
+    observed until then, which breaks the connections that this host forwards or has handed off.
+    """
+    if kfuncs.CONNTRACK_LOADED.exists():
+        raise HostError("exiting to be restarted: nf_conntrack was loaded after the agent started")
 
 
 def _may_use_dispatcher(config: Path | None) -> bool:

@@ -125,15 +125,15 @@ def test_service_is_observed_only_until_its_last_nat_connection_is_gone(setup: S
     assert "conntrack_unavailable" not in {one["code"] for one in status(host)["problems"]}
 
 
-def test_agent_exits_attached_if_it_needs_a_module_that_loaded_later(setup: Setup) -> None:
+def test_agent_restarts_for_a_late_module_before_a_service_needs_it(setup: Setup) -> None:
     host, _ = setup
     agent = host.start_synced(through=MODULE_HIDDEN, environment=DROP)
     Path(f"/proc/{agent.pid}/root/sys/module/nf_conntrack").mkdir()
+    assert "exiting to be restarted" in host.exit_message(agent)
+    assert host.xdp_program()
     redirect(host)
     with ExitStack() as stack:
         client, server = connect(setup, stack)
-        assert "exiting to be restarted" in host.exit_message(agent)
-        assert host.xdp_program()
         host.start_synced(environment=DROP)
         client.sendall(b"?")
         assert server.recv(1) == b"?"

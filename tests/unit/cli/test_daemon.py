@@ -342,7 +342,7 @@ def test_failing_agent_leaves_its_programs_attached(
         def stop(self, stay_attached: bool = False) -> None:
             stops.append(stay_attached)
 
-    def broken(_: object, _late: object) -> None:
+    def broken(_: object, **_options: object) -> None:
         raise MemoryError
 
     config = tmp_path / "pop.toml"
