@@ -43,7 +43,11 @@ SYSTEMS: Final = {
         Disk("bookworm"),
         steps=(*OPERATION, steps.proxy_restart, *MODULES, steps.removal),
     ),
-    "trixie": System("Debian 13", TRIXIE),
+    "trixie": System(
+        "Debian 13",
+        TRIXIE,
+        steps=(*OPERATION, steps.proxy_restart, steps.late_module, steps.removal),
+    ),
     "backports": System("Debian 13, backports", TRIXIE, kernel=-1),
     "container": System("Debian 13, container", TRIXIE, steps=(steps.control, steps.container)),
     "arm64": System(
