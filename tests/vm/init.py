@@ -63,7 +63,9 @@ def main() -> None:
     send_message(
         kind="booted", seconds=time.clock_gettime(time.CLOCK_BOOTTIME), kernel=os.uname().release
     )
-    with open("/dev/ttyS0", "wb", buffering=0) as console:
+    # PORT is held open, because its last close frees its interrupt. Linux 6.1 sometimes misses the
+    # next one then ("No irq handler for vector"), and discards that message after 30 seconds.
+    with open("/dev/ttyS0", "wb", buffering=0) as console, open(PORT, "wb"):
         done = subprocess.run(
             [sys.executable, *job["arguments"]], cwd=job["folder"], stdin=subprocess.DEVNULL,
             stdout=console, stderr=console, check=False,
