@@ -34,7 +34,7 @@ FLOOD_GROUP: Final = "239.192.7.2"
 READY: Final = "/run/pyxdp-gossip/ready"
 UDP_SERVICE: Final = '[[service]]\nvip = "198.51.100.1"\nport = 443\nprotocol = "udp"'
 # A busy machine can stall an emulated agent for over a second. The XDP program then hands off
-# nothing, as for an agent that is down, so the proxy's restart is repeated.
+# nothing, as for an agent that is down. If its peers log that, the proxy's restart is repeated.
 RESTARTS_MAX: Final = 4
 # An IPv6 router joins the all-routers groups, and that of its subnet's anycast address.
 ROUTERS_GROUPS: Final = "ff0[125]::2|33:33:00:00:00:02|ff02::1:ff00:0|33:33:ff:00:00:00"
@@ -105,11 +105,17 @@ def proxy_restart(pop: Pop, _package: Path) -> None:
         pop.route_to(server)
         return refused_during(pop.client, lambda: server.run("systemctl restart nginx"))
 
+    def stalls() -> list[str]:
+        return pop.on_each(lambda one: one.run(f"journalctl -u {UNIT} | grep suspect | wc -l"))
+
     for server in servers:
-        server.wait_until(f"test $({STATUS} --json | grep -c '\"takers\": \\[$') -ge 2")
-        # The proxy may close its listener just after the lookup for one more SYN.
-        has_served = any(refused_in_restart(server) <= 1 for _ in range(RESTARTS_MAX))
-        assert has_served, f"{server} refused connections"
+        for _ in range(RESTARTS_MAX):
+            server.wait_until(f"test $({STATUS} --json | grep -c '\"takers\": \\[$') -ge 2")
+            before, refused = stalls(), refused_in_restart(server)
+            # The proxy may close its listener just after the lookup for one more SYN.
+            if refused <= 1 or stalls() == before:
+                break
+        assert refused <= 1, f"{server} refused {refused} connections"
     switch = f"sed -i 's/^hand_off = .*/hand_off = %s/' {CONFIG}; pyxdp-gossip reload"
     pop.plain.run(switch % "false")
     refused = refused_in_restart(pop.plain)
