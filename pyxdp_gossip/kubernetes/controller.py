@@ -36,7 +36,9 @@ STEP_S: Final = 1.0  # The agent's state is polled at this interval.
 DEBOUNCE_S: Final = 0.1  # Changes that arrive within this time share one reload.
 STATUS_INTERVAL_S: Final = 5.0
 RECHECK_S: Final = 30.0  # The node's routes and rules are examined again after this time.
-REMOVAL_TIMEOUT_S: Final = 5.0
+# How long a stopping agent asks whether it has a successor. It keeps working meanwhile, and the
+# kubelet kills it after 30 seconds (the default of terminationGracePeriodSeconds).
+REMOVAL_TIMEOUT_S: Final = 20.0
 STEP_ERRORS: Final = (*API_ERRORS, GossipError, RuntimeError)
 
 
@@ -327,16 +329,23 @@ class Controller:
         await self._reports.update_events(one for one in self._selected if one.obstacle)
 
     async def _leave_if_removed(self) -> bool:
-        self._is_stopping, is_removed = True, False
-        # API_ERRORS also covers the timeout below, because TimeoutError is an OSError.
-        with contextlib.suppress(*API_ERRORS):
+        """Retries, since a wrong "no" leaves the programs attached with no agent to follow."""
+        self._is_stopping, is_removed, name = True, False, self._pod.node
+        with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REMOVAL_TIMEOUT_S):
-                name = self._pod.node
-                is_removed, withdraws = await removal.check(self._client, name, self._backends)
-                if is_removed:
-                    self._files.discard()
-                if withdraws:
-                    await labels.set_label(self._client, await self._client.get(Node, name), False)
+                while True:
+                    try:
+                        leaves, withdraws = await removal.check(self._client, name, self._backends)
+                        is_removed |= leaves
+                        if withdraws:
+                            node = await self._client.get(Node, name)
+                            await labels.set_label(self._client, node, False)
+                        break
+                    except API_ERRORS as error:
+                        self._log.warning("API request failed", reason=describe(error))
+                        await asyncio.sleep(max(STEP_S, retry_after_s(error)))
+        if is_removed:
+            self._files.discard()
         return is_removed
 
 

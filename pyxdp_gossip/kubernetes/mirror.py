@@ -35,7 +35,7 @@ WATCH_S: Final = 60.0
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 8.0
 RETRY_AFTER_MAX_S: Final = 300.0
 PAGE: Final = 500  # The number of objects in one reply to a list request.
-FORBIDDEN, NOT_FOUND, CONFLICT, GONE = 403, 404, 409, 410
+UNAUTHORIZED, FORBIDDEN, NOT_FOUND, CONFLICT, GONE = 401, 403, 404, 409, 410
 # The name that the Helm chart gives to the DaemonSet, the Service and the Secret.
 NAME: Final = "pyxdp-gossip"
 

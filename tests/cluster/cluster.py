@@ -12,6 +12,7 @@ import os
 import secrets
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final, Self
@@ -205,6 +206,13 @@ class Cluster:
         """
         for name in ("controllers", "scheduler", "api"):
             self.kill(name)
+
+    def pause_api_server(self, seconds: float) -> None:
+        """Freezes the API server, so that it answers as late as an overloaded one."""
+        freeze = self._cgroup / "api" / "cgroup.freeze"
+        freeze.write_text("1")
+        time.sleep(seconds)
+        freeze.write_text("0")
 
     def start_control_plane(self) -> None:
         folder = self.folder

@@ -282,7 +282,16 @@ def test_uninstallation_detaches_everything_and_breaks_nothing(cluster: Cluster)
     cluster.kubectl(f"annotate service {' '.join(map(name_of, KEPT))} test/selector-")
     wait_for_hops(cluster, [1, 2, 3])
     traffic = Traffic(cluster, KEPT)
-    cluster.run("router", f"helm uninstall pyxdp-gossip {OURS}")
+    # The agent of node 1 is held until the kubelet signals it, and then meets a slow API server.
+    (held,) = cluster.processes_on(1, "--kubernetes")
+    status = Path(f"/proc/{held}/status")
+    os.kill(held, signal.SIGSTOP)
+    with ThreadPoolExecutor(1) as thread:
+        helm = thread.submit(cluster.run, "router", f"helm uninstall pyxdp-gossip {OURS}")
+        wait_for(lambda: f"ShdPnd:\t{0:016}" not in status.read_text(), "the kubelet's signal")
+        os.kill(held, signal.SIGCONT)
+        cluster.pause_api_server(7)
+        helm.result()
     assert not broken(traffic.finish(), KEPT)
     assert not [node for node in (1, 2, 3) if has_program(cluster, node)]
     assert labelled(cluster) == []

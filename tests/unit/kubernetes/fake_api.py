@@ -44,6 +44,7 @@ class FakeApi(ThreadingHTTPServer):
 
     While `status` is not 0, the server replies to every request with that HTTP status, and with
     `retry_after` as that header. `requests` has the time and the path of each request.
+    `fails_once` maps a method and a plural to the status of the next such request for one object.
     """
 
     def __init__(self, token_file: Path) -> None:
@@ -51,6 +52,7 @@ class FakeApi(ThreadingHTTPServer):
         self.objects: dict[str, dict[str, Any]] = {plural: {} for plural in PLURALS}
         self.watches: list[tuple[str, queue.SimpleQueue[Any]]] = []
         self.requests: list[tuple[float, str]] = []
+        self.fails_once: dict[tuple[str, str], int] = {}
         self.status = self.version = self.retry_after = 0
         self._token_file = token_file
         self.rotate_token("first")
@@ -132,6 +134,8 @@ class Handler(BaseHTTPRequestHandler):
             end = first + int(query.get("limit", len(items)))
             metadata = {"resourceVersion": version, "continue": str(end) * (end < len(items))}
             return self._reply(200, {"metadata": metadata, "items": items[first:end]})
+        if status := api.fails_once.pop((self.command, before), 0):
+            return self._reply(status)
         found = api.objects[before].get(last)
         if self.command == "GET":
             return self._reply(200, found) if found else self._reply(404)

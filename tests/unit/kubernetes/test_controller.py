@@ -438,8 +438,10 @@ def test_label_and_lease_follow_the_agent(api: FakeApi, start: Start) -> None:
     ],
 )
 def test_agent_leaves_only_if_no_pod_will_follow(
-    api: FakeApi, start: Start, event: str, leaves: bool, keeps_label: bool
+    api: FakeApi, start: Start, monkeypatch, event: str, leaves: bool, keeps_label: bool
 ) -> None:
+    if event == "outage":
+        monkeypatch.setattr(controller, "REMOVAL_TIMEOUT_S", 0.1)
     node = "edge" if event == "deselected with the only pod" else "other"
     api.put("services", "web", {"spec": {"externalTrafficPolicy": "Local"}})
     api.put("endpointslices", "w", endpoints("web", ("10.244.1.2", node, True)))
@@ -455,6 +457,23 @@ def test_agent_leaves_only_if_no_pod_will_follow(
     assert made.leaves_for_good() == leaves
     assert has_label(api) == keeps_label
     assert made.config.with_name("gossip.key").exists() != leaves
+
+
+@pytest.mark.parametrize(
+    ("method", "plural", "status"),
+    [("GET", "daemonsets", 429), ("GET", "nodes", 503), ("PATCH", "nodes", 409)],
+)
+def test_agent_leaves_although_a_request_fails(
+    api: FakeApi, start: Start, method: str, plural: str, status: int
+) -> None:
+    made, agent = start()
+    agent.is_ready = True
+    wait_for(lambda: has_label(api), "the label")
+    api.put("daemonsets", NAME, {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})
+    api.fails_once[method, plural] = status
+    assert made.leaves_for_good()
+    assert not has_label(api)
+    assert not api.fails_once
 
 
 @pytest.mark.parametrize(
