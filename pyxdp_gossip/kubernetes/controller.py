@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import threading
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -22,6 +23,7 @@ from pyxdp_gossip.kubernetes.files import AgentFiles
 from pyxdp_gossip.kubernetes.mirror import (
     API_ERRORS,
     CONFLICT,
+    FORBIDDEN,
     NAME,
     Mirror,
     describe,
@@ -333,7 +335,7 @@ class Controller:
         self._is_stopping, is_removed, name = True, False, self._pod.node
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REMOVAL_TIMEOUT_S):
-                while True:
+                for failures in itertools.count():
                     try:
                         leaves, withdraws = await removal.check(self._client, name, self._backends)
                         is_removed |= leaves
@@ -342,6 +344,11 @@ class Controller:
                             await labels.set_label(self._client, node, False)
                         break
                     except API_ERRORS as error:
+                        # An uninstallation may have deleted this pod's permissions already. After
+                        # a failure, a 403 proves nothing: kube-apiserver 1.34 sends it at startup.
+                        if status_of(error) == FORBIDDEN and not failures:
+                            is_removed = True
+                            break
                         self._log.warning("API request failed", reason=describe(error))
                         await asyncio.sleep(max(STEP_S, retry_after_s(error)))
         if is_removed:

@@ -12,7 +12,7 @@ from lightkube.resources.core_v1 import Node
 
 from pyxdp_gossip.kubernetes import labels
 from pyxdp_gossip.kubernetes.desired import Backends
-from pyxdp_gossip.kubernetes.mirror import FORBIDDEN, NAME, NOT_FOUND, UNAUTHORIZED
+from pyxdp_gossip.kubernetes.mirror import NAME, NOT_FOUND, UNAUTHORIZED
 
 
 async def check(
@@ -27,17 +27,16 @@ async def check(
         backends: the pods of the kept Services, or None if they are unknown.
 
     Raises:
-        One of API_ERRORS: the API server gave no answer, but may give one to another attempt.
+        One of API_ERRORS: a request failed, or was forbidden.
     """
     try:
         daemon_set: Any = await client.get(DaemonSet, NAME)
         node = await client.get(Node, node_name)
     except ApiError as error:
-        if error.status.code not in (UNAUTHORIZED, FORBIDDEN, NOT_FOUND):
+        if error.status.code not in (UNAUTHORIZED, NOT_FOUND):
             raise
-        # An uninstallation may have deleted this pod's permissions already. A 401 only shows that
-        # the pod was deleted, which makes its token invalid.
-        return error.status.code != UNAUTHORIZED, False
+        # A 401 only shows that the pod was deleted, which makes its token invalid.
+        return error.status.code == NOT_FOUND, False
     if daemon_set.metadata.deletionTimestamp:
         return True, True
     pod = daemon_set.spec.template.spec

@@ -476,6 +476,13 @@ def test_agent_leaves_although_a_request_fails(
     assert not api.fails_once
 
 
+def test_agent_stays_if_a_starting_api_server_forbids_a_request(api: FakeApi, start: Start) -> None:
+    made, _ = start()
+    api.fails_once = {("GET", "daemonsets"): 503, ("GET", "nodes"): 403}
+    assert not made.leaves_for_good()
+    assert not api.fails_once
+
+
 @pytest.mark.parametrize(
     ("key", "operator", "values", "is_selected"),
     [
