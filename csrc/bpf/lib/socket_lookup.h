@@ -165,12 +165,13 @@ static __always_inline int is_open_for_proxy(__u32 state)
 	       state == XG_STATE_SYN_RECV;
 }
 
-static __always_inline int check_socket(struct bpf_sock *sk, const struct xg_packet *packet)
+static __always_inline int check_socket(struct bpf_sock *sk, __u32 state,
+					const struct xg_packet *packet)
 {
 	/* Only a connection that the proxy has not closed may keep its port. */
 	if (xg_is_syn(packet))
-		return is_open_for_proxy(sk->state) ? XG_SOCK_TRANSIENT : XG_SOCK_NONE;
-	switch (sk->state) {
+		return is_open_for_proxy(state) ? XG_SOCK_TRANSIENT : XG_SOCK_NONE;
+	switch (state) {
 	case XG_STATE_LISTEN:
 		return XG_SOCK_NONE;	/* A listener matches any client, so it proves nothing. */
 	case XG_STATE_NEW_SYN_RECV:
@@ -182,7 +183,7 @@ static __always_inline int check_socket(struct bpf_sock *sk, const struct xg_pac
 		/* In a simultaneous open, the socket checks the segment itself. */
 		return XG_SOCK_TRANSIENT;
 	default:
-		return check_established(sk, sk->state, packet);
+		return check_established(sk, state, packet);
 	}
 }
 
@@ -259,9 +260,13 @@ static __always_inline int lookup_socket(struct xdp_md *ctx, const struct xg_pac
 	}
 	sk = tcp_socket_of(ctx, packet, &tuple);
 	if (sk) {
-		sock_state = check_socket(sk, packet);
-		if (sk->state == XG_STATE_LISTEN ||
-		    (sk->state == XG_STATE_NEW_SYN_RECV && sock_state != XG_SOCK_NONE))
+		/* The state is read only once. For a second read, clang 18 keeps the field's
+		 * address in a register, and the verifier allows no arithmetic on a socket. */
+		const __u32 state = sk->state;
+
+		sock_state = check_socket(sk, state, packet);
+		if (state == XG_STATE_LISTEN ||
+		    (state == XG_STATE_NEW_SYN_RECV && sock_state != XG_SOCK_NONE))
 			opening = XG_SOCK_OPENING;
 		bpf_sk_release(sk);
 		if (sock_state >= XG_SOCK_TRANSIENT)
