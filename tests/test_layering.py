@@ -40,7 +40,7 @@ PYTHON = {
     "history": {"errors", "event_records", "gossip", "session", "units"},
     "capabilities": {"_compat", "afxdp", "bpf", "dataplane", "errors", "netlink"},
     "sim": {"_native", "config", "errors", "event_records", "gossip", "session"},
-    "popbox": {"bpf", "config", "errors"},
+    "popbox": {"bpf", "capabilities", "config", "errors"},
     "kubernetes": {"config", "errors", "problems", "session"},
     "agent": {
         "_native", "afxdp", "announce", "bpf", "config", "dataplane", "errors", "event_records",

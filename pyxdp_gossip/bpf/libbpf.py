@@ -68,6 +68,13 @@ def open_pin(pin: Path, what: str) -> int:
     return fd
 
 
+def pin_object(fd: int, path: Path) -> None:
+    """Pins a map or a program at `path`. Replaces an old pin."""
+    path.unlink(missing_ok=True)
+    lib.xg_clear_message()
+    checked(f"cannot pin {path}", lib.bpf_obj_pin(fd, os.fsencode(path)))
+
+
 class BpfMap:
     """A map of a loaded BPF object, or a pinned map.
 
@@ -106,9 +113,7 @@ class BpfMap:
 
     def pin(self, path: Path) -> None:
         """Pins the map at `path`, so that the map outlives this process. Replaces an old pin."""
-        path.unlink(missing_ok=True)
-        lib.xg_clear_message()
-        checked(f"cannot pin {path}", lib.bpf_obj_pin(self.fd, os.fsencode(path)))
+        pin_object(self.fd, path)
 
     def each_key(self) -> Iterator[bytes]:
         """Yields the keys of a hash map. Keys that are added or removed meanwhile may be missed."""

@@ -5,10 +5,12 @@ Usage: `with Box(hosts=4, clients=1, proxy="nginx") as box: box.set_next_hops([1
 """
 
 import os
+import resource
 import shutil
 import signal
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -91,6 +93,10 @@ class Box:
     def __enter__(self) -> Self:
         begin = time.monotonic()
         self._require()
+        # The clients inherit the limit of open files, which is 1,024 in a login shell.
+        hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        with suppress(OSError, ValueError):  # fs.nr_open may be below the hard limit.
+            resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
         self._lock = leftovers.claim(self._pid)
         try:
             self._build()
@@ -127,7 +133,7 @@ class Box:
     def _require(self) -> None:
         if os.geteuid() != 0:
             raise BoxError("network namespaces need root; run it with sudo")
-        commands.require_programs("ip", "bridge", "tc", "nsenter", "ethtool", "bpftool")
+        commands.require_programs("ip", "bridge", "tc", "nsenter", "ethtool")
         if self._proxy != "none":
             commands.require_programs("nginx")
         if self._proxy == "haproxy":

@@ -6,8 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.phase import DemoOptions, Phase, PhaseResult
 from pyxdp_gossip.popbox.reboots import RebootPhase
+from pyxdp_gossip.popbox.requirements import first_obstacle
 
 __all__ = ["DemoOptions", "DemoResult", "PhaseResult", "run_demo"]
 
@@ -72,6 +74,8 @@ def run_demo(options: DemoOptions, progress: Progress) -> DemoResult:
         BoxError: An option is out of range, or the box or an agent could not be started.
     """
     options.check()
+    if obstacle := first_obstacle():
+        raise BoxError(obstacle)
     begin = time.monotonic()
     phase = RebootPhase if options.bgp else Phase
     total = 2 * (options.steps + STEPS_BESIDE_CHANGES + phase.kills_a_host + phase.restarts_proxies)

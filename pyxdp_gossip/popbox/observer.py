@@ -2,23 +2,25 @@
 """Loads the BPF programs for the router's ports, and reads their counts of the hosts' replies."""
 
 import ipaddress
-import json
-from collections.abc import Iterable
+import os
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, fields
 from pathlib import Path
 
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, pin_object, possible_cpus
 from pyxdp_gossip.bpf.mounts import ensure_bpffs
 from pyxdp_gossip.popbox import names
-from pyxdp_gossip.popbox.commands import run
-from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.network import batch
-
-OBJECT = Path(__file__).resolve().parent.parent / "bpf" / "observer.bpf.o"
 
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """Counts of the packets that the hosts have sent to clients since the box was set up."""
+    """Counts of the packets that the hosts have sent to clients since the box was set up.
+
+    The fields are those of `struct counters` in csrc/bpf/observer.bpf.c, in the same order.
+    """
 
     packets: int
     """TCP packets that were sent from a service's VIP and port."""
@@ -51,11 +53,12 @@ class Observer:
 
     def load(self) -> None:
         """Loads the programs and pins them and their maps."""
-        if not OBJECT.exists():
-            raise BoxError(f"{OBJECT} is not built; run: make setup")
         ensure_bpffs(self._folder)
-        argv = ["bpftool", "prog", "loadall", str(OBJECT), str(self._folder)]
-        run("loading the observer", [*argv, "pinmaps", str(self._folder)])
+        with closing(BpfObject("observer")) as loaded:
+            for name in ("observe", "clear_hash"):
+                pin_object(loaded.program_fd(name), self._folder / name)
+            for name in ("services", "flows", "counters", "dead"):
+                loaded.maps[name].pin(self._folder / name)
 
     def watch(self, services: Iterable[tuple[str, int]]) -> None:
         """Starts counting the replies of these services, each given as (VIP, TCP port)."""
@@ -70,15 +73,20 @@ class Observer:
 
     def host_lives(self, mac: str) -> None:
         """Reverts `host_died`. Call this only after all of the dead host's sessions have ended."""
-        self._change("delete", "dead", _mac_key(mac))
+        with self._map("dead") as dead:
+            dead.delete(_mac_key(mac))
 
     def _add(self, map_name: str, key: bytes) -> None:
-        self._change("update", map_name, key, "value", "1", "0", "0", "0")
+        with self._map(map_name) as found:
+            found.update(key, struct.pack("I", 1))
 
-    def _change(self, verb: str, map_name: str, key: bytes, *value: str) -> None:
-        argv = ["bpftool", "map", verb, "pinned", str(self._folder / map_name), "key"]
-        hexes = [f"{byte:#04x}" for byte in key]
-        run(f"updating the observer's map {map_name}", [*argv, *hexes, *value])
+    @contextmanager
+    def _map(self, name: str) -> Iterator[BpfMap]:
+        found = BpfMap.pinned(self._folder / name)
+        try:
+            yield found
+        finally:
+            os.close(found.fd)
 
     def attach_to_hosts(self, hosts: Iterable[int]) -> str:
         """Returns a shell command that attaches the XDP program to these hosts' bridge ports."""
@@ -99,9 +107,7 @@ class Observer:
 
     def read(self) -> Observed:
         """Returns the counters, summed over all CPUs."""
-        pin = str(self._folder / "counters")
-        text = run("reading the observer", ["bpftool", "-j", "map", "dump", "pinned", pin])
-        per_cpu = [entry["value"] for entry in json.loads(text)[0]["formatted"]["values"]]
-        return Observed(
-            **{f.name: sum(values[f.name] for values in per_cpu) for f in fields(Observed)}
-        )
+        with self._map("counters") as counters:
+            values = counters.lookup(bytes(4), counters.value_size * possible_cpus()) or b""
+        per_cpu = struct.iter_unpack(f"{len(fields(Observed))}Q", values)
+        return Observed(*map(sum, zip(*per_cpu, strict=True)))
