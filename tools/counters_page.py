@@ -225,7 +225,7 @@ def lines() -> Iterator[str]:
     yield METRICS_HEAD
     for family in metrics():
         name = f"{family.name}{'_total' * (family.type == 'counter')}"
-        labels = ", ".join(f"`{label}`" for label in family._labelnames)
+        labels = ", ".join(f"`{label}`" for label in vars(family)["_labelnames"])
         remedy = METRIC_ADVICE[family.name.removeprefix("pyxdp_gossip_")]
         yield f"| `{name}` | {labels} | {family.documentation} | {remedy} |"
 

@@ -101,7 +101,8 @@ def main() -> None:
 
 def _change_hops(box: Box, seconds: float) -> list[int]:
     """Removes and restores each next hop, one at a time. Returns the time of each change."""
-    done, end = [], time.monotonic() + seconds
+    done: list[int] = []
+    end = time.monotonic() + seconds
     while time.monotonic() < end:
         out = len(done) // 2 % HOSTS + 1
         box.set_next_hops([host for host in box.host_ids if len(done) % 2 or host != out])

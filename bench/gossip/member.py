@@ -106,6 +106,7 @@ def join(runner: AgentThread) -> dict[str, Any]:
     """Starts the agent, and waits until it is synced."""
     runner.start()
     begun = time.monotonic_ns()
+    assert runner.agent is not None
     while runner.agent.synced is None:
         if runner.failure:
             raise runner.failure

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import inspect
 import os
 import platform
 import re
@@ -15,7 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from pyxdp_gossip._native import core
+from pyxdp_gossip._native import SessionTable
 
 Name = TypeVar("Name")
 
@@ -61,7 +62,7 @@ def describe() -> dict[str, Any]:
         "huge_pages": {name: _chosen(HUGE_PAGES / name) for name in ("enabled", "shmem_enabled")},
         "kernel": platform.release(),
         "python": platform.python_version(),
-        "compiler": built_by(Path(core.__file__).read_bytes()),
+        "compiler": built_by(Path(inspect.getfile(SessionTable)).read_bytes()),
         "source": _source(),
         "load_at_start": round(os.getloadavg()[0], 2),
     }

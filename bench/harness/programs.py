@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.bpf.failures import checked
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, lib
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.bpf.libxdp import lib
 
 HERE: Final = Path(__file__).resolve().parents[1]
 CSRC: Final = HERE.parent / "csrc"
@@ -155,7 +156,8 @@ def _rte() -> Path | None:
 def lookup_peers() -> Path:
     """Compiles the lookup benchmark, with rte_hash and libcuckoo if installed; returns its path."""
     objects = _pipeline()
-    defines, libraries = [], []
+    defines: list[str] = []
+    libraries: list[str] = []
     if rte := _rte():
         objects.append(rte)
         defines.append("-DWITH_DPDK")

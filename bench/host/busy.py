@@ -20,8 +20,9 @@ from typing import Any, Final
 from bench.harness import programs
 from bench.host.event_feed import EventFeed
 from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox.agents import Settings
 
-DEFAULTS: Final = {
+DEFAULTS: Final[Settings] = {
     "gossip": {"preset": "lan"},
     "table": {"sessions_v4": None, "sessions_v6": None},
 }

@@ -183,7 +183,8 @@ def lost(fd: int) -> int:
 def nanoseconds(move: Move, fd: int, seconds: float) -> float:
     """Returns the median nanoseconds to read one packet from a full ring."""
     move()
-    times, until = [], time.perf_counter() + seconds
+    times: list[float] = []
+    until = time.perf_counter() + seconds
     while len(times) < SAMPLES_MIN or time.perf_counter() < until:
         before, moved = lost(fd), 0
         while lost(fd) == before:

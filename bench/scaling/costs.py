@@ -140,12 +140,12 @@ class Receiver:
         for index, (host, envelope) in enumerate(self.peers.items()):
             self._numbers[host] += 1
             batch = encode_message(Batch(self._numbers[host], NOW))
-            records = whole[index * size : (index + 1) * size]
+            body = whole[index * size : (index + 1) * size]
             self._peer_log.apply(
-                host, OPEN4, records, bytes(2), clock=NOW, position=self._numbers[host], now_ms=1
+                host, OPEN4, body, bytes(2), clock=NOW, position=self._numbers[host], now_ms=1
             )
             beat = encode_message(_beat(host, self._numbers[host], *self._peer_log.digest(host)))
-            payload = batch + encode_section(OPEN4, records) + beat
+            payload = batch + encode_section(OPEN4, body) + beat
             made.append((host, envelope.seal(DatagramType.LOG, payload)))
         return made
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import subprocess
 import tempfile
 from collections.abc import Sequence
-from itertools import zip_longest
 from pathlib import Path
 from typing import Any, Final
 
@@ -128,4 +127,4 @@ def _totals(text: str) -> dict[str, int]:
     """
     found = dict(line.split(": ", 1) for line in text.splitlines() if ": " in line)
     counted = map(int, found["totals"].split())  # callgrind omits zero counts at the line's end.
-    return dict(zip_longest(found["events"].split(), counted, fillvalue=0))
+    return {event: next(counted, 0) for event in found["events"].split()}

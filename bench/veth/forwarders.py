@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from ipaddress import IPv6Address
+from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Any, Final
 
@@ -190,7 +190,7 @@ def no_testpmd() -> str | None:
 # ---- ours ----
 
 
-ADDRESSES: Final = {
+ADDRESSES: Final[dict[int, tuple[IPv4Address | IPv6Address, ...]]] = {
     4: (HOST_ADDRESS, PEER_ADDRESS),
     6: (IPv6Address("fd08::1"), IPv6Address("fd08::2")),
 }
@@ -214,7 +214,7 @@ def settings(
         insecure=True,
         tables={"table": sizes},
     )
-    chosen = {
+    chosen: dict[str, Any] = {
         "plane": "xdp",
         "mode": "native",
         "tunnel_port": TUNNEL_PORT,
@@ -244,8 +244,7 @@ def fill(plane: Dataplane, sessions: int, family: int = 4) -> None:
         for client in range(first, first + sessions // PORTS_PER_CLIENT)
         for port in suffixes
     )
-    moment = {"clock": 1, "position": 1, "now_ms": 1}
-    result = log.apply(PEER, OPEN_SECTIONS[family], body, bytes(2), **moment)
+    result = log.apply(PEER, OPEN_SECTIONS[family], body, bytes(2), clock=1, position=1, now_ms=1)
     if result.applied != sessions:
         raise RuntimeError(f"{result.applied} of {sessions} sessions are in the table")
     address = plane.settings.address
