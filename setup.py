@@ -18,6 +18,9 @@ from setuptools.command.build_ext import build_ext
 ROOT = Path(__file__).resolve().parent
 BPF_SOURCES = sorted((ROOT / "csrc" / "bpf").glob("*.bpf.c"))
 INCLUDES = (Path("/usr/include"), Path("/usr/local/include"))
+# Further flags for the C core. Those for warnings also apply to the BPF programs. Only CI passes
+# -Werror, because a new compiler's warning must not break a user's build.
+EXTRA_FLAGS = os.environ.get("XG_CFLAGS", "").split()
 
 # These map each header and program that the build needs to the Debian package that provides it.
 NEEDED_HEADERS = {
@@ -65,7 +68,8 @@ def build_bpf(target_dir: Path) -> None:
         subprocess.run(
             [
                 "clang", "-target", "bpf", "-mcpu=v3", "-std=gnu11", "-O2", "-g",
-                "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter",
+                "-Wall", "-Wextra", "-Wno-unused-parameter",
+                *(flag for flag in EXTRA_FLAGS if flag.startswith("-W")),
                 *memory_order_flags(),
                 f"-ffile-prefix-map={ROOT}=.",
                 f"-I{ROOT / 'csrc'}",
@@ -205,7 +209,7 @@ NATIVE = Extension(
         "-Werror=implicit-function-declaration",  # This catches macros that the stable ABI lacks.
         "-fvisibility=hidden",  # Without this flag, calls between files are not inlined.
         "-flto",  # Codec, merge and table form one loop, which is a third faster with LTO.
-        *os.environ.get("XG_CFLAGS", "").split(),
+        *EXTRA_FLAGS,
     ],
     extra_link_args=["-flto"],
 )

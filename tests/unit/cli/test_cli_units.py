@@ -185,6 +185,17 @@ def build_script(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return runpy.run_path(str(ROOT / "setup.py"))
 
 
+def test_compilers_warning_fails_a_build_only_on_request(build_script, tmp_path):
+    build_bpf, source = build_script["build_bpf"], tmp_path / "warns.bpf.c"
+    source.write_text("static int unused;\n")
+    build_bpf.__globals__.update(BPF_SOURCES=[source], EXTRA_FLAGS=[])
+    build_bpf(tmp_path)
+    assert (tmp_path / "warns.bpf.o").exists()
+    build_bpf.__globals__.update(EXTRA_FLAGS=["-Werror"])
+    with pytest.raises(subprocess.CalledProcessError):
+        build_bpf(tmp_path)
+
+
 def test_missing_headers_are_named_by_their_packages(
     build_script: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
