@@ -53,7 +53,7 @@ def download(folder: Path) -> list[Path]:
     for words in (["update"], ["install", "--download-only", *PACKAGES]):
         command = ["apt-get", "-qq", "-c", str(folder / "apt.conf"), *words]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode:
+        if done.returncode and words != ["update"]:  # A third party's source may fail.
             sys.exit(f"{done.stderr}apt's sources must offer {', '.join(PACKAGES)} for arm64")
     return sorted(folder.glob("archives/*.deb"))
 

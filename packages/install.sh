@@ -39,7 +39,8 @@ when_unlocked() {
 }
 
 export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8 LANGUAGE=
-when_unlocked apt-get update -q
+# A third party's source may fail. If a needed one does, the installation reports that.
+when_unlocked apt-get update -q || true
 # This waits for dpkg without the policy, which would keep a running upgrade from restarting its
 # services.
 when_unlocked apt-get check -q
