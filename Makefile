@@ -6,12 +6,15 @@ VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/pip -qq --disable-pip-version-check
 API := build/api
-SUDO := $(if $(filter 0,$(shell id -u)),,sudo)
+# This is "sudo" for a user who may use it. It is evaluated once, when a recipe first needs it.
+SUDO = $(eval SUDO := $(shell [ $$(id -u) != 0 ] && sudo true 2> /dev/null && echo sudo))$(SUDO)
+REQUIRE := PYTHON="$(PYTHON)" sh packages/require.sh
 
 DEBIAN_BUILD := gcc clang libbpf-dev libxdp-dev libelf-dev linux-libc-dev python3-dev python3-venv
-DEBIAN_DEMO := bpftool ethtool iproute2 nginx-light util-linux
-DEBIAN_TEST := haproxy bird2 procps nftables tcpdump libclang-rt-dev wrk nghttp2-client tshark \
-	prometheus m4 pkg-config libpcap-dev conntrackd systemd liblwip-dev bind9-dnsutils
+DEBIAN_DEMO := ethtool iproute2 nginx-light util-linux
+DEBIAN_TEST := haproxy bird2 procps nftables tcpdump libclang-rt-dev tshark bsdextrautils git \
+	bind9-dnsutils liblwip-dev
+DEBIAN_SLOW := wrk nghttp2-client prometheus m4 pkg-config libpcap-dev conntrackd systemd
 DEBIAN_SERVERS := mmdebstrap e2fsprogs openssh-client
 DEBIAN_BENCH := dpdk-dev libdpdk-dev libcuckoo-dev pkg-config valgrind
 
@@ -19,10 +22,11 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 	$(wildcard pyxdp_gossip/_native/*.p*) \
 	setup.py pyproject.toml
 
-.PHONY: help setup demo test test-unit test-kernel test-first-day test-setup test-full \
-	test-zerocopy guest udp-servers released sim lint stubs pictures docs bench bench-setup \
-	report scaling situations combinations chaos wheel deb image test-systems test-servers \
-	test-cluster cluster-programs manifest fuzz release clean
+.PHONY: help setup compilers bpftool demo test test-slow test-full test-unit test-kernel \
+	test-first-day quick-setup test-setup test-zerocopy guest udp-servers released sim lint \
+	stubs pictures docs bench bench-setup report scaling situations combinations chaos wheel \
+	deb image test-systems test-servers test-cluster cluster-programs manifest fuzz release \
+	clean first-day-package first-day-disk full-variants
 
 ## List the targets.
 help:
@@ -33,25 +37,24 @@ help:
 # would then compile the sources again.
 ## Install the dependencies, and compile C, Cython and BPF if they changed.
 setup: $(VENV)/.built
+	@$(REQUIRE) $(DEBIAN_DEMO)
 	@$(BIN)/python -m compileall -q pyxdp_gossip bench tests tools
 
-# Installs the missing Debian packages among $(1). It queries dpkg, because a stamp file would
-# outlive a package that was removed.
-define install_debian
-@missing=""; for package in $(1); do \
-	dpkg-query -W -f='$${Status}' $$package 2>/dev/null | grep -q 'ok installed' \
-		|| missing="$$missing $$package"; done; \
-if [ -n "$$missing" ]; then \
-	echo "installing Debian packages without starting their services:$$missing"; \
-	mkdir -p build; $(SUDO) sh packages/install.sh $$missing > build/apt.log \
-		|| { cat build/apt.log; exit 1; }; fi
-endef
+# Without apt, the first message names all packages that the goal needs.
+compilers:
+	@$(REQUIRE) $(DEBIAN_BUILD) $(if $(filter setup demo test,$(MAKECMDGOALS)),$(DEBIAN_DEMO)) \
+		$(if $(filter test,$(MAKECMDGOALS)),$(DEBIAN_TEST) bpftool)
+	@mkdir -p build
 
-.PHONY: debian
-debian:
-	$(call install_debian,$(DEBIAN_BUILD) $(DEBIAN_DEMO))
+# Ubuntu's bpftool is a script that refuses any kernel but that of its package, as in a container.
+bpftool: setup
+	@$(REQUIRE) bpftool
+	@for program in /usr/lib/linux-tools/*/bpftool; do \
+		if [ -x $$program ]; then mkdir -p build/bin && ln -sf $$program build/bin; fi; done
 
-$(VENV)/.packages: pyproject.toml | debian
+$(VENV)/.packages: pyproject.toml | compilers
+	@test -x $(BIN)/python || $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) \
+		and "Python 3.11 or newer is needed: name one, as in make PYTHON=python3.11")'
 	@echo "installing Python packages into $(VENV)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@$(PIP) install --upgrade "pip>=24" "setuptools>=77" "cython>=3.1,<4" "cffi>=1.16"
@@ -62,122 +65,127 @@ $(VENV)/.packages: pyproject.toml | debian
 	@$(PIP) install -r $(VENV)/requirements.txt
 	@touch $@
 
-$(VENV)/.built: $(VENV)/.packages $(NATIVE_SOURCES) | debian
+$(VENV)/.built: $(VENV)/.packages $(NATIVE_SOURCES) | compilers
 	@echo "compiling C, Cython and BPF, which takes a minute or two"
 	@$(PIP) install --no-build-isolation --no-deps -e .
 	@touch $@
 
-## Show in network namespaces how connections survive a change of next hops.
+# With status 2, the demo could not start, and has printed why.
+## Show how connections survive a change of next hops. Without privileges, use an emulator.
 demo: setup
-	$(SUDO) $(BIN)/pyxdp-gossip demo
-
-# The collection caches pytest's rewritten bytecode, which each worker would otherwise compile.
-## Install the proxies, clients and tools that the tests need.
-test-setup: setup
-	$(call install_debian,$(DEBIAN_TEST))
-	@test -e build/collected || { mkdir -p build && $(SUDO) $(RUN) -m pytest --collect-only -q \
-		tests > build/collect.log && mv build/collect.log build/collected; }
-
-RUN := env -u PYTHONDONTWRITEBYTECODE $(BIN)/python
-# Many tests wait more than they compute, so there are two workers per CPU, and at most four.
-WORKERS := $(shell expr $$(nproc) \* 2)
-PYTEST := -m pytest -n $(WORKERS) --maxprocesses 4 --no-loadscope-reorder
+	@$(SUDO) $(BIN)/pyxdp-gossip demo || { [ $$? = 2 ] && $(RUN) -m tests.vm.demo; }
 
 # Selects the tests in guests: "all", "core", "oldest" (the core ones on Linux 6.1) or "off".
 ZEROCOPY ?=
-test test-kernel: ZEROCOPY := $(or $(ZEROCOPY),core)
+test-slow test-kernel: ZEROCOPY := $(or $(ZEROCOPY),core)
 test-zerocopy test-full: ZEROCOPY := $(or $(ZEROCOPY),all)
-
-# The maximum number of examples per property test in `make test`.
+# With STRICT=1, it is a failure if the machine lacks something that a test needs.
+STRICT ?=
+# The maximum number of examples per property test in `make test` and `make test-slow`.
 EXAMPLES := 50
-REGRESSION = $(SUDO) env ZEROCOPY=$(ZEROCOPY) EXAMPLES=$(EXAMPLES) $(RUN) $(PYTEST) \
-	-m "not full" --durations=10
+
+# The variables are repeated here, because sudo drops them.
+PLAIN_RUN = env -u PYTHONDONTWRITEBYTECODE PATH="$$PWD/build/bin:$$PATH:/usr/sbin:/sbin" \
+	ZEROCOPY=$(ZEROCOPY) STRICT=$(STRICT) $(if $(CI),CI=$(CI)) $(BIN)/python
+RUN = $(SUDO) $(PLAIN_RUN)
+NEEDS = $(RUN) -m tools.needs
+# Many tests wait more than they compute, so there are two workers per CPU, and at most four.
+WORKERS := $(shell expr $$(nproc) \* 2)
+PYTEST := -m pytest -n $(WORKERS) --maxprocesses 4 --no-loadscope-reorder
+REGRESSION = $(SUDO) env EXAMPLES=$(EXAMPLES) $(PLAIN_RUN) $(PYTEST) --durations=10
 
 FOR_SERVERS := $(MAKE) --no-print-directory DIST=build/servers/packages
-FIRST_DAY := $(SUDO) $(RUN) -m tests.servers --first-day bookworm
-HAS_GUESTS = $(filter-out off,$(ZEROCOPY))
+FIRST_DAY = $(RUN) -m tests.servers --first-day bookworm
+CAN_BOOT_SERVERS = $(NEEDS) debian namespaces 2> /dev/null
 
-# This does the work of lint, test-unit, test-kernel and test-first-day. Their builds and downloads
-# run in parallel, because each uses one processor at most. A single pytest run lets the unit tests
-# fill the time in which workers would wait for the slow tests.
-## Run lint, the tests that are not marked `full`, and test-first-day.
-test: test-setup lint
+# The collection caches pytest's rewritten bytecode, which each worker would otherwise compile. The
+# tests themselves report its errors.
+quick-setup: setup bpftool
+	@$(REQUIRE) $(DEBIAN_TEST)
+	@test -e build/collected || $(RUN) -m pytest --co -q tests > build/collected || true
+
+## Install the proxies, clients and tools that the tests need.
+test-setup: quick-setup
+	@$(REQUIRE) $(DEBIAN_SLOW)
+
+## Run lint and the tests for each commit (10 minutes).
+test: quick-setup lint
+	@$(REGRESSION) -m "not slow and not full" tests
+
+# The builds and downloads run in parallel, because each uses one processor at most.
+## Run the rest of CI: long tests, upgrades, HTTP/3 servers, guests and the package (30 minutes).
+test-slow: test-setup
 	@$(MAKE) --no-print-directory -j 3 ZEROCOPY=$(ZEROCOPY) \
-		$(if $(HAS_GUESTS),first-day-package first-day-disk) downloads released
-	@echo "running the tests that are not marked full"
-	@$(REGRESSION) tests
-	@$(if $(HAS_GUESTS),$(FIRST_DAY),echo "ZEROCOPY=off: skipping the emulated servers")
+		$$($(CAN_BOOT_SERVERS) && echo first-day-package first-day-disk) released \
+		$$($(NEEDS) debian 2> /dev/null && echo guest udp-servers)
+	@$(REGRESSION) -m "slow and not full" tests
+	@if $(CAN_BOOT_SERVERS); then $(FIRST_DAY); else \
+		echo "The emulated servers did not run, for the same reason."; fi
 
-.PHONY: downloads first-day-package first-day-disk
-# These two share apt's lists, and so cannot run in parallel.
-downloads: guest
-	@$(MAKE) --no-print-directory udp-servers
+## Run lint and every test, with the clusters and all servers (hours).
+test-full: test-setup lint guest
+	@$(MAKE) --no-print-directory ZEROCOPY=$(ZEROCOPY) test-cluster test-servers full-variants
+
+# This part of test-full runs the remaining tests with all examples, and each variant of the demo.
+full-variants: test-setup released image
+	@$(REQUIRE) podman runc chromium
+	@$(RUN) $(PYTEST) --durations=50 --ignore=tests/cluster tests
+	@$(SUDO) bash tests/demo_matrix.sh
+
+# The next three targets divide the tests of `test` and `test-slow` by folder.
+test-unit: test-setup
+	@$(REGRESSION) -m "not full" tests/unit
+
+test-kernel: test-setup released
+	@$(REGRESSION) -m "not full" --ignore=tests/unit tests
+
+test-first-day: first-day-package first-day-disk
+	@$(FIRST_DAY)
 
 first-day-package: setup
 	+@$(FOR_SERVERS) deb
 	@$(BIN)/python -m tests.package_contents build/servers/packages
 
 first-day-disk: test-setup
-	$(call install_debian,$(DEBIAN_SERVERS))
+	@$(REQUIRE) $(DEBIAN_SERVERS)
 	@$(FIRST_DAY) --only-disks
-
-## Run the unit tests of `make test`.
-test-unit: test-setup
-	@$(REGRESSION) tests/unit
-
-## Run the other tests of `make test`: kernel, box, guests, simulator, releases.
-test-kernel: test-setup guest udp-servers released
-	@$(REGRESSION) --ignore=tests/unit tests
-
-## Install the package on three emulated Debian 12 servers, and move connections.
-test-first-day: first-day-package first-day-disk
-	@$(FIRST_DAY)
 
 # Boots three servers for each system, installs the package as the README describes, and writes
 # docs/measurements/systems.md. SERVERS=trixie tests one system.
 SERVERS ?= bookworm trixie backports container arm64
 ## Test the package and the image on emulated servers of each supported system.
 test-servers: test-setup
-	$(call install_debian,$(DEBIAN_SERVERS) $(if $(filter arm64,$(SERVERS)),qemu-user-static))
+	@$(NEEDS) debian namespaces history
+	@$(REQUIRE) $(DEBIAN_SERVERS) $(if $(filter arm64,$(SERVERS)),qemu-user-static)
 	@$(if $(filter-out arm64,$(SERVERS)), \
 		$(FOR_SERVERS) $(if $(filter container,$(SERVERS)),image,deb))
 	@$(if $(filter arm64,$(SERVERS)),$(FOR_SERVERS) deb ARCH=arm64)
-	@$(SUDO) $(RUN) -m tests.servers $(SERVERS)
+	@$(RUN) -m tests.servers $(SERVERS)
 
 ## Build the release that the upgrade tests start from, out of git's history.
 released: test-setup
 	@echo "building the released version, unless it is cached"
-	@$(SUDO) $(BIN)/python -m tests.released.build
+	@$(RUN) -m tests.released.build
 
 ## Run all tests in the emulated guests, whose drivers support zero-copy.
 test-zerocopy: guest
-	$(SUDO) env ZEROCOPY=$(ZEROCOPY) $(BIN)/python -m pytest tests/vm
+	@$(RUN) -m pytest tests/vm
 
 ## Download the guests' kernels and QEMU, and build their images.
 guest: test-setup
 	@echo "preparing the guests' kernels, QEMU and images, unless they are cached"
-	@$(SUDO) env ZEROCOPY=$(ZEROCOPY) $(BIN)/python -m tests.vm
+	@$(RUN) -m tests.vm
 
 # These come from newer Debian releases, because Debian 12 has no HTTP/3 server.
 ## Download the HTTP/3, WireGuard, IKE, SIP and DNS programs for the tests.
 udp-servers: test-setup
 	@echo "downloading the UDP servers into build/, unless they are cached"
-	@$(SUDO) $(BIN)/python -m tools.udp_programs
-
-## Run lint and every test, with the clusters and all servers (hours).
-test-full: test-setup lint guest udp-servers released
-	$(call install_debian,podman runc chromium)
-	@$(MAKE) --no-print-directory test-cluster test-servers
-	@echo "running all other tests"
-	@$(SUDO) env ZEROCOPY=$(ZEROCOPY) $(RUN) $(PYTEST) --durations=50 \
-		--ignore=tests/cluster tests
-	@echo "running each variant of the demo"
-	@$(SUDO) bash tests/demo_matrix.sh
+	@$(RUN) -m tools.udp_programs
 
 ## Test the Helm chart on three real Kubernetes clusters, two at a time (20 minutes).
 test-cluster: test-setup cluster-programs image
-	$(call install_debian,containerd runc containernetworking-plugins iptables openssl)
-	@$(SUDO) $(RUN) -m pytest -n 2 -rP --tb=short tests/cluster
+	@$(REQUIRE) containerd runc containernetworking-plugins iptables openssl
+	@$(RUN) -m pytest -n 2 -rP --tb=short tests/cluster
 
 ## Download Kubernetes, etcd, Helm and Traefik for the cluster tests.
 cluster-programs: setup
@@ -190,19 +198,19 @@ manifest: cluster-programs
 
 ## Install the software that the benchmarks compare with.
 bench-setup: udp-servers
-	$(call install_debian,$(DEBIAN_BENCH))
+	@$(REQUIRE) $(DEBIAN_BENCH)
 
 ## Run the benchmarks, and write their results to bench/results/ (an hour).
 bench: bench-setup
 	for name in overhead xdp backlog loop forward planes formats gossip lookup python; do \
-		$(SUDO) $(BIN)/python -m bench $$name --json bench/results/$$name.json || exit 1; \
+		$(RUN) -m bench $$name --json bench/results/$$name.json || exit 1; \
 	done
 
 SIMULATE ?= 20,50,100,200
 ## Measure a host's costs by POP size for docs/measurements/scaling.md (20 minutes).
-scaling: setup
+scaling: bpftool
 	$(BIN)/python -m bench scaling --simulate $(SIMULATE) --json bench/results/scaling.json
-	$(SUDO) $(BIN)/python -m bench busy --json bench/results/busy.json
+	@$(RUN) -m bench busy --json bench/results/busy.json
 	$(BIN)/python -m bench report
 
 ## Generate docs/measurements/benchmarks.md and its plots from bench/results/.
@@ -228,12 +236,14 @@ NO_HAND_OFF ?=
 HAND_OFF_FLAG := $(if $(NO_HAND_OFF),--no-hand-off)
 ## Run each POP scenario with and without agents; write its page (up to two hours).
 situations: test-setup
-	$(SUDO) $(BIN)/python -m tests.box.situations --only "$(ONLY)" $(HAND_OFF_FLAG)
+	@$(NEEDS) namespaces $(if $(ONLY),,debian history)
+	@$(RUN) -m tests.box.situations --only "$(ONLY)" $(HAND_OFF_FLAG)
 
 # ONLY="uplink=bridge,mtu=9000" plays one combination.
 ## Play generated POPs that have every pair of set-ups and events: SEED=1 (up to an hour).
 combinations: test-setup released
-	$(SUDO) $(BIN)/python -m tests.box.combinations $(if $(ONLY),"$(ONLY)",--seed $(SEED))
+	@$(NEEDS) namespaces $(if $(ONLY),,history)
+	@$(RUN) -m tests.box.combinations $(if $(ONLY),"$(ONLY)",--seed $(SEED))
 
 # tests/README.md explains how to read the report.
 SEED ?= 1
@@ -243,12 +253,12 @@ FAULTS ?=
 WITHOUT ?=
 ## Inject random, overlapping faults into a POP: SEED="3 8 20-99".
 chaos: test-setup
-	$(SUDO) $(BIN)/python -m tests.box.chaos $(SEED) --seconds $(SECONDS) --at-once $(AT_ONCE) \
+	@$(RUN) -m tests.box.chaos $(SEED) --seconds $(SECONDS) --at-once $(AT_ONCE) \
 		--faults "$(FAULTS)" --without "$(WITHOUT)" $(HAND_OFF_FLAG)
 
 # `wheel` and `deb` build for ARCH, and write into DIST. Only the command line sets these two,
 # because other tools export variables of the same names.
-NATIVE_ARCH := $(shell dpkg --print-architecture 2> /dev/null)
+NATIVE_ARCH := $(shell uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
 ARCH := $(NATIVE_ARCH)
 DIST := dist
 ARCHES := $(strip $(NATIVE_ARCH) $(if $(filter amd64,$(NATIVE_ARCH)),arm64))
@@ -274,8 +284,8 @@ endif
 # ones for ARCH in DIST, whose other files are kept. A cross build uses the tools in $(VENV),
 # because pip would fill an isolated environment with tools for the target.
 ## Build the source distribution and the wheels into DIST.
-wheel: setup
-	$(call install_debian,$(if $(CROSS),gcc-aarch64-linux-gnu libc6-dev-arm64-cross))
+wheel: $(VENV)/.built
+	@$(REQUIRE) $(if $(CROSS),gcc-aarch64-linux-gnu libc6-dev-arm64-cross)
 	@rm -rf build/wheels && mkdir -p build/wheels "$(DIST)"
 	@echo "building the source distribution"
 	@$(BIN)/python -m build --sdist --outdir build/wheels . > build/sdist.log
@@ -299,7 +309,7 @@ deb: wheel
 
 ## Build the container image for examples/kubernetes into buildah's local storage.
 image: deb
-	$(call install_debian,buildah debootstrap)
+	@$(REQUIRE) buildah debootstrap
 	@echo "building the container image, which takes a few minutes"
 	@$(SUDO) sh examples/kubernetes/image.sh "$(DIST)"/pyxdp-gossip_*_$(NATIVE_ARCH).deb \
 		$(BIN)/python > build/image.log 2>&1 || { cat build/image.log; exit 1; }
@@ -318,7 +328,7 @@ endif
 # The wheels are those of the Debian packages, which work with every supported Python.
 ## Build and check all files of a release, with checksums, in DIST/VERSION.
 release: cluster-programs
-	$(call install_debian,lintian)
+	@$(REQUIRE) lintian
 	@rm -rf $(STAGE)
 	@$(FOR_RELEASE) image
 	@for arch in $(filter-out $(NATIVE_ARCH),$(ARCHES)); do \
@@ -338,8 +348,8 @@ release: cluster-programs
 SYSTEMS ?= bookworm,trixie,testing
 ## Build the project on fresh Debian 12, 13 and testing systems (30 minutes).
 test-systems: setup
-	$(call install_debian,debootstrap)
-	$(SUDO) $(BIN)/python -m tests.systems --only "$(SYSTEMS)"
+	@$(REQUIRE) debootstrap
+	@$(RUN) -m tests.systems --only "$(SYSTEMS)"
 
 ## Check the style with ruff and the types with mypy.
 lint: setup
@@ -350,7 +360,7 @@ lint: setup
 
 ## Draw the chart of surviving connections, `status` and `top` from runs of the demo's POP.
 pictures: setup
-	$(SUDO) $(BIN)/python -m tools.pictures
+	@$(RUN) -m tools.pictures
 
 ## Generate the counters' type stub, and the docstrings in the stubs of the compiled modules.
 stubs: setup

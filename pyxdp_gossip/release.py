@@ -14,8 +14,9 @@ COMPATIBLE: Final = (
     "3afdccdb3391",  # Adds no section, mark or file.
     "b8376504316c",  # Adds FORGET, confirmed UDP floods, the host id file and the chart's Secret.
     "aef7e266417e",  # Adds the hand-off, with OFFERS and its two tunnel marks.
+    "4cafe8206ef4",  # Adds the drain file, and is the first with the version 0.2.0.
 )
-"""The commits of the earlier releases, oldest first. All of them have the version 0.1.0.
+"""The commits of the earlier releases, oldest first.
 
 This release shares a POP with each of them, reads their files, and runs programs that were written
 for them. A host ignores the sections and marks that it does not know (docs/wire-format.md). Code

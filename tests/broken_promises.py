@@ -372,7 +372,7 @@ def run_mutation(change: Change, tree: Path) -> str:
     before = apply(change, tree)
     if change.rebuild:
         build(tree)
-    done = run(tree, "-m", "pytest", "-q", "-x", "-m", "not full", change.test)
+    done = run(tree, "-m", "pytest", "-q", "-x", "-m", "not slow and not full", change.test)
     (tree / change.file).write_text(before)
     if done.returncode == NO_TEST_FAILED:
         return "GREEN"

@@ -3,12 +3,15 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from typing import Any, Final
 
 import pytest
 
 from tests.examples import load_profile
+from tests.not_run import NotRun
+from tools.paths import ROOT
 
 SUMMARY_KEY: Final = (
     "said"  # The key under which an xdist worker returns its lines for the summary.
@@ -16,16 +19,22 @@ SUMMARY_KEY: Final = (
 SUMMARY_LINES: Final = pytest.StashKey[list[str]]()
 # The folder of the tests that boot virtual machines. Each of those needs the whole machine.
 GUESTS: Final = "tests/vm/"
+# In a guest, this is the serial port for the reports.
+IN_GUEST: Final = os.environ.get("XG_GUEST_PORT", "")
 # The folders with long-running tests, slowest first. They are scheduled in this order.
 LONG: Final = (GUESTS, "tests/box/", "tests/kernel/", "tests/sim/")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Loads the hypothesis profile, and restores the default handling of SIGINT.
+    """Loads the plugin and the hypothesis profile, and restores the default handling of SIGINT.
 
     A shell without job control starts background commands with SIGINT ignored. Programs under test
     would inherit that setting, and tests could then not stop them with SIGINT.
     """
+    if not IN_GUEST:
+        config.pluginmanager.register(NotRun())
+    # The Makefile links Ubuntu's bpftool into build/bin, and a user's PATH may lack the others.
+    os.environ["PATH"] = f"{ROOT}/build/bin:{os.environ['PATH']}:/usr/sbin:/sbin"
     if config.pluginmanager.hasplugin("hypothesispytest"):
         load_profile()
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:

@@ -2,7 +2,7 @@
 """Checks built packages: `python -m tests.package_contents FOLDER`.
 
 No file may name a folder of the build machine, no library may search an absolute path, and each
-bundled library must have its licence. `make test` and `make release` check what they have built.
+bundled library must have its licence. `make test-slow` and `make release` check their packages.
 """
 
 from __future__ import annotations

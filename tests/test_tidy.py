@@ -2,25 +2,16 @@
 """Enforces the source conventions: SPDX lines, line length, valid links, and no debugging code."""
 
 import re
-import subprocess
 from pathlib import Path
 
 from tests.broken_promises import CHANGES
+from tests.source_files import source_files
 from tools.paths import ROOT
 
 COLUMNS = 100
 SOURCE_SUFFIXES = {".py", ".pyi", ".pyx", ".pxd", ".pxi", ".c", ".h", ".sh"}
 DEBUG_MARKERS = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b|\bprint\(.*debug|breakpoint\(\)|\bpdb\b")
-
-
-def tracked() -> list[Path]:
-    """Returns the files that git tracks, and also new files that git does not ignore."""
-    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
-    output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    return [ROOT / line for line in output.splitlines() if (ROOT / line).is_file()]
-
-
-FILES = tracked()
+FILES = [ROOT / name for name in source_files()]
 SOURCES = [path for path in FILES if path.suffix in SOURCE_SUFFIXES or path.name == "Makefile"]
 
 
@@ -71,7 +62,11 @@ def test_each_mutation_matches_exactly_one_line() -> None:
 
 
 def test_files_name_no_path_outside_the_project() -> None:
-    outside = "../" + "shared"
-    for path in FILES:
-        if path.suffix in SOURCE_SUFFIXES | {".md", ".toml"}:
-            assert outside not in path.read_text(), name_of(path)
+    outside = [
+        f"{name_of(path)}: {name}"
+        for path in FILES
+        if path.suffix in SOURCE_SUFFIXES | {".md", ".toml"}
+        for name in re.findall(r"(?<![\w./])(?:\.\./)+\w[\w./-]*", path.read_text())
+        if not (path.parent / name).resolve().is_relative_to(ROOT)
+    ]
+    assert not outside

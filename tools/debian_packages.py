@@ -1,24 +1,27 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Downloads the guest's kernels and QEMU as Debian packages, verified by apt, into a cache folder.
 
-apt uses a copy of this machine's Debian sources, to which the kernels' suites are added with a low
-pin priority. It keeps its lists and packages in the cache, so the machine's own apt state and
-packages are unchanged. Nothing is installed: QEMU and each kernel are unpacked into separate
-folders, and later runs use those folders without calling apt.
+Nothing is installed: QEMU and each kernel are unpacked into separate folders, and later runs use
+those folders without calling apt.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import platform
 import re
 import shutil
-import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from tools import needs
+from tools.apt import Apt, codename, run
+from tools.needs import CannotRunError
 from tools.paths import ROOT
 
 CACHE: Final = ROOT / "build" / "vm"
@@ -40,18 +43,15 @@ KERNELS: Final = {
     NICS: (SUITE, "linux-image-amd64"),
 }
 """Maps each kernel to its Debian suite and package."""
+OWN_KERNELS: Final = {"Debian": CLOUD, "Ubuntu": "linux-image-virtual"}
 QEMU: Final = "qemu-system-x86"
 EMULATORS: Final = {
     "amd64": ("emulator", QEMU, "qemu-system-x86_64"),
     "arm64": ("emulator-arm64", "qemu-system-arm", "qemu-system-aarch64"),
 }
 """Maps each architecture to the folder, the package and the program of its QEMU."""
-PIN: Final = "Package: *\nPin: release n={}\nPin-Priority: 50\n\n"
-FETCH_S: Final = 900
-
-
-class CannotRunError(Exception):
-    """This machine cannot run a guest. The message gives the reason in one line."""
+WITH_DEPENDENCIES: Final = ("install", "-y", "--download-only", "--no-install-recommends")
+APT: Final = Apt(CACHE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,236 +110,129 @@ def _only(tree: Path, *patterns: str) -> Path:
     return found[0]
 
 
-def parts(kernel: str = SUITE) -> Parts:
-    """Returns QEMU and one of KERNELS, and downloads them if they are not cached.
+# Each of the following functions downloads what is not cached. It raises CannotRunError if this
+# machine is unsupported, or if a package is unavailable.
 
-    Raises:
-        CannotRunError: this machine is unsupported, or the packages are unavailable.
-    """
-    found, stamp = emulator(), CACHE / f"{kernel}.json"
-    if not stamp.exists():
-        _prepare()
-        _fetch(stamp, "download", *_kernel_packages(*KERNELS[kernel]))
-    stamps = stamp, found.tree.with_suffix(".json")
-    versions = {name: one for path in stamps for name, one in json.loads(path.read_text()).items()}
-    return Parts(found.tree, found.program, stamp.with_suffix(""), versions)
+
+def parts(kernel: str = SUITE) -> Parts:
+    """Returns QEMU and one of KERNELS."""
+    suite, package = KERNELS[kernel]
+    return _parts(emulator(), _fetch(kernel, suite, lambda: _kernel_download(package, f"/{suite}")))
+
+
+def own_parts() -> Parts:
+    """Returns QEMU and a kernel of this machine's own suite, which may be one of Ubuntu."""
+    if platform.machine() != "x86_64":
+        raise CannotRunError(f"the guest is x86_64, and this machine is {platform.machine()}")
+    _, package, program = EMULATORS["amd64"]
+    qemu = _fetch("own-emulator", "", lambda: [*WITH_DEPENDENCIES, package])
+    kernel = _fetch("own-kernel", "", lambda: _kernel_download(OWN_KERNELS[APT.mirror.origin]))
+    return _parts(Emulator(qemu, program), kernel)
 
 
 def emulator(architecture: str = "amd64") -> Emulator:
-    """Returns the QEMU for guests of one of EMULATORS, and downloads it if it is not cached.
-
-    Raises:
-        CannotRunError: this machine is unsupported, or the packages are unavailable.
-    """
+    """Returns the QEMU for guests of one of EMULATORS."""
+    needs.require("debian")
     folder, package, program = EMULATORS[architecture]
-    stamp = CACHE / f"{folder}.json"
-    if not stamp.exists():
-        _prepare()
-        _fetch(stamp, "install", "--download-only", "--no-install-recommends", *_from(), package)
-    return Emulator(stamp.with_suffix(""), program)
-
-
-def _codename() -> str:
-    return platform.freedesktop_os_release().get("VERSION_CODENAME", "")
-
-
-def _from() -> list[str]:
-    """Returns the apt arguments that select the suite for QEMU."""
-    return ["-t", BACKPORTS] if _codename() == OLDEST else []
-
-
-def _other_suites(codename: str) -> list[str]:
-    """Returns the required suites that this machine's own apt sources lack."""
-    backports = [BACKPORTS] if codename == OLDEST else []
-    return [suite for suite in (*SUITES, *backports, SERVERS) if suite != codename]
-
-
-def _prepare() -> None:
-    """Downloads the package lists of this machine's suite and of the kernels' suites."""
-    if platform.machine() != "x86_64":
-        raise CannotRunError(f"the guest is x86_64, and this machine is {platform.machine()}")
-    if shutil.which("apt-get") is None:
-        raise CannotRunError("kernel and QEMU are fetched as Debian packages: there is no apt-get")
-    for name in ("archives/partial", "lists/partial", "sources"):
-        (CACHE / name).mkdir(parents=True, exist_ok=True)
-    _write_sources(CACHE / "sources")
-    _apt("update")
-
-
-def _fetch(stamp: Path, *words: str) -> None:
-    """Runs apt-get with `words`, unpacks the downloads beside `stamp`, and records the versions."""
-    tree, archives = stamp.with_suffix(""), CACHE / "archives"
-    for folder in (tree, archives):
-        shutil.rmtree(folder, ignore_errors=True)
-    for folder in (tree, archives / "partial"):
-        folder.mkdir(parents=True)
-    _apt(*words)
-    versions = {}
-    for package in sorted(archives.glob("*.deb")):
-        run("dpkg-deb", "-x", str(package), str(tree))
-        name, version = run("dpkg-deb", "-W", str(package)).split()
-        versions[name] = version
-    if QEMU in words and QEMU not in versions:
-        versions[QEMU] = run("dpkg-query", "-W", "-f", "${Version}", QEMU)
-    kept = {name: versions[name] for name in versions if name == QEMU or name.startswith("linux-")}
-    stamp.write_text(json.dumps(kept))
+    suite = BACKPORTS if codename() == OLDEST else ""
+    target = ["-t", suite] if suite else []
+    return Emulator(_fetch(folder, suite, lambda: [*WITH_DEPENDENCIES, *target, package]), program)
 
 
 def fetch_source(package: str) -> Path:
-    """Downloads a package's upstream tarball from the suite NEWER, verified by apt.
-
-    Raises:
-        CannotRunError: this machine is unsupported, or the package does not exist.
-    """
-    _prepare()
-    archives = CACHE / "archives"
-    shutil.rmtree(archives)
-    (archives / "partial").mkdir(parents=True)
-    _apt("source", "--download-only", f"{package}/{NEWER}")
-    return _only(archives, f"{package}_*.orig.tar.*[!c]")  # The pattern skips the .asc signature.
+    """Returns a package's upstream tarball from the suite NEWER. It is not cached."""
+    needs.require("debian")
+    with _locked():
+        APT.update(NEWER, "deb-src")
+        shutil.rmtree(APT.archives)
+        APT.get("source", "--download-only", "--only-source", package)
+        tarball = _only(APT.archives, f"{package}_*.orig.tar.*[!c]")  # This skips the .asc file.
+        return tarball.replace(CACHE / tarball.name)
 
 
 def fetch_program(package: str) -> Path:
-    """Returns the folder of an unpacked package of the suite NEWER, downloading it if necessary.
-
-    Raises:
-        CannotRunError: this machine is unsupported, or the package does not exist.
-    """
-    stamp = CACHE / f"{package}.json"
-    if not stamp.exists():
-        _prepare()
-        _fetch(stamp, "download", f"{package}/{NEWER}")
-    return stamp.with_suffix("")
+    """Returns the folder of an unpacked package of the suite NEWER."""
+    return _fetch(package, NEWER, lambda: ["download", f"{package}/{NEWER}"])
 
 
 def fetch_tree(*programs: str) -> Path:
-    """Returns a folder with unpacked packages of the suite SERVERS, downloading them if necessary.
+    """Returns a folder with packages of the suite SERVERS and all that they need, even libc."""
+    words = ["-o", "Dir::State::status=/dev/null", *WITH_DEPENDENCIES, "-t", SERVERS, *programs]
+    return _fetch("-".join(programs), SERVERS, lambda: words)
 
-    The folder also contains all their dependencies, including that suite's C library.
 
-    Raises:
-        CannotRunError: this machine is unsupported, or a package does not exist.
+def mirror() -> str:
+    """Returns the URI from which this machine gets its own Debian suite."""
+    needs.require("debian")
+    with _locked():
+        return APT.mirror.repo_uri
+
+
+@contextmanager
+def _locked() -> Iterator[None]:
+    """Gives this process the use of APT, whose folders all tests and targets share."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / "apt.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _fetch(name: str, suite: str, arguments: Callable[[], list[str]]) -> Path:
+    """Returns the folder `name` with the unpacked downloads of apt-get.
+
+    Args:
+        suite: The Debian suite that is needed, or "" for only that of this machine.
+        arguments: Returns the arguments of apt-get, once apt has the lists.
     """
-    stamp = CACHE / f"{'-'.join(programs)}.json"
-    if not stamp.exists():
-        _prepare()
-        nothing = CACHE / "installed"
-        nothing.touch()
-        status = f"Dir::State::status={nothing}"
-        words = ("install", "--download-only", "--no-install-recommends", "-t", SERVERS)
-        _fetch(stamp, "-o", status, *words, *programs)
-    return stamp.with_suffix("")
+    if suite:
+        needs.require("debian")
+    tree, stamp = CACHE / name, CACHE / f"{name}.json"
+    with _locked():
+        if not stamp.exists():
+            APT.update(suite)
+            for folder in (tree, APT.archives):
+                shutil.rmtree(folder, ignore_errors=True)
+            APT.get(*arguments())
+            stamp.write_text(json.dumps(_unpack(tree)))
+    return tree
 
 
-def _kernel_packages(suite: str, kernel: str) -> list[str]:
-    """Returns the packages of the suite's newest kernel: one to three, depending on its version."""
+def _unpack(tree: Path) -> dict[str, str]:
+    """Unpacks apt's downloads, and returns the versions of QEMU and the kernel among them."""
+    tree.mkdir()
+    versions = {}
+    for package in sorted(APT.archives.glob("*.deb")):
+        run("dpkg-deb", "-x", str(package), str(tree))
+        name, version = run("dpkg-deb", "-W", str(package)).split()
+        if name == QEMU or name.startswith("linux-"):
+            versions[name] = version
+    return versions
+
+
+def _parts(found: Emulator, kernel_tree: Path) -> Parts:
+    versions: dict[str, str] = {}
+    for tree in (kernel_tree, found.tree):
+        versions |= json.loads(tree.with_suffix(".json").read_text())
+    if QEMU not in versions:
+        versions[QEMU] = run("dpkg-query", "-W", "-f", "${Version}", QEMU)
+    return Parts(found.tree, found.program, kernel_tree, versions)
+
+
+def _kernel_download(metapackage: str, suffix: str = "") -> list[str]:
+    """Returns apt-get's arguments for the one to three packages of a kernel.
+
+    Args:
+        suffix: "/SUITE", or "" for this machine's suite.
+    """
     release = r"linux-(?:image|binary|modules)-\d[\w.+~-]*"
     found: list[str] = []
-    names = [f"{kernel}/{suite}"]
+    names = [metapackage]
     while names:
-        depends = re.findall(r"^(?:Pre-)?Depends: (.*)$", _show(names.pop()), re.MULTILINE)
+        fields = APT.show(names.pop() + suffix)
+        depends = re.findall(r"^(?:Pre-)?Depends: (.*)$", fields, re.MULTILINE)
         new = [name for name in re.findall(release, " ".join(depends)) if name not in found]
         found += new
-        names += [f"{name}/{suite}" for name in new]
+        names += new
     if not found:
-        raise CannotRunError(f"the suite {suite} has no {kernel}")
-    return [f"{name}/{suite}" for name in found]
-
-
-def _show(package: str) -> str:
-    return run("apt-cache", *_options(), "show", package)
-
-
-def _write_sources(folder: Path) -> None:
-    """Copies this machine's Debian sources, and adds SUITES from the mirror of its main suite."""
-    codename = _codename()
-    etc = Path("/etc/apt")
-    stanzas, lines = [], []
-    for path in sorted([etc / "sources.list", *(etc / "sources.list.d").glob("*")]):
-        if path.suffix == ".sources":
-            stanzas += _stanzas(path.read_text(), codename)
-        elif path.suffix == ".list" and path.exists():
-            lines += _lines(path.read_text(), codename)
-    if not any(SUITE in one for one in (*stanzas, *lines)):
-        raise CannotRunError(f"no source in {etc} has the suite {codename or 'of a Debian'}")
-    (folder / "guest.sources").write_text("\n\n".join(stanzas) + "\n")
-    (folder / "guest.list").write_text("\n".join(lines) + "\n")
-    others = [suite for suite in (*_other_suites(codename), NEWER) if suite != codename]
-    (CACHE / "preferences").write_text("".join(PIN.format(suite) for suite in others))
-
-
-def _stanzas(text: str, codename: str) -> list[str]:
-    found = []
-    for stanza in re.split(r"\n\s*\n", text):
-        suites = re.search(r"^Suites:\s*(.+)$", stanza, re.MULTILINE | re.IGNORECASE)
-        names = suites[1].split() if suites else []
-        if not codename or not any(name.startswith(codename) for name in names):
-            continue
-        plain = re.sub(r"^(Trusted|#).*\n?", "", stanza, flags=re.MULTILINE | re.IGNORECASE)
-        found.append(plain.strip())
-        if codename in names:
-            others = " ".join(_other_suites(codename))
-            found.append(_changed(plain, Suites=others))
-            found.append(_changed(plain, Suites=NEWER, Types="deb deb-src"))
-    return found
-
-
-def _changed(stanza: str, **fields: str) -> str:
-    for name, value in fields.items():
-        stanza = re.sub(rf"(?im)^{name}:.*$", f"{name}: {value}", stanza)
-    return stanza.strip()
-
-
-def _lines(text: str, codename: str) -> list[str]:
-    found = []
-    for line in text.splitlines():
-        words = re.match(r"deb\s+(\[.*?\]\s+)?(\S+)\s+(\S+)\s+(.+)", line)
-        if words is None or not codename or not words[3].startswith(codename):
-            continue
-        options = re.sub(r"\btrusted=\S+?(?=[\s\]])", "", words[1] or "")
-        found.append(f"deb {options}{words[2]} {words[3]} {words[4]}")
-        if words[3] == codename:
-            others = _other_suites(codename)
-            found += [f"deb {options}{words[2]} {suite} main" for suite in others]
-            found += [f"{kind} {options}{words[2]} {NEWER} main" for kind in ("deb", "deb-src")]
-    return found
-
-
-def _options() -> list[str]:
-    places = {
-        "Dir::Etc::sourcelist": "/dev/null",
-        "Dir::Etc::sourceparts": CACHE / "sources",
-        "Dir::Etc::preferences": CACHE / "preferences",
-        "Dir::State::lists": CACHE / "lists",
-        "Dir::Cache": CACHE,
-        "Dir::Cache::archives": CACHE / "archives",
-        "APT::Sandbox::User": "root",
-        "APT::Get::AllowUnauthenticated": "false",
-        "Acquire::AllowInsecureRepositories": "false",
-    }
-    return [word for name, value in places.items() for word in ("-o", f"{name}={value}")]
-
-
-def _apt(*words: str) -> None:
-    run("apt-get", "-q", "-y", *_options(), *words)
-
-
-def run(*words: str) -> str:
-    """Runs a command, and returns its output.
-
-    Raises:
-        CannotRunError: the command failed. The message quotes its first error.
-    """
-    try:
-        done = subprocess.run(
-            words, cwd=CACHE / "archives", capture_output=True, text=True, check=False,
-            timeout=FETCH_S, env={**os.environ, "LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"},
-        )  # fmt: skip
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise CannotRunError(f"{words[0]} {words[-1]}: {error}") from None
-    errors = re.findall(r"^(?:E|W): (.*)$", done.stderr, re.MULTILINE)
-    failed_update = words[-1] == "update" and errors  # apt continues after a partial update.
-    if done.returncode != 0 or failed_update:
-        reason = errors[0] if errors else done.stderr.strip().splitlines()[-1:] or "failed"
-        raise CannotRunError(f"{words[0]} {words[-1]}: {reason}")
-    return done.stdout
+        raise CannotRunError(f"apt finds no kernel for {metapackage}{suffix}")
+    return ["download", *(name + suffix for name in found)]

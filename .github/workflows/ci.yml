@@ -8,29 +8,26 @@ on:
 permissions:
   contents: read
 
+env:
+  STRICT: "1"
+
+# These two jobs run what `.ci/run` runs. GitHub sets CI=true, so Hypothesis draws the same examples
+# in each run.
 jobs:
-  # These four jobs together run what `.ci/run` runs on a single machine. GitHub sets CI=true, so
-  # Hypothesis draws the same examples in each run.
-  make:
-    name: ${{ matrix.name }}
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - name: lint
-            target: lint
-            minutes: 20
-          - name: unit tests
-            target: test-unit
-            minutes: 30
-          - name: kernel tests
-            target: test-kernel ZEROCOPY=oldest
-            minutes: 90
-          - name: servers
-            target: test-first-day
-            minutes: 60
+  # This is a newcomer's machine: Ubuntu, sudo, and a clone without history.
+  test:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ matrix.minutes }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: make test
+
+  test-slow:
+    needs: test
+    env:
+      XG_CFLAGS: -Werror
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
     # The set-up installs Debian's packages. The tests load BPF programs and create namespaces.
     container:
       image: debian:12
@@ -42,4 +39,4 @@ jobs:
         with:
           fetch-depth: 0 # The upgrade tests build earlier releases from the history.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make ${{ matrix.target }}
+      - run: make test-slow ZEROCOPY=oldest

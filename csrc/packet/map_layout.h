@@ -96,9 +96,6 @@ struct xg_config {
 	/* Set if conntrack tracks no connections on this host, so that conntrack lookups can be
 	 * skipped. */
 	__u16 is_untracked;
-	/* Set if the traffic is replayed from a capture or by a benchmark. Repeated segments are
-	 * then not treated as retransmissions, and a forwarded SYN needs no socket. */
-	__u16 is_replay;
 	/* Set if the driver drops the frames that the XDP program sends with XDP_TX, so that only
 	 * the AF_XDP loops can send. */
 	__u16 only_loops_send;

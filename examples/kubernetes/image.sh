@@ -23,7 +23,7 @@ extra=$("$python" -c 'import tomllib; print(*tomllib.load(open("pyproject.toml",
 	["project"]["optional-dependencies"]["kubernetes"])')
 series=$(chroot "$root" python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')
 "$python" -m pip install -qq --no-compile --only-binary=:all: --python-version="$series" \
-	--target="$root/usr/lib/pyxdp-gossip" "$extra"
+	--target="$root/usr/lib/pyxdp-gossip" $extra
 chroot "$root" python3 -m compileall -q /usr/lib/pyxdp-gossip
 rm -r "$root/package.deb" "$root/var/cache/apt" "$root/var/lib/apt/lists"
 

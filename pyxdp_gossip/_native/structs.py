@@ -214,7 +214,6 @@ class _Config(NamedTuple):
     silence_s: int
     is_prompt: int
     is_untracked: int = 0
-    is_replay: int = 0
     only_loops_send: int = 0
 
 

@@ -180,7 +180,7 @@ class LiveState:
         return caveats
 
     def _stray_caveats(self, found: Explanation) -> list[Step]:
-        if self._config.is_replay or not found.tcp_flags:
+        if not found.tcp_flags:
             return []
         if found.ending == "syn_forwarded":
             return [live_step("maybe_repeated_syn")]

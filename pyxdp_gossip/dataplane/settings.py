@@ -46,8 +46,6 @@ class DataplaneSettings:
         address: This host's underlay address: the configured one, or else the interface's address.
         services: Maps each service to its slot (0..65534), which is stable on this host.
         flood_burst_s: The burst size of the rate limits, in seconds of traffic at their rate.
-        is_replay: Whether the packets come from a benchmark or a capture. If so, the XDP program
-            does not treat a duplicate segment as a sign that the client gets no replies.
         grown: The number of buckets of each session table that has grown, by address family.
     """
 
@@ -55,7 +53,6 @@ class DataplaneSettings:
     address: Address
     services: Mapping[Service, int]
     flood_burst_s: float = FLOOD_BURST_S
-    is_replay: bool = False
     grown: Mapping[int, int] = field(default_factory=dict)
 
     @property
@@ -156,7 +153,6 @@ def config_for_programs(
         silence_s=plane.silence_s,
         is_prompt=gossip.timing.is_prompt,
         is_untracked=not is_tracked,
-        is_replay=settings.is_replay,
         only_loops_send=only_loops_send,
     )
 

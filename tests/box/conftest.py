@@ -3,7 +3,6 @@
 
 import json
 import math
-import os
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
@@ -32,13 +31,6 @@ for _ in range(int(sys.argv[2])):
     connection.close()
 print(json.dumps(owners))
 """
-
-
-@pytest.fixture(autouse=True)
-def _root() -> None:
-    """Skips the test unless it runs as root, which namespaces, XDP and cgroups require."""
-    if os.geteuid() != 0:
-        pytest.skip("the box needs root: run with sudo")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

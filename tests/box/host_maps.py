@@ -33,7 +33,7 @@ from pyxdp_gossip.forward.stats import NAMES
 from pyxdp_gossip.popbox import Box, leftovers
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.session import Session
-from tests.kernel.called_program import called_program
+from tests.kernel.called_program import called_program, link_ids
 
 # Maps each address family to the slot of its service, in the order that the box configures them.
 SLOTS: Final = {4: 0, 6: 1}
@@ -49,9 +49,7 @@ def pins_of(host: int) -> Path:
 
 def program_id(box: Box, host: int, pin: str = "xdp") -> int:
     """Returns the id of the program behind a host's pinned link."""
-    path = pins_of(host) / pin
-    text = run("reading a link", ["bpftool", "-j", "link", "show", "pinned", str(path)])
-    return int(json.loads(text)["prog_id"])
+    return link_ids(pins_of(host) / pin)["prog_id"]
 
 
 def forwarding_program(box: Box, host: int) -> int:

@@ -110,13 +110,19 @@ def _inner(family: int, transport: Any, tos: int = 0) -> Any:
 
 
 def delivery_rows() -> Iterator[Golden]:
-    """Yields packets that are delivered without a socket: SYNs and UDP sent to this host."""
+    """Yields SYNs and UDP that are sent to this host, and delivered.
+
+    A SYN's row assumes that the host still has the client's earlier connection, as `replay` does.
+    """
     tag, two = (Dot1Q(vlan=5),), (Dot1AD(vlan=5), Dot1Q(vlan=6))
     for family in (4, 6):
         for flags in ("S", "SEC"):
             inner = _inner(family, tcp(State.OWN, flags))
             yield row(f"IPv{family}, TCP [{flags}] sent here", tunnelled(inner), "delivered_syn",
                       output=decapsulated(inner))  # fmt: skip
+            inner = _inner(family, tcp(State.OTHER, flags))
+            yield row(f"IPv{family}, TCP [{flags}] returned", tunnelled(inner, mark=HOP_MARK),
+                      "delivered_syn", output=decapsulated(inner))  # fmt: skip
         inner = _inner(family, udp(State.ABSENT))
         yield row(f"IPv{family}, UDP sent here", tunnelled(inner), "delivered_udp",
                   output=decapsulated(inner))  # fmt: skip

@@ -17,7 +17,7 @@ from typing import Any
 from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.bpf.libbpf import XDP_ACTIONS, ProgramRun
 from pyxdp_gossip.popbox.agents import to_toml
-from tests.kernel.called_program import called_program
+from tests.kernel.called_program import called_program, link_ids
 from tests.kernel.commands import start_command
 from tests.kernel.namespaces import Namespace, command
 from tests.waiting import WAIT_TIMEOUT_S as WAIT_TIMEOUT_S
@@ -151,8 +151,7 @@ class AgentHost:
 
     def xdp_link(self) -> int:
         """Returns the id of the BPF link that holds the XDP program."""
-        shown = command("bpftool", "-j", "link", "show", "pinned", str(self.pins / "xdp"))
-        return int(json.loads(shown)["id"])
+        return link_ids(self.pins / "xdp")["link_id"]
 
     def test_run(self, frame: bytes) -> ProgramRun:
         """Runs the attached XDP program on one frame, as if the interface had received it."""

@@ -41,6 +41,7 @@ from tests.golden.world import (
     golden_world,
     session_key,
 )
+from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.namespaces import Namespace
 from tests.model.data_path import Entry, NotReadableError, Peer, World, parse
 
@@ -128,11 +129,13 @@ class HostUnderTest:
         self.plane = plane
         self.world = world or golden_world()
         # By default, the program's caches are cleared between frames. Each flag keeps one cache:
-        # first fragments, accepted SYNs, flooded misses, or the QUIC ids of this host's sessions.
+        # first fragments, accepted SYNs, flooded misses, the QUIC ids of this host's sessions, or
+        # forwarded segments.
         self.remembers_fragments = False
         self.remembers_syns = False
         self.remembers_misses = False
         self.remembers_ids = False
+        self.remembers_segments = False
 
     def run(self, frame: bytes) -> Verdict:
         """Runs one frame through the XDP program, and asserts that one verdict is counted."""
@@ -143,9 +146,16 @@ class HostUnderTest:
         verdicts: list[Verdict] = self.namespace.run(lambda: [self._run(one) for one in frames])
         return verdicts
 
+    def run_golden(self, row: Any) -> Verdict:
+        """Runs a golden packet while the kernel has the sockets that its row assumes."""
+        with sockets_for(self.namespace, row.ending):
+            return self.run(row.frame)
+
     def _run(self, frame: bytes) -> Verdict:
         if not self.remembers_fragments:
             self.forget_fragments()
+        if not self.remembers_segments:
+            self.forget_segments()
         before = self.plane.reports.statistics()
         result = self._run_program(frame)
         risen = self.plane.reports.statistics().since(before)
@@ -175,6 +185,11 @@ class HostUnderTest:
     def forget_misses(self) -> None:
         """Clears the program's cache of the clients whose packets it has flooded."""
         self._empty("lost_clients")
+
+    def forget_segments(self) -> None:
+        """Clears the cache of forwarded segments, so that a repeated frame is no retransmission."""
+        with self.plane.maps.by_name["retransmits"].memory() as cache:
+            cache[:] = bytes(len(cache))
 
     def _empty(self, name: str) -> None:
         cache = self.plane.maps.by_name[name]
@@ -303,7 +318,7 @@ def settings(suffix: str) -> DataplaneSettings:
         },
     )
     return changed(
-        DataplaneSettings(config, OWN_ADDRESS, services, is_replay=True),
+        DataplaneSettings(config, OWN_ADDRESS, services),
         quic=QUIC_LAYOUTS,
         flood_rate_pps=0,
         flood_new_rate_pps=0,

@@ -19,6 +19,7 @@ from tests.golden.tunnel import tunnel_rows
 from tests.golden.world import FLOOD, OWN_MAC, State
 from tests.kernel.cases import full
 from tests.kernel.dataplane_fixture import HostUnderTest
+from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.wire import Wire, wired_host
 from tests.model.data_path import World
 from tests.waiting import wait_for
@@ -53,9 +54,11 @@ class Link:
     def check(self, row: Golden) -> dict[str, int]:
         """Sends one frame over the link, and checks its verdict and the bytes that come back."""
         self.host.forget_misses()  # The rows share a client, which would soon count as unclaimed.
+        self.host.forget_segments()
         before = dict(self.host.plane.reports.statistics().counters)
-        self.far.send(row.frame)
-        risen = self.counted(before, row.description)
+        with sockets_for(self.host.namespace, row.ending):
+            self.far.send(row.frame)
+            risen = self.counted(before, row.description)
         endings = {name: count for name, count in risen.items() if name in VERDICTS}
         assert endings == {row.ending: 1}, f"{row.description}: {risen}"
         if VERDICTS[row.ending] == "tx":
@@ -93,6 +96,7 @@ def send(link: Link, *frames: bytes) -> dict[str, int]:
     """Sends the frames one by one, and returns the counter increases after the last verdict."""
     before = link.host.plane.reports.statistics()
     for number, frame in enumerate(frames, 1):
+        link.host.forget_segments()
         link.far.send(frame)
         wait_for(
             lambda due=number: link.host.plane.reports.statistics().since(before).frames >= due,

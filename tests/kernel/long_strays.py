@@ -12,6 +12,6 @@ SIZES = (2000, 3300, 3450, 3700, 3840, 3850, 7600, 7680, 8840)
 """Payload sizes around the capacity of one buffer and of two, with and without a loop."""
 
 
-def long_stray(family: int, size: int) -> bytes:
+def long_stray(family: int, size: int, transport=tcp) -> bytes:
     payload = bytes(number % 251 for number in range(size))
-    return bytes(ethernet() / ip(family) / tcp(State.OTHER) / Raw(payload))
+    return bytes(ethernet() / ip(family) / transport(State.OTHER) / Raw(payload))

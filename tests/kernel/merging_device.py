@@ -19,6 +19,7 @@ from tests.golden.world import OWN_MAC, VIPS
 from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest, host_under_test, own_namespaces
 from tests.model.data_path import World, parse
 from tests.model.formats import checksum
+from tools import needs
 
 TUNSETIFF: Final = 0x400454CA
 TAP_WITH_HEADER: Final = 0x0002 | 0x1000 | 0x4000  # IFF_TAP, IFF_NO_PI and IFF_VNET_HDR
@@ -65,6 +66,7 @@ class MergingDevice:
         return self._exchange(header + with_partial_checksum(frame))
 
     def _exchange(self, data: bytes) -> list[bytes]:
+        self.host.forget_segments()
         before = self.host.plane.reports.statistics()
         os.write(self._fd, data)  # The kernel handles the frame before this call returns.
         after = self.host.plane.reports.statistics().since(before)
@@ -81,6 +83,7 @@ def _is_membership_report(frame: bytes) -> bool:
 
 
 def _open_tap() -> int:
+    needs.require("tun")
     fd = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(fd, TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), TAP_WITH_HEADER))
     return fd

@@ -139,6 +139,8 @@ class World:
         fragments: The decisions for recent first fragments, or None to record none.
         sent: Collects the fragments that an AF_XDP loop sends. It is None if there is no loop.
         observed: The slots of the services that only observe.
+        has_earlier_connections: Whether a forwarded SYN finds its client's earlier connection.
+            `replay` assumes that, and the XDP program looks up the socket.
     """
 
     host: int
@@ -161,6 +163,7 @@ class World:
     fragments: dict[model_odd.FragmentKey, model_odd.First] | None = None
     sent: list[bytes] | None = None
     observed: frozenset[int] = frozenset()
+    has_earlier_connections: bool = True
 
 
 # ---- parsing ----
@@ -530,10 +533,22 @@ def run_tunnel(world: World, frame: bytes, outer: Packet) -> tuple[str, bytes]:
     verdict = _classify_inner(world, inner, is_flood, is_search)
     if verdict == "misdirected":
         return _misdirected(world, frame, inner, shim.mark)
+    if verdict == "delivered_syn" and not (world.has_earlier_connections or shim.mark & MARK_HOP):
+        return _return_syn(world, frame, inner, peer)
     if verdict.startswith("delivered_"):
         model_odd.remember(world, frame, inner, None, 0)
         return _decapsulate(world, frame, outer, inner, verdict)
     return verdict, frame
+
+
+def _return_syn(world: World, frame: bytes, inner: Packet, sender: Peer) -> tuple[str, bytes]:
+    """Sends a SYN back to the host that forwarded it, if the tunnel format can mark it."""
+    route = world.routes.get(sender.host)
+    header = model_odd.read_header(frame, inner.l3, inner.family)
+    has_marks = world.flavour.name in ("gue", "geneve")
+    if route is None or not has_marks or (header and header.fragment == "first"):
+        return "misdirected_dropped", frame
+    return wrap(world, route, frame, inner, MARK_HOP, "syn_returned")
 
 
 def _reply_to_query(

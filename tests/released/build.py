@@ -12,11 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.release import COMPATIBLE
+from tools import needs
 from tools.paths import ROOT
 
 FIRST: Final = COMPATIBLE[0]
 BEFORE_HAND_OFF: Final = "b8376504316c"
 """The last release without the hand-off, and without XG_MARK_HANDED_OFF and XG_MARK_UNKNOWN_ID."""
+BEFORE_ENTRY: Final = "aef7e266417e"
+"""The last release that attaches its XDP program directly, without an entry program."""
 NEWEST: Final = COMPATIBLE[-1]
 QUICK: Final = {"CFLAGS": "-O0 -fno-lto", "LDFLAGS": "-fno-lto"}
 
@@ -26,17 +29,13 @@ def folder_of(release: str) -> Path:
     return ROOT / "build" / f"released-{release[:7]}"
 
 
-def missing(release: str = FIRST) -> str | None:
-    """Returns the reason why the release cannot be built here, or None if it can."""
-    found = subprocess.run(
-        ["git", "cat-file", "-e", f"{release}^{{commit}}"], cwd=ROOT, capture_output=True
-    )
-    if found.returncode:
-        return f"commit {release[:7]} is not in this copy's history"
-    version = subprocess.run(["clang", "-dumpversion"], capture_output=True, text=True, check=True)
-    if release == FIRST and int(version.stdout.partition(".")[0]) >= 19:
-        return "the kernel refuses the release's XDP program as clang 19 compiles it"
-    return None
+def _require(release: str) -> None:
+    needs.require("history")
+    version = subprocess.check_output(["clang", "-dumpversion"], text=True)
+    if release == FIRST and int(version.partition(".")[0]) >= 19:
+        raise needs.MissingError(
+            "the kernel refuses the first release as clang 19 compiles it; use an older clang"
+        )
 
 
 def released(release: str = FIRST) -> Path:
@@ -44,9 +43,13 @@ def released(release: str = FIRST) -> Path:
 
     Two processes may build at the same time. Each uses its own temporary folder, and the first to
     finish wins.
+
+    Raises:
+        MissingError: The release cannot be built here.
     """
     folder = folder_of(release)
     if not folder.exists():
+        _require(release)
         folder.parent.mkdir(exist_ok=True)
         unfinished = Path(tempfile.mkdtemp(prefix="unfinished-", dir=folder.parent))
         try:
@@ -69,4 +72,5 @@ def released(release: str = FIRST) -> Path:
 
 if __name__ == "__main__":
     # Only tests that are marked `full` run the older releases, and they build them.
-    print(f"released version: {missing(NEWEST) or released(NEWEST)}")
+    if not needs.missing("history"):  # The tests report that.
+        print(f"released version: {released(NEWEST)}")

@@ -16,7 +16,7 @@ from tests.servers import page, steps
 from tests.servers.disks import WORK, make_image
 from tests.servers.pop import Pop, booted
 from tests.servers.systems import FIRST_DAY, SYSTEMS, Step
-from tools.debian_packages import CannotRunError
+from tools.needs import CannotRunError
 
 
 def play(name: str, chosen: Sequence[Step], package: Path) -> tuple[str, dict[Step, bool]]:

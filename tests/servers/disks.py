@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import hashlib
-import platform
 import re
 import shutil
 import subprocess
@@ -12,7 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tools.debian_packages import CannotRunError
+from tools.debian_packages import mirror
+from tools.needs import CannotRunError
 from tools.paths import ROOT
 
 WORK: Final = ROOT / "build" / "servers"
@@ -123,7 +123,7 @@ class Disk:
             f"--include={','.join((kernel, *PACKAGES, *self.extras))}",
             *[f"--setup-hook={FEW_DRIVERS}"] * (self.architecture == "arm64"),
             *(f"--customize-hook={hook}" for hook in hooks),
-            self.suite, str(root), *(f"deb {_mirror()} {suite} main" for suite in suites),
+            self.suite, str(root), *(f"deb {mirror()} {suite} main" for suite in suites),
         ]  # fmt: skip
 
     def _run(self, *words: str) -> None:
@@ -143,13 +143,3 @@ def make_image(root: Path, image: Path) -> None:
     unfinished.touch()
     subprocess.run(["mkfs.ext4", "-q", "-F", "-d", str(root), str(unfinished), "4G"], check=True)
     unfinished.replace(image)
-
-
-def _mirror() -> str:
-    """Returns the mirror from which this machine gets its own Debian suite."""
-    codename = platform.freedesktop_os_release().get("VERSION_CODENAME")
-    query = ["apt-get", "indextargets", "--no-release-info", "--format", "$(RELEASE) $(REPO_URI)"]
-    for line in subprocess.check_output(query, text=True).splitlines():
-        if line.startswith(f"{codename} "):
-            return line.split()[1]
-    raise CannotRunError(f"no source in /etc/apt has the suite {codename or 'of a Debian'}")

@@ -24,6 +24,7 @@ from tests.servers.clients import Clients, refused_during
 from tests.servers.pop import Pop, add_firewall, move_behind_nat
 from tests.servers.server import POLL_S, TIMEOUT_S, Server
 from tests.waiting import wait_for
+from tools import needs
 from tools.paths import ROOT
 
 UNIT: Final = "pyxdp-gossip.service"
@@ -155,6 +156,7 @@ def released_unit(pop: Pop, _package: Path) -> None:
     """With a copy of the unit file of commit b837650, which lacks CAP_SYS_ADMIN, the hosts without
     NAT keep their connections. The host with DNAT only observes, reports why, and resets none.
     """
+    needs.require("history")
     with tempfile.NamedTemporaryFile() as unit:
         show = ["git", "show", f"{BEFORE_HAND_OFF}:examples/systemd/{UNIT}"]
         subprocess.run(show, cwd=ROOT, stdout=unit, check=True)

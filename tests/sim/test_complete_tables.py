@@ -9,6 +9,8 @@ from pyxdp_gossip.gossip.reset.completeness import Completeness
 from pyxdp_gossip.sim.pop import Simulation
 from pyxdp_gossip.sim.run import simulate
 
+pytestmark = pytest.mark.slow
+
 SEEDS = (*range(5), 86, 110, 118, 127, 170)
 """With the last five seeds, the first datagram after lost batches does not reveal the gap."""
 

@@ -40,6 +40,8 @@ from pyxdp_gossip.sim.run import simulate
 from tests.released import surface
 from tests.sim.joined_pop import PROPAGATION_NS, pop_of
 
+pytestmark = pytest.mark.slow
+
 FULL = pytest.mark.full
 
 

@@ -103,7 +103,7 @@ def packages(tree: Tree, other: Tree) -> None:
     """Builds the packages, and copies them to a system without a compiler, libxdp or the source."""
     tree.run("cd /root/pyxdp-gossip; make deb PYTHONS=python3", 1800)
     shutil.copytree(tree.place / "root/pyxdp-gossip/dist", other.place / "packages")
-    other.run(f"{APT} python3-venv iproute2 procps util-linux nginx-light ethtool bpftool")
+    other.run(f"{APT} python3-venv iproute2 procps util-linux nginx-light ethtool")
 
 
 def wheel(tree: Tree, _: dict[str, str]) -> None:

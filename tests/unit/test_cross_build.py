@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from packages import cross
+from tools import needs
 from tools.paths import ROOT
 
 LIBRARIES = Path("usr/lib") / cross.TRIPLET
@@ -101,6 +102,7 @@ def downloads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
         (tree / name).write_text(text)
     (tree / LIBRARIES).mkdir()
     (tree / LIBRARIES / "libz.so").symlink_to(f"/lib/{cross.TRIPLET}/libz.so.1")
+    needs.require("apt")
     subprocess.run(["dpkg-deb", "--nocheck", "--build", tree, package], check=True)
     folders: list[Path] = []
 

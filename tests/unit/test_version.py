@@ -7,6 +7,7 @@ import itertools
 import subprocess
 from pathlib import Path
 
+import pytest
 import yaml
 from packaging.version import Version
 
@@ -17,6 +18,7 @@ from tools.paths import ROOT
 DATES = ("2026-12-21T23:59:59+01:00", "2026-12-21T23:00:00+00:00", "2026-12-21T23:00:00+00:00")
 
 
+@pytest.mark.needs("apt")
 def test_the_version_grows_with_each_commit(tmp_path: Path) -> None:
     def git(*words: str, date: str = DATES[0]) -> None:
         who = {f"GIT_{role}_{what}": "a@b" for role in ("AUTHOR", "COMMITTER")

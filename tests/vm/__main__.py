@@ -8,7 +8,7 @@ import sys
 
 from tests.vm import image
 from tools import debian_packages
-from tools.debian_packages import CannotRunError
+from tools.needs import CannotRunError
 
 
 def main() -> str | None:

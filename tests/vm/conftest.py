@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from tests.conftest import SUMMARY_KEY
+from tests.conftest import IN_GUEST, SUMMARY_KEY
+from tools import needs
 from tools.debian_packages import NICS, OLDEST, SUITE
 
 if TYPE_CHECKING:
@@ -38,14 +39,13 @@ PAIR: Final = HERE / "pair"
 # tests on the "oldest" kernel, or none ("off").
 SWITCH: Final = "ZEROCOPY"
 CHOICES: Final = ("all", "core", "oldest", "off")
-IN_GUEST: Final = os.environ.get("XG_GUEST_PORT", "")
 RUNS: Final = pytest.StashKey[dict[Path, "GuestRun"]]()
 LEFT_OUT: Final = pytest.StashKey[int]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Registers the marker for the guest tests that `make test` runs."""
-    config.addinivalue_line("markers", "core: of the guest's tests, one that `make test` runs")
+    """Registers the marker for the guest tests that `make test-slow` runs."""
+    config.addinivalue_line("markers", "core: a guest's test that `make test-slow` runs")
 
 
 def _guest_of(item: pytest.Item) -> Path | None:
@@ -68,6 +68,13 @@ def _is_selected(item: pytest.Item, choice: str) -> bool:
     return choice == "core" or (guest is not None and GUEST_SUITES[guest] == OLDEST)
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Keeps every test that boots a guest out of `make test`."""
+    if item.path.parent != HERE:
+        item.add_marker("slow")
+
+
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselects the tests that SWITCH excludes, and keeps their number for the summary."""
     if IN_GUEST:
@@ -122,7 +129,7 @@ def _run_of(folder: Path, item: pytest.Item) -> GuestRun:
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
     """Waits for the guest's reports of a test, and logs them as if the test had run here."""
     folder = _guest_of(item)
-    if IN_GUEST or folder is None:
+    if IN_GUEST or folder is None or needs.missing("debian"):
         return None
     run = _run_of(folder, item)
     hook = item.ihook

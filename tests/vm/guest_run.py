@@ -11,7 +11,8 @@ from typing import Any, Final
 from tests.vm import image, xdp_tools
 from tests.vm.machine import GuestError, Machine, hub_nics, real_nics
 from tools import debian_packages
-from tools.debian_packages import NICS, OLDEST, SUITE, CannotRunError
+from tools.debian_packages import NICS, OLDEST, SUITE
+from tools.needs import CannotRunError
 from tools.paths import ROOT
 
 PORT: Final = "/dev/ttyS1"

@@ -27,7 +27,8 @@ from bench.harness.programs import plain_tasks
 from tests.vm import cpio, rows, xdp_tools
 from tests.vm.cpio import Archive
 from tests.vm.rows import PLACE
-from tools.debian_packages import CACHE, CannotRunError, Parts
+from tools.debian_packages import CACHE, Parts
+from tools.needs import CannotRunError
 from tools.paths import ROOT
 
 MODULES: Final = (
@@ -48,6 +49,8 @@ PROJECT: Final = ("pyxdp_gossip", "tests", "bench", "tools", "examples")
 PROJECT_SUFFIXES: Final = {".py", ".pyc", ".so", ".o"}
 # The golden packets are serialized again after a change of one of these files.
 GOLDEN_SOURCES: Final = ("tests/golden/*.py", "tests/model/*.py", "tests/*.py", "tests/vm/rows.py")
+INIT: Final = Path(__file__).with_name("init.py")
+IMAGES: Final = CACHE / "image"
 KEPT_IMAGES: Final = 6
 
 
@@ -62,33 +65,48 @@ def build(
     Args:
         trees: The folders of further Python packages.
     """
-    folder = CACHE / "image"
-    folder.mkdir(parents=True, exist_ok=True)
-    modules = _modules(parts.modules, module_names)
-    tools = [Path(_tool(name)) for name in programs]
+    plain_tasks()  # This must be compiled here, because a guest has no compiler.
     # The *.o files are libxdp's BPF programs. Without them, the guest would have no dispatcher.
-    system = [*_python_files(), *tools, *Path("/usr/lib").glob("*/bpf/*.o"), *xdp_tools.files()]
-    project = list(_project_files(trees))
+    system = [
+        *_python_files(DISTRIBUTIONS),
+        *Path("/usr/lib").glob("*/bpf/*.o"),
+        *xdp_tools.files(),
+    ]
+    trees = [*(ROOT / name for name in PROJECT), *trees]
     golden = [path for pattern in GOLDEN_SOURCES for path in sorted(ROOT.glob(pattern))]
     return [
-        _cached(folder, "kernel", modules, lambda archive: _fill_kernel(archive, modules)),
-        _cached(folder, "system", system, lambda archive: _fill_system(archive, system)),
-        _cached(folder, "golden", golden, lambda archive: archive.write(PLACE, rows.written())),
-        _cached(folder, "project", project, lambda archive: _fill_project(archive, project)),
+        *_archives(parts, module_names, [*system, *map(_tool, programs)], trees),
+        _cached("golden", golden, lambda archive: archive.write(PLACE, rows.written())),
     ]
 
 
-def _cached(
-    folder: Path, name: str, files: Iterable[Path], fill: Callable[[Archive], None]
-) -> Path:
+def build_product(parts: Parts, module_names: Sequence[str], programs: Sequence[str]) -> list[Path]:
+    """Returns the archives of a guest that has the product and these programs, but no tests."""
+    system = [*_python_files(["pyxdp-gossip"]), *map(_tool, programs)]
+    return _archives(parts, module_names, system, [ROOT / "pyxdp_gossip"])
+
+
+def _archives(
+    parts: Parts, module_names: Sequence[str], system: list[Path], trees: Sequence[Path]
+) -> list[Path]:
+    IMAGES.mkdir(parents=True, exist_ok=True)
+    modules, project = _modules(parts.modules, module_names), [INIT, *_project_files(trees)]
+    return [
+        _cached("kernel", modules, lambda archive: _fill_kernel(archive, modules)),
+        _cached("system", system, lambda archive: _fill_system(archive, system)),
+        _cached("project", project, lambda archive: _fill_project(archive, project)),
+    ]
+
+
+def _cached(name: str, files: Iterable[Path], fill: Callable[[Archive], None]) -> Path:
     makers = (Path(__file__), Path(cpio.__file__))
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in makers))
     for path in files:
         status = path.stat()
         digest.update(f"{path} {status.st_size} {status.st_mtime_ns}\n".encode())
-    image = folder / f"{name}-{digest.hexdigest()[:20]}.cpio"
+    image = IMAGES / f"{name}-{digest.hexdigest()[:20]}.cpio"
     if not image.exists():
-        for old in sorted(folder.glob(f"{name}-*"), key=os.path.getmtime)[: -KEPT_IMAGES + 1]:
+        for old in sorted(IMAGES.glob(f"{name}-*"), key=os.path.getmtime)[: -KEPT_IMAGES + 1]:
             old.unlink()
         unfinished = image.with_suffix(f".{os.getpid()}")
         with unfinished.open("wb") as file:
@@ -115,8 +133,7 @@ def _fill_system(archive: Archive, files: list[Path]) -> None:
 
 def _fill_project(archive: Archive, files: list[Path]) -> None:
     _add(archive, files)
-    start = Path(__file__).with_name("init.py").read_bytes()
-    archive.write("/init", f"#!{sys.executable} -IS\n".encode() + start, 0o755)
+    archive.write("/init", f"#!{sys.executable} -IS\n".encode() + INIT.read_bytes(), 0o755)
 
 
 def _add(archive: Archive, files: list[Path]) -> None:
@@ -130,7 +147,7 @@ def _add(archive: Archive, files: list[Path]) -> None:
 def _modules(folder: Path, names: Sequence[str]) -> list[Path]:
     """Returns the files of these modules and their dependencies, in a valid load order."""
     # The result is cached, because every module must be decompressed, which takes seconds.
-    known = CACHE / "image" / f"modules-{folder.parent.name}.json"
+    known = IMAGES / f"modules-{folder.parent.name}.json"
     key = [str(folder), folder.stat().st_mtime_ns, *names]
     if known.exists():
         found = json.loads(known.read_text())
@@ -161,20 +178,24 @@ def _in_order(folder: Path, names: Sequence[str]) -> list[Path]:
 
 def _module(path: Path) -> bytes:
     content = path.read_bytes()
+    if path.suffix == ".zst":  # Ubuntu uses this format.
+        import zstandard  # A guest imports this module too, and lacks that package.
+
+        return zstandard.ZstdDecompressor().decompressobj().decompress(content)
     return lzma.decompress(content) if path.suffix == ".xz" else content
 
 
 # ---- Python and the tools ----
 
 
-def _tool(name: str) -> str:
+def _tool(name: str) -> Path:
     found = shutil.which(name, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
     if found is None:
         raise CannotRunError(f"the guest needs {name}, and this machine has none")
-    return found
+    return Path(found)
 
 
-def _python_files() -> Iterator[Path]:
+def _python_files(distributions: Sequence[str]) -> Iterator[Path]:
     executable = Path(sys.executable)
     yield executable
     configuration = executable.parent.parent / "pyvenv.cfg"
@@ -184,7 +205,7 @@ def _python_files() -> Iterator[Path]:
     for name in ("stdlib", "platstdlib"):
         yield from _tree(Path(sysconfig.get_path(name, vars=base)))
     seen: set[str] = set()
-    for name in DISTRIBUTIONS:
+    for name in distributions:
         yield from _distribution(name, seen)
 
 
@@ -215,9 +236,8 @@ def _tree(folder: Path) -> Iterator[Path]:
 
 
 def _project_files(trees: Sequence[Path]) -> Iterator[Path]:
-    plain_tasks()  # This must be compiled here, because a guest has no compiler.
     yield ROOT / "pyproject.toml"
-    for tree in (*(ROOT / name for name in PROJECT), *trees):
+    for tree in trees:
         for path in sorted(tree.rglob("*")):
             if path.suffix in PROJECT_SUFFIXES and path.is_file():
                 yield path

@@ -66,12 +66,15 @@ def main() -> None:
     # PORT is held open, because its last close frees its interrupt. Linux 6.1 sometimes misses the
     # next one then ("No irq handler for vector"), and discards that message after 30 seconds.
     with open("/dev/ttyS0", "wb", buffering=0) as console, open(PORT, "wb"):
-        done = subprocess.run(
+        process = subprocess.Popen(
             [sys.executable, *job["arguments"]], cwd=job["folder"], stdin=subprocess.DEVNULL,
-            stdout=console, stderr=console, check=False,
+            stdout=subprocess.PIPE if job.get("sends_output") else console,
+            stderr=subprocess.STDOUT, text=True,
             env={**job["environment"], "PATH": os.environ.get("PATH", "") + ":/usr/sbin:/usr/bin"},
         )  # fmt: skip
-    send_message(kind="ended", code=done.returncode)
+        for line in process.stdout or ():
+            send_message(kind="output", line=line)
+        send_message(kind="ended", code=process.wait())
 
 
 if __name__ == "__main__":

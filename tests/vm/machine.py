@@ -21,10 +21,14 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from tests.vm.cpio import Archive
-from tools.debian_packages import CACHE, CannotRunError, Parts
+from tools.debian_packages import CACHE, Parts
+from tools.needs import CannotRunError
 
 # The image, pytest and two agents with UDP services take about 200 MiB each, beside the kernel.
 HARDWARE: Final = ("-m", "2G", "-smp", "2")
+# With this hardware, one instruction takes a nanosecond, and idle time is skipped. The agents'
+# timeouts and the clients' waits then have their usual meaning, however slow the emulation is.
+COUNTED_TIME: Final = ("-m", "3G", "-smp", "1", "-icount", "shift=0,sleep=off")
 # The number of virtio NICs on hubs. They form pairs, and each pair has its own hub.
 NICS: Final = 4
 # The guest kernel's command line. It makes an oops end the guest. The other parameters speed up the
@@ -139,6 +143,8 @@ class Machine:
             *self._devices,
         ]  # fmt: skip
         environment = {**os.environ, "LD_LIBRARY_PATH": parts.libraries}
+        # Ubuntu's QEMU loads TCG as a module.
+        environment["QEMU_MODULE_DIR"] = str(parts.tree / "usr/lib/x86_64-linux-gnu/qemu")
         try:
             return subprocess.Popen(
                 words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,

@@ -21,7 +21,7 @@ from bench.harness.machine import describe, interleaved_order, paired
 from tests.kernel.namespaces import Namespace
 from tests.vm.pair.world import PATIENCE_S, QUEUES, VIP, VIP_PORT, Host, single
 from tests.vm.remote import DEVICE
-from tools.debian_packages import CannotRunError
+from tools.needs import CannotRunError
 
 BASE: Final = "copy"
 MODES: Final = (BASE, "zero-copy", "skb")

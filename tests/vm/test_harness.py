@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests the parts of the VM harness that need no guest: apt sources, test selection and errors."""
+"""Tests the parts of the VM harness that need no guest: test selection and errors."""
 
 from __future__ import annotations
 
@@ -17,64 +17,9 @@ from tests.kernel.cases import full
 from tests.vm import guest_run, image, xdp_tools
 from tests.vm.guest_run import GuestRun
 from tests.vm.machine import GuestError
-from tools import debian_packages
-from tools.debian_packages import BACKPORTS, NEWER, SERVERS, SUITE, CannotRunError
+from tools import debian_packages, needs, udp_programs
+from tools.needs import CannotRunError
 from tools.paths import ROOT
-
-DEB822 = """\
-# a mirror of ours
-Types: deb
-URIs: http://mirror.example/debian
-Suites: bookworm bookworm-updates
-Components: main
-Trusted: yes
-Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg
-
-Types: deb
-URIs: http://mirror.example/debian-security
-Suites: bookworm-security
-Components: main
-
-Types: deb
-URIs: https://elsewhere.example/apt
-Suites: stable
-Components: main
-"""
-ONE_LINE = """\
-deb [signed-by=/k.gpg trusted=yes] http://mirror.example/debian bookworm main contrib
-deb http://mirror.example/debian-security bookworm-security main
-deb https://elsewhere.example/apt stable main
-# deb http://mirror.example/debian bookworm-backports main
-deb-src http://mirror.example/debian bookworm main
-"""
-
-
-def test_apt_suite_comes_from_the_machines_own_mirror() -> None:
-    main, added, source, security = debian_packages._stanzas(DEB822, "bookworm")
-    assert "Suites: bookworm bookworm-updates" in main
-    assert f"Suites: {SUITE} {BACKPORTS} {SERVERS}\n" in added
-    assert "URIs: http://mirror.example/debian\n" in added
-    assert "Signed-By: /usr/share/keyrings" in added
-    assert f"Types: deb deb-src\nURIs: http://mirror.example/debian\nSuites: {NEWER}\n" in source
-    assert "bookworm-security" in security
-    assert "Trusted" not in main + added + source + security
-
-
-def test_apt_sources_in_one_line_format_are_read() -> None:
-    assert debian_packages._lines(ONE_LINE, "bookworm") == [
-        "deb [signed-by=/k.gpg ] http://mirror.example/debian bookworm main contrib",
-        f"deb [signed-by=/k.gpg ] http://mirror.example/debian {SUITE} main",
-        f"deb [signed-by=/k.gpg ] http://mirror.example/debian {BACKPORTS} main",
-        f"deb [signed-by=/k.gpg ] http://mirror.example/debian {SERVERS} main",
-        f"deb [signed-by=/k.gpg ] http://mirror.example/debian {NEWER} main",
-        f"deb-src [signed-by=/k.gpg ] http://mirror.example/debian {NEWER} main",
-        "deb http://mirror.example/debian-security bookworm-security main",
-    ]
-
-
-def test_apt_sources_are_empty_on_another_distribution() -> None:
-    assert debian_packages._stanzas(DEB822, "") == []
-    assert debian_packages._lines(ONE_LINE, "noble") == []
 
 
 def test_unsupported_machine_fails_each_test_with_the_reason(
@@ -123,13 +68,19 @@ def test_guest_is_booted_again_once_if_its_emulator_aborts(
     run.close()
 
 
-def test_missing_apt_is_reported_in_one_line(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.setattr(debian_packages, "CACHE", tmp_path)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(CannotRunError, match=r"there is no apt-get|the guest is x86_64"):
-        debian_packages.parts()
+@pytest.mark.parametrize(
+    ("system", "machine", "apt"),
+    [("ubuntu", "x86_64", "apt-get"), ("debian", "aarch64", "apt-get"), ("debian", "x86_64", None)],
+)
+def test_machine_without_debians_suites_downloads_nothing(monkeypatch, system, machine, apt):
+    monkeypatch.delenv("ZEROCOPY", raising=False)
+    monkeypatch.setattr(needs, "_probe", needs._probe.__wrapped__)
+    monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": system})
+    monkeypatch.setattr("platform.machine", lambda: machine)
+    monkeypatch.setattr("shutil.which", lambda _: apt)
+    for fetch in (debian_packages.parts, udp_programs.wireguard, udp_programs.envoy):
+        with pytest.raises(needs.MissingError, match="use Debian with apt on x86-64"):
+            fetch()
 
 
 def test_tools_built_for_another_checkout_are_built_again(tmp_path: Path) -> None:

@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from tools import debian_packages
-from tools.debian_packages import CACHE, CannotRunError
+from tools.apt import run
+from tools.debian_packages import CACHE
+from tools.needs import CannotRunError
 
 PACKAGE: Final = "xdp-tools"
 TREE: Final = CACHE / PACKAGE
@@ -54,10 +56,10 @@ def _build(source: Path) -> None:
     for folder in (work, TREE):
         shutil.rmtree(folder, ignore_errors=True)
     work.mkdir()
-    debian_packages.run("tar", "-xf", str(source), "-C", str(work), "--strip-components=1")
+    run("tar", "-xf", str(source), "-C", str(work), "--strip-components=1")
     here = ("env", "-C", str(work), f"PREFIX={TREE}", "PRODUCTION=1", "FORCE_SYSTEM_LIBBPF=1")
-    debian_packages.run(*here, "sh", "configure")
-    debian_packages.run(*here, "make", "libxdp_install")
+    run(*here, "sh", "configure")
+    run(*here, "make", "libxdp_install")
     for name in BUILT:
-        debian_packages.run(*here, "make", "-C", name, "install")
+        run(*here, "make", "-C", name, "install")
     shutil.rmtree(work)

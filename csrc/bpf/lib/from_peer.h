@@ -113,9 +113,8 @@ static __always_inline int classify_inner_syn(struct xdp_md *ctx, const struct x
 {
 	if (tunnel->shim.mark & (XG_MARK_HOP | XG_MARK_HANDED_OFF))
 		return NEW_CONNECTION;
-	if (cfg->is_replay ||
-	    (!(service->flags & XG_SERVICE_VIP_GONE) &&
-	     (lookup_socket_noinline(ctx, inner) & ~XG_SOCK_OPENING) >= XG_SOCK_TRANSIENT)) {
+	if (!(service->flags & XG_SERVICE_VIP_GONE) &&
+	    (lookup_socket_noinline(ctx, inner) & ~XG_SOCK_OPENING) >= XG_SOCK_TRANSIENT) {
 		record_syn(inner, session_hash(inner, service->slot));
 		return XG_COUNT_delivered_syn;
 	}

@@ -136,7 +136,7 @@ static __always_inline int predict_segment(struct xdp_md *ctx, const void *l3, c
 	    (service->flags & XG_SERVICE_OBSERVE) || has_generic_devices() ||
 	    is_for_other_mac(ctx, cfg))
 		return UNPREDICTED;
-	if (!cfg->is_replay && record_segment(line, tcp, &packet, found.hash).entry)
+	if (record_segment(line, tcp, &packet, found.hash).entry)
 		return UNPREDICTED;
 	verdict = send_predicted(ctx, cfg, &packet, found.template_index);
 	if (verdict != UNPREDICTED)

@@ -201,7 +201,7 @@ __noinline int track_retransmit(struct xdp_md *ctx, struct xg_packet *packet, __
 	struct xg_config *cfg = the_config();
 	struct timeout timeout;
 
-	if (!cfg || cfg->is_replay || !packet || packet->protocol != XG_PROTO_TCP)
+	if (!cfg || !packet || packet->protocol != XG_PROTO_TCP)
 		return RETRANSMIT_FORWARD;
 	l4 += XG_MASKED(packet->l4_offset, 0x7ff);
 	if ((void *)(l4 + XG_TCP_LEN) > (void *)(long)ctx->data_end)

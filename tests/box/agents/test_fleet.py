@@ -205,7 +205,7 @@ def test_ten_thousand_service_changes_break_no_connection(make_box: MakeBox) -> 
     assert all(len(request(box, host, "status")["services"]) == 51 for host in box.host_ids)
 
 
-@pytest.mark.skipif(bool(build.missing(build.NEWEST)), reason=build.missing(build.NEWEST) or "")
+@pytest.mark.slow
 def test_released_hosts_and_hosts_without_ids_share_a_pop(make_box: MakeBox) -> None:
     box = make_box(hosts=4)
     taken = int.from_bytes(bytes(map(int, names.host_address(3).ipv4.split(".")[2:])))

@@ -26,7 +26,6 @@ CONNECTIONS = 100
 LONG_GRACE_PERIOD = {"dataplane": {"silence_s": 30}}  # A busy machine takes long to start an agent.
 
 
-@pytest.mark.skipif(build.missing() is not None, reason=build.missing() or "")
 @pytest.mark.full
 def test_upgrade_from_killed_released_agents_breaks_no_connection(
     make_box: MakeBox,
@@ -51,15 +50,16 @@ def test_upgrade_from_killed_released_agents_breaks_no_connection(
         assert_nothing_broke(crowd.finish())
 
 
-@pytest.mark.skipif(bool(build.missing(build.NEWEST)), reason=build.missing(build.NEWEST) or "")
-def test_upgrade_from_the_newest_release_and_back_keeps_tcp_and_udp_sessions(
-    make_box: MakeBox,
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [build.NEWEST, build.BEFORE_ENTRY])
+def test_upgrade_from_a_release_and_back_keeps_tcp_and_udp_sessions(
+    make_box: MakeBox, release: str
 ) -> None:
     box = make_box(hosts=2)
     http3.start_servers(box, servers.nginx)
     web = {"vip": names.VIP4, "port": names.VIP_PORT, "protocol": "tcp"}
     settings = {"service": [web, http3.SERVICE]} | LONG_GRACE_PERIOD
-    with released_agents(build.NEWEST):
+    with released_agents(release):
         box.start_agents(settings=settings)
     with Crowd(box, CONNECTIONS, seed=1) as tcp, http3.crowd(box, 40, interval_s=0.5) as udp:
         tcp.wait_ready()
@@ -69,10 +69,11 @@ def test_upgrade_from_the_newest_release_and_back_keeps_tcp_and_udp_sessions(
             for host, other in ((1, 2), (2, 1)):
                 box.set_next_hops([other])
                 box.agent(host).stop(SIGHUP)
-                with released_agents(build.NEWEST) if is_rollback else nullcontext():
+                with released_agents(release) if is_rollback else nullcontext():
                     box.start_agent(host, settings)
-                assert runs_release(box, host, build.NEWEST) == is_rollback
-                assert len(array_pins(pins_of(host))) == (0 if is_rollback else 1)
+                assert runs_release(box, host, release) == is_rollback
+                has_entry = not (is_rollback and release == build.BEFORE_ENTRY)
+                assert len(array_pins(pins_of(host))) == has_entry
                 box.set_next_hops([host])
                 tcp.wait_report()
         assert_nothing_broke(tcp.finish())
@@ -81,7 +82,6 @@ def test_upgrade_from_the_newest_release_and_back_keeps_tcp_and_udp_sessions(
 
 
 @pytest.mark.full
-@pytest.mark.skipif(bool(build.missing(build.NEWEST)), reason=build.missing(build.NEWEST) or "")
 def test_rollback_with_two_uplinks_empties_no_entrys_array(make_box: MakeBox) -> None:
     """The release replaces one uplink's program after the other, and cleans up in between."""
     box = make_box(hosts=2, multicast=False)
@@ -96,7 +96,7 @@ def test_rollback_with_two_uplinks_empties_no_entrys_array(make_box: MakeBox) ->
         two_uplinks.route_clients(box, [1], [1])
         for is_rollback in (True, False):
             box.agent(1).stop(SIGHUP)
-            with released_agents(build.NEWEST) if is_rollback else nullcontext():
+            with released_agents(build.BEFORE_ENTRY) if is_rollback else nullcontext():
                 box.start_agent(1, settings[1])
             crowd.wait_report()
             assert len(array_pins(pins_of(1))) == len(two_uplinks.BOTH)

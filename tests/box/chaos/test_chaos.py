@@ -6,7 +6,11 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tools.paths import ROOT
+
+pytestmark = pytest.mark.slow
 
 SEED = 131
 """A seed that kills and upgrades agents while the next hops change."""

@@ -41,8 +41,6 @@ def _agent_down(pop: Pop) -> None:
 
 def _runs_last_release(pop: Pop) -> None:
     pop.stage.releases[SPECIAL] = build.NEWEST
-    if len(pop.uplinks) > 1:  # That release does not read them from the default route.
-        pop.set("host", (SPECIAL,), interfaces=list(pop.uplinks))
 
 
 def _starts_small(pop: Pop) -> None:

@@ -42,27 +42,13 @@ IMPOSSIBLE: Final = (
     {"uplink": ["two"], "file": ["ipip", "xdp-plane"]},  # The agent refuses these with `members`.
 )
 """Each entry lists values of several dimensions that cannot occur together."""
-FAULTS_OF_LAST_RELEASE: Final = (
-    {"uplink": ["/32"], "first": ["carrier-lost"]},
-    {"uplink": ["macvlan", *links.STACKED], "server": ["HAProxy-on-device"]},
-    {"uplink": ["bridge"], "firewall": ["drops", "rejects"]},
-    {"uplink": ["bridge"], "server": ["DNAT"]},
-    {"uplink": ["bridge"], "offloads": ["on"]},
-    {"uplink": ["VLAN-on-bond"], "mode": ["generic"]},
-    {"mode": ["generic"], "offloads": ["on"]},
-    {"server": ["direct-and-DNAT", "node-on-AF_XDP"]},
-    {"first": ["proxy-pauses"]},
-)
-"""The values with which one host of the last release makes a row red, whatever the others do."""
-EXCLUDED: Final = IMPOSSIBLE + tuple(
-    {"state": ["last-release"], **one} for one in FAULTS_OF_LAST_RELEASE
-)
 
 
-def is_possible(combination: Mapping[str, str], excluded: Sequence[Values] = EXCLUDED) -> bool:
+def is_possible(combination: Mapping[str, str]) -> bool:
     """Returns whether these values can occur together. Dimensions may be missing."""
     return not any(
-        all(combination.get(name) in values for name, values in entry.items()) for entry in excluded
+        all(combination.get(name) in values for name, values in entry.items())
+        for entry in IMPOSSIBLE
     )
 
 
@@ -97,7 +83,7 @@ def covering(seed: int, uplinks: list[str]) -> list[Combination]:
                 ],
             },
         }
-        for entry in EXCLUDED
+        for entry in IMPOSSIBLE
     ]
     values = {**DIMENSIONS, "uplink": uplinks}
     rows = covertable.make(values, salt=str(seed), constraints=constraints)
@@ -124,7 +110,7 @@ def parse(name: str) -> Combination:
         if value not in DIMENSIONS[dimension]:
             raise ValueError(f"{dimension} must be one of {', '.join(DIMENSIONS[dimension])}")
         combination[dimension] = value
-    if not is_possible(combination, IMPOSSIBLE):
+    if not is_possible(combination):
         raise ValueError(f"the values of {name} exclude each other")
     return combination
 

@@ -1,9 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs a play in an emulated machine (`tests/vm`), whose kernel has VLANs and bonds.
-
-The guest's clock counts instructions. The agents' timeouts and the clients' waits therefore have
-their usual meaning, however slow the emulation is.
-"""
+"""Runs a play in an emulated machine (`tests/vm`), whose kernel has VLANs and bonds."""
 
 from __future__ import annotations
 
@@ -13,7 +9,7 @@ from typing import Final
 
 from tests.released import build
 from tests.vm import image
-from tests.vm.machine import GuestError, Machine
+from tests.vm.machine import COUNTED_TIME, GuestError, Machine
 from tools import debian_packages
 from tools.paths import ROOT
 
@@ -23,8 +19,6 @@ MODULES: Final = (
     "xsk_diag", "nft_ct", "nft_nat", "nft_chain_nat", "nft_reject_inet", "nf_conntrack_netlink",
 )  # fmt: skip
 PROGRAMS: Final = ("sh", "env", "grep", "mount", "unshare", "bridge", "nft", "nginx", "haproxy")
-# One instruction takes a nanosecond, and idle time is skipped.
-HARDWARE: Final = ("-m", "3G", "-smp", "1", "-icount", "shift=0,sleep=off")
 
 
 def last_line_of(arguments: Sequence[str]) -> str:
@@ -37,7 +31,7 @@ def last_line_of(arguments: Sequence[str]) -> str:
     images = image.build(parts, MODULES, (*image.TOOLS, *PROGRAMS), [release / "pyxdp_gossip"])
     job = {"arguments": list(arguments), "folder": str(ROOT), "environment": {"HOME": "/root"}}
     name = f"play-{os.getpid()}"
-    with Machine(parts, images, job, name=name, hardware=HARDWARE) as machine:
+    with Machine(parts, images, job, name=name, hardware=COUNTED_TIME) as machine:
         *_, ended = machine.messages(PLAY_TIMEOUT_S)
         lines = machine.last_lines().splitlines()
     last = [line for line in lines if not line.startswith("[")][-1]  # The kernel's lines have "[".

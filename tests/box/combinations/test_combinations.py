@@ -16,6 +16,8 @@ from tests.box.combinations.play import situation_of
 from tests.box.situations.measured import Play
 from tests.box.situations.stage import row_of
 
+pytestmark = pytest.mark.slow
+
 SAMPLE = {
     "uplink=bridge,offloads=on,server=HAProxy-on-device,firewall=drops,state=draining,"
     "first=agent-restarts": [],

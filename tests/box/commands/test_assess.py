@@ -22,6 +22,8 @@ from tests.box.http3 import servers
 from tests.box.http3.pop import crowd, start_servers
 from tests.box.kept import MakeBox
 
+pytestmark = pytest.mark.slow
+
 
 def start_assess(box: Box, host: int, *options: str, service: str = "") -> Process:
     service = service or format_endpoint(ip_address(box.vip), box.port)

@@ -19,6 +19,8 @@ from tests.box.kept import KeepPop, MakeBox
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = ROOT / "examples" / "prometheus"
 SETTINGS = """
 global: {{scrape_interval: 1s, evaluation_interval: 1s}}

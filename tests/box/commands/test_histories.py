@@ -14,7 +14,6 @@ from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.kept import SETTINGS, MakeBox
 from tests.box.other_agents import released_agents
-from tests.released import build
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.full
@@ -89,7 +88,6 @@ def test_history_survives_a_killed_agent(make_box: MakeBox) -> None:
         assert crowd.finish().broken == 0
 
 
-@pytest.mark.skipif(build.missing() is not None, reason=build.missing() or "")
 def test_history_query_does_not_disturb_a_host_with_the_released_version(
     make_box: MakeBox,
 ) -> None:

@@ -17,6 +17,8 @@ from pyxdp_gossip.popbox import Box
 from tests.box.host_commands import COMMAND_S, announcer, command, done
 from tests.box.kept import KeepPop, MakeBox
 
+pytestmark = pytest.mark.slow
+
 CLIENTS = 30
 CLIENT = Path(__file__).with_name("short_lives.py")
 

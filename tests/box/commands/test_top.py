@@ -17,6 +17,8 @@ from pyxdp_gossip.popbox.processes import python_command
 from tests.box.kept import KeepPop
 from tools.terminal import Terminal
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def box(keep_pop: KeepPop) -> Box:

@@ -7,6 +7,8 @@ import json
 import time
 from contextlib import ExitStack, closing
 
+import pytest
+
 from pyxdp_gossip.agent.unowned_strays import WINDOW_NS
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.crowd import Crowd
@@ -18,6 +20,8 @@ from tests.box.host_state import problems
 from tests.box.kept import MakeBox
 from tests.box.traffic import Connection, start_storm
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+pytestmark = pytest.mark.slow
 
 TWO_RACKS = """
 table bridge racks {

@@ -14,6 +14,8 @@ from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 FIRST_PORT = 20000  # This is below the kernel's ephemeral port range.
 
 

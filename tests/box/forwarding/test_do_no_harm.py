@@ -16,6 +16,7 @@ from tests.box.situations.stage import play
 pytestmark = pytest.mark.usefixtures("no_box")
 
 
+@pytest.mark.slow
 def test_idle_clients_survive_an_outage_of_their_host() -> None:
     situation = SITUATIONS["link down for 5 s, withdrawn"]
     without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)

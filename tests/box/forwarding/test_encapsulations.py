@@ -10,6 +10,8 @@ from tests.box.pop import assert_nothing_broke, change_hops, nothing_misdelivere
 from tests.box.table_truth import wait_tables_match
 from tests.box.traffic import Connection, session_of
 
+pytestmark = pytest.mark.slow
+
 CONNECTIONS = 40
 REFUSED = ("tunnel_malformed", "tunnel_bad_cookie", "tunnel_bad_source", "no_checksum")
 GROUPS = {4: "239.192.7.1:7946", 6: "[ff05::7:1]:7946"}

@@ -77,6 +77,7 @@ def served_by(host: int, box: Box, stack: ExitStack, family: int = 4) -> list[Co
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", [FIREWALL, full(DNAT, name="DNAT")], ids=["firewall", None])
 def test_ack_scan_does_not_switch_forwarding_off(
     make_box: MakeBox, stack: ExitStack, rules: str
@@ -134,6 +135,7 @@ def test_clients_of_a_stopped_proxy_reconnect_from_the_same_ports(
         assert pop.count(1, "syn_returned") >= CLIENTS
 
 
+@pytest.mark.slow
 @with_and_without_agents
 @pytest.mark.parametrize("vip", [NO_VIP, full("", name="local VIP")], ids=["VIP not local", None])
 def test_connections_behind_nat_survive_a_conntrack_flush(
@@ -183,6 +185,7 @@ def test_host_without_its_vip_gives_up_its_sessions_until_the_vip_returns(
     assert idle.ask() == 1
 
 
+@pytest.mark.slow
 def test_last_ack_of_a_download_without_an_owner_causes_a_reset(
     make_box: MakeBox, stack: ExitStack
 ) -> None:

@@ -19,6 +19,8 @@ from tests.box.situations.clients import ACKNOWLEDGED_S
 from tests.box.traffic import Connection, scaled_by_load, session_of
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 TUNNEL = "udp dport 6080"
 DEFAULTS: Settings = {}  # The default grace period is 3 s.
 SOON_S = 15.0

@@ -19,6 +19,8 @@ from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke, change_hops
 from tests.box.traffic import Connection, session_of
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 SESSIONS = 64
 SMALL = {"table": {"sessions_v4": SESSIONS, "sessions_v6": SESSIONS}}
 

@@ -18,6 +18,8 @@ from tests.box.table_truth import wait_tables_match
 from tests.box.traffic import Connection, lost, session_of
 from tests.waiting import POLL_S, WAIT_TIMEOUT_S, wait_for
 
+pytestmark = pytest.mark.slow
+
 Fetch = Callable[[Box, int, int], list[int]]
 
 HOSTS = 4

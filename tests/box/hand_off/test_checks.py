@@ -15,6 +15,8 @@ from tests.box.hand_off.pop import Pop
 from tests.box.sockets import inside
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 CHECK_PORT = 10256
 # These are kube-proxy's rules for `externalTrafficPolicy: Local`, with and without a local pod.
 RULES = """nft -f - <<END

@@ -1,8 +1,12 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests that a drained host gets no clients after its agent has restarted, until it reboots."""
 
+import pytest
+
 from tests.box.hand_off.pop import Pop
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 SETTINGS = {"dataplane": {"hand_off": True}, "announce": {"table": 7946}}
 

@@ -13,6 +13,8 @@ from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
 from tests.box.kept import MakeBox
 
+pytestmark = pytest.mark.slow
+
 HOSTS = 3
 DEAD = 3
 OUTAGE_S = 5

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import pytest
+
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.certificate import write_certificate
 from pyxdp_gossip.popbox.crowd import Client
@@ -12,6 +14,8 @@ from pyxdp_gossip.popbox.processes import python_command
 from tests.box.http3.pop import change_hops, is_bound
 from tests.box.kept import MakeBox
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 HOSTS: Final = 3
 CLIENTS: Final = 50

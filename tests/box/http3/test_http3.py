@@ -13,6 +13,8 @@ from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, change_hops, crowd, learn, start_servers
 from tests.box.kept import MakeBox
 
+pytestmark = pytest.mark.slow
+
 HOSTS = 3
 OTHERS = [pytest.param(name, marks=pytest.mark.full) for name in ("haproxy", "caddy", "envoy")]
 

@@ -15,8 +15,9 @@ from tests.box.http3 import servers
 from tests.box.http3.pop import DETECTION_S, SETTINGS, change_hops, crowd, learn, start_servers
 from tests.box.kept import MakeBox
 from tests.box.other_agents import released_agents
-from tests.released import build
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 HOSTS = 3
 
@@ -67,7 +68,6 @@ def test_agent_that_starts_late_finds_existing_http3_connections(
 
 
 @pytest.mark.full
-@pytest.mark.skipif(build.missing() is not None, reason=build.missing() or "")
 def test_http3_connections_survive_an_upgrade_from_the_released_version(make_box: MakeBox) -> None:
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.nginx)

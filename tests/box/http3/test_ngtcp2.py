@@ -15,6 +15,8 @@ from tests.box.kept import MakeBox
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools import udp_programs
 
+pytestmark = pytest.mark.slow
+
 CLIENTS = 16  # About half of the clients clear the fixed bit.
 DELAY_S = 5  # The delay between the handshake and the request.
 

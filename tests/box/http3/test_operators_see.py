@@ -23,6 +23,8 @@ from tests.box.kept import KEEPER
 from tests.waiting import wait_for
 from tools.terminal import Terminal
 
+pytestmark = pytest.mark.slow
+
 HOSTS: Final = 3
 CLIENTS: Final = 40
 SERVICE: Final = f"udp {names.VIP4}:{servers.PORT}"

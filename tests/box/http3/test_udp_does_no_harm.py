@@ -20,6 +20,8 @@ from tests.box.situations.situation import Event
 from tests.box.situations.stage import Stage, play
 from tests.waiting import WAIT_TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 FULL = pytest.mark.full
 FIXED_PORT = next(group for group in UDP_MIX if group.name == "fixed port")
 

@@ -21,6 +21,8 @@ from tests.box.kept import MakeBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 LOCAL_ROUTE = "dev lo metric 2048"  # docs/bgp.md has the same.
 
 

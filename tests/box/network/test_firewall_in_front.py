@@ -14,7 +14,7 @@ from tests.box.situations.situation import BUSY, Event
 from tests.box.situations.stage import Stage, play
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.usefixtures("no_box")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_box")]
 
 
 def test_stalled_connections_are_reported_and_resume_when_the_next_hops_return() -> None:

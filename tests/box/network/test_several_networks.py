@@ -7,11 +7,15 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from typing import Final
 
+import pytest
+
 from pyxdp_gossip.popbox import Box, names
 from tests.box.host_state import problems
 from tests.box.kept import MakeBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 CONNECTIONS: Final = 5
 CLUSTER: Final = "10.9.0"

@@ -23,6 +23,8 @@ from tests.box.pop import assert_nothing_broke
 from tests.box.sockets import inside
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 BOUND_PORT = 81
 CONNECTIONS = 60
 NOTICED_S = 0.1  # The time that a router's BFD needs to detect a dead link.

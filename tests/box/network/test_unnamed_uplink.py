@@ -18,6 +18,8 @@ from tests.box.network.two_uplinks import BOTH
 from tests.box.traffic import Connection, scaled_by_load
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 CONNECTIONS: Final = 10
 PROMISED_S: Final = 5.0
 

@@ -28,6 +28,8 @@ from tests.box.sockets import VIPS
 from tests.box.traffic import WINDOW, RawClient, hide_raw_ports, session_of
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 HOSTS = 4
 OWNER, ENTRY = 1, 2  # The host that has the socket, and the host where ECMP sends the packets.
 NOWHERE = 99  # An active host to which there is no route.

@@ -27,6 +27,8 @@ from tests.box.pop import AGENTS, RunningPop, nothing_misdelivered
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 # Replaces eth0 with a macvlan above it. The timer lets the veth merge segments, as a NIC's
 # interrupt moderation does.
 STACK_DEVICES: Final = """

@@ -23,6 +23,8 @@ from tests.box.pop import NO_AGENT, RunningPop, nothing_misdelivered
 from tests.box.traffic import Connection, lost
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 make_pop = bulk_pop.make_pop
 
 LONGER_THAN_GRACE_PERIOD_S = 5

@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from pyxdp_gossip.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox.phase import DemoOptions
 from pyxdp_gossip.popbox.reboots import RebootPhase
 from tests.released import surface
+from tools.paths import ROOT
 
 FULL = pytest.mark.full
 
@@ -73,9 +75,40 @@ def test_bgp_demo_keeps_every_connection_while_hosts_reboot() -> None:
     assert result.clients.connections > 2 * options.connections, "others took their places"
 
 
+@pytest.mark.needs
 def test_bgp_demo_rejects_the_changes_option() -> None:
     argv = [sys.executable, "-m", "pyxdp_gossip", "demo", "--bgp", "--changes", "4"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 2
     assert done.stderr.startswith("pyxdp-gossip demo: --changes ")
     assert "--bgp" in done.stderr
+
+
+DROPPED = "-sys_admin,-net_admin,-bpf,-perfmon"
+UNPRIVILEGED = f"setpriv --bounding-set={DROPPED} --inh-caps={DROPPED}"
+HINDRANCES = {
+    "lacks CAP_SYS_ADMIN, CAP_NET_ADMIN": UNPRIVILEGED,
+    "CONFIG_DEBUG_INFO_BTF": "mount -t tmpfs none /sys/kernel/btf;",
+    "cannot set up a network namespace": "mount -o bind,ro /proc/sys /proc/sys;",
+    "is read-only": "mount -o remount,bind,ro {cgroups};",
+}
+
+
+@pytest.mark.parametrize("reason", HINDRANCES)
+def test_demo_that_the_kernel_refuses_prints_why_in_one_line(reason: str) -> None:
+    script = HINDRANCES[reason].format(cgroups=cgroup2_mount()) + ' "$0" -m pyxdp_gossip demo'
+    argv = ["unshare", "--mount", "sh", "-ec", script, sys.executable]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    [line] = done.stderr.splitlines()
+    assert (done.returncode, done.stdout) == (2, "")
+    assert reason in line
+
+
+@FULL
+@pytest.mark.needs("capabilities", "debian")
+def test_make_demo_without_privileges_compares_in_a_guest() -> None:
+    argv = [*UNPRIVILEGED.split(), "make", "demo"]
+    done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-4000:]
+    assert "in an emulated machine" in done.stdout
+    assert re.search(r"connections broken by ECMP changes +[1-9]\d* +0\n", done.stdout)

@@ -2,6 +2,7 @@
 """Tests the box itself: its set-up, its methods and its clean-up."""
 
 import os
+import resource
 import subprocess
 import sys
 from collections.abc import Callable
@@ -17,7 +18,7 @@ from tests.box.families import ipv4_first, ipv6_first
 from tests.box.kept import MakeBox
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.usefixtures("no_box")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_box")]
 Fetch = Callable[[Box, int, int], list[int]]
 
 OTHER_BOX = """
@@ -289,6 +290,13 @@ def test_box_mtu_fits_a_full_packet_with_outer_headers(make_box: MakeBox) -> Non
         (box.router_namespace(), "pop"),
     ):
         assert "mtu 1600" in box.run_in(namespace, ["ip", "link", "show", link])
+
+
+def test_clients_may_open_more_files_than_a_login_shell(make_box: MakeBox) -> None:
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, hard_limit))
+    box = make_box(hosts=1, proxy="none")
+    assert int(box.run_in(box.client_namespace(1), ["sh", "-c", "ulimit -n"])) == hard_limit
 
 
 def test_syn_cookies_are_set_per_host(make_box: MakeBox) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from pyxdp_gossip.popbox import names
 from tests import c_programs
+from tools import needs
 
 SOURCE: Final = Path(__file__).with_name("lwip_relay.c")
 NETWORK: Final = ip_network("192.0.2.0/24")
@@ -22,6 +23,7 @@ EXIT_RESET: Final = 3
 @cache
 def relay_program() -> Path:
     """Returns the path of `lwip_relay`, which is built once for all processes."""
+    needs.require("lwip", "tun")
     command = ["gcc", *c_programs.OPTIMIZED, "-isystem", "/usr/include/lwip", str(SOURCE)]
     return c_programs.made_once(
         c_programs.CACHE / "lwip_relay",

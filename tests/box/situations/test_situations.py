@@ -14,6 +14,8 @@ from tests.box.situations.catalogue import SITUATIONS
 from tests.box.situations.stage import row_of
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 QUICK = (
     "second host sends to a client",
     "two HTTP/3 connections on one socket",

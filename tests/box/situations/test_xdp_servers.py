@@ -24,6 +24,7 @@ CLIENTS = 12
 ROUNDS = 10  # A busy client's first three replies take the stack, and the others AF_XDP.
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_box")
 def test_example_proxy_keeps_its_clients_through_changes_and_a_drain():
     situation = replace(SITUATIONS["AF_XDP: proxy with a node, IPv4"], mix=(), settle_s=1)

@@ -60,11 +60,13 @@ def test_af_xdp_examples_of_the_docs_run(
     assert {b"hello", bytes(5)} <= back, "what the programs sent"
 
 
+@pytest.mark.needs
 def test_udp_server_of_the_docs_is_the_example_that_other_tests_run() -> None:
     example = (ROOT / "examples/respond.py").read_text()
     assert all(line.partition("#")[0].strip() in example for line in UDP_SERVER.splitlines()[-2:])
 
 
+@pytest.mark.needs
 def test_af_xdp_docs_use_only_names_that_exist() -> None:
     assert set(re.findall(r"\bxg\.(\w+)", PAGE)) <= set(xg.__all__)
     called = set(re.findall(r"\bsocket\.(\w+)\(", PAGE))

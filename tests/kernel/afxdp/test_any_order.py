@@ -31,6 +31,8 @@ from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, payload
 
 pytestmark = [
+    pytest.mark.needs("namespaces", "btf", "cgroups"),
+    pytest.mark.slow,
     pytest.mark.filterwarnings("ignore::RuntimeWarning", "ignore::ResourceWarning"),
     pytest.mark.timeout(method="thread"),  # The default method would share SIGALRM.
 ]

@@ -16,6 +16,8 @@ from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.example_programs import socket_in, start
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.needs("namespaces", "btf", "cgroups")
+
 host, hosts = nodes.host, nodes.hosts
 
 

@@ -22,6 +22,7 @@ from tests.kernel.afxdp import udp_link as net
 from tests.kernel.namespaces import connect
 from tests.kernel.xsk_link import FAR
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tools import needs
 
 PORT = 7
 
@@ -186,6 +187,7 @@ def test_client_on_the_same_host_is_served(link, address):
 
 
 def test_tun_device_is_served_through_the_stack_with_a_warning(link):
+    needs.require("tun")
     tun = link.server.run(os.open, "/dev/net/tun", os.O_RDWR)
     try:
         fcntl.ioctl(tun, 0x400454CA, struct.pack("16sH22x", b"tun0", 0x1001))  # TUNSETIFF

@@ -19,6 +19,8 @@ from tests.kernel.others_program import pass_all
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 MakeNamespace = Callable[[str], Namespace]
 
 # Runs a command as `nobody`, whose only capability is to read any file. That is needed because the

@@ -23,6 +23,8 @@ from tests.kernel.namespaces import Namespace
 from tests.kernel.sessions.conntrack_table import flush_conntrack
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 VIP = "198.51.100.1"
 # Runs the command as on a kernel whose nf_conntrack is a module that is not loaded.
 PRELUDE = """

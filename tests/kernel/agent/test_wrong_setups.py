@@ -21,6 +21,8 @@ from tests.kernel.nodes import Pair, hosts
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["hosts"]
 UNIT = ROOT / "examples" / "systemd" / "pyxdp-gossip.service"
 MEMBERS = {"group": None, "port": 7946}
@@ -154,6 +156,7 @@ def test_any_host_reports_the_problems_of_another_host(hosts: Pair) -> None:
     assert "\nhost 2: agent_down_2, since " in shown.stdout
 
 
+@pytest.mark.needs
 def test_systemd_accepts_the_example_unit(tmp_path: Path) -> None:
     text = UNIT.read_text().replace("/usr/bin/pyxdp-gossip", "/bin/true")
     (tmp_path / UNIT.name).write_text(text)

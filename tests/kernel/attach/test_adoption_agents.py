@@ -15,6 +15,8 @@ from pyxdp_gossip.errors import HostError
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.namespaces import Namespace
 
+pytestmark = pytest.mark.slow
+
 Maker = Callable[[str], Namespace]
 
 

@@ -16,6 +16,8 @@ from tests.kernel.namespaces import command
 from tests.kernel.others_program import pass_all
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 def problems(host: AgentHost) -> dict[str, str]:
     """Returns the host's problems from `status`, as a map from code to text."""

@@ -14,6 +14,8 @@ from tests.kernel.agent_host import AgentHost
 from tests.kernel.host_commands import lines
 from tests.kernel.unprivileged import run_without
 
+pytestmark = pytest.mark.slow
+
 LOAD = """
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.errors import KernelError

@@ -15,6 +15,8 @@ from pyxdp_gossip.bpf.libbpf import BpfObject
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 RINGBUF = 27  # BPF_MAP_TYPE_RINGBUF
 LARGEST_PAGE = 1 << 16
 

@@ -17,6 +17,8 @@ from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.cases import full
 from tests.kernel.namespaces import Namespace, command
 
+pytestmark = pytest.mark.slow
+
 FILTER = "xdpfilt_alw_ip"
 GOOD, BAD = "10.8.0.98", "10.8.0.99"
 # LOST_S covers a SYN and its first retransmission, which comes after one second.

@@ -27,6 +27,8 @@ from tests.kernel.cases import IPV6_SUFFICES, full, only
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def assert_compared(row: dict[str, Any]) -> None:
     """Asserts that a comparison row has either figures or a note that explains their absence."""
@@ -41,6 +43,7 @@ def assert_compared(row: dict[str, Any]) -> None:
 
 
 @IPV6_SUFFICES
+@pytest.mark.needs
 def test_lookup_rows_describe_what_was_measured(family: int) -> None:
     rows = lookup.measure(family, 1000, 1, rounds=2)  # This also verifies each lookup result.
     kinds = [(row["what"], row["hit_percent"]) for row in rows]
@@ -92,6 +95,7 @@ def test_xdp_benchmark_writes_its_rows_and_leaves_nothing_behind(tmp_path: Path)
     assert stale_resources(process.pid) == []
 
 
+@pytest.mark.needs
 def test_variants_run_equally_often_in_alternating_order() -> None:
     order = machine.interleaved_order(["a", "b", "c"], 4)
     assert order == [*"abc", *"cba", *"bca", *"acb"]
@@ -190,6 +194,7 @@ def test_each_published_udp_server_is_measured_on_its_stated_path(name):
 
 
 @pytest.mark.parametrize("part", only(("apply", "encode"), gossip.PARTS))
+@pytest.mark.needs
 def test_each_part_of_the_gossip_benchmark_has_its_rows(part: str) -> None:
     rows = gossip.run(3, gossip_figures.QUICK, gossip.Options([part]))
     assert [row["what"] for row in rows] == [part] * len(rows)
@@ -208,6 +213,7 @@ def test_each_part_of_the_gossip_benchmark_has_its_rows(part: str) -> None:
         assert 8 < rows[0]["value"] < 10, "eight bytes of each session, and the headers' share"
 
 
+@pytest.mark.needs
 def test_percentiles_are_actual_samples_or_none_without_samples() -> None:
     assert gossip_figures.percentiles([3.0, 1.0, 2.0]) == {
         "p50": 2.0, "p99": 3.0, "p999": 3.0, "max": 3.0,
@@ -219,6 +225,7 @@ def test_percentiles_are_actual_samples_or_none_without_samples() -> None:
     assert set(gossip_figures.percentiles([]).values()) == {None}
 
 
+@pytest.mark.needs
 def test_unknown_benchmark_part_is_refused_by_name() -> None:
     with pytest.raises(SystemExit, match="no part 'speed'; the parts are apply, encode"):
         gossip.run(3, gossip_figures.QUICK, gossip.Options(["speed"]))

@@ -36,6 +36,7 @@ def test_kernel_vxlan_returns_what_was_sent() -> None:
         assert result.paced["paced_returned"] > 0
 
 
+@pytest.mark.needs
 def test_kernel_without_vxlan_gives_a_note_instead_of_a_figure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -48,6 +49,7 @@ def test_kernel_without_vxlan_gives_a_note_instead_of_a_figure(
     assert row["note"] == "kernel-vxlan: there is none"
 
 
+@pytest.mark.needs
 def test_low_rates_keep_their_significant_digits() -> None:
     paced = {"lost_inside": 0}
     results = {
@@ -76,6 +78,7 @@ def test_each_setting_of_the_loop_is_compared_with_the_defaults(monkeypatch) -> 
     assert (xsk_loops.XskLoop, xsk_plane.LoopSocket) == (XskLoop, LoopSocket), "as they were"
 
 
+@pytest.mark.needs
 def test_setting_is_faster_only_beyond_noise() -> None:
     slow, fast = [1.0, 1.01, 1.02, 1.0, 1.01, 1.02, 1.0], [1.5] * 7
     for mine, faster in ((slow, False), (fast, True), ([0.5] * 7, False)):
@@ -96,6 +99,7 @@ def test_conntrack_states_are_inserted_and_duplicates_are_refused() -> None:
             conntrack_states.insert(opened, portions)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", only(conntrackd.MODES[:1], conntrackd.MODES))
 def test_conntrackd_carries_states_to_its_peer_and_again_after_a_restart(mode: str) -> None:
     assert conntrackd.missing() is None
@@ -107,6 +111,7 @@ def test_conntrackd_carries_states_to_its_peer_and_again_after_a_restart(mode: s
     assert not [name for name in names_in(NETNS_ROOT) if str(os.getpid()) in name]
 
 
+@pytest.mark.needs
 def test_rows_without_conntrackd_have_our_figures_and_a_note() -> None:
     ours = conntrackd.Measured([1.0], [2.0], [3.0])
     rows = conntrackd.rows_of({conntrackd.OURS: ours}, STATES, "it is not here")
@@ -116,6 +121,7 @@ def test_rows_without_conntrackd_have_our_figures_and_a_note() -> None:
     }
 
 
+@pytest.mark.needs
 def test_missing_conntrack_support_is_reported_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda *_, **__: None)
     assert conntrackd.missing() == "conntrackd is not installed: make bench-setup"

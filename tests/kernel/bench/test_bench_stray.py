@@ -13,6 +13,8 @@ from bench.table import loop
 from bench.veth import backlog, planes, rounds
 from tests.kernel.bench.leftovers import stale_resources
 
+pytestmark = pytest.mark.slow
+
 WHATS = [stray.SYN, stray.SEGMENT, stray.HASH]
 
 
@@ -69,6 +71,7 @@ def test_backlog_is_drained_by_a_loop_but_not_by_the_xdp_program() -> None:
     assert stale_resources(os.getpid()) == []
 
 
+@pytest.mark.needs
 def test_loop_in_memory_is_compared_with_a_header_copy() -> None:
     row = loop.measure(1000, 1)  # This raises an error if a frame is not forwarded.
     assert len(row["samples"]) == len(row["theirs_samples"]) > 1

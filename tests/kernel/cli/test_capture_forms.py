@@ -31,6 +31,8 @@ from tests.unit.cli.golden_files import (
 )
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["commands"]  # This re-exports a fixture.
 FRAMES = [STRAY, MISS, MISS6]
 FIELDS = ("ip.src", "ipv6.src", "tcp.srcport", "udp.srcport")
@@ -94,6 +96,7 @@ def by_tshark(path: Path) -> list[tuple[str, ...]]:
 
 
 @pytest.mark.parametrize("form", FORMS)
+@pytest.mark.needs
 def test_each_capture_format_is_read_as_tshark_reads_it(
     form: str, tmp_path: Path, commands: Commands
 ) -> None:
@@ -132,6 +135,7 @@ def test_capture_on_the_any_interface_is_read(
     assert {row[3] for row in found} == set(ports)
 
 
+@pytest.mark.needs
 def test_truncated_frame_is_classified_if_its_headers_are_complete(
     tmp_path: Path, commands: Commands
 ) -> None:
@@ -148,6 +152,7 @@ def test_truncated_frame_is_classified_if_its_headers_are_complete(
 
 
 @pytest.mark.parametrize("family", [4, 6])
+@pytest.mark.needs
 def test_unsegmented_gso_frame_is_replayed_as_its_first_segment(
     family: int, tmp_path: Path, commands: Commands
 ) -> None:

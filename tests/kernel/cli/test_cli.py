@@ -26,11 +26,13 @@ from tests.kernel.commands import run_command
 from tests.kernel.namespaces import Namespace, command
 from tests.released import surface
 from tests.waiting import wait_for
+from tools import needs
 
 far = linked_host.far
 host = linked_host.host
 
 
+@pytest.mark.needs
 def test_keygen_prints_one_valid_line_with_a_new_secret_each_time() -> None:
     first, second = run_command("keygen"), run_command("keygen", "--id", "7")
     assert (first.returncode, second.returncode) == (0, 0)
@@ -42,12 +44,14 @@ def test_keygen_prints_one_valid_line_with_a_new_secret_each_time() -> None:
 
 
 @pytest.mark.parametrize("words", [("--help",), ("-h",), ("--version",), ("run", "--help")])
+@pytest.mark.needs
 def test_help_and_version_exit_with_status_0(words: tuple[str, ...]) -> None:
     done = run_command(*words)
     assert (done.returncode, done.stderr) == (0, "")
     assert "pyxdp-gossip" in done.stdout
 
 
+@pytest.mark.needs
 def test_installed_command_is_the_same_program() -> None:
     script = Path(sys.executable).with_name("pyxdp-gossip")
     done = subprocess.run([script, "--version"], capture_output=True, text=True, check=True)
@@ -232,6 +236,7 @@ def test_start_with_a_new_host_id_replaces_the_old_program(
 
 def test_crash_leaves_no_core_dump_with_the_keys(host: AgentHost) -> None:
     """The wait status shows whether core was dumped, for any /proc/sys/kernel/core_pattern."""
+    needs.require("core-dumps")
     agent = host.start_synced(
         through=("prlimit", "--core=unlimited", "env", "-C", str(host.folder))
     )

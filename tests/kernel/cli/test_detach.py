@@ -14,6 +14,8 @@ from tests.kernel.host_commands import detach
 from tests.kernel.namespaces import Namespace, command
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 ALL = "removed: the XDP program, the sockops program, the tc filter, the group 239.192.7.2\n"
 
 

@@ -24,6 +24,8 @@ from tests.kernel.namespaces import Namespace, command
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 MakeNamespace = Callable[[str], Namespace]
 VIP = "198.51.100.1"
 

@@ -14,6 +14,8 @@ from tests.kernel.cases import full
 from tests.kernel.host_commands import lines
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 hosts = nodes.hosts
 
 

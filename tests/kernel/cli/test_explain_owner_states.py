@@ -251,7 +251,6 @@ def test_explain_notes_the_state_that_it_does_not_read(client: Client) -> None:
     def last_step(frame: bytes) -> str:
         return str(host.namespace.run(host.plane.queries.explain, frame).steps[-1].name)
 
-    host.plane.maps.publish(host.plane.maps.config._replace(is_replay=False))
     assert last_step(client.frame()) == "fits"
     exhaust(host, LIMIT_NEW)
     assert last_step(client.frame()) == "maybe_over_limit"
@@ -261,5 +260,6 @@ def test_explain_notes_the_state_that_it_does_not_read(client: Client) -> None:
     assert last_step(client.frame()) == "maybe_repeated_data"
 
 
+@pytest.mark.needs
 def test_live_steps_have_names_of_their_own() -> None:
     assert not LIVE_WORDINGS.keys() & WORDINGS.keys()

@@ -16,8 +16,15 @@ from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.kernel.wire import Wire
 from tests.kernel.xsk_link import until
+from tests.model.data_path import UDP, parse
 
-STRAY, MARKER = [row for row in plain_rows() if row.ending == "stray_forwarded"][:2]
+# These strays are datagrams, because a repeated TCP segment is a retransmission, which bypasses the
+# loop.
+STRAY, MARKER = [
+    row
+    for row in plain_rows()
+    if row.ending == "stray_forwarded" and parse(row.frame).protocol == UDP
+][:2]
 
 
 class LoopProcess:

@@ -88,6 +88,7 @@ def test_loop_obeys_the_rate_limit_for_icmp_errors() -> None:
         link.host.set_flood()
         link.host.set_agent(True)
         for frame in frames:
+            link.host.forget_segments()
             link.far.send(frame)
 
         def all_ended() -> bool:
@@ -104,6 +105,7 @@ def test_frame_lost_before_the_loop_does_not_stop_the_loop(link: Link) -> None:
     stray = next(row for row in ROWS if row.ending == "stray_forwarded")
     before = link.host.plane.reports.statistics().loop_lost
     # A test run redirects the frame, but the loop never receives it.
+    link.host.forget_segments()
     link.host.run_unchecked([stray.frame])
     wait_for(
         lambda: link.host.plane.reports.statistics().loop_lost == before + 1, "it counts as lost"
@@ -111,6 +113,7 @@ def test_frame_lost_before_the_loop_does_not_stop_the_loop(link: Link) -> None:
     assert link.check(stray).get("handed_over") == 1
 
 
+@pytest.mark.slow
 def test_loop_that_never_receives_its_frames_stops_itself() -> None:
     """This happens on Azure, where hv_netvsc runs the program on another device's queues.
 
@@ -123,6 +126,7 @@ def test_loop_that_never_receives_its_frames_stops_itself() -> None:
         for number in range(1, 6):
             plane.xsk.check(None)
             # A test run redirects the frame, but the loop never receives it.
+            link.host.forget_segments()
             link.host.run_unchecked([stray.frame])
             wait_for(lambda due=number: plane.reports.statistics().loop_lost == due, "its loss")
 

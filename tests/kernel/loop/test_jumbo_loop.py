@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden.packets import encapsulated
+from tests.golden.packets import encapsulated, udp
 from tests.kernel.cases import full
 from tests.kernel.jumbo_link import ROUTE, WITH_LOOP, JumboLink, jumbo_link
 from tests.kernel.long_strays import SIZES, long_stray
@@ -25,7 +25,7 @@ def link(request: pytest.FixtureRequest) -> Iterator[JumboLink]:
 
 
 def test_loop_recycles_all_buffers_of_jumbo_frames(link: JumboLink) -> None:
-    frame = long_stray(4, SIZES[-1])
+    frame = long_stray(4, SIZES[-1], udp)  # A repeated TCP segment would bypass the loop.
     expected = encapsulated(frame, ROUTE)
     for _ in range(MANY // BURST):
         for _ in range(BURST):

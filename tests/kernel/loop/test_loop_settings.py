@@ -19,17 +19,16 @@ from pyxdp_gossip.afxdp import busy_poll
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.errors import HostError
-from tests.golden.packets import plain_rows
 from tests.golden.world import OWN_MAC
 from tests.kernel.cases import full
 from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest
-from tests.kernel.loop.loop_site import Site
+from tests.kernel.loop.loop_site import STRAY, Site
 from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import Wire, wired_host
 from tests.kernel.xsk_link import give, number_of, payload, until
 from tests.waiting import WAIT_TIMEOUT_S
+from tools import needs
 
-STRAY = next(row for row in plain_rows() if row.ending == "stray_forwarded")
 SOME = 200
 KILLS = 20
 
@@ -140,6 +139,7 @@ class KernelLog:
     """The kernel messages that are logged after this object is created."""
 
     def __init__(self) -> None:
+        needs.require("kmsg")
         self._fd = os.open("/dev/kmsg", os.O_RDONLY | os.O_NONBLOCK)
         os.lseek(self._fd, 0, os.SEEK_END)
 

@@ -23,7 +23,6 @@ from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan, frames_per_queue
 from pyxdp_gossip.dataplane.loops.xsk_loops import NoLoop, plan_for
-from tests.golden.packets import plain_rows
 from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import (
     DEVICE,
@@ -33,11 +32,13 @@ from tests.kernel.dataplane_fixture import (
     make_pair,
     own_namespaces,
 )
+from tests.kernel.loop.loop_site import STRAY
 from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import Wire, wire
 from tests.waiting import wait_for
 
-STRAY: Final = next(row for row in plain_rows() if row.ending == "stray_forwarded")
+pytestmark = pytest.mark.slow
+
 PRODUCER_AT: Final = 16  # The offset of the pointer to the producer index in libxdp's ring.
 
 

@@ -20,7 +20,6 @@ from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.log.adapter import log_of
 from tests.golden.fragmenting import fragmented_rows
-from tests.golden.packets import plain_rows
 from tests.kernel.agent_host import DEVICE as NODE_DEVICE
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, agent_host
 from tests.kernel.dataplane_fixture import (
@@ -32,14 +31,16 @@ from tests.kernel.dataplane_fixture import (
     own_namespaces,
     successor,
 )
+from tests.kernel.loop.loop_site import STRAY
 from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import running
 from tests.kernel.wire import FRAME_SIZE, FRAMES, Wire
 from tests.kernel.xsk_link import until
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.needs("namespaces", "btf", "cgroups")
+
 QUEUES_MAX: Final = 3
-STRAY: Final = next(row for row in plain_rows() if row.ending == "stray_forwarded")
 
 
 class Recorder:
@@ -119,6 +120,7 @@ def send_stray(host: HostUnderTest, wires: list[Wire], queue: int) -> dict[str, 
 def send_too_big(host: HostUnderTest, wires: list[Wire], queue: int) -> dict[str, int]:
     """Sends a frame that a loop would fragment, expects an ICMP error, and returns the counts."""
     before, row = host.plane.reports.statistics(), fragmented_rows()[0]
+    host.forget_segments()
     wires[queue].send(row.frame)
     until(lambda: row.icmp_error in [one.receive(0) for one in wires])
     return {name: n for name, n in host.plane.reports.statistics().since(before).items() if n}

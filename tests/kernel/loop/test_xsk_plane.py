@@ -18,14 +18,13 @@ from pyxdp_gossip.dataplane.loops.loop_socket import FRAMES_PER_QUEUE, SocketPla
 from pyxdp_gossip.dataplane.loops.plane import XskPlane
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden.packets import plain_rows
 from tests.golden.world import OWN_MAC
 from tests.kernel.cases import full
+from tests.kernel.loop.loop_site import STRAY
 from tests.kernel.wire import wired_host
 from tests.kernel.xsk_link import NEAR, make_pair, until
 
 QUEUES: Final = 3
-STRAY: Final = next(row for row in plain_rows() if row.ending == "stray_forwarded")
 BURST: Final = 1000  # This is half of a ring.
 
 

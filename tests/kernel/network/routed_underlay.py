@@ -16,7 +16,7 @@ from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16
 from tests.golden.packets import ethernet, ip, tcp
-from tests.golden.tunnel import flooded, tunnelled
+from tests.golden.tunnel import HOP_MARK, flooded, tunnelled
 from tests.golden.world import CLIENTS, FLOOD_GROUP, OWN_ADDRESS, OWN_MAC, VIPS, State
 from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest, host_under_test, own_namespaces
 from tests.kernel.namespaces import Namespace
@@ -136,9 +136,10 @@ class RoutingHarness:
         wait_for(is_there, f"strays to {mac}")
 
     def arrived(self, *, secret: bytes = SECRETS[0], source: IPv4Address = PEER) -> Any:
-        """Returns the verdict of a SYN that a peer sends through the tunnel."""
+        """Returns the verdict of a SYN that a peer returns through the tunnel."""
         cookie = tunnel_cookie(secret, packed16(source), packed16(OWN_ADDRESS))
-        return self.host.run(tunnelled(ip(4) / tcp(State.OWN, "S"), cookie=cookie, source=source))
+        syn = ip(4) / tcp(State.OWN, "S")
+        return self.host.run(tunnelled(syn, cookie=cookie, source=source, mark=HOP_MARK))
 
     def arrived_flood(self, secret: bytes = SECRETS[0]) -> str:
         """Returns the name of the verdict for a flood from the peer."""

@@ -111,6 +111,7 @@ def failure(target: Target | None) -> str:
     return str(asyncio.run(run_check(target, 0.5, 0))).removeprefix(f"{target}: ")
 
 
+@pytest.mark.needs
 def test_tcp_check_is_invisible_to_the_proxy() -> None:
     """A TCP check never reaches accept(), because HAProxy would log each connection.
 
@@ -137,6 +138,7 @@ class Named(Answer):
 PORTS: list[int] = []
 
 
+@pytest.mark.needs
 def test_http_check_sends_the_name_in_sni_and_host_header(tmp_path: Path) -> None:
     certificate, key = write_certificate(tmp_path)
     tls, fake_check = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
@@ -159,6 +161,7 @@ def test_http_check_sends_the_name_in_sni_and_host_header(tmp_path: Path) -> Non
         assert failure(parse_url(f"http://127.0.0.1:{port}/")) == "status 421"
 
 
+@pytest.mark.needs
 def test_failed_check_reports_the_reason() -> None:
     with http_server() as port, socket.create_server(("127.0.0.1", 0)) as mute:
         url, silent = f"http://127.0.0.1:{port}", mute.getsockname()[1]

@@ -8,9 +8,13 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.kernel.namespaces import Namespace
 from tests.waiting import wait_for
 from tools.paths import ROOT
+
+pytestmark = pytest.mark.slow
 
 EXAMPLE = ROOT / "examples" / "bgp" / "bird-router.conf"
 HOSTS = range(11, 31)

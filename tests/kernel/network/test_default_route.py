@@ -19,6 +19,7 @@ from pyxdp_gossip.dataplane.identity import underlay_address, with_interface
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.netlink.routes import default_interface, default_route
 from tests.kernel.namespaces import Namespace, connect
+from tools import needs
 
 BOGONS = {4: ("192.0.2.0/24", "0.0.0.0/8", "1.0.0.0/8"), 6: ("2001:db8::/32", "2000::/16")}
 GATEWAYS = {4: ("10.8.0.1", "10.8.0.2"), 6: ("fd08::1", "fd08::2")}
@@ -160,6 +161,7 @@ def test_vlans_of_one_device_are_neither_taken_nor_advised_together(
 
 
 def test_tunnel_in_the_default_route_is_not_taken(host: Namespace) -> None:
+    needs.require("tun")
     host.ip("tuntap add tun0 mode tun")
     host.ip("link set tun0 up")
     set_routes(host, f"route add default {HOP0}; route append default dev tun0")

@@ -11,6 +11,8 @@ from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHos
 from tests.kernel.cases import full
 from tests.kernel.host_commands import lines
 
+pytestmark = pytest.mark.slow
+
 BRIDGED = f"{DEVICE} belongs to the bridge br0"
 USE_BRIDGE = 'set [host] interface = "br0"'
 RENAMED, USE_RENAMED = "lan0", 'set [host] interface = "lan0"'

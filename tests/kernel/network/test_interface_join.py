@@ -20,6 +20,8 @@ from tests.kernel.namespaces import Namespace
 from tests.kernel.nodes import Pair, assert_nothing_is_left, running
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 MakeNamespace = Callable[[str], Namespace]
 GONE = InterfaceChanged(DEVICE, InterfaceState.GONE)
 UP = InterfaceChanged(DEVICE, InterfaceState.UP)

@@ -14,6 +14,8 @@ from tests.kernel.cases import full
 from tests.kernel.namespaces import Namespace
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 MakeNamespace = Callable[[str], Namespace]
 
 FORWARDING = {"xsk": "copy", "xdp": "xdp"}

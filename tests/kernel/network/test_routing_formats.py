@@ -22,7 +22,7 @@ from pyxdp_gossip.forward.templates import overhead
 from pyxdp_gossip.gossip.sealing import tunnel_cookie
 from pyxdp_gossip.session import packed16
 from tests.golden.formats import FLAVOURS, Flavour, flavoured_world, tunnelled
-from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.packets import ethernet, ip, tcp, udp
 from tests.golden.world import CLIENTS, OWN_MAC, VIPS, State
 from tests.kernel.cases import GENEVE_IPV4, GUE_IPV6, only
 from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest, host_under_test
@@ -147,8 +147,8 @@ def test_headers_follow_routes_neighbours_mtu_and_peer_removal(ways: RoutingHarn
     # The peer's packets are accepted until the peer is removed.
     source = ip_address(NEAR[ways.version])
     cookie = tunnel_cookie(SECRET, packed16(source), packed16(ways.own))
-    frame = tunnelled(ways.flavour, ip(4) / tcp(State.OWN, "S"), source=source, cookie=cookie)
-    assert ways.host.run(frame).ending == "delivered_syn"
+    frame = tunnelled(ways.flavour, ip(4) / udp(State.ABSENT), source=source, cookie=cookie)
+    assert ways.host.run(frame).ending == "delivered_udp"
     ways.inside.run(ways.routing.remove, HOST)
     assert ways.host.run(frame).ending == "tunnel_bad_source"
 

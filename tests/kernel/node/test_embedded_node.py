@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import multiprocessing
+import socket
 import subprocess
 import urllib.request
 
@@ -71,6 +72,7 @@ def work(claims: xg.Node | xg.RemoteClaims) -> None:
         claims.claim("203.0.113.9:1 -> 198.51.100.1:80")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inherits_the_node", [True, False])
 def test_worker_claims_and_releases_sessions(hosts: nodes.Pair, inherits_the_node: bool) -> None:
     with nodes.both(hosts) as (node, other):
@@ -100,7 +102,15 @@ def test_worker_learns_that_its_node_has_stopped(host: AgentHost) -> None:
 
 
 def test_running_node_accepts_single_values_and_tuples(host):
-    with nodes.running(host) as node:
-        node.change_services(("198.51.100.1", 4433, "udp"))
-        node.claim("udp 203.0.113.9:1 -> 198.51.100.1:4433")
-        node.set_backends(gone="10.0.0.9", unserved=("198.51.100.1", 80))
+    session, web = "udp 203.0.113.9:1 -> 198.51.100.1:4433", ("198.51.100.1", 80)
+    host.namespace.ip(f"addr replace {web[0]}/32 dev lo")
+    with host.namespace.run(socket.create_server, web), nodes.running(host) as node:
+        assert len(node.change_services(("198.51.100.1", 4433, "udp"))) == len(nodes.SERVICES)
+        node.claim(session)
+        wait_for(lambda: node.owner(session) == node.host_id, "the claim")
+        node.change_hand_off(True)
+        wait_for(lambda: node.status()["services"][0]["refusal"] is None, "the listener")
+        node.set_backends(gone="10.0.0.9", unserved=web)
+        wait_for(lambda: node.status()["services"][0]["refusal"], "the refusal")
+        gone = node._call(lambda agent: agent.sessions.events._nat.gone)
+        assert gone == {socket.inet_aton("10.0.0.9")}

@@ -45,6 +45,7 @@ def pair(netns: Callable[[str], Namespace]) -> Pair:
 
 
 @pytest.mark.parametrize("path", sorted(EXAMPLES.glob("*.py")), ids=lambda path: path.name)
+@pytest.mark.needs
 def test_example_is_short(path: Path) -> None:
     assert len(path.read_text().splitlines()) < LINES.get(path.name, 30)
 
@@ -108,6 +109,7 @@ def test_proxy_answers_each_packet_and_claims_each_client(hosts: nodes.Pair) -> 
     serve_through_proxy(hosts)
 
 
+@pytest.mark.slow
 def test_proxy_runs_under_uvloop(hosts: nodes.Pair, tmp_path: Path) -> None:
     python = tmp_path / "python"
     python.write_text(f"#!{sys.executable}{UNDER_UVLOOP}")
@@ -115,5 +117,6 @@ def test_proxy_runs_under_uvloop(hosts: nodes.Pair, tmp_path: Path) -> None:
     serve_through_proxy(hosts, str(python))
 
 
+@pytest.mark.needs
 def test_unprivileged_examples_run(tmp_path: Path) -> None:
     run_unprivileged(sys.executable, tmp_path)

@@ -26,6 +26,8 @@ from tests.kernel import nodes
 from tests.kernel.agent_host import AgentHost
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
+pytestmark = pytest.mark.slow
+
 hosts, host = nodes.hosts, nodes.host
 
 

@@ -23,6 +23,8 @@ from tests.kernel import nodes
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.nodes import QUIC4, Pair, assert_nothing_is_left, node_of, running, wait_for_state
 
+pytestmark = pytest.mark.slow
+
 host, hosts = nodes.host, nodes.hosts
 FEW_DESCRIPTORS = 256
 

@@ -32,6 +32,8 @@ from tests.kernel.nodes import (
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 hosts = nodes.hosts
 host = nodes.host
 

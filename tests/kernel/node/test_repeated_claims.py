@@ -11,6 +11,8 @@ from tests.kernel import nodes
 from tests.kernel.nodes import QUIC4
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 host, hosts = nodes.host, nodes.hosts
 both = pytest.mark.parametrize("is_remote", [False, True], ids=["Node", "RemoteClaims"])
 

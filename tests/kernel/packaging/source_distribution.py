@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Builds a source distribution of the tracked files."""
+"""Builds a source distribution of the project's files."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.source_files import source_files
 from tools.paths import ROOT
 
 BUILD_SDIST = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
@@ -26,18 +27,11 @@ def run(*words: str, cwd: Path, path: str = "") -> str:
     return done.stdout
 
 
-def tracked() -> set[str]:
-    """Returns the files that git tracks and that exist in the work tree."""
-    command = ["git", "ls-files"]
-    listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    return {name for name in listed.splitlines() if (ROOT / name).is_file()}
-
-
 @pytest.fixture(scope="module")
 def sdist(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Builds a source distribution from a copy of the tracked files, free of build products."""
+    """Builds a source distribution from a copy of the project's files, free of build products."""
     source, target = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("sdist")
-    for name in tracked():
+    for name in source_files():
         copy = source / name
         copy.parent.mkdir(parents=True, exist_ok=True)
         copy.write_bytes((ROOT / name).read_bytes())

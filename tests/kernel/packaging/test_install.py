@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.kernel.packaging import source_distribution
-from tests.kernel.packaging.source_distribution import run, tracked
+from tests.kernel.packaging.source_distribution import run
+from tests.source_files import source_files
 
 sdist = source_distribution.sdist
 
@@ -48,7 +49,7 @@ def wheel(sdist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_source_distribution_holds_every_tracked_file(sdist: Path) -> None:
     with tarfile.open(sdist) as archive:
         names = {member.name.partition("/")[2] for member in archive if member.isfile()}
-    assert tracked() - names == set()
+    assert set(source_files()) - names == set()
     assert not any(name.endswith((".o", ".so", ".pyc")) for name in names)
 
 
@@ -57,7 +58,7 @@ def test_wheel_holds_the_whole_package_and_nothing_outside_it(wheel: Path) -> No
     with zipfile.ZipFile(wheel) as archive:
         names = set(archive.namelist())
     assert names >= OBJECTS
-    modules = {name for name in tracked() if name.endswith((".py", ".pyi", ".typed"))}
+    modules = {name for name in source_files() if name.endswith((".py", ".pyi", ".typed"))}
     assert {name for name in modules if name.startswith("pyxdp_gossip/")} <= names
     tops = {name.partition("/")[0] for name in names}
     assert all(top.startswith(("pyxdp_gossip-", "pyxdp_gossip")) for top in tops), tops

@@ -58,6 +58,11 @@ def test_no_service_is_started_or_enabled_during_the_installation(
     assert output == ["policy 101", "disable *", f"status {status}, left: "]
 
 
+def test_installation_continues_although_a_source_fails(tmp_path: Path) -> None:
+    apt = APT.replace("\n", '\n[ "$1" != update ] || exit 100\n', 1)
+    assert install(tmp_path, apt) == ["policy 101", "disable *", "status 0, left: "]
+
+
 def test_existing_policy_rc_d_is_used_and_kept(tmp_path: Path) -> None:
     own = "#!/bin/sh\nexit 104\n"
     output = install(tmp_path, APT, own)
@@ -66,6 +71,7 @@ def test_existing_policy_rc_d_is_used_and_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("lock", ["lists/lock", "lock-frontend", "archives/lock"])
+@pytest.mark.needs("capabilities", "apt")
 def test_installation_waits_while_apt_is_locked(tmp_path: Path, lock: str) -> None:
     """The real apt runs on empty folders. The lock ends when apt has failed to get it."""
     for name in ("lists/partial", "archives/partial", "empty"):

@@ -16,6 +16,8 @@ import pytest
 
 from tools.paths import ROOT
 
+pytestmark = [pytest.mark.slow, pytest.mark.needs()]
+
 EACH_HELP = """
 import click, sys
 from pyxdp_gossip.cli import COMMANDS, cli

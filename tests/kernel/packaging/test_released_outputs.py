@@ -19,9 +19,7 @@ from tests.released import build
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
-pytestmark = pytest.mark.skipif(
-    bool(build.missing(build.NEWEST)), reason=build.missing(build.NEWEST) or ""
-)
+pytestmark = pytest.mark.slow
 host, hosts = nodes.host, nodes.hosts
 COMMAND = [sys.executable, "-m", "pyxdp_gossip"]
 STATE = """
@@ -96,6 +94,7 @@ def test_packet_is_explained_alike(tmp_path: Path, owner: int) -> None:
     assert old == new
 
 
+@pytest.mark.needs
 def test_unowned_session_is_passed_as_in_the_first_three_releases(tmp_path: Path) -> None:
     (tmp_path / "state.toml").write_text(STATE.replace("OWNER", '"unowned"'))
     _, output = printed(ROOT, "explain", "--state", tmp_path / "state.toml", "--json", ACK)

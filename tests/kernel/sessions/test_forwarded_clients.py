@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Iterator
 
 import pytest
 from scapy.packet import Raw
@@ -30,11 +29,8 @@ def family(request: pytest.FixtureRequest) -> int:
 
 
 @pytest.fixture(autouse=True)
-def _cache_is_used(host: HostUnderTest) -> Iterator[None]:
-    before = host.plane.maps.config
-    host.plane.maps.publish(before._replace(is_replay=0))
-    yield
-    host.plane.maps.publish(before)
+def _cache_is_used(host: HostUnderTest) -> None:
+    host.remembers_segments = True
 
 
 def opened(host: HostUnderTest, family: int, owner: int = PEER) -> tuple[int, bytes]:

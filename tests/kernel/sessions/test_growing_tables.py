@@ -18,7 +18,7 @@ from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.log.adapter import ErrorThrottle, log_of
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import CLIENTS, PEER, State, session_key
-from tests.kernel.called_program import called_program
+from tests.kernel.called_program import called_program, link_ids
 from tests.kernel.dataplane_fixture import (
     OUTSIDE,
     TCP_SLOTS,
@@ -164,15 +164,15 @@ def test_copy_that_pauses_continues_until_the_table_has_grown(
 
 def test_first_udp_service_during_a_growth_gets_its_maps(crowded: HostUnderTest) -> None:
     plane = crowded.plane
-    link = ("link", "show", "pinned", plane.settings.pins / "xdp")
-    entry = bpftool(*link)["prog_id"]
+    link = plane.settings.pins / "xdp"
+    entry = link_ids(link)["prog_id"]
     plane.begin_growth(4, buckets_for(4 * SESSIONS))
     wait_loaded(crowded)  # The growth's programs now refer to the small UDP maps.
     crowded.namespace.run(plane.change_services, SERVICES)
     while not crowded.namespace.run(plane.continue_growth):
         pass
     assert_grown(crowded, 4 * SESSIONS)
-    assert bpftool(*link)["prog_id"] == entry, "the driver must not get a new program"
+    assert link_ids(link)["prog_id"] == entry, "the driver must not get a new program"
     capacities = udp_egress.capacities(plane.settings)
     assert min(capacities.values()) > udp_egress.CAPACITY_MIN
     for name in ("answered_clients", "answered_ids"):

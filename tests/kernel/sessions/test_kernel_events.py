@@ -37,6 +37,8 @@ from tests.kernel.live_connection import connected
 from tests.model.data_path import Entry
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.needs()
+
 Pair = tuple[Any, Any]
 UDP_SLOT = 1
 BY_SLOT = {slot: Service(*end, "tcp") for end, slot in SERVICES.items()}
@@ -404,6 +406,7 @@ def initial_events(host: HostUnderTest, events: EventReader) -> list[tuple[str, 
 
 
 @IPV4_SUFFICES
+@pytest.mark.needs("namespaces", "btf", "cgroups")
 def test_claim_from_a_packet_is_read_before_the_reset_of_its_socket(
     pair: Pair, family: int
 ) -> None:
@@ -425,6 +428,7 @@ def test_claim_from_a_packet_is_read_before_the_reset_of_its_socket(
 
 
 @IPV4_SUFFICES
+@pytest.mark.needs("namespaces", "btf", "cgroups")
 def test_existing_socket_is_reported_at_the_start_and_when_it_closes(
     pair: Pair, family: int
 ) -> None:
@@ -442,6 +446,7 @@ def test_existing_socket_is_reported_at_the_start_and_when_it_closes(
         expect_events(host, events, [("CLOSE", port)])
 
 
+@pytest.mark.needs("namespaces", "btf", "cgroups")
 def test_table_stands_in_for_a_bound_socket_but_not_in_the_poll_for_its_close(pair: Pair) -> None:
     port, slot = next(_ports), SLOTS[4]
     with (
@@ -474,6 +479,7 @@ def count_as_lost(host: HostUnderTest) -> None:
 
 
 @IPV6_SUFFICES
+@pytest.mark.needs("namespaces", "btf", "cgroups")
 def test_session_whose_event_was_lost_is_found_by_the_resync(pair: Pair, family: int) -> None:
     port = next(_ports)
     with (

@@ -78,7 +78,6 @@ def test_loop_returns_the_packet_if_the_driver_drops_xdp_tx(
     arriving = tunnelled(frame.payload, mark=mark)
     with linked() as link:
         plane = link.host.plane
-        plane.maps.publish(plane.maps.config._replace(is_replay=0))  # A replay returns no SYN.
         returned = link.host.run(arriving)
         assert (returned.ending, returned.action) == (ending, "tx")
         plane.maps.publish(plane.maps.config._replace(only_loops_send=1))

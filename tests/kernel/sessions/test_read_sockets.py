@@ -17,6 +17,8 @@ from tests.golden.world import CLIENTS, PORT, SERVICES, TCP_ONLY_PORT, VIPS
 from tests.kernel.dataplane_fixture import HostUnderTest, host_under_test, unpacked
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
+pytestmark = pytest.mark.slow
+
 Pair = tuple[Any, Any]
 Found = tuple[int, str, int]  # The service slot, the client's address and the client's port.
 Ends = tuple[socket.socket, socket.socket]  # The client's socket and the host's socket.

@@ -174,6 +174,7 @@ def _churn(count: int) -> None:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
 
 
+@pytest.mark.slow
 def test_full_ring_is_counted_and_loses_only_what_does_not_fit(pair: Pair) -> None:
     connections = RING_RECORDS // 2 + 100
     with host_under_test(pair[0]) as full:

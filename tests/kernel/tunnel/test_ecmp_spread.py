@@ -19,6 +19,8 @@ from tests.many_flows import BUCKETS, KINDS, chi_square, flow_frames
 from tests.unit.forward.tunnel_formats import built, name_of
 from tests.waiting import WAIT_TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 # With an even spread, one run in a thousand exceeds this limit in any of the roughly 40 cases.
 CHI_SQUARE_MAX: Final = 119.0
 ETH_P_ALL: Final = 3

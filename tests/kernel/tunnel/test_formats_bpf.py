@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
@@ -48,12 +49,13 @@ def test_bpf_program_matches_the_golden_packets_of_each_format(
     check_golden(host, format_rows(flavour))
 
 
+@pytest.mark.slow
 def test_mutated_packets_of_each_format_get_the_models_verdict(
     host: HostUnderTest, flavour: Flavour
 ) -> None:
     originals = [row.frame for row in format_rows(flavour) if len(row.frame) < 400]
     frames = fuzzed_frames(originals, MUTATIONS, random.Random(name_of(flavour)))
-    world = flavoured_world(flavour)
+    world = replace(flavoured_world(flavour), has_earlier_connections=False)
     for frame, verdict in zip(frames, host.run_all(frames), strict=True):
         ending, output = run(world, frame)
         assert verdict.ending == ending, frame.hex()

@@ -29,6 +29,8 @@ from tests.model.data_path import run
 from tests.unit.dataplane.driver_tables import rows_of
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 SENT = ("stray_forwarded", "miss_flooded", "icmp_forwarded", "icmp_flooded")
 
 

@@ -15,6 +15,8 @@ from tests.kernel.dissection import GOOD, NOT_THERE, write_capture
 from tests.model.data_path import parse
 from tests.unit.forward.tunnel_formats import has_full_checksum, name_of
 
+pytestmark = pytest.mark.needs()
+
 ILLEGAL = "4"  # This is tshark's status for a zero UDP checksum over IPv6 (RFC 6935).
 # These dissectors are selected by port. Tshark has no dissector for GUE.
 PROTOCOLS = {"geneve": "geneve", "vxlan": "vxlan"}

@@ -17,7 +17,8 @@ ROWS = plain_rows() + too_big_rows() + tunnel_rows() + quic_rows()
 def check_golden(host: HostUnderTest, rows: Sequence[Golden]) -> None:
     """Asserts that each frame gets the verdict and the output bytes of its row."""
     differences = []
-    for golden, verdict in zip(rows, host.run_all([row.frame for row in rows]), strict=True):
+    for golden in rows:
+        verdict = host.run_golden(golden)
         if verdict.ending != golden.ending:
             differences.append(f"{golden.description}: {golden.ending}, BPF: {verdict.ending}")
         elif verdict.action != "drop" and verdict.frame != golden.output:

@@ -95,12 +95,7 @@ def test_returned_syn_ends_the_record_of_the_earlier_connection(host: HostUnderT
         host.namespace.run(lambda: run_program(fd, frame, ifindex=ifindex))
         return host.plane.reports.statistics().since(before)[verdict] == 1
 
-    config = host.plane.maps.config
-    host.plane.maps.publish(config._replace(is_replay=0))
-    try:
-        assert is_counted(bytes(ethernet() / segment("S", 1000)), "passed_syn")
-        assert is_counted(tunnelled(segment("A", 1001)), "delivered_stray")
-        assert is_counted(tunnelled(segment("S", 9000)), "syn_returned")
-        assert not is_counted(tunnelled(segment("A", 9001)), "delivered_stray")
-    finally:
-        host.plane.maps.publish(config)
+    assert is_counted(bytes(ethernet() / segment("S", 1000)), "passed_syn")
+    assert is_counted(tunnelled(segment("A", 1001)), "delivered_stray")
+    assert is_counted(tunnelled(segment("S", 9000)), "syn_returned")
+    assert not is_counted(tunnelled(segment("A", 9001)), "delivered_stray")

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
 
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.world import QUIC_SESSIONS_PORT, golden_world
 from tests.kernel import golden_link
 from tests.kernel.golden_link import HANDED_OVER, ROWS, Link
-from tests.model.data_path import NotReadableError, World, parse, run
+from tests.model.data_path import SYN, NotReadableError, World, parse, run
 from tests.mutations import ETHERNET_BYTES, fuzzed_frames
 from tests.waiting import wait_for
 
@@ -51,20 +53,35 @@ def records_an_id(world: World, frame: bytes) -> bool:
     return is_kept and ending in ("passed_own", "delivered_udp")
 
 
+def bursts(frames: list[bytes], verdicts: list[str]) -> Iterator[tuple[int, int]]:
+    """Yields each burst's bounds.
+
+    A forwarded SYN begins a burst. After an earlier frame with its number, it could count as a
+    retransmission, and be accepted.
+    """
+    start = 0
+    for at, (frame, verdict) in enumerate(zip(frames, verdicts, strict=True)):
+        is_forwarded = verdict in ("syn_forwarded", "stray_forwarded")
+        if at == start + AT_ONCE or (is_forwarded and parse(frame).flags & SYN):
+            yield start, at
+            start = at
+    yield start, len(frames)
+
+
 def test_each_malformed_frame_gets_one_verdict_as_in_the_model(link: Link) -> None:
     frames = fuzzed_frames(GOLDEN, FRAMES, random.Random(9000))
     frames = [frame for frame in frames if not records_an_id(golden_world(), frame)]
-    world = golden_world()
-    expected = Counter(run(world, frame)[0] for frame in frames)
+    world = replace(golden_world(), has_earlier_connections=False)
+    verdicts = [run(world, frame)[0] for frame in frames]
+    expected = Counter(verdicts)
     assert len(expected) > len(VERDICTS) // 2, "the frames are not odd enough"
     link.host.set_agent(True)
     plane = link.host.plane
     before = plane.reports.statistics()
-    for start in range(0, len(frames), AT_ONCE):
-        burst = frames[start : start + AT_ONCE]
+    for start, due in bursts(frames, verdicts):
+        link.host.forget_segments()
         link.host.forget_misses()
-        link.far.send(*burst)
-        due = start + len(burst)
+        link.far.send(*frames[start:due])
         wait_for(
             lambda due=due: plane.reports.statistics().since(before).frames >= due,
             f"{due} frames end",

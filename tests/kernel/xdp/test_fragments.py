@@ -48,7 +48,7 @@ def host(data_path: HostUnderTest) -> HostUnderTest:
 @pytest.fixture
 def world() -> World:
     """Returns the model's world, which also caches first fragments."""
-    return replace(golden_world(), fragments={})
+    return replace(golden_world(), fragments={}, has_earlier_connections=False)
 
 
 def transport(state: State, protocol: int, flags: str = "A") -> Any:

@@ -53,6 +53,7 @@ def groupless_world() -> World:
 def check_with_model(host: HostUnderTest, world: World, frames: Sequence[bytes]) -> Counter[str]:
     """Asserts that each frame gets the model's verdict and bytes; returns the verdict counts."""
     counted: Counter[str] = Counter()
+    world = replace(world, has_earlier_connections=False)
     for frame, verdict in zip(frames, host.run_all(frames), strict=True):
         ending, output = run(world, frame)
         assert verdict.ending == ending, frame.hex()
@@ -102,6 +103,7 @@ def test_observe_mode_passes_packets_unchanged(observing: HostUnderTest, alive: 
     check_golden(observing, [row for row in observed_rows() if row.agent_alive == alive])
 
 
+@pytest.mark.slow
 def test_mix_of_observing_and_forwarding_services_matches_the_model(
     observing: HostUnderTest,
 ) -> None:
@@ -121,6 +123,7 @@ def test_misses_are_relayed_without_a_group_and_a_loop(
     frames += fuzzed_frames(frames, MUTATIONS // 4, random.Random(7946))
     counted = check_with_model(groupless, groupless_world(), frames)
     assert counted["miss_relayed"] > 100
+    assert counted["syn_returned"] > 10
     assert counted["miss_flooded"] + counted["misdirected_flooded"] == 0
 
 

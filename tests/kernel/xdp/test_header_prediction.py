@@ -19,7 +19,7 @@ from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.kernel.live_connection import Connection, numbers
 from tests.model.data_path import Entry
 
-pytestmark = pytest.mark.parametrize("family", [4, 6])
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("family", [4, 6])]
 ETH_LEN = 14
 
 
@@ -53,6 +53,7 @@ def damaged(frame: bytes, spared: range = range(0)) -> Iterator[bytes]:
 def assert_same(host: HostUnderTest, general: BpfObject, frames: Iterable[bytes]) -> None:
     def result(fd: int, frame: bytes) -> object:
         host.forget_misses()
+        host.forget_segments()
         before = host.plane.reports.statistics()
         run = run_program(fd, frame, ifindex=host.plane.link.index)
         risen = host.plane.reports.statistics().since(before)
@@ -76,6 +77,7 @@ def test_strays_get_the_same_result(host: HostUnderTest, general: BpfObject, fam
 
     assert_same(host, general, [stray(one, size) for one in State for size in (0, 1400)])
     assert_same(host, general, damaged(stray(State.OTHER, 2)))
+    host.forget_segments()
     assert is_predicted(general, stray(State.OTHER, 2))
 
 

@@ -31,6 +31,11 @@ def link(request: pytest.FixtureRequest) -> Iterator[JumboLink]:
         yield made
 
 
+@pytest.fixture(autouse=True)
+def _no_retransmission(link: JumboLink) -> None:
+    link.host.forget_segments()
+
+
 @pytest.mark.parametrize("size", SIZES)
 def test_jumbo_stray_is_forwarded_to_its_owner(link: JumboLink, family: int, size: int) -> None:
     before = link.host.plane.reports.statistics()

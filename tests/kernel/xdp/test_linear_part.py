@@ -12,6 +12,7 @@ from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.packets import Golden, plain_rows
 from tests.golden.tunnel import tunnel_rows
 from tests.kernel.dataplane_fixture import HostUnderTest
+from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.xdp.odd_buffers import run_with_layout
 
 # The lengths of the first buffer. It is empty, or it ends after the Ethernet header, inside the IP
@@ -36,7 +37,9 @@ def test_headers_are_parsed_in_any_buffer(host: HostUnderTest, linear: int) -> N
     ifindex = host.plane.link.index
     for row in samples():
         before = host.plane.reports.statistics()
-        action, frame = host.namespace.run(run_with_layout, program, row.frame, ifindex, linear)
+        host.forget_segments()
+        with sockets_for(host.namespace, row.ending):
+            action, frame = host.namespace.run(run_with_layout, program, row.frame, ifindex, linear)
         risen = host.plane.reports.statistics().since(before)
         assert [name for name in VERDICTS if risen[name]] == [row.ending], row.description
         assert action == VERDICTS[row.ending]

@@ -23,6 +23,8 @@ from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest, Pair, host_
 from tests.kernel.live_connection import Connection, connected, numbers
 from tests.model.data_path import Entry
 
+pytestmark = pytest.mark.needs("namespaces", "btf", "cgroups")
+
 UNIT = 1 << 16  # A mark reaches between three and four of these units ahead.
 MISSING_S = 0.3  # This is more than MISSING_TICKS in csrc/bpf/lib/open_sockets.h.
 SLOT = struct.Struct("=4Q")  # struct flow_slot

@@ -39,10 +39,9 @@ def frame(state: State, data: bytes, seq: int = 7, flags: str = "PA", ack: int =
 @pytest.fixture(autouse=True)
 def _repeats(host: HostUnderTest) -> Iterator[None]:
     before = host.plane.maps.config
-    host.plane.maps.publish(before._replace(silence_s=GRACE_PERIOD_S, is_replay=0))
-    # New numbers clear the retransmission state that the previous test left.
-    for data in (b"data", b""):
-        host.run(frame(State.OTHER, data, seq=1, ack=1))
+    host.plane.maps.publish(before._replace(silence_s=GRACE_PERIOD_S))
+    host.remembers_segments = True
+    host.forget_segments()
     host.packet_events()
     host.forget_probes()
     yield

@@ -41,7 +41,7 @@ def test_reply_gets_the_vlan_tag_of_the_interface(pair: Pair, ending: str) -> No
             assert (verdict.ending, verdict.frame) == (ending, tagged), row.description
         stray = next(row for row in tunnel_rows() if row.ending == "delivered_syn")
         # A frame for the stack gets no tag, because the stack already has it.
-        assert host.run(stray.frame).frame == stray.output
+        assert host.run_golden(stray).frame == stray.output
 
 
 def test_reply_to_a_frame_that_kept_its_tag_gets_no_second_tag(pair: Pair) -> None:

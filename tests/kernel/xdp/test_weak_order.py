@@ -20,6 +20,8 @@ from tests import bpf_builds
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
 from tests.kernel.xdp.golden_check import ROWS, check_golden
 
+pytestmark = pytest.mark.slow
+
 # The load of a session table's `moves`, which is at offset 32 of the header.
 LOAD_OF_MOVES = r"r\d = \*\(u64 \*\)\(r\d \+32\)"
 

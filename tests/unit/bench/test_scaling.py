@@ -36,6 +36,8 @@ from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.sim.run import simulate
 from tests.unit.gossip.scripted_pop import ScriptedPop, event
 
+pytestmark = pytest.mark.slow
+
 COSTS = Costs(receive=1, beat=10, log=20, record=0.2, other=30, turn=10, member_bytes=12_000)
 TIMING = Timing()
 

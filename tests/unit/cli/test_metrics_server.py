@@ -23,7 +23,7 @@ def no_agent() -> dict[str, object]:
     raise HostError("no agent")
 
 
-@pytest.fixture(params=["127.0.0.1", "::1"])
+@pytest.fixture(params=["127.0.0.1", pytest.param("::1", marks=pytest.mark.needs("ipv6"))])
 def url(request: pytest.FixtureRequest) -> Iterator[str]:
     counters = Statistics(dict.fromkeys(NAMES, 7))
     collector = HostCollector("0", lambda: counters, dict, no_agent)
@@ -65,6 +65,7 @@ def handler_threads() -> int:
     return sum("process_request_thread" in one.name for one in threading.enumerate())
 
 
+@pytest.mark.slow
 def test_unfinished_requests_leak_no_thread_and_block_no_scrape(
     url: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -6,6 +6,8 @@ from __future__ import annotations
 from ipaddress import ip_address
 from random import Random
 
+import pytest
+
 from pyxdp_gossip._native import (
     FLAG_OBSERVE,
     SERVICE_TABLE_ENTRIES,
@@ -70,6 +72,7 @@ def is_found(array: bytearray, service: Service, slot: int) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_changes_never_move_or_hide_a_service_that_stays() -> None:
     array, draw = bytearray(ARRAY_BYTES), Random(1)
     slots: dict[Service, int] = {}

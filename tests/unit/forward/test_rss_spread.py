@@ -18,6 +18,8 @@ from tests.many_flows import BUCKETS, KINDS, chi_square, flow_frames
 from tests.model.data_path import NoTransportError, parse
 from tests.unit.forward.tunnel_formats import built, name_of
 
+pytestmark = pytest.mark.slow
+
 # The key and vectors of the "RSS hash verification suite" in Microsoft's NDIS documentation.
 KEY: Final = bytes.fromhex(
     "6d5a56da255b0ec24167253d43a38fb0d0ca2bcbae7b30b477cb2da38030f20c6a42b73bbeac01fa"

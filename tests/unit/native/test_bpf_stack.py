@@ -16,6 +16,8 @@ import pytest
 from tests.bpf_builds import FLAGS, WEAK_ORDER
 from tests.c_programs import CSRC
 
+pytestmark = pytest.mark.slow
+
 STACK_BYTES, FRAME_ALIGNMENT = 512, 32
 FREE_BYTES_MIN = 96
 

@@ -10,6 +10,8 @@ import pytest
 
 from tests.fuzz.targets import FOUND, TARGETS, build, build_replay, seeds
 
+pytestmark = pytest.mark.slow
+
 
 def inputs(name: str, folder: Path) -> list[Path]:
     """Writes each seed input to a file, and returns these files and the found inputs."""

@@ -15,6 +15,8 @@ from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable, bucket
 from pyxdp_gossip.event_records import EventKind, EventRecord
 from tests import c_programs
 
+pytestmark = pytest.mark.slow
+
 # These functions run once per agent, peer, reload or growth of a table.
 MAY_ALLOCATE = {
     "xg_batch_create", "xg_datagram_reader_create", "xg_digest_begin", "xg_digests_create",

@@ -4,7 +4,6 @@
 Each frame is in a heap block of exactly its size, so that an overrun of one byte is detected.
 """
 
-import os
 import re
 import shutil
 from pathlib import Path
@@ -34,7 +33,7 @@ def test_property_tests_pass_without_a_sanitizer_report(tmp_path: Path) -> None:
     assert f"{len(passed)} passed in " in done.stdout.splitlines()[-1], "none failed, none skipped"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="AF_XDP sockets and nodes need root")
+@pytest.mark.needs("namespaces", "btf", "cgroups")
 def test_calls_in_any_order_pass_without_a_sanitizer_report(tmp_path: Path) -> None:
     extension = sanitized_native.build(tmp_path)
     done = sanitized_native.run_pytest(extension, "tests/kernel/afxdp/test_any_order.py")

@@ -13,11 +13,13 @@ from typing import Any, Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk import XskSocket
 from pyxdp_gossip.forward.stats import VERDICTS
-from tests.golden.world import OWN_MAC
+from tests.golden.world import CLIENTS, OWN_MAC
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE, HostUnderTest, host_under_test
+from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import WAIT_S, Wire, wire
 from tests.kernel.xsk_link import until
+from tests.model.data_path import UDP, parse
 from tests.vm.rows import Row, golden_rows
 
 # The link's MTU. It must fit the largest golden packet, which already includes outer headers.
@@ -29,6 +31,12 @@ Ends = tuple[Namespace, Namespace]
 def first(verdict: str) -> Row:
     """Returns the first golden packet that has this verdict while the agent is alive."""
     return next(row for row in golden_rows() if row.ending == verdict and row.agent_alive)
+
+
+def stray_datagram() -> Row:
+    """Returns a stray that may be sent repeatedly. A TCP segment would be a retransmission."""
+    strays = (row for row in golden_rows() if row.ending == "stray_forwarded" and row.agent_alive)
+    return next(row for row in strays if parse(row.frame).protocol == UDP)
 
 
 def driver_drops(inside: Namespace) -> int:
@@ -77,6 +85,11 @@ class Link:
     def check_verdict(self, row: Row) -> dict[str, int]:
         """Sends a frame, asserts its verdict, and returns the counters that increased."""
         self.host.forget_misses()  # Several rows use the same client.
+        self.host.forget_segments()
+        with sockets_for(self.host.namespace, row.ending):
+            return self._check_verdict(row)
+
+    def _check_verdict(self, row: Row) -> dict[str, int]:
         before = self.host.plane.reports.statistics()
         self.far.send(row.frame)
         limit = time.monotonic() + WAIT_S
@@ -141,6 +154,8 @@ def linked(
     inside, outside = ends
     for namespace, device in ((inside, DEVICE), (outside, OUTSIDE)):
         namespace.ip(f"link set {device} mtu {mtu}")
+    for client in CLIENTS.values():  # An earlier test may have taken the link down.
+        inside.ip(f"route replace {client} dev {DEVICE}")
     # Disable IPv6, so that the kernel's own frames do not change the counters.
     outside.exec(f"sysctl -qw net.ipv6.conf.{OUTSIDE}.disable_ipv6=1")
     # The stack would keep a golden fragment for a minute, and with it a page of the driver's pool.

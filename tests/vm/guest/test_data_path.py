@@ -10,7 +10,7 @@ import pytest
 from pyxdp_gossip.forward.stats import VERDICTS, Statistics
 from tests.golden.world import OWN_MAC
 from tests.kernel.xsk_link import until
-from tests.vm.guest.host_link import Ends, Link, first, linked, producer
+from tests.vm.guest.host_link import Ends, Link, linked, producer, stray_datagram
 from tests.vm.rows import golden_rows
 
 MODES = ("zero-copy", "copy", "skb")
@@ -36,7 +36,7 @@ def verdicts_since(link: Link, before: Statistics) -> int:
 
 def test_strays_are_encapsulated_in_place_and_counters_equal_the_rings(link: Link) -> None:
     link.host.set_agent(True)
-    row = first("stray_forwarded")
+    row = stray_datagram()
     before = link.host.plane.reports.statistics()
     [socket] = link.sockets
     at = socket.addresses

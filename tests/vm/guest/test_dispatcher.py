@@ -31,7 +31,7 @@ from tests.kernel.dataplane_fixture import DEVICE, host_under_test, successor
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import until
 from tests.vm.guest.filter_program import FILTER, names, xdp_filter
-from tests.vm.guest.host_link import Ends, Link, first, linked
+from tests.vm.guest.host_link import Ends, Link, first, linked, stray_datagram
 
 FIRST: Final = 5  # This priority runs before that of xdp-filter, which is 10.
 MANY: Final = 50  # A number of frames.
@@ -143,7 +143,7 @@ def test_dispatcher_keeps_forwarding_while_xdp_filter_loads_and_unloads(host_lin
 
 def test_dispatcher_takeover_by_the_next_agent_loses_no_packet(filtered: Ends) -> None:
     inside, _ = filtered
-    stray = first("stray_forwarded")
+    stray = stray_datagram()
     with linked(filtered, "xdp") as link:
         before = link.host.plane.reports.statistics()
         sender = Sender(link, stray.frame)

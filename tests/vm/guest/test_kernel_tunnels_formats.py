@@ -17,6 +17,7 @@ from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.formats_world import flavoured_world
 from tests.golden.world import OWN_MAC, PEER, VIPS, mac, mapped
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE, HostUnderTest, host_under_test
+from tests.kernel.earlier_connections import earlier_connections
 from tests.kernel.xsk_link import until
 from tests.model.data_path import parse
 from tests.model.formats import ETHERTYPES, FLAVOURS, Flavour
@@ -140,6 +141,7 @@ def test_xdp_program_decapsulates_packets_from_the_kernels_tunnel(
     packets = openings(family)
     before = host.plane.reports.statistics()
     with (
+        earlier_connections(host.namespace),
         closing(packet_socket(host.namespace, DEVICE)) as stack,
         devices.opened(family) as sender,
     ):

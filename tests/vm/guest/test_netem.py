@@ -15,13 +15,13 @@ from tests.kernel.dataplane_fixture import DEVICE, LINK_MTU, OUTSIDE, host_under
 from tests.kernel.wire import WAIT_S
 from tests.model.data_path import parse
 from tests.vm.guest.far_devices import packet_socket
-from tests.vm.guest.host_link import Ends, driver_drops, first
+from tests.vm.guest.host_link import Ends, driver_drops, stray_datagram
 
 STRAYS = 1000
 BAD = "delay 2ms 1ms loss 10% duplicate 10% reorder 50%"
 QUIET_S = 1.0
 OUTER_BYTES = 44  # The outer IPv4, UDP and GUE headers, without Ethernet.
-SEQUENCE = 20 + 4  # The offset of the TCP sequence number in the IPv4 packet.
+SEQUENCE = 20 + 8  # The offset of the UDP payload in the IPv4 packet.
 PROTOCOL = 14 + 9  # The offset of the IPv4 protocol field in the frame.
 SO_RCVBUFFORCE = 33  # From asm-generic/socket.h; the socket module lacks it.
 RECEIVE_BUFFER_BYTES = 1 << 24
@@ -29,7 +29,7 @@ RECEIVE_BUFFER_BYTES = 1 << 24
 
 def test_strays_through_a_bad_network_are_forwarded_as_they_arrive(host_link: Ends) -> None:
     inside, outside = host_link
-    frame = first("stray_forwarded").frame
+    frame = stray_datagram().frame
     at = parse(frame).l3
     assert parse(frame).family == 4
     inside.ip(f"link set {DEVICE} mtu {LINK_MTU}")
@@ -68,7 +68,7 @@ def test_strays_through_a_bad_network_are_forwarded_as_they_arrive(host_link: En
 
 
 def numbered(frame: bytes, at: int, number: int) -> bytes:
-    """Returns the frame with this TCP sequence number. The TCP checksum is not verified."""
+    """Returns the frame with this number in its payload. The UDP checksum is not verified."""
     place = at + SEQUENCE
     return frame[:place] + struct.pack("!I", number) + frame[place + 4 :]
 

@@ -16,7 +16,8 @@ def check(host: HostUnderTest, rows: Sequence[Row]) -> None:
     differences = []
     rows = [row for row in rows if len(row.frame) >= ETHERNET_BYTES]
     assert rows
-    for row, verdict in zip(rows, host.run_all([row.frame for row in rows]), strict=True):
+    for row in rows:
+        verdict = host.run_golden(row)
         if verdict.ending != row.ending:
             differences.append(f"{row.description}: {row.ending}, here {verdict.ending}")
         elif verdict.action != "drop" and verdict.frame != row.output:

@@ -24,7 +24,7 @@ from tests.vm.machine import GuestError, Machine, tap_nic
 from tests.vm.remote import DEVICE, LENGTH
 from tests.waiting import wait_for
 from tools import debian_packages
-from tools.debian_packages import CannotRunError
+from tools.needs import CannotRunError
 from tools.paths import ROOT
 
 PORT: Final = "/dev/ttyS1"

@@ -219,6 +219,7 @@ class Upgrade:
             assert incompatible_hosts(host) == []
 
 
+@pytest.mark.slow
 def test_a_rolling_upgrade_loses_no_record() -> None:
     upgrade = Upgrade()
     for number in range(1, 6):

@@ -1,5 +1,6 @@
-# The guests boot the newest kernels of their Debian suites, which can break an unchanged tree.
-name: Guests
+# This runs the tests that are marked `full`, and the guests. They boot the newest kernels of their
+# Debian suites, which can break an unchanged tree.
+name: Weekly
 
 on:
   schedule:
@@ -14,17 +15,27 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-zerocopy, test-servers SERVERS=trixie, test-servers SERVERS=backports]
+        target:
+          - full-variants ZEROCOPY=oldest
+          - test-cluster
+          - test-zerocopy
+          - test-servers SERVERS=trixie
+          - test-servers SERVERS=backports
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 360
     container:
       image: debian:12
       options: --privileged --cgroupns=host --init
+    env:
+      STRICT: "1"
+      STORAGE_DRIVER: vfs # buildah cannot stack its overlay on that of the container.
     steps:
       - name: Install what `make` needs to start
         run: apt-get update && apt-get install -y ca-certificates git make python3
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.target == 'test-cluster'
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make ${{ matrix.target }}
