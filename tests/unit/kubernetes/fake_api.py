@@ -113,7 +113,10 @@ class Handler(BaseHTTPRequestHandler):
 
     def _handle(self) -> None:
         api, url = self.server, urlsplit(self.path)
-        body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "{}")
+        length = int(self.headers.get("Content-Length", 0))
+        if len(data := self.rfile.read(length)) < length:
+            return None  # The client has cancelled its request.
+        body = json.loads(data or "{}")
         api.requests.append((time.monotonic(), self.path))
         if api.status or self.headers["Authorization"] != f"Bearer {api.token}":
             return self._reply(api.status or 401)
