@@ -24,8 +24,6 @@ jobs:
 
   test-slow:
     needs: test
-    env:
-      XG_CFLAGS: -Werror
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # The set-up installs Debian's packages. The tests load BPF programs and create namespaces.
@@ -39,4 +37,5 @@ jobs:
         with:
           fetch-depth: 0 # The upgrade tests build earlier releases from the history.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: XG_CFLAGS=-Werror make setup
       - run: make test-slow ZEROCOPY=oldest
