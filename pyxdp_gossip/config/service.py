@@ -122,7 +122,11 @@ def read_services(tables: Sequence[TableReader], forward: Forward) -> tuple[Serv
         ConfigError: a value is wrong, two tables disagree, or there are too many services.
     """
     listings: defaultdict[Service, list[_Listing]] = defaultdict(list)
+    # A template's loop may repeat a large table thousands of times. It is expanded only once.
+    distinct: dict[object, TableReader] = {}
     for table in tables:
+        distinct.setdefault((*table.values(KEYS).values(), *map(table.has, OPTIONS)), table)
+    for table in distinct.values():
         for service, listing in _expand(table):
             listings[service].append(listing)
         if len(listings) > SERVICES_MAX:

@@ -26,9 +26,10 @@ Value = TypeVar("Value", covariant=True)
 INTERFACE_NAME: Final = re.compile(r"[^\s/:]{1,127}")
 # Matches a number in quotes. Helm holds numbers as floats, and writes 1000000 as 1e+06.
 QUOTED_NUMBER: Final = re.compile(r"[0-9]+(_[0-9]+)*(\.0|(\.[0-9]+)?[eE]\+?[0-9]+)?")
-# These match numbers whose point or comma may separate thousands.
+# These match numbers whose point or comma may separate thousands. Without the leading zero, a comma
+# separates the entries of a list, such as "25,465,587".
 WITH_POINT: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
-WITH_COMMA: Final = re.compile(r"(?<![0-9])[1-9][0-9]{0,2},[0-9]{3}(?![0-9])")
+WITH_COMMA: Final = re.compile(r"(?<![0-9])[1-9][0-9]{0,2},0[0-9]{2}(?![0-9])")
 UNSET_WORDS: Final = ("none", "null", "nil", "undefined", "undef", "false")
 BRACKETED_IPV6: Final = re.compile(r"\[([^]]*:[^]]*)\](/[0-9]+)?")
 WITH_PORT: Final = re.compile(r"([^:]+|\[.+\]):[0-9]+")

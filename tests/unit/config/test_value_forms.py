@@ -8,11 +8,13 @@ from collections.abc import Callable
 from itertools import permutations
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from click.testing import CliRunner
 
 from pyxdp_gossip.cli import cli
+from pyxdp_gossip.config import service
 from pyxdp_gossip.config.config import TABLES, Config
 from pyxdp_gossip.config.key_file import parse_keys
 from pyxdp_gossip.config.schema import to_toml
@@ -232,7 +234,7 @@ def load_text(folder: Path, port: str = "443", more: str = "") -> Config:
         ("443", '[dataplane]\nflood_rate_pps = "50.000"', "write 50000 or 50$"),
         ("[80, 8.443]", "", "write 8443 or 8.443$"),
         ('"8,080"', "", 'write "8080" for one number, or "8, 080" for two'),
-        ('"80, 8,443"', "", 'write "8443" for one number, or "8, 443" for two'),
+        ('"80, 8,043"', "", 'write "8043" for one number, or "8, 043" for two'),
         ("443", 'members = "None"', r'write \[\] for no entry, or \["None"\]'),
         ("443", 'members_file = "None"', 'remove the key, or write "./None"'),
         ("443", '[host]\nid_file = "null"', 'remove the key, or write "./null"'),
@@ -257,6 +259,23 @@ def test_number_with_one_reading_is_accepted(tmp_path: Path, port: str, ports: l
 )
 def test_empty_list_is_the_same_as_no_key(setting: str) -> None:
     assert load_value(setting, []) == load()
+
+
+@pytest.mark.parametrize("ports", ["25,465,587", "53,853", "22,443", "80, 8,443"])
+def test_list_of_ports_is_read_as_released(tmp_path: Path, ports: str) -> None:
+    services = load_text(tmp_path, f'"{ports}"').services
+    assert [one.port for one in services] == list(map(int, ports.split(",")))
+
+
+def test_repeated_table_is_expanded_once() -> None:
+    repeated = [SERVICE | {"port": "1-4096"}] * 2000
+    with mock.patch.object(service, "_expand", wraps=service._expand) as expand:
+        with pytest.raises(ConfigError, match=r"entry 2001.*4,097 services"):
+            load(service=[*repeated, SERVICE | {"port": 5000}])
+        assert expand.call_count == 2
+    with pytest.raises(ConfigError, match=r"entry 2001.*conflicts with entry 1,"):
+        load(service=[*repeated, repeated[0] | {"forward": "observe"}])
+    assert load(service=repeated) == load(service=repeated[:1])
 
 
 def test_overlapping_ranges_are_counted_without_expanding_them() -> None:
