@@ -18,6 +18,8 @@ from pyxdp_gossip.netlink.messages import (
     RTA_DST,
     RTA_GATEWAY,
     RTA_METRICS,
+    RTA_MULTIPATH,
+    RTA_NH_ID,
     RTA_OIF,
     RTA_PREFSRC,
     RTA_PRIORITY,
@@ -30,6 +32,7 @@ from pyxdp_gossip.netlink.messages import (
     read,
     u32,
 )
+from pyxdp_gossip.netlink.socket import NLM_F_DUMP
 from pyxdp_gossip.session import Address
 
 RTM_GETROUTE, RTM_GETNEIGH = 26, 30
@@ -48,6 +51,7 @@ class RouteReply:
         gateway: The gateway, which may be an IPv6 address for an IPv4 destination (RFC 5549).
         table: The route's table, if the request had RTM_F_LOOKUP_TABLE.
         source: The route's `src`, if the request had RTM_F_FIB_MATCH.
+        next_hops: The unparsed next hops or their group's id, which tell multipath routes apart.
     """
 
     kind: int
@@ -58,6 +62,7 @@ class RouteReply:
     table: int
     metric: int
     source: Address | None
+    next_hops: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +111,12 @@ def route_request(
     return build_request(RTM_GETROUTE, 0, body, values)
 
 
+def table_request(family: int, table: int) -> bytes:
+    """Builds the request for all routes of a table. The socket needs NETLINK_GET_STRICT_CHK."""
+    fixed = ROUTE.pack(family, 0, 0, 0, 0, 0, 0, 0, 0)
+    return build_request(RTM_GETROUTE, NLM_F_DUMP, fixed, {RTA_TABLE: u32(table)})
+
+
 def parse_route(message: memoryview) -> RouteReply:
     """Parses the reply to `route_request`.
 
@@ -123,6 +134,7 @@ def parse_route(message: memoryview) -> RouteReply:
         table=number(values.get(RTA_TABLE)),
         metric=number(values.get(RTA_PRIORITY)),
         source=ip_address(values[RTA_PREFSRC]) if RTA_PREFSRC in values else None,
+        next_hops=values.get(RTA_NH_ID) or values.get(RTA_MULTIPATH, b""),
     )
 
 

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Resolves next hops from the kernel's route and neighbour tables, and keeps neighbours resolved.
 
-Every function operates on the calling thread's network namespace.
+Every function operates on the calling thread's network namespace. `source` is the packets' source
+address, by which cloud hosts route (`ip rule add from`). `vrf` is the index of the VRF device whose
+routes apply, or 0 outside a VRF.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ import socket
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from itertools import islice
 from operator import attrgetter
 
 from pyxdp_gossip.netlink.interfaces import (
@@ -39,13 +42,17 @@ from pyxdp_gossip.netlink.route_messages import (
     parse_neighbour,
     parse_route,
     route_request,
+    table_request,
 )
 from pyxdp_gossip.netlink.socket import (
+    NETLINK_GET_STRICT_CHK,
     NETLINK_ROUTE,
     NLM_F_ACK,
     NLM_F_CREATE,
     NLM_F_DUMP,
     NLM_F_EXCL,
+    SOL_NETLINK,
+    InterruptedDumpError,
     NetlinkError,
     NetlinkSocket,
     host_error,
@@ -59,6 +66,8 @@ RTM_F_LOOKUP_TABLE = 0x1000  # Without this flag, an IPv4 reply always names the
 RTM_F_FIB_MATCH = 0x2000  # Requests the matching table entry instead of the resolved route.
 # Routes with prefixes up to this length serve as default routes: 0.0.0.0/1 and 2000::/3 are usual.
 DEFAULT_PREFIX_MAX = 3
+FIRST_ROUTES = 256  # No more entries of a table are read, because it may be a full BGP table.
+RANK = attrgetter("kind", "table", "prefix_len", "metric")
 
 # This program sets the "managed" flag on neighbour entries, and marks those entries with this
 # protocol number (`ip neigh` shows "proto 88"). Only marked entries are ever released, so the
@@ -160,9 +169,6 @@ def host_routes(addresses: Iterable[Address], vrf: int = 0) -> dict[Address, int
 
     This host's own addresses are not included.
 
-    Args:
-        vrf: The index of the VRF device whose routes apply, or 0 outside a VRF.
-
     Raises:
         HostError: The kernel rejected the query.
     """
@@ -182,10 +188,6 @@ def path_mtu(destination: Address, source: Address, vrf: int = 0) -> int | None:
 
     The result is the route or path MTU, capped at the link MTU.
 
-    Args:
-        source: The packets' source address. Cloud hosts route by it (`ip rule add from`).
-        vrf: The index of the VRF device whose routes apply, or 0 outside a VRF.
-
     Raises:
         HostError: The kernel rejected the query.
     """
@@ -202,10 +204,6 @@ def path_mtu(destination: Address, source: Address, vrf: int = 0) -> int | None:
 
 def gateway_ifindex(destination: Address, source: Address, vrf: int = 0) -> int:
     """Returns the index of the interface towards the gateway, or 0 if the route has no gateway.
-
-    Args:
-        source: The packets' source address. Cloud hosts route by it (`ip rule add from`).
-        vrf: The index of the VRF device whose routes apply, or 0 outside a VRF.
 
     Raises:
         HostError: The kernel rejected the query.
@@ -227,10 +225,6 @@ def _neighbour(netlink: NetlinkSocket, index: int, address: Address) -> Neighbou
 
 def resolve(destination: Address, source: Address, vrf: int = 0) -> NextHop | None:
     """Looks up the next hop to `destination` in the kernel's route and neighbour tables.
-
-    Args:
-        source: The packets' source address. Cloud hosts route by it (`ip rule add from`).
-        vrf: The index of the VRF device whose routes apply, or 0 outside a VRF.
 
     Returns:
         The next hop. The result is None if there is no unicast route, as for local and multicast
@@ -273,10 +267,6 @@ def keep_neighbour(destination: Address, source: Address, vrf: int = 0) -> Neigh
 
     An operator's entry (PERMANENT, NOARP, learned by a routing daemon, or already managed) is left
     unchanged, because the kernel would clear the PERMANENT state when an entry becomes managed.
-
-    Args:
-        source: The packets' source address. Cloud hosts route by it (`ip rule add from`).
-        vrf: The index of the VRF device whose routes apply, or 0 outside a VRF.
 
     Returns:
         The entry to pass to `release_neighbour`, or None if there is no unicast route.
@@ -376,7 +366,7 @@ def _use_neighbour(
 
 @dataclass(frozen=True, slots=True)
 class DefaultRoute:
-    """The default route, or several default routes of equal metric.
+    """The default route that the kernel uses.
 
     Attributes:
         interfaces: The interfaces of all next hops. The first is the result of `default_interface`.
@@ -393,9 +383,7 @@ def default_interface(version: int) -> str | None:
     Raises:
         HostError: The kernel rejected the query.
     """
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        found = _find_default(netlink, version, 0)
-    return socket.if_indextoname(found[2]) if found else None
+    return next(iter(default_route(version).interfaces), None)
 
 
 def default_route(version: int, vrf: int = 0) -> DefaultRoute:
@@ -403,10 +391,8 @@ def default_route(version: int, vrf: int = 0) -> DefaultRoute:
 
     The lookup is repeated for each interface of the host. The kernel then skips the next hops on
     other interfaces (fib_lookup_good_nhc() in net/ipv4/fib_trie.c, RT6_LOOKUP_F_IFACE in
-    net/ipv6/route.c). That treats multipath routes, next-hop groups and separate routes alike.
-
-    Args:
-        vrf: The index of the VRF device whose routes apply, or 0 outside a VRF.
+    net/ipv6/route.c). That treats multipath routes and next-hop groups alike. IPv6 also balances
+    between separate routes of equal metric, but IPv4 uses only the first of them.
 
     Raises:
         HostError: The kernel rejected the query.
@@ -416,22 +402,32 @@ def default_route(version: int, vrf: int = 0) -> DefaultRoute:
         if found is None:
             return DefaultRoute()
         address, best, first = found
-        names = [
-            name
-            for index, name in sorted(socket.if_nameindex(), key=lambda one: one[0] != first)
-            if index != vrf and _is_equal_cost(_match(netlink, address, index), best)
-        ]
-    return DefaultRoute(tuple(names), best.source)
+        links = sorted(socket.if_nameindex(), key=lambda one: one[0] != first)
+        matches = {name: _match(netlink, address, index) for index, name in links if index != vrf}
+        routes = {name: one for name, one in matches.items() if one and RANK(one) == RANK(best)}
+        if version == 4 and len(equal := set(routes.values())) > 1:
+            best = _first_in_table(netlink, equal, best)
+            routes = {name: one for name, one in routes.items() if one == best}
+    return DefaultRoute(tuple(routes), best.source)
+
+
+def _first_in_table(netlink: NetlinkSocket, equal: set[RouteReply], best: RouteReply) -> RouteReply:
+    """Returns the first of several IPv4 routes of equal metric. It leaves the socket unusable.
+
+    The result of a lookup, `best`, alternates between routes to 0.0.0.0/0 while their gateways are
+    stale (fib_select_default() in net/ipv4/fib_semantics.c). A dump begins with those routes.
+    """
+    netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
+    entries = islice(netlink.dump(table_request(socket.AF_INET, best.table)), FIRST_ROUTES)
+    try:
+        return next((one for _, data in entries if (one := parse_route(data)) in equal), best)
+    except (NetlinkError, InterruptedDumpError):  # The routes have just changed.
+        return best
 
 
 def _match(netlink: NetlinkSocket, address: Address, index: int) -> RouteReply | None:
     """Returns the table entry for an address, through an interface or VRF unless `index` is 0."""
     return _query_route(netlink, address, index, RTM_F_FIB_MATCH | RTM_F_LOOKUP_TABLE)
-
-
-def _is_equal_cost(route: RouteReply | None, best: RouteReply) -> bool:
-    rank = attrgetter("kind", "table", "prefix_len", "metric")
-    return route is not None and rank(route) == rank(best)
 
 
 def _find_default(

@@ -37,6 +37,8 @@ NLMSG_DONE = 3
 NLMSGERR_ATTR_MSG = 1
 
 SOL_NETLINK = 270
+# With this socket option, the kernel limits a route dump to the requested table (Linux 4.20).
+NETLINK_GET_STRICT_CHK = 12
 NETLINK_ADD_MEMBERSHIP = 1  # From include/uapi/linux/netlink.h. Python's socket module lacks it.
 NETLINK_EXT_ACK = 11
 

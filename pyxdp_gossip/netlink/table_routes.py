@@ -26,13 +26,13 @@ from pyxdp_gossip.netlink.messages import (
     read,
     u32,
 )
-from pyxdp_gossip.netlink.route_messages import RTM_GETROUTE, family_of
+from pyxdp_gossip.netlink.route_messages import family_of, table_request
 from pyxdp_gossip.netlink.routes import NEIGHBOUR_PROTOCOL, RTN_LOCAL
 from pyxdp_gossip.netlink.socket import (
+    NETLINK_GET_STRICT_CHK,
     NETLINK_ROUTE,
     NLM_F_ACK,
     NLM_F_CREATE,
-    NLM_F_DUMP,
     NLM_F_EXCL,
     SOL_NETLINK,
     NetlinkError,
@@ -50,8 +50,6 @@ RTN_BROADCAST, RTN_BLACKHOLE = 3, 6
 RT_TABLE_UNSPEC: Final = 0
 RT_TABLE_LOCAL: Final = 255
 LOOPBACK_IFINDEX: Final = 1
-# With this socket option, the kernel limits a route dump to the requested table (Linux 4.20).
-NETLINK_GET_STRICT_CHK: Final = 12
 NO_SUCH_TABLE: Final = (errno.ENOENT, errno.EINVAL)
 NO_SUCH_ROUTE: Final = (errno.ESRCH, errno.ENOENT)
 
@@ -126,10 +124,8 @@ def _dump(table: int) -> list[memoryview]:
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
         netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
         for family in (socket.AF_INET, socket.AF_INET6):
-            fixed = ROUTE.pack(family, 0, 0, 0, 0, 0, 0, 0, 0)
-            whole_table = build_request(RTM_GETROUTE, NLM_F_DUMP, fixed, {RTA_TABLE: u32(table)})
             try:
-                found += netlink.dump_all(whole_table)
+                found += netlink.dump_all(table_request(family, table))
             except NetlinkError as error:
                 if error.errno not in NO_SUCH_TABLE:
                     raise host_error(error, f"read the routing table {table}") from error

@@ -72,9 +72,6 @@ def set_routes(host: Namespace, commands: str, family: int = 4) -> None:
         pytest.param(MULTIPATH, {"eth0", "eth1"}, id="multipath"),
         pytest.param(f"{GROUP}; route add default nhid 3", {"eth0", "eth1"}, id="group"),
         pytest.param(
-            f"route add default {HOP1}; route append default {HOP0}", {"eth0", "eth1"}, id="equal"
-        ),
-        pytest.param(
             f"route add default {HOP1} metric 1; route add default {HOP0} metric 2",
             {"eth1"},
             id="backup",
@@ -93,6 +90,35 @@ def test_all_next_hops_of_equal_cost_are_found(
     set_routes(host, commands, family)
     found = host.run(default_route, family).interfaces
     assert (set(found), found[0]) == (uplinks, host.run(default_interface, family))
+
+
+def test_ipv6_balances_between_separate_routes_of_equal_metric(host: Namespace) -> None:
+    set_routes(host, f"route add default {HOP1}; route append default {HOP0}", 6)
+    assert set(host.run(default_route, 6).interfaces) == {"eth0", "eth1"}
+
+
+@pytest.mark.parametrize(("how", "uplink"), [("append", "eth0"), ("prepend", "eth2")])
+def test_ipv4_takes_the_first_of_equal_routes_while_lookups_alternate(
+    host: Namespace, how: str, uplink: str
+) -> None:
+    host.ip("addr add 10.9.0.11/24 dev eth2")
+    host.ip("route add default via 10.8.0.1")
+    host.ip(f"route {how} default via 10.9.0.1")
+    for gateway in ("10.8.0.1 dev eth0", "10.9.0.1 dev eth2"):
+        host.ip(f"neigh add {gateway} lladdr 02:00:00:00:00:01 nud stale")
+    looked_up = set()
+    for _ in range(2):
+        looked_up |= {host.ip("route get 192.0.2.1") for _ in range(3)}
+        assert host.run(with_interface, config_of({}, MEMBERS)).host.uplinks == (uplink,)
+        assert not remedy_of(host, config_of({"interface": uplink}, {}))
+    assert len(looked_up) == 2
+
+
+@pytest.mark.parametrize("first", [MULTIPATH, f"{GROUP}; route add default nhid 3"])
+def test_ipv4_ignores_a_second_multipath_route(host: Namespace, first: str) -> None:
+    spare = f"route append default nexthop {HOP1} nexthop via fe80::1 dev eth2"
+    set_routes(host, f"{first}; {spare}")
+    assert set(host.run(default_route, 4).interfaces) == {"eth0", "eth1"}
 
 
 def config_of(host: dict[str, Any], gossip: dict[str, Any], **tables: Any) -> Config:
@@ -164,7 +190,7 @@ def test_tunnel_in_the_default_route_is_not_taken(host: Namespace) -> None:
     needs.require("tun")
     host.ip("tuntap add tun0 mode tun")
     host.ip("link set tun0 up")
-    set_routes(host, f"route add default {HOP0}; route append default dev tun0")
+    set_routes(host, f"route add default nexthop {HOP0} weight 256 nexthop dev tun0")
     config = host.run(with_interface, config_of({}, MEMBERS))
     assert config.host.uplinks == ("eth0",)
     assert "tun0 is not an Ethernet interface" in remedy_of(host, config)
