@@ -39,7 +39,7 @@
  * This program shares its maps (lib/maps.h, lib/session_maps.h) with three others:
  *
  *   sessions.bpf.c      sockops: reports the services' sockets as they open and close
- *   udp_egress.bpf.c    tc egress: learns UDP sessions from the services' replies
+ *   egress.bpf.c        tc egress: learns UDP sessions from replies, and lowers the MSS
  *   sent_resets.bpf.c   tracepoints: counts the resets that this host sends
  *
  * The programs send events to the agent through ring buffers, and the agent publishes owners,
@@ -427,8 +427,11 @@ struct {
 SEC(XG_XDP_WITH_KFUNCS)
 int xg_redirect(struct xdp_md *ctx)
 {
-	int verdict = predict_from_router(ctx), action;
+	int verdict, action;
 
+	if (is_reinjected(ctx))
+		return XDP_PASS;
+	verdict = predict_from_router(ctx);
 	verdict = verdict == UNPREDICTED ? handle(ctx) : with_one_tag(ctx, XG_ETH_LEN, verdict);
 	if (verdict == REDIRECTED)
 		return XDP_REDIRECT;
@@ -509,7 +512,7 @@ int xg_ingress(struct __sk_buff *skb)
 
 	if (!frame) {
 		if (take_decapsulation())
-			return bpf_redirect(skb->ifindex, BPF_F_INGRESS);
+			return reinject(skb);
 		if (skb->pkt_type != 0)	/* Nearly all packets are already PACKET_HOST. */
 			restore_host_type(skb);
 		return TC_ACT_UNSPEC;

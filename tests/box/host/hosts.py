@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Sets up the hosts, servers and clients for the tests of what an agent does to its host."""
+
+from __future__ import annotations
+
+import socket
+from typing import Any
+
+from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox.agents import init_settings
+from pyxdp_gossip.popbox.processes import Process, python_command
+from tests.box.sockets import VIPS, inside
+from tests.waiting import WAIT_TIMEOUT_S
+
+
+def shell(box: Box, host: int, script: str) -> str:
+    return box.run_in(box.host_namespace(host), ["sh", "-e", "-s"], script)
+
+
+def settings(*ports: int, protocol: str = "tcp", **dataplane: Any) -> dict[str, Any]:
+    """Returns the file that `init` writes at an MTU of 1500, with these services and keys."""
+    tables: dict[str, Any] = init_settings(lowers_mss=True)
+    tables["dataplane"] |= dataplane
+    tables["service"] = [{"vip": list(VIPS.values()), "port": list(ports), "protocol": protocol}]
+    return tables
+
+
+def serve(box: Box, host: int, port: int, *, in_container: bool = False) -> Process:
+    """Starts an echo server. A container's network namespace has no interface yet."""
+    address = "" if in_container else names.VIP4
+    argv = python_command("tests.box.host.echo_server", str(port), address)
+    server = box.start_on_host(host, "echo", ["unshare", "--net"] * in_container + argv, piped=True)
+    assert server.popen.stdout.readline(), server.log_tail()
+    return server
+
+
+def connect(box: Box, family: int, port: int) -> socket.socket:
+    with inside(box.client_namespace(1)):
+        return socket.create_connection((VIPS[family], port), WAIT_TIMEOUT_S)
+
+
+def segment_bytes(box: Box, family: int, port: int) -> int:
+    """Returns the payload of a new client's full segments."""
+    with connect(box, family, port) as client:
+        return client.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that a packet which a peer returns does not circle between uplinks that are bridges."""
+
+import socket
+
+import pytest
+
+from pyxdp_gossip.popbox import names
+from tests.box.circling import TRIPS_MAX, circling, sent_on
+from tests.box.combinations.links import addresses
+from tests.box.control import request
+from tests.box.host.hosts import connect, serve, settings, shell
+from tests.box.sockets import inside
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+pytestmark = pytest.mark.slow
+
+BRIDGE = """ip -batch - <<END
+address flush dev eth0 scope global
+link add br0 address {mac} mtu 1600 up type bridge mcast_snooping 0
+link set eth0 master br0
+{addresses}END"""
+
+
+def trips_after_the_server_ends(box):
+    """Sends a SYN and a datagram through host 2, and counts how often they are sent on.
+
+    The result is 0 if host 2 has already learned from gossip that host 1 no longer serves them.
+    """
+    server = serve(box, 1, 80)
+    box.set_next_hops([1])
+    with inside(box.client_namespace(1)), socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.settimeout(WAIT_TIMEOUT_S)
+        udp.connect((names.VIP4, 80))
+
+        def is_known():
+            udp.send(b"?")
+            udp.recv(1)
+            status = request(box, 2, "status")
+            return status["members"][0]["sessions"] and status["services"][0].get("takers")
+
+        wait_for(is_known, "the UDP session and a taker", poll_s=0.5)
+        box.set_next_hops([2])
+        before = sent_on(box)
+        server.reap()
+        udp.send(b"?")
+        with pytest.raises(ConnectionRefusedError):
+            connect(box, 4, 80)
+    return sent_on(box) - before
+
+
+@pytest.mark.parametrize("has_bridge", [pytest.param(False, marks=pytest.mark.full), True])
+def test_returned_packets_go_to_the_stack(make_box, has_bridge):
+    box = make_box(hosts=2, proxy="none")
+    for host in box.host_ids if has_bridge else ():
+        mac = names.host_address(host).mac
+        shell(box, host, BRIDGE.format(mac=mac, addresses=addresses(host, "br0")))
+    box.start_agents(settings=settings(80, protocol="tcp, udp", mode="skb"))
+    trips = wait_for(lambda: trips_after_the_server_ends(box), "a returned packet")
+    assert circling(box) == []
+    assert trips <= 2 * TRIPS_MAX
