@@ -16,6 +16,7 @@ from pyxdp_gossip.afxdp import affinity
 from pyxdp_gossip.afxdp.busy_poll import prefer_busy_polling
 from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
 from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.dataplane.loops.closer import Closer
 from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket, LoopUmem, SocketPlan
 
 # The longest wait for a loop's thread to end. A loop normally finishes within half a second
@@ -67,15 +68,17 @@ class _Queue:
         self.failure: Exception | None = None
         self.thread = threading.Thread(target=self._run, name=name, daemon=True)
 
-    def release(self) -> None:
-        """Releases the loop, the socket and the UMEM, if the thread has ended.
+    def release(self, later: contextlib.ExitStack) -> None:
+        """Releases the loop, and leaves the socket and the UMEM to `later`.
 
         If the thread is still running, it uses the memory of all three, so that memory stays
         allocated until the process ends.
         """
         if self.thread.is_alive():
             return
-        with self.umem, self.socket, contextlib.closing(self.loop):
+        later.push(self.umem)
+        later.push(self.socket)
+        with contextlib.closing(self.loop):
             self.loop.frames()  # This raises if the frame counts do not add up, which is a bug.
 
     def _run(self) -> None:
@@ -102,6 +105,7 @@ class XskPlane:
         xsks: the XSKMAP.
         make_loop: creates the loop of a queue. Once the loop exists, the XDP program may redirect
             frames to it.
+        closer: closes the sockets of stopped loops. Wait for it before their queues are reused.
         cpus: the CPUs to which the loops are pinned, round-robin by queue number. If it is empty,
             the loops are not pinned.
         busy_poll: whether the sockets prefer busy polling. `make_loop` must create the loops with
@@ -114,7 +118,7 @@ class XskPlane:
 
     def __init__(
         self, interface: str, queues: int, plan: SocketPlan, xsks: BpfMap, make_loop: MakeLoop,
-        *, cpus: Sequence[int] = (), busy_poll: bool = False,
+        closer: Closer, *, cpus: Sequence[int] = (), busy_poll: bool = False,
     ) -> None:  # fmt: skip
         self.interface = interface
         self.plan = plan
@@ -122,7 +126,7 @@ class XskPlane:
         self._busy_poll = busy_poll
         self._queue_count = min(queues, xsks.max_entries)
         self.pending = list(range(self._queue_count))
-        self._xsks = xsks
+        self._xsks, self._closer = xsks, closer
         self._make_loop = make_loop
         self._queues: list[_Queue] = []
         self._pid = os.getpid()
@@ -195,7 +199,7 @@ class XskPlane:
         self._stop_queues(gone)
 
     def close(self) -> None:
-        """Stops the loops and closes the sockets. It is safe to call more than once.
+        """Stops the loops, and starts to close the sockets. It is safe to call more than once.
 
         The XDP program takes over the forwarding at once. Frames that were already redirected to
         the loops are still sent.
@@ -208,12 +212,15 @@ class XskPlane:
             return  # A forked child has neither the threads nor the rings.
         self._stop_queues(queues)
 
-    @staticmethod
-    def _stop_queues(queues: Sequence[_Queue]) -> None:
+    def _stop_queues(self, queues: Sequence[_Queue]) -> None:
+        if not queues:
+            return
+        sockets = contextlib.ExitStack()
         # The callbacks run in reverse order, and all of them run even if one fails.
         with contextlib.ExitStack() as cleanup:
+            cleanup.callback(self._closer.start, sockets.close)
             for queue in queues:
-                cleanup.callback(queue.release)
+                cleanup.callback(queue.release, sockets)
             for queue in queues:
                 cleanup.callback(queue.thread.join, JOIN_TIMEOUT_S)
             for queue in queues:

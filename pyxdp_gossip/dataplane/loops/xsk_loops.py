@@ -17,6 +17,7 @@ from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
 from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
+from pyxdp_gossip.dataplane.loops.closer import Closer
 from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan
 from pyxdp_gossip.dataplane.loops.plane import NoRedirectError, XskPlane
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
@@ -116,12 +117,13 @@ class XskLoops:
         flood: FloodList,
         attached: str,
         vlan: int | None,
+        closer: Closer,
     ) -> None:
         self._settings = settings
         self._maps = maps
         self._flood = flood
         self._mode = xsk_mode(settings.config.dataplane.mode, attached)
-        self._vlan = vlan
+        self._vlan, self._closer = vlan, closer
         self.plane: XskPlane | None = None
         self._not_opened: NoLoop | None = None
         self._retry_at, self._retry_s = 0.0, RETRY_MIN_S
@@ -168,7 +170,7 @@ class XskLoops:
             config, xsks = self._settings.config.dataplane, self._maps.by_name["xsks"]
             self._retry_at, self._retry_s = 0.0, RETRY_MIN_S
             self.plane = XskPlane(
-                device.name, queues, plan, xsks, self._make_loop,
+                device.name, queues, plan, xsks, self._make_loop, self._closer,
                 cpus=config.cpus, busy_poll=config.busy_poll,
             )  # fmt: skip
 
@@ -180,6 +182,8 @@ class XskLoops:
         """
         plane = self.plane
         if plane is None or not plane.pending or time.monotonic() < self._retry_at:
+            return
+        if not self._closer.wait(STEP_S if is_stepwise else None):
             return
         wait_s, self._wait_s, before = self._wait_s, BUSY_WAIT_S, len(plane.pending)
         try:

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 from pyxdp_gossip.afxdp.guest import SLOT, GuestConnection
 from pyxdp_gossip.dataplane.attachments import Attachments
-from pyxdp_gossip.dataplane.loops.xsk_loops import XskLoops
+from pyxdp_gossip.dataplane.loops.closer import Closer
+from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import next_program
 from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
@@ -35,6 +36,8 @@ class XskControl:
         self._attachments, self._config = attachments, config
         self.loops: XskLoops | None = None
         self._guest: GuestConnection | None = None
+        self._closer = Closer()
+        self._is_granted = False
 
     def close(self) -> None:
         """Stops the loops, and disconnects any program that borrows the queues. Idempotent."""
@@ -68,12 +71,13 @@ class XskControl:
         Raises:
             HostError: The kernel rejected a socket, or a CPU is not available to this process.
         """
-        self.stop()
+        self.stop(waits=False)
         uplink = self._uplinks[0]
         attached, device = self._attachments.for_uplink(uplink), uplink.device
         self.loops = loops = XskLoops(
-            self._settings, self._maps, self._config.flood, attached.mode, uplink.link.vlan
-        )
+            self._settings, self._maps, self._config.flood, attached.mode, uplink.link.vlan,
+            self._closer,
+        )  # fmt: skip
         loops.follow(device, min(device.rx_queues, device.tx_queues))
         loops.open(is_stepwise=is_stepwise)
         if not is_stepwise and (missing := loops.missing) and not missing.is_inherent:
@@ -81,12 +85,18 @@ class XskControl:
             raise HostError(missing.reason)
         self._config.set_forwarding(self.mode)
 
-    def stop(self) -> None:
-        """Stops the AF_XDP loops after they have sent all pending frames. Idempotent."""
+    def stop(self, *, waits: bool = True) -> None:
+        """Stops the AF_XDP loops after they have sent all pending frames. Idempotent.
+
+        Args:
+            waits: Whether to wait until their sockets are closed, which a running agent must not.
+        """
         loops, self.loops = self.loops, None
         if loops:
             loops.close()
             self._config.set_forwarding(self.mode)
+        if waits:
+            self._closer.wait()
 
     def check(self, queues: int | None = None) -> None:
         """Starts the next missing AF_XDP loops. `loops.missing` reports a failure.
@@ -95,6 +105,7 @@ class XskControl:
             queues: The present number of queues, to adapt the loops to it and to the device's other
                 settings first; or None.
         """
+        self._grant_when_free()
         if self.loops is None:
             return
         if queues is not None:
@@ -136,7 +147,12 @@ class XskControl:
                 '"xdp"'
             )
             return False
-        self._guest = guest
-        self.stop()
-        guest.grant(self._maps.by_name[next_program.NAME])
+        self._guest, self._is_granted = guest, False
+        self.stop(waits=False)
+        self._grant_when_free()
         return True
+
+    def _grant_when_free(self) -> None:
+        if self._guest and not self._is_granted and self._closer.wait(STEP_S):
+            self._guest.grant(self._maps.by_name[next_program.NAME])
+            self._is_granted = True

@@ -14,6 +14,7 @@ from pyxdp_gossip._native import XskLoop
 from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.dataplane.loops import xsk_loops
+from pyxdp_gossip.dataplane.loops.closer import Closer
 from pyxdp_gossip.dataplane.loops.loop_socket import FRAMES_PER_QUEUE, SocketPlan
 from pyxdp_gossip.dataplane.loops.plane import XskPlane
 from pyxdp_gossip.errors import HostError
@@ -83,13 +84,14 @@ class Site:
         self.near = make_pair(netns, QUEUES).near
         self._object, self._spare = BpfObject("xsk_all"), BpfObject("xsk_all")
         self.xsks = self._object.maps["xsks"]
+        self.closer = Closer()
         self.calls: list[str] = []
         self.loops: list[FakeLoop] = []
         self.sockets: list[XskSocket] = []
         self.prepare: Callable[[FakeLoop], None] = lambda _: None
 
     def plane(self, queues: int = QUEUES) -> XskPlane:
-        return XskPlane(NEAR, queues, SocketPlan("copy"), self.xsks, self.make_loop)
+        return XskPlane(NEAR, queues, SocketPlan("copy"), self.xsks, self.make_loop, self.closer)
 
     def make_loop(self, number: int, socket: XskSocket, umem: Umem, driver: int) -> FakeLoop:
         assert (socket.queue, umem.frames, driver) == (number, FRAMES_PER_QUEUE, 0)
@@ -104,6 +106,7 @@ class Site:
         return [one.queue for one in self.sockets if is_registered(one, self._spare.maps["xsks"])]
 
     def assert_nothing_is_left(self) -> None:
+        self.closer.wait()
         assert self.registered() == []
         assert [one.name for one in threading.enumerate() if one.name.startswith("xg-")] == []
         with Umem(4) as umem:
@@ -111,6 +114,7 @@ class Site:
                 self.near.run(XskSocket, umem, NEAR, number).close()
 
     def close(self) -> None:
+        self.closer.wait()
         self._object.close()
         self._spare.close()
 
@@ -148,7 +152,9 @@ def test_close_stops_redirects_to_all_queues_before_it_stops_a_loop(site: Site) 
 
 def test_map_with_fewer_slots_than_queues_limits_the_loops(site: Site) -> None:
     small = BpfObject("xsk_all", max_entries={"xsks": 2})
-    plane = XskPlane(NEAR, QUEUES, SocketPlan("copy"), small.maps["xsks"], site.make_loop)
+    plane = XskPlane(
+        NEAR, QUEUES, SocketPlan("copy"), small.maps["xsks"], site.make_loop, site.closer
+    )
     site.near.run(plane.open)
     assert len(site.loops) == 2
     plane.close()
@@ -199,7 +205,7 @@ def test_thread_that_cannot_be_started_leaves_nothing(
     started = threading.Thread.start
 
     def start(thread: threading.Thread) -> None:
-        if thread.name == f"xg-{NEAR}-1":
+        if thread.name in (f"xg-{NEAR}-1", "xg-close"):
             raise RuntimeError("can't start new thread")
         started(thread)
 
