@@ -454,11 +454,11 @@ MODULE_MISSING: Final = _declare(
     WARNING,
     "strays of {services} are not forwarded: the kernel cannot load the modules for a tc filter",
     "run `modprobe -a {modules}`, and restart the agent",
-    "A veth also needs these [modules](install.md#kernel-modules).",
+    "A veth and `mss` also need these [modules](install.md#kernel-modules).",
 )
-MODULE_MISSING_FOR_FLOODS: Final = MODULE_MISSING.variant(
-    "this host does not receive packets that are sent to all hosts, because the kernel cannot "
-    "load the modules for a tc filter"
+MODULE_MISSING_FOR_TCP: Final = MODULE_MISSING.variant(
+    "[dataplane] mss has no effect, and a veth receives no floods, because the kernel cannot load "
+    "the modules for a tc filter"
 )
 NO_DESCRIPTORS: Final = _declare(
     "no_descriptors",

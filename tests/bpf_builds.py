@@ -27,7 +27,7 @@ WEAK_ORDER: Final = "-DXG_WEAK_ORDER"
 # The objects for weakly ordered CPUs are kept below tests/, from where a guest's image takes them.
 WEAK_FOLDER: Final = ROOT / "tests" / "build" / "weak-order"
 # The objects that include csrc/bpf/lib/ordering.h.
-ORDERED: Final = ("redirect", "sessions", "sent_resets", "udp_egress")
+ORDERED: Final = ("redirect", "sessions", "sent_resets", "egress")
 
 
 def compiled(source: Path, folder: Path = c_programs.CACHE / "bpf", *defines: str) -> Path:

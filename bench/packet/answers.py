@@ -61,8 +61,8 @@ def measure(
         service: the address and port of a UDP service whose `sessions` mode is "quic".
         runs: the number of program runs for one sample.
     """
-    assert plane.maps.udp_egress is not None
-    egress = plane.maps.udp_egress.program_fd("xg_answers")
+    assert plane.maps.egress is not None
+    egress = plane.maps.egress.program_fd("xg_answers")
     floor = plane.maps.program_fd("xg_ingress")
     known, new = (client, 30_000), (client, 30_001)
     udp, tcp = socket.IPPROTO_UDP, socket.IPPROTO_TCP

@@ -32,14 +32,6 @@ struct net_device {
 	possible_net_t nd_net;
 } __attribute__((preserve_access_index));
 
-struct sock {
-	struct sock_common __sk_common;
-} __attribute__((preserve_access_index));
-
-struct inet_sock {
-	__u16 inet_sport;
-} __attribute__((preserve_access_index));
-
 struct sk_buff {
 	/* The receiving device. It is NULL once a socket, even a listener, has the segment. */
 	struct net_device *dev;

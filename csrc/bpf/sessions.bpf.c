@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * The sockops program, which notifies the agent when the services' sockets open and close, and
- * clamps the MSS of their listeners.
+ * The sockops program, which notifies the agent when the services' sockets open and close.
  *
  * It runs for the sockets of its cgroup, and ignores those of other network namespaces. The state
  * callback is enabled per socket. So a socket that was accepted before the program was attached
@@ -12,7 +11,6 @@
 #include <bpf/bpf_endian.h>
 
 #include "bpf/lib/maps.h"
-#include "bpf/lib/mss_clamp.h"
 #include "bpf/lib/open_sockets.h"
 #include "bpf/lib/socket_iter.h"
 #include "bpf/lib/session_close.h"
@@ -117,15 +115,13 @@ static __always_inline __u8 close_kind(__u32 old_state)
 		       XG_EVENT_CLOSE_LINGER : XG_EVENT_CLOSE;
 }
 
-/* Returns whether the callback reports a listen, an accepted connection or a close. The kernel
- * calls the program about ten times for each connection, and this check filters out most of those
- * calls. */
+/* Returns whether the callback reports an accepted connection or a close. The kernel calls the
+ * program about ten times for each connection, and this check filters out most of those calls. */
 static __always_inline int is_relevant(struct bpf_sock_ops *skops)
 {
 	if (skops->op == BPF_SOCK_OPS_STATE_CB)
 		return skops->args[1] == BPF_TCP_CLOSE || skops->args[1] == BPF_TCP_TIME_WAIT;
-	return skops->op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB ||
-	       skops->op == BPF_SOCK_OPS_TCP_LISTEN_CB;
+	return skops->op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB;
 }
 
 SEC("sockops")
@@ -142,10 +138,6 @@ int xg_sessions(struct bpf_sock_ops *skops)
 		return 1;
 	if (!local_address(skops, local_be))
 		return 1;
-	if (skops->op == BPF_SOCK_OPS_TCP_LISTEN_CB) {
-		clamp_new_listener(skops, config_, local_be);
-		return 1;
-	}
 	service = service_at(local_be, bpf_htons((__u16)skops->local_port), PROTO_TCP);
 	if (!service)
 		return 1;

@@ -18,7 +18,6 @@ from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.reload import ServiceChanges
 from pyxdp_gossip.agent.sessions.claims import slot_of
 from pyxdp_gossip.bpf.kfuncs import Obstacle
-from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.netlink.conntrack import translated_services, translation_targets
 from pyxdp_gossip.netlink.nat_rules import bridges_translate
@@ -80,7 +79,7 @@ class MissingLookups:
                 others = [one for one in context.slots if one not in held]
                 self._changes.hold(self._translated(others), NO_CONNTRACK)
             self._check_bridges()
-            if self._modules_for_replies():
+            if self._missing_modules():
                 udp = context.services.values()
                 tracked = [one for one in udp if one.sessions in REPLY_TRACKED_SESSIONS]
                 self._changes.hold(tracked, NO_MODULE)
@@ -115,14 +114,10 @@ class MissingLookups:
         found = set(map(slot_of, self._nat_sessions())) if services else ()
         return [one for one in services if one in sampled or slots[one] in found]
 
-    def _modules_for_replies(self) -> str:
-        """Returns the missing modules that the tc program for UDP replies needs, or ""."""
+    def _missing_modules(self) -> str:
+        """Returns the missing modules that the tc programs need before Linux 6.6, or ""."""
         plane = self._context.plane
-        for uplink in plane.uplinks:
-            modules = plane.attachments.for_uplink(uplink).missing_modules
-            if modules and udp_egress.needs_attaching(plane.settings.pins, uplink.device.index):
-                return modules
-        return ""
+        return max(plane.attachments.for_uplink(one).missing_modules for one in plane.uplinks)
 
     def problems(self) -> Faults:
         """Returns the current faults, by problem code."""
@@ -135,11 +130,10 @@ class MissingLookups:
             )
         if services := abbreviate_list(self._held(ON_BRIDGE)):
             found |= problems.CLIENTS_TRANSLATED_ON_BRIDGE.faults(services=services)
-        for uplink in plane.uplinks:
-            if modules := plane.attachments.for_uplink(uplink).missing_modules:
-                services = abbreviate_list(self._held(NO_MODULE))
-                kind = problems.MODULE_MISSING if services else problems.MODULE_MISSING_FOR_FLOODS
-                found |= kind.faults(services=services, modules=modules)
+        if modules := self._missing_modules():
+            services = abbreviate_list(self._held(NO_MODULE))
+            kind = problems.MODULE_MISSING if services else problems.MODULE_MISSING_FOR_TCP
+            found |= kind.faults(services=services, modules=modules)
         return found
 
     def _held(self, code: str) -> list[Service]:

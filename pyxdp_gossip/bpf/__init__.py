@@ -9,8 +9,7 @@ The entry point is `libbpf.BpfObject`. The compiled programs (`*.bpf.o`) are in 
 * `privileges.py` reads the calling thread's capabilities.
 * `kfuncs.py` finds the kfuncs that the XDP program calls.
 * `dispatcher.py` attaches an XDP program through libxdp's dispatcher.
-* `tcx.py` attaches a program to an interface's tcx egress chain.
-* `iterator.py` runs a BPF iterator and reads its output.
+* `tcx.py` attaches a program to an interface's tcx chain.
 * `kernel_release.py` parses kernel releases.
 * `mounts.py` finds the cgroup v2 tree and mounts the BPF file system.
 """

@@ -7,6 +7,7 @@ import errno
 import mmap
 import os
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -377,6 +378,16 @@ class BpfObject:
             lib.bpf_object__close(handle)
 
 
+@contextmanager
+def opened_map(pin: Path) -> Iterator[BpfMap]:
+    """Opens a map with `BpfMap.pinned`, and closes it afterwards."""
+    found = BpfMap.pinned(pin)
+    try:
+        yield found
+    finally:
+        os.close(found.fd)
+
+
 class PinnedLink:
     """A BPF link whose pin keeps the program attached after the process exits.
 
@@ -405,7 +416,7 @@ class PinnedLink:
             pin: A path in an existing folder of a BPF file system. With None, the link is not
                 pinned, and the program is detached when the process exits.
             target: An interface index or a cgroup descriptor.
-            attach_type: BPF_XDP, BPF_TCX_EGRESS or BPF_CGROUP_SOCK_OPS.
+            attach_type: BPF_XDP, BPF_TCX_* or BPF_CGROUP_SOCK_OPS.
             flags: XDP_FLAGS_* for XDP, the position in the chain for tcx, or 0 for a cgroup.
             what: The description of the operation, for error messages.
             hints: Maps an errno to a hint for the operator.

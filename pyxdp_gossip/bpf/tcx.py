@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Attaches a program at the head of an interface's tcx egress chain (Linux 6.6).
+"""Attaches a program at the head of an interface's tcx chain (Linux 6.6).
 
 tcx programs run before all tc filters, and the first verdict other than "next" ends the chain. The
 constants are copied from linux/bpf.h, because the headers of older systems lack them.
@@ -16,25 +16,25 @@ from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 
 LINK_TYPE: Final = 11  # BPF_LINK_TYPE_TCX
-EGRESS: Final = 47  # BPF_TCX_EGRESS
+ATTACH_TYPES: Final = {"ingress": 46, "egress": 47}  # BPF_TCX_INGRESS and BPF_TCX_EGRESS
 AT_HEAD: Final = 1 << 3  # BPF_F_BEFORE without a reference program selects the chain's head.
 PROGRAMS_MAX: Final = 64  # BPF_MPROG_MAX
 
 
-def egress_programs(index: int) -> list[int] | None:
-    """Returns the ids of an interface's tcx egress programs, in the order in which they run.
+def programs(index: int, direction: str) -> list[int] | None:
+    """Returns the ids of an interface's tcx programs, in the order in which they run.
 
     Returns None if the kernel has no tcx.
     """
     ids, count = ffi.new("uint32_t[]", PROGRAMS_MAX), ffi.new("uint32_t *", PROGRAMS_MAX)
-    rc = lib.bpf_prog_query(index, EGRESS, 0, ffi.NULL, ids, count)
+    rc = lib.bpf_prog_query(index, ATTACH_TYPES[direction], 0, ffi.NULL, ids, count)
     if rc == -errno.EINVAL:
         return None
     checked(f"cannot list the tcx programs of interface {index}", rc)
     return list(ids[0 : count[0]])
 
 
-def attach_first(pin: Path, program_fd: int, index: int) -> PinnedLink:
-    """Attaches a program at the head of the chain. The pinned link outlives this process."""
+def attach_first(pin: Path | None, program_fd: int, index: int, direction: str) -> PinnedLink:
+    """Attaches a program at the head of the chain. A pinned link outlives this process."""
     what = f"cannot attach a tcx program to interface {index}"
-    return PinnedLink.create(pin, program_fd, index, EGRESS, AT_HEAD, what)
+    return PinnedLink.create(pin, program_fd, index, ATTACH_TYPES[direction], AT_HEAD, what)

@@ -7,7 +7,7 @@ import contextlib
 import sys
 from array import array
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -17,12 +17,11 @@ from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.dataplane import detach
 from pyxdp_gossip.dataplane.drivers.quirks import removes_tags
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
-from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, udp_egress
+from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, tc
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
 from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
-from pyxdp_gossip.dataplane.programs.mss_clamp import clamp_listeners
-from pyxdp_gossip.dataplane.settings import FILTER_NAME, DataplaneSettings
+from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.dataplane.xdp_program import XdpProgram
 from pyxdp_gossip.errors import HostError
@@ -40,6 +39,7 @@ class Attached:
     Attributes:
         mode: The XDP attach mode, "native" or "skb". It is "" until the program is attached.
         refused_native: The reason why the program fell back from native to generic mode, or "".
+        tc_links: The tc programs that are wanted, each with its link, or with None without tcx.
         flood_group: The interface's membership, or None if there is no flood group.
         replaced_pins: If this process replaced the program of an agent with a different [host] id,
             that agent's pin folder. Otherwise None.
@@ -49,11 +49,16 @@ class Attached:
     xdp: XdpAttachment | None = None
     mode: str = ""
     refused_native: str = ""
-    has_filter: bool = False
+    tc_links: dict[tc.Hook, PinnedLink | None] = field(default_factory=dict)
     is_bridge: bool = False
     flood_group: FloodGroup | None = None
     replaced_pins: Path | None = None
     missing_modules: str = ""
+
+    @property
+    def links(self) -> list[XdpAttachment | PinnedLink]:
+        """The open links of the XDP and tc programs."""
+        return [one for one in (self.xdp, *self.tc_links.values()) if one]
 
     @property
     def is_dispatched(self) -> bool:
@@ -83,6 +88,10 @@ class Attachments:
         """Returns the attachments on an uplink. The caller must not modify the result."""
         return self._attached.get(uplink.device.index, Attached())
 
+    def _links(self) -> list[XdpAttachment | PinnedLink]:
+        links = [link for attached in self._attached.values() for link in attached.links]
+        return [self._sockops, *links] if self._sockops else links
+
     # ---- Attaching ----
 
     def attach_sessions(self) -> None:
@@ -92,7 +101,6 @@ class Attachments:
         cgroup = plane.cgroup or mounts.cgroup2_mount()
         old = PinnedLink.find(pin)
         self._sockops = libbpf.attach_sockops(pin, fd, cgroup)
-        clamp_listeners(self._maps.sessions, plane.mss)
         # The new program gets its own link, because it may be on a different cgroup than the old
         # program. The old program is detached last, so that no socket event is missed in between.
         if old:
@@ -118,12 +126,11 @@ class Attachments:
             attached.flood_group.join()
         attached.missing_modules, attached.is_bridge = "", device.kind == "bridge"
         try:
-            self._update_udp_egress(device.index)
+            self._attach_tc(device.index, tc.EGRESS)
             # A veth classifies a flood as not addressed to this host before XDP rewrites the frame,
             # and TCP would drop such a packet. The tc filter resets the packet type to PACKET_HOST.
             if group and device.kind == "veth":
-                self._attach_filter(device.index)
-                attached.has_filter = True
+                self._attach_tc(device.index, tc.INGRESS)
         except NoModuleError as error:
             attached.missing_modules = error.modules
         self._set_vlan(uplink, libbpf.attached_mode(device.index) or "native")
@@ -152,8 +159,7 @@ class Attachments:
         if attached.mode == "skb":
             # Most devices merge nothing, and need no filter. The others then report `merged_lost`.
             with contextlib.suppress(HostError):
-                self._attach_filter(index)
-                attached.has_filter = True
+                self._attach_tc(index, tc.INGRESS)
         devices = self._maps.by_name["generic_devices"]
         generic = [key for key, one in self._attached.items() if one.mode == "skb"]
         bridges = [key for key in generic if self._attached[key].is_bridge]
@@ -161,12 +167,18 @@ class Attachments:
         size = devices.value_size // 2
         devices.update(bytes(4), b"".join(one.ljust(size, b"\0") for one in lists))
 
-    def _update_udp_egress(self, index: int) -> None:
-        """Attaches the UDP egress program if a service needs it, and otherwise detaches it."""
-        if self._maps.udp_egress:
-            udp_egress.attach(self._pins, index, self._maps.udp_egress.program_fd("xg_answers"))
+    def _attach_tc(self, index: int, hook: tc.Hook) -> None:
+        """Attaches a tc program. If no setting needs the egress program, detaches it instead."""
+        maps, links = self._maps, self._attached[index].tc_links
+        old = links.get(hook)
+        if hook is tc.INGRESS:
+            links[hook] = hook.attach(self._pins, index, maps.program_fd("xg_ingress"))
+        elif maps.egress:
+            links[hook] = hook.attach(self._pins, index, maps.egress.program_fd("xg_answers"))
         else:
-            udp_egress.detach(self._pins, index)
+            hook.detach(self._pins, index)
+        if old:
+            old.close()
 
     def _set_vlan(self, uplink: Uplink, mode: str) -> None:
         """Sets how the XDP program tags what it sends, if a received frame has no VLAN tag."""
@@ -188,6 +200,8 @@ class Attachments:
                 link.close()
             else:
                 _clear(self._pins, link, self._config.gossip.flood_group)
+        for index in tc.pinned_interfaces(self._pins) - wanted:  # These have been deleted.
+            tc.detach(self._pins, index)
 
     def renew_program(self, uplink: Uplink) -> None:
         """Replaces the entry program, so that the driver installs the new one on all queues.
@@ -222,7 +236,7 @@ class Attachments:
             HostError: The kernel rejected a program or pin, or the cgroup does not exist yet.
         """
         found = []
-        links = [self._sockops, *(attached.xdp for attached in self._attached.values())]
+        links = self._links()
         arrays = [one.array for one in links if isinstance(one, EntryLink)]
         pinned = [(one, one.pin) for one in (*arrays, *links) if one and one.pin]
         missing = [(one, pin) for one, pin in pinned if not pin.exists()]
@@ -232,22 +246,16 @@ class Attachments:
             found.append("the pins of the BPF programs")
             self._count_resets()  # Removing the pins also detached the tracepoint programs.
         for index, attached in self._attached.items():
-            if attached.missing_modules or not netlink.link_exists(index):
-                continue
-            if attached.has_filter and not netlink.has_filter(index, FILTER_NAME):
-                self._attach_filter(index)
-                found.append("the tc filter")
-            if self._maps.udp_egress and udp_egress.needs_attaching(self._pins, index):
-                self._update_udp_egress(index)
-                found.append("the tc filter for UDP replies")
+            for hook in attached.tc_links if netlink.link_exists(index) else ():
+                position = hook.position(self._pins, index)
+                if position != 0 and not hook.is_blocked(index):
+                    self._attach_tc(index, hook)
+                    found += [hook.description] if position is None else []
         if (lost := self._sockops) and not lost.is_attached:
             self.attach_sessions()
             lost.close()
             found.append("the sockops program")
         return found
-
-    def _attach_filter(self, index: int) -> None:
-        netlink.attach_filter(index, self._maps.redirect.program_fd("xg_ingress"), FILTER_NAME)
 
     # ---- Programs of the previous agent ----
 
@@ -268,7 +276,6 @@ class Attachments:
         ):
             self._attached[device.index] = Attached(
                 xdp=link,
-                has_filter=device.kind == "veth" or libbpf.attached_mode(device.index) == "skb",
                 flood_group=FloodGroup(uplink.link.index, group) if group else None,
             )
 
@@ -284,12 +291,12 @@ class Attachments:
 
         The sockops program stays attached.
         """
-        lost = self._attached.pop(uplink.device.index, None)
-        udp_egress.detach(self._pins, uplink.device.index)
-        if lost and lost.flood_group:
+        lost = self._attached.pop(uplink.device.index, Attached())
+        tc.detach(self._pins, uplink.device.index)
+        if lost.flood_group:
             lost.flood_group.close()
-        if lost and lost.xdp:
-            lost.xdp.remove()
+        for held in lost.links:
+            held.remove()
         for link in link_pins.links(self._pins):
             if link.ifindex in (0, uplink.device.index):
                 link.remove()
@@ -313,25 +320,21 @@ class Attachments:
 
     def _detach_device(self, index: int, attached: Attached) -> None:
         try:
-            if attached.xdp:
-                attached.xdp.remove()
+            for link in attached.links:
+                link.remove()
         finally:
-            if attached.has_filter:
-                netlink.detach_filter(index, FILTER_NAME)
-            udp_egress.detach(self._pins, index)
+            tc.detach(self._pins, index)
             if attached.flood_group:
                 attached.flood_group.leave()
 
     def abandon(self) -> None:
         """Closes the links' descriptors. The programs stay attached after exit. Idempotent."""
-        by_index, self._attached = self._attached, {}
-        for link in (self._sockops, *(attached.xdp for attached in by_index.values())):
-            if link:
-                link.close()
-        for attached in by_index.values():
+        for link in self._links():
+            link.close()
+        for attached in self._attached.values():
             if attached.flood_group:
                 attached.flood_group.close()
-        self._sockops = None
+        self._sockops, self._attached = None, {}
 
 
 def _clear(pins: Path, link: XdpAttachment, group: Address | None) -> None:
@@ -339,7 +342,6 @@ def _clear(pins: Path, link: XdpAttachment, group: Address | None) -> None:
     index = link.ifindex
     link.remove()
     if index:
-        netlink.detach_filter(index, FILTER_NAME)
-        udp_egress.detach(pins, index)
+        tc.detach(pins, index)
         if group:
             netlink.leave_group_address(index, group)

@@ -12,6 +12,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip._native import release_dead_queues
 from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.dataplane.attachments import Attachments
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.adoption import open_maps
 from pyxdp_gossip.dataplane.maps.pins import MapPins, remove_folder, stamp_of, with_grown_tables
 from pyxdp_gossip.dataplane.maps.services import (
@@ -20,7 +21,7 @@ from pyxdp_gossip.dataplane.maps.services import (
     read_services,
     write_services,
 )
-from pyxdp_gossip.dataplane.programs import link_pins, next_program, udp_egress
+from pyxdp_gossip.dataplane.programs import link_pins, next_program
 from pyxdp_gossip.dataplane.runtime.peers import Peers
 from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.runtime.queries import Queries
@@ -93,7 +94,7 @@ class Dataplane:
             if self.adopted:
                 self._adopt_slots()
                 # A UDP map whose size has changed was recreated, and so needs a new pin.
-                self._pins.pin(udp_egress.NAMES, self.maps.by_name)
+                self._pins.pin(udp_maps.NAMES, self.maps.by_name)
             else:
                 write_services(self.maps.services, settings.by_slot)
                 self._pins.replace_all(self.maps.by_name)
@@ -242,7 +243,7 @@ class Dataplane:
 
         This includes the link of a previous agent's program. The sockops program stays attached.
         """
-        self.xsk.stop()
+        self.xsk.stop(waits=False)
         self.attachments.release_interface(uplink)
 
     # ---- Services and tables ----
@@ -258,7 +259,7 @@ class Dataplane:
         before = self.settings.services
         slots = assign_slots(services, before, self._last_slot)
         settings = replace(self.settings, services=slots)
-        if udp_egress.is_needed(settings) and not self.maps.udp_egress:
+        if udp_maps.is_needed(settings) and not self.maps.tracks_udp:
             self._enable_udp(settings)
         added = [slot for service, slot in slots.items() if service not in before]
         self._last_slot = added[-1] if added else self._last_slot
@@ -303,7 +304,7 @@ class Dataplane:
         while not self.continue_growth():
             pass  # The programs that a growth has loaded use the present UDP maps.
         self.maps.enable_udp(settings)
-        self._pins.pin(udp_egress.NAMES, self.maps.by_name)
+        self._pins.pin(udp_maps.NAMES, self.maps.by_name)
         for uplink in self.uplinks:
             if self.attachments.for_uplink(uplink).xdp:
                 self.attachments.attach_packets(uplink)

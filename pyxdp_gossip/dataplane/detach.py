@@ -12,8 +12,7 @@ from pyxdp_gossip.bpf.libbpf import AdoptionError, PinnedLink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.identity import with_interface
 from pyxdp_gossip.dataplane.maps.pins import FolderLock, pinned_map, read_stamp, remove_maps
-from pyxdp_gossip.dataplane.programs import link_pins, next_program, repin, sent_resets, udp_egress
-from pyxdp_gossip.dataplane.settings import FILTER_NAME
+from pyxdp_gossip.dataplane.programs import link_pins, next_program, repin, sent_resets, tc
 from pyxdp_gossip.errors import HostError, RunningError
 
 
@@ -54,10 +53,7 @@ def detach_all(config: Config) -> list[str]:
             found.append(f"the stale programs of {other.name}")
     group = config.gossip.flood_group
     for index in indexes:
-        if netlink.detach_filter(index, FILTER_NAME):
-            found.append("the tc filter")
-        if udp_egress.detach(pins, index):
-            found.append("the tc filter for UDP replies")
+        found += tc.detach(pins, index)
         if group and netlink.has_joined(index, group):
             netlink.leave_group_address(index, group)
             found.append(f"the group {group}")
@@ -73,10 +69,8 @@ def _remove_other_pins(pins: Path) -> list[str]:
         sockops.remove()
     sent_resets.detach(pins)
     found = ["the sockops program"] if sockops else []
-    if indexes := udp_egress.pinned_interfaces(pins):
-        found.append("the tc filter for UDP replies")
-    for index in indexes:
-        udp_egress.detach(pins, index)
+    for index in tc.pinned_interfaces(pins):
+        found += tc.detach(pins, index)
     next_program.unpin_array(pins)
     remove_maps(pins)
     return found

@@ -25,16 +25,16 @@ from pyxdp_gossip._native import (
 )
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
-from pyxdp_gossip.dataplane.maps.receiver import receiver_of
-from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.event_records import ResetCause
 from pyxdp_gossip.forward.explanation import Action, Explanation, Step, explain
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services
 from pyxdp_gossip.forward.live_steps import live_step
 from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
+from pyxdp_gossip.forward.tunnel_receiver import TunnelReceiver
 from pyxdp_gossip.session import KernelView
 
 VIEWS: Final = {  # Maps the XDP action that xg_query returns to its meaning.
@@ -49,6 +49,19 @@ ORDINARY_MISS_RULES: Final = ("policy_lapsed", "lost_needs_query")
 FINAL_RULES: Final = {"lost_rst": "miss_waits", "lost_expired": "passed_lost"}
 
 
+def receiver_of(config: ConfigStruct, peers: BpfMap) -> TunnelReceiver:
+    """Builds a `TunnelReceiver` from the programs' configuration and the current map of peers."""
+    found = ((key, peers.lookup(key)) for key in peers.each_key())
+    return TunnelReceiver(
+        address=config.address_be,
+        flood_group=config.flood_group_be,
+        port=int.from_bytes(config.tunnel_port_be),
+        encapsulation=config.encapsulation,
+        mac=config.mac,
+        senders=b"".join(key + value for key, value in found if value),
+    )
+
+
 def live_forwarder(
     maps: HostMaps, settings: DataplaneSettings, flood: FloodList, *, can_fragment: bool
 ) -> Forwarder:
@@ -60,7 +73,7 @@ def live_forwarder(
     services = dict(settings.by_slot)
     for slot, service in services.items():
         if service.sessions in ("auto", "quic"):
-            is_quic = udp_egress.speaks_quic(maps.by_name, slot)
+            is_quic = udp_maps.speaks_quic(maps.by_name, slot)
             services[slot] = replace(service, sessions="quic" if is_quic else "datagrams")
     return Forwarder(
         settings.config.host.id,

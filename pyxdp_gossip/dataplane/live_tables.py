@@ -27,14 +27,13 @@ from pyxdp_gossip._native import (
     queue_progress,
 )
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, BpfObject
-from pyxdp_gossip.dataplane.live_explain import explain_live
+from pyxdp_gossip.dataplane.live_explain import explain_live, receiver_of
 from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes, read_outcomes
 from pyxdp_gossip.dataplane.maps.pins import CACHES, MapPins, check_stamp, pinned_map, read_stamp
-from pyxdp_gossip.dataplane.maps.receiver import receiver_of
 from pyxdp_gossip.dataplane.maps.services import read_services
+from pyxdp_gossip.dataplane.maps.udp_maps import resolve_auto
 from pyxdp_gossip.dataplane.programs import link_pins
-from pyxdp_gossip.dataplane.programs.udp_egress import resolve_auto
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.forwarder import Forwarder, pack_services, unpack_layouts, unpack_services

@@ -23,7 +23,6 @@ SESSIONS_PER_BUCKET: Final = 3.2  # A table is sized for a load of four fifths.
 # The most events that one read takes from a ring. The limit bounds the duration of one iteration of
 # the agent's loop.
 EVENTS_PER_READ: Final = 4096
-FILTER_NAME: Final = "pyxdp_gossip"
 FLOOD_BURST_S: Final = 0.05
 IPV4_TCP_HEADERS: Final = 20 + 20
 IPV6_TCP_HEADERS: Final = 40 + 20

@@ -55,13 +55,6 @@ from pyxdp_gossip.netlink.routes import (
     resolve,
 )
 from pyxdp_gossip.netlink.sock_diag import netns_cookie
-from pyxdp_gossip.netlink.tc_filter import (
-    attach_filter,
-    detach_filter,
-    earlier_egress_filters,
-    has_filter,
-    has_ingress_qdisc,
-)
 
 __all__ = [
     "ConntrackListener",
@@ -70,17 +63,12 @@ __all__ = [
     "NetlinkMonitor",
     "NextHop",
     "addresses_of",
-    "attach_filter",
     "current_mtu",
-    "detach_filter",
     "device_of",
     "duplicates",
-    "earlier_egress_filters",
     "first_address",
     "gateway_ifindex",
     "has_dnat_rules",
-    "has_filter",
-    "has_ingress_qdisc",
     "has_joined",
     "has_rx_vlan_offload",
     "has_tx_checksum_offload",

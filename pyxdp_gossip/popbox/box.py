@@ -5,17 +5,15 @@ Usage: `with Box(hosts=4, clients=1, proxy="nginx") as box: box.set_next_hops([1
 """
 
 import os
-import resource
 import shutil
 import signal
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self
 
+from pyxdp_gossip.bpf.privileges import raise_file_limit
 from pyxdp_gossip.popbox import cgroups, commands, leftovers, names, network, proxy, routes
 from pyxdp_gossip.popbox.agents import Agent, Settings, write_key_file
 from pyxdp_gossip.popbox.commands import script_in
@@ -93,10 +91,7 @@ class Box:
     def __enter__(self) -> Self:
         begin = time.monotonic()
         self._require()
-        # The clients inherit the limit of open files, which is 1,024 in a login shell.
-        hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        with suppress(OSError, ValueError):  # fs.nr_open may be below the hard limit.
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+        raise_file_limit()  # The clients inherit the limit, which is 1,024 in a login shell.
         self._lock = leftovers.claim(self._pid)
         try:
             self._build()
@@ -106,12 +101,7 @@ class Box:
         self.setup_s = time.monotonic() - begin
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc: object) -> None:
         self.close()
 
     def close(self) -> None:

@@ -15,7 +15,6 @@ PACKAGES = {
     "tc": "iproute2",
     "nsenter": "util-linux",
     "ethtool": "ethtool",
-    "bpftool": "bpftool",
     "nginx": "nginx-light",
     "haproxy": "haproxy",
     "bird": "bird2",

@@ -2,14 +2,13 @@
 """Loads the BPF programs for the router's ports, and reads their counts of the hosts' replies."""
 
 import ipaddress
-import os
 import struct
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Iterable
+from contextlib import closing
 from dataclasses import dataclass, fields
 from pathlib import Path
 
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, pin_object, possible_cpus
+from pyxdp_gossip.bpf.libbpf import BpfObject, opened_map, pin_object, possible_cpus
 from pyxdp_gossip.bpf.mounts import ensure_bpffs
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.network import batch
@@ -73,20 +72,12 @@ class Observer:
 
     def host_lives(self, mac: str) -> None:
         """Reverts `host_died`. Call this only after all of the dead host's sessions have ended."""
-        with self._map("dead") as dead:
+        with opened_map(self._folder / "dead") as dead:
             dead.delete(_mac_key(mac))
 
     def _add(self, map_name: str, key: bytes) -> None:
-        with self._map(map_name) as found:
+        with opened_map(self._folder / map_name) as found:
             found.update(key, struct.pack("I", 1))
-
-    @contextmanager
-    def _map(self, name: str) -> Iterator[BpfMap]:
-        found = BpfMap.pinned(self._folder / name)
-        try:
-            yield found
-        finally:
-            os.close(found.fd)
 
     def attach_to_hosts(self, hosts: Iterable[int]) -> str:
         """Returns a shell command that attaches the XDP program to these hosts' bridge ports."""
@@ -107,7 +98,7 @@ class Observer:
 
     def read(self) -> Observed:
         """Returns the counters, summed over all CPUs."""
-        with self._map("counters") as counters:
+        with opened_map(self._folder / "counters") as counters:
             values = counters.lookup(bytes(4), counters.value_size * possible_cpus()) or b""
         per_cpu = struct.iter_unpack(f"{len(fields(Observed))}Q", values)
         return Observed(*map(sum, zip(*per_cpu, strict=True)))

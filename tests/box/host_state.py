@@ -8,6 +8,8 @@ from typing import Any
 
 from pyxdp_gossip.popbox import Box
 from tests.box.control import request
+from tests.box.sockets import inside
+from tests.kernel.tc_programs import tc_programs
 from tests.released import build
 
 
@@ -18,9 +20,9 @@ def problems(box: Box, host: int) -> dict[str, Any]:
 
 
 def has_assess_filter(box: Box, host: int, direction: str = "egress") -> bool:
-    command = ["tc", "filter", "show", "dev", "eth0", direction]
-    shown = box.run_in(box.host_namespace(host), command)
-    return "xg_resets" in shown or "xg_quic_clients" in shown
+    """Returns whether a host without an agent has a tc program."""
+    with inside(box.host_namespace(host)):
+        return tc_programs("eth0", direction) > 0
 
 
 def runs_release(box: Box, host: int, release: str = build.FIRST) -> bool:

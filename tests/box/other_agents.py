@@ -11,26 +11,27 @@ from pyxdp_gossip.popbox.processes import python_command
 from tests.released import build
 
 # A table without a configured size starts with a million sessions, which a test cannot open.
-GROWING_AGENT = """
-import runpy
-from pyxdp_gossip.config.config import TableConfig
-TableConfig.grows = lambda table, family: True
-runpy.run_module("pyxdp_gossip", run_name="__main__")
-"""
+GROWS = "from pyxdp_gossip.config import config; config.TableConfig.grows = lambda *_: True\n"
+WITHOUT_TCX = "from pyxdp_gossip.bpf import tcx; tcx.programs = lambda *_: None\n"
+MAIN = "import runpy; runpy.run_module('pyxdp_gossip', run_name='__main__')"
 
 
 @contextmanager
-def other_agents(release: str | None = None, *, grow: bool = False) -> Iterator[None]:
+def other_agents(
+    release: str | None = None, *, grow: bool = False, has_tcx: bool = True
+) -> Iterator[None]:
     """Changes the agents that start inside this context.
 
     Args:
         release: The commit of the released version that they run.
         grow: Whether their tables grow from the configured sizes.
+        has_tcx: False makes them attach tc filters, as before Linux 6.6.
     """
+    prelude = GROWS * grow + WITHOUT_TCX * (not has_tcx)
     prefix = ["env", "-C", str(build.released(release))] if release else []
 
     def command(module: str, *words: str) -> list[str]:
-        python = [sys.executable, "-c", GROWING_AGENT] if grow else python_command(module)
+        python = [sys.executable, "-c", prelude + MAIN] if prelude else python_command(module)
         return [*prefix, *python, *words]
 
     with mock.patch.object(agents, "python_command", command):

@@ -9,17 +9,18 @@ import shutil
 import signal
 import struct
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.bpf import mounts, tcx
 from pyxdp_gossip.bpf.libbpf import XDP_ACTIONS, ProgramRun
 from pyxdp_gossip.popbox.agents import to_toml
 from tests.kernel.called_program import called_program, link_ids
 from tests.kernel.commands import start_command
 from tests.kernel.namespaces import Namespace, command
+from tests.kernel.tc_programs import tc_programs
 from tests.waiting import WAIT_TIMEOUT_S as WAIT_TIMEOUT_S
 from tests.waiting import wait_for as wait_for
 
@@ -114,6 +115,11 @@ class AgentHost:
             return self.ready.read_text() == f"{process.pid}\n"
         return False
 
+    def stays_ready_until(self, is_done: Callable[[], bool]) -> None:
+        """Waits for a condition, and asserts that the ready file exists meanwhile."""
+        wait_for(lambda: not self.ready.exists() or is_done(), "the end of the change")
+        assert self.ready.exists()
+
     def refusal(self, **how: Any) -> str:
         """Starts an agent that must exit with status 2, and returns its error message."""
         return self.exit_message(self.start(**how))
@@ -178,7 +184,8 @@ class AgentHost:
         for device in devices:
             if self.xdp_program(device) is not None:
                 found.append(f"XDP program on {device}")
-            if "clsact" in self.namespace.exec(f"tc qdisc show dev {device}"):
+            programs = (self.namespace.run(tc_programs, device, way) for way in tcx.ATTACH_TYPES)
+            if any(programs) or "clsact" in self.namespace.exec(f"tc qdisc show dev {device}"):
                 found.append(f"filter on {device}")
         if "autojoin" in self.namespace.ip("addr show"):
             found.append("flood group")

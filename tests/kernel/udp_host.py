@@ -14,7 +14,7 @@ from scapy.layers.inet import UDP
 from scapy.packet import Raw
 
 from pyxdp_gossip.bpf.libbpf import run_program
-from pyxdp_gossip.dataplane.programs import udp_egress
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.session import Service, Sessions
 from tests.golden.packets import ethernet, ip
 from tests.golden.quic import HANDSHAKE, INITIAL, V1, long
@@ -50,11 +50,11 @@ class Answering(HostUnderTest):
 
     def answer(self, payload: bytes, port: int, family: int = 4, client: Any = None) -> None:
         """Runs a reply from the server to a client through the egress program."""
-        assert self.plane.maps.udp_egress is not None
+        assert self.plane.maps.egress is not None
         header = ip(family)
         header.src, header.dst = str(VIPS[family]), str(client or CLIENTS[family])
         frame = bytes(ethernet() / header / UDP(sport=PORT, dport=port) / Raw(payload))
-        self.namespace.run(run_program, self.plane.maps.udp_egress.program_fd("xg_answers"), frame)
+        self.namespace.run(run_program, self.plane.maps.egress.program_fd("xg_answers"), frame)
 
     def count(self, name: str) -> int:
         """Returns the number of entries in a map."""
@@ -66,7 +66,7 @@ class Answering(HostUnderTest):
 
     def reset(self, id_len: int = len(SERVER_ID)) -> None:
         """Clears all clients, and sets the server's connection id length (0 if not learned)."""
-        for name in (*udp_egress.NAMES, "lost_clients", "draining_hosts", "previous_owners"):
+        for name in (*udp_maps.NAMES, "lost_clients", "draining_hosts", "previous_owners"):
             self._empty(name)
         services = self.plane.maps.by_name["udp_services"]
         for slot in self.plane.settings.by_slot:

@@ -9,42 +9,13 @@
 #ifndef XG_BPF_ACCEPT_QUEUE_H
 #define XG_BPF_ACCEPT_QUEUE_H
 
+#include "bpf/lib/kernel_types.h"
 #include "bpf/lib/maps.h"
 
 /* A proxy under a CPU quota or in a garbage collection pauses for much less than this. */
 #define STUCK_AFTER_MS 2000
 /* Two listeners that share an entry overwrite each other's head, and then seem to be working. */
 #define WATCHED_LISTENERS 4096
-
-/* These types declare only the fields that are read through CO-RE. The kernel's have many more. */
-struct inode {
-	unsigned long i_ino;
-} __attribute__((preserve_access_index));
-
-struct file {
-	struct inode *f_inode;
-} __attribute__((preserve_access_index));
-
-struct socket {
-	struct file *file;
-} __attribute__((preserve_access_index));
-
-struct sock {
-	struct socket *sk_socket;
-	__u32 sk_txhash;
-} __attribute__((preserve_access_index));
-
-struct request_sock {
-	struct sock *sk;
-} __attribute__((preserve_access_index));
-
-struct request_sock_queue {
-	struct request_sock *rskq_accept_head;
-} __attribute__((preserve_access_index));
-
-struct inet_connection_sock {
-	struct request_sock_queue icsk_accept_queue;
-} __attribute__((preserve_access_index));
 
 /* Each entry has the connection at the head in its upper half, and the time in ms at which it was
  * first seen there in its lower half. One store writes both. The index is the listener's inode

@@ -15,7 +15,6 @@
 #define AF_INET6_ 10
 #define PROTO_TCP 6
 #define SOL_TCP_ 6
-#define STATE_LISTEN 10
 
 struct net {
 	__u64 net_cookie;
@@ -42,6 +41,56 @@ struct sock_common {
 	possible_net_t skc_net;
 	struct in6_addr skc_v6_daddr;
 	struct in6_addr skc_v6_rcv_saddr;
+	__u32 skc_tw_rcv_nxt, skc_tw_snd_nxt;
+} __attribute__((preserve_access_index));
+
+struct inode {
+	unsigned long i_ino;
+} __attribute__((preserve_access_index));
+
+struct file {
+	struct inode *f_inode;
+} __attribute__((preserve_access_index));
+
+struct socket {
+	struct file *file;
+} __attribute__((preserve_access_index));
+
+struct sock {
+	struct sock_common __sk_common;
+	struct socket *sk_socket;
+	__u32 sk_txhash;
+	int sk_err;
+	__u8 sk_shutdown;
+} __attribute__((preserve_access_index));
+
+struct inet_sock {
+	struct sock sk;
+	__u16 inet_sport;
+} __attribute__((preserve_access_index));
+
+struct request_sock {
+	struct sock *sk;
+} __attribute__((preserve_access_index));
+
+struct request_sock_queue {
+	struct request_sock *rskq_accept_head;
+} __attribute__((preserve_access_index));
+
+struct inet_connection_sock {
+	struct inet_sock icsk_inet;
+	struct request_sock_queue icsk_accept_queue;
+} __attribute__((preserve_access_index));
+
+struct tcp_sock {
+	struct inet_connection_sock inet_conn;
+	__u32 rcv_nxt, rcv_wup, rcv_wnd, copied_seq;
+	__u32 snd_una, write_seq, max_window;
+	__u8 bpf_sock_ops_cb_flags;
+} __attribute__((preserve_access_index));
+
+struct tcp_request_sock {
+	__u32 rcv_isn, snt_isn;
 } __attribute__((preserve_access_index));
 
 struct bpf_iter_meta {

@@ -6,31 +6,8 @@
 #ifndef XG_BPF_SESSION_CLOSE_H
 #define XG_BPF_SESSION_CLOSE_H
 
-#include <bpf/bpf_core_read.h>
-
+#include "bpf/lib/kernel_types.h"
 #include "bpf/lib/stray_maps.h"
-
-/* These types declare only the fields that are read through CO-RE. */
-struct sock {
-	int sk_err;
-	__u8 sk_shutdown;
-} __attribute__((preserve_access_index));
-
-struct inet_sock {
-	struct sock sk;
-} __attribute__((preserve_access_index));
-
-struct inet_connection_sock {
-	struct inet_sock icsk_inet;
-} __attribute__((preserve_access_index));
-
-/* CO-RE ignores the ___end suffix. The suffix avoids a name clash with mss_clamp.h, which declares
- * struct tcp_sock with other fields. */
-struct tcp_sock___end {
-	struct inet_connection_sock inet_conn;
-	__u32 rcv_nxt;
-	__u32 copied_seq;
-} __attribute__((preserve_access_index));
 
 #define ERR_PIPE 32		/* EPIPE of linux/errno.h: a reset after the client's FIN. */
 #define ERR_ABORTED 103
@@ -40,7 +17,7 @@ struct tcp_sock___end {
 
 /* Returns the xg_end of a socket that reached CLOSE without an error. The absence of an error means
  * that the proxy closed or reset the socket. */
-static __always_inline int local_close_reason(const struct tcp_sock___end *tcp, __u32 old_state)
+static __always_inline int local_close_reason(const struct tcp_sock *tcp, __u32 old_state)
 {
 	__u32 fin = old_state == BPF_TCP_CLOSE_WAIT;	/* A FIN uses one sequence number. */
 
@@ -54,7 +31,7 @@ static __always_inline int local_close_reason(const struct tcp_sock___end *tcp, 
 static __always_inline int close_reason_of(struct bpf_sock_ops *skops, __u32 old_state)
 {
 	struct bpf_sock *sk = skops->sk;
-	struct tcp_sock___end *tcp = sk ? (void *)bpf_skc_to_tcp_sock(sk) : NULL;
+	struct tcp_sock *tcp = sk ? (void *)bpf_skc_to_tcp_sock(sk) : NULL;
 
 	if (!tcp)
 		return XG_END_BY_HOST;
@@ -98,7 +75,7 @@ static __always_inline int was_disowned(const struct strayed *mark, int reason, 
 static __always_inline int proxy_had_closed(struct bpf_sock_ops *skops, __u32 old_state)
 {
 	struct bpf_sock *sk = skops->sk;
-	struct tcp_sock___end *tcp = sk ? (void *)bpf_skc_to_tcp_sock(sk) : NULL;
+	struct tcp_sock *tcp = sk ? (void *)bpf_skc_to_tcp_sock(sk) : NULL;
 
 	return tcp && (old_state == BPF_TCP_FIN_WAIT1 || old_state == BPF_TCP_FIN_WAIT2) &&
 	       tcp->inet_conn.icsk_inet.sk.sk_shutdown & RCV_SHUTDOWN_;

@@ -22,14 +22,8 @@
  * iterator as TIME_WAIT. */
 #define LIVE_STATES (1 << 1 | 1 << 4 | 1 << 5 | 1 << 8 | 1 << 9 | 1 << 11)
 
-/* CO-RE ignores the ___flags suffix. The suffix avoids a name clash with mss_clamp.h, which
- * declares struct tcp_sock with other fields. */
-struct tcp_sock___flags {
-	__u8 bpf_sock_ops_cb_flags;
-} __attribute__((preserve_access_index));
-
 /* Enables the sockops callback for the socket's state changes. Returns whether it is enabled. */
-static __always_inline int enable_state_callback(struct tcp_sock___flags *tcp)
+static __always_inline int enable_state_callback(struct tcp_sock *tcp)
 {
 	int flags = tcp->bpf_sock_ops_cb_flags;
 

@@ -14,6 +14,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "bpf/lib/conntrack.h"
+#include "bpf/lib/kernel_types.h"
 #include "bpf/lib/lockdown.h"
 #include "packet/decide.h"
 #include "packet/packet_parse.h"
@@ -22,26 +23,6 @@
  * data may still arrive, however small the real window is. */
 #define XG_WINDOW_MIN 65536u
 #define XG_TIMEWAIT_WINDOW 0xffffu
-
-/* These types declare only the fields that are read through CO-RE. The kernel's have many more. */
-struct tcp_sock {
-	__u32 rcv_nxt;
-	__u32 rcv_wup;
-	__u32 rcv_wnd;
-	__u32 snd_una;
-	__u32 write_seq;
-	__u32 max_window;
-} __attribute__((preserve_access_index));
-
-struct sock_common {
-	__u32 skc_tw_rcv_nxt;
-	__u32 skc_tw_snd_nxt;
-} __attribute__((preserve_access_index));
-
-struct tcp_request_sock {
-	__u32 rcv_isn;
-	__u32 snt_isn;
-} __attribute__((preserve_access_index));
 
 #define XG_STATE_ESTABLISHED 1
 #define XG_STATE_SYN_SENT 2

@@ -3,7 +3,7 @@
  * Looks up this host's UDP sessions, which are learned from the replies that this host sends.
  *
  * The kernel's sockets identify TCP sessions, but an unconnected UDP socket has no sessions. So
- * udp_egress.bpf.c records the clients that a service replies to. One reply proves nothing, because
+ * egress.bpf.c records the clients that a service replies to. One reply proves nothing, because
  * the source of a datagram can be forged. A QUIC client is confirmed once it has used the
  * connection id from the reply. Any other client is confirmed when it sends here again, at least a
  * second later, and gets another reply. So a host gains no client merely by sending to it.

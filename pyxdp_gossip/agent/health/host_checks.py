@@ -16,7 +16,8 @@ from pyxdp_gossip.dataplane.checks.faults import no_listener
 from pyxdp_gossip.dataplane.checks.host_settings import Check, SettingFault, Setup, checks_of
 from pyxdp_gossip.dataplane.checks.interface_hint import advice_to_add, name_of
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.programs import udp_egress
+from pyxdp_gossip.dataplane.maps import udp_maps
+from pyxdp_gossip.dataplane.programs import tc
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.event_records import EventKind, unpack_records
@@ -51,7 +52,7 @@ class UdpReplyCheck:
         self._due_at = now + INTERVAL_NS
         before, maps = self._counts, self._plane.maps.by_name
         self._counts = {
-            service: udp_egress.unreplied_datagrams(maps, slot)
+            service: udp_maps.unreplied_datagrams(maps, slot)
             for service, slot in self._plane.settings.services.items()
             if service.sessions in REPLY_TRACKED_SESSIONS
         }
@@ -67,7 +68,7 @@ class UdpReplyCheck:
         named = abbreviate_list(services)
         for uplink in self._plane.uplinks:
             with suppress(HostError):  # the interface is gone
-                if remedy := udp_egress.obstacle(uplink.device.index):
+                if remedy := tc.egress_obstacle(uplink.device.index):
                     return problems.ANSWERS_UNSEEN_BEHIND_FILTER.faults(
                         services=named, interface=uplink.name, remedy=remedy
                     )

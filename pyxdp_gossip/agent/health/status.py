@@ -11,7 +11,7 @@ from typing import Any, Final
 from pyxdp_gossip.agent.health.monitor import HostView
 from pyxdp_gossip.agent.health.readiness import Readiness
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.programs import udp_egress
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.forward.stats import Statistics
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.membership.reports import MemberView
@@ -116,7 +116,7 @@ def _services(view: HostView, plane: Dataplane, statistics: Statistics) -> list[
 
 def _sessions(plane: Dataplane, service: Service) -> dict[str, Any]:
     slot = plane.settings.services[service]
-    return {"sessions": udp_egress.resolve_auto(plane.maps.by_name, slot, service).sessions}
+    return {"sessions": udp_maps.resolve_auto(plane.maps.by_name, slot, service).sessions}
 
 
 def _member(member: MemberView, states: Mapping[int, MemberState]) -> dict[str, Any]:

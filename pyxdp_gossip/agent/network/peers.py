@@ -38,7 +38,7 @@ class Fit(IntEnum):
 
     NO = 0
     CLAMPED = 1
-    """Only if `[dataplane] mss` applies, which it does not behind NAT."""
+    """Only if `[dataplane] mss` applies. Earlier releases ignore it behind NAT."""
     ALWAYS = 2
 
 

@@ -11,22 +11,23 @@ from typing import Final, Self
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import EventRing
 from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.dataplane.programs import tc
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord, unpack_records
-from pyxdp_gossip.netlink.tc_filter import Direction
+from pyxdp_gossip.netlink.tc_filter import Filter
 from pyxdp_gossip.session import PROTOCOL_NUMBERS, Protocol, Service, packed16
 
-FILTERS: Final[Mapping[Protocol, tuple[str, Direction]]] = {
-    "tcp": ("xg_resets", "egress"),
-    "udp": ("xg_quic_clients", "ingress"),
+HOOKS: Final[Mapping[Protocol, tc.Hook]] = {
+    "tcp": tc.Hook(Filter("xg_resets", "egress")),
+    "udp": tc.Hook(Filter("xg_quic_clients", "ingress")),
 }
-"""Maps each protocol to its BPF program and to the direction in which the program is attached."""
 BURST: Final = 4096
 
 
 class ResetCapture:
     """A context manager that keeps the tc filters attached and reads their events.
 
-    After a `kill -9` the filters stay attached, but idle, until the next capture.
+    Before Linux 6.6, a `kill -9` leaves the filters attached, but idle, until the next capture.
 
     Args:
         interfaces: The names of interfaces in this network namespace.
@@ -50,14 +51,14 @@ class ResetCapture:
                 self._object.maps["services"].update(key, slot.to_bytes(4, "little"))
             ring = self._object.maps["resets"]
             self._ring = EventRing(ring.fd, ring.max_entries)
-            indices = [netlink.link(name).index for name in self._interfaces]
-            for protocol in {service.protocol for service in self._services}:
-                program, direction = FILTERS[protocol]
-                for index in indices:
-                    netlink.attach_filter(
-                        index, self._object.program_fd(program), program, direction
-                    )
-                    stack.callback(netlink.detach_filter, index, program, direction)
+            for link in map(netlink.link, self._interfaces):
+                for hook in {HOOKS[service.protocol] for service in self._services}:
+                    if hook.is_blocked(link.index):
+                        raise HostError(f"{link.name}: {tc.egress_obstacle(link.index)}")
+                    program = self._object.program_fd(hook.filter.name)
+                    if made := hook.attach(None, link.index, program):
+                        stack.callback(made.detach)
+                    stack.callback(hook.filter.detach, link.index)
             self._stack = stack.pop_all()
         return self
 

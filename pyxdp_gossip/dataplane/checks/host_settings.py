@@ -25,12 +25,13 @@ from pyxdp_gossip.dataplane.drivers.quirks import (
     resets_link,
 )
 from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
+from pyxdp_gossip.dataplane.programs import tc
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, private_flags, xdp_ports
 from pyxdp_gossip.netlink.device import has_xdp_xmit
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of
-from pyxdp_gossip.session import Service
+from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
 
 SYSCTL: Final = Path("/proc/sys/net/ipv4")
 
@@ -106,6 +107,15 @@ def mtu(setup: Setup) -> Iterator[SettingFault]:
     limit = largest_mtu(devices)
     if fault := small_mtu(plane, name, size, size, setup.version, advice, mtu_max=limit):
         yield SettingFault(*fault, {"mtu": size})
+
+
+def egress_hook(setup: Setup) -> Iterator[SettingFault]:
+    """Checks for a qdisc or a filter that is in the way of the egress program, before Linux 6.6."""
+    has_mss = setup.config is not None and setup.config.dataplane.mss is not None
+    is_needed = has_mss or any(one.sessions in REPLY_TRACKED_SESSIONS for one in setup.services)
+    if is_needed and (remedy := tc.egress_obstacle(setup.uplink.device.index)):
+        what = "[dataplane] mss" if has_mss else "the tracking of UDP sessions"
+        yield SettingFault(f"{what} may not work on {setup.uplink.device.name}", remedy)
 
 
 def offloads(setup: Setup) -> Iterator[SettingFault]:
@@ -247,6 +257,7 @@ CHECKS: Final = (
         "mtu", mtu, "small MTU", ("mtu",), ok_text="clients' largest packets fit", needs_config=True
     ),
     Check("offloads", offloads, "packets lost", ok_text="no offload setting causes packet loss"),
+    Check("tc", egress_hook, "packets lost"),
     Check("far end", veth_peer, "packets lost"),
     Check("driver", driver, "link resets"),
     Check("jumbo frames", hidden_headers, "packets lost", breaks_connections=True),

@@ -24,13 +24,14 @@ from pyxdp_gossip._native import (
     set_heartbeat,
 )
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, BpfObject
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.counters import clear_service_counts
 from pyxdp_gossip.dataplane.maps.lost_clients import LostClientMaps
 from pyxdp_gossip.dataplane.maps.outcomes import OutcomeCounter
 from pyxdp_gossip.dataplane.maps.services import ARRAY_BYTES, write_layouts
 from pyxdp_gossip.dataplane.maps.table_memory import TableMemory
 from pyxdp_gossip.dataplane.maps.template_slots import TemplateSlots
-from pyxdp_gossip.dataplane.programs import entry, next_program, udp_egress
+from pyxdp_gossip.dataplane.programs import entry, next_program
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.forward.hand_off import HandOffRules
 from pyxdp_gossip.session import Address
@@ -71,7 +72,8 @@ class HostMaps:
             program and the agent use.
         is_multi_buffer: Whether the XDP program accepts multi-buffer frames, such as jumbo frames.
         sessions: The BPF object with the sockops program.
-        udp_egress: The BPF object with the tc egress program, if a UDP service tracks sessions.
+        tracks_udp: Whether the UDP maps have their full size, because a service needs them.
+        egress: The BPF object with the tc egress program, if `tracks_udp` or `mss` needs it.
         by_name: The maps that these objects share, by name. A map's descriptor stays valid when
             the objects or the map are replaced.
         owners, table4, table6: The owner states, and the session tables for IPv4 and IPv6.
@@ -93,24 +95,25 @@ class HostMaps:
     """
 
     def __init__(self, settings: DataplaneSettings, pinned: Mapping[str, BpfMap] = NO_MAPS) -> None:
-        self._capacities = udp_egress.capacities(settings)
+        self._capacities = udp_maps.capacities(settings)
         self._capacities |= {f"sessions{family}": n + 1 for family, n in settings.buckets.items()}
         self._memories: dict[int, TableMemory] = {}
         self.by_name: dict[str, BpfMap] = {}
-        self.udp_egress: BpfObject | None = None
+        self.tracks_udp = udp_maps.is_needed(settings)
+        self.egress: BpfObject | None = None
         with contextlib.ExitStack() as opened:
             with (
                 next_program.chain_to(settings.config.dataplane.next_program) as chain,
-                udp_egress.adopted(settings) as udp_maps,
+                udp_maps.adopted(settings) as udp,
             ):
                 self.is_multi_buffer = chain.is_multi_buffer
-                self.redirect = self._load_redirect(pinned, {**chain.maps, **udp_maps})
+                self.redirect = self._load_redirect(pinned, {**chain.maps, **udp})
             opened.callback(self._close_objects)
             self._keep_maps(self.redirect.maps.values())
             self.sessions = BpfObject("sessions", shared=self.by_name)
             opened.callback(lambda: self.sessions.close())  # A growth replaces the object.
-            if udp_egress.is_needed(settings):
-                self.udp_egress = self._load_udp_egress(self.by_name)
+            if self.tracks_udp or settings.config.dataplane.mss:
+                self.egress = self._load_egress(self.by_name)
             self.owners = OwnerStates(memory=self.by_name["owners"].memory())
             self.tables = {
                 family: self._open_table(family, buckets, adopt=bool(pinned))
@@ -153,10 +156,10 @@ class HostMaps:
         )
 
     @staticmethod
-    def _load_udp_egress(maps: Mapping[str, BpfMap]) -> BpfObject:
+    def _load_egress(maps: Mapping[str, BpfMap]) -> BpfObject:
         # The program reads no session table, so it gets none that it would keep alive.
         shared = {name: one for name, one in maps.items() if not name.startswith("sessions")}
-        return BpfObject("udp_egress", shared=shared)
+        return BpfObject("egress", shared=shared)
 
     def _keep_maps(self, maps: Iterable[BpfMap]) -> None:
         """Enters maps into `by_name`, with descriptors that do not depend on their BPF object."""
@@ -171,7 +174,7 @@ class HostMaps:
     def _close_objects(self) -> None:
         for one in self.by_name.values():
             os.close(one.fd)
-        for loaded in filter(None, (self.udp_egress, self.redirect)):
+        for loaded in filter(None, (self.egress, self.redirect)):
             loaded.close()
 
     def _open_table(self, family: int, buckets: int, *, adopt: bool) -> SessionTable:
@@ -193,16 +196,17 @@ class HostMaps:
         The kernel preallocates the UDP maps and cannot resize them, so they are small until a
         service needs them. The new XDP object gets new UDP maps, and shares all other maps.
         """
-        self._capacities |= udp_egress.capacities(settings)
-        kept = {name: one for name, one in self.by_name.items() if name not in udp_egress.NAMES}
+        self._capacities |= udp_maps.capacities(settings)
+        kept = {name: one for name, one in self.by_name.items() if name not in udp_maps.NAMES}
         with contextlib.ExitStack() as unused:
             redirect = self._load_redirect(NO_MAPS, kept)
             unused.callback(redirect.close)
-            self.udp_egress = self._load_udp_egress(redirect.maps)
+            egress = self._load_egress(redirect.maps)
             unused.pop_all()
-        self.redirect.close()
-        self.redirect = redirect
-        self._keep_maps(redirect.maps[name] for name in udp_egress.NAMES)
+        for loaded in filter(None, (self.egress, self.redirect)):
+            loaded.close()
+        self.redirect, self.egress, self.tracks_udp = redirect, egress, True
+        self._keep_maps(redirect.maps[name] for name in udp_maps.NAMES)
 
     def load_larger(self, family: int, buckets: int) -> LargerTable:
         """Creates a larger map for a session table, and loads programs for it.
@@ -239,7 +243,7 @@ class HostMaps:
         clear_service_counts(self.by_name["service_counts"], slots)
         for slot in slots:
             self.outcomes.clear(slot)
-            udp_egress.clear_service(self.by_name, slot)
+            udp_maps.clear_service(self.by_name, slot)
             self.by_name["bound_devices"].update(slot.to_bytes(4, sys.byteorder), bytes(4))
 
     def bound_device(self, slot: int) -> int:

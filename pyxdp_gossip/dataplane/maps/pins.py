@@ -19,8 +19,9 @@ from typing import Final
 from pyxdp_gossip._native import LAYOUT_DIGEST, StampStruct
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, MapShape
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
-from pyxdp_gossip.dataplane.programs import link_pins, udp_egress
+from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.errors import RunningError
 
@@ -64,18 +65,9 @@ def check_stamp(wanted: StampStruct, found: StampStruct) -> None:
         raise AdoptionError("the size of the session table changed")
 
 
-@contextlib.contextmanager
-def pinned_map(pins: Path, name: str) -> Iterator[BpfMap]:
-    """Opens one of the maps that an agent pinned, and closes it afterwards.
-
-    Raises:
-        AdoptionError: The pin does not exist.
-    """
-    found = BpfMap.pinned(pins / "maps" / name)
-    try:
-        yield found
-    finally:
-        os.close(found.fd)
+def pinned_map(pins: Path, name: str) -> contextlib.AbstractContextManager[BpfMap]:
+    """Opens one of the maps that an agent pinned. Raises AdoptionError if it does not exist."""
+    return libbpf.opened_map(pins / "maps" / name)
 
 
 def with_grown_tables(settings: DataplaneSettings) -> DataplaneSettings:
@@ -131,10 +123,8 @@ class MapPins:
             AdoptionError: The maps are incompatible or incomplete.
         """
         with contextlib.ExitStack() as stack:
-            maps: dict[str, BpfMap] = {}
-            for name in MAPS if self._pins_exist() else ():
-                maps[name] = BpfMap.pinned(self._folder / name)
-                stack.callback(os.close, maps[name].fd)
+            names = MAPS if self._pins_exist() else ()
+            maps = {name: stack.enter_context(pinned_map(self._pins, name)) for name in names}
             if maps:
                 check_stamp(self._stamp, read_stamp(maps["stamp"]))
                 self.in_use = True
@@ -149,7 +139,7 @@ class MapPins:
         self.in_use = False
         self.remove()
         self._folder.mkdir(mode=0o700)
-        self.pin((*MAPS, *CACHES, *udp_egress.NAMES), maps)
+        self.pin((*MAPS, *CACHES, *udp_maps.NAMES), maps)
 
     def pin(self, names: Iterable[str], maps: Mapping[str, BpfMap]) -> None:
         """Pins the named maps, replacing any existing pins with the same names."""
@@ -158,7 +148,7 @@ class MapPins:
 
     def pin_missing(self, maps: Mapping[str, BpfMap]) -> bool:
         """Restores the pins that another tool removed, and returns whether any were missing."""
-        names = (*MAPS, *CACHES, *udp_egress.NAMES)
+        names = (*MAPS, *CACHES, *udp_maps.NAMES)
         missing = [name for name in names if not (self._folder / name).exists()]
         if missing:
             self._folder.mkdir(mode=0o700, exist_ok=True)

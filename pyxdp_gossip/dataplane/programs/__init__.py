@@ -5,9 +5,8 @@
 * `link_pins.py` names and finds the pins of the XDP programs.
 * `dispatcher_slot.py` manages the XDP program's slot in libxdp's dispatcher.
 * `next_program.py` chains the operator's own XDP program behind ours.
-* `udp_egress.py` attaches the tc program that learns UDP sessions from replies.
+* `tc.py` attaches the tc programs, with tcx or as filters.
 * `sent_resets.py` attaches the tracepoint programs that count resets.
-* `mss_clamp.py` clamps the MSS of listeners that already exist.
 * `socket_reader.py` reads the services' connections from the kernel.
 * `repin.py` pins programs again after a second BPF file system has hidden their pins.
 """

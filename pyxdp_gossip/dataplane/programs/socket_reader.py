@@ -3,11 +3,17 @@
 
 from __future__ import annotations
 
+import io
+import os
 from collections.abc import Iterator
+from typing import Final
 
-from pyxdp_gossip.bpf import iterator
+from pyxdp_gossip.bpf.failures import checked
 from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.event_records import each_record
+
+READ_BYTES: Final = 1 << 16
 
 
 def read_sockets(sessions: BpfObject) -> Iterator[bytes]:
@@ -26,10 +32,19 @@ def read_sockets(sessions: BpfObject) -> Iterator[bytes]:
         HostError: The kernel rejected the iterator.
     """
     program = sessions.program_fd("xg_read_sockets")
-    reader = iterator.begin(program, "cannot read the TCP sockets (BPF iterator)")
-    return map(_without_fillers, iterator.each_part(reader))
+    what = "cannot read the TCP sockets (BPF iterator)"
+    lib.xg_clear_message()
+    link = checked(what, lib.xg_link_create(program, 0, lib.BPF_TRACE_ITER, 0))
+    try:
+        return _records(io.FileIO(checked(what, lib.bpf_iter_create(link))))
+    finally:
+        os.close(link)
 
 
-def _without_fillers(records: bytes) -> bytes:
-    """Removes the empty records that stand for other sockets (csrc/bpf/lib/socket_iter.h)."""
-    return b"".join([one for one in each_record(records) if one[0]])
+def _records(reader: io.FileIO) -> Iterator[bytes]:
+    with reader:
+        # The kernel ends a read with EAGAIN after it has visited a million objects without output.
+        # `read` then returns None, and the next read continues from there.
+        while (part := reader.read(READ_BYTES)) != b"":
+            # Empty records stand for other sockets (csrc/bpf/lib/socket_iter.h).
+            yield b"".join([one for one in each_record(part or b"") if one[0]])

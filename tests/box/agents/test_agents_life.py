@@ -19,7 +19,9 @@ from tests.box.pop import (
     change_hops,
     nothing_misdelivered,
 )
+from tests.box.sockets import inside
 from tests.box.traffic import Connection, session_of, start_storm
+from tests.kernel.tc_programs import tc_programs
 from tests.waiting import wait_for
 
 STORM_PACKETS = 150_000
@@ -207,9 +209,11 @@ def attached(box: Box, host: int) -> dict[str, bool]:
     links = json.loads(box.run_in(space, ["ip", "-j", "link", "show", "eth0"]))
     pins = leftovers.pin_folder(os.getpid()) / f"host-{host}"
     cgroup = run("sockops", ["bpftool", "-j", "cgroup", "show", str(box.host_cgroup(host))])
+    with inside(space):
+        has_tc = tc_programs("eth0", "ingress") > 0
     return {
         "xdp": "xdp" in links[0],
-        "qdisc": "clsact" in box.run_in(space, ["tc", "qdisc", "show", "dev", "eth0"]),
+        "tc": has_tc or "clsact" in box.run_in(space, ["tc", "qdisc", "show", "dev", "eth0"]),
         "group": "239.192.7.2" in box.run_in(space, ["ip", "addr", "show"]),
         "membership": "239.192.7." in box.run_in(space, ["ip", "maddr", "show", "dev", "eth0"]),
         "sockops": bool(cgroup.strip()) and bool(json.loads(cgroup)),

@@ -21,6 +21,7 @@ from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.processes import is_listening
 from tests.box.control import request
 from tests.box.kept import MakeBox
+from tests.box.other_agents import other_agents
 from tests.box.packets.bulk import content, receive
 from tests.box.packets.bulk_pop import MTU, OTHER, OWNER, start_server, stray_connection
 from tests.box.pop import AGENTS, RunningPop, nothing_misdelivered
@@ -88,6 +89,9 @@ def test_lost_merged_packets_are_reported_and_the_remedy_works(pop: RunningPop) 
             connection.socket.sendall(content())
 
     host = pop.box.host_namespace(OTHER)
+    pop.box.stop_agent(OTHER)
+    with other_agents(has_tcx=False):  # No filter runs before a tcx program.
+        pop.box.start_agent(OTHER, init_settings(lowers_mss=True))
     pop.box.run_in(host, ["sh", "-ec", EARLIER_FILTER])
     with nothing_misdelivered(pop.box), closing(stray_connection(pop, 4, b"U")) as connection:
         sender = threading.Thread(target=send)

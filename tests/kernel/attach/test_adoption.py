@@ -17,10 +17,10 @@ from scapy.layers.l2 import Ether
 
 from pyxdp_gossip._native import QUEUE_BYTES, UNOWNED, QueueStruct, StampStruct
 from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.adoption import AdoptedHost
 from pyxdp_gossip.dataplane.maps.pins import CACHES, MAPS
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD as FLOODS
-from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.forward.stats import Statistics
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.templates_of_routes import template
@@ -286,11 +286,11 @@ def test_adoption_counts_a_dead_loops_frames_as_lost_and_revokes_its_credit(
 
 def test_all_maps_are_pinned_except_the_transient_ones(restarted: Restarted) -> None:
     names = {name for name in restarted.host.plane.maps.by_name if "." not in name}
-    assert names == {*MAPS, *udp_egress.NAMES, *NOT_ADOPTED}
+    assert names == {*MAPS, *udp_maps.NAMES, *NOT_ADOPTED}
     assert {path.name for path in pinned(restarted.host, "").iterdir()} == {
         *MAPS,
         *CACHES,
-        *udp_egress.NAMES,
+        *udp_maps.NAMES,
     }
 
 
@@ -324,7 +324,7 @@ def unpin(name: str) -> Callable[[HostUnderTest], None]:
 
 def unpin_all(host: HostUnderTest) -> None:
     """Removes all map pins, as if the previous agent had pinned only its links."""
-    for name in (*MAPS, *CACHES, *udp_egress.NAMES):
+    for name in (*MAPS, *CACHES, *udp_maps.NAMES):
         pinned(host, name).unlink()
     pinned(host, "").rmdir()
 

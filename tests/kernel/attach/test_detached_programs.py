@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from pyxdp_gossip import netlink
 from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.dataplane.programs import tc
 from tests.kernel.agent_host import DEVICE, EVERYTHING, AgentHost
 from tests.kernel.cases import full
 from tests.kernel.host_commands import detach
@@ -79,13 +81,13 @@ def test_removed_pins_are_restored_for_the_next_agent(lone_agent: AgentHost, rem
     assert host.attached() == []
 
 
-def test_recreated_cgroup_and_qdisc_get_their_programs_again(
+def test_recreated_cgroup_and_emptied_tc_hook_get_their_programs_again(
     lone_agent: AgentHost,
 ) -> None:
     host = lone_agent
     agent = host.start_synced()
     host.cgroup.rmdir()  # Systemd does this when the proxy's service stops.
-    host.namespace.exec(f"tc qdisc del dev {DEVICE} clsact")
+    assert host.namespace.run(lambda: tc.detach(host.pins, netlink.link(DEVICE).index))
     assert agent.stderr
     assert any("cgroup" in line and "No such file" in line for line in agent.stderr)
     host.cgroup.mkdir()

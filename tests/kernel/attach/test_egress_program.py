@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import signal
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -18,7 +19,8 @@ import pytest
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.health.host_checks import INTERVAL_NS, UNANSWERED_MIN, UdpReplyCheck
 from pyxdp_gossip.bpf import tcx
-from pyxdp_gossip.dataplane.programs import udp_egress
+from pyxdp_gossip.dataplane.checks import host_settings
+from pyxdp_gossip.dataplane.programs import tc
 from tests.golden.world import CLIENTS, PORT, VIPS
 from tests.kernel import agent_host
 from tests.kernel.agent_settings import NEW, configure
@@ -27,6 +29,7 @@ from tests.kernel.host_commands import detach
 from tests.kernel.namespaces import Namespace, connect
 from tests.kernel.others_program import BPF_PROG_TYPE_SCHED_CLS, OTHERS
 from tests.kernel.plain_sockets import bound
+from tests.kernel.tc_programs import HAS_TCX, tc_programs
 from tests.kernel.udp_host import Answering, answering_host
 from tests.waiting import wait_for
 
@@ -43,18 +46,19 @@ class Egress:
         self.run = host.namespace.run
 
     def attach(self) -> None:
-        assert self.host.plane.maps.udp_egress
-        program = self.host.plane.maps.udp_egress.program_fd("xg_answers")
-        self.run(udp_egress.attach, self.pins, self.index, program)
+        assert self.host.plane.maps.egress
+        program = self.host.plane.maps.egress.program_fd("xg_answers")
+        if link := self.run(tc.EGRESS.attach, self.pins, self.index, program):
+            link.close()
 
     def detach(self) -> bool:
-        return bool(self.run(udp_egress.detach, self.pins, self.index))
+        return bool(self.run(tc.EGRESS.detach, self.pins, self.index))
 
     def needs_attaching(self) -> bool:
-        return bool(self.run(udp_egress.needs_attaching, self.pins, self.index))
+        return self.run(tc.EGRESS.position, self.pins, self.index) != 0
 
     def obstacle(self) -> str:
-        return str(self.run(udp_egress.obstacle, self.index))
+        return str(self.run(tc.egress_obstacle, self.index))
 
     def tc(self, words: str) -> str:
         return str(self.host.namespace.exec(f"tc {words}"))
@@ -82,7 +86,7 @@ class Egress:
             BPF_PROG_TYPE_SCHED_CLS, b"other", b"BSD", ACCEPT_ALL, ctypes.c_size_t(2), None
         )
         assert program >= 0, os.strerror(-program)
-        with closing(self.run(tcx.attach_first, None, program, self.index)):
+        with closing(self.run(tcx.attach_first, None, program, self.index, "egress")):
             os.close(program)
             yield
 
@@ -98,14 +102,14 @@ def egress(netns: Callable[[str], Namespace]) -> Iterator[Egress]:
 
 @pytest.fixture
 def with_tcx(egress: Egress) -> Egress:
-    if tuple(map(int, os.uname().release.split(".")[:2])) < (6, 6):
+    if not HAS_TCX:
         pytest.skip("tcx needs Linux 6.6")
     return egress
 
 
 @pytest.fixture
 def without_tcx(egress: Egress, monkeypatch: pytest.MonkeyPatch) -> Egress:
-    monkeypatch.setattr(tcx, "egress_programs", lambda _: None)
+    monkeypatch.setattr(tcx, "programs", lambda *_: None)
     return egress
 
 
@@ -129,18 +133,18 @@ def test_program_is_reattached_in_front_of_a_newer_tcx_program(with_tcx: Egress)
     with with_tcx.other_program_first():
         assert not with_tcx.sees_replies()
         assert with_tcx.needs_attaching()
-        with_tcx.attach()
+        assert with_tcx.run(with_tcx.host.plane.attachments.reattach) == []
         assert with_tcx.sees_replies()
         assert not with_tcx.needs_attaching()
-        assert len(with_tcx.run(tcx.egress_programs, with_tcx.index)) == 2
+        assert len(with_tcx.run(tcx.programs, with_tcx.index, "egress")) == 2
 
 
 def test_detaching_leaves_no_tcx_link_and_no_pin(with_tcx: Egress) -> None:
     with_tcx.attach()
-    assert udp_egress.pinned_interfaces(with_tcx.pins) == [with_tcx.index]
+    assert tc.pinned_interfaces(with_tcx.pins) == {with_tcx.index}
     assert [with_tcx.detach(), with_tcx.detach()] == [True, False]
-    assert with_tcx.run(tcx.egress_programs, with_tcx.index) == []
-    assert udp_egress.pinned_interfaces(with_tcx.pins) == []
+    assert with_tcx.run(tcx.programs, with_tcx.index, "egress") == []
+    assert not tc.pinned_interfaces(with_tcx.pins)
     assert with_tcx.needs_attaching()
     assert not with_tcx.sees_replies()
 
@@ -149,12 +153,10 @@ def test_tcx_link_replaces_the_filter_of_an_earlier_version(
     with_tcx: Egress, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as earlier:
-        earlier.setattr(tcx, "egress_programs", lambda _: None)
+        earlier.setattr(tcx, "programs", lambda *_: None)
         with_tcx.attach()
     with_tcx.attach()
-    assert not with_tcx.run(
-        netlink.has_filter, with_tcx.index, udp_egress.FILTER, "egress", udp_egress.HANDLE
-    )
+    assert not with_tcx.run(tc.EGRESS.filter.is_attached, with_tcx.index)
     assert with_tcx.sees_replies()
 
 
@@ -182,7 +184,21 @@ def test_without_tcx_an_ingress_qdisc_is_reported_and_gets_no_filter(without_tcx
     without_tcx.attach()
     assert without_tcx.tc(f"filter show dev {DEVICE} ingress") == ""
     assert "`ingress` qdisc" in without_tcx.obstacle()
-    assert not without_tcx.needs_attaching()
+
+
+def test_without_tcx_the_program_is_attached_once_the_qdisc_is_gone(without_tcx: Egress) -> None:
+    plane, run = without_tcx.host.plane, without_tcx.run
+    config, services = plane.settings.config, plane.settings.services
+    setup = host_settings.Setup(plane.uplinks[0], "native", config, 4, services)
+    without_tcx.tc(f"qdisc add dev {DEVICE} ingress")
+    run(plane.attach_packets)
+    assert run(plane.attachments.reattach) == []
+    [fault] = run(list, host_settings.egress_hook(setup))
+    assert "`ingress` qdisc" in fault.remedy
+    without_tcx.tc(f"qdisc del dev {DEVICE} ingress")
+    run(plane.attachments.reattach)
+    assert without_tcx.sees_replies()
+    assert run(list, host_settings.egress_hook(setup)) == []
 
 
 def test_agent_reattaches_the_program_and_detach_removes_it(
@@ -192,14 +208,14 @@ def test_agent_reattaches_the_program_and_detach_removes_it(
     configure(host, NEW | {"protocol": "udp"})
     agent = host.start_synced()
     index = run(netlink.link, agent_host.DEVICE).index
-    assert run(udp_egress.detach, host.pins, index)
-    wait_for(lambda: not run(udp_egress.needs_attaching, host.pins, index), "the egress program")
+    assert run(tc.EGRESS.detach, host.pins, index)
+    wait_for(lambda: run(tc.EGRESS.position, host.pins, index) == 0, "the egress program")
     agent.kill()
     agent.wait()
-    assert not run(udp_egress.needs_attaching, host.pins, index)
+    assert run(tc.EGRESS.position, host.pins, index) == 0
     status, output, _ = detach(host)
-    assert (status, output.count("UDP replies")) == (0, 1)
-    assert not run(tcx.egress_programs, index)
+    assert (status, output.count("egress")) == (0, 1)
+    assert not run(tcx.programs, index, "egress")
     assert host.attached() == []
 
 
@@ -229,3 +245,12 @@ def test_answers_unseen_has_the_obstacle_as_its_remedy(without_tcx: Egress) -> N
     send_unanswered(without_tcx.host, 4, UNANSWERED_MIN)
     _, remedy, *_ = without_tcx.run(reply_check.problems, INTERVAL_NS)["answers_unseen"]
     assert remedy.startswith(f"on {DEVICE}, replace the `ingress` qdisc")
+
+
+@pytest.mark.slow
+def test_tcp_services_have_the_program_only_with_mss(lone_agent: agent_host.AgentHost) -> None:
+    host = lone_agent
+    for mss in ("auto", None):
+        host.configure({"dataplane": {"mss": mss}})
+        host.stop(host.start_synced(), signal.SIGHUP)
+        assert host.namespace.run(tc_programs, agent_host.DEVICE, "egress") == bool(mss)

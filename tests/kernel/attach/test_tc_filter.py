@@ -13,6 +13,7 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.tc_filter import Filter
 from tests.kernel.others_program import BPF_PROG_TYPE_SCHED_CLS, OTHERS
 
 TC_ACT_UNSPEC = -1
@@ -50,10 +51,10 @@ class Device:
         return self.tc("qdisc show dev d0")
 
     def attach(self, program: int, name: str = "xg_ingress") -> None:
-        self.namespace.run(netlink.attach_filter, self.index, program, name)
+        self.namespace.run(Filter(name).attach, self.index, program)
 
     def detach(self, name: str = "xg_ingress") -> None:
-        self.namespace.run(netlink.detach_filter, self.index, name)
+        self.namespace.run(Filter(name).detach, self.index)
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ from tests.kernel.agent_host import DEVICE, EVERYTHING, AgentHost
 from tests.kernel.cases import full
 from tests.kernel.host_commands import detach
 from tests.kernel.namespaces import Namespace, command
+from tests.kernel.tc_programs import HAS_TCX
 from tools.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -46,7 +47,8 @@ def test_detach_finds_the_interface_of_the_default_route(host: AgentHost) -> Non
     agent.kill()
     agent.communicate()
     shutil.rmtree(host.pins)
-    assert detach(host) == (0, "removed: the tc filter, the group 239.192.7.2\n", "")
+    unpinned = "" if HAS_TCX else "the tc filter, "
+    assert detach(host) == (0, f"removed: {unpinned}the group 239.192.7.2\n", "")
 
 
 def test_detach_works_after_the_interface_was_deleted(host: AgentHost) -> None:
@@ -54,7 +56,8 @@ def test_detach_works_after_the_interface_was_deleted(host: AgentHost) -> None:
     agent.kill()
     agent.communicate()
     host.namespace.ip(f"link del {DEVICE}")
-    assert detach(host) == (0, "removed: the XDP program, the sockops program\n", "")
+    pinned = ", the tc filter" if HAS_TCX else ""
+    assert detach(host) == (0, f"removed: the XDP program, the sockops program{pinned}\n", "")
     assert host.attached() == []
 
 
@@ -99,7 +102,7 @@ def test_documented_manual_removal_leaves_nothing_attached(host: AgentHost) -> N
     typed = [line.partition("#")[0].split() for line in block.splitlines()]
     names = {"/sys/fs/bpf/pyxdp-gossip/host-auto": str(host.pins), "eth0": DEVICE}
     assert len(typed) == 3
-    for words in typed:
+    for words in typed[:2] if HAS_TCX else typed:
         here = ["nsenter", f"--net=/run/netns/{host.namespace.name}"]
         command(*here, *[names.get(word, word) for word in words])
     assert host.attached() == []

@@ -464,10 +464,11 @@ import os, sys
 from ipaddress import IPv4Address
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.tc_filter import Filter
 os.setgid(65534); os.setuid(65534)
 for call in (
     lambda: netlink.join_group_address(1, IPv4Address("239.192.7.2")),
-    lambda: netlink.attach_filter(1, 0, "xg"),
+    lambda: Filter("xg").attach(1, 0),
 ):
     try:
         call()

@@ -13,8 +13,8 @@ from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.sessions.table_sizes import HEADROOM, RETRY_NS, TableSizes
 from pyxdp_gossip.config.config import TableConfig
 from pyxdp_gossip.dataplane import table_growth
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.pins import remove_maps
-from pyxdp_gossip.dataplane.programs import udp_egress
 from pyxdp_gossip.log.adapter import ErrorThrottle, log_of
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import CLIENTS, PEER, State, session_key
@@ -173,7 +173,7 @@ def test_first_udp_service_during_a_growth_gets_its_maps(crowded: HostUnderTest)
         pass
     assert_grown(crowded, 4 * SESSIONS)
     assert link_ids(link)["prog_id"] == entry, "the driver must not get a new program"
-    capacities = udp_egress.capacities(plane.settings)
-    assert min(capacities.values()) > udp_egress.CAPACITY_MIN
+    capacities = udp_maps.capacities(plane.settings)
+    assert min(capacities.values()) > udp_maps.CAPACITY_MIN
     for name in ("answered_clients", "answered_ids"):
         assert attached_capacity(crowded, name) == capacities[name]

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from pyxdp_gossip.dataplane.programs import udp_egress
+from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.session import KernelView, Sessions
 from tests.golden.quic import HANDSHAKE, INITIAL, RETRY, V1, V2, ZERO_RTT, long
 from tests.golden.tunnel import FLOOD_MARK, tunnelled
@@ -156,17 +156,17 @@ def test_replies_of_random_bytes_do_not_make_a_service_quic(answering: Answering
     for _ in range(500):
         answering.answer(source.randbytes(100), answering.new_client())
     answering.answer(from_server(SERVER_ID, version=b"\x1a\x2a\x3a\x4a"), answering.new_client())
-    assert not udp_egress.speaks_quic(answering.plane.maps.by_name, SLOT)
+    assert not udp_maps.speaks_quic(answering.plane.maps.by_name, SLOT)
     assert answering.arrives(short(SERVER_ID), answering.new_client()) == "passed_udp_new"
 
 
 def test_no_datagram_is_a_miss_while_the_replies_are_not_seen(answering: Answering) -> None:
     first = long(V1, INITIAL, CLIENT_ID)
     answering.run_all([bytes(answering.frame(first, answering.new_client())) for _ in range(100)])
-    assert udp_egress.unreplied_datagrams(answering.plane.maps.by_name, SLOT) == 100
+    assert udp_maps.unreplied_datagrams(answering.plane.maps.by_name, SLOT) == 100
     assert answering.arrives(short(SERVER_ID), answering.new_client()) == "passed_udp_new"
     answering.answer(b"an answer", answering.new_client())
-    assert udp_egress.unreplied_datagrams(answering.plane.maps.by_name, SLOT) == 0
+    assert udp_maps.unreplied_datagrams(answering.plane.maps.by_name, SLOT) == 0
     assert answering.arrives(short(SERVER_ID), answering.new_client()) == "miss_flooded"
 
 
@@ -267,13 +267,13 @@ def test_auto_detects_quic_by_the_servers_handshake(
     with answering_host(make_pair(netns, connect)[0], {4: sessions, 6: sessions}) as host:
         host.reset(id_len=0)
         maps, service = host.plane.maps.by_name, host.plane.settings.by_slot[SLOT]
-        assert udp_egress.resolve_auto(maps, SLOT, service).sessions == "datagrams"
+        assert udp_maps.resolve_auto(maps, SLOT, service).sessions == "datagrams"
         assert host.arrives(short(SERVER_ID), host.new_client()) == "passed_udp_new"
         port = host.new_client()
         host.answer(from_server(SERVER_ID), port)
         host.arrives(long(V1, HANDSHAKE, SERVER_ID), port)
         found = (
-            udp_egress.resolve_auto(maps, SLOT, service).sessions,
+            udp_maps.resolve_auto(maps, SLOT, service).sessions,
             host.claims(),
             host.has_id(SERVER_ID),
             host.arrives(short(SERVER_ID[::-1]), host.new_client()),

@@ -14,7 +14,7 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.dataplane.settings import FILTER_NAME
+from pyxdp_gossip.dataplane.programs import tc
 from tests.golden.formats import FLOOD_MARK, RELAY_MARK, encapsulated
 from tests.golden.formats_world import flavoured_world
 from tests.golden.packets import OVERHEAD, TAGS, ethernet, patched
@@ -160,13 +160,13 @@ def test_stack_does_not_reset_a_client_whose_packet_the_filter_missed(tap: Mergi
     inside, plane = tap.host.namespace, tap.host.plane
     frame = with_partial_checksum(packet(4, State.OTHER, DATA[:100]))
     index = inside.run(netlink.link, DEVICE).index
-    assert inside.run(netlink.detach_filter, index, FILTER_NAME)
+    assert inside.run(tc.INGRESS.detach, plane.settings.pins, index)
     try:
         assert tap.send_merged(packet(4, State.OTHER, DATA[:5000]), MSS) == []
         assert [sent[14 + OVERHEAD :] for sent in tap.send(frame)] == [frame[14:]]
         assert tap.risen == {"merged_lost": 1, "stray_forwarded": 1}
     finally:
-        assert inside.run(plane.attachments.reattach) == ["the tc filter"]
+        assert "the tc filter" in inside.run(plane.attachments.reattach)
 
 
 def test_merged_miss_is_flooded_and_uses_one_token_for_each_segment() -> None:

@@ -43,7 +43,7 @@ from tests.vm.rows import golden_rows, more_rows, rows_of
 OBJECTS = sorted(path.name.removesuffix(".bpf.o") for path in OBJECT_DIR.glob("*.bpf.o"))
 PROGRAMS = {
     "redirect": ("xg_redirect", "xg_query", "xg_ingress"),
-    "sessions": ("xg_sessions", "xg_clamp_listeners", "xg_read_sockets"),
+    "sessions": ("xg_sessions", "xg_read_sockets"),
     "observer": ("observe", "clear_hash"),
     "xsk_all": ("xg_to_socket",),
     "xsk_filter": ("xg_to_socket",),
@@ -53,7 +53,7 @@ PROGRAMS = {
     "link_entry": ("xg_redirect",),
     "sent_resets": ("xg_sent_reset", "xg_answered_by_reset"),
     "gossip_wakeup": ("xg_gossip_call",),
-    "udp_egress": ("xg_answers",),
+    "egress": ("xg_answers",),
 }
 NEW = ("delivered_syn", "delivered_udp", "passed_syn", "passed_udp_new", "stray_forwarded")
 

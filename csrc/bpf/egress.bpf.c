@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Records which clients this host's UDP services reply to, at tc egress.
+ * The tc egress program, which records the clients that the UDP services reply to, and lowers the
+ * MSS in the TCP services' SYN-ACKs.
  *
  * This works for any server, wherever it runs. Even behind a NAT rule, a reply has the VIP as its
  * source address at this point.
@@ -9,9 +10,11 @@
 #include <bpf/bpf_helpers.h>
 
 #include "bpf/lib/udp_sessions.h"
+#include "bpf/lib/mss_option.h"
 #include "bpf/lib/notify.h"
 
 #define TC_CONTINUE (-1)	/* TC_ACT_UNSPEC continues as if this program were absent. */
+#define SYN_ACK (XG_TCP_SYN | XG_TCP_ACK)
 #define RECORD_INTERVAL_NS 1000000000ull
 /* The longest gap between two replies that still confirms a session. Replies that are further apart
  * belong to separate exchanges, such as those of an NTP client, which sends one request per
@@ -19,7 +22,7 @@
 #define REPLY_GAP_MAX_MS 60000
 
 /* Parses a reply and swaps its endpoints, so that the client is the source and the service is the
- * destination. Returns 0 if the frame is not UDP. */
+ * destination. Returns 0 unless the frame is a UDP datagram or a SYN-ACK. */
 static __always_inline int parse_reply(struct __sk_buff *skb, struct xg_packet *packet)
 {
 	void *data = (void *)(long)skb->data;
@@ -28,22 +31,24 @@ static __always_inline int parse_reply(struct __sk_buff *skb, struct xg_packet *
 	struct xg_ipv6 *ip6 = data + XG_ETH_LEN;
 	struct xg_eth *eth = data;
 	struct xg_udp *udp;
+	struct xg_tcp *tcp;
 
 	if ((void *)(ip4 + 1) > end)
 		return 0;
 	packet->l3_offset = XG_ETH_LEN;
 	if (eth->ethertype_be == XG_BE16(XG_ETHERTYPE_IPV4)) {
-		if (ip4->protocol != XG_PROTO_UDP ||
-		    (ip4->fragment_be & XG_BE16(XG_IPV4_OFFSET)))
+		if (ip4->fragment_be & XG_BE16(XG_IPV4_OFFSET))
 			return 0;
+		packet->protocol = ip4->protocol;
 		packet->family = 4;
 		packet->l4_offset = XG_ETH_LEN + (ip4->version_ihl & 0x0f) * 4;
 		packet->source_be[2] = packet->destination_be[2] = XG_BE32(0xffff);
 		packet->source_be[3] = ip4->destination_be;
 		packet->destination_be[3] = ip4->source_be;
 	} else if (eth->ethertype_be == XG_BE16(XG_ETHERTYPE_IPV6)) {
-		if ((void *)(ip6 + 1) > end || ip6->next_header != XG_PROTO_UDP)
+		if ((void *)(ip6 + 1) > end)
 			return 0;
+		packet->protocol = ip6->next_header;
 		packet->family = 6;
 		packet->l4_offset = XG_ETH_LEN + XG_IPV6_LEN;
 		__builtin_memcpy(packet->source_be, ip6->destination_be, 16);
@@ -56,8 +61,10 @@ static __always_inline int parse_reply(struct __sk_buff *skb, struct xg_packet *
 		return 0;
 	packet->source_port_be = udp->destination_port_be;
 	packet->destination_port_be = udp->source_port_be;
-	packet->protocol = XG_PROTO_UDP;
-	return 1;
+	tcp = (void *)udp;	/* TCP and NAT leave the header in the linear part of the skb. */
+	if (packet->protocol == XG_PROTO_TCP)
+		return (void *)(tcp + 1) <= end && (tcp->flags & SYN_ACK) == SYN_ACK;
+	return packet->protocol == XG_PROTO_UDP;
 }
 
 /* Returns whether the payload at `offset` begins with a QUIC long header. The fallback to
@@ -160,27 +167,17 @@ static __always_inline int record_reply(const struct xg_client_key *key, __u32 d
 	return 1;
 }
 
-SEC("tc")
-int xg_answers(struct __sk_buff *skb)
+static __always_inline void record_datagram(struct __sk_buff *skb, struct xg_packet *packet,
+					    const struct xg_service *service)
 {
-	struct xg_packet packet = {};
+	struct xg_udp_service *state = udp_service(service->slot);
+	__u32 payload = packet->l4_offset + XG_UDP_LEN;
 	struct xg_client_key key = {};
-	struct xg_udp_service *state;
-	struct xg_service *service;
 	__u64 *at, now, id = 0;
-	__u32 index, payload;
 
-	if (!parse_reply(skb, &packet))
-		return TC_CONTINUE;
-	service = search_service(packet.destination_be, packet.destination_port_be, XG_PROTO_UDP,
-				 &index);
-	if (!service || !(service->flags & XG_SERVICE_DATAGRAMS))
-		return TC_CONTINUE;
-	payload = packet.l4_offset + XG_UDP_LEN;
-	client_key_of(&packet, &key);
-	state = udp_service(service->slot);
-	if (!state)
-		return TC_CONTINUE;
+	if (!state || !(service->flags & XG_SERVICE_DATAGRAMS))
+		return;
+	client_key_of(packet, &key);
 	now = bpf_ktime_get_coarse_ns();
 	if (state->answered_s != coarse_seconds(now)) {
 		state->answered_s = coarse_seconds(now);
@@ -195,8 +192,28 @@ int xg_answers(struct __sk_buff *skb)
 		record_handshake(&key, id, at != NULL, now);
 	} else if (!at && record_reply(&key, state->id_len ? destination_of(skb, payload) : 0)) {
 		confirm_client(&key, 0, now);
-		notify_agent(&packet, XG_EVENT_CLAIM, service->slot, 0, 0);
+		notify_agent(packet, XG_EVENT_CLAIM, service->slot, 0, 0);
 	}
+}
+
+SEC("tc")
+int xg_answers(struct __sk_buff *skb)
+{
+	struct xg_packet packet = {};
+	struct xg_service *service;
+	struct xg_config *cfg;
+	__u32 index;
+
+	if (!parse_reply(skb, &packet))
+		return TC_CONTINUE;
+	service = search_service(packet.destination_be, packet.destination_port_be, packet.protocol,
+				 &index);
+	if (!service)
+		return TC_CONTINUE;
+	if (packet.protocol == XG_PROTO_UDP)
+		record_datagram(skb, &packet, service);
+	else if ((cfg = the_config()) && cfg->mss4)
+		lower_mss(skb, packet.l4_offset, packet.family == 4 ? cfg->mss4 : cfg->mss6);
 	return TC_CONTINUE;
 }
 

@@ -5,15 +5,17 @@ from __future__ import annotations
 
 import itertools
 import socket
+import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, Literal
 
 import pytest
-from scapy.layers.inet import TCP
+from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import Ether
 
+from pyxdp_gossip.bpf.libbpf import run_program
 from tests.golden.world import CLIENTS, PORT, VIPS
 from tests.kernel.cases import IPV4_SUFFICES, IPV6_SUFFICES, full
 from tests.kernel.dataplane_fixture import LINK_MTU, OUTSIDE, Pair, host_under_test
@@ -24,6 +26,7 @@ OVERHEAD: Final = 44
 FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 ETH_P_ALL: Final = 3
 TCP_MAXSEG: Final = socket.TCP_MAXSEG
+TCP_MD5SIG: Final = 14
 OTHER_PORT: Final = PORT + 1
 
 Mss = int | Literal["auto"] | None
@@ -65,9 +68,9 @@ def announced(pair: Pair, family: int, port: int = PORT) -> int:
 
 @contextmanager
 def limited(pair: Pair, mss: Mss) -> Iterator[None]:
-    """Attaches the sockops program with this MSS setting."""
+    """Attaches the programs with this MSS setting."""
     with host_under_test(pair[0], mss=mss) as host:
-        host.namespace.run(host.plane.attachments.attach_sessions)
+        host.namespace.run(host.plane.attach_program)
         yield
 
 
@@ -149,9 +152,53 @@ def test_syn_cookies_announce_the_configured_mss(pair: Pair, family: int) -> Non
 
 
 @IPV4_SUFFICES
-def test_dual_stack_listener_announces_the_ipv6_mss_to_both_families(
+def test_dual_stack_listener_announces_the_mss_of_the_clients_family(
     pair: Pair, family: int
 ) -> None:
     make = partial(socket.create_server, ("", PORT), family=FAMILIES[6], dualstack_ipv6=True)
     with limited(pair, "auto"), pair[0].run(make):
-        assert announced(pair, family) == LINK_MTU - HEADERS[6] - OVERHEAD
+        assert announced(pair, family) == LINK_MTU - HEADERS[family] - OVERHEAD
+
+
+def test_connection_with_tcp_md5_opens_with_the_mss(pair: Pair) -> None:
+    with (
+        limited(pair, 1200),
+        pair[0].run(listening, str(VIPS[4]), 4) as listener,
+        pair[1].run(socket.socket) as client,
+    ):
+        for one, peer in ((listener, CLIENTS[4]), (client, VIPS[4])):
+            key = struct.pack("=H2x4s122xH4x80s", socket.AF_INET, peer.packed, 3, b"key")
+            one.setsockopt(socket.IPPROTO_TCP, TCP_MD5SIG, key)
+        client.settimeout(WAIT_TIMEOUT_S)
+        client.bind((str(CLIENTS[4]), next(_ports)))
+        client.connect((str(VIPS[4]), PORT))
+        assert 1200 - 40 <= client.getsockopt(socket.IPPROTO_TCP, TCP_MAXSEG) <= 1200
+
+
+def segment(options: str, mss: int, flags: str) -> bytes:
+    """Builds a service's segment. `options` is hexadecimal, with "MSS" in place of that option."""
+    raw = bytes.fromhex(options.replace("MSS", f"0204{mss:04x}"))
+    ip = IP(src=str(VIPS[4]), dst=str(CLIENTS[4]))
+    tcp = TCP(sport=PORT, flags=flags, dataofs=5 + len(raw) // 4)
+    return bytes(12) + b"\x08\0" + bytes(ip / tcp / raw)
+
+
+def test_only_a_well_formed_and_unsigned_option_changes(pair: Pair) -> None:
+    tcp_ao = "1d10" + "aa" * 14
+    with host_under_test(pair[0], mss=1200) as host:
+        program = host.plane.maps.egress.program_fd("xg_answers")
+        for options, flags, expected in (
+            ("MSS", "SA", 1200),
+            ("MSS", "SAE", 1200),
+            ("01 MSS 010101", "SA", 1200),
+            ("01" * 36 + "MSS", "SA", 1200),
+            (tcp_ao + "MSS", "SA", 1460),
+            ("MSS" + tcp_ao, "SA", 1460),
+            ("08000000 MSS", "SA", 1460),
+            ("00000000 MSS", "SA", 1460),
+            ("MSS 080a0000", "SA", 1460),
+            ("MSS", "S", 1460),
+            ("MSS", "A", 1460),
+        ):
+            ran = host.namespace.run(run_program, program, segment(options, 1460, flags))
+            assert ran.frame == segment(options, expected, flags), (options, flags)

@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Compares a host and its HAProxy before the agent, while it runs, and after `detach`."""
+
+import ctypes
+import os
+import re
+import socket
+from contextlib import suppress
+from itertools import product
+from pathlib import Path
+from signal import SIGHUP, SIGUSR2
+
+import pytest
+
+from pyxdp_gossip.bpf import tcx
+from pyxdp_gossip.popbox import names, proxy
+from tests.box.host.hosts import segment_bytes, settings, shell
+from tests.box.host_commands import done
+from tests.box.sockets import inside
+from tests.kernel.tc_programs import requires_tcx, tc_programs
+from tests.waiting import wait_for
+from tools.paths import ROOT
+
+PIDFD_GETFD = 438
+LEVELS = (socket.SOL_SOCKET, socket.IPPROTO_IP, socket.IPPROTO_IPV6, socket.IPPROTO_TCP)
+OPTIONS = set(product(LEVELS, range(1, 100))) - {(socket.IPPROTO_TCP, 24)}  # TCP_TIMESTAMP
+COMMANDS = {
+    "qdiscs": "tc qdisc; tc filter show dev eth0 ingress; tc filter show dev eth0 egress",
+    "sysctls": "sysctl -a -r '^net\\.(core|ipv4|ipv6)' 2> /dev/null",
+    "links": "ip -o link",
+    "addresses": "ip -o address",
+    "multicast groups": "ip -o maddress",
+    "routes": "ip route show table all; ip rule; ip -6 rule",
+    "neighbours": "ip neighbour | grep managed || true",
+    "offloads": "ethtool -k eth0",
+    "firewall": "nft list ruleset",
+}
+CHANGED = {
+    "links", "addresses", "multicast groups", "routes", "neighbours", "tc programs", "segments",
+}  # fmt: skip
+
+
+def listener_options(box):
+    """Reads each option of the proxy's listeners, through copies of their descriptors."""
+    found = {}
+    for line in shell(box, 1, f"ss -Hltnp sport = {names.VIP_PORT}").splitlines():
+        pid, fd = map(int, re.search(r"pid=(\d+),fd=(\d+)", line).groups())
+        process = os.pidfd_open(pid)
+        with socket.socket(fileno=ctypes.CDLL(None).syscall(PIDFD_GETFD, process, fd, 0)) as copy:
+            for level, option in OPTIONS:
+                with suppress(OSError):
+                    found[copy.family, level, option] = copy.getsockopt(level, option)
+        os.close(process)
+    assert (socket.AF_INET, socket.IPPROTO_TCP, socket.TCP_MAXSEG) in found
+    return found
+
+
+def state_of(box):
+    found = {name: shell(box, 1, script).splitlines() for name, script in COMMANDS.items()}
+    with inside(box.host_namespace(1)):
+        found["tc programs"] = [tc_programs("eth0", one) for one in tcx.ATTACH_TYPES]
+    found["segments"] = [segment_bytes(box, family, names.VIP_PORT) for family in (4, 6)]
+    return found | {"listeners": listener_options(box)}
+
+
+@requires_tcx
+@pytest.mark.parametrize("mode", [None, pytest.param("skb", marks=pytest.mark.slow)])
+def test_host_is_as_before_after_detach(make_box, mode):
+    box = make_box(hosts=2, proxy="none", mtu=1500)
+    box.set_next_hops([1])
+    shell(box, 1, f"ip neighbour flush to {names.host_address(2).ipv4} nud all")
+    (config := box.folder / "haproxy.cfg").write_text(proxy.haproxy_config())
+    master = box.start_on_host(1, "haproxy", ["haproxy", "-W", "-db", "-f", str(config)])
+    reloads = 0
+
+    def is_idle():
+        """The master ignores the signal until its event loop runs again."""
+        log = master.log.read_text()
+        is_done = log.count("Loading success") > reloads and log.count("Former worker") >= reloads
+        return is_done and "poll" in Path(f"/proc/{master.pid}/wchan").read_text()
+
+    def state_after_reload():
+        nonlocal reloads
+        master.wait_until(is_idle, "its start")
+        master.send(SIGUSR2)
+        reloads += 1
+        master.wait_until(is_idle, "a reload")
+        return state_of(box)
+
+    before = state_after_reload()
+    box.start_agents(settings=settings(names.VIP_PORT, protocol="tcp, udp", mode=mode))
+    wait_for(lambda: shell(box, 1, COMMANDS["neighbours"]), "the peer's neighbour entry")
+    for during in (state_of(box), state_after_reload()):
+        assert during["listeners"] == before["listeners"]
+        assert {name for name in before if during[name] != before[name]} == CHANGED
+        assert during["segments"] == [size - 44 for size in before["segments"]]
+    shell(box, 1, "tc qdisc add dev eth0 ingress; tc qdisc del dev eth0 ingress")
+    box.agent(1).stop(SIGHUP)
+    done(box, 1, "detach")
+    assert state_of(box) == before
+    assert state_after_reload() == before
+
+
+def test_manual_lists_what_changes():
+    text = (ROOT / "docs/network.md").read_text().partition("## What the agent changes")[2]
+    rows = re.findall(r"^\| (.+?) \|", text.partition("\n## ")[0], re.MULTILINE)
+    assert {name for row in rows for name in row.split(", ")} >= CHANGED

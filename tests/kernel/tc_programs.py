@@ -1,0 +1,20 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Counts the tc programs of an interface, which `tc` shows only if they are filters."""
+
+import socket
+import subprocess
+
+import pytest
+
+from pyxdp_gossip.bpf import tcx
+from pyxdp_gossip.bpf.kernel_release import running_release
+
+HAS_TCX = running_release() >= (6, 6)
+requires_tcx = pytest.mark.skipif(not HAS_TCX, reason="tcx needs Linux 6.6")
+
+
+def tc_programs(device: str, direction: str) -> int:
+    """Counts the tcx programs and BPF filters of a device in the calling thread's namespace."""
+    shown = subprocess.check_output(["tc", "filter", "show", "dev", device, direction], text=True)
+    links = tcx.programs(socket.if_nametoindex(device), direction) or ()
+    return len(links) + shown.count("direct-action")
