@@ -60,6 +60,7 @@ class Agent:
             self._housekeeper = Housekeeper(parts)
             self._dispatcher = Dispatcher(parts, self._housekeeper)
             self._loop = stack.enter_context(closing(self._dispatcher.loop))
+            self._had_predecessor = self.dataplane.has_predecessor
             self._start(time.monotonic_ns())
             if self.parts.drain_file.was_draining:
                 log.info("drain continued")
@@ -92,7 +93,7 @@ class Agent:
         # Build the header templates for the hosts taken over from the previous agent. The new XDP
         # program needs the templates as soon as it is attached.
         self._dispatcher.handle_core_events(now)
-        takes_over = self.dataplane.has_predecessor and not self.dataplane.adopted
+        takes_over = self._had_predecessor and not self.dataplane.adopted
         self.sessions.attach(now)
         self.parts.lookups.check()
         if not takes_over:
@@ -153,6 +154,16 @@ class Agent:
         """Stops waiting for other hosts, because the operator confirms that this host is alone."""
         self.health.readiness.force()
         self.health.update(time.monotonic_ns())
+
+    def inherit_readiness(self) -> bool:
+        """Records that the previous agent left this host announced, so that it waits for no peer.
+
+        Returns:
+            False if that agent's programs were gone, as after a reboot. Nothing is recorded then.
+        """
+        self.health.readiness.was_announced |= self._had_predecessor
+        self.health.update(time.monotonic_ns())
+        return self._had_predecessor
 
     def services(self) -> Mapping[Service, int]:
         """Returns a read-only mapping from each service to its slot.

@@ -77,13 +77,16 @@ class Announcing:
         """Whether a VIP has a route, either from this agent or from an earlier one."""
         return any(one.metric is not None for one in self.view.announcements)
 
-    @property
-    def missing(self) -> str:
-        """The reason why a VIP is not announced although the host is ready, or ""."""
+    def missing(self, *, was_ready: bool) -> str:
+        """Returns the reason why a VIP is not announced although the host has joined, or "".
+
+        A ready host does not wait for a new VIP's first checks, because all hosts reload at once.
+        """
         view = self.view
         if view.route_error:
             return "its routes"
-        return view.unhealthy_reason and f"its proxy ({view.unhealthy_reason})"
+        reason = view.unhealthy_reason if view.is_failing or not was_ready else ""
+        return reason and f"its proxy ({reason})"
 
     # ---- configuration ----
 

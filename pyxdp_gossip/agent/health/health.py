@@ -255,7 +255,8 @@ class Health:
         readiness, log = self.readiness, self._context.log
         is_synced, is_up = self._synced_at is not None, self._network.underlay.is_up
         before = readiness.is_ready, readiness.waits_for
-        readiness.missing = self.addresses.missing(now) or self.announcing.missing
+        unannounced = self.announcing.missing(was_ready=readiness.is_ready)
+        readiness.missing = self.addresses.missing(now) or unannounced
         readiness.update(now, is_synced=is_synced, is_up=is_up, others=self._active_peers)
         if is_synced and (readiness.is_ready, readiness.waits_for) != before:
             if readiness.is_ready:

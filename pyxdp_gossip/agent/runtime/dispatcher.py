@@ -166,7 +166,6 @@ class Dispatcher:
 
     def _on_synced(self, event: Synced, now: int) -> None:
         self.attach_xdp()
-        self.synced = event
         # The join waits for one reply after another, and a coalescing delay would slow each step.
         # The delay is therefore enabled only when the join has ended.
         self.loop.coalesce_ns = self._config.gossip.timing.rest_ms * NS_PER_MS
@@ -175,6 +174,7 @@ class Dispatcher:
         else:
             self._log.info("synced")
         self._parts.health.on_synced(now)
+        self.synced = event  # A thread that sees this must also see the new readiness.
 
     def _on_duplicate(self, event: DuplicateHost, now: int) -> None:
         address = event.address[0]

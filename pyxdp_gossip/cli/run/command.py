@@ -3,10 +3,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import gc
 import os
-import resource
 import signal
 import sys
 import time
@@ -15,6 +13,7 @@ from typing import Any, Final, TextIO, cast
 
 import click
 
+from pyxdp_gossip.bpf.privileges import raise_file_limit
 from pyxdp_gossip.cli import hardening
 from pyxdp_gossip.cli.run import sys_admin
 from pyxdp_gossip.cli.run.daemon import SIGNALS, Controller, Daemon
@@ -22,7 +21,7 @@ from pyxdp_gossip.cli.run.ready_file import ReadyFile
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID
 from pyxdp_gossip.control.server import ControlServer
-from pyxdp_gossip.errors import ConfigError, HostError
+from pyxdp_gossip.errors import ConfigError, DuplicateHostError, HostError
 from pyxdp_gossip.log.handler import Log
 from pyxdp_gossip.log.journal import PRIORITIES
 from pyxdp_gossip.log.writer import LogWriter
@@ -83,7 +82,7 @@ def run_command(
         raise click.UsageError("Missing option '--config'.")
     # Block the signals before any thread starts, so that all threads inherit the mask.
     signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
-    _raise_soft_limit()
+    raise_file_limit()
     # A core dump would contain the keys and the cookies derived from them.
     hardening.disable_core_dumps()
     awaits_conntrack = drop_sys_admin and sys_admin.give_up(path)
@@ -127,9 +126,11 @@ def _run(
         raise HostError(f"--ready-file {ready_file}: the directory does not exist; create it first")
     # The control socket is opened below, with the daemon as the handler of reloads and stops.
     with Node(config, log=log, control=False) as node:
-        # Remove the ready file that a killed agent may have left, because this agent is not ready.
-        # The file cannot belong to a running agent, because Node() raises if another agent runs.
-        ReadyFile(ready_file, log).update(False)
+        # An agent that was killed or has failed leaves its ready file, which stays valid as long as
+        # its programs forward. No other agent is running, because Node() would have raised.
+        has_file = ready_file is not None and ready_file.exists()
+        if not (has_file and node._call(lambda agent: agent.inherit_readiness())):
+            ReadyFile(ready_file, log).update(False)
         log.info(
             "joining",
             after_s=round(_age_s(), 2),
@@ -140,25 +141,15 @@ def _run(
             with ControlServer(node, daemon, log=log):
                 daemon.run(awaits_conntrack=awaits_conntrack)
         except BaseException as error:
-            # As after a crash, the programs stay attached, and the next start adopts them.
-            daemon.ended_by = str(error) or type(error).__name__
+            # As after a crash, the programs stay attached and the host stays announced, because the
+            # cause may have reached all hosts at once. A duplicate host has detached its programs.
+            daemon.stopping(withdraw=isinstance(error, DuplicateHostError))
             node.stop(stay_attached=True)
             raise
-        finally:
-            daemon.stopping()
+        daemon.stopping(withdraw=True)
     log.info("ended", reason=daemon.ended_by)
     if node.failure:
         raise node.failure
-
-
-def _raise_soft_limit() -> None:
-    """Raises the soft limit on open files to the hard limit.
-
-    The low default limit only matters to programs that call select() on high descriptors.
-    """
-    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    with contextlib.suppress(OSError, ValueError):  # fs.nr_open may be below the hard limit.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
 def _load(path: Path) -> Config:

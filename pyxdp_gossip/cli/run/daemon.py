@@ -145,7 +145,8 @@ class Daemon:
         # Read `has_joined` before `is_ready`. In the other order, the node could join between the
         # two reads, and READY=1 would be sent before the ready file is written.
         has_started = self._node.has_joined or (self._node.is_synced and self._node.is_draining)
-        self._ready_marker.update(self._node.is_ready)
+        if self._node.is_synced:  # Until then, the previous agent's ready file stays.
+            self._ready_marker.update(self._node.is_ready)
         # READY=1 does not wait for the proxy's health checks, because the service manager might not
         # start the proxy until the agent is ready. Nor does it wait for the end of a drain, which
         # would make the start time out.
@@ -269,12 +270,13 @@ class Daemon:
         except OSError as error:
             self._log.warning("counters not written", file=str(path), reason=error.strerror)
 
-    def stopping(self) -> None:
-        """Removes the ready file and sends STOPPING=1.
+    def stopping(self, *, withdraw: bool) -> None:
+        """Removes the ready file if `withdraw` is true, and sends STOPPING=1.
 
         Call this before detaching anything, so that the host stops being announced first.
         """
-        self._ready_marker.update(False)
+        if withdraw:
+            self._ready_marker.update(False)
         self._manager.notify("STOPPING=1")
 
     def end_for_upgrade(self) -> None:

@@ -127,7 +127,7 @@ def test_service_is_observed_only_until_its_last_nat_connection_is_gone(setup: S
     assert "conntrack_unavailable" not in {one["code"] for one in status(host)["problems"]}
 
 
-def test_agent_restarts_for_a_late_module_before_a_service_needs_it(setup: Setup) -> None:
+def test_agent_restarts_for_a_late_module_at_once_and_stays_ready(setup: Setup) -> None:
     host, _ = setup
     agent = host.start_synced(through=MODULE_HIDDEN, environment=DROP)
     Path(f"/proc/{agent.pid}/root/sys/module/nf_conntrack").mkdir()
@@ -136,7 +136,8 @@ def test_agent_restarts_for_a_late_module_before_a_service_needs_it(setup: Setup
     redirect(host)
     with ExitStack() as stack:
         client, server = connect(setup, stack)
-        host.start_synced(environment=DROP)
+        successor = host.start(environment=DROP)
+        host.stays_ready_until(lambda: host.is_ready(successor))
         client.sendall(b"?")
         assert server.recv(1) == b"?"
         assert observed(host) == []

@@ -90,20 +90,6 @@ def test_sigusr1_writes_the_counters_and_the_agent_keeps_running(host: AgentHost
     host.stop(agent)
 
 
-@pytest.mark.full
-def test_stale_ready_file_is_removed_before_the_next_agent_is_synced(
-    host: AgentHost,
-) -> None:
-    agent = host.start_synced()
-    agent.kill()
-    agent.wait(WAIT_TIMEOUT_S)
-    assert host.ready.exists()
-    successor = host.start()
-    wait_for(lambda: not host.ready.exists() or host.is_ready(successor), "the old file's end")
-    wait_for(lambda: host.is_ready(successor), "the ready file")
-    host.stop(successor)
-
-
 @pytest.mark.parametrize("abstract", [False, full(True)], ids=["path", "abstract"])
 def test_systemd_is_notified_when_the_host_is_synced_and_when_it_stops(
     host: AgentHost, abstract: bool
