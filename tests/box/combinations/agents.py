@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import time
 from typing import Final
 
+from pyxdp_gossip.popbox import names
 from tests.box.combinations.pop import SPECIAL, Pop, Value
 from tests.box.control import request
 from tests.box.situations.agent_events import agents_killed, host_drained
@@ -12,6 +14,7 @@ from tests.box.situations.hand_off_events import expect_status
 from tests.released import build
 
 ANNOUNCE_TABLE: Final = 7946
+LEARN_S: Final = 3.0  # The time in which the agents learn the UDP sessions and their takers.
 FIRST_SESSIONS: Final = 16  # The initial size of a table that grows.
 
 
@@ -19,6 +22,21 @@ def _members(pop: Pop) -> None:
     hosts = pop.stage.settings.items()
     own = [keys["host"].get("address") or pop.address_of(host) for host, keys in hosts]
     pop.set("gossip", members=own)
+
+
+def _without_web_service(pop: Pop) -> None:
+    for settings in pop.stage.settings.values():
+        settings["service"].clear()
+
+
+def _reload_with_web_service(pop: Pop) -> None:
+    pop.add_service(names.VIP_PORT, "tcp")
+    for host in filter(pop.has_agent, pop.box.host_ids):
+        pop.box.agent(host).configure(pop.stage.settings[host])
+        pop.stage.expect(
+            bool(request(pop.box, host, "reload").get("added")), "no service was added"
+        )
+    time.sleep(LEARN_S)
 
 
 def _drains(pop: Pop) -> None:
@@ -68,6 +86,7 @@ FILES: Final = {
     "xdp-plane": Value(lambda pop: pop.set("dataplane", plane="xdp")),
     "no-hand-off": Value(lambda pop: pop.set("dataplane", hand_off=None)),
     "announce": Value(lambda pop: pop.set("announce", table=ANNOUNCE_TABLE, check="tcp")),
+    "added-by-reload": Value(_without_web_service, _reload_with_web_service),
     "geneve": Value(lambda pop: pop.set("dataplane", encapsulation="geneve")),
     "ipip": Value(lambda pop: pop.set("dataplane", encapsulation="ipip", hand_off=None)),
 }

@@ -38,6 +38,7 @@ IMPOSSIBLE: Final = (
     {"server": list(servers.WITH_NODE), "state": ["agent-down", "growing"]},
     {"server": list(servers.WITH_NODE), "first": _OF_AGENTS},
     {"server": list(servers.WITH_NODE), "second": _OF_AGENTS},
+    {"server": list(servers.WITH_NODE), "file": ["added-by-reload"]},
     {"state": ["agent-down"], "first": ["agent-reloads"]},
     {"uplink": ["two"], "file": ["ipip", "xdp-plane"]},  # The agent refuses these with `members`.
 )

@@ -9,16 +9,17 @@ from collections import Counter
 from signal import SIGTERM
 from typing import Final
 
+from pyxdp_gossip.bpf import tcx
 from pyxdp_gossip.popbox import names
 from tests.box.combinations.agents import ANNOUNCE_TABLE
 from tests.box.combinations.pop import ADMIN_PORT, Pop
 from tests.box.host_commands import done
 from tests.box.situations.measured import LIMIT_S
 from tests.box.sockets import FAMILIES, inside
+from tests.kernel.tc_programs import tc_programs
 
 PAUSE_S: Final = 0.5
 BACKLOG: Final = 1024  # No connection is accepted, so all of a play must fit.
-REFLOODED_MAX: Final = 20_000  # All clients of a play together send fewer packets.
 STATE: Final = """ip -o address; ip -o link; ip -o maddress; tc qdisc
 ip -o -4 route show table all; ip -o -6 route show table all
 ip neighbour | grep -E 'managed|extern' || true
@@ -75,15 +76,9 @@ class OwnConnections:
 def network_state(pop: Pop, host: int) -> set[str]:
     """Returns the lines that describe a host's network. Announced routes are meant to stay."""
     lines = pop.shell(host, STATE).splitlines()
+    with inside(pop.box.host_namespace(host)):
+        lines += [f"{tc_programs(pop.device, way)} programs at {way}" for way in tcx.ATTACH_TYPES]
     return {" ".join(one.split()) for one in lines if f"table {ANNOUNCE_TABLE}" not in one}
-
-
-def expect_no_storm(pop: Pop) -> None:
-    """Makes the row red if a packet circles between the hosts, which no client would notice."""
-    for host in filter(pop.has_agent, pop.box.host_ids):
-        if host not in pop.nodes:
-            count = pop.box.agent_stats(host)["dataplane"]["misdirected_flooded"]
-            pop.stage.expect(count <= REFLOODED_MAX, f"host {host} flooded {count} packets again")
 
 
 def remove_agents(pop: Pop) -> None:

@@ -48,7 +48,6 @@ CLIENTS: Final = (
     replace(BUSY, name="uploads", count=9, pause_s=0.5, padding=7000),
     Clients("short connections", "opens", 3, pause_s=0.2),
 )
-LEARN_S: Final = 3.0  # The time in which the agents learn the UDP sessions and their takers.
 PAUSE_S: Final = 1.5  # The time between two steps of a play.
 # The time in which a problem must appear or disappear: two rounds of the health checks.
 REPORT_S: Final = 11.0
@@ -116,7 +115,8 @@ class Script:
         for value in others:
             value.prepare(pop)
         tunnel = stage.settings[SPECIAL]["dataplane"].get("encapsulation", "gue")
-        is_small = self._mtu < names.CLIENT_MTU + overhead(tunnel, self._family)
+        pop.tunnel_mtu = self._mtu - overhead(tunnel, self._family)
+        is_small = pop.tunnel_mtu < names.CLIENT_MTU
         pop.set("dataplane", mss="auto" if is_small else None)
         self._network = {host: own_network.network_state(pop, host) for host in hosts}
         server.prepare(pop)
@@ -135,7 +135,7 @@ class Script:
     def _run(self, _: Stage) -> None:
         pop = self._pop
         self._start_agents()
-        time.sleep(LEARN_S)
+        time.sleep(agents.LEARN_S)
         for value in self._values:
             value.start(pop)
         time.sleep(PAUSE_S)
@@ -185,7 +185,6 @@ class Script:
             stage.expect(False, f"{groups} were lost, and no problem was reported")
         elif not stage.gone.keys() >= set(pop.box.host_ids) - {SPECIAL}:
             stage.expect(not problems, f"false alarm: {', '.join(sorted(problems))}")
-        own_network.expect_no_storm(pop)
         own_network.remove_agents(pop)
         for host in pop.box.live_hosts():
             difference = sorted(self._network[host] ^ own_network.network_state(pop, host))

@@ -22,6 +22,7 @@ SAMPLE = {
     "uplink=bridge,offloads=on,server=HAProxy-on-device,firewall=drops,state=draining,"
     "first=agent-restarts": [],
     "uplink=bridge,server=direct-and-DNAT,first=proxy-stops": ["reported: clients_unseen"],
+    "mtu=1500,server=HAProxy,file=added-by-reload,first=proxy-reloads": [],
 }
 """Maps each combination to what its agents must report."""
 
@@ -66,7 +67,9 @@ def test_red_row_is_on_the_page_and_is_reduced_to_the_values_that_matter(
 
 
 @pytest.mark.usefixtures("no_box")
-@pytest.mark.parametrize("name", SAMPLE, ids=["bridge with a firewall", "bridge with DNAT"])
+@pytest.mark.parametrize(
+    "name", SAMPLE, ids=["bridge with a firewall", "bridge with DNAT", "reloads"]
+)
 def test_combination_keeps_its_connections_or_reports_why_not(name: str) -> None:
     row = row_of(situation_of(name))
     assert row.without.broken + row.without.never_served, "no connection was moved"

@@ -3,15 +3,18 @@
 
 from __future__ import annotations
 
+import re
+import socket
 from collections.abc import Sequence
 from typing import Any, Final
 
 from tests.box.combinations.pop import Pop
 from tests.box.situations.events import paused_proxies
 from tests.box.situations.hand_off_events import expect_status
-from tests.box.situations.visitors import Visitors
+from tests.box.situations.visitors import Visitor, Visitors
 
 FIRST_PORTS: Final = range(3000, 3150)  # Each further group has the next ports.
+HEADERS: Final = {4: 52, 6: 72}  # The bytes of IP and TCP, with timestamps.
 
 
 def _hands_off(pop: Pop, host: int) -> bool:
@@ -24,9 +27,23 @@ def _hands_off(pop: Pop, host: int) -> bool:
 
 def _has_settled(status: dict[str, Any]) -> bool:
     """Returns whether the web service has a taker, or the agent reports why it has none."""
-    service = status["services"][0]
+    service = next(one for one in status["services"] if re.fullmatch("tcp .*:80", one["service"]))
     is_reported = any(one["code"].startswith("hand_off") for one in status["problems"])
     return bool(service.get("takers")) or service["forward"] == "observe" or is_reported
+
+
+def _measure_segments(pop: Pop, visitors: Sequence[Visitor]) -> None:
+    """Records the segment sizes for the comparison of the plays, and checks that they fit.
+
+    A single host with the last release is left out, because it sets the MSS on the listeners.
+    """
+    excused = pop.stage.releases if len(pop.stage.releases) == 1 else ()
+    for one in visitors:
+        if one.host is not None and one.host not in excused:
+            one.outcome.segment_bytes = one.socket.getsockopt(socket.SOL_TCP, socket.TCP_MAXSEG)
+    largest = max(one.outcome.segment_bytes for one in visitors)
+    fits = largest + HEADERS[pop.family] <= pop.tunnel_mtu
+    pop.stage.expect(fits, f"segments of {largest} bytes do not fit into the tunnel")
 
 
 def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
@@ -44,6 +61,7 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
         group = Visitors(name, stage.box.client_namespace(1), ports, family=pop.family)
     group.request()
     pop.visitors.append(group)
+    _measure_segments(pop, group.members)
     for one in group.members:
         stage.outcomes.append(one.outcome)
         one.outcome.host = one.host

@@ -9,6 +9,7 @@ from typing import Final
 
 from tests.box.situations.measured import LIMIT_S, Outcome, Play
 
+OVERHEAD_MAX: Final = 86  # The largest outer headers, by which `mss = "auto"` shrinks segments.
 ALLOWED_DELAY_S: Final = 5.0
 """The project's guarantee: agents lengthen a client's wait by at most this time."""
 
@@ -31,6 +32,12 @@ def harm(without: Play, played: Play) -> list[str]:
         found.append(f"{len(innocent)} resets or losses though host {owners} could be reached")
     if wrong := sum(outcome.wrong for outcome in played.outcomes):
         found.append(f"{wrong} wrong answers")
+    if shrunk := [
+        after.segment_bytes
+        for before, after in _pairs(without, played)
+        if 0 < after.segment_bytes < before.segment_bytes - OVERHEAD_MAX
+    ]:
+        found.append(f"{len(shrunk)} clients send segments of only {min(shrunk)} bytes")
     return found + played.unmet
 
 

@@ -36,6 +36,7 @@ class Outcome:
         has_slow_link: Whether the client is behind the slow link.
         was_silent: Whether the client gave up on a request that its host had acknowledged, so
             that it sent nothing while it waited.
+        segment_bytes: The payload of the client's full segments, or 0 if it was not measured.
     """
 
     group: str
@@ -50,6 +51,7 @@ class Outcome:
     gave_up: int = 0
     has_slow_link: bool = False
     was_silent: bool = False
+    segment_bytes: int = 0
 
     @property
     def has_survived(self) -> bool:

@@ -64,6 +64,9 @@ longest with agents, the second with the second, and so on. Waits on the slow li
 proxy are not compared. Nor is the survival of a client on the slow link whose host is away for
 `silence_s` or longer: chance decides whether it sends meanwhile.
 [`make chaos`](../../tests/README.md#random-failures) applies the same rules to random failures.
+
+A row is also red if packets circle: if the hosts forward, flood or hand off more than three times
+as many packets as the clients sent.
 """
 COMBINATIONS: Final = "\n## Combinations\n"  # `make combinations` writes the rest of the page.
 RED: Final = "**red**"

@@ -25,6 +25,7 @@ from pyxdp_gossip.popbox.agents import Agent, init_settings
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
 from pyxdp_gossip.popbox.processes import is_listening, python_command
+from tests.box.circling import circling
 from tests.box.other_agents import other_agents
 from tests.box.situations import lwip
 from tests.box.situations.crowd import Plan
@@ -209,6 +210,7 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
         result = clients.wait_for("result")
         stage.outcomes[:0] = [Outcome(**outcome) for outcome in result["outcomes"]]
         misdelivered = box.observed().misdelivered
+        stage.unmet += circling(box)
         for action in situation.after:
             action(stage)
     seconds = time.monotonic() - begin
