@@ -183,6 +183,7 @@ class AsyncNode:
     change_services = _awaited(Node.change_services)
     change_announce = _awaited(Node.change_announce)
     change_hand_off = _awaited(Node.change_hand_off)
+    set_backends = _awaited(Node.set_backends)
 
     async def _wait_for(self, future: Future[None]) -> None:
         """Waits for another thread's future. Cancelling the wait does not cancel the future.

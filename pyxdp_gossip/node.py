@@ -336,6 +336,9 @@ class Node:
         claim of the session. Repeat the claim while packets arrive; claiming for every packet is
         fine. `claim` returns at once, and the agent handles all claims in its next iteration.
 
+        Until the node is synced, a claim takes no session from another host. Claims also end with
+        the server's socket, and one `idle_timeout_s` after a drain has begun.
+
         Args:
             session: a UDP session of one of this host's services, or its text (`Session.parse`).
 
@@ -344,14 +347,14 @@ class Node:
             ConfigError: this host does not have the session's service.
             RuntimeError: the node is not running.
         """
-        if self._claims.is_repeat(session) and not self._runner.stopping:
-            return
+        agent = self._runner.agent
         if self._runner.is_forked:
             self._claims_of_children.claim(session)
             return
+        if agent and not self._runner.stopping and agent.sessions.lookup.renew(session):
+            return
         session = claimable(session)
         self._runner.check_running()
-        agent = self._runner.agent
         if agent is not None and session.service not in agent.services():
             raise ConfigError(f"{session.service} is not a service of this host")
         if self._claims.put(session):

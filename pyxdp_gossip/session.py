@@ -421,9 +421,9 @@ class Session:
 
 
 # Maps a client to the arguments and the result of its last `Session.udp`, which a server calls for
-# each datagram to renew its claim. The limit keeps the cache below 8 MB.
+# each datagram to renew its claim. The limit keeps the cache below 32 MB.
 _udp_sessions: dict[Endpoint, tuple[Endpoint | Service, Session]] = {}
-UDP_SESSIONS_CACHED = 16384
+UDP_SESSIONS_CACHED = 65536
 
 
 def _vip_and_port(endpoint: Endpoint | Address, port: int | None) -> tuple[Address, int]:

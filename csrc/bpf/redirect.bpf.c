@@ -226,11 +226,9 @@ static __always_inline int classify_datagram(struct xdp_md *ctx, const struct xg
 {
 	const int has_sessions = service->flags & XG_SERVICE_DATAGRAMS;
 
-	if (has_sessions) {
-		record_server(ctx, packet, service->slot);
-		if (decision == XG_COUNT_passed_udp_new && by_id != ID_IS_LOCAL)
-			decision = XG_DECIDE_MISS; /* The table may not have the session yet. */
-	}
+	record_server(ctx, packet, service->slot);	/* Any service can have claimed sessions. */
+	if (has_sessions && decision == XG_COUNT_passed_udp_new && by_id != ID_IS_LOCAL)
+		decision = XG_DECIDE_MISS; /* The table may not have the session yet. */
 	XG_BARRIER_VAR(decision);
 	if (by_id == ID_IS_LOCAL && decision == XG_DECIDE_STRAY)
 		return XG_COUNT_passed_stale_entry;

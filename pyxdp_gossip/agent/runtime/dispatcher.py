@@ -173,6 +173,7 @@ class Dispatcher:
             self._log.warning("synced partly")
         else:
             self._log.info("synced")
+        self._parts.sessions.lookup.on_synced(now)
         self._parts.health.on_synced(now)
         self.synced = event  # A thread that sees this must also see the new readiness.
 

@@ -9,7 +9,7 @@ from collections import OrderedDict, deque
 from typing import Final
 
 from pyxdp_gossip._native import pack_event
-from pyxdp_gossip.event_records import EventKind, EventRecord, session_in
+from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.session import Session, session_of
 
 # The most claims that one call of `Claims.expire` removes, which takes a few milliseconds. Further
@@ -41,19 +41,18 @@ class Claims:
     def __len__(self) -> int:
         return len(self._claimed_at)
 
-    def renew(self, record: EventRecord, now: int) -> None:
-        """Adds or renews a claim."""
+    def renew(self, session: bytes, now: int) -> None:
+        """Adds or renews a claim, given its identifier from `session_in`."""
         if self._idle_ns:
-            session = session_in(record.pack())
             self._claimed_at[session] = now
             self._claimed_at.move_to_end(session)
 
-    def drop(self, record: EventRecord) -> None:
+    def drop(self, session: bytes) -> None:
         """Removes a claim that the application has released."""
-        self._claimed_at.pop(session_in(record.pack()), None)
+        self._claimed_at.pop(session, None)
 
-    def expire(self, now: int) -> bytes:
-        """Removes up to RELEASE_BATCH claims that are idle or exceed the capacity.
+    def expire(self, now: int, *, is_drained: bool = False) -> bytes:
+        """Removes up to RELEASE_BATCH claims that are idle, drained or above the capacity.
 
         Returns:
             The struct xg_event records that close their sessions.
@@ -61,7 +60,7 @@ class Claims:
         closed: list[bytes] = []
         while self._claimed_at and len(closed) < RELEASE_BATCH:
             session = next(iter(self._claimed_at))
-            is_idle = now - self._claimed_at[session] >= self._idle_ns
+            is_idle = is_drained or now - self._claimed_at[session] >= self._idle_ns
             if not is_idle and len(self._claimed_at) <= self._capacity:
                 break
             del self._claimed_at[session]

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -11,10 +11,16 @@ from pyxdp_gossip._native import LINGER, SessionTable
 from pyxdp_gossip.agent.sessions.claims import Claims
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.event_records import EventKind, EventRecord, session_key, unpack_records
+from pyxdp_gossip.event_records import (
+    EventKind,
+    EventRecord,
+    session_in,
+    session_key,
+    unpack_records,
+)
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import FlushNow, SocketEvents
-from pyxdp_gossip.session import PORT_MAX, Address, Service, Session
+from pyxdp_gossip.session import PORT_MAX, UDP_SESSIONS_CACHED, Address, Service, Session
 
 SERVICES_SEARCHED: Final = 32
 
@@ -44,6 +50,7 @@ class SessionLookup:
         tables: maps each IP version, 4 or 6, to its session table.
         core: receives the claims and releases that the tables do not show yet.
         claims: stores the claims that expire when they are idle.
+        is_drained: returns whether a drain has ended the UDP sessions at a given time.
     """
 
     def __init__(
@@ -53,12 +60,19 @@ class SessionLookup:
         tables: Mapping[int, SessionTable],
         core: GossipCore,
         claims: Claims,
+        is_drained: Callable[[int], bool],
     ) -> None:
         self._host = host
         self._slots = slots
         self._tables = tables
         self._core = core
         self._claims = claims
+        self._is_drained = is_drained
+        self._is_synced = False
+        self._early: set[Session] = set()  # These claims wait for the end of the join.
+        # Maps the id() of each claimed object to that object, its table, key and identifier.
+        self._held: dict[int, tuple[Session, SessionTable, bytes, bytes]] = {}
+        self._renewed: set[bytes] = set()
 
     def query_record(self, session: Session) -> EventRecord:
         """Builds the record with which another host's kernel is queried for a session."""
@@ -82,7 +96,8 @@ class SessionLookup:
 
     def owner(self, session: Session) -> int | None:
         """Returns the session's owner, or None if the session is not in the table or is unowned."""
-        return self._owner(self._record(session, EventKind.OPEN, 0))
+        owner = self._owner(self._record(session, EventKind.OPEN, 0))
+        return self._host if owner is None and session in self._early else owner
 
     def _owner(self, record: EventRecord) -> int | None:
         entry = self._tables[record.family].get(record.key)
@@ -120,10 +135,17 @@ class SessionLookup:
         return found
 
     def claim(self, session: Session, now: int) -> None:
-        """Claims a session for this host. A UDP claim expires if it is not renewed in time."""
+        """Claims a UDP session for this host. The claim expires if it is not renewed in time."""
         record = self._record(session, EventKind.OPEN, now)
-        if session.protocol == "udp":
-            self._claims.renew(record, now)
+        if not self._is_synced:
+            self._early.add(session)
+        if not self._is_synced or self._is_drained(now):
+            return
+        identifier = session_in(record.pack())
+        self._claims.renew(identifier, now)
+        if len(self._held) >= UDP_SESSIONS_CACHED:
+            self._held.clear()
+        self._held[id(session)] = session, self._tables[record.family], record.key, identifier
         if self._owner(record) != self._host:  # Otherwise the claim is already announced.
             self._core.handle_event(SocketEvents(record.pack()), now)
             # Announce the claim at once. Until the other hosts have it, they cannot find the owner
@@ -131,15 +153,38 @@ class SessionLookup:
             # application has claimed.
             self._core.handle_event(FlushNow(), now)
 
+    def renew(self, session: object) -> bool:
+        """Renews the claim of this very object if it is still in force. Any thread may call it."""
+        if held := self._held.get(id(session)):
+            _, table, key, identifier = held
+            if (entry := table.get(key)) and entry.owner == self._host:
+                self._renewed.add(identifier)
+                return True
+        return False
+
+    def on_synced(self, now: int) -> None:
+        """Makes the claims that waited for the join, except for the sessions of other hosts.
+
+        Their datagrams reached this host's server only because the tables were incomplete.
+        """
+        self._is_synced, early, self._early = True, self._early, set()
+        for session in early:
+            if session.service in self._slots and self.owner(session) in (None, self._host):
+                self.claim(session, now)
+
     def release(self, session: Session, now: int) -> None:
         """Announces that one of this host's sessions has ended."""
-        record = self._record(session, EventKind.CLOSE, now)
-        self._claims.drop(record)
-        self._core.handle_event(SocketEvents(record.pack()), now)
+        record = self._record(session, EventKind.CLOSE, now).pack()
+        self._early.discard(session)
+        self._renewed.discard(session_in(record))
+        self._claims.drop(session_in(record))
+        self._core.handle_event(SocketEvents(record), now)
 
     def release_idle(self, now: int) -> None:
-        """Releases the claims that were not renewed in time."""
-        if idle := self._claims.expire(now):
+        """Releases the claims that were not renewed in time, or all at the end of a drain."""
+        for _ in range(len(self._renewed)):  # Other threads add to the set meanwhile.
+            self._claims.renew(self._renewed.pop(), now)
+        if idle := self._claims.expire(now, is_drained=self._is_drained(now)):
             self._core.handle_event(SocketEvents(idle), now)
 
 

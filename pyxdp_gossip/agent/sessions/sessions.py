@@ -70,7 +70,9 @@ class Sessions:
         self._refused = 0
         self._conntrack = ConntrackMonitor(plane.program_config.set_tracked, now)
         self.udp = UdpSessions(lambda: plane.maps.by_name["answered_clients"], services, idle_s)
-        self.lookup = SessionLookup(config.host.id, context.slots, self._tables, core, claims)
+        self.lookup = SessionLookup(
+            config.host.id, context.slots, self._tables, core, claims, self.udp.is_drained
+        )
         self.confirmer = OwnerConfirmer(network.probes, network.peers, services)
         with ExitStack() as stack:
             self.events = EventReader(plane, ownership, services, self.udp, tickles, network.echoes)

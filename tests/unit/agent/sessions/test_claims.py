@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from pyxdp_gossip import Config, Node
 from pyxdp_gossip.agent.sessions.claims import RELEASE_BATCH, Claims
-from pyxdp_gossip.event_records import EventKind, EventRecord, unpack_records
+from pyxdp_gossip.event_records import EventKind, EventRecord, session_in, unpack_records
 from tests.examples import examples
 
 IDLE = 300
@@ -21,6 +21,10 @@ def record(number: int, family: int = 4) -> EventRecord:
     return EventRecord(EventKind.OPEN, family, 7, 1 + number % 65535, 0, 0, 0, address, 5)
 
 
+def session(number: int, family: int = 4) -> bytes:
+    return session_in(record(number, family).pack())
+
+
 def closed(claims: Claims, now: int) -> list[EventRecord]:
     return unpack_records(claims.expire(now), MANY)
 
@@ -28,7 +32,7 @@ def closed(claims: Claims, now: int) -> list[EventRecord]:
 @pytest.mark.parametrize("family", [4, 6])
 def test_claim_expires_exactly_at_its_timeout(family: int) -> None:
     claims = Claims(IDLE, MANY)
-    claims.renew(record(1, family), 1000)
+    claims.renew(session(1, family), 1000)
     assert closed(claims, 1000 + IDLE - 1) == []
     ended = record(1, family)._replace(kind=EventKind.CLOSE, at=1000 + IDLE)
     assert closed(claims, 1000 + IDLE) == [ended]
@@ -37,31 +41,31 @@ def test_claim_expires_exactly_at_its_timeout(family: int) -> None:
 
 def test_renewal_extends_a_claim() -> None:
     claims = Claims(IDLE, MANY)
-    claims.renew(record(1), 0)
-    claims.renew(record(2), 100)
-    claims.renew(record(1), 200)
+    claims.renew(session(1), 0)
+    claims.renew(session(2), 100)
+    claims.renew(session(1), 200)
     assert [one.client_port for one in closed(claims, 100 + IDLE)] == [3]
     assert [one.client_port for one in closed(claims, 200 + IDLE)] == [2]
 
 
 def test_released_claim_does_not_expire_again() -> None:
     claims = Claims(IDLE, MANY)
-    claims.renew(record(1), 0)
-    claims.drop(record(1))
-    claims.drop(record(2))
+    claims.renew(session(1), 0)
+    claims.drop(session(1))
+    claims.drop(session(2))
     assert (closed(claims, IDLE), len(claims)) == ([], 0)
 
 
 def test_claims_without_a_timeout_are_not_tracked() -> None:
     claims = Claims(0, MANY)
-    claims.renew(record(1), 0)
+    claims.renew(session(1), 0)
     assert (closed(claims, 1 << 62), len(claims)) == ([], 0)
 
 
 def test_oldest_claims_expire_when_capacity_is_exceeded() -> None:
     claims = Claims(IDLE, 2)
     for number in range(5):
-        claims.renew(record(number), number)
+        claims.renew(session(number), number)
     assert [one.client_port for one in closed(claims, 5)] == [1, 2, 3]
     assert len(claims) == 2
 
@@ -70,7 +74,7 @@ def test_mass_expiry_is_spread_over_several_iterations() -> None:
     claims = Claims(IDLE, MANY)
     numbers = range(2 * RELEASE_BATCH + 1)
     for number in numbers:
-        claims.renew(record(number), 0)
+        claims.renew(session(number), 0)
     batch_sizes = [len(closed(claims, IDLE)) for _ in range(4)]
     assert batch_sizes == [RELEASE_BATCH, RELEASE_BATCH, 1, 0]
 
@@ -96,10 +100,10 @@ def test_claims_match_a_dictionary_of_deadlines(
     for pause, (what, number) in steps:
         now += pause
         if what == "keep":
-            claims.renew(record(number), now)
+            claims.renew(session(number), now)
             deadlines[number] = now + IDLE // 10
         elif what == "drop":
-            claims.drop(record(number))
+            claims.drop(session(number))
             deadlines.pop(number, None)
         else:
             due = {number for number, deadline in deadlines.items() if deadline <= now}

@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that a claim ends with its server, also on a port whose sessions are not tracked."""
+
+import socket
+from contextlib import suppress
+
+import pytest
+
+from pyxdp_gossip import RemoteClaims, Session
+from pyxdp_gossip.popbox import names
+from tests.box.control import request
+from tests.box.host.hosts import settings
+from tests.box.sockets import inside
+from tests.waiting import wait_for
+
+DNS = names.VIP4, 53
+
+
+def udp_socket(namespace):
+    with inside(namespace):
+        made = socket.socket(type=socket.SOCK_DGRAM)
+    made.settimeout(0.2)
+    return made
+
+
+@pytest.mark.slow
+def test_client_moves_once_the_claiming_server_has_ended(make_box):
+    box = make_box(hosts=2, proxy="none")
+    box.start_agents(settings=settings(53, protocol="udp"))
+    spaces = box.host_namespace(1), box.host_namespace(2), box.client_namespace(1)
+    first, second, client = map(udp_socket, spaces)
+
+    def sender_at(server):
+        client.sendto(b"?", DNS)
+        with suppress(TimeoutError):
+            return server.recvfrom(1)[1]
+
+    with first, second, client:
+        first.bind(DNS)
+        second.bind(DNS)
+        box.set_next_hops([1])
+        sender = wait_for(lambda: sender_at(first), "the first datagram")
+        RemoteClaims(box.agent(1).config).claim(Session.udp(sender, DNS))
+        wait_for(lambda: request(box, 2, "status")["members"][0]["sessions"], "the claim")
+        box.set_next_hops([2])
+        wait_for(lambda: sender_at(first), "a forwarded datagram")
+        assert not sender_at(second)
+        first.close()
+        wait_for(lambda: sender_at(second), "a datagram at the other server")
+        wait_for(lambda: not request(box, 1, "status")["sessions"], "the end of the claim")
