@@ -101,8 +101,8 @@ cdef class UdpEndpoint:
         """
         cdef xg_udp_ends ends = self._ends
         cdef Py_buffer view
-        if (type(data) not in (bytes, bytearray) or not data or type(address) is not tuple
-                or not (address is self._address or self._parse(address, &ends))):
+        if (type(data) not in (bytes, bytearray) or not data or not isinstance(address, tuple)
+                or not (address is self._address or self._parse(tuple(address), &ends))):
             self._port._queues._flush()
             return False
         PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)

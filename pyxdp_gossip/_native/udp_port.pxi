@@ -42,6 +42,7 @@ cdef extern from "io/udp_stack.h" nogil:
 
 cdef enum:
     LENGTH_MAX = 65535  # The limit of the length fields of IPv4 and UDP.
+    UDP_LEN = 8
     BACKLOG_MAX = 2048  # This equals the default number of receive frames of a queue.
     # While the rings never run empty, the ordinary sockets are polled after this many datagrams.
     POLL_AFTER = 256
@@ -129,7 +130,8 @@ cdef class UdpPort:
         event_fd: an eventfd, which is kept readable while the backlog has datagrams.
         netlink_fd, ifindex, is_tracked: the fields of struct xg_route_cache.
         receivers: the descriptors of the ordinary sockets.
-        senders: one of them for IPv4 and one for IPv6, or -1.
+        senders: one of them for IPv4 and one for IPv6, or -1. Without receivers, they are raw
+            sockets.
         send_error: turns an OSError of an AF_XDP socket into the exception to raise.
     """
 
@@ -147,7 +149,7 @@ cdef class UdpPort:
     cdef u64 _polls
     cdef bint _is_open
     cdef xg_route_cache *_routes
-    cdef u8 _buffer[LENGTH_MAX]
+    cdef u8 _buffer[LENGTH_MAX + 64]  # It holds any datagram with all its headers.
     cdef readonly u64 invalid
     """The number of frames that were dropped because they held no valid datagram."""
     cdef readonly u64 unread
@@ -304,8 +306,15 @@ cdef class UdpPort:
         """Sends a datagram through an ordinary socket, and returns 0 or the errno."""
         self._check_open()
         check_length(ends, payload.len)
+        cdef xg_udp_ends to = ends[0]
+        cdef const u8 *data = <const u8 *>payload.buf
+        cdef Py_ssize_t length = payload.len
+        if not self._receivers:  # A raw socket takes the UDP header as data, and no port.
+            xg_write_datagram(self._buffer, ends, data, length)
+            data = &self._buffer[ETH_LEN + xg_ip_udp_len(ends) - UDP_LEN]
+            length, to.remote_port = length + UDP_LEN, 0
         cdef int code = xg_send_to_stack(self._senders[<int>(ends.address_len == 16)],
-                                         self._routes.ifindex, ends, payload.buf, payload.len)
+                                         self._routes.ifindex, &to, data, length)
         self.unsent += code == EAGAIN
         return code
 
@@ -354,7 +363,7 @@ cdef class UdpPort:
         if len(source) != len(to) or len(to) not in (4, 16):
             raise ValueError("the source and destination are of different address families")
         memset(&ends, 0, sizeof(ends))
-        ends.remote_port, ends.address_len = port, len(to)
+        ends.local_port, ends.remote_port, ends.address_len = self._number, port, len(to)
         memmove(ends.local, <const char *>source, len(to))
         memmove(ends.remote, <const char *>to, len(to))
         PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)

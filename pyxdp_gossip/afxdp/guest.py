@@ -178,6 +178,7 @@ class GuestConnection:
             peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
             if CREDENTIALS.unpack(peer)[1] in (0, os.geteuid()):
                 return cls(connection)
+            cls(connection).refuse("the agent lends its queues only to root and to its own user")
         connection.close()
         return None
 

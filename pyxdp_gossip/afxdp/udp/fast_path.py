@@ -5,22 +5,29 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 import threading
 import warnings
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import UdpQueues
+from pyxdp_gossip.afxdp.closer import Closer
 from pyxdp_gossip.afxdp.frame_filter import IpPrefix
+from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
-from pyxdp_gossip.afxdp.xsk import MODES
+from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
+from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, MODES
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, queue_numbers
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.errors import HostError, KernelError
 
+# The default size of all queues' frames together. With the rings, they take less than 64 MiB.
+FRAME_BYTES_MAX: Final = 48 << 20
 TAKEN: Final = (
     "other AF_XDP sockets or another XDP program have it; open all ports in one process with equal "
     "queues=, or give each process its own queues="
@@ -91,7 +98,25 @@ class FastPath:
                 for key in keys:
                     self._addresses.delete(key)
             if not self._ports:
-                self.sockets.close()
+                self._close()
+
+    def _close(self) -> None:
+        """Closes the sockets. Copies of their descriptors make the kernel's waits overlap."""
+        sockets, closer = self.sockets, Closer()
+        path = sockets[0]._path if self.is_open and len(sockets) > 1 else None
+        # A driver releases zero-copy queues one at a time, and Python starts no thread at its end.
+        if path is None or sockets.mode == "zero-copy" or sys.is_finalizing():
+            sockets.close()
+            return
+        copies: list[int] = []
+        with path, LIBXDP:  # The program outlasts the sockets, and no fork inherits a copy.
+            try:
+                with sockets, suppress(OSError):
+                    copies.extend(os.dup(one.fd) for one in sockets)
+            finally:
+                for fd in copies:
+                    closer.start(partial(os.close, fd))
+                closer.wait()
 
 
 # A signal handler or the garbage collector may close a port in the thread that holds this lock.
@@ -134,6 +159,9 @@ def _open(
     link: netlink.Link, queues: Sequence[int] | None, mode: str, frames: int | None
 ) -> FastPath:
     """Opens the sockets. If the caller made no choice, the stack may serve the port alone."""
+    if frames is None and mode != "zero-copy":  # A zero-copy queue needs frames for its whole ring.
+        size, count = frame_size_for(link.mtu), len(queue_numbers(link, queues))
+        frames = max(FRAMES_MIN, min(default_frames(size, count), FRAME_BYTES_MAX // size // count))
     obstacle = "it is not an Ethernet device"
     if any(link.mac):
         try:

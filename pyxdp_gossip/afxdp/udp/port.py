@@ -48,10 +48,13 @@ class Port:
     ) -> None:
         self._name = f"{link.name}, UDP port {number}"
         self.sockets, self._stack = path.sockets, stack
-        receivers = [one.fileno() for one in stack.sockets] if stack else []
+        refusal = stack.refusal if stack else None
+        receivers = [one.fileno() for one in stack.sockets] if stack and not refusal else []
         with ExitStack() as undo:
             if stack:
                 undo.enter_context(closing(stack))
+            if refusal and not self.sockets:
+                raise refusal
             routes = undo.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW))
             event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
             undo.callback(os.close, event_fd)
@@ -67,6 +70,9 @@ class Port:
             )  # fmt: skip
             undo.callback(self.native.detach)
             undo.enter_context(path.serving(number, prefixes))
+            if refusal:
+                text = f"{refusal}; {self._name} receives no fragments and no local datagrams"
+                warnings.warn(text, RuntimeWarning, 3)
             self._own_waiter = LoopWaiter([self._epoll], self.native)
             undo.callback(self._own_waiter.close)
             self._undo, self._is_open = undo.pop_all(), True

@@ -14,6 +14,7 @@ from typing import Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.frame_filter import IpAddress, IpPrefix
 from pyxdp_gossip.bpf import failures
+from pyxdp_gossip.errors import KernelError
 from pyxdp_gossip.netlink.route_messages import family_of
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.table_routes import local_routes
@@ -51,9 +52,11 @@ class StackSockets:
     Attributes:
         sockets: all sockets.
         senders: the descriptors that send for IPv4 and for IPv6, or -1.
+        refusal: the reason why the port could not be bound, or None. The sockets are then raw ones
+            that only send, because AF_XDP can still receive.
 
     Raises:
-        HostError: the port is in use, or the kernel refused.
+        HostError: the kernel refused.
     """
 
     def __init__(
@@ -69,12 +72,21 @@ class StackSockets:
         self._namespace = netlink.netns_cookie()
         self._by_address: dict[IpAddress, socket.socket] = {}
         self.sockets: list[socket.socket] = []
+        self.refusal: KernelError | None = None
         with ExitStack() as undo:
             undo.callback(self.close)
-            self.senders = (
-                self._bind_all([one for one in prefixes if one.version == 4], broadcasts),
-                self._bind_all([one for one in prefixes if one.version == 6], ()),
-            )
+            four, six = ([one for one in prefixes if one.version == n] for n in (4, 6))
+            try:
+                self.senders = self._bind_all(four, broadcasts), self._bind_all(six, ())
+            except KernelError as error:
+                if error.code not in (errno.EADDRINUSE, errno.EACCES):
+                    raise
+                self.close()
+                self.refusal, self.sockets, self._by_address = error, [], {}
+                try:
+                    self.senders = self._open_raw(four), self._open_raw(six)
+                except OSError:
+                    raise error from None
             undo.pop_all()
         _all.add(self)
 
@@ -111,6 +123,17 @@ class StackSockets:
         self._by_address[address] = self.sockets[-1]
         return self.sockets[-1].fileno()
 
+    def _open_raw(self, prefixes: Sequence[IpPrefix]) -> int:
+        if not prefixes:
+            return -1
+        opened = socket.socket(family_of(prefixes[0][0]), socket.SOCK_RAW, socket.IPPROTO_UDP)
+        self.sockets.append(opened)
+        _set_options(opened)
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)  # It is never read.
+        if self._link.vrf:
+            bind_to_device(opened, self._link.vrf)
+        return opened.fileno()
+
     def _on_other_uplink(self, address: IpAddress) -> socket.socket | None:
         """Returns the socket with which this process serves the same VIP on another interface."""
         own = self._namespace, self._link.vrf, self._port
@@ -136,7 +159,8 @@ def _set_options(opened: socket.socket) -> None:
         opened.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
         transparent = socket.IPPROTO_IP, socket.IP_TRANSPARENT
     else:
-        opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        if opened.type == socket.SOCK_DGRAM:
+            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         transparent = socket.IPPROTO_IPV6, IPV6_TRANSPARENT
     # The fast path also serves a VIP that no interface has. Without the privilege for this option

@@ -28,6 +28,7 @@ from pyxdp_gossip.afxdp.udp.fast_path import fast_path_of
 from pyxdp_gossip.afxdp.udp.port import Port
 from pyxdp_gossip.afxdp.udp.stack_sockets import WILDCARDS
 from pyxdp_gossip.afxdp.udp_socket import DATAGRAMS_PER_BURST
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.routes import default_interface
 from pyxdp_gossip.netlink.table_routes import local_routes
 
@@ -60,7 +61,7 @@ async def create_datagram_endpoint(
         asyncio.get_running_loop().create_datagram_endpoint = xg.create_datagram_endpoint
 
     Only a server gets AF_XDP. An endpoint that is connected, has no fixed port, or is bound to a
-    loopback address is the loop's own.
+    loopback address is the loop's own. The host's firewall does not see what AF_XDP receives.
 
     Args:
         protocol_factory, local_addr, remote_addr, options: as in the loop's method.
@@ -77,8 +78,8 @@ async def create_datagram_endpoint(
     Raises:
         OSError: the address cannot be bound.
         ValueError: an argument is out of range.
-        HostError: the kernel refused AF_XDP. The message suggests a remedy. If the interface or the
-            queues are only left unclear, there is a RuntimeWarning, and no AF_XDP.
+        HostError: `interface` does not exist, or `mode` is given and cannot be had. After any other
+            obstacle to AF_XDP, there is a RuntimeWarning, and the ordinary socket serves alone.
     """
     loop = asyncio.get_running_loop()
     # The method comes from the class, because this function may have replaced that of the loop.
@@ -139,8 +140,13 @@ def _open(
         obstacle = "other sockets may share it (SO_REUSEPORT); give each its own queues="
     else:
         link = netlink.link(interface)
-        with fast_path_of(link, queues, mode, frames) as path:
-            return Port(link, number, _destinations(sources), path, None)
+        try:
+            with fast_path_of(link, queues, mode, frames) as path:
+                return Port(link, number, _destinations(sources), path, None)
+        except HostError as error:
+            if mode != "auto":
+                raise
+            obstacle = str(error)
     warnings.warn(f"only an ordinary socket serves port {number}: {obstacle}", RuntimeWarning, 1)
     return None
 

@@ -4,5 +4,4 @@
 * `xsk_loops.py` decides which loops a device gets, and starts them.
 * `plane.py` owns the loops' sockets and threads.
 * `loop_socket.py` sizes and binds the socket of one loop.
-* `closer.py` closes the sockets of stopped loops in the background.
 """

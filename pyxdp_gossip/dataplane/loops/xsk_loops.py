@@ -11,13 +11,13 @@ from typing import Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import QUEUE_BYTES, FloodList, XskLoop
 from pyxdp_gossip.afxdp import zero_copy
+from pyxdp_gossip.afxdp.closer import Closer
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for, needs_multi_buffer
 from pyxdp_gossip.afxdp.umem import WHOLE_KIB_DRIVERS
 from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
 from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
-from pyxdp_gossip.dataplane.loops.closer import Closer
 from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan
 from pyxdp_gossip.dataplane.loops.plane import NoRedirectError, XskPlane
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from pyxdp_gossip.afxdp.closer import Closer
 from pyxdp_gossip.afxdp.guest import SLOT, GuestConnection
 from pyxdp_gossip.dataplane.attachments import Attachments
-from pyxdp_gossip.dataplane.loops.closer import Closer
 from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import next_program

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests how a `UdpSocket` shares its host: ports, routes, neighbours, and devices without XDP."""
 
-import errno
 import fcntl
 import multiprocessing
 import os
@@ -47,12 +46,29 @@ def ordinary(link):
     return made
 
 
-def test_port_is_reserved_while_it_is_open(link):
+@pytest.mark.parametrize("version", [4, 6])
+def test_port_that_another_socket_has_is_served_with_a_warning(link, version):
+    def exchange(server):
+        for size in (0, 1, 1000, 3000):
+            link.send(net.request(net.REMOTE[version], PORT, b"?"))
+            next(server.datagrams(WAIT_TIMEOUT_S)).reply(bytes(size))
+        server.send_to(b"!", (net.NEIGHBOUR[version], 9))
+        # These slices leave out the IP ids and flow labels, which the kernel chooses.
+        sent = link.sent_by_server()
+        if version == 4:
+            return [one[:18] + one[26:] for one in sent]
+        return [one[18:54] + one[62 if one[20] == 44 else 54 :] for one in sent]
+
+    with opened(link) as server:
+        expected = exchange(server)
+    assert len(expected) == 7
     with ordinary(link) as other:
         other.bind(("", PORT))
-        with pytest.raises(xg.KernelError, match="ss -lunp") as raised:
-            opened(link)
-        assert raised.value.code == errno.EADDRINUSE
+        with pytest.warns(RuntimeWarning, match="ss -lunp"), opened(link) as server:
+            assert exchange(server) == expected
+
+
+def test_port_is_reserved_while_it_is_open(link):
     with ordinary(link) as other:
         with opened(link), pytest.raises(OSError, match="in use"):
             other.bind(("", PORT))
@@ -236,7 +252,7 @@ def test_one_vip_is_served_on_two_uplinks(link, netns):
         with opened(link, address=net.SERVER[4]) as first:
             link.send(net.request(net.REMOTE[4], PORT, b"?"))
             assert one_of(first).payload == b"?"
-            with pytest.raises(xg.HostError, match="in use"):
+            with pytest.raises(xg.HostError, match="twice"):
                 opened(link, address=net.SERVER[4])
         link.send(net.request(net.REMOTE[4], PORT, b"through the stack"))
         assert one_of(second).payload == b"through the stack"

@@ -5,6 +5,7 @@ import asyncio
 import errno
 import socket
 import threading
+from collections import namedtuple
 
 import pytest
 import uvloop
@@ -13,7 +14,7 @@ from scapy.layers.l2 import Ether
 import pyxdp_gossip as xg
 from pyxdp_gossip.afxdp.udp.transport import BUFFER_MARGIN
 from tests.kernel.afxdp import udp_link as net
-from tests.kernel.xsk_link import FAR
+from tests.kernel.xsk_link import FAR, make_pair
 from tests.waiting import WAIT_TIMEOUT_S
 
 PORT = 7
@@ -292,3 +293,39 @@ def test_protocol_may_close_on_an_error_of_a_removed_interface(link, run):
         return protocol.calls
 
     assert run(main) == ["made", errno.ENXIO, "lost"]
+
+
+def test_endpoint_on_a_busy_queue_is_an_ordinary_one_unless_a_mode_is_given(link, run):
+    async def main():
+        with xg.XskSocket.open(FAR, udp=53):
+            with pytest.warns(RuntimeWarning, match="only an ordinary socket") as caught:
+                transport, protocol = await xg.create_datagram_endpoint(Recorder, LOCAL, queues=[0])
+            assert len(caught) == 1
+            link.send(net.request(net.REMOTE[4], PORT, b"?"))
+            await until(lambda: len(protocol.calls) == 2)
+            transport.close()
+            with pytest.raises(xg.HostError, match="cannot use AF_XDP"):
+                await xg.create_datagram_endpoint(Recorder, ("::", 9), mode="copy")
+
+    run(main)
+
+
+def test_named_tuple_is_an_address_for_af_xdp(link, run):
+    async def main():
+        transport, _ = await xg.create_datagram_endpoint(Recorder, LOCAL)
+        client = namedtuple("Address", "host port")(net.REMOTE[4], 9)
+        for _ in range(100):
+            transport.sendto(b"?", client)
+        transport.close()
+
+    run(main)
+    assert link.through_stack()[1] < len(link.sent_by_server()) == 100
+
+
+def test_many_queues_share_their_memory_and_are_free_after_the_close(netns):
+    far = make_pair(netns, queues=64).far
+    for _ in range(2):
+        with far.run(lambda: xg.UdpSocket.open(FAR, PORT, address=net.SERVER[4])) as server:
+            assert len(server.sockets) == 64
+            assert len(server.sockets.memory) < 64 << 20
+        assert "xdp" not in far.ip(f"link show {FAR}")

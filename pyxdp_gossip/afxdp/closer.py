@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Closes the sockets of stopped AF_XDP loops outside the agent's thread."""
+"""Closes AF_XDP sockets outside the caller's thread."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class Closer:
     """Runs each closing function in a thread of its own. Not thread-safe.
 
     Each socket's close waits for an RCU grace period (xsk_unbind_dev() in net/xdp/xsk.c). With 128
-    queues that takes over a second, after which the other hosts would suspect a blocked agent.
+    queues that takes over a second, for which neither an agent nor an event loop may block.
     """
 
     def __init__(self) -> None:
