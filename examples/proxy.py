@@ -2,51 +2,94 @@
 """A UDP proxy on AF_XDP that survives ECMP changes: `proxy.py pop.toml VIP:PORT BACKEND:PORT`."""
 
 import asyncio
+import resource
 import socket
 import sys
 from contextlib import closing, suppress
+from typing import Any
 
 import pyxdp_gossip as xg
 
-IDLE_S = 60
-CLIENTS_MAX = 512  # Each client takes a descriptor, and the usual limit is 1024.
+try:
+    from uvloop import run
+except ImportError:
+    from asyncio import run  # type: ignore[assignment]
+
+IDLE_S = 60  # A client is forgotten after one to two such times without a datagram.
+FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+CLIENTS_MAX = min(20_000, FILES // 2)  # Each takes a descriptor, and one of 28,000 local ports.
 Client = tuple[str, int]
-backends: dict[Client, socket.socket] = {}  # One socket per client keeps the replies separate.
 
 
-async def proxy(config: str, service: xg.Service, backend: xg.Service) -> None:
-    family = socket.AF_INET if backend.vip.version == 4 else socket.AF_INET6
+class Proxy(asyncio.DatagramProtocol):
+    """Gives each client its own socket to the backend, which keeps the replies separate."""
 
-    class Front(asyncio.DatagramProtocol):
-        def datagram_received(self, data: bytes, client: Client) -> None:
-            with suppress(OSError):  # The request is dropped, and the client retransmits it.
-                if client not in backends and len(backends) < CLIENTS_MAX:
-                    backends[client] = socket.socket(family, socket.SOCK_DGRAM)
-                    clients.create_task(relay_replies(client))
-                    backends[client].setblocking(False)
-                    backends[client].connect((str(backend.vip), backend.port))
-                if client in backends:
-                    node.claim(xg.Session.udp(client, service))  # Other hosts forward it here.
-                    backends[client].send(data)
+    def __init__(self, backend: xg.Service) -> None:
+        self.family = socket.AF_INET if backend.vip.version == 4 else socket.AF_INET6
+        self.backend, self.loop = (str(backend.vip), backend.port), asyncio.get_running_loop()
+        self.upstreams: dict[Client, socket.socket] = {}
+        self.one_time: dict[Client, None] = {}  # These have sent one datagram, and may be forged.
+        self.active: set[Client] = set()
 
-    async def relay_replies(client: Client) -> None:
-        receive = asyncio.get_running_loop().sock_recv
-        with backends[client] as upstream, suppress(OSError):  # The backend refused or timed out.
-            while True:
-                async with asyncio.timeout(IDLE_S):
-                    front.sendto(await receive(upstream, 65535), client)
-        del backends[client]  # The client's next packet opens a new socket.
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
 
-    async with xg.Node(config) as node, asyncio.TaskGroup() as clients:
-        vip, interface = (str(service.vip), service.port), node.config.host.interface
-        front, _ = await xg.create_datagram_endpoint(Front, vip, interface=interface or None)
+    def datagram_received(self, data: bytes, client: Client) -> None:
+        self.one_time.pop(client, None)
+        try:
+            (self.upstreams.get(client) or self.admit(client)).send(data)
+            self.active.add(client)
+        except BlockingIOError:  # The datagram is lost, as in any full queue.
+            pass
+        except OSError:  # The backend is unreachable. The next datagram gets a new socket.
+            self.forget(client)
+
+    def relay(self, upstream: socket.socket, client: Client) -> None:
+        try:
+            self.transport.sendto(upstream.recv(65535), client)
+            self.active.add(client)
+        except BlockingIOError:
+            pass
+        except OSError:
+            self.forget(client)
+
+    def admit(self, client: Client) -> socket.socket:
+        if len(self.upstreams) >= CLIENTS_MAX:
+            self.forget(next(iter(self.one_time or self.upstreams)))
+        upstream = socket.socket(self.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        self.upstreams[client], self.one_time[client] = upstream, None
+        upstream.connect(self.backend)
+        self.loop.add_reader(upstream, self.relay, upstream, client)
+        return upstream
+
+    def forget(self, client: Client) -> None:
+        self.one_time.pop(client, None)
+        self.active.discard(client)
+        if upstream := self.upstreams.pop(client, None):
+            self.loop.remove_reader(upstream)
+            upstream.close()
+
+    def forget_idle(self) -> None:
+        for client in self.upstreams.keys() - self.active:
+            self.forget(client)
+        self.active.clear()
+
+
+async def serve(config: str, service: xg.Service, backend: xg.Service) -> None:
+    async with xg.Node(config) as node:  # It learns the sessions from the replies.
+        vip, interface = (str(service.vip), service.port), node.config.host.interface or None
+        proxy = Proxy(backend)
+        front, _ = await xg.create_datagram_endpoint(lambda: proxy, vip, interface=interface)
         with closing(front):
             print("ready", flush=True)
-            await node.wait()
-        raise SystemExit(f"the node has stopped: {node.failure}")
+            while not await node.wait(IDLE_S):
+                proxy.forget_idle()
+        sys.exit(f"the node has stopped: {node.failure}")
 
 
-if len(sys.argv) != 4:
-    sys.exit(__doc__)
-with suppress(KeyboardInterrupt):
-    asyncio.run(proxy(sys.argv[1], *map(xg.Service.udp, sys.argv[2:])))
+if __name__ == "__main__":
+    if len(sys.argv) != 4:
+        sys.exit(__doc__)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (FILES, FILES))
+    with suppress(KeyboardInterrupt):
+        run(serve(sys.argv[1], *map(xg.Service.udp, sys.argv[2:])))

@@ -4,8 +4,6 @@
 from __future__ import annotations
 
 import re
-import resource
-import select
 import shutil
 import signal
 import socket
@@ -21,6 +19,7 @@ from typing import Final
 
 from pyxdp_gossip import Session, XskSocket
 from tests.kernel import nodes
+from tests.kernel.agent_host import DEVICE
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, Pair
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
@@ -144,6 +143,9 @@ def serve_through_proxy(hosts: nodes.Pair, python: str = sys.executable) -> None
     """
     one, two = hosts
     one.namespace.ip("addr replace 198.51.100.1/32 dev lo")
+    two.namespace.ip(f"route replace 198.51.100.1 via {one.address}")
+    for host in hosts:
+        host.namespace.exec(f"ethtool -K {DEVICE} tx off")
     # This listener only reserves a port number, which is then also free for UDP.
     backend = one.namespace.run(socket.create_server, ("127.0.0.1", 0))
     port = backend.getsockname()[1]
@@ -153,38 +155,26 @@ def serve_through_proxy(hosts: nodes.Pair, python: str = sys.executable) -> None
         with running(one.namespace, *words, python=python) as proxy, ExitStack() as stack:
             assert proxy.stdout is not None
             assert proxy.stdout.readline() == "ready\n", "the program's output is its own"
-            resource.prlimit(proxy.pid, resource.RLIMIT_NOFILE, (1024, 1024))  # The usual default.
             clients = [
-                stack.enter_context(socket_in(one.namespace, one.address)) for _ in range(20)
+                stack.enter_context(socket_in(two.namespace, two.address)) for _ in range(20)
             ]
             for round_number in range(COUNT):
                 for client in clients:
                     client.sendto(str(round_number).encode(), ("198.51.100.1", 443))
                 assert {int(client.recv(64)) for client in clients} == {round_number}
-            forge_clients(one.namespace, one.address, 1100)
-            wait_for(lambda: is_answered(clients[0], b"7"), "a reply after the burst")
-            assert clients[0].recv(64) == b"7"
-            for client in clients:
-                name = "{}:{}".format(*client.getsockname())
-                assert other.owner(Session.udp(name, "198.51.100.1:443")) == 1
+            for _ in range(1100):  # These need more descriptors than the usual soft limit.
+                with socket_in(two.namespace, two.address) as once:
+                    once.sendto(b"once", ("198.51.100.1", 443))
+                    assert once.recv(64) == b"once"
+
+            def is_kept(client: socket.socket) -> bool:
+                client.sendto(b"again", ("198.51.100.1", 443))
+                assert client.recv(64) == b"again"
+                return other.owner(Session.udp(client.getsockname(), "198.51.100.1:443")) == 1
+
+            wait_for(lambda: all(list(map(is_kept, clients))), "the sessions", poll_s=0.2)
         with socket_in(one.namespace, "127.0.0.1") as last:
             last.sendto(b"", ("127.0.0.1", port))  # An empty datagram ends the echo thread.
-
-
-def forge_clients(namespace: Namespace, address: str, count: int) -> None:
-    """Sends one packet to the proxy from each of `count` sockets, without awaiting replies."""
-    for _ in range(count):
-        with socket_in(namespace, address) as one:
-            one.sendto(b"0", ("198.51.100.1", 443))
-
-
-def is_answered(client: socket.socket, request: bytes) -> bool:
-    """Sends a request to the proxy, and returns whether a reply arrives soon.
-
-    The request is dropped if a burst has filled the proxy's receive buffer.
-    """
-    client.sendto(request, ("198.51.100.1", 443))
-    return bool(select.select([client], [], [], 0.2)[0])
 
 
 def socket_in(namespace: Namespace, address: str, port: int = 0) -> socket.socket:

@@ -75,14 +75,14 @@ def of_proxy(family: int, vip: str) -> Situation:
     """Builds the situation of examples/proxy.py for one IP version."""
     return of_xdp(
         f"proxy with a node, IPv{family}",
-        "`examples/proxy.py` claims its sessions. A host is taken out of the next hops; then "
+        "`examples/proxy.py` claims nothing. A host is taken out of the next hops; then "
         "another one is drained, and taken out instead.",
         (
-            Event(1, next_hops(1, 2)),
-            Event(1, replies_bypass_the_stack(3, names.VIP_PORT)),
-            Event(3, host_drained(1)),
-            Event(3, next_hops(2, 3)),
-            Event(3, replies_bypass_the_stack(1, names.VIP_PORT)),
+            Event(3, next_hops(1, 2)),
+            Event(3, replies_bypass_the_stack(3, names.VIP_PORT)),
+            Event(5, host_drained(1)),
+            Event(5, next_hops(2, 3)),
+            Event(5, replies_bypass_the_stack(1, names.VIP_PORT)),
         ),
         xdp_servers("proxy", vip, has_node=True),
         tuple(replace(group, family=family) for group in UDP),

@@ -29,10 +29,10 @@ from tests.kernel.xsk_link import FAR, NEAR, Pair, make_pair
 from tests.waiting import WAIT_TIMEOUT_S
 
 # These are line limits. All other examples have fewer than 30 lines.
-LINES = {"proxy.py": 60, "test_headers.py": 60, "whoami.py": 40}
-UNDER_UVLOOP = """
-import asyncio, runpy, sys, uvloop
-asyncio.run = uvloop.run
+LINES = {"proxy.py": 100, "test_headers.py": 60, "whoami.py": 40}
+WITHOUT_UVLOOP = """
+import runpy, sys
+sys.modules["uvloop"] = None
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
@@ -105,14 +105,14 @@ def test_echo_answers_an_ordinary_sockets_udp_packet(pair: Pair) -> None:
             assert client.recv(64) == b"hello"
 
 
-def test_proxy_answers_each_packet_and_claims_each_client(hosts: nodes.Pair) -> None:
+def test_proxy_answers_each_packet_and_keeps_each_client(hosts: nodes.Pair) -> None:
     serve_through_proxy(hosts)
 
 
 @pytest.mark.slow
-def test_proxy_runs_under_uvloop(hosts: nodes.Pair, tmp_path: Path) -> None:
+def test_proxy_runs_without_uvloop(hosts: nodes.Pair, tmp_path: Path) -> None:
     python = tmp_path / "python"
-    python.write_text(f"#!{sys.executable}{UNDER_UVLOOP}")
+    python.write_text(f"#!{sys.executable}{WITHOUT_UVLOOP}")
     python.chmod(0o700)
     serve_through_proxy(hosts, str(python))
 
