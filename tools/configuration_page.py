@@ -24,7 +24,7 @@ value are ignored, except in a path. An IPv6 address may be in brackets. A list 
 one string with commas: `port = "80, 443"`. Entries may repeat or overlap if they agree. A
 `[[service]]` for a single VIP or a narrower prefix overrides the keys that it sets, and inherits
 the others from the wider prefix. A value with two readings, such as `500.000` or `"8,080"`, is
-refused.
+refused. Without the leading zero, as in `"22,443"`, a comma separates two numbers.
 """
 
 

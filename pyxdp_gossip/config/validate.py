@@ -7,6 +7,7 @@ of the configuration, and the copy is read again.
 
 from __future__ import annotations
 
+import time
 import tomllib
 from collections import Counter
 from collections.abc import Mapping
@@ -18,6 +19,9 @@ from pyxdp_gossip.config.config import TABLES, Config
 from pyxdp_gossip.errors import ConfigError, Place
 
 ERRORS_MAX: Final = 50
+# The search for further errors ends after this CPU time, which only a file with thousands of
+# services needs.
+SEARCH_S: Final = 1.0
 # The number of attempts to repair one wrong key: it is first removed, and then set to its example
 # value.
 REPAIR_ATTEMPTS: Final = 2
@@ -34,7 +38,8 @@ def find_errors(data: Mapping[str, Any], label: str, folder: Path) -> list[str]:
     found: list[str] = []
     seen: Counter[Place] = Counter()
     repaired = deepcopy(dict(data))
-    while len(found) < ERRORS_MAX:
+    deadline = time.thread_time() + SEARCH_S
+    while not found or (len(found) < ERRORS_MAX and time.thread_time() < deadline):
         try:
             Config.from_dict(repaired, label=label, folder=folder)
         except ConfigError as error:

@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from pyxdp_gossip.cli import cli
-from pyxdp_gossip.config import service
+from pyxdp_gossip.config import service, validate
 from pyxdp_gossip.config.config import TABLES, Config
 from pyxdp_gossip.config.key_file import parse_keys
 from pyxdp_gossip.config.schema import to_toml
@@ -276,6 +276,13 @@ def test_repeated_table_is_expanded_once() -> None:
     with pytest.raises(ConfigError, match=r"entry 2001.*conflicts with entry 1,"):
         load(service=[*repeated, repeated[0] | {"forward": "observe"}])
     assert load(service=repeated) == load(service=repeated[:1])
+
+
+@pytest.mark.parametrize(("search_s", "count"), [(0, 1), (1000, 5)])
+def test_search_for_further_errors_has_a_time_limit(search_s: int, count: int) -> None:
+    data = {"gossip": {"insecure": True}, "service": [SERVICE | {"typo": n} for n in range(5)]}
+    with mock.patch.object(validate, "SEARCH_S", search_s):
+        assert len(validate.find_errors(data, "pop.toml", Path())) == count
 
 
 def test_overlapping_ranges_are_counted_without_expanding_them() -> None:
