@@ -14,7 +14,7 @@ class Uplink:
         link: The interface, as of its last lookup.
         device: The device that receives the frames and to which the programs are attached. If
             `link` is a VLAN interface, `device` is its parent. Otherwise the two are the same.
-        latest: The interface with its present state and MAC address, if an agent follows them.
+        latest: The interface with its present state, MTU and MAC address, if an agent follows them.
 
     Raises:
         HostError: No interface has this name.

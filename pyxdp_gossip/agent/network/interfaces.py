@@ -122,7 +122,7 @@ class InterfaceMonitor:
             HostError: the interface has returned, but the kernel refused a request to set it up.
                 Call `check` again to retry.
         """
-        was_there = self.state is not InterfaceState.GONE
+        was_there, mtu = self.state is not InterfaceState.GONE, self._uplink.latest.mtu
         if was_there and not self._dataplane.has_interface(self._uplink):
             self._on_gone()
         if self.state is InterfaceState.GONE and not self._is_back():
@@ -131,6 +131,8 @@ class InterfaceMonitor:
             self._on_recreated()
         self._follow_name()
         link = self._uplink.latest = netlink.link(self._uplink.name)
+        if link.mtu != mtu:
+            self._dataplane.program_config.publish()  # `mss = "auto"` depends on the MTU.
         self.fault = self._find_fault(link)
         up = link.up
         if up:

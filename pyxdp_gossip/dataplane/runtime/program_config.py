@@ -52,7 +52,7 @@ class ProgramConfig:
                 # With several uplinks, the host has no single MAC address.
                 mac=self._mac if len(uplinks) == 1 else bytes(6),
                 copies=copies,
-                mtu=min(uplink.link.mtu for uplink in uplinks),
+                mtu=min(uplink.latest.mtu for uplink in uplinks),
                 has_loops=mode != "xdp",
                 only_loops_send=mode == "zero-copy" and uplinks[0].device.kind in DROPS_XDP_TX,
                 is_tracked=self._is_tracked,

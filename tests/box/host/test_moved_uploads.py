@@ -10,6 +10,7 @@ import pytest
 from pyxdp_gossip.popbox import names
 from tests.box.control import request
 from tests.box.host.hosts import connect, segment_bytes, serve, settings, shell
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -81,3 +82,11 @@ def test_server_in_a_container_gets_the_mss(box):
         script = f"ethtool -K eth0 tx {offload}; sysctl net.ipv4.tcp_syncookies={cookies}"
         shell(box, 1, f"nsenter -n -t {pid} sh -ec '{script}'")
         upload_through_host_2(box)
+
+
+def test_auto_follows_the_mtu(box):
+    serve(box, 1, 81)
+    box.start_agents(settings=settings(81))
+    for mtu, expected in ((1544, FULL), (1500, FITTING)):
+        shell(box, 1, f"ip link set eth0 mtu {mtu}")
+        wait_for(lambda wanted=expected: sizes(box) == wanted, "the new MSS", poll_s=0.2)

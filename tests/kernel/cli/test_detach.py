@@ -13,6 +13,7 @@ from tests.kernel.cases import full
 from tests.kernel.host_commands import detach
 from tests.kernel.namespaces import Namespace, command
 from tests.kernel.tc_programs import HAS_TCX
+from tests.waiting import wait_for
 from tools.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -101,8 +102,10 @@ def test_documented_manual_removal_leaves_nothing_attached(host: AgentHost) -> N
     block = text.partition("by hand")[2].partition("```sh\n")[2].partition("```")[0]
     typed = [line.partition("#")[0].split() for line in block.splitlines()]
     names = {"/sys/fs/bpf/pyxdp-gossip/host-auto": str(host.pins), "eth0": DEVICE}
-    assert len(typed) == 3
-    for words in typed[:2] if HAS_TCX else typed:
+    assert len(typed) == 4
+    host.namespace.ip(f"neigh add 10.8.0.12 dev {DEVICE} managed proto 88")
+    for words in typed[:3] if HAS_TCX else typed:
         here = ["nsenter", f"--net=/run/netns/{host.namespace.name}"]
         command(*here, *[names.get(word, word) for word in words])
-    assert host.attached() == []
+    wait_for(lambda: host.attached() == [], "the programs' end")
+    assert "managed" not in host.namespace.ip("neigh show nud all")
