@@ -347,14 +347,14 @@ class Node:
             ConfigError: this host does not have the session's service.
             RuntimeError: the node is not running.
         """
-        agent = self._runner.agent
+        if self._runner.renews(session):
+            return
         if self._runner.is_forked:
             self._claims_of_children.claim(session)
             return
-        if agent and not self._runner.stopping and agent.sessions.lookup.renew(session):
-            return
         session = claimable(session)
         self._runner.check_running()
+        agent = self._runner.agent
         if agent is not None and session.service not in agent.services():
             raise ConfigError(f"{session.service} is not a service of this host")
         if self._claims.put(session):

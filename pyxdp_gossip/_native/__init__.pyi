@@ -408,6 +408,7 @@ class SessionTable:
             bytearray, shape (n * 8,) or (n * 24,).
         """
 
+    def _owner_of(self, key: bytes) -> int: ...
     def find_burst(self, keys: Buffer) -> array[int]:
         """Looks up the owners of many sessions. It releases the GIL and may run during writes.
 

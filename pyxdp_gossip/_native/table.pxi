@@ -313,6 +313,13 @@ cdef class SessionTable:
         self._load_key(key, words)
         return xg_session_table_reset_policy(self._table, words)
 
+    def _owner_of(self, bytes key not None):
+        """Works like `find_burst` for one key, but allocates no array and keeps the GIL."""
+        cdef u64 metas[XG_BURST_MAX]
+        need("key", len(key), self._key_len)
+        xg_session_table_find_burst(self._table, <const u8 *>key, 1, metas)
+        return xg_meta_owner(metas[0]) if metas[0] else XG_HOST_ABSENT
+
     def find_burst(self, keys not None):
         """Looks up the owners of many sessions. It releases the GIL and may run during writes.
 

@@ -157,7 +157,7 @@ class SessionLookup:
         """Renews the claim of this very object if it is still in force. Any thread may call it."""
         if held := self._held.get(id(session)):
             _, table, key, identifier = held
-            if (entry := table.get(key)) and entry.owner == self._host:
+            if table._owner_of(key) == self._host:
                 self._renewed.add(identifier)
                 return True
         return False
