@@ -4,19 +4,7 @@
  *
  * This is the program for AF_XDP sockets that are used without an agent.
  */
-#include <linux/bpf.h>
-#include <bpf/bpf_helpers.h>
-
-/* The number of RX queues in the socket map, which is more than any NIC has. Each entry takes 8
- * bytes. */
-#define QUEUES 1024
-
-struct {
-	__uint(type, BPF_MAP_TYPE_XSKMAP);
-	__uint(max_entries, QUEUES);
-	__type(key, __u32);
-	__type(value, __u32);
-} xsks SEC(".maps");
+#include "bpf/lib/socket_map.h"
 
 SEC("xdp")
 int xg_to_socket(struct xdp_md *ctx)

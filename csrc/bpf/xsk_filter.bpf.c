@@ -3,12 +3,9 @@
  * Redirects the frames with selected destination ports or EtherTypes to the AF_XDP socket of their
  * RX queue, and passes all other frames to the stack. afxdp/frame_filter.py fills the filter.
  */
-#include <linux/bpf.h>
-#include <bpf/bpf_helpers.h>
-
+#include "bpf/lib/socket_map.h"
 #include "packet/packet_parse.h"
 
-#define QUEUES 1024 /* The number of RX queues in the socket map, which is more than any NIC has. */
 #define BITMAP_BYTES (65536 / 8)
 
 struct filter {
@@ -41,13 +38,6 @@ struct {
 	__type(key, __u32);
 	__type(value, struct filter);
 } filter SEC(".maps");
-
-struct {
-	__uint(type, BPF_MAP_TYPE_XSKMAP);
-	__uint(max_entries, QUEUES);
-	__type(key, __u32);
-	__type(value, __u32);
-} xsks SEC(".maps");
 
 static __always_inline int contains(const __u8 *bitmap, __u16 number_be)
 {

@@ -6,12 +6,8 @@
  * unusual frames, but passes those frames: the stack either drops them or delivers them there.
  * afxdp/udp/udp_filter.py fills the maps.
  */
-#include <linux/bpf.h>
-#include <bpf/bpf_helpers.h>
-
+#include "bpf/lib/socket_map.h"
 #include "packet/packet_parse.h"
-
-#define QUEUES 1024 /* The number of RX queues in the socket map, which is more than any NIC has. */
 
 struct filter {
 	__u32 ifindex;
@@ -43,13 +39,6 @@ struct {
 	__type(key, __u32);
 	__type(value, struct filter);
 } filter SEC(".maps");
-
-struct {
-	__uint(type, BPF_MAP_TYPE_XSKMAP);
-	__uint(max_entries, QUEUES);
-	__type(key, __u32);
-	__type(value, __u32);
-} xsks SEC(".maps");
 
 static __always_inline int is_listed(__u16 queue, __u16 port, __u32 family,
 				     const __u32 address_be[4])

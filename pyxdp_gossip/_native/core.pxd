@@ -259,9 +259,6 @@ cdef extern from "io/event_ring.h" nogil:
 
 
 cdef extern from "packet/header_template.h" nogil:
-    enum:
-        XG_TEMPLATE_BYTES
-
     struct xg_template:
         u16 mtu
         u16 len
@@ -376,7 +373,6 @@ cdef extern from "forward/forward.h" nogil:
         u16 vlan
     int xg_forward_burst(xg_forwarder *forwarder, xg_frame *frames, u32 count) noexcept
     int xg_forward_fragment(xg_forwarder *forwarder, xg_frame *frame, xg_frame *to) noexcept
-    int xg_forward_copy(xg_forwarder *forwarder, xg_frame *frame, xg_frame *to) noexcept
 
 
 cdef extern from "forward/receive.h" nogil:

@@ -7,7 +7,6 @@ import errno
 import os
 import socket
 import struct
-import weakref
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -21,6 +20,7 @@ from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
 from pyxdp_gossip.bpf import failures, libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.closing import closed_at_fork
 from pyxdp_gossip.errors import HostError
 
 SocketMap = BpfMap | int | str | os.PathLike[str]
@@ -178,12 +178,4 @@ class ReceivePath:
             close()
 
 
-_paths: weakref.WeakSet[ReceivePath] = weakref.WeakSet()
-
-
-def _disown_all() -> None:
-    for path in list(_paths):
-        path._disown()
-
-
-os.register_at_fork(after_in_child=_disown_all)
+_paths = closed_at_fork(ReceivePath._disown)

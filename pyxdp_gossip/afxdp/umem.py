@@ -14,12 +14,13 @@ import weakref
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from shlex import quote
-from typing import Any, Final, Protocol, Self
+from typing import Any, Final, Protocol
 
 from pyxdp_gossip._native.rings import FORKED
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.bpf.privileges import CAP_IPC_LOCK, thread_capabilities
+from pyxdp_gossip.closing import Closing
 from pyxdp_gossip.errors import HostError
 
 # The valid frame sizes in bytes. The kernel requires a power of two of at most one page.
@@ -180,7 +181,7 @@ class Arena:
         return self.mapping, offset
 
 
-class Umem:
+class Umem(Closing):
     """The memory that AF_XDP sockets receive into and send from, divided into frames.
 
     Sockets on different queues or interfaces may share one Umem. The kernel pins the memory when
@@ -388,12 +389,6 @@ class Umem:
                 if socket is not None:
                     socket.close()
         self._view = None
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
 
 
 def frame_capacity(frame_size: int, whole_kib: bool = False) -> int:

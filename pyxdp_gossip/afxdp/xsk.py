@@ -30,7 +30,6 @@ from pyxdp_gossip._native.rings import (
     RxRing,
     TxRing,
 )
-from pyxdp_gossip.afxdp.closing import Closing
 from pyxdp_gossip.afxdp.frame_filter import Addresses, Numbers, make_filter
 from pyxdp_gossip.afxdp.multi_buffer import (
     MultiBufferMode,
@@ -64,6 +63,7 @@ from pyxdp_gossip.afxdp.zero_copy import vanishes_at_detach
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.bpf.libxdp import ffi, lib
+from pyxdp_gossip.closing import Closing, closed_at_fork
 from pyxdp_gossip.errors import HostError
 
 __all__ = ["RingAddresses", "Umem", "XskProgram", "XskSocket", "XskStatistics"]
@@ -656,12 +656,4 @@ class XskSocket(PacketIo, Closing):
             self.close()
 
 
-_sockets: weakref.WeakSet[XskSocket] = weakref.WeakSet()
-
-
-def _disown_all() -> None:
-    for socket in list(_sockets):
-        socket._disown()
-
-
-os.register_at_fork(after_in_child=_disown_all)
+_sockets = closed_at_fork(XskSocket._disown)

@@ -3,15 +3,14 @@
 
 from __future__ import annotations
 
-import os
 import warnings
-import weakref
-from typing import Protocol, Self
+from typing import Protocol
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.umem import PROGRAM_HINTS
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
+from pyxdp_gossip.closing import Closing, closed_at_fork
 
 
 class QueueSocket(Protocol):
@@ -28,7 +27,7 @@ class QueueSocket(Protocol):
     def close(self) -> None: ...
 
 
-class XskProgram:
+class XskProgram(Closing):
     """An XDP program that redirects each frame to the socket of its queue.
 
     Frames of a queue without a socket are passed to the stack. The program is attached through a
@@ -122,24 +121,10 @@ class XskProgram:
         if link:
             link.close()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
-
     def __del__(self) -> None:
         if self._link is not None:
             warnings.warn(f"unclosed XDP program on {self.interface}", ResourceWarning, 2)
             self.close()
 
 
-_programs: weakref.WeakSet[XskProgram] = weakref.WeakSet()
-
-
-def _disown_all() -> None:
-    for program in list(_programs):
-        program._disown()
-
-
-os.register_at_fork(after_in_child=_disown_all)
+_programs = closed_at_fork(XskProgram._disown)

@@ -10,7 +10,6 @@ from operator import index
 from typing import TYPE_CHECKING, Self
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.afxdp.closing import Closing
 from pyxdp_gossip.afxdp.frame_filter import Addresses, Filter, Numbers, make_filter
 from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter, deadline_of
 from pyxdp_gossip.afxdp.packet_io import make_waiter
@@ -20,6 +19,7 @@ from pyxdp_gossip.afxdp.receive_path import ReceivePath, SocketMap
 from pyxdp_gossip.afxdp.umem import Arena
 from pyxdp_gossip.afxdp.xsk import XskSocket
 from pyxdp_gossip.afxdp.xsk_types import XskStatistics
+from pyxdp_gossip.closing import Closing
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer

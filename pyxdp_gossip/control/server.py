@@ -11,11 +11,11 @@ import os
 import select
 import socket
 import threading
-import weakref
 from pathlib import Path
 from typing import Any, Final, Self
 
 import pyxdp_gossip as xg
+from pyxdp_gossip.closing import closed_at_fork
 from pyxdp_gossip.control.handlers import RequestHandlers, Supervisor
 from pyxdp_gossip.errors import GossipError
 
@@ -194,20 +194,16 @@ class ControlServer:
             return {"error": str(error) or TOO_BUSY}
 
 
-_servers: weakref.WeakSet[ControlServer] = weakref.WeakSet()
+def _close_in_child(server: ControlServer) -> None:
+    """Closes a listening socket that a forked child has inherited.
 
-
-def _close_in_child() -> None:
-    """Closes the listening sockets that a forked child has inherited.
-
-    If they stayed open, the agent would appear to be running even after the parent had exited.
+    If it stayed open, the agent would appear to be running even after the parent had exited.
     """
-    for server in list(_servers):
-        if server._listener:
-            server._listener.close()
+    if server._listener:
+        server._listener.close()
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+_servers = closed_at_fork(_close_in_child)
 
 
 def _has_hung_up(client: socket.socket) -> bool:

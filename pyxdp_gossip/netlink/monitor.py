@@ -11,8 +11,8 @@ import struct
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Self
 
+from pyxdp_gossip.closing import Closing
 from pyxdp_gossip.netlink.messages import (
     NDA_DST,
     NDA_LLADDR,
@@ -114,7 +114,7 @@ class Destinations:
         return int.from_bytes(values.get(RTA_DST, b""), "big") >> host_bits in prefixes
 
 
-class NetlinkMonitor:
+class NetlinkMonitor(Closing):
     """Receives rtnetlink notifications in a daemon thread, and reports what kind of object changed.
 
     The subscription is active when the constructor returns. To miss no change, create the monitor
@@ -139,12 +139,6 @@ class NetlinkMonitor:
         self._destinations: Destinations | None = None
         self._thread = threading.Thread(target=self._run, name="xg-netlink", daemon=True)
         self._thread.start()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def fileno(self) -> int:
         """Returns an eventfd that is readable while changes are pending, or -1 after `close`."""

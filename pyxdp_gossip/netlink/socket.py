@@ -13,9 +13,9 @@ import os
 import socket
 import struct
 from collections.abc import Container, Iterator
-from typing import Self
 
 from pyxdp_gossip._native import READ_BATCH, DatagramReader
+from pyxdp_gossip.closing import Closing
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 
@@ -121,7 +121,7 @@ def attributes(message: memoryview, offset: int) -> Iterator[tuple[int, memoryvi
         offset += (length + 3) & ~3
 
 
-class NetlinkSocket:
+class NetlinkSocket(Closing):
     """A netlink socket in the calling thread's network namespace, usable as a context manager.
 
     Args:
@@ -158,12 +158,6 @@ class NetlinkSocket:
         self._buffer = memoryview(bytearray(RECEIVE_BYTES))
         self._reader: DatagramReader | None = None
         self.overflows = 0
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def close(self) -> None:
         self.socket.close()

@@ -8,7 +8,6 @@ import os
 import select
 import socket
 import warnings
-import weakref
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from functools import partial
@@ -21,6 +20,7 @@ from pyxdp_gossip.afxdp.udp.fast_path import FastPath
 from pyxdp_gossip.afxdp.udp.stack_sockets import StackSockets
 from pyxdp_gossip.afxdp.umem import HINTS
 from pyxdp_gossip.bpf import failures
+from pyxdp_gossip.closing import closed_at_fork
 from pyxdp_gossip.errors import HostError
 
 
@@ -128,15 +128,7 @@ class Port:
             self.close()
 
 
-_ports: weakref.WeakSet[Port] = weakref.WeakSet()
-
-
-def _disown_all() -> None:
-    for port in list(_ports):
-        port._disown()
-
-
-os.register_at_fork(after_in_child=_disown_all)
+_ports = closed_at_fork(Port._disown)
 
 
 def _send_error(interface: str, error: OSError) -> HostError:

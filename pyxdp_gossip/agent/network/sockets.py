@@ -15,10 +15,10 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv6Address
-from typing import Self
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import READ_BATCH, DatagramReader
+from pyxdp_gossip.closing import Closing, closed_at_fork
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.vrf import bind_to_device, bind_to_vrf
@@ -63,7 +63,7 @@ class SocketCounters:
     """Datagrams that the kernel dropped because this agent did not read in time."""
 
 
-class GossipSocket:
+class GossipSocket(Closing):
     """Sends and receives gossip, by multicast and by unicast on the same port.
 
     Without a group, a datagram for all hosts is sent by unicast to each address that was passed
@@ -275,12 +275,6 @@ class GossipSocket:
         self._sockets.clear()
         self._readers.clear()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        self.close()
-
 
 def _is_link_scoped_group(address: Address) -> bool:
     """Returns whether `address` is a link-scoped IPv6 group, such as ff02::7.
@@ -326,7 +320,7 @@ from another port can take a different path.
 RANDOM_BATCH = 256
 
 
-class ProbeSocket:
+class ProbeSocket(Closing):
     """Ordinary UDP sockets that send probes to the peers' XDP programs and receive the replies.
 
     Args:
@@ -403,20 +397,6 @@ class ProbeSocket:
         for one in self._sockets.values():
             one.close()
 
-    def __enter__(self) -> Self:
-        return self
 
-    def __exit__(self, *_exception: object) -> None:
-        self.close()
-
-
-_open_sockets: weakref.WeakSet[GossipSocket] = weakref.WeakSet()
-
-
-def _close_all() -> None:
-    """Closes the sockets in a forked child, which has no agent and must not keep the port bound."""
-    for one in list(_open_sockets):
-        one.close()
-
-
-os.register_at_fork(after_in_child=_close_all)
+# A forked child has no agent, and must not keep the port bound.
+_open_sockets: weakref.WeakSet[GossipSocket] = closed_at_fork(GossipSocket.close)

@@ -7,7 +7,7 @@ import errno
 import socket
 import struct
 from collections.abc import Mapping
-from typing import Final, Self
+from typing import Final
 
 from pyxdp_gossip._native import (
     URGENT_OF_AGENT,
@@ -15,6 +15,7 @@ from pyxdp_gossip._native import (
     tickle_clients,
     tickle_known_clients,
 )
+from pyxdp_gossip.closing import Closing
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.forward.checksum import folded_sum
@@ -48,7 +49,7 @@ retransmits at once, and would otherwise wait 11 s more.
 """
 
 
-class ClientPackets:
+class ClientPackets(Closing):
     """Raw sockets that send whole IP packets, so that the source can be a service's VIP.
 
     Args:
@@ -134,12 +135,6 @@ class ClientPackets:
         """Closes the sockets."""
         for opened in self._sockets.values():
             opened.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        self.close()
 
 
 def tcp_rows(services: Mapping[int, Service]) -> bytes:

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, Self
 
 from pyxdp_gossip.cli.replay import link_layers
+from pyxdp_gossip.closing import Closing
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.units import NS_PER_S
 
@@ -79,7 +80,7 @@ class _DamagedError(Exception):
     """The file cannot be read beyond this point."""
 
 
-class Capture:
+class Capture(Closing):
     """Reads a capture file, which may be compressed with gzip, bzip2 or xz.
 
     Attributes:
@@ -122,12 +123,6 @@ class Capture:
             return _peek(self._file)
         except DECOMPRESSION_ERRORS as error:
             raise ConfigError(f"{self._path}: cannot be decompressed: {error}") from None
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def close(self) -> None:
         """Closes the file. It is safe to call this more than once."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import weakref
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import Final
 from pyxdp_gossip._native import LAYOUT_DIGEST, StampStruct
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, MapShape
+from pyxdp_gossip.closing import closed_at_fork
 from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
 from pyxdp_gossip.dataplane.programs import link_pins
@@ -185,9 +185,6 @@ def remove_maps(pins: Path) -> None:
         folder.rmdir()
 
 
-_held: weakref.WeakSet[FolderLock] = weakref.WeakSet()
-
-
 class FolderLock:
     """An exclusive lock on a pin folder. The kernel releases it if the agent dies.
 
@@ -269,10 +266,4 @@ def remove_folder(folder: Path) -> None:
             return
 
 
-def _close_inherited_locks() -> None:
-    """Closes the locks in a forked child, so that a lock cannot outlive the parent's agent."""
-    for lock in list(_held):
-        lock.close_fd()
-
-
-os.register_at_fork(after_in_child=_close_inherited_locks)
+_held = closed_at_fork(FolderLock.close_fd)  # A lock must not outlive the parent's agent.

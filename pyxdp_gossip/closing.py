@@ -1,10 +1,15 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Lets a socket be used in `with` and in `async with`."""
+"""Closes an object at the end of `with` or `async with`, and in a forked child."""
 
 from __future__ import annotations
 
+import os
+import weakref
 from abc import abstractmethod
-from typing import TYPE_CHECKING, Self
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Self, TypeVar
+
+Item = TypeVar("Item")
 
 
 class Closing:
@@ -28,3 +33,10 @@ class Closing:
 
     async def __aexit__(self, *exc: object) -> None:
         self.close()
+
+
+def closed_at_fork(close: Callable[[Item], object]) -> weakref.WeakSet[Item]:
+    """Returns an empty set. A forked child calls `close` for each object that is in it then."""
+    items: weakref.WeakSet[Item] = weakref.WeakSet()
+    os.register_at_fork(after_in_child=lambda: [close(one) for one in list(items)])
+    return items
