@@ -244,6 +244,7 @@ class Attachments:
             link.pin_at(pin)
         if missing:
             found.append("the pins of the BPF programs")
+        if missing and self._sockops:
             self._count_resets()  # Removing the pins also detached the tracepoint programs.
         for index, attached in self._attached.items():
             for hook in attached.tc_links if netlink.link_exists(index) else ():

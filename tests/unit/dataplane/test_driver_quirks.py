@@ -47,6 +47,7 @@ def test_program_is_reattached_after_each_device_reset(
     monkeypatch.setattr(netlink, "link", host.link)
     monkeypatch.setattr("socket.if_indextoname", lambda _: "eth0")
     uplink: Any = SimpleNamespace(name="eth0", link=host.link(), device=host.link())
+    uplink.latest = uplink.link
     gossip: Any = SimpleNamespace()
     monitor = InterfaceMonitor(uplink, ip_address("10.8.0.1"), host, gossip, lambda _: None)
     seen = []
