@@ -90,6 +90,8 @@ async def serve(config: str, service: xg.Service, backend: xg.Service) -> None:
 if __name__ == "__main__":
     if len(sys.argv) != 4:
         sys.exit(__doc__)
+    if FILES < 1024:
+        sys.exit("the hard limit of open files must be at least 1024: see `ulimit -Hn`")
     resource.setrlimit(resource.RLIMIT_NOFILE, (FILES, FILES))
     with suppress(KeyboardInterrupt):
         run(serve(sys.argv[1], *map(xg.Service.udp, sys.argv[2:])))

@@ -93,7 +93,7 @@ __noinline int end_if_server_is_gone(struct xdp_md *ctx, const struct xg_packet 
 	struct xg_client_key key = {};
 	int server;
 
-	if (!packet || !service || !service->server)
+	if (!packet || !service)
 		return 0;
 	server = find_server(ctx, packet);
 	if (server) {
@@ -101,6 +101,8 @@ __noinline int end_if_server_is_gone(struct xdp_md *ctx, const struct xg_packet 
 			service->server = server;
 		return 0;
 	}
+	if (!service->server)
+		return 0;
 	client_key_of(packet, &key);
 	return !bpf_map_delete_elem(&answered_clients, &key) || service->server == XG_SERVER_SOCKET;
 }

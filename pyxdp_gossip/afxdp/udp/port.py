@@ -71,7 +71,7 @@ class Port:
             undo.callback(self.native.detach)
             undo.enter_context(path.serving(number, prefixes))
             if refusal:
-                text = f"{refusal}; {self._name} receives no fragments and no local datagrams"
+                text = f"{refusal}; AF_XDP takes its datagrams on {link.name}, except fragments"
                 warnings.warn(text, RuntimeWarning, 3)
             self._own_waiter = LoopWaiter([self._epoll], self.native)
             undo.callback(self._own_waiter.close)

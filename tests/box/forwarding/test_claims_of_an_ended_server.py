@@ -24,7 +24,8 @@ def udp_socket(namespace):
 
 
 @pytest.mark.slow
-def test_client_moves_once_the_claiming_server_has_ended(make_box):
+@pytest.mark.parametrize("first_hop", [1, 2], ids=["direct", "forwarded"])
+def test_client_moves_once_the_claiming_server_has_ended(make_box, first_hop):
     box = make_box(hosts=2, proxy="none")
     box.start_agents(settings=settings(53, protocol="udp"))
     spaces = box.host_namespace(1), box.host_namespace(2), box.client_namespace(1)
@@ -38,13 +39,13 @@ def test_client_moves_once_the_claiming_server_has_ended(make_box):
     with first, second, client:
         first.bind(DNS)
         second.bind(DNS)
-        box.set_next_hops([1])
-        sender = wait_for(lambda: sender_at(first), "the first datagram")
-        RemoteClaims(box.agent(1).config).claim(Session.udp(sender, DNS))
+        client.connect(DNS)
+        RemoteClaims(box.agent(1).config).claim(Session.udp(client.getsockname(), DNS))
         wait_for(lambda: request(box, 2, "status")["members"][0]["sessions"], "the claim")
-        box.set_next_hops([2])
-        wait_for(lambda: sender_at(first), "a forwarded datagram")
+        box.set_next_hops([first_hop])
+        wait_for(lambda: sender_at(first), "a datagram at the owner")
         assert not sender_at(second)
         first.close()
+        box.set_next_hops([2])
         wait_for(lambda: sender_at(second), "a datagram at the other server")
         wait_for(lambda: not request(box, 1, "status")["sessions"], "the end of the claim")

@@ -68,8 +68,12 @@ def test_readme_server_keeps_its_clients_through_a_change_of_next_hops(make_box)
             one.settimeout(1)
         newcomer, *clients = sockets
         box.set_next_hops([1])
-        assert {host_of(client, 0) for client in clients} == {1}
-        wait_for(lambda: request(box, 2, "status")["members"][0]["sessions"] == CLIENTS, "claims")
+
+        def are_sessions():
+            assert {host_of(client, 0) for client in clients} == {1}
+            return request(box, 2, "status")["members"][0]["sessions"] == CLIENTS
+
+        wait_for(are_sessions, "the sessions", poll_s=0.3)
         box.set_next_hops([2])
         assert host_of(newcomer, 0) == 2
         assert {host_of(one, number) for number in range(1, ROUNDS) for one in clients} == {1}

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from pyxdp_gossip import Session
-from pyxdp_gossip.agent.agent import Agent
+from pyxdp_gossip.agent.sessions.lookup import SessionLookup
 from tests.kernel import nodes
 from tests.kernel.nodes import QUIC4, QUIC6
 from tests.waiting import wait_for
@@ -17,16 +17,16 @@ hosts = nodes.hosts
 
 
 def test_claim_during_the_join_takes_only_a_session_without_an_owner(hosts, monkeypatch):
-    start = Agent._start
+    on_synced = SessionLookup.on_synced
 
-    def start_and_claim(agent, now):
-        start(agent, now)
+    def claim_first(lookup, now):
         for session in (QUIC4, QUIC6):
-            agent.sessions.lookup.claim(session, now)
+            lookup.claim(session, now)
+        on_synced(lookup, now)
 
     with nodes.running(hosts[0]) as one:
         one.claim(QUIC4)
-        monkeypatch.setattr(Agent, "_start", start_and_claim)
+        monkeypatch.setattr(SessionLookup, "on_synced", claim_first)
         with nodes.running(hosts[1]) as two:
             wait_for(lambda: one.owner(QUIC6) == 2, "the claim of the new session")
             assert (one.owner(QUIC4), two.owner(QUIC4)) == (1, 1)
