@@ -31,7 +31,6 @@ program, the program holds the map, and the map drops a socket when that socket 
     queue_watch.py    warns of RX queues that were added later
     udp_socket.py     serves a UDP port on such sockets, with the parts in udp/
     xsk_program.py    attaches the XDP program that redirects a queue to its socket
-    closer.py         closes many sockets in other threads
     xsk_types.py      defines a socket's statistics and ring addresses
     umem.py           allocates and registers a UMEM
     packet_stream.py  iterates over received packets, with or without asyncio

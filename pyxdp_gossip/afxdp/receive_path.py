@@ -20,7 +20,7 @@ from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
 from pyxdp_gossip.bpf import failures, libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
-from pyxdp_gossip.closing import closed_at_fork
+from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.errors import HostError
 
 SocketMap = BpfMap | int | str | os.PathLike[str]

@@ -20,7 +20,7 @@ from pyxdp_gossip._native.rings import FORKED
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.bpf.privileges import CAP_IPC_LOCK, thread_capabilities
-from pyxdp_gossip.closing import Closing
+from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import HostError
 
 # The valid frame sizes in bytes. The kernel requires a power of two of at most one page.

@@ -10,7 +10,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.umem import PROGRAM_HINTS
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
-from pyxdp_gossip.closing import Closing, closed_at_fork
+from pyxdp_gossip.descriptors.closing import Closing, closed_at_fork
 
 
 class QueueSocket(Protocol):

@@ -19,7 +19,7 @@ from pyxdp_gossip.afxdp.receive_path import ReceivePath, SocketMap
 from pyxdp_gossip.afxdp.umem import Arena
 from pyxdp_gossip.afxdp.xsk import XskSocket
 from pyxdp_gossip.afxdp.xsk_types import XskStatistics
-from pyxdp_gossip.closing import Closing
+from pyxdp_gossip.descriptors.closing import Closing
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer

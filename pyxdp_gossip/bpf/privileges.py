@@ -1,10 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Reads the capabilities of the calling thread, and raises the limit on open files."""
+"""Reads the capabilities of the calling thread."""
 
 from __future__ import annotations
 
-import contextlib
-import resource
 from pathlib import Path
 from typing import Final
 
@@ -30,16 +28,6 @@ def thread_capabilities() -> frozenset[int]:
     # Unlike `read_text`, `decode` imports no codec. A process that has changed its user may be
     # unable to read the standard library.
     return effective_capabilities(Path("/proc/thread-self/status").read_bytes().decode("latin-1"))
-
-
-def raise_file_limit() -> None:
-    """Raises the soft limit on open files to the hard limit.
-
-    The low default limit only matters to programs that call select() on high descriptors.
-    """
-    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    with contextlib.suppress(OSError, ValueError):  # fs.nr_open may be below the hard limit.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
 def lacks_perfmon() -> bool:

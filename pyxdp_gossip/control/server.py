@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 import pyxdp_gossip as xg
-from pyxdp_gossip.closing import closed_at_fork
 from pyxdp_gossip.control.handlers import RequestHandlers, Supervisor
+from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.errors import GossipError
 
 MODE: Final = 0o660

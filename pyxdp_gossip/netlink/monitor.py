@@ -12,7 +12,7 @@ import threading
 from collections.abc import Iterable
 from contextlib import suppress
 
-from pyxdp_gossip.closing import Closing
+from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.netlink.messages import (
     NDA_DST,
     NDA_LLADDR,

@@ -15,7 +15,7 @@ import struct
 from collections.abc import Container, Iterator
 
 from pyxdp_gossip._native import READ_BATCH, DatagramReader
-from pyxdp_gossip.closing import Closing
+from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 

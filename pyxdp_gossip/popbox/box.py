@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from pyxdp_gossip.bpf.privileges import raise_file_limit
+from pyxdp_gossip.descriptors.limit import raise_file_limit
 from pyxdp_gossip.popbox import cgroups, commands, leftovers, names, network, proxy, routes
 from pyxdp_gossip.popbox.agents import Agent, Settings, write_key_file
 from pyxdp_gossip.popbox.commands import script_in

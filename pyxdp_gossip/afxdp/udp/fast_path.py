@@ -16,7 +16,6 @@ from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import UdpQueues
-from pyxdp_gossip.afxdp.closer import Closer
 from pyxdp_gossip.afxdp.frame_filter import IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
@@ -24,6 +23,7 @@ from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
 from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, MODES
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, queue_numbers
 from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError, KernelError
 
 # The default size of all queues' frames together. With the rings, they take less than 64 MiB.

@@ -20,7 +20,7 @@ from pyxdp_gossip.afxdp.udp.fast_path import FastPath
 from pyxdp_gossip.afxdp.udp.stack_sockets import StackSockets
 from pyxdp_gossip.afxdp.umem import HINTS
 from pyxdp_gossip.bpf import failures
-from pyxdp_gossip.closing import closed_at_fork
+from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.errors import HostError
 
 

@@ -18,7 +18,7 @@ from ipaddress import IPv6Address
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import READ_BATCH, DatagramReader
-from pyxdp_gossip.closing import Closing, closed_at_fork
+from pyxdp_gossip.descriptors.closing import Closing, closed_at_fork
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.vrf import bind_to_device, bind_to_vrf

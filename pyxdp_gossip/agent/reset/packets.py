@@ -15,7 +15,7 @@ from pyxdp_gossip._native import (
     tickle_clients,
     tickle_known_clients,
 )
-from pyxdp_gossip.closing import Closing
+from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.forward.checksum import folded_sum

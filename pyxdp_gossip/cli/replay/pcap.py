@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, Self
 
 from pyxdp_gossip.cli.replay import link_layers
-from pyxdp_gossip.closing import Closing
+from pyxdp_gossip.descriptors.closing import Closing
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.units import NS_PER_S
 

@@ -13,7 +13,6 @@ from typing import Any, Final, TextIO, cast
 
 import click
 
-from pyxdp_gossip.bpf.privileges import raise_file_limit
 from pyxdp_gossip.cli import hardening
 from pyxdp_gossip.cli.run import sys_admin
 from pyxdp_gossip.cli.run.daemon import SIGNALS, Controller, Daemon
@@ -21,6 +20,7 @@ from pyxdp_gossip.cli.run.ready_file import ReadyFile
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID
 from pyxdp_gossip.control.server import ControlServer
+from pyxdp_gossip.descriptors.limit import raise_file_limit
 from pyxdp_gossip.errors import ConfigError, DuplicateHostError, HostError
 from pyxdp_gossip.log.handler import Log
 from pyxdp_gossip.log.journal import PRIORITIES

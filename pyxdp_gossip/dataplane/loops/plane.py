@@ -14,10 +14,10 @@ from typing import Final, Protocol
 
 from pyxdp_gossip.afxdp import affinity
 from pyxdp_gossip.afxdp.busy_poll import prefer_busy_polling
-from pyxdp_gossip.afxdp.closer import Closer
 from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket, LoopUmem, SocketPlan
+from pyxdp_gossip.descriptors.closer import Closer
 
 # The longest wait for a loop's thread to end. A loop normally finishes within half a second
 # (XG_LOOP_DRAIN_MS).

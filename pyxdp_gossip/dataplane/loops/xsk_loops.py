@@ -11,7 +11,6 @@ from typing import Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import QUEUE_BYTES, FloodList, XskLoop
 from pyxdp_gossip.afxdp import zero_copy
-from pyxdp_gossip.afxdp.closer import Closer
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for, needs_multi_buffer
 from pyxdp_gossip.afxdp.umem import WHOLE_KIB_DRIVERS
 from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
@@ -22,6 +21,7 @@ from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan
 from pyxdp_gossip.dataplane.loops.plane import NoRedirectError, XskPlane
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.settings import DataplaneSettings, xsk_mode
+from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.session import packed16
 

@@ -18,11 +18,11 @@ from typing import Final
 from pyxdp_gossip._native import LAYOUT_DIGEST, StampStruct
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, MapShape
-from pyxdp_gossip.closing import closed_at_fork
 from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
 from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
+from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.errors import RunningError
 
 MAPS: Final = (

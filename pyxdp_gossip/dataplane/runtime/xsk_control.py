@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from pyxdp_gossip.afxdp.closer import Closer
 from pyxdp_gossip.afxdp.guest import SLOT, GuestConnection
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
@@ -14,6 +13,7 @@ from pyxdp_gossip.dataplane.programs import next_program
 from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError
 
 

@@ -11,12 +11,12 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip._native import XskLoop
-from pyxdp_gossip.afxdp.closer import Closer
 from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import FRAMES_PER_QUEUE, SocketPlan
 from pyxdp_gossip.dataplane.loops.plane import XskPlane
+from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.world import OWN_MAC

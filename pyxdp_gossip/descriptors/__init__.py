@@ -1,0 +1,7 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Manages this process's file descriptors.
+
+* `closing.py` closes an object at the end of `with`, and in a forked child.
+* `closer.py` closes AF_XDP sockets outside the caller's thread.
+* `limit.py` raises the limit on open files.
+"""
