@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Starts and stops one host's agent, and carries out the operations of its caller.
 
-Everything runs in one thread, in the host's network namespace. Only `Agent.wake` is thread-safe.
+Everything runs in one thread, in the host's network namespace. Thread-safe methods say so.
 """
 
 from __future__ import annotations
@@ -158,11 +158,12 @@ class Agent:
     def inherit_readiness(self) -> bool:
         """Records that the previous agent left this host announced, so that it waits for no peer.
 
+        Any thread may call it.
+
         Returns:
             False if that agent's programs were gone, as after a reboot. Nothing is recorded then.
         """
         self.health.readiness.was_announced |= self._had_predecessor
-        self.health.update(time.monotonic_ns())
         return self._had_predecessor
 
     def services(self) -> Mapping[Service, int]:

@@ -128,8 +128,8 @@ def _run(
     with Node(config, log=log, control=False) as node:
         # An agent that was killed or has failed leaves its ready file, which stays valid as long as
         # its programs forward. No other agent is running, because Node() would have raised.
-        has_file = ready_file is not None and ready_file.exists()
-        if not (has_file and node._call(lambda agent: agent.inherit_readiness())):
+        agent = node._runner.agent if ready_file and os.path.isfile(ready_file) else None
+        if not (agent and agent.inherit_readiness()):
             ReadyFile(ready_file, log).update(False)
         log.info(
             "joining",

@@ -144,7 +144,7 @@ class Daemon:
         """Reports the node's state through the ready file and to the service manager."""
         # Read `has_joined` before `is_ready`. In the other order, the node could join between the
         # two reads, and READY=1 would be sent before the ready file is written.
-        has_started = self._node.has_joined or (self._node.is_synced and self._node.is_draining)
+        has_started = self._node.is_synced and (self._node.has_joined or self._node.is_draining)
         if self._node.is_synced:  # Until then, the previous agent's ready file stays.
             self._ready_marker.update(self._node.is_ready)
         # READY=1 does not wait for the proxy's health checks, because the service manager might not

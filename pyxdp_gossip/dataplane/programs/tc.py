@@ -43,17 +43,18 @@ class Hook:
         Raises:
             HostError: The kernel rejected the program, or lacks the modules for a filter.
         """
-        if tcx.programs(index, self.filter.direction) is None:
+        if (programs := tcx.programs(index, self.filter.direction)) is None:
             if not self.is_blocked(index):
                 self.filter.attach(index, program_fd)
             return None
-        self.filter.detach(index)  # Earlier releases attach one.
         pin = pins and self._pin(pins, index)
-        if pins and pin and (old := PinnedLink.find(pin)):
-            if self.position(pins, index) == 0 and old.replace(program_fd):
-                return old
-            old.remove()  # A chain cannot hold a program twice (bpf_mprog_attach()).
-        return tcx.attach_first(pin, program_fd, index, self.filter.direction)
+        link = PinnedLink.find(pin) if pin else None
+        if not (link and programs[:1] == [link.program_id] and link.replace(program_fd)):
+            if link:
+                link.remove()  # A chain cannot hold a program twice (bpf_mprog_attach()).
+            link = tcx.attach_first(pin, program_fd, index, self.filter.direction)
+        self.filter.detach(index)  # Earlier releases attach one.
+        return link
 
     def position(self, pins: Path, index: int) -> int | None:
         """Returns how many tcx programs run before this one, or None if it is not attached."""
