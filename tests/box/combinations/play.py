@@ -115,7 +115,8 @@ class Script:
         for value in others:
             value.prepare(pop)
         tunnel = stage.settings[SPECIAL]["dataplane"].get("encapsulation", "gue")
-        pop.tunnel_mtu = self._mtu - overhead(tunnel, self._family)
+        underlay = 4 if len(pop.uplinks) > 1 else self._family
+        pop.tunnel_mtu = self._mtu - overhead(tunnel, underlay)
         is_small = pop.tunnel_mtu < names.CLIENT_MTU
         pop.set("dataplane", mss="auto" if is_small else None)
         self._network = {host: own_network.network_state(pop, host) for host in hosts}
