@@ -32,6 +32,9 @@ ON_BRIDGE: Final = problems.CLIENTS_TRANSLATED_ON_BRIDGE.code
 BOUND: Final = "listener"  # The name of the check of host settings that reports it.
 # Until the next check finds a new NAT rule, the cache of accepted SYNs keeps its connections local.
 INTERVAL_NS: Final = 5 * NS_PER_S
+# On a bridge that translates, moved clients get no reply until the next check, and TCP's backoff
+# doubles that wait.
+BRIDGE_INTERVAL_NS: Final = NS_PER_S
 # The most conntrack entries that one check reads, which takes about 10 ms.
 SAMPLE_ENTRIES: Final = 4096
 
@@ -53,6 +56,7 @@ class MissingLookups:
         self._changes = changes
         self._nat_sessions = nat_sessions
         self._due_at = 0
+        self._is_bridged = False
 
     def hold_bound(self, bound: Collection[Service]) -> None:
         """Only observes the services whose listeners are bound to another device than an uplink."""
@@ -65,10 +69,10 @@ class MissingLookups:
             self._context.errors.log_once(error)
 
     def check_if_due(self, now: int) -> None:
-        """Runs `check` every INTERVAL_NS; `now` is in ns."""
+        """Runs `check` if its interval has passed; `now` is in ns."""
         if now >= self._due_at:
-            self._due_at = now + INTERVAL_NS
             self.check()
+            self._due_at = now + (BRIDGE_INTERVAL_NS if self._is_bridged else INTERVAL_NS)
 
     def check(self) -> None:
         """Examines the services. Call it as soon as the sessions of new services were read."""
@@ -89,7 +93,8 @@ class MissingLookups:
     def _check_bridges(self) -> None:
         """A translated packet looks like a client of its target, whose owner cannot answer it."""
         has_bridge = any(one.device.kind == "bridge" for one in self._context.plane.uplinks)
-        if has_bridge and bridges_translate():
+        self._is_bridged = has_bridge and bridges_translate()
+        if self._is_bridged:
             others = [one for one in self._context.slots if one not in self._changes.held]
             self._changes.hold(list(translation_targets(others, SAMPLE_ENTRIES)), ON_BRIDGE)
         else:
