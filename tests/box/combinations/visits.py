@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from tests.box.combinations.pop import Pop
+from tests.box.control import request
 from tests.box.situations.events import paused_proxies
 from tests.box.situations.hand_off_events import expect_status
 from tests.box.situations.visitors import Visitor, Visitors
@@ -25,9 +26,13 @@ def _hands_off(pop: Pop, host: int) -> bool:
     return is_on and pop.has_agent(host) and not is_unnoticed
 
 
+def _web_service(status: dict[str, Any]) -> dict[str, Any]:
+    return next(one for one in status["services"] if re.fullmatch("tcp .*:80", one["service"]))
+
+
 def _has_settled(status: dict[str, Any]) -> bool:
     """Returns whether the web service has a taker, or the agent reports why it has none."""
-    service = next(one for one in status["services"] if re.fullmatch("tcp .*:80", one["service"]))
+    service = _web_service(status)
     is_reported = any(one["code"].startswith("hand_off") for one in status["problems"])
     return bool(service.get("takers")) or service["forward"] == "observe" or is_reported
 
@@ -55,7 +60,11 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
     avoided = pop.out_of_service.intersection(pop.next_hops)
     handing_off = {host for host in avoided if _hands_off(pop, host)}
     for host in handing_off:
-        expect_status(stage, host, _has_settled, "taker")
+        # A host that only observes takes no client. The refused visitors then need a report.
+        others = filter(pop.has_agent, set(pop.next_hops) - avoided)
+        settings = {_web_service(request(pop.box, one, "status"))["forward"] for one in others}
+        if settings != {"observe"}:
+            expect_status(stage, host, _has_settled, "taker")
     ports = [port + shift for port in FIRST_PORTS]
     with paused_proxies(stage, paused):
         group = Visitors(name, stage.box.client_namespace(1), ports, family=pop.family)
