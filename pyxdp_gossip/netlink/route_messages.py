@@ -51,7 +51,7 @@ class RouteReply:
         gateway: The gateway, which may be an IPv6 address for an IPv4 destination (RFC 5549).
         table: The route's table, if the request had RTM_F_LOOKUP_TABLE.
         source: The route's `src`, if the request had RTM_F_FIB_MATCH.
-        next_hops: The unparsed next hops or their group's id, which tell multipath routes apart.
+        next_hops: The unparsed next hops or their group's id, which distinguish multipath routes.
     """
 
     kind: int
