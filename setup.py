@@ -220,8 +220,8 @@ RINGS = Extension(
     depends=[
         "pyxdp_gossip/_native/frame_pool.pxi",
         *(f"pyxdp_gossip/_native/udp_{name}.pxi" for name in ("queues", "port", "endpoint")),
-        *(f"csrc/io/{name}.h" for name in ("udp_frame", "udp_stack", "next_hop", "route_cache")),
-        "csrc/packet/packet_parse.h",
+        *(f"csrc/io/{name}.h" for name in ("udp_frame", "udp_stack", "flow_leases")),
+        *(f"csrc/packet/{name}.h" for name in ("packet_parse", "udp_flows")),
     ],
     include_dirs=["csrc"],
     define_macros=STABLE_ABI,

@@ -77,7 +77,7 @@ _APPLICATION_NAMES: Final = {
     "XskSocket": "afxdp.xsk",
     "XskSockets": "afxdp.xsk_sockets",
     "XskStatistics": "afxdp.xsk",
-    "create_datagram_endpoint": "afxdp.udp.transport",
+    "create_datagram_endpoint": "afxdp.udp.endpoint",
     "explain": "forward.explanation",
     "features": "capabilities.report",
     "session_key": "forward.forwarder",

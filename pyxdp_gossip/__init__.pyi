@@ -10,7 +10,7 @@ from pyxdp_gossip._native import (
     SessionTable,
 )
 from pyxdp_gossip.afxdp.packet_stream import PacketStream
-from pyxdp_gossip.afxdp.udp.transport import create_datagram_endpoint
+from pyxdp_gossip.afxdp.udp.endpoint import create_datagram_endpoint
 from pyxdp_gossip.afxdp.udp_socket import Datagram, DatagramStream, UdpSocket
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket, XskStatistics
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets

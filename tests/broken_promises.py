@@ -26,6 +26,7 @@ C_TEST: Final = (
 )
 GROWTH_TESTS: Final = "tests/kernel/sessions/test_growing_tables.py"
 UDP_DIFFERENTIAL: Final = "tests/kernel/afxdp/test_udp_differential.py"
+UDP_LEASES: Final = "tests/kernel/afxdp/test_udp_leases.py"
 NO_TEST_FAILED, TESTS_FAILED = 0, 1  # Any other exit status means that pytest could not run.
 
 
@@ -325,19 +326,25 @@ CHANGES: Final = (
     ),
     Change(
         "a reply never goes to the host that forwarded the datagram",
-        "csrc/io/route_cache.h",
-        "memcpy(ends->macs, route->hop.macs, sizeof(ends->macs));",
+        "pyxdp_gossip/afxdp/udp/port.py",
+        " and has_gateway(routes, ip_address(client), vrf)",
         "",
         UDP_DIFFERENTIAL,
-        rebuild=True,
     ),
     Change(
         "a reply through AF_XDP respects the path MTU",
-        "csrc/io/next_hop.h",
-        "if (metrics)",
-        "if (metrics && !mtu)",
-        UDP_DIFFERENTIAL,
+        "csrc/io/flow_leases.h",
+        "len <= flow->payload_max &&",
+        "flow->payload_max &&",
+        UDP_LEASES,
         rebuild=True,
+    ),
+    Change(
+        "the transport obeys the firewall",
+        "pyxdp_gossip/afxdp/udp/port.py",
+        "is_leased=not stack",
+        "is_leased=False",
+        UDP_LEASES,
     ),
 )
 

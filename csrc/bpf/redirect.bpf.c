@@ -60,6 +60,7 @@
 #include "bpf/lib/portless.h"
 #include "bpf/lib/quic.h"
 #include "bpf/lib/segmentation.h"
+#include "bpf/lib/splitting.h"
 #include "bpf/lib/vlan.h"
 
 /* Sends the packet to its owner. Returns XG_DECIDE_MISS if the owner has no header template yet. */
@@ -500,22 +501,24 @@ static __always_inline void restore_host_type(struct __sk_buff *skb)
 		bpf_skb_change_type(skb, 0);
 }
 
-/* The tc ingress filter, which runs after the XDP program on a veth and in generic mode.
- * TC_ACT_UNSPEC continues as if this program were absent. */
+/* The tc ingress filter, which runs after the XDP program on a veth, in generic mode, and with UDP
+ * services. TC_ACT_UNSPEC continues as if this program were absent. */
 SEC("tc")
 int xg_ingress(struct __sk_buff *skb)
 {
 	struct merged_frame *frame = take_merged_frame(skb);
 	int verdict;
 
-	if (!frame) {
+	if (frame) {
+		verdict = send_merged(skb, frame);
+	} else if (skb->protocol != XG_BE16(XG_NOTE_ETHERTYPE) ||
+		   (verdict = split_if_noted(skb)) < 0) {
 		if (take_decapsulation())
 			return reinject(skb);
 		if (skb->pkt_type != 0)	/* Nearly all packets are already PACKET_HOST. */
 			restore_host_type(skb);
 		return TC_ACT_UNSPEC;
 	}
-	verdict = send_merged(skb, frame);
 	count(verdict);
 	return action_of(verdict) == XDP_TX ? TC_ACT_REDIRECT : TC_ACT_SHOT;
 }

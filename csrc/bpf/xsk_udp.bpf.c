@@ -7,7 +7,10 @@
  * afxdp/udp/udp_filter.py fills the maps.
  */
 #include "bpf/lib/socket_map.h"
-#include "packet/packet_parse.h"
+#include "packet/udp_flows.h"
+
+/* A destination with this value in `addresses` needs no lease. Others have an index of `tables`. */
+#define BYPASS 1
 
 struct filter {
 	__u32 ifindex;
@@ -40,17 +43,54 @@ struct {
 	__type(value, struct filter);
 } filter SEC(".maps");
 
-static __always_inline int is_listed(__u16 queue, __u16 port, __u32 family,
+/* The flow table of each process that shares this program. */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY_OF_MAPS);
+	__uint(max_entries, 256);
+	__type(key, __u32);
+	__array(values, struct flows_map);
+} tables SEC(".maps");
+
+/* Returns an address's value, or 0 if it is not listed. */
+static __always_inline __u32 look_up(__u16 queue, __u16 port, __u32 family,
 				     const __u32 address_be[4])
 {
 	struct address_key key = { 64 + 128, queue, port, family, {} };
+	const __u8 *value;
 
 	__builtin_memcpy(key.address_be, address_be, sizeof(key.address_be));
-	return bpf_map_lookup_elem(&addresses, &key) != NULL;
+	value = bpf_map_lookup_elem(&addresses, &key);
+	return value ? *value : 0;
 }
 
-/* Returns whether a frame is a whole datagram to this host's MAC address, with no VLAN tag, IP
- * option or extension header. */
+/* Returns whether a datagram's flow has a lease, and its queue has room. The function is global so
+ * that the verifier checks it once. */
+__noinline int has_lease(const struct xg_packet *packet, __u32 index, __u32 queue)
+{
+	void *map = bpf_map_lookup_elem(&tables, &index);
+	struct xg_flows *table;
+	struct xg_flow_key key;
+	struct xg_flow *flow;
+	__u32 first = 0, *room;
+	__u64 local[2];
+
+	if (!packet || !map || !(table = bpf_map_lookup_elem(map, &first)))
+		return 0;
+	xg_flow_address(local, packet->destination_be, packet->family);
+	key.ports = xg_flow_ports(XG_BE16(packet->destination_port_be),
+				  XG_BE16(packet->source_port_be),
+				  xg_flow_address(key.remote, packet->source_be, packet->family));
+	flow = xg_find_flow(xg_flow_home(table, &key), &key);
+	if (!flow || !xg_is_leased(&flow->receive, local, bpf_ktime_get_coarse_ns()))
+		return 0;
+	room = &table->room[XG_MASKED(queue, XG_FLOW_QUEUES - 1)];
+	if (*room)
+		return (*room)--;
+	flow->receive.until_ns = 0;	/* The flow's later datagrams must not overtake this one. */
+	return 0;
+}
+
+/* Returns whether a frame is a plain datagram to this host's MAC address. */
 static __always_inline int is_plain(const void *data, const void *end, const struct filter *wanted,
 				    const struct xg_packet *packet)
 {
@@ -59,8 +99,7 @@ static __always_inline int is_plain(const void *data, const void *end, const str
 	const struct xg_eth *eth = data;
 	__u8 difference = 0;
 
-	if (packet->protocol != XG_PROTO_UDP || packet->fragment ||
-	    packet->l4_offset != XG_ETH_LEN + ip_header_len || (const void *)(eth + 1) > end ||
+	if (!xg_is_plain_datagram(packet) || (const void *)(eth + 1) > end ||
 	    (const void *)(udp + 1) > end)
 		return 0;
 	for (int i = 0; i < 6; i++)
@@ -74,7 +113,7 @@ int xg_to_socket(struct xdp_md *ctx)
 {
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
-	__u32 first = 0, queue = ctx->rx_queue_index;
+	__u32 first = 0, queue = ctx->rx_queue_index, value;
 	const struct filter *wanted = bpf_map_lookup_elem(&filter, &first);
 	struct xg_packet packet = {};
 
@@ -83,9 +122,11 @@ int xg_to_socket(struct xdp_md *ctx)
 	    xg_parse_frame(data, end, &packet) != XG_PARSE_OK ||
 	    !is_plain(data, end, wanted, &packet) || bpf_xdp_get_buff_len(ctx) > wanted->frame_max)
 		return XDP_PASS;
-	if (!is_listed(queue, XG_BE16(packet.destination_port_be), packet.family,
-		       packet.destination_be) ||
-	    is_listed(0, 0, packet.family, packet.source_be))
+	value = look_up(queue, XG_BE16(packet.destination_port_be), packet.family,
+			packet.destination_be);
+	/* A local client can earn a lease, because the stack reports its address's interface. */
+	if (!value || look_up(0, 0, packet.family, packet.source_be) ||
+	    (value != BYPASS && !has_lease(&packet, value, queue)))
 		return XDP_PASS;
 	return bpf_redirect_map(&xsks, queue, XDP_PASS);
 }

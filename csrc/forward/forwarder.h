@@ -124,6 +124,7 @@ struct xg_forwarder {
 	uint32_t reads_notes;
 	/* If set, oversized packets are fragmented where packet/fragmenting.h allows it. */
 	uint32_t can_fragment;
+	uint32_t can_split;	/* Set to fragment what the tc program does without a loop. */
 	/* The number of free frames for fragments. The caller sets it before each burst. */
 	uint32_t spare_frames;
 	/* An enum xg_kernel_lookup: the socket look-up result that is assumed for every session. */

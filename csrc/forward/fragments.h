@@ -21,7 +21,8 @@ static inline uint32_t allowed_fragments(const struct xg_forwarder *forwarder,
 					 const struct xg_frame *frame, const uint8_t *l3,
 					 const struct xg_packet *packet, uint32_t mtu)
 {
-	if (!forwarder->can_fragment || frame->beyond)
+	if (frame->beyond ||
+	    !(forwarder->can_fragment || (forwarder->can_split && xg_may_split(packet, mtu))))
 		return 0;
 	return xg_fragment_count(l3, frame->data + frame->len, packet, mtu);
 }

@@ -11,95 +11,125 @@
 
 #include "io/udp_frame.h"
 
-struct xg_stack_message {
-	struct msghdr header;
-	struct iovec iov;
-	union {
-		struct sockaddr_in four;
-		struct sockaddr_in6 six;
-	} remote;
-	_Alignas(struct cmsghdr) __u8 control[CMSG_SPACE(sizeof(struct in6_pktinfo))];
+#define XG_BATCH 32
+
+union xg_address {
+	struct sockaddr_in four;
+	struct sockaddr_in6 six;
 };
 
-static inline void xg_begin_message(struct xg_stack_message *message, const void *data, size_t len)
-{
-	*message = (struct xg_stack_message){
-		.iov = { (void *)data, len },
-		.header = {
-			.msg_name = &message->remote, .msg_namelen = sizeof(message->remote),
-			.msg_iov = &message->iov, .msg_iovlen = 1,
-			.msg_control = message->control, .msg_controllen = sizeof(message->control),
-		},
-	};
-}
+/* The arguments of recvmmsg(). Only the pages that are used take memory. */
+struct xg_batch {
+	struct mmsghdr headers[XG_BATCH];
+	struct iovec vectors[XG_BATCH];
+	union xg_address remotes[XG_BATCH];
+	/* The program may have enabled other control messages, such as timestamps. */
+	_Alignas(struct cmsghdr) __u8 controls[XG_BATCH][256];
+	__u8 payloads[XG_BATCH][65536 + 64];
+};
 
-/* Receives from a socket that has IP_PKTINFO or IPV6_RECVPKTINFO, without waiting. Fills `ends`,
- * except for the local port, and returns the payload's length or -errno. */
-static inline ssize_t xg_receive_from_stack(int fd, void *payload, size_t size,
-					    struct xg_udp_ends *ends)
+/* Receives up to `most` datagrams without waiting, and returns their number or -errno. */
+static inline int xg_receive_from_stack(int fd, struct xg_batch *batch, size_t most)
 {
-	struct xg_stack_message message;
-	const void *info = CMSG_DATA((struct cmsghdr *)message.control);
-	const struct in6_pktinfo *six = info;
-	const struct in_pktinfo *four = info;
-	ssize_t len;
+	int count = most < XG_BATCH ? most : XG_BATCH;
 
-	xg_begin_message(&message, payload, size);
-	len = recvmsg(fd, &message.header, MSG_DONTWAIT);
-	if (len < 0)
-		return -errno;
-	*ends = (struct xg_udp_ends){ .remote_port = XG_BE16(message.remote.four.sin_port) };
-	if (message.remote.four.sin_family == AF_INET) {
-		ends->address_len = 4;
-		ends->is_broadcast = four->ipi_addr.s_addr != four->ipi_spec_dst.s_addr;
-		memcpy(ends->remote, &message.remote.four.sin_addr, 4);
-		memcpy(ends->local, &four->ipi_addr, 4);
-	} else {
-		ends->address_len = 16;
-		memcpy(ends->remote, &message.remote.six.sin6_addr, 16);
-		memcpy(ends->local, &six->ipi6_addr, 16);
+	for (int i = 0; i < count; i++) {
+		batch->vectors[i] = (struct iovec){ batch->payloads[i], sizeof(*batch->payloads) };
+		batch->headers[i].msg_hdr = (struct msghdr){
+			.msg_name = &batch->remotes[i], .msg_namelen = sizeof(*batch->remotes),
+			.msg_iov = &batch->vectors[i], .msg_iovlen = 1,
+			.msg_control = batch->controls[i],
+			.msg_controllen = sizeof(*batch->controls),
+		};
 	}
-	return len;
+	count = recvmmsg(fd, batch->headers, count, MSG_DONTWAIT, NULL);
+	return count < 0 ? -errno : count;
 }
 
-static inline void *xg_put_control(struct xg_stack_message *message, int level, int type,
-				   size_t len)
+static inline void xg_read_control(const struct cmsghdr *control, struct xg_udp_ends *ends)
 {
-	struct cmsghdr *control = (struct cmsghdr *)message->control;
+	const struct in6_pktinfo *six = (const void *)CMSG_DATA(control);
+	const struct in_pktinfo *four = (const void *)six;
 
-	*control = (struct cmsghdr){
-		.cmsg_len = CMSG_LEN(len), .cmsg_level = level, .cmsg_type = type,
-	};
-	message->header.msg_controllen = CMSG_SPACE(len);
-	return CMSG_DATA(control);
+	if (control->cmsg_level == SOL_IP && control->cmsg_type == IP_PKTINFO) {
+		ends->ifindex = four->ipi_ifindex;
+		ends->is_broadcast = four->ipi_addr.s_addr != four->ipi_spec_dst.s_addr;
+		memcpy(ends->local, &four->ipi_addr, 4);
+	} else if (control->cmsg_level == SOL_IPV6 && control->cmsg_type == IPV6_PKTINFO) {
+		ends->ifindex = six->ipi6_ifindex;
+		xg_copy_address(ends->local, six->ipi6_addr.s6_addr + 16 - ends->address_len,
+				ends->address_len);
+	}
 }
 
-/* Sends a datagram without waiting, and returns 0 or the errno. The source address need not be the
- * one that the socket is bound to. `ifindex` is the scope of link-local addresses. */
+/* Returns payload `i` of a batch. Fills `ends`, which the caller has zeroed, except for the local
+ * port. The local address needs IP_PKTINFO or IPV6_RECVPKTINFO. */
+static inline const __u8 *xg_read_message(struct xg_batch *batch, int i, struct xg_udp_ends *ends,
+					  __u32 *len)
+{
+	const union xg_address *remote = &batch->remotes[i];
+	struct msghdr *header = &batch->headers[i].msg_hdr;
+
+	ends->remote_port = XG_BE16(remote->four.sin_port);
+	if (remote->four.sin_family == AF_INET) {
+		ends->address_len = 4;
+		memcpy(ends->remote, &remote->four.sin_addr, 4);
+	} else {
+		ends->address_len = IN6_IS_ADDR_V4MAPPED(&remote->six.sin6_addr) ? 4 : 16;
+		ends->scope = remote->six.sin6_scope_id;
+		xg_copy_address(ends->remote,
+				remote->six.sin6_addr.s6_addr + 16 - ends->address_len,
+				ends->address_len);
+	}
+	for (struct cmsghdr *one = CMSG_FIRSTHDR(header); one; one = CMSG_NXTHDR(header, one))
+		xg_read_control(one, ends);
+	*len = batch->headers[i].msg_len;
+	return batch->payloads[i];
+}
+
+/* Sends a datagram without waiting, and returns 0 or the errno. With an `ifindex`, which is the
+ * scope of link-local addresses, the source is that of `ends`. With 0, it is the socket's. A
+ * dual-stack socket accepts an AF_INET address (udpv6_sendmsg() in net/ipv6/udp.c). */
 static inline int xg_send_to_stack(int fd, int ifindex, const struct xg_udp_ends *ends,
 				   const void *payload, size_t len)
 {
-	struct xg_stack_message message;
+	_Alignas(struct cmsghdr) __u8 control[CMSG_SPACE(sizeof(struct in6_pktinfo))] = {};
+	struct cmsghdr *head = (void *)control;
+	struct in6_pktinfo *six = (void *)CMSG_DATA(head);
+	struct in_pktinfo *four = (void *)six;
+	union xg_address remote = { .six = { .sin6_family = xg_family(ends->address_len),
+					     .sin6_port = XG_BE16(ends->remote_port),
+					     .sin6_scope_id = ends->scope ?: (__u32)ifindex } };
+	struct msghdr header = {
+		.msg_name = &remote, .msg_namelen = sizeof(remote), .msg_control = control,
+		.msg_iov = &(struct iovec){ (void *)payload, len }, .msg_iovlen = 1,
+	};
 
-	xg_begin_message(&message, payload, len);
-	message.remote.four.sin_family = xg_family(ends->address_len);
-	message.remote.four.sin_port = XG_BE16(ends->remote_port);
 	if (ends->address_len == 4) {
-		struct in_pktinfo *info =
-			xg_put_control(&message, SOL_IP, IP_PKTINFO, sizeof(*info));
-
-		memcpy(&message.remote.four.sin_addr, ends->remote, 4);
-		memcpy(&info->ipi_spec_dst, ends->local, 4);
+		head->cmsg_level = SOL_IP, head->cmsg_type = IP_PKTINFO;
+		header.msg_controllen = head->cmsg_len = CMSG_LEN(sizeof(*four));
+		memcpy(&remote.four.sin_addr, ends->remote, 4);
+		memcpy(&four->ipi_spec_dst, ends->local, 4);
 	} else {
-		struct in6_pktinfo *info =
-			xg_put_control(&message, SOL_IPV6, IPV6_PKTINFO, sizeof(*info));
-
-		memcpy(&message.remote.six.sin6_addr, ends->remote, 16);
-		memcpy(&info->ipi6_addr, ends->local, 16);
-		message.remote.six.sin6_scope_id = ifindex;
-		info->ipi6_ifindex = IN6_IS_ADDR_LINKLOCAL(&info->ipi6_addr) ? ifindex : 0;
+		head->cmsg_level = SOL_IPV6, head->cmsg_type = IPV6_PKTINFO;
+		header.msg_controllen = head->cmsg_len = CMSG_LEN(sizeof(*six));
+		memcpy(&remote.six.sin6_addr, ends->remote, 16);
+		memcpy(&six->ipi6_addr, ends->local, 16);
+		six->ipi6_ifindex = IN6_IS_ADDR_LINKLOCAL(&six->ipi6_addr) ? ifindex : 0;
 	}
-	return sendmsg(fd, &message.header, MSG_DONTWAIT) < 0 ? errno : 0;
+	if (ifindex)
+		return sendmsg(fd, &header, MSG_DONTWAIT) < 0 ? errno : 0;
+	return sendto(fd, payload, len, MSG_DONTWAIT, header.msg_name, sizeof(remote)) < 0 ? errno :
+											     0;
+}
+
+/* Returns the number by which a BPF program recognizes a socket, or 0. */
+static inline __u64 xg_socket_cookie(int fd)
+{
+	__u64 cookie = 0;
+
+	getsockopt(fd, SOL_SOCKET, SO_COOKIE, &cookie, &(socklen_t){ sizeof(cookie) });
+	return cookie;
 }
 
 #endif

@@ -12,7 +12,7 @@
  * fragment the datagrams again.
  *
  * Each fragment is a complete IP packet with its own outer headers, and the owner's kernel
- * reassembles them. The functions are pure. BPF only checks whether fragmentation is allowed,
+ * reassembles them. The functions are pure. XDP only checks whether fragmentation is allowed,
  * because it cannot split one frame into two.
  */
 #ifndef XG_FRAGMENTING_H
@@ -26,6 +26,7 @@
 
 #define XG_IPV4_HEADER_MAX 60u
 #define XG_IPV4_BYTES_MAX 65535u
+#define XG_FRAGMENT_HEADER 8u	/* The length of the IPv6 fragment header. */
 #define XG_OPTION_END 0
 #define XG_OPTION_NOP 1
 #define XG_OPTION_COPIED 0x80
@@ -55,9 +56,27 @@ XG_INLINE int xg_may_fragment(const void *l3, const void *end, const struct xg_p
 	       mtu >= XG_FRAGMENT_MTU_MIN;
 }
 
-#ifndef __bpf__
+/* The longest second fragment without a loop. It allows for any tunnel at an MTU of 1280. */
+#define XG_SPLIT_TAIL_MAX 512
 
-#define XG_FRAGMENT_HEADER 8u	/* The length of the IPv6 fragment header. */
+XG_INLINE __u32 xg_split_head_len(const struct xg_packet *packet, __u32 mtu)
+{
+	return (mtu - (packet->family == 4 ? XG_IPV4_LEN : XG_IPV6_LEN + XG_FRAGMENT_HEADER)) & ~7u;
+}
+
+/* Returns whether the tc program can send a packet in two fragments (bpf/lib/splitting.h). */
+XG_INLINE int xg_may_split(const struct xg_packet *packet, __u32 mtu)
+{
+	const __u32 header_len = packet->l4_offset - packet->l3_offset;
+	const __u32 head_len = xg_split_head_len(packet, mtu);
+
+	return packet->protocol == XG_PROTO_UDP && !packet->fragment &&
+	       (packet->family == 6 || header_len == XG_IPV4_LEN) &&
+	       head_len >= XG_SPLIT_TAIL_MAX &&
+	       packet->ip_len - header_len - head_len <= XG_SPLIT_TAIL_MAX;
+}
+
+#ifndef __bpf__
 
 /* Returns the payload size of every fragment except the last. The size is a multiple of 8. */
 static inline __u32 xg_fragment_payload_max(__u32 header_len, __u32 mtu)

@@ -896,6 +896,7 @@ class Forwarder:
             read in each burst.
         can_fragment: whether to fragment a packet without DF that exceeds the path MTU, as the
             AF_XDP loop does. Otherwise its sender gets an ICMP error, as from the XDP program.
+            With None, only UDP is fragmented, as on a host without loops.
         receiver: a `TunnelReceiver` that decapsulates tunnel packets for this host. With None,
             tunnel packets are treated like any other packet.
         hand_off: the memory of a `HandOffRules`, or None to hand nothing off. It is not copied.
@@ -912,7 +913,7 @@ class Forwarder:
         flood_template: int | None = None,
         own_is_known: bool = False,
         quic: Buffer | None = None,
-        can_fragment: bool = True,
+        can_fragment: bool | None = True,
         receiver: _TunnelEnd | None = None,
         hand_off: Buffer | None = None,
     ) -> None: ...

@@ -364,6 +364,7 @@ cdef extern from "forward/forward.h" nogil:
         u32 cannot_pass
         u32 reads_notes
         u32 can_fragment
+        u32 can_split
         u32 spare_frames
         u32 kernel
         const xg_receiver *receiver

@@ -54,6 +54,7 @@ ffibuilder.cdef(
     int bpf_obj_pin(int fd, const char *path);
     int bpf_obj_get(const char *path);
     int bpf_map_get_fd_by_id(uint32_t id);
+    int bpf_prog_get_fd_by_id(uint32_t id);
     int bpf_link_detach(int link_fd);
     int bpf_iter_create(int link_fd);
     int xg_map_shape(int fd, uint32_t shape[5]);

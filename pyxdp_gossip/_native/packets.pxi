@@ -167,6 +167,7 @@ cdef class Forwarder:
             read in each burst.
         can_fragment: whether to fragment a packet without DF that exceeds the path MTU, as the
             AF_XDP loop does. Otherwise its sender gets an ICMP error, as from the XDP program.
+            With None, only UDP is fragmented, as on a host without loops.
         receiver: a `TunnelReceiver` that decapsulates tunnel packets for this host. With None,
             tunnel packets are treated like any other packet.
         hand_off: the memory of a `HandOffRules`, or None to hand nothing off. It is not copied.
@@ -185,7 +186,7 @@ cdef class Forwarder:
     def __cinit__(self, u16 host, SessionTable table4 not None, SessionTable table6 not None,
                   OwnerStates owners not None, const u8[::1] templates not None,
                   const u8[::1] services not None, flood_template=None,
-                  bint own_is_known=False, const u8[::1] quic=None, bint can_fragment=True,
+                  bint own_is_known=False, const u8[::1] quic=None, can_fragment=True,
                   receiver=None, const u8[::1] hand_off=None):
         if (table4._family, table6._family) != (4, 6):
             raise ValueError("expected an IPv4 table and an IPv6 table, in that order")
@@ -214,7 +215,8 @@ cdef class Forwarder:
         self._forwarder.flood = &self._flood
         self._forwarder.counters = self._counters
         self._forwarder.kernel = XG_KERNEL_AS_TABLE if own_is_known else XG_KERNEL_NOT_QUERIED
-        self._forwarder.can_fragment = can_fragment
+        self._forwarder.can_fragment = bool(can_fragment)
+        self._forwarder.can_split = can_fragment is None
         if receiver is not None:
             self._enable_decap(receiver)
 

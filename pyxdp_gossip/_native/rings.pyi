@@ -244,7 +244,9 @@ class Datagram:
 
 @final
 class UdpQueues:
-    def __init__(self, pools: Sequence[FramePool]) -> None: ...
+    def __init__(self, pools: dict[int, FramePool], flows: Buffer | None) -> None: ...
+    def end_leases(self, port: int) -> None: ...
+    def close(self) -> None: ...
 
 @disjoint_base
 class UdpPort:
@@ -256,9 +258,8 @@ class UdpPort:
         *,
         epoll_fd: int,
         event_fd: int,
-        netlink_fd: int,
         ifindex: int,
-        is_tracked: bool,
+        is_via_gateway: Callable[[bytes], bool] | None,
         receivers: Iterable[int],
         senders: tuple[int, int],
         send_error: Callable[[OSError], Exception],
@@ -279,7 +280,7 @@ class UdpPort:
 
 @final
 class UdpEndpoint:
-    """Presents a port's AF_XDP traffic as that of one ordinary socket.
+    """Presents a port's traffic as that of its one ordinary socket, and grants receive leases.
 
     Args:
         is_ipv6: whether that socket has the family AF_INET6.
@@ -288,13 +289,14 @@ class UdpEndpoint:
 
     receiver: Callable[[bytes, Any], object] | None
     """Is called with each payload and its sender. Setting it to None ends `deliver`."""
+    grants_leases: bool
 
     def __init__(self, port: UdpPort, is_ipv6: bool, sources: Iterable[bytes]) -> None: ...
-    def deliver(self, most: int) -> None:
-        """Passes up to `most` waiting datagrams to `receiver`."""
+    def deliver(self, most: int) -> int:
+        """Passes up to `most` waiting datagrams to `receiver`. Returns 0 or the socket's errno."""
 
-    def send(self, data: object, address: object) -> bool:
-        """Writes a datagram to the TX ring. Returns False if the ordinary socket must send it.
+    def send(self, data: Buffer, address: object) -> int | None:
+        """Sends a datagram, or writes it to the TX ring. Returns 0 or the errno.
 
-        That socket also gets all unusual arguments, so that it raises its own errors.
+        It returns None for an unusual address, which the caller leaves to Python's own `sendto`.
         """

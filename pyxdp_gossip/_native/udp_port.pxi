@@ -27,16 +27,13 @@ cdef extern from "sys/eventfd.h" nogil:
     int eventfd_read(int fd, eventfd_t *value)
     int eventfd_write(int fd, eventfd_t value)
 
-cdef extern from "io/route_cache.h" nogil:
-    struct xg_route_cache:
-        int netlink_fd
-        int ifindex
-        int is_tracked
-    void xg_learn_route(xg_route_cache *cache, const xg_udp_ends *ends)
-    int xg_route_reply(xg_route_cache *cache, xg_udp_ends *ends, const u8 *payload, u32 length)
-
 cdef extern from "io/udp_stack.h" nogil:
-    ssize_t xg_receive_from_stack(int fd, void *payload, size_t size, xg_udp_ends *ends)
+    enum: XG_BATCH
+    struct xg_batch:
+        pass
+    int xg_receive_from_stack(int fd, xg_batch *batch, size_t most)
+    const u8 *xg_read_message(xg_batch *batch, int i, xg_udp_ends *ends, u32 *length)
+    u64 xg_socket_cookie(int fd)
     int xg_send_to_stack(int fd, int ifindex, const xg_udp_ends *ends, const void *payload,
                          size_t length)
 
@@ -109,7 +106,7 @@ cdef class Datagram:
             raise ValueError("this object has no datagram")
         try:
             self._port._reply(self, payload)
-            self._port._queues._flush()
+            self._port._queues._flush(True)
         except OSError as error:
             raise self._port._send_error(error) from None
 
@@ -128,7 +125,9 @@ cdef class UdpPort:
         prefixes: the served destinations, as `ipaddress` networks.
         epoll_fd: watches the AF_XDP sockets, `event_fd` and `receivers`.
         event_fd: an eventfd, which is kept readable while the backlog has datagrams.
-        netlink_fd, ifindex, is_tracked: the fields of struct xg_route_cache.
+        ifindex: the index of the interface.
+        is_via_gateway: returns whether the short replies of other clients may follow those to this
+            packed address. It is None for an endpoint, whose replies take no such shortcut.
         receivers: the descriptors of the ordinary sockets.
         senders: one of them for IPv4 and one for IPv6, or -1. Without receivers, they are raw
             sockets.
@@ -148,8 +147,12 @@ cdef class UdpPort:
     cdef Py_ssize_t _until_poll
     cdef u64 _polls
     cdef bint _is_open
-    cdef xg_route_cache *_routes
-    cdef u8 _buffer[LENGTH_MAX + 64]  # It holds any datagram with all its headers.
+    cdef bint _is_signalled
+    cdef bint _is_endpoint
+    cdef u32 _ifindex
+    cdef u64 _cookies[2]
+    cdef object _is_via_gateway
+    cdef xg_batch *_batch
     cdef readonly u64 invalid
     """The number of frames that were dropped because they held no valid datagram."""
     cdef readonly u64 unread
@@ -158,8 +161,8 @@ cdef class UdpPort:
     """The number of datagrams that were dropped because the send buffer was full."""
 
     def __cinit__(self, UdpQueues queues not None, unsigned short number, prefixes, *,
-                  int epoll_fd, int event_fd, int netlink_fd, int ifindex, bint is_tracked,
-                  receivers, senders, send_error):
+                  int epoll_fd, int event_fd, int ifindex, is_via_gateway, receivers, senders,
+                  send_error):
         self._queues, self._number, self._send_error = queues, number, send_error
         self._prefixes = b"".join([
             bytes([one.max_prefixlen // 8, one.prefixlen]) + one[0].packed.ljust(16, b"\0")
@@ -169,16 +172,17 @@ cdef class UdpPort:
         self._receivers = frozenset(receivers)
         self._senders[0], self._senders[1] = senders
         self._backlog = deque()
-        self._routes = <xg_route_cache *>calloc(1, sizeof(xg_route_cache))
-        if self._routes == NULL:
+        self._cookies[0], self._cookies[1] = [xg_socket_cookie(fd) for fd in senders]
+        self._ifindex, self._is_via_gateway = ifindex, is_via_gateway
+        self._is_endpoint = is_via_gateway is None
+        self._batch = <xg_batch *>calloc(1, sizeof(xg_batch))
+        if self._batch == NULL:
             raise MemoryError()
-        self._routes.netlink_fd, self._routes.ifindex = netlink_fd, ifindex
-        self._routes.is_tracked = is_tracked
         self._is_open = True
-        queues._add(self)
+        queues._add(self, not all([one.prefixlen for one in prefixes]))
 
     def __dealloc__(self):
-        free(self._routes)
+        free(self._batch)
 
     def detach(self):
         """Stops using the rings and the descriptors. Later calls raise ValueError."""
@@ -210,38 +214,54 @@ cdef class UdpPort:
 
     cdef int _defer(self, Datagram datagram) except -1:
         """Keeps a datagram that another port has taken from a ring."""
-        if self._backlog_len == BACKLOG_MAX:
+        if self._backlog_len >= BACKLOG_MAX:
             self.unread += 1
             return 0
-        self._backlog.append(datagram)
-        self._backlog_len += 1
-        if self._backlog_len == 1:
-            eventfd_write(self._event_fd, 1)
+        self._keep(datagram)
+        self._signal()
         return 0
 
-    cdef Datagram _next(self):
-        """Returns the oldest datagram that has arrived through AF_XDP, or None."""
+    cdef int _keep(self, Datagram datagram) except -1:
+        self._backlog.append(datagram)
+        self._backlog_len += 1
+        return 0
+
+    cdef void _signal(self) noexcept:
+        """Makes the eventfd readable exactly if the backlog has datagrams."""
         cdef eventfd_t count
+        if self._is_open and self._is_signalled != (self._backlog_len > 0):
+            self._is_signalled = not self._is_signalled
+            if self._is_signalled:
+                eventfd_write(self._event_fd, 1)
+            else:
+                eventfd_read(self._event_fd, &count)
+
+    cdef Datagram _next(self):
+        """Returns the oldest datagram of the backlog or the rings, or None."""
         if not self._backlog_len:
             return self._queues._take(self)
         self._backlog_len -= 1
-        if not self._backlog_len:
-            eventfd_read(self._event_fd, &count)
         return self._backlog.popleft()
 
     cdef int _read_socket(self, int fd, list found, Py_ssize_t most) except -1:
+        """Fills `found` up to `most` datagrams, and returns 0 or the socket's errno."""
         cdef Datagram datagram
-        cdef ssize_t length
-        for _ in range(most - len(found)):
-            datagram = Datagram.__new__(Datagram)
-            length = xg_receive_from_stack(fd, self._buffer, LENGTH_MAX, &datagram._ends)
-            if length < 0:
-                break
-            datagram._port, datagram._ends.local_port = self, self._number
-            if self._serves(&datagram._ends):  # A wildcard socket also gets other addresses.
-                datagram.payload = PyBytes_FromStringAndSize(<char *>self._buffer, length)
-                found.append(datagram)
-        return 0
+        cdef const u8 *payload
+        cdef int i, count = XG_BATCH
+        cdef u32 length = 0
+        most -= len(found)
+        while count == XG_BATCH and most > 0:
+            count = xg_receive_from_stack(fd, self._batch, most)
+            most -= XG_BATCH
+            for i in range(count):
+                datagram = Datagram.__new__(Datagram)
+                payload = xg_read_message(self._batch, i, &datagram._ends, &length)
+                datagram._port, datagram._ends.local_port = self, self._number
+                # The wildcard socket of a `UdpSocket` also gets other addresses.
+                if self._is_endpoint or self._serves(&datagram._ends):
+                    datagram.payload = PyBytes_FromStringAndSize(<const char *>payload, length)
+                    found.append(datagram)
+        return -count if count < 0 and count != -EAGAIN else 0
 
     cdef int _read_stack(self, list found, Py_ssize_t most) except -1:
         """Reads the ordinary sockets. While they have datagrams, they alternate with the rings."""
@@ -268,6 +288,7 @@ cdef class UdpPort:
                 break
             found.append(datagram)
             self._until_poll -= 1
+        self._signal()
         if not found:
             self._read_stack(found, most)
         return found
@@ -284,7 +305,7 @@ cdef class UdpPort:
         if self.has_packets():
             return True
         try:
-            self._queues._flush()
+            self._queues._flush(True)
         except OSError as error:
             raise self._send_error(error) from None
         for pool in self._queues._pools:
@@ -293,28 +314,59 @@ cdef class UdpPort:
 
     # ---- sending ----
 
-    cdef int _send_by_ring(self, xg_udp_ends ends, const Py_buffer *payload) except -1:
-        """Writes a datagram to the TX ring. Returns False if it must go through the stack."""
-        if (self._queues._sender is not None and payload.len <= LENGTH_MAX
-                and xg_route_reply(self._routes, &ends, <const u8 *>payload.buf, payload.len)
-                and self._queues._write(&ends, payload)):
-            return True
-        self._queues._flush()  # The datagram must not overtake the earlier ones.
-        return False
+    cdef int _send(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
+        """Sends a datagram, or writes it to the TX ring. Returns 0 or the errno."""
+        cdef UdpQueues queues = self._queues
+        cdef bint has_room = queues._flows != NULL and queues._make_room(not self._is_endpoint)
+        cdef bint may_return = ends.neighbour and not self._is_endpoint
+        cdef u64 now = xg_coarse_ns()
+        self._check_open()
+        if has_room and queues._flows and (
+            may_return and queues._write(xg_send_lease(queues._flows, ends, 1, now), ends, payload)
+            or queues._write(xg_send_lease(queues._flows, ends, 0, now), ends, payload)
+        ):
+            return 0
+        queues._flush(not self._is_endpoint)  # The datagram must not overtake the earlier ones.
+        if self._is_endpoint and queues._is_congested():
+            return EAGAIN
+        return self._send_and_copy(ends, payload, may_return, now)
+
+    cdef int _send_and_copy(self, const xg_udp_ends *ends, const Py_buffer *payload,
+                            bint may_return, u64 now) except -1:
+        """Sends through the stack, and keeps the header if the flow or its neighbour lacks one."""
+        self._check_open()
+        cdef xg_flows *table = self._queues._flows
+        cdef xg_flow *flow = xg_leased_flow(table, ends, 0, now)
+        cdef xg_flow *neighbour = xg_leased_flow(table, ends, 1, now) if may_return else NULL
+        # A neighbour's receive lease only records that its gateway has been looked up.
+        if neighbour and neighbour.receive.until_ns == neighbour.send.until_ns:
+            neighbour = NULL
+        if not (flow or neighbour):
+            return self._send_by_stack(ends, payload)
+        xg_request_header(table, ends, payload.len, self._cookies[<int>(ends.address_len == 16)])
+        cdef int code = self._send_by_stack(ends, payload)
+        xg_keep_header(table, flow)
+        cdef u32 short_max = xg_keep_return_header(table, neighbour, ends) if neighbour else 0
+        if short_max:
+            until = neighbour.receive.until_ns = neighbour.send.until_ns
+            # Other threads run during this call, and may close the table or end the lease.
+            if (self._is_via_gateway(ends.remote[:ends.address_len]) and self._queues._flows
+                    and neighbour.send.until_ns == until):
+                neighbour.payload_max = short_max
+        return code
 
     cdef int _send_by_stack(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
         """Sends a datagram through an ordinary socket, and returns 0 or the errno."""
-        self._check_open()
-        check_length(ends, payload.len)
+        cdef int fd = self._senders[<int>(ends.address_len == 16)]
+        if self._is_endpoint:
+            return xg_send_to_stack(fd, 0, ends, payload.buf, payload.len)
         cdef xg_udp_ends to = ends[0]
-        cdef const u8 *data = <const u8 *>payload.buf
+        cdef u8 *data = <u8 *>payload.buf
         cdef Py_ssize_t length = payload.len
         if not self._receivers:  # A raw socket takes the UDP header as data, and no port.
-            xg_write_datagram(self._buffer, ends, data, length)
-            data = &self._buffer[ETH_LEN + xg_ip_udp_len(ends) - UDP_LEN]
-            length, to.remote_port = length + UDP_LEN, 0
-        cdef int code = xg_send_to_stack(self._senders[<int>(ends.address_len == 16)],
-                                         self._routes.ifindex, &to, data, length)
+            data, length, to.remote_port = <u8 *>self._batch, length + UDP_LEN, 0
+            xg_write_udp(data, ends, payload.buf, payload.len)
+        cdef int code = xg_send_to_stack(fd, self._ifindex, &to, data, length)
         self.unsent += code == EAGAIN
         return code
 
@@ -330,8 +382,8 @@ cdef class UdpPort:
         PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)
         try:
             self._check_open()
-            xg_learn_route(self._routes, &ends)
-            return self._send_by_ring(ends, &view) or self._send_by_stack(&ends, &view) == 0
+            check_length(&ends, view.len)
+            return self._send(&ends, &view) == 0
         finally:
             PyBuffer_Release(&view)
 
@@ -347,7 +399,7 @@ cdef class UdpPort:
                     if payload is not None:
                         count += self._reply(datagram, payload)
             finally:
-                self._queues._flush()
+                self._queues._flush(True)
         except OSError as error:
             raise self._send_error(error) from None
         return count
@@ -368,6 +420,8 @@ cdef class UdpPort:
         memmove(ends.remote, <const char *>to, len(to))
         PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)
         try:
+            self._check_open()
+            check_length(&ends, view.len)
             code = self._send_by_stack(&ends, &view)
         finally:
             PyBuffer_Release(&view)
@@ -376,5 +430,5 @@ cdef class UdpPort:
 
     def flush(self):
         """Sends the queued replies. Returns False if the kernel has left some on the TX ring."""
-        self._queues._flush()
+        self._queues._flush(False)
         return not self._queues._is_stalled

@@ -9,6 +9,9 @@ cdef extern from "io/udp_frame.h" nogil:
     struct xg_udp_ends:
         u8 local[16]
         u8 remote[16]
+        u64 neighbour
+        u32 ifindex
+        u32 scope
         unsigned short local_port
         unsigned short remote_port
         u8 address_len
@@ -16,13 +19,40 @@ cdef extern from "io/udp_frame.h" nogil:
     int xg_family(u32 address_len)
     const u8 *xg_read_datagram(const u8 *frame, u32 length, xg_udp_ends *ends, u32 *payload_len)
     u32 xg_ip_udp_len(const xg_udp_ends *ends)
-    void xg_write_datagram(u8 *frame, const xg_udp_ends *ends, const void *payload, u32 length)
+    void xg_write_udp(u8 *to, const xg_udp_ends *ends, const void *payload, u32 length)
+    void xg_write_datagram(u8 *frame, const u8 *header, xg_udp_ends ends, const void *payload,
+                           u32 length)
+
+cdef extern from "io/flow_leases.h" nogil:
+    enum: XG_FLOW_QUEUES
+    struct xg_lease:
+        u64 until_ns
+    struct xg_flow:
+        xg_lease receive, send
+        unsigned short payload_max
+        u8 *header
+    struct xg_flows:
+        u32 *room
+        u64 seed
+    u64 xg_coarse_ns()
+    int xg_is_redirected(xg_flows *table, const xg_udp_ends *ends, u64 now)
+    void xg_admit(xg_flows *table, const xg_udp_ends *ends, u64 now)
+    xg_flow *xg_send_lease(xg_flows *table, const xg_udp_ends *ends, int is_neighbour, u64 now)
+    xg_flow *xg_leased_flow(xg_flows *table, const xg_udp_ends *ends, int is_neighbour, u64 now)
+    int xg_may_repeat(const xg_flow *flow, const void *payload, size_t length)
+    void xg_request_header(xg_flows *table, const xg_udp_ends *ends, u32 length, u64 socket)
+    void xg_keep_header(xg_flows *table, xg_flow *flow)
+    u32 xg_keep_return_header(xg_flows *table, xg_flow *neighbour, const xg_udp_ends *ends)
+    void xg_end_leases(xg_flows *table, unsigned short port)
 
 cdef enum:
     # The most frames of other ports, or invalid ones, that one search for a datagram skips.
     SKIPPED_MAX = 256
     # A NIC empties its TX ring within this many sleeps, unless its link is down or paused.
     STALL_NAPS = 20
+    # A TX ring that has not moved for this long is no longer waited for.
+    STALL_NS = 50_000_000
+    NAPI_BUDGET = 64  # The most frames that a driver has redirected, but not yet published.
 
 
 @cython.final
@@ -34,7 +64,8 @@ cdef class UdpQueues:
     ports' datagrams to their backlogs.
 
     Args:
-        pools: the frame pool of each socket. Without any, all traffic goes through the stack.
+        pools: the frame pool of each queue. Without any, all traffic goes through the stack.
+        flows: the memory of a struct xg_flows, or None if there are no pools.
     """
 
     cdef tuple _pools
@@ -44,14 +75,34 @@ cdef class UdpQueues:
     cdef list _ports
     cdef bint _was_shared
     cdef bint _is_stalled  # The kernel has left frames on the TX ring.
+    cdef u64 _moved_at
+    cdef tuple _numbers
+    cdef u8[::1] _memory
+    cdef xg_flows *_flows
 
-    def __cinit__(self, pools):
-        self._pools = tuple([<FramePool?>pool for pool in pools])
+    def __cinit__(self, dict pools not None, flows):
+        self._pools = tuple([<FramePool?>pool for pool in pools.values()])
+        self._numbers = tuple(pools)
         self._sender = self._pools[0] if self._pools else None
         self._ports = []
+        if pools:
+            self._memory = memoryview(flows)
+            if <size_t>self._memory.shape[0] < sizeof(xg_flows):
+                raise ValueError(f"flows has {len(flows)} bytes, expected {sizeof(xg_flows)}")
+            self._flows = <xg_flows *>&self._memory[0]
+            self._flows.seed = int.from_bytes(os.urandom(8))
 
-    cdef void _add(self, UdpPort port):
-        self._ports.append(port)
+    def end_leases(self, unsigned short port):
+        """Returns all flows of a port to the stack."""
+        if self._flows:
+            xg_end_leases(self._flows, port)
+
+    def close(self):
+        """Releases the flow table."""
+        self._flows, self._memory = NULL, None
+
+    cdef void _add(self, UdpPort port, bint is_wildcard):
+        self._ports.insert(len(self._ports) if is_wildcard else 0, port)
         self._was_shared |= len(self._ports) > 1
 
     # ---- receiving ----
@@ -62,6 +113,18 @@ cdef class UdpQueues:
             if pool._rx != NULL and xg_cons_fresh(pool._rx):
                 return True
         return False
+
+    cdef int _publish_room(self) except -1:
+        """Lets the XDP program redirect as many leased datagrams as each queue has frames."""
+        cdef FramePool pool
+        cdef u32 i, free
+        for i in range(len(self._pools)):
+            pool = <FramePool>self._pools[i]
+            pool._check_open()
+            free = pool._receiving - xg_cons_fresh(pool._rx)
+            self._flows.room[<u32>self._numbers[i] % XG_FLOW_QUEUES] = (
+                free - min(NAPI_BUDGET, free // 2))
+        return 0
 
     cdef FramePool _next_pool(self):
         """Returns a pool that has a frame, or None. The pools take turns."""
@@ -134,24 +197,49 @@ cdef class UdpQueues:
     cdef int _check_open(self) except -1:
         return 0 if self._sender is None else self._sender._check_open()
 
-    cdef int _write(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
-        """Writes a datagram to the TX ring. Returns False if the ring cannot take it now."""
+    cdef int _make_room(self, bint is_blocking) except -1:
+        """Returns whether the TX ring can take a frame. It may release the GIL."""
+        cdef FramePool pool = self._sender
+        if self._is_stalled or pool._free == 0 or pool._unsubmitted >= SEND_BURST:
+            self._flush(is_blocking)
+            pool._reap()
+        return not self._is_stalled and pool._free > 0
+
+    cdef bint _write(self, const xg_flow *flow, const xg_udp_ends *ends,
+                     const Py_buffer *payload) noexcept:
+        """Writes a datagram to the TX ring, if it may have the flow's header."""
         cdef FramePool pool = self._sender
         cdef u32 length = ETH_LEN + xg_ip_udp_len(ends) + payload.len
-        cdef u64 address
-        if self._is_stalled or pool._free == 0 or pool._unsubmitted >= SEND_BURST:
-            self._flush()
-            pool._reap()
-        if self._is_stalled or pool._free == 0 or length > pool._frame_size:
+        if not xg_may_repeat(flow, payload.buf, payload.len) or length > pool._frame_size:
             return False
-        address = pool._alloc_frame()
-        xg_write_datagram(&pool._memory[address], ends, payload.buf, payload.len)
+        cdef u64 address = pool._alloc_frame()
+        xg_write_datagram(&pool._memory[address], flow.header, ends[0], payload.buf, payload.len)
         pool._write(address, length, 0)
         return True
 
-    cdef int _flush(self) except -1:
-        """Passes the written datagrams to the kernel. It does not wait for a link that is down."""
-        cdef u32 naps = 0 if self._is_stalled else STALL_NAPS
-        if self._sender is not None and (self._is_stalled or self._sender._unsubmitted):
-            self._is_stalled = not self._sender._try_flush(naps)
+    cdef int _flush(self, bint is_blocking) except -1:
+        """Passes the written datagrams to the kernel. It does not wait for a link that is down.
+
+        Unless `is_blocking`, it never sleeps, and a removed interface only stalls the ring, because
+        the stack may have another route.
+        """
+        cdef FramePool pool = self._sender
+        if pool is None or not (self._is_stalled or pool._unsubmitted):
+            return 0
+        cdef bint was_stalled = self._is_stalled
+        cdef u32 sending = pool._sending
+        cdef u32 naps = STALL_NAPS if is_blocking and not was_stalled else 0
+        try:
+            self._is_stalled = not pool._try_flush(naps)
+        except OSError:
+            if is_blocking:
+                raise
+            self._is_stalled, self._moved_at = True, 0
+            return 0
+        if self._is_stalled and (not was_stalled or pool._sending != sending):
+            self._moved_at = xg_coarse_ns()
         return 0
+
+    cdef bint _is_congested(self) noexcept:
+        """Returns whether frames wait on a TX ring that still moves."""
+        return self._is_stalled and xg_coarse_ns() - self._moved_at < STALL_NS

@@ -37,7 +37,6 @@ program, the program holds the map, and the map drops a socket when that socket 
     loop_waiter.py    waits for packets in an event loop
     multi_buffer.py   decides when a socket needs multi-buffer frames
     open_mode.py      chooses the mode and the frames of `open()`
-    zero_copy.py      lists what zero-copy mode requires if the host shares the queue
     affinity.py       pins a loop to a CPU, and finds a device's NUMA node
     busy_poll.py      enables busy polling
 """

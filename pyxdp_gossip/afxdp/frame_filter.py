@@ -27,6 +27,7 @@ class Filter(Protocol):
     """The name of an XDP program's object file, and the content of its maps."""
 
     OBJECT: ClassVar[str]
+    HAS_FALLBACK: ClassVar[bool]  # An ordinary socket gets the frames that AF_XDP does not.
 
     @property
     def address_keys(self) -> tuple[bytes, ...]:
@@ -46,6 +47,7 @@ class FrameFilter:
     """
 
     OBJECT: ClassVar[str] = "xsk_filter"
+    HAS_FALLBACK: ClassVar[bool] = False
 
     bitmaps: bytes
     address_keys: tuple[bytes, ...]

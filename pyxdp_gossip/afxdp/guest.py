@@ -12,7 +12,12 @@ second. Then:
 4. The connection ends when the guest closes its sockets or dies. The agent then empties the array
    and starts its loops again.
 
-Because the guest is the listener, an agent that restarts finds it before binding any queue.
+Because the guest is the listener, an agent that starts finds it before binding any queue. A guest
+that started first has attached its filter itself. It detaches that for the agent, and attaches it
+again once the agent has detached.
+
+Any user can bind an abstract address. So a guest that is neither root nor the agent's user proves
+its privileges first: it sends its XDP program, which only a privileged process can load.
 """
 
 from __future__ import annotations
@@ -20,12 +25,12 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import select
 import socket
 import struct
 import threading
-import time
 import warnings
-from typing import Final
+from typing import Final, Protocol
 
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap
@@ -34,6 +39,10 @@ from pyxdp_gossip.errors import HostError, KernelError
 SLOT: Final = bytes(4)  # The key of the only element of the agent's program array.
 AGENT_WAIT_S: Final = 4.0
 RETRY_S: Final = 0.5
+# A guest takes the hook back after this time without an agent, which would connect each second.
+RESTORE_S: Final = 2.0
+# The request for a guest's proof. Guests of earlier releases show it as a refusal.
+SEND_PROOF: Final = b"run this process as root or as the agent's user"
 MESSAGE_MAX: Final = 256
 CREDENTIALS: Final = struct.Struct("3i")  # The pid, uid and gid in struct ucred.
 
@@ -42,101 +51,147 @@ def _address(ifindex: int) -> str:
     return f"\0pyxdp-gossip/guest/{ifindex}"
 
 
+def _is_trusted(connection: socket.socket) -> bool:
+    peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
+    return CREDENTIALS.unpack(peer)[1] in (0, os.geteuid())
+
+
+class OwnHook(Protocol):
+    """The attachment of a guest that started before the agent."""
+
+    def release(self) -> None:
+        """Detaches the guest's program, if it is attached."""
+
+    def restore(self) -> None:
+        """Attaches the program again."""
+
+
 class Guest:
     """The guest's side: puts the guest's XDP program into each connecting agent's program array.
 
     Args:
         program_fd: an XDP program that was loaded with multi-buffer support, like the agent's.
+        hook: the program's own attachment. With None, the constructor waits for an agent.
+        is_optional: whether a missing agent causes only a warning, because the stack serves too.
 
     Raises:
         HostError: the interface already has a guest, or no agent grants access to it.
     """
 
-    def __init__(self, interface: str, ifindex: int, program_fd: int) -> None:
+    def __init__(
+        self, interface: str, ifindex: int, program_fd: int, hook: OwnHook | None = None,
+        *, is_optional: bool = False,
+    ) -> None:  # fmt: skip
         self._interface, self._ifindex = interface, ifindex
-        self._program = program_fd.to_bytes(4, "little")
+        self._program_fd, self._hook = program_fd, hook
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._connection: socket.socket | None = None
         # The descriptor of the agent's program array. The kernel empties a program array once no
         # descriptor refers to it, so the guest keeps this one open while the agent is down.
         self._array_fd = -1
-        self._is_closed = False
+        self._closed = threading.Event()
         try:
-            self._listen()
-            self._wait_for_agent()
+            # Of the processes that share an attached filter, one at a time listens.
+            if not self._listen() and not hook:
+                raise KernelError(
+                    f"{interface}: other AF_XDP sockets already share this interface with the "
+                    "agent; close them first",
+                    errno.EBUSY,
+                )
+            if not hook:
+                self._wait_for_agent(is_optional)
         except BaseException:
             self.disown()
             raise
         self._thread = threading.Thread(target=self._follow, name="xg-guest", daemon=True)
         self._thread.start()
 
-    def _listen(self) -> None:
-        try:
-            self._listener.bind(_address(self._ifindex))
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE:
-                raise
-            raise KernelError(
-                f"{self._interface}: other AF_XDP sockets already share this interface with the "
-                "agent; close them first",
-                errno.EBUSY,
-            ) from None
-        self._listener.listen()
+    def _listen(self) -> bool:
+        """Returns whether this guest is the interface's listener."""
+        with contextlib.suppress(OSError):
+            if not self._listener.getsockname():
+                self._listener.bind(_address(self._ifindex))
+                self._listener.listen()
+            return True
+        return False
 
-    def _wait_for_agent(self) -> None:
-        self._listener.settimeout(AGENT_WAIT_S)
+    def _wait_for_agent(self, is_optional: bool) -> None:
         try:
-            self._accept()
+            self._accept(AGENT_WAIT_S)
         except TimeoutError:
-            raise HostError(
+            reason = (
                 f"{self._interface} already has an XDP program, and no agent responded. If the "
-                "agent attached that program, start the agent, and run this process as root or as "
-                "the agent's user. If another process's XskSockets attached it, run with "
-                "CAP_SYS_ADMIN. For any other program, pass its socket map as xskmap="
-            ) from None
-        self._listener.settimeout(None)
+                "agent attached that program, start the agent. If another process's XskSockets "
+                "attached it, run with CAP_SYS_ADMIN"
+            )
+            if not is_optional:
+                other = "For any other program, pass its socket map as xskmap="
+                raise HostError(f"{reason}. {other}") from None
+            warnings.warn(f"only an ordinary socket receives: {reason}", RuntimeWarning, 1)
 
-    def _accept(self) -> None:
+    def _accept(self, timeout_s: float | None) -> None:
         """Waits for an agent to connect, and puts the guest's program into its program array."""
         if self._connection:
             self._connection.close()
+        self._listener.settimeout(timeout_s)
         self._connection = connection = self._listener.accept()[0]
         connection.settimeout(AGENT_WAIT_S)
-        refusal, fds, _, _ = socket.recv_fds(connection, MESSAGE_MAX, 1)
+        message, fds, _, _ = socket.recv_fds(connection, MESSAGE_MAX, 1)
+        if message == SEND_PROOF and _is_trusted(connection):
+            with contextlib.suppress(BrokenPipeError):  # A refusal is waiting.
+                socket.send_fds(connection, [b"proof"], [self._program_fd], socket.MSG_NOSIGNAL)
+            message, fds, _, _ = socket.recv_fds(connection, MESSAGE_MAX, 1)
         connection.settimeout(None)
+        if fds:
+            os.set_inheritable(fds[0], False)
+            previous, self._array_fd = self._array_fd, fds[0]
+            if previous >= 0:
+                os.close(previous)
+            program = self._program_fd.to_bytes(4, "little")
+            BpfMap("next_program", self._array_fd, 1, 4).update(SLOT, program)
+        if self._hook and (fds or (message and _is_trusted(connection))):
+            self._hook.release()  # An agent that refuses its queues needs the hook too.
         if not fds:
-            raise HostError(f"{self._interface}: {refusal.decode(errors='replace')}")
-        os.set_inheritable(fds[0], False)
-        previous, self._array_fd = self._array_fd, fds[0]
-        if previous >= 0:
-            os.close(previous)
-        BpfMap("next_program", self._array_fd, 1, 4).update(SLOT, self._program)
+            connection.close()
+            reason = message.decode(errors="replace") or "the agent closed the connection"
+            raise HostError(f"{self._interface}: {reason}")
 
     def _follow(self) -> None:
         """Waits until the agent disconnects, and accepts the next agent, until `close`."""
-        while not self._is_closed:
+        while not self._listen() and not self._closed.wait(RETRY_S):
+            pass
+        while not self._closed.is_set():
             with contextlib.suppress(OSError, HostError):
-                assert self._connection is not None
-                self._connection.recv(1)
-                if not self._is_closed and not libbpf.attached_mode(self._ifindex):
-                    self._warn("the agent has detached its program")
+                if self._connection:
+                    self._connection.recv(1)
+                    if not self._hook and not libbpf.attached_mode(self._ifindex):
+                        self._warn("the agent has detached its program")
             try:
-                self._accept()
+                self._accept_next()
             except (OSError, HostError) as error:
-                if not self._is_closed:
-                    self._warn(str(error))
-                    time.sleep(RETRY_S)
+                self._warn(str(error))
+                self._closed.wait(RETRY_S)
+
+    def _accept_next(self) -> None:
+        """Accepts an agent. If none comes, and the last has detached, restores the own hook."""
+        try:
+            self._accept(RESTORE_S if self._hook else None)
+        except TimeoutError:
+            with contextlib.suppress(HostError):  # The interface is gone, or an agent was faster.
+                if self._hook and not libbpf.attached_mode(self._ifindex):
+                    self._hook.restore()
 
     def _warn(self, reason: str) -> None:
-        text = (
-            f"the sockets on {self._interface} receive nothing until an agent shares the "
-            f"interface again: {reason}"
-        )
-        warnings.warn(text, RuntimeWarning, 1)
+        if not self._closed.is_set():
+            text = (
+                f"the AF_XDP sockets on {self._interface} receive nothing until an agent shares "
+                f"the interface again: {reason}"
+            )
+            warnings.warn(text, RuntimeWarning, 1)
 
     def close(self) -> None:
         """Gives the interface back to the agent. Close the AF_XDP sockets first."""
-        self._is_closed = True
+        self._closed.set()
         for one in filter(None, (self._listener, self._connection)):
             with contextlib.suppress(OSError):
                 # The shutdown wakes the thread if it is blocked in accept() or recv().
@@ -165,22 +220,37 @@ class GuestConnection:
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
+        self._is_privileged = _is_trusted(connection)
+        if not self._is_privileged:
+            with contextlib.suppress(OSError):
+                connection.send(SEND_PROOF, socket.MSG_NOSIGNAL)
 
     @classmethod
     def requested_on(cls, ifindex: int) -> GuestConnection | None:
-        """Connects to an interface's guest, or returns None if it has none. It does not block.
-
-        Any user can bind an abstract address, so a guest is accepted only if it runs as root or as
-        the agent's own user.
-        """
+        """Connects to an interface's guest, or returns None if it has none. It does not block."""
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         if connection.connect_ex(_address(ifindex)) == 0:
-            peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
-            if CREDENTIALS.unpack(peer)[1] in (0, os.geteuid()):
-                return cls(connection)
-            cls(connection).refuse("the agent lends its queues only to root and to its own user")
+            return cls(connection)
         connection.close()
         return None
+
+    def is_privileged(self, array: BpfMap, wait_s: float) -> bool | None:
+        """Returns whether the guest may have the queues, or None while its proof is awaited.
+
+        The proof is valid if the kernel accepts it as an element of the program array.
+        """
+        if not self._is_privileged:
+            poll = select.poll()
+            poll.register(self._connection, select.POLLIN)
+            if not poll.poll(wait_s * 1000):
+                return None
+            with contextlib.suppress(OSError, HostError), contextlib.ExitStack() as received:
+                fds = socket.recv_fds(self._connection, MESSAGE_MAX, 1)[1]
+                for fd in fds:
+                    received.callback(os.close, fd)
+                    array.update(SLOT, fd.to_bytes(4, "little"))
+                    self._is_privileged = True
+        return self._is_privileged
 
     def grant(self, array: BpfMap) -> None:
         """Sends the program array to the guest."""

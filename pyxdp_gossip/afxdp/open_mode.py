@@ -6,10 +6,10 @@ from __future__ import annotations
 import warnings
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.afxdp import zero_copy
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.kernel_release import running_release
+from pyxdp_gossip.drivers import zero_copy
 from pyxdp_gossip.errors import HostError
 
 

@@ -7,8 +7,10 @@ import errno
 import os
 import socket
 import struct
+import warnings
 from collections.abc import Callable
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
@@ -19,9 +21,10 @@ from pyxdp_gossip.afxdp.guest import Guest
 from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
 from pyxdp_gossip.bpf import failures, libbpf
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
 from pyxdp_gossip.descriptors.closing import closed_at_fork
-from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.drivers.quirks import resets_link, sockets_get_native_frames
+from pyxdp_gossip.errors import HostError, KernelError
 
 SocketMap = BpfMap | int | str | os.PathLike[str]
 """An XSKMAP, its file descriptor, or the path of its pin."""
@@ -34,6 +37,25 @@ XDP_MODES: Final = {"zero-copy": "native", "skb": "skb"}
 # because the kernel does not report a program's name to a process without CAP_SYS_ADMIN.
 AGENTS_PROGRAM: Final = ("xg_redirect", "unknown")
 SOL_PACKET, PACKET_ADD_MEMBERSHIP, PACKET_MR_PROMISC = 263, 1, 1  # See packet(7).
+
+
+@dataclass(slots=True)
+class Hook:
+    """The link of a program that is attached here, as an `OwnHook`."""
+
+    link: PinnedLink
+    program_fd: int
+    ifindex: int
+    mode: str
+
+    def release(self) -> None:
+        """Detaches the program, also for the other processes that share the link."""
+        PinnedLink(None, os.dup(self.link.fd)).detach()
+
+    def restore(self) -> None:
+        """Attaches the program again. The link keeps its descriptor, which other threads read."""
+        with closing(libbpf.attach_xdp(None, self.program_fd, self.ifindex, self.mode)[0]) as new:
+            os.dup2(new.fd, self.link.fd, inheritable=False)
 
 
 class ReceivePath:
@@ -50,8 +72,7 @@ class ReceivePath:
 
     Attributes:
         xskmap: the map in which the sockets must register.
-        addresses: the filter's map of that name, or None without a filter.
-        is_attached_here: whether the program is neither the caller's nor behind an agent's.
+        maps: the filter's maps, by name.
         is_generic: whether the program runs in generic mode, so that the sockets need mode "skb".
         takes_all: whether the sockets get all frames, so that none is passed to the host.
     """
@@ -71,28 +92,39 @@ class ReceivePath:
             )
         self._link = link
         self.takes_all = not wanted and xskmap is None
-        self.addresses: BpfMap | None = None
-        self.is_attached_here = False
+        self.maps: dict[str, BpfMap] = {}
+        self._hook: Hook | None = None
         self._users = 0
         self._in_child: list[Callable[[], None]] = []
         with ExitStack() as self._undo:
             if xskmap is not None:
                 self.xskmap = self._open_map(xskmap)
             elif wanted and self._has_agent():
-                guest = Guest(link.name, link.index, self._load(wanted, multi_buffer=True))
-                self._on_exit(guest.close, guest.disown)
+                is_optional = wanted.HAS_FALLBACK and mode == "auto"
+                guest = Guest(link.name, link.index, self._load(wanted), is_optional=is_optional)
+                self.on_exit(guest.close, guest.disown)
             else:
-                self._attach(wanted, XDP_MODES.get(mode, "auto"))
-                self.is_attached_here = True
+                self._attach(wanted, mode)
             if promiscuous:
                 self._set_promiscuous()
             self.is_generic = libbpf.attached_mode(link.index) == "skb"
+            if wanted and not (self.is_generic or sockets_get_native_frames(link)):
+                text = f'AF_XDP on {link.name} needs mode "skb", also for an agent there'
+                raise KernelError(text, errno.EOPNOTSUPP)
             self._undo = self._undo.pop_all()
         _paths.add(self)
 
-    def _on_exit(self, close: Callable[[], None], in_child: Callable[[], None]) -> None:
+    def on_exit(
+        self, close: Callable[[], None], in_child: Callable[[], None] | None = None
+    ) -> None:
+        """Registers a function for the last exit, and one for a forked child."""
         self._undo.callback(close)
-        self._in_child.append(in_child)
+        self._in_child += filter(None, [in_child])
+
+    @property
+    def is_attached_here(self) -> bool:
+        """Whether the program is now neither the caller's nor behind an agent's."""
+        return self._hook is not None and self._hook.link.is_attached
 
     def _has_agent(self) -> bool:
         index = self._link.index
@@ -109,43 +141,45 @@ class ReceivePath:
             raise ValueError(f"xskmap is {given!r}, expected a map of type BPF_MAP_TYPE_XSKMAP")
         return BpfMap("xskmap", fd, shape.max_entries, shape.value_size)
 
-    def _load(self, wanted: Filter | None, *, multi_buffer: bool) -> int:
+    def _load(self, wanted: Filter | None) -> int:
         """Loads the program, and returns its descriptor."""
+        # An agent's program calls only one with multi-buffer support. With a large MTU, drivers
+        # need that too.
+        is_multi_buffer = wanted or not fits_one_buffer(self._link.mtu, min(FRAME_SIZES))
         name = wanted.OBJECT if wanted else "xsk_all"
-        loaded = BpfObject(name, multi_buffer=PROGRAM if multi_buffer else "")
+        loaded = BpfObject(name, multi_buffer=PROGRAM if is_multi_buffer else "")
         self._undo.enter_context(closing(loaded))
         if wanted:
             loaded.maps["filter"].update(bytes(4), wanted.pack(self._link.index))
-            self.addresses = loaded.maps["addresses"]
             for key in wanted.address_keys:
-                self.addresses.update(key, b"\1")
-        self.xskmap = loaded.maps["xsks"]
+                loaded.maps["addresses"].update(key, b"\1")
+        self.maps, self.xskmap = loaded.maps, loaded.maps["xsks"]
         return loaded.program_fd(PROGRAM)
 
-    def _attach(self, wanted: Filter | None, mode: str) -> None:
-        # With a large MTU, drivers accept only a program with multi-buffer support.
-        is_jumbo = not fits_one_buffer(self._link.mtu, min(FRAME_SIZES))
-        fd = self._load(wanted, multi_buffer=is_jumbo)
+    def _attach(self, wanted: Filter | None, socket_mode: str) -> None:
+        device, fd = self._link, self._load(wanted)
+        mode = XDP_MODES.get(socket_mode, "auto" if sockets_get_native_frames(device) else "skb")
         try:
-            link = libbpf.attach_xdp(None, fd, self._link.index, mode, PROGRAM_HINTS)[0]
+            link, mode = libbpf.attach_xdp(None, fd, device.index, mode, PROGRAM_HINTS)
         except HostError:
-            if not (wanted and self._join(wanted, mode)):
+            attached = libbpf.attached_mode(device.index) or ""
+            is_like = libbpf.attached_names(device.index) == PROGRAM and mode in ("auto", attached)
+            joined = wanted and is_like and shared_filter.join(device.index, wanted, self._undo)
+            if not joined:
                 raise
+            link, fd, self.maps = joined
+            mode, self.xskmap = attached, self.maps["xsks"]
+            self._in_child.append(link.close)
         else:
             # Other sockets may join a filter, so it is not detached while they have its link.
-            self._on_exit(link.close if wanted else link.remove, link.close)
-
-    def _join(self, wanted: Filter, mode: str) -> bool:
-        index = self._link.index
-        if libbpf.attached_names(index) != PROGRAM or mode not in (
-            "auto",
-            libbpf.attached_mode(index),
-        ):
-            return False
-        if joined := shared_filter.join(index, wanted, self._undo):
-            link, self.xskmap, self.addresses = joined
-            self._in_child.append(link.close)
-        return joined is not None
+            self.on_exit(link.close if wanted else link.remove, link.close)
+            if mode == "native" and (warning := resets_link(device)):
+                warnings.warn(warning, RuntimeWarning, 1)
+        self._hook = Hook(link, fd, device.index, mode)
+        # Detaching a program while zero-copy sockets are bound has crashed kernels.
+        if wanted and socket_mode != "zero-copy":
+            guest = Guest(device.name, device.index, fd, self._hook)
+            self.on_exit(guest.close, guest.disown)
 
     def _set_promiscuous(self) -> None:
         """Makes the interface promiscuous for as long as a packet socket stays open.
@@ -155,7 +189,7 @@ class ReceivePath:
         try:
             # With protocol 0, this socket receives no packets.
             holder = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-            self._on_exit(holder.close, holder.close)
+            self.on_exit(holder.close, holder.close)
             request = struct.pack("iHH8x", self._link.index, PACKET_MR_PROMISC, 0)
             holder.setsockopt(SOL_PACKET, PACKET_ADD_MEMBERSHIP, request)
         except OSError as error:

@@ -9,17 +9,22 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack
+from typing import Final
 
 from pyxdp_gossip.afxdp.frame_filter import Filter
 from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf.failures import checked
 from pyxdp_gossip.bpf.libbpf import BpfMap, PinnedLink
 from pyxdp_gossip.bpf.libxdp import lib
 
-ARRAY, LPM_TRIE, XSKMAP = 2, 11, 17  # These are values of enum bpf_map_type.
+XSKMAP: Final = 17
+NAMES: Final = {2: "filter", 11: "addresses", 12: "tables", XSKMAP: "xsks"}  # By enum bpf_map_type.
 
 
-def join(ifindex: int, wanted: Filter, undo: ExitStack) -> tuple[PinnedLink, BpfMap, BpfMap] | None:
-    """Returns the attached program's link, XSKMAP and addresses, if it has exactly this filter.
+def join(
+    ifindex: int, wanted: Filter, undo: ExitStack
+) -> tuple[PinnedLink, int, dict[str, BpfMap]] | None:
+    """Returns the attached program's link, descriptor and maps, if it has exactly this filter.
 
     Args:
         undo: closes the descriptors.
@@ -27,7 +32,7 @@ def join(ifindex: int, wanted: Filter, undo: ExitStack) -> tuple[PinnedLink, Bpf
     Raises:
         HostError: CAP_SYS_ADMIN is missing.
     """
-    maps: dict[int, BpfMap] = {}
+    maps: dict[str, BpfMap] = {}
     with ExitStack() as opened:
         links = [link for kind, link in libbpf.related_links(ifindex)]
         for link in links:
@@ -37,12 +42,13 @@ def join(ifindex: int, wanted: Filter, undo: ExitStack) -> tuple[PinnedLink, Bpf
             if (fd := lib.bpf_map_get_fd_by_id(map_id)) >= 0:
                 opened.callback(os.close, fd)
                 shape = libbpf.map_shape(fd)
-                maps[shape.kind] = BpfMap(
-                    "xsks", fd, shape.max_entries, shape.value_size, shape.key_size
-                )
-        if not (attached and maps.keys() >= {ARRAY, LPM_TRIE, XSKMAP}):
+                name = NAMES.get(shape.kind, "")
+                maps[name] = BpfMap(name, fd, shape.max_entries, shape.value_size, shape.key_size)
+        if not (attached and maps.keys() >= {"filter", "addresses", "xsks"}):
             return None
-        if maps[ARRAY].lookup(bytes(4)) != wanted.pack(ifindex):
+        if maps["filter"].lookup(bytes(4)) != wanted.pack(ifindex):
             return None
+        fd = checked("cannot open the XDP program", lib.bpf_prog_get_fd_by_id(attached.program_id))
+        opened.callback(os.close, fd)
         undo.push(opened.pop_all())
-        return attached, maps[XSKMAP], maps[LPM_TRIE]
+        return attached, fd, maps

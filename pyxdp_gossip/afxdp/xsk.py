@@ -59,11 +59,11 @@ from pyxdp_gossip.afxdp.umem import (
 )
 from pyxdp_gossip.afxdp.xsk_program import XskProgram
 from pyxdp_gossip.afxdp.xsk_types import RingAddresses, XskStatistics
-from pyxdp_gossip.afxdp.zero_copy import vanishes_at_detach
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.descriptors.closing import Closing, closed_at_fork
+from pyxdp_gossip.drivers.zero_copy import vanishes_at_detach
 from pyxdp_gossip.errors import HostError
 
 __all__ = ["RingAddresses", "Umem", "XskProgram", "XskSocket", "XskStatistics"]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Attaches a program at the head of an interface's tcx chain (Linux 6.6).
+"""Attaches a program to an interface's tcx chain (Linux 6.6).
 
 tcx programs run before all tc filters, and the first verdict other than "next" ends the chain. The
 constants are copied from linux/bpf.h, because the headers of older systems lack them.
@@ -18,6 +18,7 @@ from pyxdp_gossip.bpf.libxdp import ffi, lib
 LINK_TYPE: Final = 11  # BPF_LINK_TYPE_TCX
 ATTACH_TYPES: Final = {"ingress": 46, "egress": 47}  # BPF_TCX_INGRESS and BPF_TCX_EGRESS
 AT_HEAD: Final = 1 << 3  # BPF_F_BEFORE without a reference program selects the chain's head.
+AT_TAIL: Final = 0
 PROGRAMS_MAX: Final = 64  # BPF_MPROG_MAX
 
 
@@ -34,7 +35,7 @@ def programs(index: int, direction: str) -> list[int] | None:
     return list(ids[0 : count[0]])
 
 
-def attach_first(pin: Path | None, program_fd: int, index: int, direction: str) -> PinnedLink:
-    """Attaches a program at the head of the chain. A pinned link outlives this process."""
+def attach(pin: Path | None, program_fd: int, index: int, direction: str, place: int) -> PinnedLink:
+    """Attaches a program AT_HEAD or AT_TAIL. A pinned link outlives this process."""
     what = f"cannot attach a tcx program to interface {index}"
-    return PinnedLink.create(pin, program_fd, index, ATTACH_TYPES[direction], AT_HEAD, what)
+    return PinnedLink.create(pin, program_fd, index, ATTACH_TYPES[direction], place, what)

@@ -15,8 +15,8 @@ from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES
 from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
 from pyxdp_gossip.capabilities.kernel_probes import PROBES, ProbeResult, running_kernel
-from pyxdp_gossip.dataplane.drivers.kernel_support import lacks_native, needed_for
-from pyxdp_gossip.dataplane.drivers.native_xdp import obstacles, remedy
+from pyxdp_gossip.drivers.kernel_support import lacks_native, needed_for
+from pyxdp_gossip.drivers.native_xdp import obstacles, remedy
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.device import (
     RX_HASH,

@@ -21,7 +21,7 @@ from pyxdp_gossip.config.gossip import DEFAULT_GROUPS, DEFAULT_PORT
 from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.config.service import SERVICES_MAX
 from pyxdp_gossip.config.summary import collapse, format_prefix, summarize
-from pyxdp_gossip.dataplane.drivers.native_xdp import first_start_warnings
+from pyxdp_gossip.drivers.native_xdp import first_start_warnings
 from pyxdp_gossip.errors import ConfigError, HostError, abbreviate_list, printable
 from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.netlink.listeners import listener_devices

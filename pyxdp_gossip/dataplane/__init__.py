@@ -33,6 +33,5 @@ tables, from one thread. The programs, the loops and other processes read them w
 * `loops/` runs the AF_XDP loops.
 * `maps/` opens, pins, reads and writes the maps.
 * `programs/` attaches, pins and runs individual programs.
-* `drivers/` lists the features and quirks of NIC drivers.
 * `checks/` finds host settings that break forwarding.
 """

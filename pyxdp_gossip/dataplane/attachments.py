@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 from array import array
 from collections.abc import Iterable
@@ -15,7 +16,6 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.dataplane import detach
-from pyxdp_gossip.dataplane.drivers.quirks import removes_tags
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, tc
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
@@ -24,6 +24,7 @@ from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.dataplane.xdp_program import XdpProgram
+from pyxdp_gossip.drivers.quirks import removes_tags
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.flood_group import FloodGroup
 from pyxdp_gossip.netlink.socket import NoModuleError
@@ -82,6 +83,8 @@ class Attachments:
         self._program = XdpProgram(settings, maps)
         self._sockops: PinnedLink | None = None
         self.uncounted_resets = ""
+        self._has_udp = any(one.protocol == "udp" for one in settings.services)
+        self._split_secret = os.urandom(8)
         self._attached: dict[int, Attached] = {}  # The key is the device's interface index.
 
     def for_uplink(self, uplink: Uplink) -> Attached:
@@ -155,17 +158,19 @@ class Attachments:
         return attached.mode
 
     def _set_segmentation(self, index: int, attached: Attached) -> None:
-        """Lets the tc filter send merged packets in generic mode (csrc/bpf/lib/merged.h)."""
-        if attached.mode == "skb":
-            # Most devices merge nothing, and need no filter. The others then report `merged_lost`.
+        """Lets the tc filter send merged packets and fragments (merged.h and oversized.h)."""
+        if attached.mode == "skb" or self._has_udp or self._maps.tracks_udp:
+            # A host that needs the filter and lacks it reports `merged_lost` or `too_big`.
             with contextlib.suppress(HostError):
                 self._attach_tc(index, tc.INGRESS)
         devices = self._maps.by_name["generic_devices"]
         generic = [key for key, one in self._attached.items() if one.mode == "skb"]
         bridges = [key for key in generic if self._attached[key].is_bridge]
         lists = (array("I", one).tobytes() for one in (generic, bridges))
-        size = devices.value_size // 2
-        devices.update(bytes(4), b"".join(one.ljust(size, b"\0") for one in lists))
+        may_split = all(tc.INGRESS in one.tc_links for one in self._attached.values())
+        secret = self._split_secret if may_split else bytes(8)
+        size = (devices.value_size - len(secret)) // 2
+        devices.update(bytes(4), b"".join(one.ljust(size, b"\0") for one in lists) + secret)
 
     def _attach_tc(self, index: int, hook: tc.Hook) -> None:
         """Attaches a tc program. If no setting needs the egress program, detaches it instead."""

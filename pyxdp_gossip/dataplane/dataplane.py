@@ -134,9 +134,8 @@ class Dataplane:
         Returns:
             The attach mode of the first uplink, "native" or "skb".
         """
-        # Another program may have borrowed the queues from the previous agent (afxdp/guest.py).
-        # Lend them again before any AF_XDP loop binds them.
-        self.xsk.lend(uplink or self.uplinks[0])
+        for one in (uplink,) if uplink else self.uplinks:
+            self.xsk.prepare_attach(one)
         self.attach_program(uplink)
         if self.xsk.is_wanted:
             self.xsk.start(is_stepwise=is_stepwise)

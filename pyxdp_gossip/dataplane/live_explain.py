@@ -84,7 +84,7 @@ def live_forwarder(
         pack_services(services),
         flood.first,
         quic=maps.quic,
-        can_fragment=can_fragment,
+        can_fragment=can_fragment or None,
         receiver=receiver_of(maps.config, maps.by_name["peers"]),
         hand_off=maps.hand_off.memory,
     )

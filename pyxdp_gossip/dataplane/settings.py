@@ -160,7 +160,7 @@ def xsk_mode(mode: str, attached: str) -> str:
     """Returns the mode of the AF_XDP sockets: "zero-copy", "copy" or "skb".
 
     Zero-copy mode is never chosen automatically. It saves copying the few strays, but makes the
-    driver copy each of the host's own packets (afxdp/zero_copy.py).
+    driver copy each of the host's own packets (drivers/zero_copy.py).
 
     Args:
         mode: The value of [dataplane] mode.

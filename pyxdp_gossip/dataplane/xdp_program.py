@@ -10,13 +10,13 @@ from typing import Final, NamedTuple
 
 from pyxdp_gossip.bpf import dispatcher, libbpf
 from pyxdp_gossip.bpf.libbpf import BpfObject
-from pyxdp_gossip.dataplane.drivers.native_xdp import why_refused, would_crash
 from pyxdp_gossip.dataplane.maps.host_maps import PROGRAM, HostMaps
 from pyxdp_gossip.dataplane.programs import entry, link_pins
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
 from pyxdp_gossip.dataplane.programs.entry import EntryLink
 from pyxdp_gossip.dataplane.programs.link_pins import XdpAttachment
 from pyxdp_gossip.dataplane.settings import ATTACH_MODES, DataplaneSettings
+from pyxdp_gossip.drivers.native_xdp import why_refused, would_crash
 from pyxdp_gossip.errors import HostError, KernelError
 from pyxdp_gossip.netlink import Link, xdp_ports
 

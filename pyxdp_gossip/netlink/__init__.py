@@ -14,6 +14,7 @@ such as `link()` and `resolve()`, are exported here.
 * `sock_diag.py`, `listeners.py` and `tcp_info.py` query sockets.
 * `conntrack.py` reports closed connections behind NAT. `nat_rules.py` detects DNAT rules.
 * `unsupported_services.py` detects services behind IPVS or in another namespace.
+* `ipsec.py` detects IPsec policies.
 * `tc_filter.py` attaches a BPF program as a tc filter.
 * `socket_buffers.py` and `vrf.py` set socket options.
 """

@@ -351,6 +351,25 @@ def has_rx_vlan_offload(name: str) -> bool:
     return reply is not None and bool(int.from_bytes(reply[4:8], sys.byteorder) & ETH_FLAG_RXVLAN)
 
 
+def _all_links() -> dict[int, dict[int, bytes]]:
+    all_links = build_request(RTM_GETLINK, NLM_F_DUMP, LINK.pack(0, 0, 0, 0, 0), WITHOUT_STATS)
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        try:
+            links = [read(message, LINK) for message in netlink.dump_all(all_links)]
+        except NetlinkError as error:
+            raise host_error(error, "list the interfaces") from error
+    return {index: values for (_, _, index, _, _), values in links}
+
+
+def has_vlans(interface_index: int) -> bool:
+    """Returns whether a VLAN device is on top of an interface."""
+    return any(
+        number(one.get(IFLA_LINK)) == interface_index
+        and string(nested(one.get(IFLA_LINKINFO)).get(IFLA_INFO_KIND)) == "vlan"
+        for one in _all_links().values()
+    )
+
+
 def lowest_devices(interface_index: int) -> list[str]:
     """Returns the names of the lowest devices below a VLAN device, macvlan, bridge or bond.
 
@@ -359,13 +378,7 @@ def lowest_devices(interface_index: int) -> list[str]:
     Raises:
         HostError: The kernel refused the query.
     """
-    all_links = build_request(RTM_GETLINK, NLM_F_DUMP, LINK.pack(0, 0, 0, 0, 0), WITHOUT_STATS)
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        try:
-            links = [read(message, LINK) for message in netlink.dump_all(all_links)]
-        except NetlinkError as error:
-            raise host_error(error, "list the interfaces") from error
-    by_index = {index: values for (_, _, index, _, _), values in links}
+    by_index = _all_links()
     names = {index: string(values.get(IFLA_IFNAME)) for index, values in by_index.items()}
     below = _lower_devices(by_index)
     found, seen, pending = [], {interface_index}, sorted(below[interface_index])

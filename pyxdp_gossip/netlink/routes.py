@@ -213,6 +213,12 @@ def gateway_ifindex(destination: Address, source: Address, vrf: int = 0) -> int:
     return route.index if route and route.gateway else 0
 
 
+def has_gateway(netlink: NetlinkSocket, destination: Address, vrf: int) -> bool:
+    """Returns whether the route to an address has a gateway, by an open NETLINK_ROUTE socket."""
+    route = _query_route(netlink, destination, vrf)
+    return route is not None and route.gateway is not None
+
+
 def _neighbour(netlink: NetlinkSocket, index: int, address: Address) -> NeighbourReply | None:
     """Looks up a neighbour entry. Returns None if there is none."""
     try:

@@ -163,7 +163,7 @@ def wired_host(
         # Disable IPv6, so that the kernel's own frames do not change the counters.
         outside.exec(f"sysctl -qw net.ipv6.conf.{OUTSIDE}.disable_ipv6=1")
         with (
-            host_under_test(inside, world, plane="xsk", **changes) as host,
+            host_under_test(inside, world, **{"plane": "xsk"} | changes) as host,
             wire(outside, OUTSIDE) as far,
         ):
             yield host, far

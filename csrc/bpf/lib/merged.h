@@ -38,6 +38,7 @@
 struct generic_devices {
 	__u32 indexes[XG_UPLINKS];
 	__u32 bridges[XG_UPLINKS];	/* The indexes of the bridges among them (bridge.h). */
+	__u64 split_secret;	/* This is 0 unless all uplinks have the filter (oversized.h). */
 };
 
 struct {

@@ -2,12 +2,16 @@
 /*
  * Chooses between fragmentation and an ICMP error for a packet that exceeds its path MTU.
  *
- * An XDP program cannot split one frame into two, so the AF_XDP loop does the fragmenting.
+ * An XDP program cannot split one frame into two, so the AF_XDP loop does the fragmenting. If no
+ * loop can, a UDP datagram is passed to the tc ingress program (splitting.h), because many QUIC
+ * clients ignore the ICMP error. A note replaces its Ethernet header, so that neither GRO nor the
+ * stack takes it. The note has a secret, because frames from the wire reach that program too.
  */
 #ifndef XG_BPF_OVERSIZED_H
 #define XG_BPF_OVERSIZED_H
 
 #include "bpf/lib/icmp_too_big.h"
+#include "bpf/lib/merged.h"
 #include "packet/fragmenting.h"
 #include "bpf/lib/xsk_redirect.h"
 #include "packet/loop_note.h"
@@ -40,16 +44,53 @@ static __noinline int redirect_with_note(struct xdp_md *ctx, const struct xg_pac
 	return 1;
 }
 
+struct split_note {
+	__u8 family;	/* As the start of a MAC address, 4 and 6 are no group. */
+	__u8 mark;
+	__u16 template_index;
+	__u64 secret;
+	__u16 ethertype_be;
+} __attribute__((packed, aligned(2)));
+
+static __always_inline __u64 split_secret(void)
+{
+	const struct generic_devices *devices = the_generic_devices();
+
+	return devices ? devices->split_secret : 0;
+}
+
+/* Prepares a datagram for the tc program. Returns true on success, and the program must then return
+ * XDP_PASS. The function is global so that the verifier checks it once. */
+__noinline int leave_to_split(struct xdp_md *ctx, const struct xg_packet *packet, __u32 index,
+			      __u32 mark, __u32 mtu)
+{
+	const __u64 secret = split_secret();
+	struct split_note *note;
+
+	if (!packet || !secret || !xg_may_split(packet, mtu) ||
+	    (packet->l3_offset > XG_ETH_LEN &&
+	     bpf_xdp_adjust_head(ctx, packet->l3_offset - XG_ETH_LEN)))
+		return 0;
+	note = (void *)(long)ctx->data;
+	if ((void *)(note + 1) <= (void *)(long)ctx->data_end)
+		*note = (struct split_note){ packet->family, mark, index, secret,
+					     XG_BE16(XG_NOTE_ETHERTYPE) };
+	return 1;
+}
+
 /* Handles a packet that exceeds `mtu`, the size in bytes of the largest inner packet on its path.
- * Returns the verdict or REDIRECTED. */
+ * Returns the verdict, REDIRECTED or LEFT_TO_FILTER. */
 static __always_inline int handle_too_big(struct xdp_md *ctx, const struct xg_packet *packet,
 					  __u32 index, __u32 mark, __u32 mtu)
 {
 	void *l3 = (void *)(long)ctx->data + XG_MASKED(packet->l3_offset, 0x7ff);
 
-	if (xg_may_fragment(l3, (void *)(long)ctx->data_end, packet, mtu) &&
-	    redirect_with_note(ctx, packet, index, mark))
-		return REDIRECTED;
+	if (xg_may_fragment(l3, (void *)(long)ctx->data_end, packet, mtu)) {
+		if (redirect_with_note(ctx, packet, index, mark))
+			return REDIRECTED;
+		if (leave_to_split(ctx, packet, index, mark, mtu))
+			return LEFT_TO_FILTER;
+	}
 	return reply_too_big(ctx, packet, mtu);
 }
 

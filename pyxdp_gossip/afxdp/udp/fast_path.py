@@ -10,24 +10,28 @@ import threading
 import warnings
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from functools import partial
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property, partial
 from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import UdpQueues
 from pyxdp_gossip.afxdp.frame_filter import IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
+from pyxdp_gossip.afxdp.receive_path import ReceivePath
+from pyxdp_gossip.afxdp.udp.header_copier import attach_copier
 from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
 from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
 from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, MODES
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, queue_numbers
-from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError, KernelError
 
-# The default size of all queues' frames together. With the rings, they take less than 64 MiB.
+# The default size of all queues' frames together. With the rings and the flow table, they take
+# less than 64 MiB.
 FRAME_BYTES_MAX: Final = 48 << 20
+BYPASS: Final = 1  # See xsk_udp.bpf.c.
 TAKEN: Final = (
     "other AF_XDP sockets or another XDP program have it; open all ports in one process with equal "
     "queues=, or give each process its own queues="
@@ -40,19 +44,44 @@ class FastPath:
     Attributes:
         sockets: one socket for each queue. It is empty if the interface has no fast path.
         queues: the native side of the sockets.
-        is_tracked: whether an agent may be learning sessions from the replies on this interface.
-            Below a device with generic XDP, such as a VLAN, an agent may start at any time.
     """
 
     def __init__(self, sockets: XskSockets) -> None:
         self.sockets = sockets
-        self.queues = UdpQueues([one._rx_frame_pool() for one in sockets])
-        path = sockets[0]._path if sockets else None
-        self.is_tracked = path is not None and (path.is_generic or not path.is_attached_here)
+        self._path = sockets[0]._path if sockets else None
+        memory = self._open_flows(self._path).memory() if self._path else None
+        self.queues = UdpQueues({one.queue: one._rx_frame_pool() for one in sockets}, memory)
         self._addresses: BpfMap | None = None
         self._keys: set[bytes] = set()
         self._ports = 0
         self._process = os.getpid()
+
+    def _open_flows(self, path: ReceivePath) -> BpfMap:
+        loaded, link = BpfObject("udp_header"), self.sockets[0]._link
+        path.on_exit(loaded.close)
+        try:
+            attach_copier(loaded, link.index, self.sockets[0].queue, path)
+        except HostError as error:
+            warnings.warn(f"replies on {link.name} take the stack: {error}", RuntimeWarning, 1)
+        self._flows = loaded.maps["flows"]
+        return self._flows
+
+    @cached_property
+    def _table_index(self) -> int:
+        """The flow table's place in the XDP program. It is unique, as a queue has one socket."""
+        if not (self._path and (tables := self._path.maps.get("tables"))):
+            raise HostError("a process of an earlier release has attached the XDP program")
+        index = BYPASS + 1 + self.sockets[0].queue
+        tables.update(index.to_bytes(4, sys.byteorder), self._flows.fd.to_bytes(4, sys.byteorder))
+        return index
+
+    @property
+    def is_tracked(self) -> bool:
+        """Whether an agent may be learning sessions from the replies on this interface.
+
+        Below a device with generic XDP, such as a VLAN, an agent may start unnoticed.
+        """
+        return not self._path or self._path.is_generic or not self._path.is_attached_here
 
     @property
     def is_open(self) -> bool:
@@ -61,16 +90,15 @@ class FastPath:
 
     def _own_filter(self) -> None:
         """Removes the ports that a killed process has left on these queues of a shared filter."""
-        path, queues = self.sockets[0]._path, {one.queue for one in self.sockets}
+        path, queues = self._path, {one.queue for one in self.sockets}
         assert path is not None
-        self._addresses = addresses = path.addresses
-        assert addresses is not None
+        self._addresses = addresses = path.maps["addresses"]
         for key in [one for one in addresses.each_key() if queue_of(one) in queues]:
             addresses.delete(key)
 
     @contextmanager
-    def serving(self, port: int, prefixes: Sequence[IpPrefix]) -> Iterator[None]:
-        """Redirects the datagrams to a port for as long as the context lasts.
+    def serving(self, port: int, prefixes: Sequence[IpPrefix], is_leased: bool) -> Iterator[None]:
+        """Redirects a port's datagrams, or those with a lease, for as long as the context lasts.
 
         Raises:
             HostError: this process already serves the port, or the kernel refused.
@@ -84,26 +112,29 @@ class FastPath:
             self._ports += 1
         try:
             if self._addresses:
+                value = bytes([self._table_index if is_leased else BYPASS])
                 for key in keys:
-                    self._addresses.update(key, b"\1")
+                    self._addresses.update(key, value)
             yield
         finally:
-            self._release(keys)
+            self._release(port, keys)
 
-    def _release(self, keys: set[bytes]) -> None:
+    def _release(self, port: int, keys: set[bytes]) -> None:
         with _lock:
             self._keys -= keys
             self._ports -= 1
             if self._addresses and self.is_open and os.getpid() == self._process:
                 for key in keys:
                     self._addresses.delete(key)
+                self.queues.end_leases(port)
             if not self._ports:
                 self._close()
 
     def _close(self) -> None:
         """Closes the sockets. Copies of their descriptors make the kernel's waits overlap."""
         sockets, closer = self.sockets, Closer()
-        path = sockets[0]._path if self.is_open and len(sockets) > 1 else None
+        self.queues.close()
+        path = self._path if self.is_open and len(sockets) > 1 else None
         # A driver releases zero-copy queues one at a time, and Python starts no thread at its end.
         if path is None or sockets.mode == "zero-copy" or sys.is_finalizing():
             sockets.close()
@@ -152,7 +183,7 @@ def fast_path_of(
             yield path
         finally:
             if not path._ports:
-                path.sockets.close()
+                path._close()
 
 
 def _open(
@@ -165,13 +196,16 @@ def _open(
     obstacle = "it is not an Ethernet device"
     if any(link.mac):
         try:
-            path = FastPath(XskSockets._open(link, make_udp_filter(link), queues, mode, frames))
+            sockets = XskSockets._open(link, make_udp_filter(link), queues, mode, frames)
         except KernelError as error:
-            if error.code not in (errno.EBUSY, errno.EEXIST):
+            if error.code not in (errno.EBUSY, errno.EEXIST, errno.EOPNOTSUPP):
                 raise
-            obstacle = TAKEN
+            obstacle = str(error) if error.code == errno.EOPNOTSUPP else TAKEN
         else:
-            path._own_filter()
+            with ExitStack() as undo:
+                path = FastPath(undo.enter_context(sockets))
+                path._own_filter()
+                undo.pop_all()
             return path
     if queues is not None or mode != "auto":
         raise HostError(f"cannot use AF_XDP on {link.name}: {obstacle}")

@@ -8,9 +8,11 @@ import os
 import select
 import socket
 import warnings
+import weakref
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from functools import partial
+from ipaddress import ip_address
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import UdpPort
@@ -22,6 +24,8 @@ from pyxdp_gossip.afxdp.umem import HINTS
 from pyxdp_gossip.bpf import failures
 from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.routes import has_gateway
+from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket
 
 
 class Port:
@@ -29,7 +33,8 @@ class Port:
 
     Args:
         prefixes: the destinations to serve.
-        stack: the ordinary sockets, which the port reads and closes; or None if the caller has one.
+        ordinary: the sockets of a `UdpSocket`, which the port closes; or an endpoint's socket,
+            whose flows need a lease.
 
     Attributes:
         sockets: the AF_XDP sockets, which other ports may share.
@@ -44,18 +49,24 @@ class Port:
         number: int,
         prefixes: Sequence[IpPrefix],
         path: FastPath,
-        stack: StackSockets | None,
+        ordinary: StackSockets | socket.socket,
     ) -> None:
         self._name = f"{link.name}, UDP port {number}"
+        if isinstance(ordinary, StackSockets):
+            stack, refusal, senders = ordinary, ordinary.refusal, ordinary.senders
+            receivers = [] if refusal else [one.fileno() for one in ordinary.sockets]
+        else:
+            stack, refusal, senders = None, None, (ordinary.fileno(), ordinary.fileno())
+            receivers = [ordinary.fileno()]
         self.sockets, self._stack = path.sockets, stack
-        refusal = stack.refusal if stack else None
-        receivers = [one.fileno() for one in stack.sockets] if stack and not refusal else []
         with ExitStack() as undo:
+            is_via_gateway = None
             if stack:
                 undo.enter_context(closing(stack))
+                routes = undo.enter_context(NetlinkSocket(NETLINK_ROUTE))
+                is_via_gateway = partial(_is_via_gateway, weakref.proxy(path), routes, link.vrf)
             if refusal and not self.sockets:
                 raise refusal
-            routes = undo.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW))
             event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
             undo.callback(os.close, event_fd)
             self._epoll = undo.enter_context(select.epoll())
@@ -63,13 +74,12 @@ class Port:
                 self._epoll.register(fd, select.EPOLLIN)
             self.native = UdpPort(
                 path.queues, number, prefixes,
-                epoll_fd=self._epoll.fileno(), event_fd=event_fd, netlink_fd=routes.fileno(),
-                ifindex=link.index, is_tracked=path.is_tracked,
-                receivers=receivers, senders=stack.senders if stack else (-1, -1),
+                epoll_fd=self._epoll.fileno(), event_fd=event_fd, ifindex=link.index,
+                is_via_gateway=is_via_gateway, receivers=receivers, senders=senders,
                 send_error=partial(_send_error, link.name),
             )  # fmt: skip
             undo.callback(self.native.detach)
-            undo.enter_context(path.serving(number, prefixes))
+            undo.enter_context(path.serving(number, prefixes, is_leased=not stack))
             if refusal:
                 text = f"{refusal}; AF_XDP takes its datagrams on {link.name}, except fragments"
                 warnings.warn(text, RuntimeWarning, 3)
@@ -129,6 +139,19 @@ class Port:
 
 
 _ports = closed_at_fork(Port._disown)
+
+
+def _is_via_gateway(path: FastPath, routes: NetlinkSocket, vrf: int, client: bytes) -> bool:
+    """Returns whether short replies may return to the neighbour to which this client's reply went.
+
+    A client that sends once earns no lease, so this shortcut is its only way past the stack. The
+    neighbour must be a gateway, and not a load balancer that has sent a request of its own. An
+    agent would not see these replies, so there must be none.
+    """
+    try:
+        return not path.is_tracked and has_gateway(routes, ip_address(client), vrf)
+    except (OSError, HostError, ReferenceError):  # Another thread has closed the port.
+        return False
 
 
 def _send_error(interface: str, error: OSError) -> HostError:

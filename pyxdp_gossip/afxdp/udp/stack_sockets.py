@@ -153,15 +153,22 @@ class StackSockets:
 _all: weakref.WeakSet[StackSockets] = weakref.WeakSet()
 
 
-def _set_options(opened: socket.socket) -> None:
-    set_buffers(opened, send=SEND_BUFFER)
+def report_destinations(opened: socket.socket) -> None:
+    """Makes a socket report each datagram's destination and interface."""
     if opened.family == socket.AF_INET:
         opened.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
+    else:
+        opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+
+
+def _set_options(opened: socket.socket) -> None:
+    report_destinations(opened)
+    set_buffers(opened, send=SEND_BUFFER)
+    if opened.family == socket.AF_INET:
         transparent = socket.IPPROTO_IP, socket.IP_TRANSPARENT
     else:
         if opened.type == socket.SOCK_DGRAM:
             opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         transparent = socket.IPPROTO_IPV6, IPV6_TRANSPARENT
     # The fast path also serves a VIP that no interface has. Without the privilege for this option
     # there is no fast path either.

@@ -35,6 +35,7 @@ class UdpFilter:
     """
 
     OBJECT: ClassVar[str] = "xsk_udp"
+    HAS_FALLBACK: ClassVar[bool] = True
 
     mac: bytes
     frame_max: int

@@ -13,8 +13,8 @@ from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.agent.network.sockets import GossipSocket
 from pyxdp_gossip.dataplane.checks import interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.dataplane.drivers.quirks import LOSES_PROGRAM_ON_RESET
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.drivers.quirks import LOSES_PROGRAM_ON_RESET
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.session import Address
 

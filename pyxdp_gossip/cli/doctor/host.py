@@ -12,8 +12,8 @@ from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.capabilities.report import Feature
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
-from pyxdp_gossip.dataplane.drivers.quirks import release
 from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
+from pyxdp_gossip.drivers.quirks import release
 from pyxdp_gossip.errors import HostError, format_count
 from pyxdp_gossip.netlink import device_of
 

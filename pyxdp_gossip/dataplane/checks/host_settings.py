@@ -18,15 +18,15 @@ from pyxdp_gossip.bpf.mounts import OWN_MOUNTS, is_private
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import small_mtu
 from pyxdp_gossip.dataplane.checks.interface_hint import name_of
-from pyxdp_gossip.dataplane.drivers.native_xdp import STRIDING, disable_striding, largest_mtu
-from pyxdp_gossip.dataplane.drivers.quirks import (
+from pyxdp_gossip.dataplane.programs import tc
+from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.drivers.native_xdp import STRIDING, disable_striding, largest_mtu
+from pyxdp_gossip.drivers.quirks import (
     KEEP_PROGRAM,
     mtu_advice,
     resets_link,
 )
-from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
-from pyxdp_gossip.dataplane.programs import tc
-from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, private_flags, xdp_ports
 from pyxdp_gossip.netlink.device import has_xdp_xmit
 from pyxdp_gossip.netlink.listeners import Listeners

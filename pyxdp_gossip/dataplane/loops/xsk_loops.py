@@ -10,18 +10,19 @@ from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import QUEUE_BYTES, FloodList, XskLoop
-from pyxdp_gossip.afxdp import zero_copy
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for, needs_multi_buffer
 from pyxdp_gossip.afxdp.umem import WHOLE_KIB_DRIVERS
 from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
 from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan
 from pyxdp_gossip.dataplane.loops.plane import NoRedirectError, XskPlane
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.settings import DataplaneSettings, xsk_mode
 from pyxdp_gossip.descriptors.closer import Closer
+from pyxdp_gossip.drivers import zero_copy
+from pyxdp_gossip.drivers.quirks import sockets_get_native_frames
+from pyxdp_gossip.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.session import packed16
 
@@ -59,7 +60,7 @@ def plan_for(device: netlink.Link, mode: str) -> SocketPlan | NoLoop:
     Args:
         mode: The result of `xsk_mode`.
     """
-    if mode != "skb" and not _sockets_get_native_frames(device):
+    if mode != "skb" and not sockets_get_native_frames(device):
         reason = (
             f"AF_XDP sockets on {device.name} receive no frames from its lower devices in native "
             "mode"
@@ -80,19 +81,7 @@ def needs_generic_mode(device: netlink.Link, config: Config) -> bool:
     Nothing may advise native mode then, because its problem `no_af_xdp` advises generic mode.
     """
     floods_by_loops = config.gossip.flood_group is None and len(config.host.uplinks) == 1
-    return floods_by_loops and not _sockets_get_native_frames(device)
-
-
-def _sockets_get_native_frames(device: netlink.Link) -> bool:
-    """Returns whether a device's AF_XDP sockets receive what its native XDP program redirects.
-
-    A bond runs the program on the queues of its ports, and hv_netvsc on those of its virtual
-    function, if it has one. The kernel drops a frame that did not arrive on the socket's own device
-    (xsk_rcv_check() in net/xdp/xsk.c, Linux 7.3).
-    """
-    if device.kind == "hv_netvsc":
-        return not netlink.lowest_devices(device.index)
-    return device.kind != "bond"
+    return floods_by_loops and not sockets_get_native_frames(device)
 
 
 class XskLoops:

@@ -52,7 +52,7 @@ class Hook:
         if not (link and programs[:1] == [link.program_id] and link.replace(program_fd)):
             if link:
                 link.remove()  # A chain cannot hold a program twice (bpf_mprog_attach()).
-            link = tcx.attach_first(pin, program_fd, index, self.filter.direction)
+            link = tcx.attach(pin, program_fd, index, self.filter.direction, tcx.AT_HEAD)
         self.filter.detach(index)  # Earlier releases attach one.
         return link
 

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import NO_TEMPLATE, FloodList
-from pyxdp_gossip.afxdp.zero_copy import DROPS_XDP_TX
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.settings import DataplaneSettings, config_for_programs
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.drivers.zero_copy import DROPS_XDP_TX
 
 
 class ProgramConfig:

@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
+from typing import Final
 
-from pyxdp_gossip.afxdp.guest import SLOT, GuestConnection
+from pyxdp_gossip.afxdp.guest import AGENT_WAIT_S, SLOT, GuestConnection
+from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
@@ -15,6 +18,8 @@ from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError
+
+PROOF_WAIT_S: Final = 0.5  # How long an attaching agent waits for another user's guest.
 
 
 class XskControl:
@@ -36,14 +41,16 @@ class XskControl:
         self._attachments, self._config = attachments, config
         self.loops: XskLoops | None = None
         self._guest: GuestConnection | None = None
+        self._lent_index = 0
+        self._applicants: dict[int, GuestConnection] = {}  # The key is the interface index.
         self._closer = Closer()
         self._is_granted = False
 
     def close(self) -> None:
         """Stops the loops, and disconnects any program that borrows the queues. Idempotent."""
         self.stop()
-        if self._guest:
-            self._guest.close()
+        for guest in filter(None, (self._guest, *self._applicants.values())):
+            guest.close()
 
     @property
     def mode(self) -> str:
@@ -122,35 +129,58 @@ class XskControl:
             True if a guest has taken the queues, False if it has released them, and else None.
         """
         if self._guest is None:
-            return self.lend(uplink) or None
+            return self._lend(uplink) or None
         if not self._guest.has_ended:
             return None
         self._guest.close()
         self._guest = None
         self._maps.by_name[next_program.NAME].delete(SLOT)
-        if not self.lend(uplink) and self.is_wanted:
+        if not self._lend(uplink) and self.is_wanted:
             self.start(is_stepwise=True)
         return False
 
-    def lend(self, uplink: Uplink) -> bool:
-        """Lends the queues to a program that requests them (a guest). Returns whether it did."""
-        guest = None if self._guest else GuestConnection.requested_on(uplink.device.index)
+    def prepare_attach(self, uplink: Uplink) -> None:
+        """Lends the queues to a guest that started earlier, and waits until it leaves the hook."""
+        index, deadline = uplink.device.index, time.monotonic() + AGENT_WAIT_S
+        if self._lend(uplink, PROOF_WAIT_S) is None or self._attachments.has_predecessor([uplink]):
+            return
+        while libbpf.attached_mode(index) and time.monotonic() < deadline:
+            self._grant_when_free()
+            time.sleep(0.01)
+
+    def _lend(self, uplink: Uplink, wait_s: float = 0) -> bool | None:
+        """Lends the queues to a guest. Returns False if it is refused, and None without one."""
+        index = uplink.device.index
+        if self._guest and index == self._lent_index:
+            return True
+        guest = self._applicants.pop(index, None) or GuestConnection.requested_on(index)
         if guest is None:
+            return None
+        if refusal := self._refusal(uplink):
+            guest.refuse(refusal)
             return False
-        if (
-            self._settings.config.dataplane.next_program
-            or self._attachments.for_uplink(uplink).is_dispatched
-        ):
-            guest.refuse(
+        match guest.is_privileged(self._maps.by_name[next_program.NAME], wait_s):
+            case None:
+                self._applicants[index] = guest
+                return None
+            case False:
+                guest.close()
+                return None
+        self._guest, self._lent_index, self._is_granted = guest, index, False
+        self.stop(waits=False)
+        self._grant_when_free()
+        return True
+
+    def _refusal(self, uplink: Uplink) -> str:
+        plane = self._settings.config.dataplane
+        is_dispatched = self._attachments.for_uplink(uplink).is_dispatched
+        if plane.next_program or plane.run_priority is not None or is_dispatched:
+            return (
                 "the agent shares the interface with another XDP program: let that program "
                 "redirect the frames, pass its socket map as xskmap=, and set [dataplane] plane = "
                 '"xdp"'
             )
-            return False
-        self._guest, self._is_granted = guest, False
-        self.stop(waits=False)
-        self._grant_when_free()
-        return True
+        return "the agent lends the queues of only one interface" if self._guest else ""
 
     def _grant_when_free(self) -> None:
         if self._guest and not self._is_granted and self._closer.wait(STEP_S):

@@ -99,12 +99,13 @@ def test_http3_connections_survive_nat_rebinding_without_multicast(make_box: Mak
 
 
 @pytest.mark.parametrize("vip", [names.VIP4, pytest.param(names.VIP6, marks=pytest.mark.full)])
+@pytest.mark.parametrize("plane", ["xsk", "xdp"])
 def test_http3_uploads_in_large_datagrams_survive_an_mtu_of_1500(
-    make_box: MakeBox, vip: str
+    make_box: MakeBox, vip: str, plane: str
 ) -> None:
     box = make_box(hosts=HOSTS, proxy="none", mtu=1500)
     start_servers(box, servers.nginx)
-    box.start_agents(settings=SETTINGS)
+    box.start_agents(settings={**SETTINGS, "dataplane": {"plane": plane}})
     with crowd(box, 50, vip=vip, interval_s=0.5, stall_s=4.0, datagram=1452, body=8000) as clients:
         assert clients.wait_ready().broken == 0
         box.set_next_hops([2, 3, 1])

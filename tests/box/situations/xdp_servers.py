@@ -46,8 +46,7 @@ async def serve_aioquic(path: str, vip: str, has_node: bool, is_ordinary: bool) 
 
 def no_node(path: str) -> nullcontext[SimpleNamespace]:
     """Stands in for the proxy's `Node` in a play without agents."""
-    config, wait = xg.Config.load(path), asyncio.Event().wait
-    return nullcontext(SimpleNamespace(config=config, wait=wait, claim=lambda session: None))
+    return nullcontext(SimpleNamespace(config=xg.Config.load(path), wait=asyncio.sleep))
 
 
 def serve_backend(backend: socket.socket, reply: bytes) -> None:

@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import signal
 import socket
+import sys
 from collections.abc import Iterator
+from subprocess import PIPE, Popen
 
 import pytest
 
@@ -14,7 +16,7 @@ from pyxdp_gossip.control.client import send_request
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.example_programs import socket_in, start
-from tests.waiting import wait_for
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.needs("namespaces", "btf", "cgroups")
 
@@ -86,3 +88,56 @@ def test_socket_warns_when_the_agent_detaches_and_works_with_the_next(
         wait_for(lambda: "the agent has detached" in str([*map(str, recwarn)]), "the warning")
         host.start_synced()
         assert_receives(sockets, host, client)
+
+
+def test_agent_starts_after_the_socket_which_takes_the_hook_back_later(host, client) -> None:
+    with opened(host, udp=53) as sockets:
+        for _ in range(2):
+            agent = host.start_synced()
+            assert forwarding(host) == "xdp"
+            assert_receives(sockets, host, client)
+            host.stop(agent)
+            assert_receives(sockets, host, client)
+    assert host.xdp_program() is None
+
+
+def test_udp_server_starts_while_the_agent_is_down_and_gets_af_xdp_later(host, client) -> None:
+    host.stop(host.start_synced(), signal.SIGHUP)
+    with pytest.warns(RuntimeWarning, match="no agent responded"):
+        server = host.namespace.run(xg.UdpSocket.open, DEVICE, 53)
+    with server:
+        client.sendto(b"early", (host.address, 53))
+        assert next(server.datagrams(WAIT_TIMEOUT_S)).payload == b"early"
+        host.start_synced()
+        assert_receives(server.sockets, host, client)
+
+
+OTHER_USER = f"""
+import ctypes, os, socket, sys
+import pyxdp_gossip as xg
+sockets = xg.XskSockets
+ctypes.CDLL(None).prctl(28, 4)  # SECBIT_NO_SETUID_FIXUP keeps the capabilities.
+os.seteuid(65534)
+if sys.argv[1] == "server":
+    opened = sockets.open({DEVICE!r}, udp=53)
+    print("ready", flush=True)
+else:
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    listener.bind("\\0pyxdp-gossip/guest/%d" % socket.if_nametoindex({DEVICE!r}))
+    listener.listen()
+    agent = listener.accept()[0]
+    agent.recv(99)
+    socket.send_fds(agent, [b"proof"], [0])
+    print(socket.recv_fds(agent, 99, 1)[:2], flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.parametrize(
+    ("kind", "line", "mode"), [("server", b"ready", "xdp"), ("impostor", b"(b'', [])", "copy")]
+)
+def test_another_user_gets_the_queues_only_with_an_xdp_program(host, kind, line, mode) -> None:
+    host.start_synced()
+    command = [sys.executable, "-c", OTHER_USER, kind]
+    with host.namespace.run(lambda: Popen(command, stdin=PIPE, stdout=PIPE)) as program:
+        assert (program.stdout.readline().strip(), forwarding(host)) == (line, mode)

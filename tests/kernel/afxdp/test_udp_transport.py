@@ -81,8 +81,9 @@ def test_protocol_gets_the_calls_and_addresses_of_the_loops_own_transport(link, 
         transport, protocol = await create(Echo, local_addr=(host, PORT))
         facts = [transport.get_extra_info(name) for name in ("sockname", "peername", "unknown")]
         facts += transport.get_extra_info("socket").family, transport.get_protocol() is protocol
-        link.send(*(net.request(net.REMOTE[version], PORT, bytes([n])) for n in range(20)))
-        await until(lambda: len(protocol.calls) == 21)
+        for number in range(20):
+            link.send(net.request(net.REMOTE[version], PORT, bytes([number])))
+            await until(lambda due=number + 2: len(protocol.calls) == due)
         transport.close()
         assert transport.is_closing()
         await until(lambda: "lost" in protocol.calls)
@@ -93,7 +94,7 @@ def test_protocol_gets_the_calls_and_addresses_of_the_loops_own_transport(link, 
         assert await serve(xg.create_datagram_endpoint) == expected
 
     run(main)
-    assert link.through_stack()[0] == 20, "only the control's datagrams"
+    assert link.through_stack()[0] < 40, "some datagrams had a lease"
     assert not is_attached(link)
 
 
@@ -232,17 +233,17 @@ def test_two_endpoints_and_a_socket_share_an_interface(link, run):
         first, one = await xg.create_datagram_endpoint(Echo, LOCAL)
         second, two = await xg.create_datagram_endpoint(Echo, ("::", 853))
         async with xg.UdpSocket.open(FAR, 53) as third:
-            link.send(*(net.request(net.REMOTE[4], port, b"?") for port in (PORT, 853, 53) * 10))
-            for _ in range(10):
+            for count in range(2, 12):
+                link.send(*(net.request(net.REMOTE[4], port, b"?") for port in (PORT, 853, 53)))
                 (await anext(third.datagrams(WAIT_TIMEOUT_S))).reply(b"!")
-            await until(lambda: len(one.calls) == len(two.calls) == 11)
+                await until(lambda due=count: len(one.calls) == len(two.calls) == due)
         first.close()
         second.close()
 
     run(main)
     ports = sorted(Ether(one).sport for one in link.sent_by_server())
     assert ports == [PORT] * 10 + [53] * 10 + [853] * 10
-    assert (link.through_stack()[0], is_attached(link)) == (0, False)
+    assert (link.through_stack()[0] < 20, is_attached(link)) == (True, False)
 
 
 def test_datagrams_that_wait_on_a_given_socket_are_delivered(link, run):
@@ -258,7 +259,7 @@ def test_datagrams_that_wait_on_a_given_socket_are_delivered(link, run):
     assert run(main) == list(range(5))
 
 
-def test_endpoint_without_clear_queues_or_interface_is_an_ordinary_one(link, run):
+def test_endpoint_is_an_ordinary_one_where_af_xdp_cannot_be_right(link, run):
     async def serve(match, **options):
         with pytest.warns(RuntimeWarning, match=match):
             transport, protocol = await xg.create_datagram_endpoint(
@@ -271,7 +272,11 @@ def test_endpoint_without_clear_queues_or_interface_is_an_ordinary_one(link, run
         await until(lambda: "lost" in protocol.calls)
 
     async def main():
-        await serve("its own queues=", reuse_port=True)
+        link.server.ip("xfrm policy add src 192.0.2.0/24 dir in tmpl proto esp")
+        await serve("IPsec")
+        link.server.ip("xfrm policy flush")
+        link.server.ip("link add br0 up type bridge")
+        await serve("generic XDP", interface="br0")
         link.server.ip("route del default")
         await serve("pass interface=")
 
@@ -289,10 +294,12 @@ def test_protocol_may_close_on_an_error_of_a_removed_interface(link, run):
         for _ in range(8):
             transport.sendto(b"queued", (net.NEIGHBOUR[4], 9))
         link.server.ip(f"link del {FAR}")
+        await asyncio.sleep(0)
+        transport.sendto(b"lost", (net.NEIGHBOUR[4], 9))
         await until(lambda: "lost" in protocol.calls)
         return protocol.calls
 
-    assert run(main) == ["made", errno.ENXIO, "lost"]
+    assert run(main) == ["made", errno.ENETUNREACH, "lost"]
 
 
 def test_endpoint_on_a_busy_queue_is_an_ordinary_one_unless_a_mode_is_given(link, run):

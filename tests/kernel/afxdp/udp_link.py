@@ -47,6 +47,11 @@ def request(client, port, payload, mac=ROUTER_MAC, client_port=CLIENT_PORT):
     return Ether(src=mac, dst=SERVER_MAC) / ip / UDP(sport=client_port, dport=port) / payload
 
 
+def wait_for_softirqs():
+    """Lets this CPU finish the frames that were sent, if it has left them to ksoftirqd."""
+    os.sched_yield()
+
+
 class Link:
     """The server's namespace, and a packet socket at the other end of its link."""
 

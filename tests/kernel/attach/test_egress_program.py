@@ -86,7 +86,7 @@ class Egress:
             BPF_PROG_TYPE_SCHED_CLS, b"other", b"BSD", ACCEPT_ALL, ctypes.c_size_t(2), None
         )
         assert program >= 0, os.strerror(-program)
-        with closing(self.run(tcx.attach_first, None, program, self.index, "egress")):
+        with closing(self.run(tcx.attach, None, program, self.index, "egress", tcx.AT_HEAD)):
             os.close(program)
             yield
 

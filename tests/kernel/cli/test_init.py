@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from pyxdp_gossip.cli.init import init_command
-from pyxdp_gossip.dataplane.drivers import quirks
+from pyxdp_gossip.drivers import quirks
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.host_commands import init
 from tests.kernel.namespaces import Namespace, connect

@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import product
 
 import pytest
 from scapy.layers.inet import IP, defragment
@@ -30,6 +32,7 @@ from tests.golden.world import (
 from tests.kernel.cases import GUE_IPV6, full, only
 from tests.kernel.dataplane_fixture import Pair, host_under_test
 from tests.kernel.golden_link import (
+    MTU,
     Link,
     client_fragments,
     linked,
@@ -37,6 +40,7 @@ from tests.kernel.golden_link import (
     send,
     verdict_counts,
 )
+from tests.kernel.wire import wired_host
 from tests.model.data_path import run
 from tests.unit.forward.tunnel_formats import name_of
 
@@ -52,24 +56,45 @@ def link(request: pytest.FixtureRequest) -> Iterator[Link]:
         yield made
 
 
-def test_without_a_loop_the_sender_gets_an_icmp_error_and_explain_agrees(pair: Pair) -> None:
-    with host_under_test(pair[0]) as host:
+def test_without_a_loop_udp_is_split_others_get_an_icmp_error_and_explain_agrees() -> None:
+    with wired_host(mtu=MTU, plane="xdp") as (host, far):
         host.set_flood()
-        verdicts = host.run_all([row.frame for row in fragmented_rows()])
         host.namespace.run(host.plane.attach_packets)
+        link, split = Link(host, far), []
 
         def explained() -> list[Explanation]:
             with live_snapshot(host.plane.settings.pins) as live:
                 return [live.explain(row.frame) for row in fragmented_rows()]
 
-        explanations = host.namespace.run(explained)
-    for row, verdict, explanation in zip(fragmented_rows(), verdicts, explanations, strict=True):
-        assert (verdict.ending, verdict.frame) == ("too_big_answered", row.icmp_error), (
-            row.description
-        )
-        assert (explanation.ending, explanation.output) == ("too_big_answered", row.icmp_error), (
-            row.description
-        )
+        for row, explanation in zip(fragmented_rows(), host.namespace.run(explained), strict=True):
+            if explanation.ending == "fragmented":
+                assert verdict_counts(send(link, row.frame)) == {"fragmented": 1}, row.description
+                assert (receive_later(link), receive_later(link)) == row.outputs, row.description
+                split.append(row.description)
+            else:
+                (verdict,) = host.run_all([row.frame])
+                assert verdict.ending == explanation.ending == "too_big_answered", row.description
+                assert verdict.frame == explanation.output == row.icmp_error, row.description
+    whole = [one for one in fragmented_rows() if "first fragment" not in one.description]
+    assert split == [one.description for one in whole if one.description.startswith("UDP")]
+
+
+@pytest.mark.parametrize("mode", ["auto", "skb"])
+@pytest.mark.parametrize("flavour", only([GUE_IPV6], FLAVOURS), ids=name_of)
+def test_split_datagrams_are_the_models_fragments_and_no_note_is_forged(flavour, mode) -> None:
+    world = flavoured_world(flavour)
+    with wired_host(world, mtu=MTU, plane="xdp", mode=mode) as (host, far):
+        host.namespace.run(host.plane.attach_packets)
+        link = Link(host, far)
+        for version, size in product((4, 6), (1599, 1600)):
+            packet = ip(version) / udp(State.OTHER) / Raw(random.Random(size).randbytes(size))
+            for index in range(4):
+                forged = bytes([version, 0, index]).ljust(12, b"\0") + b"\x88\xb5" + bytes(packet)
+                assert "fragmented" not in send(link, forged)
+            frame, modelled = bytes(ethernet() / packet), replace(world, sent=[])
+            assert run(modelled, frame)[0] == "fragmented"
+            assert verdict_counts(send(link, frame)) == {"fragmented": 1}
+            assert [receive_later(link) for _ in range(2)] == modelled.sent
 
 
 def test_with_a_loop_each_golden_packet_leaves_in_its_fragments(link: Link) -> None:

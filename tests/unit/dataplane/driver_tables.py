@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from pyxdp_gossip.dataplane.drivers import quirks
+from pyxdp_gossip.drivers import quirks
 
 DEVICES = Path(quirks.__file__).with_name("README.md")
 

@@ -50,10 +50,14 @@ def test_repeated_attach_leaks_no_link_descriptor(
     )
     host = SimpleNamespace(uplinks=("eth0",))
     settings = SimpleNamespace(
-        pins=tmp_path, config=SimpleNamespace(gossip=gossip, dataplane=dataplane, host=host)
+        pins=tmp_path,
+        services=(),
+        config=SimpleNamespace(gossip=gossip, dataplane=dataplane, host=host),
     )
     by_name = dict.fromkeys(("uplink_vlans", "generic_devices"), Mock(value_size=8))
-    maps = SimpleNamespace(program_fd=lambda name: 0, by_name=by_name, egress=None)
+    maps = SimpleNamespace(
+        program_fd=lambda name: 0, by_name=by_name, egress=None, tracks_udp=False
+    )
     attachments = Attachments(settings, maps)  # type: ignore[arg-type]
     link = SimpleNamespace(index=INDEX, kind="", vlan=None)
     uplink: Any = SimpleNamespace(link=link, device=link)

@@ -16,7 +16,7 @@ from pyxdp_gossip.cli.doctor import network as doctor
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks import host_settings
 from pyxdp_gossip.dataplane.checks.host_settings import CHECKS, SettingFault, Setup
-from pyxdp_gossip.dataplane.drivers import native_xdp
+from pyxdp_gossip.drivers import native_xdp
 from pyxdp_gossip.netlink import Link, interfaces
 from pyxdp_gossip.session import Service
 

@@ -9,14 +9,14 @@ from dataclasses import replace
 
 import pytest
 
-from pyxdp_gossip.dataplane.drivers.native_xdp import (
+from pyxdp_gossip.drivers.native_xdp import (
     LIMITS,
     QUEUE_FOR_EACH_CPU,
     obstacles,
     remedy,
     would_crash,
 )
-from pyxdp_gossip.dataplane.drivers.quirks import (
+from pyxdp_gossip.drivers.quirks import (
     REFUSES_LARGER_MTU,
     RESETS_LINK,
     mtu_advice,

@@ -22,8 +22,8 @@ from pyxdp_gossip.capabilities.report import DeviceFacts, native_xdp
 from pyxdp_gossip.cli.doctor.host import features
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks import host_settings
-from pyxdp_gossip.dataplane.drivers.native_xdp import obstacles, remedy
 from pyxdp_gossip.dataplane.loops.xsk_loops import NoLoop, plan_for
+from pyxdp_gossip.drivers.native_xdp import obstacles, remedy
 
 QUEUES: Final = 8
 MTU_MAX: Final = {

@@ -7,15 +7,17 @@ virtio-net and through BPF_PROG_TEST_RUN.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip import netlink
+from pyxdp_gossip import create_datagram_endpoint, netlink
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
@@ -48,6 +50,7 @@ PROGRAMS = {
     "xsk_all": ("xg_to_socket",),
     "xsk_filter": ("xg_to_socket",),
     "xsk_udp": ("xg_to_socket",),
+    "udp_header": ("xg_copy_header",),
     "assess": ("xg_resets", "xg_quic_clients"),
     "dispatcher_entry": ("xg_entry",),
     "link_entry": ("xg_redirect",),
@@ -212,3 +215,33 @@ def test_golden_packets_get_their_verdicts_over_the_wire(link: Link) -> None:
     for row in rows:
         link.check(row)
     assert {row.ending for row in rows} >= {"stray_forwarded", "delivered_syn", "delivered_udp"}
+
+
+@pytest.mark.core
+def test_transport_gets_leases_without_tcx_but_not_beside_a_stripped_vlan() -> None:
+    class Echo(asyncio.DatagramProtocol):
+        def datagram_received(self, data, addr):
+            self.transport.sendto(data, addr)
+
+    async def through_stack(client: socket.socket) -> list[int]:
+        transport, echo = await create_datagram_endpoint(Echo, ("10.9.0.7", 7))
+        echo.transport = transport
+        for _ in range(30):
+            client.sendto(b"?", ("10.9.0.7", 7))
+            reply = asyncio.get_running_loop().sock_recv(client, 9)
+            assert await asyncio.wait_for(reply, WAIT_S) == b"?"
+        transport.close()
+        counts = Path("/proc/thread-self/net/snmp").read_text().split("Udp:")[2].split()
+        return [int(counts[0]), int(counts[3])]
+
+    with own_namespaces() as make:
+        server, far = make("server"), make("client")
+        connect(server, "eth0", far, "eth0")
+        server.ip("addr add 10.9.0.7/24 dev eth0")
+        far.ip("addr add 10.9.0.1/24 dev eth0")
+        with far.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as client:
+            client.setblocking(False)
+            assert max(server.run(asyncio.run, through_stack(client))) < 30
+            server.ip("link add link eth0 name vlan7 type vlan id 7")
+            with pytest.warns(RuntimeWarning, match="rxvlan off"):
+                server.run(asyncio.run, through_stack(client))

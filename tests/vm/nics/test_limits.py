@@ -10,8 +10,8 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk import XskProgram
-from pyxdp_gossip.dataplane.drivers.native_xdp import LIMITS, obstacles
-from pyxdp_gossip.dataplane.drivers.quirks import REFUSES_LARGER_MTU, RESETS_LINK
+from pyxdp_gossip.drivers.native_xdp import LIMITS, obstacles
+from pyxdp_gossip.drivers.quirks import REFUSES_LARGER_MTU, RESETS_LINK
 from pyxdp_gossip.errors import HostError
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.kernel.namespaces import Namespace

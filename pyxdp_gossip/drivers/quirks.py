@@ -76,3 +76,15 @@ def removes_tags(device: Link) -> bool:
     port (net/core/dev.c, Linux 7.3).
     """
     return has_rx_vlan_offload(device.name) or bool(lowest_devices(device.index))
+
+
+def sockets_get_native_frames(device: Link) -> bool:
+    """Returns whether a device's AF_XDP sockets receive what its native XDP program redirects.
+
+    A bond runs the program on the queues of its ports, and hv_netvsc on those of its virtual
+    function, if it has one. The kernel drops a frame that did not arrive on the socket's own device
+    (xsk_rcv_check() in net/xdp/xsk.c, Linux 7.3).
+    """
+    if device.kind == "hv_netvsc":
+        return not lowest_devices(device.index)
+    return device.kind != "bond"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyxdp_gossip.afxdp.zero_copy import harm_to_host
+from pyxdp_gossip.drivers.zero_copy import harm_to_host
 from pyxdp_gossip.netlink import Link
 
 I40E_MTU_MAX: Final = 3714

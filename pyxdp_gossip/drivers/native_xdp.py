@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from shlex import quote
 from typing import Final, NamedTuple
 
-from pyxdp_gossip.dataplane.drivers.kernel_support import lacks_native
-from pyxdp_gossip.dataplane.drivers.quirks import resets_link
+from pyxdp_gossip.drivers.kernel_support import lacks_native
+from pyxdp_gossip.drivers.quirks import resets_link
 from pyxdp_gossip.netlink import Link, device_of, xdp_ports
 from pyxdp_gossip.netlink.device import XDP_BASIC, native_refusal, offers
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from pyxdp_gossip.dataplane.drivers.quirks import release
+from pyxdp_gossip.drivers.quirks import release
 
 
 class Since(NamedTuple):

@@ -1,0 +1,216 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Creates an asyncio datagram endpoint, on AF_XDP wherever that behaves as the socket does."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import threading
+import warnings
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from contextlib import ExitStack, closing
+from functools import partial
+from ipaddress import ip_address, ip_network
+from typing import Any, TypeVar
+
+from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.frame_filter import IpAddress
+from pyxdp_gossip.afxdp.udp.fast_path import fast_path_of
+from pyxdp_gossip.afxdp.udp.port import Port
+from pyxdp_gossip.afxdp.udp.stack_sockets import WILDCARDS, report_destinations
+from pyxdp_gossip.afxdp.udp.transport import IPSEC, XskTransport
+from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.interfaces import has_vlans
+from pyxdp_gossip.netlink.ipsec import IpsecPolicies
+from pyxdp_gossip.netlink.routes import default_interface
+
+Protocol = TypeVar("Protocol", bound=asyncio.BaseProtocol)
+
+
+async def create_datagram_endpoint(
+    protocol_factory: Callable[[], Protocol],
+    local_addr: Any = None,
+    remote_addr: Any = None,
+    *,
+    interface: str | None = None,
+    queues: Iterable[int] | None = None,
+    mode: str = "auto",
+    frames: int | None = None,
+    **options: Any,
+) -> tuple[asyncio.DatagramTransport, Protocol]:
+    """Works like `loop.create_datagram_endpoint()`, but serves the port through AF_XDP.
+
+        transport, protocol = await xg.create_datagram_endpoint(Echo, local_addr=("::", 7))
+
+    If a library creates its own endpoint, replace the loop's method before you call the library:
+
+        asyncio.get_running_loop().create_datagram_endpoint = xg.create_datagram_endpoint
+
+    Only a server gets AF_XDP. An endpoint that is connected, has no fixed port, or is bound to a
+    loopback address is the loop's own.
+
+    Each flow begins on the ordinary socket, and returns there for one datagram every 1.25 s. So the
+    host's firewall, NAT, routes and the socket's options apply, and a change within that time.
+    Rules for single datagrams, such as a rate limit or a qdisc, see only those samples.
+
+    Args:
+        protocol_factory, local_addr, remote_addr, options: as in the loop's method.
+        interface: where the clients' datagrams arrive. None selects the socket's device, or the
+            interface that has the address, or else that of the default route.
+        queues, mode, frames: as in `UdpSocket.open`. Processes that share a port by
+            `reuse_port=True` may divide the queues among them.
+
+    Returns:
+        The transport and the protocol. `sendto()` may hold its datagram until the end of the
+        iteration. If more than 1 MiB waits above the high-water mark, further datagrams are
+        dropped, and `error_received()` gets ENOBUFS for each.
+
+    Raises:
+        OSError: the address cannot be bound.
+        ValueError: an argument is out of range.
+        HostError: `interface` does not exist, or `mode` is given and cannot be had. After any other
+            obstacle to AF_XDP, there is a RuntimeWarning, and the ordinary socket serves alone.
+    """
+    loop = asyncio.get_running_loop()
+    # The method comes from the class, because this function may have replaced that of the loop.
+    create = partial(type(loop).create_datagram_endpoint, loop)
+    sock = options.get("sock")
+    is_mixed = sock and (local_addr or sum(map(bool, options.values())) > 1)  # The loop raises.
+    if is_mixed or not _is_server(local_addr, remote_addr, sock):
+        return await create(protocol_factory, local_addr, remote_addr, **options)
+    with ExitStack() as undo:
+        if sock is None:
+            sock = (await create(partial(SocketTaker, undo), local_addr, **options))[1].socket
+        sources = _sources_of(sock)
+        port = await _in_thread(partial(_open, sock, sources, interface, queues, mode, frames))
+        if port is None:
+            made = await create(protocol_factory, sock=sock)
+        else:
+            undo.callback(port.close)
+            protocol = protocol_factory()
+            made = XskTransport(sock, port, sources, protocol), protocol
+            undo.callback(made[0].abort)
+            protocol.connection_made(made[0])
+        undo.pop_all()
+    return made
+
+
+class SocketTaker(asyncio.DatagramProtocol):
+    """Keeps the socket that the loop has bound, and closes the loop's transport before it reads."""
+
+    def __init__(self, undo: ExitStack) -> None:
+        self._undo = undo
+
+    def connection_made(self, transport: Any) -> None:
+        """Duplicates the socket."""
+        fd = os.dup(transport.get_extra_info("socket").fileno())
+        self.socket = self._undo.enter_context(socket.socket(fileno=fd))
+        transport.abort()
+
+
+def _is_server(local_addr: Any, remote_addr: Any, sock: socket.socket | None) -> bool:
+    if sock and sock.type == socket.SOCK_DGRAM and sock.family in (socket.AF_INET, socket.AF_INET6):
+        try:
+            remote_addr = sock.getpeername()
+        except OSError:  # The socket is not connected.
+            local_addr = sock.getsockname()
+    is_ip = isinstance(local_addr, tuple) and len(local_addr) >= 2
+    return remote_addr is None and is_ip and local_addr[1] not in (0, "0", None)
+
+
+def _sources_of(sock: socket.socket) -> list[IpAddress]:
+    """Returns a socket's local address for each IP version that it serves."""
+    address = ip_address(sock.getsockname()[0].partition("%")[0])
+    if address.version == 4:
+        return [address]
+    if address.is_unspecified and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
+        return [address, WILDCARDS[4]]
+    return [address.ipv4_mapped or address]
+
+
+def _open(
+    sock: socket.socket,
+    sources: list[IpAddress],
+    interface: str | None,
+    queues: Iterable[int] | None,
+    mode: str,
+    frames: int | None,
+) -> Port | None:
+    """Opens the fast path of a bound socket. Returns None if no client could take that path."""
+    if sources[0].is_loopback or sources[0].is_multicast or sources[0].is_link_local:
+        return None
+    device = sock.getsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, 16).rstrip(b"\0").decode()
+    number, interface = sock.getsockname()[1], interface or device or _interface_of(sources)
+    if interface is None:
+        obstacle = "no interface has its address or the default route; pass interface="
+    else:
+        link = netlink.link(interface)
+        try:
+            return _open_port(sock, sources, link, queues, mode, frames)
+        except HostError as error:
+            if mode != "auto":
+                raise
+            obstacle = str(error)
+    warnings.warn(f"only an ordinary socket serves port {number}: {obstacle}", RuntimeWarning, 1)
+    return None
+
+
+def _open_port(
+    sock: socket.socket, sources: list[IpAddress], link: netlink.Link, queues: Iterable[int] | None,
+    mode: str, frames: int | None,
+) -> Port | None:  # fmt: skip
+    """Raises HostError where XDP cannot distinguish a flow's datagrams from different ones."""
+    if mode == "auto":
+        with closing(IpsecPolicies()) as policies:
+            if policies.has_inbound():
+                raise HostError(IPSEC)
+        if netlink.has_rx_vlan_offload(link.name) and has_vlans(link.index):
+            raise HostError(
+                f"{link.name} strips its VLANs' tags: ethtool -K {link.name} rxvlan off"
+            )
+    with fast_path_of(link, queues, mode, frames) as path:
+        if mode == "auto" and path.sockets.mode == "skb":
+            raise HostError(
+                f"{link.name} has only generic XDP, which cannot recognize merged datagrams or "
+                'stripped VLAN tags; if it gets neither, pass mode="skb"'
+            )
+        if not path.sockets:  # There has been a warning.
+            return None
+        report_destinations(sock)
+        prefixes = [ip_network(f"{one}/0" if one.is_unspecified else one) for one in sources]
+        return Port(link, sock.getsockname()[1], prefixes, path, sock)
+
+
+def _interface_of(sources: list[IpAddress]) -> str | None:
+    own = netlink.interface_with(sources[0])
+    if own and own != "lo":
+        return own
+    return next(filter(None, (default_interface(one.version) for one in sources)), None)
+
+
+async def _in_thread(open_port: Callable[[], Port | None]) -> Port | None:
+    """Opens a port without blocking the loop: an agent takes up to a second to lend its queues.
+
+    The thread is a new one, because those of the loop's executor may be in another namespace.
+    """
+    opened: Future[Port | None] = Future()
+    opened.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            opened.set_result(open_port())
+        except Exception as error:  # Every exception is passed to the caller.
+            opened.set_exception(error)
+
+    def discard(_: object) -> None:
+        if not opened.exception() and (port := opened.result()):
+            port.close()
+
+    threading.Thread(target=run, name="xg-open").start()
+    try:
+        return await asyncio.wrap_future(opened)
+    except asyncio.CancelledError:
+        opened.add_done_callback(discard)
+        raise

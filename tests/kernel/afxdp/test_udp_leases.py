@@ -1,0 +1,231 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Compares the transport with asyncio's own under generated firewalls, NAT, routes and options."""
+
+import socket
+import time
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from scapy.layers.l2 import Ether
+
+from pyxdp_gossip.bpf import tcx
+from tests.kernel.afxdp import udp_link as net
+from tests.kernel.afxdp.udp_endpoint import Endpoint
+from tests.kernel.dataplane_fixture import own_namespaces
+from tests.kernel.xsk_link import FAR
+from tests.waiting import wait_for
+
+pytestmark = pytest.mark.needs("namespaces")
+
+LEASE_S = 1.25 + 0.02  # The coarse clock lags by a tick.
+PORTS, REDIRECTED = "{ 7, 8 }", 1000
+CLIENTS = [one[version] for one in (net.REMOTE, net.NEIGHBOUR) for version in (4, 6)]
+IP, IPV6, ANY = socket.SOL_IP, socket.IPPROTO_IPV6, socket.SOL_SOCKET
+
+# A change is a chain's type, hook and rules; or commands of `ip`; or socket options.
+RULES = {
+    "allow-list": ("filter hook input", f"ip saddr {net.REMOTE[4]} accept; udp dport {PORTS} drop"),
+    "ban": ("filter hook prerouting", f"ip6 saddr {net.REMOTE[6]} drop"),
+    "stateful output": ("filter hook output", f"udp sport {PORTS} ct state new drop"),
+    "closed output": ("filter hook output", f"ip daddr {net.REMOTE[4]} drop"),
+    "dscp": ("filter hook postrouting", "ip dscp set ef; ip6 dscp set af11"),
+    "masquerade": ("nat hook postrouting", "masquerade"),
+    "redirect": (
+        "nat hook prerouting",
+        "udp dport 1007 redirect to 7; udp dport 1008 redirect to 8",
+    ),
+}
+ROUTES = {
+    "blackhole": [f"route add blackhole {net.REMOTE[4]} metric 1"],
+    "prohibit": [f"route add prohibit {net.REMOTE[6]}"],
+    "small MTU": [f"route add {net.REMOTE[4]} via 10.9.0.2 mtu 600 metric 2"],
+    "route by mark": ["rule add fwmark 7 table 7", "route add default via 10.9.0.2 table 7"],
+    "new router": [f"neigh replace fd09::1 lladdr {net.FORWARDER_MAC} dev {FAR}"],
+}
+OPTIONS = {
+    "ttl": [(IP, socket.IP_TTL, 255), (IPV6, socket.IPV6_UNICAST_HOPS, 9)],
+    "tos": [(IP, socket.IP_TOS, 0xB8), (IPV6, socket.IPV6_TCLASS, 2)],
+    "no DF": [(IP, 10, 0)],
+    "route by mark": [(ANY, socket.SO_MARK, 7)],
+    "UDP_SEGMENT": [(socket.SOL_UDP, 103, 400)],
+    "timestamps": [(ANY, 29, 1), (IP, socket.IP_RECVTOS, 1)],
+    "other device": [(ANY, socket.SO_BINDTODEVICE, b"lo")],
+}
+CHANGES = sorted({*RULES, *ROUTES, *OPTIONS})
+
+
+@contextmanager
+def served(**options):
+    with (
+        own_namespaces() as netns,
+        net.linked(netns) as link,
+        closing(Endpoint(link, 7, **options)) as tested,
+        closing(Endpoint(link, 8, is_control=True)) as control,
+    ):
+        yield link, tested, control
+
+
+def apply(link, name, endpoints):
+    if name in RULES:
+        chain = "chain c {{ type {} priority 0; {}; }};".format(*RULES[name])
+        link.server.exec(f"nft table inet t{CHANGES.index(name)} {{ {chain} }}")
+    for command in ROUTES.get(name, ()):
+        link.server.ip(command)
+    for option in OPTIONS.get(name, ()):
+        for one in endpoints:
+            one.socket.setsockopt(*option)
+
+
+def masked(frame, port):
+    """Returns a reply's headers without the fields that differ between two sockets."""
+    ip = Ether(frame).payload
+    fields = [getattr(ip, name, None) for name in ("ttl", "hlim", "tos", "tc", "flags", "dport")]
+    return frame[:14], len(frame), ip.src, ip.dst, fields, getattr(ip, "sport", port) - port
+
+
+def exchange(link, endpoint):
+    """Echoes six requests of each flow. Returns what the server and the clients have seen."""
+    seen = []
+    for client in CLIENTS:
+        for shift in (0, REDIRECTED):
+            frame = bytes(
+                net.request(client, endpoint.port + shift, b"?", client_port=4000 + shift)
+            )
+            for size in (300, 300, 20, 1000, 1000, 20):
+                link.send(frame)
+                net.wait_for_softirqs()
+                while endpoint.turn():
+                    seen.append(endpoint.receive())
+                    endpoint.reply(bytes(size))
+    return seen, endpoint.errors, [masked(one, endpoint.port) for one in link.sent_by_server()]
+
+
+def compare(names, is_leased):
+    with served() as (link, tested, control):
+        if is_leased:
+            assert exchange(link, tested) == exchange(link, control)
+            assert link.through_stack()[0] < 2 * 6 * len(CLIENTS), "no flow had a lease"
+        for name in names:
+            apply(link, name, (tested, control))
+        time.sleep(LEASE_S * is_leased)
+        assert exchange(link, tested) == exchange(link, control)
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_each_change_applies_to_leased_flows_as_to_a_socket(name):
+    compare([name], is_leased=True)
+
+
+@settings(deadline=None, max_examples=15)
+@given(names=st.lists(st.sampled_from(CHANGES), min_size=2, unique=True), is_leased=st.booleans())
+def test_generated_hosts_treat_new_and_leased_flows_as_a_socket(names, is_leased):
+    compare(names, is_leased)
+
+
+def echo(link, endpoint, count=3, size=1):
+    for _ in range(count):
+        link.send(net.request(net.REMOTE[4], 7, b"?"))
+        endpoint.receive()
+        endpoint.reply(bytes(size))
+
+
+def test_server_that_keeps_sending_does_not_hold_the_firewall_open():
+    with served() as (link, tested, _):
+        echo(link, tested)
+        link.server.exec("nft table t { chain c { type filter hook input priority 0; drop; }; }")
+        frame, end = bytes(net.request(net.REMOTE[4], 7, b"?")), time.monotonic() + LEASE_S
+        while time.monotonic() < end:
+            link.send(frame)
+            tested.reply(b"!")
+            time.sleep(0.05)
+        link.send(net.request(net.REMOTE[4], 7, b"late"))
+        net.wait_for_softirqs()
+        assert b"late" not in dict(tested.turn())
+
+
+def test_local_client_opens_no_flow_for_frames_with_its_address():
+    with served() as (link, tested, _), link.server.run(socket.socket, 2, 2) as local:
+        local.bind((net.SERVER[4], net.CLIENT_PORT))
+        for _ in range(3):
+            local.sendto(b"?", (net.SERVER[4], 7))
+            tested.receive()
+        link.send(
+            net.request(net.SERVER[4], 7, b"forged"), net.request(net.REMOTE[4], 7, b"marker")
+        )
+        assert tested.receive()[0] == b"marker"
+
+
+def test_new_ipsec_policy_ends_the_leases():
+    with served() as (link, tested, _):
+        echo(link, tested)
+        link.server.ip("xfrm policy add src 192.0.2.0/24 dir in tmpl proto esp")
+        time.sleep(LEASE_S)
+        before = link.through_stack()[0]
+        with pytest.warns(RuntimeWarning, match="IPsec") as caught:
+            echo(link, tested, 10)
+        assert (link.through_stack()[0] - before, len(caught)) == (10, 1)
+
+
+def test_socket_buffer_takes_what_the_ring_cannot_and_the_order_stays():
+    with served(frames=256) as (link, tested, _):
+        tested.socket.setsockopt(ANY, 33, 16 << 20)  # SO_RCVBUFFORCE
+        frames = [bytes(net.request(net.REMOTE[4], 7, n.to_bytes(2))) for n in range(600)]
+        echo(link, tested)
+        link.send(*frames)
+        wait_for(lambda: len(tested.turn()) == 600, "all datagrams")
+        assert [int.from_bytes(data) for data, _ in tested.received] == list(range(600))
+
+
+def test_sendto_never_sleeps_for_a_slow_link_and_loses_nothing():
+    def sleeps():
+        return Path("/proc/thread-self/status").read_text().split("\nvoluntary")[1].split()[1]
+
+    with own_namespaces() as netns, net.linked(netns) as link:
+        link.server.ip(f"link add slow link {FAR} up type macvlan mode passthru")
+        link.server.ip(f"neigh add {net.REMOTE[4]} lladdr {net.ROUTER_MAC} dev slow")
+        link.server.ip(f"route add {net.REMOTE[4]} dev slow")
+        link.server.exec(f"tc qdisc add dev {FAR} root tbf rate 10mbit burst 4k limit 8m")
+        with closing(Endpoint(link, interface="slow", mode="skb")) as tested:
+            before = int(sleeps())
+            for _ in range(1000):
+                tested.transport.sendto(bytes(1000), (f"::ffff:{net.REMOTE[4]}", 9))
+            assert int(sleeps()) - before < 50  # Another thread may take the GIL now and then.
+            tested.transport.close()
+            wait_for(lambda: tested.turn() or tested.socket.fileno() < 0, "the close", poll_s=0.001)
+        assert link.through_stack()[1] < len(link.sent_by_server()) == 1000
+
+
+def test_flood_from_forged_addresses_takes_no_memory_and_no_lease():
+    def resident():
+        return int(Path("/proc/self/statm").read_text().split()[1]) * 4096
+
+    frame = net.request(net.REMOTE[4], 7, b"?")
+    frame["UDP"].chksum = 0
+    head, sizes = bytes(frame), []
+    with served() as (link, tested, _):
+        for number in range(100_000):  # The id makes up for the address in the header's checksum.
+            host, port = divmod(number, 50_000)
+            forged = head[:19] + bytes([1 - host]) + head[20:29] + bytes([9 + host])
+            link.send(forged + head[30:34] + (5000 + port).to_bytes(2) + head[36:])
+            if number % 32 == 31:
+                tested.turn().clear()
+            if number in (20_000, 99_999):
+                sizes.append(resident())
+        before = link.through_stack()[0]
+        echo(link, tested, 20)
+        assert 50_000 < before > link.through_stack()[0] - 20
+    assert sizes[1] - sizes[0] < 2 << 20
+
+
+def test_without_tcx_a_filter_copies_the_headers_and_is_removed(netns, monkeypatch):
+    monkeypatch.setattr(tcx, "programs", lambda *_: None)
+    with net.linked(netns) as link:
+        tested = Endpoint(link)
+        echo(link, tested, 20)
+        assert "xg_copy_header" in link.server.exec(f"tc filter show dev {FAR} egress")
+        link.server.run(tested.close)
+        assert link.through_stack()[1] < len(link.sent_by_server()) == 20
+        assert "clsact" not in link.server.exec(f"tc qdisc show dev {FAR}")
