@@ -80,6 +80,36 @@ def one_time(host: Host, payload: bytes, burst: int) -> Client:
     return _exchanges(host, [host.wire], frames, burst)
 
 
+def many(host: Host, payload: bytes, burst: int, clients: int, rate_pps: int) -> Client:
+    """Sends bursts from clients that take turns. The rate decides how often a lease is used."""
+    frames = [frame_of(FIRST_REMOTE + number, payload) for number in range(clients)]
+    due = 0.0
+    for replies in _exchanges(host, [host.wire], cycle(frames), burst):
+        due = max(due + burst / rate_pps, time.monotonic() - 0.05)
+        time.sleep(max(0, due - time.monotonic()))
+        yield replies
+
+
+def relayed(host: Host, payload: bytes, burst: int, clients: int) -> Client:
+    """Sends bursts to a proxy, and also plays its backend, which echoes."""
+    frames = cycle([frame_of(FIRST_REMOTE + number, payload) for number in range(clients)])
+
+    def exchange(sent: Iterable[bytes]) -> list[bytes]:
+        host.wire.send(sent)
+        found = list(map(bytes, islice(host.sockets.packets(TIMEOUT_S), burst)))
+        if len(found) < burst:
+            raise RuntimeError(f"the proxy has lost datagrams: {host.server.log_tail()}")
+        return found
+
+    while True:  # The echo swaps the addresses and the ports, and has no UDP checksum.
+        exchange(
+            b"".join((ETHERNET, f[14:26], f[30:34], f[26:30], f[36:38], f[34:36], f[38:40]))
+            + bytes(2) + payload
+            for f in exchange(islice(frames, burst))
+        )  # fmt: skip
+        yield burst
+
+
 def paced(host: Host, payload: bytes, interval_s: float) -> Client:
     """Sends single requests from one neighbour, to each queue in turn."""
     due = 0.0

@@ -14,13 +14,14 @@ from typing import Any, Final
 
 from bench.harness.machine import interleaved_order, paired
 from bench.harness.world import World
-from bench.library.udp_clients import QUERY, Client, busy, http3, one_time, paced
-from bench.library.udp_echo_server import BATCHING
+from bench.library.udp_clients import QUERY, Client, busy, http3, many, one_time, paced, relayed
+from bench.library.udp_echo_server import BATCHING, CLAIMING, NGINX, PROXY
 from bench.library.udp_host import Host, serving, taking_turns
 from bench.veth.link import HOST, SENDER
 
 # The rounds are short, so that both sides of a ratio see the machine at the same speed.
 ROUNDS, WINDOW_S = 41, 0.1
+LONG_ROUNDS, LONG_FACTOR = 5, 25  # With a node, a round lasts two leases, to include their cost.
 WARM_UP_SHARE: Final = 0.2  # Each window follows a warm-up of this share of its length.
 SHORT, LONG = bytes(64), bytes(1200)
 LARGE_BURST: Final = 224  # A veth's ring holds 256 frames.
@@ -34,13 +35,15 @@ TRANSPORTS: Final = "transport, asyncio", "transport, uvloop"
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """A client, and the servers that are compared with `ORDINARY` under its load."""
+    """A client, and the servers that are compared with `peer` under its load."""
 
     name: str
     client: Callable[[Host], Client]
     servers: tuple[str, ...]
     application: str = "echo"
     queues: int = 1
+    has_node: bool = False
+    peer: str = ORDINARY
 
 
 BUSY: Final = Load(
@@ -68,12 +71,47 @@ SPARSE: Final = Load(
     (*DATAGRAMS, "socket, asyncio"),
 )
 SPARSE_QUEUES: Final = Load(f"{SPARSE.name}, 16 queues", SPARSE.client, DATAGRAMS, queues=16)
-LOADS: Final = (BUSY, ONE_TIME, ONE_TIME_LONG, DNS, HTTP3, SPARSE, SPARSE_QUEUES)
+THOUSAND, MANY = (
+    Load(
+        f"UDP echo with a node, {clients:,} clients",
+        partial(many, payload=SHORT, burst=LARGE_BURST, clients=clients, rate_pps=100_000),
+        servers,
+        has_node=True,
+    )
+    for clients, servers in ((1000, BURSTS[1:]), (20_000, (*ONE_TIME.servers, CLAIMING)))
+)
+ONE_TIME_NODE: Final = Load(
+    "UDP echo with a node, one-time clients", ONE_TIME.client, ONE_TIME.servers, has_node=True
+)
+RELAY: Final = Load(
+    "UDP proxy, 500 clients",
+    partial(relayed, payload=SHORT, burst=SMALL_BURST, clients=500),
+    (PROXY,),
+    has_node=True,
+    peer=NGINX,
+)
+LOADS: Final = (
+    THOUSAND,
+    MANY,
+    ONE_TIME_NODE,
+    RELAY,
+    BUSY,
+    ONE_TIME,
+    ONE_TIME_LONG,
+    DNS,
+    HTTP3,
+    SPARSE,
+    SPARSE_QUEUES,
+)
 
-# The targets are 4 and 1.7 times as many datagrams for each CPU second.
 TARGETS: Final = {
     **{(BUSY.name, server, ORDINARY): "ratio <= 0.25" for server in BURSTS},
     (BUSY.name, TRANSPORTS[1], ORDINARY): "ratio <= 0.588",
+    (THOUSAND.name, BURSTS[1], ORDINARY): "ratio <= 0.35",
+    **{(MANY.name, server, ORDINARY): "ratio <= 0.5" for server in ONE_TIME.servers},
+    (ONE_TIME_NODE.name, TRANSPORTS[1], ORDINARY): "ratio <= 0.9",
+    (ONE_TIME.name, BURSTS[1], ORDINARY): "ratio <= 0.25",
+    (RELAY.name, PROXY, NGINX): "ratio <= 1.2",
 }
 
 
@@ -105,10 +143,12 @@ def measure(host: Host, client: Client, window_s: float) -> Round:
 
 def rounds_of(load: Load, rounds: int, window_s: float) -> dict[str, list[Round]]:
     """Starts all servers of a load, and measures them in turn. The first round is discarded."""
-    found: dict[str, list[Round]] = {name: [] for name in (ORDINARY, *load.servers)}
+    found: dict[str, list[Round]] = {name: [] for name in (load.peer, *load.servers)}
     with World(SENDER, HOST) as world, ExitStack() as stack:
         hosts = {
-            name: stack.enter_context(serving(world, number, load.application, name, load.queues))
+            name: stack.enter_context(
+                serving(world, number, load.application, name, load.queues, has_node=load.has_node)
+            )
             for number, name in enumerate(found)
         }
         clients = {name: load.client(host) for name, host in hosts.items()}
@@ -138,8 +178,11 @@ def run(
     """Returns a row for each load and server. `bursts()` is compared with `recvmmsg` too."""
     rows = []
     for load in loads:
-        found = rounds_of(load, rounds, window_s)
-        rows += [row_of(load, server, ORDINARY, found) for server in load.servers]
+        if load.has_node:
+            found = rounds_of(load, min(rounds, LONG_ROUNDS), window_s * LONG_FACTOR)
+        else:
+            found = rounds_of(load, rounds, window_s)
+        rows += [row_of(load, server, load.peer, found) for server in load.servers]
         if BATCHING in found:
             rows += [row_of(load, server, BATCHING, found) for server in BURSTS]
     return rows

@@ -2,16 +2,21 @@
 """Runs one of the UDP servers of `udp_echo.py`.
 
 The arguments are the application, the server's name, the interface, and a file to create when the
-port is open. A name is an API and an event loop, such as "bursts(), asyncio".
+port is open. A name is an API and an event loop, such as "bursts(), asyncio". If the file has a
+sibling with the suffix .toml, the process also runs a `Node`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ctypes
+import runpy
 import socket
+import subprocess
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,8 +26,12 @@ from dnslib import RR, A, DNSRecord  # type: ignore[import-untyped]
 import pyxdp_gossip as xg
 from pyxdp_gossip.popbox.certificate import write_certificate
 from pyxdp_gossip.popbox.http3 import server as http3
+from tools.paths import ROOT
 
 ADDRESS, PORT = "10.8.0.1", 7
+BACKEND: Final = "192.0.2.1", 4000
+PROXY, NGINX = "proxy.py, uvloop", "socket, nginx stream"
+CLAIMING: Final = "bursts(), with claims"
 BATCHING: Final = "socket, recvmmsg"
 LOOPS: Final[Mapping[str, Callable[[Any], None]]] = {"asyncio": asyncio.run, "uvloop": uvloop.run}
 
@@ -120,10 +129,51 @@ def batching(ready: Path) -> None:
         vectors[:] = empty_vectors
 
 
+def claiming(node: xg.Node, interface: str, ready: Path) -> None:
+    """Echoes bursts, and claims the session of each datagram. The sessions are made once."""
+    session_of = cache(partial(xg.Session.udp, service=(ADDRESS, PORT)))
+    with xg.UdpSocket.open(interface, PORT) as server:
+        ready.touch()
+        for burst in server.bursts():
+            for datagram in burst:
+                node.claim(session_of(datagram.sender))
+            server.reply(burst, [datagram.payload for datagram in burst])
+
+
+def nginx(ready: Path) -> None:
+    """Relays with one process of nginx, whose pid file is `ready`."""
+    ready.with_suffix(".conf").write_text(
+        "load_module /usr/lib/nginx/modules/ngx_stream_module.so;"
+        f"daemon off; master_process off; pid {ready}; error_log stderr;"
+        "events { worker_connections 2048; multi_accept on; }"
+        f"stream {{ server {{ listen {ADDRESS}:{PORT} udp rcvbuf=1m;"
+        f"proxy_pass {BACKEND[0]}:{BACKEND[1]}; }} }}"
+    )
+    subprocess.run(["nginx", "-e", "stderr", "-c", ready.with_suffix(".conf")], check=True)
+
+
 def main(application: str, name: str, interface: str, ready: str) -> None:
     """Serves until the process is killed."""
+    config = Path(ready).with_suffix(".toml")
+    if name == PROXY:
+        sys.argv[1:] = str(config), f"{ADDRESS}:{PORT}", f"{BACKEND[0]}:{BACKEND[1]}"
+        on_ready = {"print": lambda *_, **__: Path(ready).touch()}
+        runpy.run_path(str(ROOT / "examples/proxy.py"), on_ready, "__main__")
+        return
+    with xg.Node(config) if config.exists() else nullcontext() as node:
+        if node:
+            node.wait_synced()
+        if node and name == CLAIMING:
+            claiming(node, interface, Path(ready))
+        else:
+            _serve(application, name, interface, ready)
+
+
+def _serve(application: str, name: str, interface: str, ready: str) -> None:
     api, loop = name.split(", ")
-    if name == BATCHING:
+    if name == NGINX:
+        nginx(Path(ready))
+    elif name == BATCHING:
         batching(Path(ready))
     elif serve := {"bursts()": bursts, "datagrams()": datagrams}.get(api):
         LOOPS[loop](serve(interface, Path(ready)))

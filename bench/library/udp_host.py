@@ -22,13 +22,16 @@ from typing import Final
 
 from bench.harness import programs
 from bench.harness.world import World, inside
+from bench.library.udp_echo_server import ADDRESS, PORT
 from bench.veth.link import HOST, HOST_ADDRESS, HOST_MAC, PEER_ADDRESS, SENDER, SENDER_MAC
 from pyxdp_gossip import XskSocket, XskSockets
+from pyxdp_gossip.popbox.agents import Agent, init_settings, write_key_file
 from pyxdp_gossip.popbox.processes import Process, python_command
 
 CLIENT_PORT: Final = 4000
 CLIENT_IFINDEX: Final = 100  # This must match bpf/wire.bpf.c.
 WIRE_IN, WIRE_OUT = "wire0", "wire1"
+UNDERLAY: Final = "10.8.1.11"
 PRIORITY: Final = os.sched_param(1)
 
 
@@ -40,17 +43,17 @@ class Host:
         sockets: receive the replies. A frame that one of them sends arrives on its queue, in an
             skb that the host must copy for XDP.
         wire: sends frames that arrive as from a NIC, but all on one queue.
-        napi_threads: the ids of the threads that receive for the host.
+        others: the ids of the host's NAPI threads, and of the server's child processes.
     """
 
     server: Process
     sockets: XskSockets
     wire: XskSocket
-    napi_threads: Sequence[int]
+    others: Sequence[int]
 
     def cpu_ns(self) -> int:
         """Returns the CPU time that the host has used."""
-        threads = [*self.napi_threads, *_threads_of(self.server)]
+        threads = [*self.others, *_threads_of(self.server)]
         return sum(int(Path(f"/proc/{one}/schedstat").read_text().split()[0]) for one in threads)
 
     def sent_by_stack(self) -> int:
@@ -61,7 +64,9 @@ class Host:
 
 
 @contextmanager
-def serving(world: World, number: int, application: str, name: str, queues: int) -> Iterator[Host]:
+def serving(
+    world: World, number: int, application: str, name: str, queues: int, *, has_node: bool
+) -> Iterator[Host]:
     """Starts a server of `udp_echo_server.py` in the twin `number` of a world."""
     world, cpu = world.twin(number), max(os.sched_getaffinity(0))
     # A NAPI thread is found by its device's name, which must therefore be unique on the machine.
@@ -69,18 +74,20 @@ def serving(world: World, number: int, application: str, name: str, queues: int)
     _connect(world, host_device, client_device, queues)
     ready = world.folder / f"ready{number}"
     argv = python_command("bench.library.udp_echo_server", application, name, host_device)
+    if has_node:
+        _configure(world, host_device, ready.with_suffix(".toml"))
     with ExitStack() as stack:
         with inside(world.namespace(SENDER)):
             stack.enter_context(_attached("wire", "bench_wire", WIRE_OUT))
             wire = stack.enter_context(XskSocket.open(WIRE_IN, receive=False))
             sockets = stack.enter_context(XskSockets.open(client_device, udp=CLIENT_PORT))
-        if name.startswith("socket"):  # A veth has NAPI only while it has an XDP program.
+        if name.startswith("socket") and not has_node:  # A veth needs XDP for NAPI.
             with inside(world.namespace(HOST)):
                 stack.enter_context(_attached("traffic", "bench_pass", host_device))
         server = world.start(HOST, f"server{number}", [*argv, str(ready)], cpu, world.cgroup)
         stack.callback(server.reap)
         server.wait_until(ready.exists, "its port")
-        own = _start_napi_threads(world.namespace(HOST), host_device)
+        own = _start_napi_threads(world.namespace(HOST), host_device) + _children_of(server)
         other = _start_napi_threads(world.namespace(SENDER), client_device)
         for thread in (*own, *other, server.pid):
             _take_turns(thread, cpu)
@@ -102,6 +109,18 @@ def taking_turns() -> Iterator[None]:
 def _take_turns(thread: int, cpu: int) -> None:
     os.sched_setaffinity(thread, {cpu})
     os.sched_setscheduler(thread, os.SCHED_FIFO, PRIORITY)
+
+
+def _configure(world: World, device: str, path: Path) -> None:
+    """Writes the file of `init`, with the server's port as the service."""
+    world.ip(HOST, f"addr add {UNDERLAY}/24 dev {device}")
+    folder = path.with_suffix(".d") / "host"
+    folder.mkdir(parents=True)
+    write_key_file(folder.parent / "gossip.key")
+    agent = Agent(1, folder, "", world.cgroup, world.pins)
+    service = {"vip": ADDRESS, "port": PORT, "protocol": "udp"}
+    agent.configure({**init_settings(), "service": [service]})
+    agent.config.rename(path)
 
 
 def _connect(world: World, host_device: str, client_device: str, queues: int) -> None:
@@ -138,6 +157,11 @@ def _start_napi_threads(namespace: str, device: str) -> list[int]:
     if not threads:
         raise RuntimeError(f"/proc has no NAPI thread of {device}: is this a PID namespace?")
     return threads
+
+
+def _children_of(process: Process) -> list[int]:
+    found = subprocess.run(["pgrep", "-P", str(process.pid)], capture_output=True, check=False)
+    return list(map(int, found.stdout.split()))
 
 
 def _threads_of(process: Process) -> list[int]:

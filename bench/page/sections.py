@@ -218,6 +218,8 @@ LOOKUPS: Final = Section(
 )
 BUSY, SPARSE = "UDP echo in bursts of 224", "UDP echo at 1,000 a second"
 ONE_TIME, LONG = "UDP echo, one-time clients", "UDP echo, one-time clients, 1,200 bytes"
+NODE: Final = "UDP echo with a node,"
+MANY, ONCE = f"{NODE} 20,000 clients", f"{NODE} one-time clients"
 PYTHON: Final = Section(
     "AF_XDP from Python",
     "python",
@@ -226,6 +228,15 @@ PYTHON: Final = Section(
         "send in bursts": _case("send", "bursts"),
         "drain a backlog in bursts": _case("take", "bursts"),
         "drain a backlog packet by packet": _case("take", "packets"),
+        "with a node: 1,000 clients, `bursts()`": _udp(f"{NODE} 1,000 clients", "bursts(), uvloop"),
+        "with a node: 20,000 clients, `bursts()`": _udp(MANY, "bursts(), uvloop"),
+        "with a node: 20,000 clients, `DatagramProtocol`": _udp(MANY, "transport, uvloop"),
+        "with a node: 20,000 clients, `bursts()` and `claim()`": _udp(
+            MANY, "bursts(), with claims"
+        ),
+        "with a node: one-time clients, `bursts()`": _udp(ONCE, "bursts(), uvloop"),
+        "with a node: one-time clients, `DatagramProtocol`": _udp(ONCE, "transport, uvloop"),
+        "with a node: 500 clients, `proxy.py`": _case("UDP proxy, 500 clients", "proxy.py, uvloop"),
         "busy UDP echo server, `bursts()`, asyncio": _udp(BUSY, "bursts(), asyncio"),
         "busy UDP echo server, `bursts()`, uvloop": _udp(BUSY, "bursts(), uvloop"),
         "the same, compared with `recvmmsg`": _udp(BUSY, "bursts(), uvloop", "socket, recvmmsg"),
@@ -252,11 +263,14 @@ PYTHON: Final = Section(
     "threads. The client's receive path is excluded, although it frees the sent packets. Client "
     "and server take turns on one core, so a server gets each burst whole. An ordinary socket runs "
     "behind an empty XDP program. `DatagramProtocol`, dnslib and aioquic run unmodified on "
-    "`xg.create_datagram_endpoint`. No agent runs.\n\n"
+    "`xg.create_datagram_endpoint`.\n\n"
+    "In the rows with a node, both sides run one with the file that `init` writes, and its time is "
+    "included. Their 1,000 or 20,000 clients take turns, at up to 100,000 datagrams a second in "
+    "all. A client that sends less often gains less, down to the rows of one-time clients.\n\n"
     "A busy server gets bursts of 224 datagrams of 64 bytes from one client. One-time clients are "
-    "behind a gateway, and send one datagram each, in bursts of 64. Their short replies go through "
-    "AF_XDP, but those of 1,200 bytes "
-    "[take the stack](../python.md#differences-from-an-ordinary-socket). At 1,000 a second, "
+    "behind a gateway, and send one datagram each, in bursts of 64. Their replies "
+    "[take the stack](../python.md#differences-from-an-ordinary-socket), except for the short ones "
+    "of a `UdpSocket` without an agent. At 1,000 a second, "
     "both sides also pay for the veth's copy of each request, and for waking the NAPI thread.",
 )
 SECTIONS: Final = (

@@ -187,9 +187,10 @@ def test_each_published_udp_server_is_measured_on_its_stated_path(name):
     assert list(dict(PYTHON.named(rows))) == published != []
     for row in rows:
         assert row["value"] > 0 < row["theirs"]
-        if row["case"].startswith("socket") or load is udp_echo.ONE_TIME_LONG:
+        is_new = load in (udp_echo.ONE_TIME, udp_echo.DNS) and row["case"].startswith("transport")
+        if row["case"].startswith("socket") or load is udp_echo.ONE_TIME_LONG or is_new:
             assert row["sent_by_stack"] == 1
-        elif load in (udp_echo.BUSY, udp_echo.ONE_TIME, udp_echo.DNS):
+        elif load in (udp_echo.BUSY, udp_echo.ONE_TIME, udp_echo.THOUSAND):
             assert row["sent_by_stack"] < 0.5
 
 
