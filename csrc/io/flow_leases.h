@@ -160,6 +160,16 @@ static inline __u32 xg_keep_return_header(struct xg_flows *table, struct xg_flow
 	return (ends->address_len == 4 ? XG_PATH_MTU_MIN4 : XG_PATH_MTU_MIN6) - xg_ip_udp_len(ends);
 }
 
+/* Returns a flow to the stack, which has refused a reply. A stateful firewall that has lost the
+ * flow's entry accepts replies again once it has seen a request. */
+static inline void xg_end_flow(struct xg_flows *table, const struct xg_udp_ends *ends, __u64 now)
+{
+	struct xg_flow *flow = table ? xg_flow_of(table, ends, 0, now) : NULL;
+
+	if (flow)
+		flow->receive.until_ns = flow->send.until_ns = 0;
+}
+
 /* Ends a port's leases, so that the next socket on that port inherits none. */
 static inline void xg_end_leases(struct xg_flows *table, __u16 port)
 {

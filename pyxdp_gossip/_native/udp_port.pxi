@@ -329,7 +329,10 @@ cdef class UdpPort:
         queues._flush(not self._is_endpoint)  # The datagram must not overtake the earlier ones.
         if self._is_endpoint and queues._is_congested():
             return EAGAIN
-        return self._send_and_copy(ends, payload, may_return, now)
+        cdef int code = self._send_and_copy(ends, payload, may_return, now)
+        if code not in (0, EAGAIN):
+            xg_end_flow(queues._flows, ends, now)
+        return code
 
     cdef int _send_and_copy(self, const xg_udp_ends *ends, const Py_buffer *payload,
                             bint may_return, u64 now) except -1:

@@ -43,6 +43,7 @@ cdef extern from "io/flow_leases.h" nogil:
     void xg_request_header(xg_flows *table, const xg_udp_ends *ends, u32 length, u64 socket)
     void xg_keep_header(xg_flows *table, xg_flow *flow)
     u32 xg_keep_return_header(xg_flows *table, xg_flow *neighbour, const xg_udp_ends *ends)
+    void xg_end_flow(xg_flows *table, const xg_udp_ends *ends, u64 now)
     void xg_end_leases(xg_flows *table, unsigned short port)
 
 cdef enum:

@@ -184,8 +184,8 @@ class Guest:
     def _warn(self, reason: str) -> None:
         if not self._closed.is_set():
             text = (
-                f"the AF_XDP sockets on {self._interface} receive nothing until an agent shares "
-                f"the interface again: {reason}"
+                f"the stack gets all packets of {self._interface}, and AF_XDP none, until an agent "
+                f"shares the interface again: {reason}"
             )
             warnings.warn(text, RuntimeWarning, 1)
 

@@ -52,7 +52,7 @@ async def create_datagram_endpoint(
     loopback address is the loop's own.
 
     Each flow begins on the ordinary socket, and returns there for one datagram every 1.25 s. So the
-    host's firewall, NAT, routes and the socket's options apply, and a change within that time.
+    host's firewall, NAT, routes and the socket's options apply. A change takes up to that long.
     Rules for single datagrams, such as a rate limit or a qdisc, see only those samples.
 
     Args:

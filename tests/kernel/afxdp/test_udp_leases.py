@@ -146,6 +146,14 @@ def test_server_that_keeps_sending_does_not_hold_the_firewall_open():
         assert b"late" not in dict(tested.turn())
 
 
+def test_new_stateful_firewall_costs_a_leased_flow_at_most_one_reply():
+    with served() as (link, tested, _):
+        echo(link, tested)
+        apply(link, "stateful output", ())
+        echo(link, tested, 10, size=100)
+        assert len(tested.errors) <= 1
+
+
 def test_local_client_opens_no_flow_for_frames_with_its_address():
     with served() as (link, tested, _), link.server.run(socket.socket, 2, 2) as local:
         local.bind((net.SERVER[4], net.CLIENT_PORT))
