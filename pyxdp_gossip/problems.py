@@ -88,9 +88,9 @@ NO_SERVICES: Final = _declare(
 )
 UNOWNED_STRAYS: Final = _declare(
     "unowned_strays",
-    ERROR,
-    "{count} active connections were reset because no known host owns them; hosts missing from "
-    "this POP probably serve the same VIP",
+    WARNING,
+    "{count} active connections were reset because no known host owns them: either hosts missing "
+    "from this POP serve the same VIP, or clients use connections that the proxy closed long ago",
     "check that `pyxdp-gossip members` lists all other hosts; if multicast does not reach them, "
     "replace [gossip] group with [gossip] members",
     "Stays listed for a minute.",
@@ -353,7 +353,8 @@ TAKER_FAILING: Final = _declare(
     "taker_failing",
     WARNING,
     "connections to {services} failed after they were handed off to {hosts}",
-    "check that host's firewall, and its route to the clients",
+    "check that host's firewall, and its route to the clients; banned or forged clients also cause "
+    "this, if no others arrive",
     "[Hand-offs](hand-off.md) to that host are paused.",
 )
 HAND_OFF_MTU: Final = _declare(
@@ -400,8 +401,8 @@ ANSWERS_LOST: Final = _declare(
 ANSWERS_UNSEEN: Final = _declare(
     "answers_unseen",
     WARNING,
-    "UDP sessions of {services} are not protected, because their replies leave through no "
-    "configured interface",
+    "UDP sessions of {services} are not protected: their server does not reply, or its replies "
+    "leave through no configured interface",
     "route the replies through a configured interface, or add theirs to [host] interfaces; if the "
     'service never replies, set `sessions = "none"`',
     "Another [tc filter](quic.md#the-egress-program) can also cause this.",
@@ -421,7 +422,7 @@ OVER_BUDGET: Final = _declare(
     WARNING,
     "{count} packets of unknown sessions were dropped in 5 s, because searches for owners are "
     "rate-limited",
-    "unless this is an attack, raise [dataplane] flood_rate_pps",
+    "unless this is an attack, raise [dataplane] flood_rate_pps and flood_new_rate_pps",
 )
 NO_HEADROOM: Final = _declare(
     "no_headroom",
@@ -432,13 +433,13 @@ NO_HEADROOM: Final = _declare(
 NO_AF_XDP: Final = _declare(
     "no_af_xdp",
     WARNING,
-    "AF_XDP is not in use, so this host cannot fragment strays: {reason}",
+    "AF_XDP is not in use, so this host fragments only UDP strays: {reason}",
     "{remedy}",
     "The XDP program still forwards. With a bond or accelerated `hv_netvsc`, reported only if "
     "multicast is unavailable. See [zero-copy mode](network.md#zero-copy-mode).",
 )
 NO_AF_XDP_WITHOUT_MULTICAST: Final = NO_AF_XDP.variant(
-    "this host cannot fragment strays, and needs another host's help to send a packet to all "
+    "this host fragments only UDP, and needs another host's help to send a packet to all "
     "hosts, because AF_XDP is not in use: {reason}"
 )
 CONNTRACK_UNAVAILABLE: Final = _declare(

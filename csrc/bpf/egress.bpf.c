@@ -181,7 +181,7 @@ static __always_inline void record_datagram(struct __sk_buff *skb, struct xg_pac
 	now = bpf_ktime_get_coarse_ns();
 	if (state->answered_s != coarse_seconds(now)) {
 		state->answered_s = coarse_seconds(now);
-		state->unanswered = 0;
+		state->unanswered = state->initials = 0;
 	}
 	at = bpf_map_lookup_elem(&answered_clients, &key);
 	if (at && now - *at >= RECORD_INTERVAL_NS)

@@ -120,11 +120,11 @@ static __always_inline void claim_if_needed(const struct xg_packet *packet, __u1
 }
 
 /* Passes a datagram that may open a session here. */
-static __always_inline int open_datagram_session(const struct xg_packet *packet,
+static __always_inline int open_datagram_session(struct xdp_md *ctx, const struct xg_packet *packet,
 						 const struct xg_service *service, __u64 hash)
 {
 	mark_maybe_local(packet, hash);
-	count_unanswered(service->slot);
+	count_unanswered(ctx, packet, service->slot);
 	return XG_COUNT_passed_udp_new;
 }
 
@@ -190,9 +190,6 @@ static __always_inline int classify_by_server(struct xdp_md *ctx, const struct x
 	const int is_owned = decision == XG_DECIDE_STRAY;
 	int sock_state;
 
-	if (is_owned && (service->flags & XG_SERVICE_MAY_BE_QUIC) &&
-	    opens_at_draining_host(ctx, packet, xg_meta_owner(found->meta)))
-		return open_datagram_session(packet, service, found->hash);
 	/* Forward without the other local lookups, unless the session is marked as possibly local.
 	 * This shortcut applies only to a service that tracks UDP sessions. Other services never
 	 * set the mark, so its absence would prove nothing. */
@@ -203,7 +200,7 @@ static __always_inline int classify_by_server(struct xdp_md *ctx, const struct x
 		find_udp_session(ctx, packet, service->slot, is_owned ? UDP_OWNED : UDP_UNOWNED);
 	if (!is_owned && sock_state < XG_SOCK_TRANSIENT &&
 	    !may_continue_elsewhere(ctx, packet, service->slot))
-		return open_datagram_session(packet, service, found->hash);
+		return open_datagram_session(ctx, packet, service, found->hash);
 	if (sock_state == XG_SOCK_ESTABLISHED && is_owned) {
 		record_previous_owner(found->hash, xg_meta_owner(found->meta));
 	} else if (sock_state == XG_SOCK_ESTABLISHED) {
@@ -243,11 +240,15 @@ static __always_inline int classify_datagram(struct xdp_md *ctx, const struct xg
 	}
 	if (decision < XG_COUNTERS)
 		return decision;
+	if (decision == XG_DECIDE_STRAY && (service->flags & XG_SERVICE_MAY_BE_QUIC) &&
+	    by_id == ID_NO_OWNER && opens_quic(ctx, packet) && can_share_clients() &&
+	    !has_local_id(ctx, packet, service->slot))
+		return open_datagram_session(ctx, packet, service, found->hash);
 	return classify_by_server(ctx, packet, service, found, decision);
 }
 
-/* Applies the hand-off to a packet that may open a connection, as place_connection() does. For QUIC
- * that is every datagram that neither the table nor its connection id assigns to a host. */
+/* Applies the hand-off to a packet that may open a connection, as place_connection() does. The rest
+ * of a QUIC handshake follows it, even if the table has the port's earlier session. */
 static __always_inline int hand_off_if_new(struct xdp_md *ctx, const struct xg_packet *packet,
 					   const struct xg_service *service, struct found *found,
 					   int decision, int by_id)
@@ -255,7 +256,7 @@ static __always_inline int hand_off_if_new(struct xdp_md *ctx, const struct xg_p
 	if (!xg_may_hand_off(packet, service, decision) || by_id != ID_NO_OWNER || !hands_off())
 		return NOT_HANDED_OFF;
 	if (packet->protocol == XG_PROTO_UDP) {
-		if (follows_hand_off(ctx, packet, found))
+		if (has_recent_hand_offs() && follows_hand_off(ctx, packet, found))
 			return XG_COUNT_handed_off;
 		if (!opens_quic(ctx, packet))
 			return NOT_HANDED_OFF;

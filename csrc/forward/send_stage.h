@@ -311,6 +311,18 @@ static uint32_t hand_off(const struct xg_forwarder *forwarder, struct xg_frame *
 			   XG_COUNT_handed_off);
 }
 
+/* Returns whether a QUIC Initial opens a new connection from the port of another host's session. */
+static bool reopens_port(const struct xg_forwarder *forwarder, const struct xg_frame *frame,
+			 const struct xg_packet *packet, const struct xg_service *service)
+{
+	return !forwarder->cannot_pass && (service->flags & XG_SERVICE_MAY_BE_QUIC) &&
+	       (forwarder->encapsulation == XG_GUE || forwarder->encapsulation == XG_GENEVE) &&
+	       xg_frame_opens(frame, packet) &&
+	       (!(service->flags & XG_SERVICE_QUIC) ||
+		template_of_host(forwarder, quic_owner(forwarder, frame, packet, 0)) ==
+			XG_NO_TEMPLATE);
+}
+
 static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 				      const struct xg_packet *packet,
 				      const struct xg_service *service, __u64 meta)
@@ -335,6 +347,8 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 		if (placed != XG_COUNTERS)
 			return placed;
 	}
+	if (decision == XG_DECIDE_STRAY && reopens_port(forwarder, frame, packet, service))
+		return (uint32_t)xg_traced(forwarder, XG_STEP_new_quic, XG_COUNT_passed_udp_new);
 	if (is_miss)
 		decision = XG_DECIDE_MISS;
 	if (decision == XG_COUNT_dropped_no_flags && xg_forward_observes(forwarder, service))

@@ -89,9 +89,10 @@
 	X(refused_check)	/* The service's health check fails. */ \
 	X(refused_no_vip)	/* The VIP is no longer local. */ \
 	X(refused_no_listener)	/* The listener is gone. */ \
-	X(refused_busy)		/* The listener's accept queue is long. */ \
+	X(refused_busy)		/* Only version 0.2.0 has this refusal. */ \
 	X(exempt)		/* The client is never handed off; final step */ \
 	X(no_taker)		/* No other host takes the connection; final step */ \
+	X(new_quic)		/* A new QUIC connection reuses a port; final step */ \
 	X(taker)		/* Another host gets the connection; value: that host */ \
 	/* Loop prevention for a misdirected tunnel packet. */ \
 	X(hop_before)		/* The packet was already misdirected once; final step */ \

@@ -24,7 +24,7 @@ enum xg_refusal {
 	XG_REFUSAL_CHECK_FAILED,
 	XG_REFUSAL_NO_VIP,
 	XG_REFUSAL_NO_LISTENER,
-	XG_REFUSAL_BUSY,	/* The proxy is stuck: connections wait, and it accepts none. */
+	XG_REFUSAL_BUSY,	/* Only the state files of version 0.2.0 have this. */
 };
 
 /* What the XDP program's lookup of a service's listener means. */
@@ -70,10 +70,9 @@ XG_INLINE int xg_may_hand_off(const struct xg_packet *packet, const struct xg_se
 {
 	if (service->flags & XG_SERVICE_OBSERVE)
 		return 0;
-	if (decision == XG_COUNT_passed_udp_new)
+	if (packet->protocol == XG_PROTO_UDP)
 		return service->flags & XG_SERVICE_CONNECTIONS;
-	return decision == XG_COUNT_passed_syn ||
-	       (decision == XG_COUNT_passed_own && packet->protocol == XG_PROTO_TCP);
+	return decision == XG_COUNT_passed_syn || decision == XG_COUNT_passed_own;
 }
 
 XG_INLINE int xg_refusal_of(const struct xg_hand_off_rule *rule)

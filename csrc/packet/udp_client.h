@@ -49,7 +49,7 @@ struct xg_udp_service {
 	__u8 id_len;	/* The length of the server's QUIC ids, or 0 before its first handshake. */
 	__u8 is_greased;	/* A client has cleared the fixed bit (RFC 9287). */
 	__u8 server;		/* The enum xg_udp_server from the latest lookup. */
-	__u8 reserved;
+	__u8 initials;		/* The QUIC Initials among `unanswered` that have found a server. */
 	__u32 answered_s;	/* The time of the last reply. */
 	__u32 unanswered;	/* The number of datagrams from new clients since that reply. */
 };

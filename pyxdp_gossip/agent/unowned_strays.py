@@ -14,8 +14,8 @@ owns them. The check counts these resets in a short window, and rules out their 
   translates without conntrack. So the count never exceeds the resets that the kernel really sent.
 * The clients of a failed host have no owner either, so nothing counts for a while after a failure.
 
-A slow stream of forged data can still look like real clients. The agent therefore only reports the
-problem, and takes no action.
+A pool of connections that the proxy has closed long ago sends the same packets, because no host
+remembers them. The problem is therefore a warning that names both causes, and causes no action.
 """
 
 from __future__ import annotations

@@ -138,6 +138,11 @@ def accepting_hosts(status: dict[str, Any]) -> list[dict[str, Any]]:
     ]
 
 
+def served_only_here(status: dict[str, Any]) -> list[str]:
+    """Returns the services that this host may serve, while all ready hosts are known not to."""
+    return [one["service"] for one in status["services"] if one.get("only_here")]
+
+
 def _simple_request(name: str, done: str) -> click.Command:
     @click.command(name)
     @agent_options

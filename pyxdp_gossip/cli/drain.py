@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from pyxdp_gossip.cli.control import accepting_hosts, agent_options, as_json, show
+from pyxdp_gossip.cli.control import accepting_hosts, agent_options, as_json, served_only_here, show
 from pyxdp_gossip.control.client import find_socket, send_request
 from pyxdp_gossip.errors import abbreviate_list, format_count
 
@@ -27,7 +27,7 @@ Status = Mapping[str, Any]
 @click.command()
 @agent_options
 @as_json
-@click.option("--check", is_flag=True, help="Only check that other hosts accept new sessions.")
+@click.option("--check", is_flag=True, help="Only check that other hosts serve the services.")
 @click.option("--wait", is_flag=True, help="Wait until this host has no session left.")
 @click.option(
     "--wait-router", is_flag=True, help="Also wait until the router sends no more packets here."
@@ -37,7 +37,7 @@ Status = Mapping[str, Any]
     type=click.FloatRange(0),
     help="Stop waiting after this many seconds, and exit with status 1.",
 )
-@click.option("--force", is_flag=True, help="Drain even if no other host accepts new sessions.")
+@click.option("--force", is_flag=True, help="Drain even if only this host serves a service.")
 def drain_command(
     config: Path | None,
     socket: Path | None,
@@ -53,18 +53,22 @@ def drain_command(
     connections that still arrive go to other hosts. Open sessions continue until they end.
     `undrain` reverses this.
 
-    Use --wait before you stop the proxy, and --wait-router before you stop the machine.
+    Use --wait before you stop the proxy, and --wait-router after you withdraw the route and before
+    you stop the machine. It ignores `hand_off_exempt`, and up to four steady health checkers.
 
-    Exit status 1: no other host accepts new sessions, so nothing was changed; or the --deadline has
+    Exit status 1: only this host serves some service, so nothing was changed; or the --deadline has
     passed.
     """
     path = find_socket(socket, config)
     status = send_request(path, "status")
-    others = accepting_hosts(status)
+    others, unique = accepting_hosts(status), served_only_here(status)
     message = (
         f"this host has {format_count(status['sessions'], 'session')}; new sessions are accepted "
         f"by {format_count(len(others), 'other host')}"
     )
+    if others and unique:
+        message += f", but only this host serves {abbreviate_list(unique)}"
+        others = []
     found = {"sessions": status["sessions"], "takers": [one["host"] for one in others]}
     if check:
         show(found, message, as_json)
@@ -82,7 +86,7 @@ def drain_command(
         click.echo(f"draining: {message}\n{fate}")
     if wait or wait_router:
         ends_at = None if deadline is None else time.monotonic() + deadline
-        _wait(path, ends_at, as_json, for_router=wait_router)
+        _wait(path, ends_at, as_json, for_router=wait_router, is_forced=force or not others)
     elif as_json:
         show(found, "", as_json)
 
@@ -154,31 +158,48 @@ VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
 }
 
 
-def _wait(path: Path, ends_at: float | None, is_json: bool, *, for_router: bool) -> None:
+def _advice(clients: list[str], ignored: list[str]) -> str:
+    """Names the addresses that count as clients or as health checkers only by their traffic."""
+    text = f"; packets still come from {abbreviate_list(clients)}" * bool(clients)
+    text += f"; ignored as health checkers: {', '.join(ignored)}" * bool(ignored)
+    return text and f"{text}; list health checkers in [dataplane] hand_off_exempt"
+
+
+def _wait(
+    path: Path, ends_at: float | None, is_json: bool, *, for_router: bool, is_forced: bool
+) -> None:
     """Polls until this host has no session left, or exits with status 1 at the deadline."""
     printed_at, status = 0.0, send_request(path, "status")
     arrivals = Arrivals(status.get("arrivals"), time.monotonic())
     if for_router and arrivals.counts is None:
         raise click.UsageError("the running agent is too old for --wait-router: upgrade it first")
+    clients: dict[str, float] = {}
     while True:
         # A QUIC client that also has a connection on another host counts as that host's session.
         now, sessions = time.monotonic(), max(status["sessions"], status.get("clients_udp", 0))
         arrivals.update(status.get("arrivals"), now)
-        verdict = arrivals.verdict(now)
+        verdict, sources = arrivals.verdict(now), status.get("sources", {})
+        clients |= dict.fromkeys(sources.get("clients", ()), now)
+        clients = {one: at for one, at in clients.items() if now - at < PROGRESS_INTERVAL_S}
+        advice = _advice([] if verdict == (True, True) else [*clients], sources.get("ignored", []))
         is_done = not sessions and (verdict == (True, True) or not for_router)
         is_late = ends_at is not None and now >= ends_at
         if is_late or (is_done and (verdict is not None or arrivals.counts is None)):
             break
         if not is_json and not is_done and now - printed_at >= PROGRESS_INTERVAL_S:
             printed_at = now
-            click.echo(f"{sessions} sessions" if sessions else "waiting for the router")
+            click.echo(f"{sessions} sessions" if sessions else f"waiting for the router{advice}")
         time.sleep(POLL_S)
         status = send_request(path, "status")
     proxy, machine = (verdict or (None, None)) if not sessions else (False, False)
+    text = f"no session is left; {VERDICTS[verdict]}{advice}"
+    if sessions:
+        text = f"{sessions} sessions are left"
+    elif unique := served_only_here(status):
+        proxy = machine = False
+        text = f"no session is left, but only this host serves {abbreviate_list(unique)}"
+        is_done &= is_forced
     found = {"sessions": sessions, "proxy_may_stop": proxy, "machine_may_stop": machine}
-    text = (
-        f"{sessions} sessions are left" if sessions else f"no session is left; {VERDICTS[verdict]}"
-    )
     if is_done or is_json:
         show(found, text, is_json)
     if not is_done:

@@ -231,7 +231,7 @@ def _served(
     for protocol, address, port in listeners:
         if port in HOST_PORTS or (protocol == "udp" and port in EPHEMERAL_PORTS):
             continue
-        if address.is_unspecified and address.version >= prefix.version:  # `::` accepts IPv4 too.
+        if address.is_unspecified and address.version >= prefix.version:  # `::` may accept IPv4.
             found[protocol, port].add(prefix)
         elif address in prefix:
             found[protocol, port].add(ip_network(address))

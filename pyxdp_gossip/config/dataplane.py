@@ -195,8 +195,8 @@ class DataplaneConfig:
     )
     hand_off: bool = key(
         FLAG,
-        "Hands new connections to another host while the local proxy is stopped, unhealthy, "
-        "stuck or draining: [hand-off.md](hand-off.md). Set it on all hosts.",
+        "Hands new connections to another host while the local proxy is stopped, unhealthy "
+        "or draining: [hand-off.md](hand-off.md). Set it on all hosts.",
         "External health checks of the VIP no longer detect a dead proxy, unless their source is "
         "in `hand_off_exempt`.",
         example="true",

@@ -262,6 +262,11 @@ WORDINGS: Final[Mapping[str, Wording]] = {
         "No other host gets it, because the client is listed in `hand_off_exempt`.",
         "Health checks must test this host, so they are never handed off.",
     ),
+    "new_quic": Wording(
+        "Does the packet open a QUIC connection?",
+        "Yes, it is an Initial.",
+        "The connection is new, whoever had its address and port before.",
+    ),
     "no_taker": Wording(
         TAKER,
         "No other host is available for this service.",

@@ -145,12 +145,6 @@ class HandOffRules:
         rule[_LISTENER] = lookup
         rule[_LISTENER_REFUSAL] = Refusal.NO_LISTENER if is_gone else Refusal.NONE
 
-    def clear_busy(self, slot: int) -> None:
-        """Forgets that the listener was stuck. Its next connection shows whether it still is."""
-        rule = self._rule(slot)
-        if rule[_LISTENER_REFUSAL] == Refusal.BUSY:
-            rule[_LISTENER_REFUSAL] = Refusal.NONE
-
     def clear(self) -> None:
         """Switches the hand-off off, and removes all rules."""
         self.switch(False)

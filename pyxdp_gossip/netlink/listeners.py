@@ -12,8 +12,9 @@ from ipaddress import ip_address
 from typing import Final
 
 from pyxdp_gossip.netlink.interfaces import Link
+from pyxdp_gossip.netlink.messages import values_of
 from pyxdp_gossip.netlink.nat_rules import has_dnat_rules
-from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, dump_request, slots_of
+from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, V4_MAPPED, dump_request, slots_of
 from pyxdp_gossip.netlink.socket import (
     NETLINK_SOCK_DIAG,
     NetlinkError,
@@ -24,7 +25,9 @@ from pyxdp_gossip.netlink.socket import (
 from pyxdp_gossip.session import Address, Service, unpacked16
 
 TCP_CLOSE, TCP_LISTEN = 7, 10  # An unconnected UDP socket is in the state TCP_CLOSE.
+DIAG_LEN, SKV6ONLY = 88, 11  # The size of the headers, and INET_DIAG_SKV6ONLY.
 BOUND_TO: Final = struct.Struct("=I")  # The field idiag_if, which follows the fields of RECORD.
+WILDCARDS: Final = {4: V4_MAPPED + bytes(4), 6: NO_ADDRESS}
 
 Endpoint = tuple[bytes, bytes]
 """A port and an address in network order. The address is padded to 16 bytes."""
@@ -46,7 +49,7 @@ class Listeners:
         Raises:
             HostError: The kernel has no inet_diag for the protocol, or rejected the request.
         """
-        return bool(self._devices(service, NO_ADDRESS))
+        return bool(self._devices(service, WILDCARDS[service.vip.version]))
 
     def are_bound_to_vip(self, service: Service) -> bool:
         """Like `serve`, but a socket on the wildcard address does not count."""
@@ -59,7 +62,7 @@ class Listeners:
         does not help. On a host with NAT rules, a listener on the wildcard address may be another
         program's, and so proves nothing.
         """
-        devices = self._devices(service, NO_ADDRESS)
+        devices = self._devices(service, WILDCARDS[service.vip.version])
         if not devices.isdisjoint((0, link.vrf)):
             return 0
         if link.index in devices:
@@ -80,8 +83,9 @@ class Listeners:
 def listening_sockets(protocol: str) -> dict[Endpoint, set[int]]:
     """Maps each endpoint on which sockets listen to the indexes of their devices."""
     found: dict[Endpoint, set[int]] = {}
-    for _, device, port, address in _dump(protocol):
-        found.setdefault((port, address), set()).add(device)
+    for family, device, port, address in _dump(protocol):
+        is_any4 = family == socket.AF_INET and address == NO_ADDRESS
+        found.setdefault((port, WILDCARDS[4] if is_any4 else address), set()).add(device)
     return found
 
 
@@ -95,7 +99,7 @@ def listener_devices(protocol: str) -> dict[tuple[Address, int], int]:
 
 
 def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes]]:
-    """Yields the family, device, port and address of each listening socket."""
+    """Yields the family, device, port and address of each listener, twice for a dual-stack one."""
     number = socket.IPPROTO_TCP if protocol == "tcp" else socket.IPPROTO_UDP
     states = 1 << (TCP_LISTEN if protocol == "tcp" else TCP_CLOSE)
     for family in (socket.AF_INET, socket.AF_INET6):
@@ -111,3 +115,5 @@ def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes]]:
             port, address = RECORD.unpack_from(message)
             (bound_to,) = BOUND_TO.unpack_from(message, RECORD.size)
             yield family, bound_to, port, address
+            if address == NO_ADDRESS and values_of(message, DIAG_LEN).get(SKV6ONLY) == b"\0":
+                yield socket.AF_INET, bound_to, port, address

@@ -32,10 +32,24 @@ def has_dnat_rules() -> bool:
     The affected services are not identified, because iptables and nftables rules have too many
     forms. Returns False if this process may not read the rules.
     """
+    return bool(dnat_rules())
+
+
+def dnat_rules() -> frozenset[object]:
+    """Returns a summary of such rules, which a set's element or a filter's rule does not change.
+
+    It has the number of rules in each chain that a NAT chain for incoming packets may reach.
+    """
     # NAT needs conntrack. Without this test, the query would make the kernel load nf_tables.
     if not Path(COUNT_PATH).exists():
-        return False
-    return _has_legacy_table() or any(_is_dnat_chain(one) for one in _chains())
+        return frozenset()
+    chains = [values_of(one, HEADERS) for one in _chains()]
+    tables = {one[CHAIN_TABLE] for one in chains if _is_dnat_chain(one)}
+    return frozenset(
+        (one[CHAIN_TABLE], one[CHAIN_NAME], one[CHAIN_USE])
+        for one in chains
+        if one[CHAIN_TABLE] in tables and (CHAIN_HOOK not in one or _is_dnat_chain(one))
+    ).union(LEGACY_TABLES if _has_legacy_table() else ())
 
 
 def bridges_translate() -> bool:
@@ -98,8 +112,7 @@ def _chains() -> list[memoryview]:
         return []
 
 
-def _is_dnat_chain(chain: memoryview) -> bool:
-    values = values_of(chain, HEADERS)
+def _is_dnat_chain(values: dict[int, bytes]) -> bool:
     hook = nested(values.get(CHAIN_HOOK)).get(HOOK_NUMBER)
     has_rules = any(values.get(CHAIN_USE, b""))
     return string(values.get(CHAIN_TYPE)) == "nat" and hook == PREROUTING and has_rules

@@ -66,7 +66,7 @@ class Answering(HostUnderTest):
 
     def reset(self, id_len: int = len(SERVER_ID)) -> None:
         """Clears all clients, and sets the server's connection id length (0 if not learned)."""
-        for name in (*udp_maps.NAMES, "lost_clients", "draining_hosts", "previous_owners"):
+        for name in (*udp_maps.NAMES, "lost_clients", "previous_owners"):
             self._empty(name)
         services = self.plane.maps.by_name["udp_services"]
         for slot in self.plane.settings.by_slot:

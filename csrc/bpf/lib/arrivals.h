@@ -2,35 +2,59 @@
 /*
  * Notes whether the router sends clients to this host, as opposed to health checks.
  *
- * A balancer keeps checking a host that it has taken out. Its checks are recognised by their
- * addresses in `hand_off_exempt`, or else by their pattern: one address opens one connection to a
- * service at a time, again and again. The result never decides what happens to the packet.
+ * A balancer keeps checking a host that it has taken out, and only `hand_off_exempt` identifies it
+ * for certain. Two decisions need an estimate for the other addresses, and their safe sides differ:
  *
- * The program sets flags, which the agent reads and clears (dataplane/runtime/reports.py). While
- * a flag is set, its packets need no further work, so a busy host examines only a few each second.
+ *   - `drain --wait-router` counts every address as a client, except a few with a steady rhythm.
+ *   - The choice of takers counts only new addresses, and those that are too fast for a checker.
+ *
+ * The agent reads and clears the results (dataplane/maps/arrivals.py). They never decide what
+ * happens to a packet. Once they are saturated, packets need no work, so a busy host examines few.
  */
 #ifndef XG_BPF_ARRIVALS_H
 #define XG_BPF_ARRIVALS_H
 
 #include "bpf/lib/hand_off.h"
 
-#define CHECK_INTERVAL_MIN_MS 500
-#define CHECK_INTERVAL_MAX_MS 60000
-#define CHECK_DURATION_MAX_MS 2000
-#define SOURCE_BITS 12	/* The table has room for the checkers of some hundred services. */
+#define CLIENTS_ENOUGH 16
+#define CHECKERS 4		/* This allows for two balancers with two addresses each. */
+#define SAME_OPENING_MS 250	/* The datagrams of one handshake count once. */
+#define CHECK_DURATION_MS 2000	/* No checker opens more than CHECKS_MAX connections in this time. */
+#define CHECKS_MAX 8
+#define TWO_GAPS_MIN_MS 900	/* A steady checker opens at most two connections a second. */
 
-/* The last connection that an address has opened to a service. */
+struct source_key {
+	__u32 address_be[4];
+	__u32 slot;
+};
+
+/* The last connections that an address has opened to a service. */
 struct source {
 	__u32 opened_at_ms;
-	__u16 tag;		/* Further bits of the hash of address and service. */
-	__u16 check_port_be;	/* The connection's source port if it is a check, or else 0. */
+	__u32 gaps_ms[2];	/* Two checks from one address repeat after two gaps. */
+	__u32 counted_since_ms;
+	__u16 ports_be[2];
+	__u16 count;
+	__u16 steady;		/* One bit for each gap that has repeated; the latest is lowest. */
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 16384);
+	__type(key, struct source_key);
+	__type(value, struct source);
+} sources SEC(".maps");
+
+struct named_source {
+	__u32 address_be[4];
+	__u64 until_ns;
 };
 
 struct arrivals {
-	__u8 has_opening[XG_SERVICES];	/* By slot: a client has tried to open a session. */
-	__u8 has_other;			/* A client has sent another packet. */
-	__u8 reserved[63];
-	struct source sources[1 << SOURCE_BITS];
+	__u8 clients[XG_SERVICES];	/* By slot: the openings that no checker would cause. */
+	__u32 has_opening;		/* An address that is not ignored has opened a session. */
+	__u32 has_other;		/* A packet has belonged to no recent opening. */
+	struct named_source last_client, ignored[CHECKERS];
 };
 
 struct {
@@ -48,31 +72,75 @@ static __always_inline struct arrivals *the_arrivals(void)
 	return bpf_map_lookup_elem(&arrivals, &zero);
 }
 
-/* Returns whether a packet fits the pattern of a health check. The function is global so that the
- * verifier checks it once. */
-__noinline int is_periodic_check(const struct xg_packet *packet, __u32 slot, int is_opening)
+static __always_inline void name_source(struct named_source *to, const struct xg_packet *packet,
+					__u64 for_ms)
+{
+	__builtin_memcpy(to->address_be, packet->source_be, 16);
+	to->until_ns = bpf_ktime_get_coarse_ns() + for_ms * 1000000;
+}
+
+/* Returns whether a steady source has one of the few places of ignored addresses. */
+static __always_inline int is_ignored(struct arrivals *all, const struct source *source,
+				      const struct xg_packet *packet)
+{
+	struct named_source *place = NULL;
+
+	for (int i = 0; i < CHECKERS; i++)
+		if (xg_same_address(all->ignored[i].address_be, packet->source_be) ||
+		    (!place && all->ignored[i].until_ns < bpf_ktime_get_coarse_ns()))
+			place = &all->ignored[i];
+	if (place)
+		name_source(place, packet, source->gaps_ms[0] + source->gaps_ms[1] + 1000);
+	return place != NULL;
+}
+
+/* Records a further opening. Returns whether the last two gaps have each repeated within 25 %. */
+static __always_inline int is_steady(struct source *source, __u32 gap_ms, __u16 port_be)
+{
+	const __u32 slack_ms = source->gaps_ms[1] / 4 + 50;
+
+	source->steady = source->steady << 1 |
+			 (gap_ms - source->gaps_ms[1] + slack_ms <= 2 * slack_ms &&
+			  gap_ms + source->gaps_ms[0] >= TWO_GAPS_MIN_MS &&
+			  port_be != source->ports_be[0]);
+	source->gaps_ms[1] = source->gaps_ms[0], source->gaps_ms[0] = gap_ms;
+	source->ports_be[1] = source->ports_be[0], source->ports_be[0] = port_be;
+	source->opened_at_ms += gap_ms;
+	if (source->opened_at_ms - source->counted_since_ms >= CHECK_DURATION_MS)
+		source->counted_since_ms = source->opened_at_ms, source->count = 0;
+	source->count++;
+	return (source->steady & 3) == 3;
+}
+
+/* The function is global so that the verifier checks it once. */
+__noinline int examine_arrival(const struct xg_packet *packet, __u32 slot, int is_opening)
 {
 	struct arrivals *all = the_arrivals();
-	struct source *source;
-	__u64 hash = slot;
-	__u32 age_ms;
-	int is_known;
+	struct source first = { .opened_at_ms = coarse_ms() }, *source;
+	struct source_key key = { .slot = slot };
+	__u32 gap_ms;
 
 	if (!packet || !all)
 		return 0;
-	for (int word = 0; word < 4; word++)
-		hash = (hash ^ packet->source_be[word]) * 0x9e3779b97f4a7c15ull;
-	source = &all->sources[hash >> (64 - SOURCE_BITS)];
-	age_ms = coarse_ms() - source->opened_at_ms;
-	is_known = source->tag == (__u16)(hash >> 32);
-	if (!is_opening)
-		return is_known && source->check_port_be == packet->source_port_be &&
-		       age_ms < CHECK_DURATION_MAX_MS;
-	is_known &= age_ms >= CHECK_INTERVAL_MIN_MS && age_ms < CHECK_INTERVAL_MAX_MS;
-	source->opened_at_ms += age_ms;
-	source->tag = (__u16)(hash >> 32);
-	source->check_port_be = is_known ? packet->source_port_be : 0;
-	return is_known;
+	__builtin_memcpy(key.address_be, packet->source_be, 16);
+	first.ports_be[0] = packet->source_port_be;
+	if ((source = bpf_map_lookup_elem(&sources, &key))) {
+		gap_ms = first.opened_at_ms - source->opened_at_ms;
+		if (gap_ms < (is_opening ? SAME_OPENING_MS : CHECK_DURATION_MS) &&
+		    (first.ports_be[0] == source->ports_be[0] ||
+		     first.ports_be[0] == source->ports_be[1]))
+			return 0;
+		if (is_opening && is_steady(source, gap_ms, packet->source_port_be) &&
+		    is_ignored(all, source, packet))
+			return 0;
+	} else if (is_opening) {
+		bpf_map_update_elem(&sources, &key, &first, BPF_ANY);
+	}
+	if (is_opening && (!source || source->count > CHECKS_MAX))
+		all->clients[XG_MASKED(slot, XG_SERVICES - 1)]++;
+	*(is_opening ? &all->has_opening : &all->has_other) = 1;
+	name_source(&all->last_client, packet, CHECK_DURATION_MS);
+	return 0;
 }
 
 /* Returns whether note_arrival() has nothing to do for a packet that opens no session. */
@@ -87,14 +155,12 @@ static __always_inline int has_noted_other_arrival(void)
 static __always_inline void note_arrival(const struct xg_packet *packet, __u32 slot, int is_opening)
 {
 	struct arrivals *all = the_arrivals();
-	__u8 *flag;
 
-	if (!all)
-		return;
-	flag = is_opening ? &all->has_opening[XG_MASKED(slot, XG_SERVICES - 1)] : &all->has_other;
-	if (*flag || is_periodic_check(packet, slot, is_opening) || is_exempt(packet))
-		return;
-	*flag = 1;
+	if (all &&
+	    (is_opening ? all->clients[XG_MASKED(slot, XG_SERVICES - 1)] < CLIENTS_ENOUGH :
+			  !all->has_other) &&
+	    !is_exempt(packet))
+		examine_arrival(packet, slot, is_opening);
 }
 
 #endif

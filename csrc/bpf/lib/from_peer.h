@@ -123,6 +123,17 @@ static __always_inline int classify_inner_syn(struct xdp_md *ctx, const struct x
 	return send_back(ctx, cfg, tunnel, inner, XG_MARK_HOP, XG_COUNT_misdirected_dropped);
 }
 
+/* Returns `verdict`, unless the datagram's id may belong to the previous owner of its session. */
+static __always_inline int deliver_by_id(struct xdp_md *ctx, const struct xg_packet *inner,
+					 __u16 slot, int verdict)
+{
+	__u16 index = route_own_datagram(ctx, inner, slot);
+
+	return index == XG_NO_TEMPLATE ?
+		       verdict :
+		       encapsulate(ctx, inner, index, XG_MARK_UNKNOWN_ID, XG_COUNT_quic_forwarded);
+}
+
 /* Classifies a datagram that another host sent here by unicast. If the local server or the VIP is
  * gone, or the health check fails, the datagram is sent back, so that the server on the sending
  * host gets it. XG_MARK_HOP keeps that host from forwarding it again. */
@@ -131,7 +142,7 @@ static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const str
 						   const struct xg_packet *inner,
 						   const struct xg_service *service)
 {
-	__u16 index, slot = service->slot;
+	__u16 slot = service->slot;
 
 	if (tunnel->shim.mark & XG_MARK_HOP) {
 		if (tunnel->shim.mark & XG_MARK_UNKNOWN_ID)
@@ -159,10 +170,7 @@ static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const str
 				 XG_COUNT_misdirected_dropped);
 	}
 	record_stray(inner, slot, XG_SOCK_ESTABLISHED, tunnel->host, 0);
-	index = route_own_datagram(ctx, inner, slot);
-	return index == XG_NO_TEMPLATE ? XG_COUNT_delivered_udp :
-					 encapsulate(ctx, inner, index, XG_MARK_UNKNOWN_ID,
-						     XG_COUNT_quic_forwarded);
+	return deliver_by_id(ctx, inner, slot, XG_COUNT_delivered_udp);
 }
 
 /* Claims a session that is established here, at most once in RECENT_HOT_MS. */
@@ -224,7 +232,9 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 		else if (tunnel->shim.mark & XG_MARK_HANDED_OFF)
 			/* The sockops program reports neither QUIC nor connections behind NAT. */
 			claim_once(inner, slot, sock_state, 0);
-		return XG_COUNT_delivered_stray;
+		return inner->protocol == XG_PROTO_UDP ?
+			       deliver_by_id(ctx, inner, slot, XG_COUNT_delivered_stray) :
+			       XG_COUNT_delivered_stray;
 	}
 	if (sock_state >= XG_SOCK_NAT)
 		mark_nat(inner, session_hash(inner, slot));
@@ -312,7 +322,7 @@ static __noinline int handle_new_connection(struct xdp_md *ctx, const struct xg_
 	if (!cfg || !service)
 		return delivered;
 	if (!(mark & XG_MARK_HOP))
-		return takes_connection(ctx, inner, service->slot) ?
+		return takes_connection(ctx, inner, service->slot, found) ?
 			       delivered :
 			       send_back(ctx, cfg, tunnel, inner, mark | XG_MARK_HOP, delivered);
 	found->hash = session_hash(inner, service->slot);

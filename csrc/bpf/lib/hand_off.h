@@ -2,10 +2,10 @@
 /*
  * Hands a new connection to another host, the taker, if this host cannot or should not serve it.
  *
- * A working proxy keeps its clients, however many wait for it. A handed-off connection depends on
- * two hosts for its whole life, so the hand-off is no means of load balancing.
+ * A listening proxy keeps its clients unless its check fails, because a full proxy looks like a
+ * hung one. A handed-off connection depends on two hosts, so this is no means of load balancing.
  *
- * A connection is new if its packet is a SYN, or a QUIC Initial of a client that is in no table.
+ * A connection is new if its packet is a SYN, or a QUIC Initial, whoever had its port before.
  * The taker announces the session only after the handshake. So this host records its choice, and
  * sends the connection's next packets there too. Once the session is in the table, its packets are
  * ordinary strays. No connection depends on its record: without it, the packets are flooded.
@@ -22,7 +22,6 @@
 #ifndef XG_BPF_HAND_OFF_H
 #define XG_BPF_HAND_OFF_H
 
-#include "bpf/lib/accept_queue.h"
 #include "bpf/lib/accepted_syns.h"
 #include "bpf/lib/foreign_mac.h"
 #include "bpf/lib/hand_off_maps.h"
@@ -43,11 +42,8 @@
 #define HAS_CONNECTION (-1)	/* A socket of the connection itself exists. */
 
 /*
- * Looks up the socket that would get a new connection. Returns XG_REFUSAL_NONE, _NO_LISTENER, _BUSY
- * or HAS_CONNECTION. The function is global so that the verifier checks it once.
- *
- * With SO_REUSEPORT, the lookup picks the same listener as the stack, unless a BPF program selects
- * it (reuseport_select_sock() in net/core/sock_reuseport.c).
+ * Looks up the socket that would get a new connection. Returns XG_REFUSAL_NONE, _NO_LISTENER or
+ * HAS_CONNECTION. The function is global so that the verifier checks it once.
  */
 __noinline int inspect_listener(struct xdp_md *ctx, const struct xg_packet *packet)
 {
@@ -80,9 +76,8 @@ __noinline int inspect_listener(struct xdp_md *ctx, const struct xg_packet *pack
 	}
 	if (!sk)
 		return XG_REFUSAL_NO_LISTENER;
-	found = is_stuck(sk) ? XG_REFUSAL_BUSY : XG_REFUSAL_NONE;
 	bpf_sk_release(sk);
-	return found;
+	return XG_REFUSAL_NONE;
 }
 
 /* Returns the result of inspect_listener() as far as it counts for the service, and notes it in the
@@ -208,7 +203,8 @@ __noinline int follows_hand_off(struct xdp_md *ctx, const struct xg_packet *pack
 		return 0;
 	record = sent_record(found->hash, packet->protocol == XG_PROTO_TCP ? FOLLOW_TCP_MS :
 									     FOLLOW_QUIC_MS);
-	if (!record)
+	if (!record || (packet->protocol == XG_PROTO_UDP && found->meta &&
+			xg_meta_owner(found->meta) == record->host && !opens_quic(ctx, packet)))
 		return 0;
 	if (packet->protocol == XG_PROTO_UDP && !(record->flags & RECORD_REPLIED)) {
 		if (!opens_quic(ctx, packet) || attempt_of(ctx, packet) != record->attempt)
@@ -334,19 +330,24 @@ static __always_inline int send_to_taker(struct xdp_md *ctx, const struct xg_pac
 
 /* Returns whether this host serves a connection that another host has handed off. The function is
  * global so that the verifier checks it once. */
-__noinline int takes_connection(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot)
+__noinline int takes_connection(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
+				struct found *found)
 {
 	struct xg_config *cfg = the_config();
-	__u64 hash;
 
 	/* Without an agent, the session would not be announced. */
-	if (!cfg || !packet || !hands_off() || !agent_alive(cfg))
+	if (!cfg || !packet || !found || !hands_off() || !agent_alive(cfg))
 		return 0;
-	hash = session_hash(packet, slot);
-	if (find_refusal(ctx, packet, slot, hash))
+	find_flow(packet, slot, found);
+	if (find_refusal(ctx, packet, slot, found->hash))
 		return 0;
-	new_record(hash, 0, RECORD_TAKEN);
-	record_opening(packet, hash);
+	new_record(found->hash, 0, RECORD_TAKEN);
+	record_opening(packet, found->hash);
+	if (packet->protocol == XG_PROTO_UDP) {
+		count_unanswered(ctx, packet, slot);
+		if (found->meta && xg_meta_owner(found->meta) != cfg->host)
+			record_previous_owner(found->hash, xg_meta_owner(found->meta));
+	}
 	return 1;
 }
 

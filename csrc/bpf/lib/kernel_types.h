@@ -44,22 +44,8 @@ struct sock_common {
 	__u32 skc_tw_rcv_nxt, skc_tw_snd_nxt;
 } __attribute__((preserve_access_index));
 
-struct inode {
-	unsigned long i_ino;
-} __attribute__((preserve_access_index));
-
-struct file {
-	struct inode *f_inode;
-} __attribute__((preserve_access_index));
-
-struct socket {
-	struct file *file;
-} __attribute__((preserve_access_index));
-
 struct sock {
 	struct sock_common __sk_common;
-	struct socket *sk_socket;
-	__u32 sk_txhash;
 	int sk_err;
 	__u8 sk_shutdown;
 } __attribute__((preserve_access_index));
@@ -69,17 +55,8 @@ struct inet_sock {
 	__u16 inet_sport;
 } __attribute__((preserve_access_index));
 
-struct request_sock {
-	struct sock *sk;
-} __attribute__((preserve_access_index));
-
-struct request_sock_queue {
-	struct request_sock *rskq_accept_head;
-} __attribute__((preserve_access_index));
-
 struct inet_connection_sock {
 	struct inet_sock icsk_inet;
-	struct request_sock_queue icsk_accept_queue;
 } __attribute__((preserve_access_index));
 
 struct tcp_sock {

@@ -2,10 +2,10 @@
 /*
  * Detects when a UDP client's datagrams should no longer go to the session's recorded owner.
  *
- * This happens when the owner's server has exited or fails its health check, or when the owner is
- * draining and the client opens a new QUIC connection from the same port.
+ * This happens when the owner's server has exited or fails its health check, or when a new QUIC
+ * connection opens from the same address and port, as behind a NAT.
  *
- * Such a client then has connections on two hosts, but the table names one owner for its address
+ * Such a client may then have connections on two hosts, but the table names one owner for its address
  * and port. A host that gets one of its own connection ids from the router takes the entry, and
  * remembers the previous owner. It sends each id that it does not know to that host first
  * (XG_MARK_UNKNOWN_ID). If neither knows the id, the packet comes back, and counts as a new id of
@@ -19,14 +19,6 @@
 
 #include "bpf/lib/udp_sessions.h"
 #include "bpf/lib/socket_lookup.h"
-
-/* The ids of the other hosts that are draining; the agent writes them. */
-struct {
-	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, XG_PEERS);
-	__type(key, __u32);
-	__type(value, __u8);
-} draining_hosts SEC(".maps");
 
 /* The ids of the other hosts that return packets with XG_MARK_UNKNOWN_ID; the agent writes them. */
 struct {
@@ -140,12 +132,18 @@ static __always_inline int can_share_clients(void)
 	return cfg && xg_has_marks(cfg) && !cfg->only_loops_send;
 }
 
-/* Returns whether a datagram opens a QUIC connection that should bypass its draining owner. */
-static __always_inline int opens_at_draining_host(struct xdp_md *ctx,
-						  const struct xg_packet *packet, __u32 owner)
+/* Counts a datagram that may open a session, if the service has sent no reply recently. The
+ * function is global so that the verifier checks it once. */
+__noinline int count_unanswered(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot)
 {
-	return opens_quic(ctx, packet) && bpf_map_lookup_elem(&draining_hosts, &owner) &&
-	       can_share_clients();
+	struct xg_udp_service *service = udp_service(slot);
+
+	if (!service || coarse_seconds(bpf_ktime_get_coarse_ns()) - service->answered_s <= 1)
+		return 0;
+	service->unanswered++;
+	if (service->initials < 255 && opens_quic(ctx, packet) && find_server(ctx, packet))
+		service->initials++;
+	return 0;
 }
 
 /* Records that this host takes a session from a live owner, which may still have a connection of

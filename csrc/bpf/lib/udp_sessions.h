@@ -241,13 +241,4 @@ __noinline int may_continue_elsewhere(struct xdp_md *ctx, const struct xg_packet
 				 xg_transport_len(packet), service->is_greased);
 }
 
-/* Counts a datagram that may open a session, if the service has sent no reply recently. */
-static __always_inline void count_unanswered(__u32 slot)
-{
-	struct xg_udp_service *service = udp_service(slot);
-
-	if (service && coarse_seconds(bpf_ktime_get_coarse_ns()) - service->answered_s > 1)
-		service->unanswered++;
-}
-
 #endif

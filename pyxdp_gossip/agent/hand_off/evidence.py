@@ -35,12 +35,14 @@ class Evidence:
         passes_check: whether the last health check passed, or None if none has run.
         has_check: whether the service has a health check.
         has_vip: whether the VIP is local, or None if it never was, as with TPROXY or NAT.
+        is_seen: whether the agent sees the replies, without which it learns no QUIC session.
     """
 
     server: Server
     passes_check: bool | None = None
     has_check: bool = False
     has_vip: bool | None = True
+    is_seen: bool = True
 
     @property
     def needs_listener(self) -> bool:
@@ -63,7 +65,7 @@ class Evidence:
     def is_working(self) -> bool:
         """Whether connections that are handed to this host are known to be served."""
         needs_check = self.has_check or not self.needs_listener
-        if self.is_broken or (self.needs_listener and not self.has_vip):
+        if self.is_broken or not self.is_seen or (self.needs_listener and not self.has_vip):
             return False
         return bool(self.passes_check) or not needs_check
 

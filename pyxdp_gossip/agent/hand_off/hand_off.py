@@ -18,11 +18,13 @@ from pyxdp_gossip.agent.hand_off.takers import Choice, Takers
 from pyxdp_gossip.agent.health.health import Health
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.config.dataplane import check_hand_off
+from pyxdp_gossip.dataplane.maps.udp_maps import udp_service
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.forward.hand_off import Refusal
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import OffersChanged
 from pyxdp_gossip.netlink.listeners import listener_devices
+from pyxdp_gossip.netlink.nat_rules import dnat_rules
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address, Prefix, Service
 from pyxdp_gossip.units import NS_PER_S
@@ -31,7 +33,6 @@ ANY4, ANY6 = IPv4Address(0), IPv6Address(0)
 # Reading the listeners takes at most one part in this many of the agent's time. The kernel walks
 # all UDP sockets for it, of which a proxy may have very many.
 POLL_SHARE: Final = 100
-NAT_RULES_INTERVAL_NS: Final = 5 * NS_PER_S
 RECENT_NS: Final = 60 * NS_PER_S
 
 Listeners = Mapping[tuple[str, Address, int], int]
@@ -69,14 +70,16 @@ class HandOff:
         self._followed: object = None
         self._ports: set[tuple[str, int]] = set()
         self._evidence: dict[int, Evidence] = {}
-        self._had_listener: set[Service] = set()  # These had one under the current ruleset.
+        self._had_listener: set[Service] = set()  # These had one under the current NAT rules.
         self._ruleset: object = None
         self._listeners: Listeners = {}
+        self._nat_rules: frozenset[object] = frozenset()
+        self._unseen: set[int] = set()
         self._without_backend: frozenset[Service] = frozenset()
-        self._has_nat_rules = self._can_send = False
+        self._can_send = False
         self._inputs: object = None
         self._offers = OwnOffers()
-        self._poll_at = self._nat_rules_at = 0
+        self._poll_at = 0
         self._handed_off: dict[int, tuple[int, int]] = {}  # By slot: a count, and when it rose.
         self._rules.clear()  # The previous agent's takers may be gone.
         self.change(context.config.dataplane.hand_off, context.config.dataplane.hand_off_exempt)
@@ -129,11 +132,10 @@ class HandOff:
         """Notes another host's offers. `flush` applies them."""
         self._takers.set_offers(event.host, event.slots, event.idle)
 
-    def on_new_clients(self, slots: set[int], now: int) -> None:
+    def on_new_clients(self, counts: Mapping[int, int], now: int) -> None:
         """Notes the services to which the router has sent clients since the last housekeeping."""
-        self._takers.on_new_clients(slots)
-        for slot in self._offers.on_new_clients(slots, now):
-            self._rules.clear_busy(slot)
+        self._takers.on_new_clients(counts)
+        self._offers.on_new_clients(counts, now)
 
     def on_member_forgotten(self, host: int) -> None:
         """Drops a host's offers."""
@@ -169,7 +171,7 @@ class HandOff:
         self._suspend(now)
         may_offer = readiness.may_announce and self._can_send
         inputs = (
-            self._listeners, self._ruleset, self._has_nat_rules, set(self._behind_nat), may_offer,
+            self._listeners, self._nat_rules, self._unseen, set(self._behind_nat), may_offer,
             readiness.is_draining, self._health.addresses.local, self._health.announcing.results,
         )  # fmt: skip
         if inputs != self._inputs:
@@ -189,17 +191,18 @@ class HandOff:
         began = time.thread_time_ns()
         try:
             if (ruleset := netlink.ruleset_version()) != self._ruleset:
-                self._ruleset, self._nat_rules_at = ruleset, 0
-                self._had_listener.clear()  # A new rule may lead to the proxy's successor.
+                if (rules := dnat_rules()) != self._nat_rules:
+                    self._had_listener.clear()  # A new rule may lead to the proxy's successor.
+                self._ruleset, self._nat_rules = ruleset, rules
             self._listeners = {
                 (protocol, address, port): device
                 for protocol in {protocol for protocol, _ in self._ports}
                 for (address, port), device in listener_devices(protocol).items()
                 if (protocol, port) in self._ports
             }
-            if now >= self._nat_rules_at and len(self._had_listener) < len(self._services):
-                self._nat_rules_at = now + NAT_RULES_INTERVAL_NS
-                self._has_nat_rules = netlink.has_dnat_rules()
+            maps = self._context.plane.maps.by_name
+            quic = (slot for slot, one in self._services.items() if one.protocol == "udp")
+            self._unseen = {slot for slot in quic if not udp_service(maps, slot).answers_quic}
         except HostError as error:  # The last result stays, and XDP still checks each connection.
             self._context.errors.log_once(error)
         self._poll_at = now + POLL_SHARE * (time.thread_time_ns() - began)
@@ -207,16 +210,15 @@ class HandOff:
     def _server_of(self, slot: int, service: Service, has_vip: bool | None) -> Server:
         if slot in self._behind_nat:
             return Server.NAT
-        if has_vip is None and self._has_nat_rules:
+        if has_vip is None and self._nat_rules:
             return Server.MAYBE_NAT  # A wildcard listener on this port is another program's.
-        # A socket on `::` usually accepts IPv4 too.
-        for address in (service.vip, ANY4 if service.vip.version == 4 else ANY6, ANY6):
+        for address in (service.vip, ANY4 if service.vip.version == 4 else ANY6):
             device = self._listeners.get((service.protocol, address, service.port))
             if device is not None:
                 self._had_listener.add(service)
                 is_hidden = device or self._network.gossip.vrf
                 return Server.HIDDEN_LISTENER if is_hidden else Server.LISTENER
-        if self._has_nat_rules and service not in self._had_listener:
+        if self._nat_rules and service not in self._had_listener:
             return Server.MAYBE_NAT
         return Server.NOTHING
 
@@ -231,6 +233,7 @@ class HandOff:
                 passes_check=service not in self._without_backend and passes_check,
                 has_check=result is not None,
                 has_vip=has_vip,
+                is_seen=slot not in self._unseen,
             )
             # A hidden listener may have been replaced by one that the XDP program cannot find.
             is_hidden = evidence.server is Server.HIDDEN_LISTENER
@@ -262,6 +265,13 @@ class HandOff:
         reason = refusal.name.lower() if refusal else None
         takers = self._rules.takers(slot)
         return {"refusal": reason, "takers": takers, "offered": slot in self._offers.slots}
+
+    def may_serve(self, host: int, service: Service) -> bool:
+        """Returns False if this or another host is known not to serve a service."""
+        slot = self._context.slots[service]
+        if host == self._context.config.host.id:
+            return slot not in self._evidence or not self._evidence[slot].is_broken
+        return slot not in self._evidence or slot not in self._takers.withdrawn.get(host, ())
 
     def problems(self, now: int) -> Faults:
         """Returns the current faults, by problem code."""

@@ -6,9 +6,10 @@ This module does no I/O, and its times are in ns.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
+from pyxdp_gossip.dataplane.maps.arrivals import CLIENTS_ENOUGH
 from pyxdp_gossip.gossip.events import OffersUpdated
 from pyxdp_gossip.units import NS_PER_S
 
@@ -18,7 +19,9 @@ IDLE_UPDATE_INTERVAL_NS: Final = NS_PER_S
 
 
 class OwnOffers:
-    """An offer is idle if its service gets no new clients, and has no health check that passes.
+    """An offer is idle unless its health check passes, or its service gets a run of new clients.
+
+    One client is not enough, because the address of each checker is new once.
 
     Attributes:
         slots: the offered services.
@@ -26,7 +29,7 @@ class OwnOffers:
 
     def __init__(self) -> None:
         self.slots = self._unchecked = frozenset[int]()
-        self._last_client_at: dict[int, int] = {}
+        self._clients: dict[int, tuple[int, int]] = {}  # By slot: a count, and when it rose.
         self._announced: OffersUpdated | None = None
         self._idle_update_at = 0
 
@@ -39,17 +42,16 @@ class OwnOffers:
         """Makes the next `update` return the offers even if they have not changed."""
         self._announced = None
 
-    def on_new_clients(self, slots: Iterable[int], now: int) -> list[int]:
-        """Notes the services that have had new clients, and returns those that have become idle."""
-        self._last_client_at.update(dict.fromkeys(slots, now))
-        idle = [slot for slot, at in self._last_client_at.items() if now - at >= IDLE_AFTER_NS]
-        for slot in idle:
-            del self._last_client_at[slot]
-        return idle
+    def on_new_clients(self, counts: Mapping[int, int], now: int) -> None:
+        """Adds the services' new clients, by slot."""
+        recent = {slot: one for slot, one in self._clients.items() if now - one[1] < IDLE_AFTER_NS}
+        added = {slot: (recent.get(slot, (0, 0))[0] + n, now) for slot, n in counts.items()}
+        self._clients = recent | added
 
     def update(self, now: int) -> OffersUpdated | None:
         """Returns the event for the gossip core, if the offers must be announced now."""
-        offers = OffersUpdated(self.slots, self._unchecked.difference(self._last_client_at))
+        routed = (slot for slot, (count, _) in self._clients.items() if count >= CLIENTS_ENOUGH)
+        offers = OffersUpdated(self.slots, self._unchecked.difference(routed))
         before = self._announced
         if before and before.slots == offers.slots:
             if before.idle == offers.idle or now < self._idle_update_at:

@@ -33,13 +33,14 @@ class Takers:
 
     A listener does not prove that a host serves clients: its proxy may answer with errors, or its
     firewall with resets. Somebody has then usually taken it out of the router. So a host is
-    preferred only from its first client on, and until the router avoids it. Where no host gets
+    preferred only once it gets clients, and until the router avoids it. Where no host gets
     clients, nothing changes.
 
     Args:
         host: this host's id.
 
     Attributes:
+        withdrawn: the slots that each usable host has offered, but no longer offers.
         changed: the slots whose takers must be chosen again. The caller empties the set.
     """
 
@@ -50,11 +51,14 @@ class Takers:
         # By slot: the hosts that have become idle, each with its countdown from AVOIDED_AFTER.
         self._countdowns: dict[int, dict[int, int]] = {}
         self._paths: dict[int, Fit] = {}
+        self.withdrawn: dict[int, frozenset[int]] = {}
         self.changed: set[int] = set()
 
     def set_offers(self, host: int, slots: frozenset[int], idle: frozenset[int] = NOTHING) -> None:
         """Sets the services that a host offers, and those for which it gets no new clients."""
         active, was_active = slots - idle, self._active.pop(host, NOTHING)
+        known = self.withdrawn.get(host, NOTHING) | self._offers.get(host, NOTHING)
+        self.withdrawn[host] = known - slots
         self.changed |= (slots ^ self._offers.pop(host, NOTHING)) | (active ^ was_active)
         for slot in was_active - active:
             self._countdowns.setdefault(slot, {})[host] = AVOIDED_AFTER
@@ -75,6 +79,7 @@ class Takers:
         """Sets the hosts that are alive and reachable, each with the size of its path."""
         for host, _ in paths.items() ^ self._paths.items():
             self.changed |= self._offers.get(host, NOTHING)
+            self.withdrawn.pop(host, None)  # It may return without `hand_off`.
         # A rule holds only the first takers. Each host begins with its own successor, so that all
         # hosts of a large POP get a share.
         order = sorted(paths, key=lambda host: (host < self._host, host))

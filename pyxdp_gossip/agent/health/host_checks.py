@@ -41,7 +41,7 @@ class UdpReplyCheck:
 
     def __init__(self, plane: Dataplane) -> None:
         self._plane = plane
-        self._counts: dict[Service, int] = {}
+        self._counts: dict[Service, udp_maps.UdpService] = {}
         self._due_at = 0
         self._found: Faults = {}
 
@@ -52,14 +52,14 @@ class UdpReplyCheck:
         self._due_at = now + INTERVAL_NS
         before, maps = self._counts, self._plane.maps.by_name
         self._counts = {
-            service: udp_maps.unreplied_datagrams(maps, slot)
+            service: udp_maps.udp_service(maps, slot)
             for service, slot in self._plane.settings.services.items()
             if service.sessions in REPLY_TRACKED_SESSIONS
         }
         unseen = [
             service
             for service, count in self._counts.items()
-            if count - before.get(service, count) >= UNANSWERED_MIN
+            if service in before and _is_unseen(before[service], count)
         ]
         self._found = self._describe(unseen) if unseen else {}
         return self._found
@@ -73,6 +73,14 @@ class UdpReplyCheck:
                         services=named, interface=uplink.name, remedy=remedy
                     )
         return problems.ANSWERS_UNSEEN.faults(services=named)
+
+
+def _is_unseen(before: udp_maps.UdpService, now: udp_maps.UdpService) -> bool:
+    """A closed port replies to nothing, and a QUIC server only to handshakes."""
+    if min(before.initials, now.initials) >= udp_maps.INITIALS_MIN:
+        return True
+    is_other_server = now.server > 0 and not now.id_len
+    return is_other_server and now.unanswered - before.unanswered >= UNANSWERED_MIN
 
 
 CLIENT_PACKET_COUNTERS: Final = (

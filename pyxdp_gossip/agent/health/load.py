@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from pyxdp_gossip.dataplane.maps.arrivals import pop_arrivals
 from pyxdp_gossip.dataplane.runtime.reports import Reports
 from pyxdp_gossip.units import NS_PER_S
 
@@ -28,18 +29,18 @@ class Arrivals:
             other hosts. They stand still while only health checks arrive.
     """
 
-    def __init__(self, reports: Reports) -> None:
-        self._reports = reports
+    def __init__(self, reports: Reports, memory: memoryview) -> None:
+        self._reports, self._memory = reports, memory
         self.counts = {"new": 0, "forwarded": 0}
 
-    def poll(self) -> set[int]:
-        """Updates the counts, and returns the slots of the services that have had new clients."""
-        slots, has_other = self._reports.pop_arrivals()
-        if slots:
+    def poll(self) -> dict[int, int]:
+        """Updates the counts, and returns the number of certain new clients by slot."""
+        clients, has_opening, has_other = pop_arrivals(self._memory)
+        if has_opening:
             self.counts["new"] = self._reports.total(OPENING)
-        if slots or has_other:
+        if has_opening or has_other:
             self.counts["forwarded"] = self._reports.total((*FORWARDED, *FLOODED))
-        return slots
+        return clients
 
 
 @dataclass(frozen=True, slots=True)

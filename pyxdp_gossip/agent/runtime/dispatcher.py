@@ -136,8 +136,6 @@ class Dispatcher:
         parts = self._parts
         if event.state.active and parts.network.peers.states.get(event.host) is MemberState.DEAD:
             parts.resets.tickles.on_host_returned(event.host)
-        if event.state not in (MemberState.SUSPECT, MemberState.SILENT):
-            parts.dataplane.maps.set_draining(event.host, event.state is MemberState.DRAINING)
         parts.network.peers.on_member_changed(event)
         parts.core.handle_event(parts.network.peers.route_of(event.host), now)
         parts.sessions.history.on_member_changed(event)

@@ -64,7 +64,7 @@ class Parts:
         )
         self.reload = ServiceChanges(context, sessions)
         self.lookups = MissingLookups(context, self.reload, sessions.events.nat_sessions)
-        self.arrivals = Arrivals(plane.reports)
+        self.arrivals = Arrivals(plane.reports, plane.maps.arrivals)
         self.unowned = UnownedStraysCheck(self._miss_totals)
         checks: list[HealthCheck] = [
             lambda _: self.lookups.problems(),

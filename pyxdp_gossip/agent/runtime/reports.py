@@ -3,15 +3,21 @@
 
 from __future__ import annotations
 
+import re
 import time
+from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any
 
 from pyxdp_gossip.agent.health.status import status_of
 from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.dataplane.maps.arrivals import named_sources
 from pyxdp_gossip.gossip.events import (
+    MemberState,
     Synced,
 )
+from pyxdp_gossip.gossip.wire.messages import Problem
+from pyxdp_gossip.problems import NO_LISTENER, PROXY_DOWN
 
 
 def collect_status(parts: Parts) -> dict[str, Any]:
@@ -20,17 +26,41 @@ def collect_status(parts: Parts) -> dict[str, Any]:
     view, problems = parts.health.run_checks(now)
     states = parts.network.peers.states
     status = status_of(view, problems, parts.health.readiness, parts.dataplane, states)
+    ready = [
+        (one.host, frozenset(one.services), _unserved(one.report.details if one.report else None))
+        for one in view.active
+        if one.state is MemberState.ALIVE and (one.report is None or one.report.is_ready)
+    ]
+    unserved_here = _unserved(problems)
     for service, keys in zip(view.services, status["services"], strict=True):
         keys |= parts.hand_off.status_of(service)
+        name = keys["service"]
+        keys["only_here"] = (
+            name not in unserved_here
+            and parts.hand_off.may_serve(view.config.host.id, service)
+            and not any(
+                service in services
+                and name not in unserved
+                and parts.hand_off.may_serve(host, service)
+                for host, services, unserved in ready
+            )
+        )
     return {
         **status,
         "arrivals": dict(parts.arrivals.counts),
+        "sources": named_sources(parts.dataplane.maps.arrivals, now),
         "sessions": parts.sessions.count,
         "clients_udp": len(parts.sessions.udp),
         "interfaces": parts.network.underlay.report()["interfaces"],
         "announced": parts.health.announcing.status(),
         "warnings": parts.health.settings_check.warnings(now),
     }
+
+
+def _unserved(problems: Iterable[Problem] | None) -> set[str]:
+    """Returns the services that a host reports as down. Every release names them in the text."""
+    down = (one.text for one in problems or () if one.code in (NO_LISTENER.code, PROXY_DOWN.code))
+    return {name for text in down for name in re.findall(r"(?:tcp|udp) \S+:\d+", text)}
 
 
 def collect_counters(parts: Parts, synced: Synced | None) -> dict[str, Any]:

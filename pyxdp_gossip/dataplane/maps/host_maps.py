@@ -283,21 +283,10 @@ class HostMaps:
         """Writes the configuration that the programs read, and leaves the heartbeat unchanged."""
         publish_config(self._config, config)
 
-    def set_draining(self, host: int, is_draining: bool) -> None:
-        """Marks a host as draining, or clears the mark.
-
-        A draining host gets no new QUIC connections. This holds even if the new connection comes
-        from a client port that already has a session with that host.
-        """
-        self._set_listed("draining_hosts", host, is_draining)
-
     def set_returning(self, host: int, is_returning: bool) -> None:
         """Sets whether a host returns the QUIC packets whose connection id it does not know."""
-        self._set_listed("returning_hosts", host, is_returning)
-
-    def _set_listed(self, name: str, host: int, is_listed: bool) -> None:
-        hosts, key = self.by_name[name], host.to_bytes(4, sys.byteorder)
-        if is_listed:
+        hosts, key = self.by_name["returning_hosts"], host.to_bytes(4, sys.byteorder)
+        if is_returning:
             hosts.update(key, b"\1")
         else:
             hosts.delete(key)

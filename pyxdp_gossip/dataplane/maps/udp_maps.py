@@ -13,7 +13,7 @@ import struct
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyxdp_gossip._native import FIRST_ANSWERS
 from pyxdp_gossip.bpf import libbpf
@@ -24,9 +24,24 @@ from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
 CLIENT_BYTES: Final = 24  # struct xg_client_key
 ID_BYTES: Final = 8
 NAMES: Final = ("answered_clients", "answered_ids", "first_answers")
-UDP_SERVICE: Final = struct.Struct("=B7xI")  # struct xg_udp_service: id_len, unanswered
+UDP_SERVICE: Final = struct.Struct("=BxBB4xI")
+INITIALS_MIN: Final = 8  # A server may ignore a few invalid ones.
 CAPACITY_MIN: Final = 1024
 """The capacity of each map if no service tracks UDP sessions."""
+
+
+class UdpService(NamedTuple):
+    """Some fields of a `struct xg_udp_service`."""
+
+    id_len: int
+    server: int
+    initials: int
+    unanswered: int
+
+    @property
+    def answers_quic(self) -> bool:
+        """Whether the server's replies to QUIC handshakes are seen."""
+        return self.id_len > 0 and self.initials < INITIALS_MIN
 
 
 def is_needed(settings: DataplaneSettings) -> bool:
@@ -66,7 +81,7 @@ def adopted(settings: DataplaneSettings) -> Iterator[Mapping[str, BpfMap]]:
 
 def speaks_quic(maps: Mapping[str, BpfMap], slot: int) -> bool:
     """Returns whether the service's server has replied to a QUIC handshake."""
-    return bool(_udp_service(maps, slot)[0])
+    return bool(udp_service(maps, slot).id_len)
 
 
 def resolve_auto(maps: Mapping[str, BpfMap], slot: int, service: Service) -> Service:
@@ -76,17 +91,13 @@ def resolve_auto(maps: Mapping[str, BpfMap], slot: int, service: Service) -> Ser
     return replace(service, sessions="quic" if speaks_quic(maps, slot) else "datagrams")
 
 
-def unreplied_datagrams(maps: Mapping[str, BpfMap], slot: int) -> int:
-    """Returns the number of datagrams from new clients since the program last saw a reply."""
-    return _udp_service(maps, slot)[1]
-
-
 def clear_service(maps: Mapping[str, BpfMap], slot: int) -> None:
     """Resets what the programs have learned about the server of a slot."""
     maps["udp_services"].update(slot.to_bytes(4, sys.byteorder), bytes(UDP_SERVICE.size))
 
 
-def _udp_service(maps: Mapping[str, BpfMap], slot: int) -> tuple[int, ...]:
+def udp_service(maps: Mapping[str, BpfMap], slot: int) -> UdpService:
+    """Returns what the programs have learned about the server of a slot."""
     value = maps["udp_services"].lookup(slot.to_bytes(4, sys.byteorder))
     assert value is not None  # An array lookup succeeds for every slot.
-    return UDP_SERVICE.unpack(value)
+    return UdpService(*UDP_SERVICE.unpack(value))

@@ -4,9 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
 
-from pyxdp_gossip._native import SERVICE_SLOTS
 from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes, read_outcomes
@@ -14,8 +12,6 @@ from pyxdp_gossip.dataplane.programs.socket_reader import read_sockets
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.forward.stats import NAMES, Statistics
 from pyxdp_gossip.session import Service
-
-_HAS_OTHER: Final = SERVICE_SLOTS  # The offset of that flag, which follows one flag for each slot.
 
 
 class Reports:
@@ -55,19 +51,6 @@ class Reports:
         """Returns the sum of some counters. Unlike `statistics`, it reads no service's counts."""
         counters = self._counters()
         return sum(counters[NAMES.index(name)] for name in names)
-
-    def pop_arrivals(self) -> tuple[set[int], bool]:
-        """Reads and clears the flags of csrc/bpf/lib/arrivals.h, which ignore health checks.
-
-        Returns:
-            The slots of the services to which a client has tried to open a session since the last
-            call, and whether a client has sent any other packet.
-        """
-        flags, found, at = bytes(self._maps.arrivals[: _HAS_OTHER + 1]), set(), -1
-        while (at := flags.find(1, at + 1)) >= 0:
-            self._maps.arrivals[at] = 0
-            found.add(at)
-        return found - {_HAS_OTHER}, _HAS_OTHER in found
 
     def statistics(self) -> Statistics:
         """Returns a snapshot of the counters of the XDP program and of all loops."""

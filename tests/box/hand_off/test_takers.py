@@ -3,6 +3,7 @@
 
 import json
 import sys
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -121,17 +122,16 @@ def test_takers_accept_up_to_their_backlog(pop):
 
 @pytest.mark.slow
 def test_overload_does_not_spread(make_box):
-    """Stuck takers return the SYNs, which then wait where they would have waited anyway."""
+    """A proxy that accepts nothing may be full, so its clients wait where they are."""
     pop = checked_pop(make_box)
     with ExitStack() as hangs:
-        for host in pop.box.host_ids:
-            hangs.enter_context(pop.hanging(host))
+        hangs.enter_context(pop.hanging(1))
         with pop.stream() as clients:
-            wait_for(lambda: pop.total("syn_returned"), "a returned SYN", poll_s=0.2)
             clients.wait_opened(100)
+            time.sleep(3)
             counts = clients.finish(before_waiting=hangs.close)
     assert not counts.failed
-    assert pop.total("syn_returned") <= 2 * counts.served_by["1"], "each taker is tried only once"
+    assert pop.total("handed_off") == 0
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from typing import Final
 
 from tests.box.situations import (
     of_agents,
+    of_guesses,
     of_hand_off,
     of_hosts,
     of_internet,
@@ -23,6 +24,7 @@ from tests.box.situations import (
 GROUPS: Final = {
     "Router, hosts and proxies": of_hosts.SITUATIONS,
     "Hand-offs and drains": of_hand_off.SITUATIONS + of_new_clients.SITUATIONS,
+    "Traffic that could fool a guess": of_guesses.SITUATIONS,
     "Outages that heal": of_outages.SITUATIONS,
     "Agents": of_agents.SITUATIONS,
     "The network between the hosts": of_network.SITUATIONS,

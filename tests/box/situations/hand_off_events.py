@@ -91,7 +91,7 @@ def visit(ports: Sequence[int], vip_port: int, status: str, family: int = 4) -> 
 # ---- Proxies and firewalls ----
 
 
-def _reconfigure_nginx(stage: Stage, host: int, old: str, new: str) -> None:
+def reconfigure_nginx(stage: Stage, host: int, old: str, new: str) -> None:
     """Edits the configuration, and waits until the old workers have exited."""
     folder = stage.box.host_folder(host)
     text = (folder / "nginx.conf").read_text()
@@ -107,7 +107,7 @@ def _reconfigure_nginx(stage: Stage, host: int, old: str, new: str) -> None:
 def proxy_fails_visitors(host: int) -> Action:
     """Makes a host respond to visitors with 503."""
     location = f"location = {PATH} {{"
-    return lambda stage: _reconfigure_nginx(stage, host, location, f"{location} return 503;")
+    return lambda stage: reconfigure_nginx(stage, host, location, f"{location} return 503;")
 
 
 def proxy_stops(host: int) -> Action:
@@ -121,7 +121,7 @@ def proxy_stops(host: int) -> Action:
     return act
 
 
-def _nft(stage: Stage, host: int, script: str) -> None:
+def nft(stage: Stage, host: int, script: str) -> None:
     stage.box.run_in(stage.box.host_namespace(host), ["nft", script])
 
 
@@ -129,14 +129,14 @@ def firewall_rejects(host: int) -> Action:
     """Makes a host's firewall answer the service's packets with a reset."""
     rule = f"tcp dport {names.VIP_PORT} reject with tcp reset"
     table = f"table ip closed {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
-    return lambda stage: _nft(stage, host, table)
+    return lambda stage: nft(stage, host, table)
 
 
 def _translate(stage: Stage, match: str, port: int) -> None:
     rule = f"{match} dnat to {names.VIP4}:{port}"
     chain = f"chain published {{ type nat hook prerouting priority -100; {rule}; }}"
     for host in stage.box.host_ids:
-        _nft(stage, host, f"table ip published {{ {chain}; }}")
+        nft(stage, host, f"table ip published {{ {chain}; }}")
 
 
 def second_port_translated(stage: Stage) -> None:
@@ -150,7 +150,7 @@ def client_redirected(ports: range) -> Action:
 
     def act(stage: Stage) -> None:
         for host in stage.box.host_ids:
-            _reconfigure_nginx(stage, host, "  server {", f"  {page}\n  server {{")
+            reconfigure_nginx(stage, host, "  server {", f"  {page}\n  server {{")
         _translate(stage, f"tcp dport {names.VIP_PORT} tcp sport {ports[0]}-{ports[-1]}", PAGE_PORT)
 
     return act
@@ -159,7 +159,7 @@ def client_redirected(ports: range) -> Action:
 def redirection_removed(stage: Stage) -> None:
     """Removes the rule of `client_redirected`."""
     for host in stage.box.host_ids:
-        _nft(stage, host, "delete table ip published")
+        nft(stage, host, "delete table ip published")
 
 
 # ---- Agents ----
@@ -219,8 +219,10 @@ def udp_service_removed(host: int) -> Action:
     return act
 
 
-def _start_drain(stage: Stage, host: int, option: str) -> subprocess.Popen[bytes]:
-    words = ["drain", option, "--json", "--deadline", str(PATIENCE_S)]
+def start_drain(
+    stage: Stage, host: int, option: str, deadline_s: int = PATIENCE_S
+) -> subprocess.Popen[bytes]:
+    words = ["drain", option, "--json", "--deadline", str(deadline_s)]
     argv = python_command("pyxdp_gossip", *words, "--config", str(stage.box.agent(host).config))
     return stage.box.start_on_host(host, "drain", argv, piped=True).popen
 
@@ -236,7 +238,7 @@ def drained_until_proxy_may_stop(host: int) -> Action:
 
     def act(stage: Stage) -> None:
         if stage.has_agents:
-            _expect_permission(stage, _start_drain(stage, host, "--wait"), "proxy_may_stop")
+            _expect_permission(stage, start_drain(stage, host, "--wait"), "proxy_may_stop")
 
     return act
 
@@ -272,7 +274,7 @@ def drained_while_checked(host: int) -> Action:
         answered_by = {check() for _ in range(CHECKS_BEFORE_DRAIN)}
         assert answered_by == {host}, f"the checks reached the hosts {answered_by}"
         if stage.has_agents:
-            drain = _start_drain(stage, host, "--wait-router")
+            drain = start_drain(stage, host, "--wait-router")
             while drain.poll() is None:
                 check()
             _expect_permission(stage, drain, "machine_may_stop")

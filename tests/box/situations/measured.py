@@ -70,6 +70,7 @@ class Play:
         seconds: The duration of the play, including the setup and removal of the box.
         unmet: A message for each failed requirement that the situation itself has of the agents.
         reported: How the agents said that they do not keep connections here, or "".
+        problems: The codes of all problems that any agent has logged, without the hosts' ids.
     """
 
     outcomes: list[Outcome]
@@ -78,6 +79,7 @@ class Play:
     seconds: float
     unmet: list[str] = field(default_factory=list)
     reported: str = ""
+    problems: list[str] = field(default_factory=list)
 
     @classmethod
     def from_json(cls, data: dict[str, Any]) -> Play:

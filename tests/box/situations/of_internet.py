@@ -16,6 +16,13 @@ from tests.box.situations.events import (
     proxy_pauses,
     stateful_firewall,
 )
+from tests.box.situations.regulars import (
+    checked_twice,
+    client_banned,
+    clients_poll,
+    regulars_routed,
+    stale_pool,
+)
 from tests.box.situations.situation import Clients, Event, Situation
 from tests.box.situations.stage import Stage
 
@@ -24,10 +31,18 @@ PAUSES: Final = 9
 
 
 def scans_and_floods(stage: Stage) -> None:
-    """Starts the traffic of `background.py`, which lasts until the end of the play."""
+    """Starts the traffic of `background.py` and `regulars.py`, for the rest of the play."""
     box = stage.box
     box.run_in(box.router_namespace(), ["ip", "route", "add", "blackhole", background.SOURCES])
     box.start_on_client(1, "background", python_command(background.__name__))
+    for start in (
+        regulars_routed,
+        clients_poll,
+        checked_twice(1),
+        client_banned,
+        stale_pool(8, 0.5),
+    ):
+        start(stage)
 
 
 def sent_syn_cookies(stage: Stage) -> None:
@@ -46,7 +61,8 @@ CHANGES: Final = in_background(Event(6, next_hops(1, 2, 3)), Event(8, next_hops(
 KILLED: Final = in_background(Event(6, power_fails(4)), Event(6.3, next_hops(1, 2, 3)))
 PLAIN: Final = Situation(
     "scans and a SYN flood",
-    "10,000 SYNs a second, scans with SYNs and ACKs, and short connections arrive all the time, "
+    "10,000 SYNs a second, scans with SYNs and ACKs, short connections, pollers, two health "
+    "checks, a banned client and stale pools arrive all the time, "
     "and the proxies pause in turn for 0.2 s; after 6 s the next hops change twice.",
     CHANGES,
     clients=(SHORT,),

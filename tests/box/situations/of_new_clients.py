@@ -79,10 +79,18 @@ def _serve_http3(stage: Stage) -> None:
         settings["service"] = [{"vip": names.VIP4, "port": http3.PORT, "protocol": "udp"}]
 
 
+def _check_by_http(stage: Stage) -> None:
+    for settings in stage.settings.values():
+        settings["service"][0]["check"] = f"http://{names.VIP4}:{names.VIP_PORT}/small"
+
+
 def _situation(name: str, sentence: str, scene: Scene, **more: Any) -> Situation:
     def act(stage: Stage) -> None:
         pop = Pop(stage.box, fast_open=scene is stopped_with_fast_open)
         pop.has_agents = stage.has_agents
+        if scene is http3_stopped:  # A host offers QUIC once it is seen to serve it.
+            with http3.Http3Crowd(stage.box, http3.Plan(connections=HTTP3_CONNECTIONS)) as clients:
+                clients.wait_ready()
         pop.wait_all_offer()
         scene(stage, pop)
         assert stage.has_agents or stage.outcomes[0].broken, "the control has failed no client"
@@ -103,8 +111,9 @@ SITUATIONS: Final = (
     ),
     _situation(
         "new clients while a proxy hangs",
-        "Those that wait in its accept queue count as broken. It gets two seconds' worth.",
+        "Those that wait in its accept queue count as broken. It gets them until its check fails.",
         hangs,
+        before=(_check_by_http,),
     ),
     _situation(
         "new clients of a stopped proxy, SYN cookies",

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import copy
 import json
+import re
 import sys
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -86,6 +87,7 @@ class Stage:
         self.growing: set[int] = set()
         """The hosts whose tables grow from their configured sizes."""
         self.reported = ""
+        self.cleanup = ExitStack()
         self.visitors: dict[str, Visitors] = {}
         self.quic_clients: list[QuicClient] = []
         self.outcomes: list[Outcome] = []
@@ -178,6 +180,13 @@ def announce_anyway(agent: Agent) -> None:
         time.sleep(POLL_S)
 
 
+def logged_problems(box: Box) -> list[str]:
+    """Returns the codes in the agents' logs, without the hosts' ids."""
+    logs = (box.agent(host).log for host in box.host_ids)
+    text = "".join(one.read_text(errors="replace") for one in logs if one.exists())
+    return sorted(set(re.findall(r'\bproblem(?:=|": ?")([a-z_]*[a-z])', text)))
+
+
 def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
     """Plays a situation once, and returns the measurements.
 
@@ -188,9 +197,13 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
         BoxError: The box, an agent or the clients could not be started.
     """
     begin = time.monotonic()
-    with Box(hosts=situation.hosts, clients=SLOW_CLIENT, **situation.box) as box:
+    with (
+        Box(hosts=situation.hosts, clients=SLOW_CLIENT, **situation.box) as box,
+        ExitStack() as stack,
+    ):
         box.run_in(box.router_namespace(), ["sh", "-ec", SAME_HASH])
         stage = Stage(box, situation, has_agents, hand_off)
+        stack.push(stage.cleanup)
         groups = (*situation.clients, *situation.mix)
         stage.prepare_clients(groups)
         for action in situation.before:
@@ -210,11 +223,14 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
         result = clients.wait_for("result")
         stage.outcomes[:0] = [Outcome(**outcome) for outcome in result["outcomes"]]
         misdelivered = box.observed().misdelivered
+        problems = logged_problems(box)
         stage.unmet += circling(box)
         for action in situation.after:
             action(stage)
     seconds = time.monotonic() - begin
-    return Play(stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet, stage.reported)
+    return Play(
+        stage.outcomes, stage.gone, misdelivered, seconds, stage.unmet, stage.reported, problems
+    )
 
 
 def row_of(situation: Situation) -> Row:

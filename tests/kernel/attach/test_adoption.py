@@ -60,8 +60,8 @@ from tests.model.data_path import Entry
 NOT_ADOPTED = {
     "next_program", "socket_events", "packet_events", "anomalies", "fragments",
     "retransmits", "probed", "other_macs", "uplink_vlans", "lost_clients", "complete_as_of",
-    "draining_hosts", "hand_off_records", "taker_failures", "previous_owners", "gone_backends",
-    "queue_heads", "arrivals", "returning_hosts", "generic_devices", "merged_frames",
+    "hand_off_records", "taker_failures", "previous_owners", "gone_backends",
+    "sources", "arrivals", "returning_hosts", "generic_devices", "merged_frames",
     "bound_devices", "split_datagrams",
 }  # fmt: skip
 """The maps that a new agent does not adopt.

@@ -163,10 +163,10 @@ def test_replies_of_random_bytes_do_not_make_a_service_quic(answering: Answering
 def test_no_datagram_is_a_miss_while_the_replies_are_not_seen(answering: Answering) -> None:
     first = long(V1, INITIAL, CLIENT_ID)
     answering.run_all([bytes(answering.frame(first, answering.new_client())) for _ in range(100)])
-    assert udp_maps.unreplied_datagrams(answering.plane.maps.by_name, SLOT) == 100
+    assert udp_maps.udp_service(answering.plane.maps.by_name, SLOT).unanswered == 100
     assert answering.arrives(short(SERVER_ID), answering.new_client()) == "passed_udp_new"
     answering.answer(b"an answer", answering.new_client())
-    assert udp_maps.unreplied_datagrams(answering.plane.maps.by_name, SLOT) == 0
+    assert udp_maps.udp_service(answering.plane.maps.by_name, SLOT).unanswered == 0
     assert answering.arrives(short(SERVER_ID), answering.new_client()) == "miss_flooded"
 
 

@@ -297,25 +297,19 @@ def test_quic_connection_stays_while_the_check_fails_but_a_new_one_does_not(
 
 @pytest.mark.parametrize("version", [V1, V2], ids=["version 1", "version 2"])
 @pytest.mark.parametrize("kind", [INITIAL, ZERO_RTT], ids=["Initial", "0-RTT"])
-def test_draining_owner_gets_no_new_connection(
+def test_owner_of_a_port_gets_no_new_connection(
     answering: Answering, version: bytes, kind: int
 ) -> None:
     port, first = owned_by_peer(answering), long(version, kind, CLIENT_ID)
-    assert answering.arrives(first, port) == "stray_forwarded"
-    answering.plane.maps.set_draining(PEER, True)
-    assert answering.arrives(first, State.OTHER_VLAN.client_port) == "stray_forwarded"
     for later in (DATAGRAM, long(version, HANDSHAKE, SERVER_ID), b"not QUIC"):
         assert answering.arrives(later, port) == "stray_forwarded"
     assert answering.arrives(first, port) == "passed_udp_new"
-    answering.plane.maps.set_draining(PEER, False)
-    assert answering.arrives(first, port) == "stray_forwarded"
 
 
-def test_id_of_a_new_connection_wins_over_the_draining_owners_entry(
+def test_id_of_a_new_connection_wins_over_the_owners_entry(
     answering: Answering,
 ) -> None:
     port = owned_by_peer(answering)
-    answering.plane.maps.set_draining(PEER, True)
     assert answering.arrives(long(V1, INITIAL, CLIENT_ID), port) == "passed_udp_new"
     answering.answer(from_server(SERVER_ID), port)
     assert answering.arrives(short(SERVER_ID[::-1]), port) == "stray_forwarded"

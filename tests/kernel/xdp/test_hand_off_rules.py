@@ -3,12 +3,13 @@
 
 import socket
 import time
-from contextlib import ExitStack, closing
 from ipaddress import IPv4Address, ip_network
+from itertools import count
 
 import pytest
 
 from pyxdp_gossip.agent.hand_off.taker_failures import read_failures
+from pyxdp_gossip.dataplane.maps.arrivals import named_sources, pop_arrivals
 from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.tunnel import HOP_MARK, tunnelled
@@ -18,7 +19,6 @@ from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 SLOT = TCP_SLOTS[4]
 HANDED_OFF_MARK = 0x10
-STUCK_AFTER_S, CHECK_INTERVAL_MIN_S = 2, 0.5
 
 
 @pytest.fixture
@@ -97,41 +97,49 @@ def test_hand_off_counts_against_its_taker_until_the_handshake_completes(host):
         assert state() == (0, 1)
 
 
-def test_listener_is_stuck_only_if_it_accepts_nothing_for_two_seconds(pair):
+def test_listener_that_accepts_nothing_keeps_its_clients(pair):
     host, outside = pair
     rule(host, [PEER], refusal=Refusal.NONE, lookup=ListenerLookup.EXPECTED)
     address = str(VIPS[4]), PORT
-    with ExitStack() as stack:
-        listener = stack.enter_context(host.namespace.run(socket.create_server, address))
-        for _ in range(100):
-            stack.enter_context(outside.run(socket.create_connection, address, WAIT_TIMEOUT_S))
-        until = time.monotonic() + 1.5 * STUCK_AFTER_S
-        while time.monotonic() < until:  # The queue is long and old, but it moves.
-            with closing(listener.accept()[0]):
-                assert from_router(host, "S").ending == "passed_syn"
-            time.sleep(0.05)
-        began = time.monotonic()
-        listener.accept()[0].close()
-        wait_for(lambda: from_router(host, "S").ending == "handed_off", "the hand-off", poll_s=0.1)
-        assert time.monotonic() - began > STUCK_AFTER_S - 0.1
-        assert host.plane.maps.hand_off.refusal(SLOT) is Refusal.BUSY
-        listener.accept()[0].close()
-        assert from_router(host, "S", port=1).ending == "passed_syn"
+    with (
+        host.namespace.run(socket.create_server, address),
+        outside.run(socket.create_connection, address, WAIT_TIMEOUT_S),
+    ):
+        for pause_s in (0, 2.2):
+            time.sleep(pause_s)
+            assert from_router(host, "S").ending == "passed_syn"
+    assert from_router(host, "S").ending == "handed_off"
 
 
-def test_periodic_checks_and_exempt_addresses_do_not_count_as_clients(host):
-    def connection(port, **where):
-        frames = [bytes(ethernet() / packet(flags, port, **where)) for flags in ("S", "A", "FA")]
-        host.run_unchecked(frames)
-        return host.plane.reports.pop_arrivals()
+PORTS = count(1)
 
-    client, nothing = ({SLOT}, True), (set(), False)
-    assert connection(1) == client
-    time.sleep(1.1 * CHECK_INTERVAL_MIN_S)
-    assert connection(2) == nothing
-    from_router(host, "A", port=1)
-    assert host.plane.reports.pop_arrivals() == (set(), True), "its other connections still count"
-    assert connection(3, client=IPv4Address("192.0.2.1")) == client
-    wait_for(lambda: connection(4) == client, "two connections in quick succession")
+
+def connections(host, numbers):
+    """Opens a connection from each of these addresses, and returns the arrivals."""
+    ends = [(next(PORTS), IPv4Address("192.0.2.1") + number) for number in numbers]
+    host.run_unchecked([bytes(ethernet() / packet(flags, *one)) for one in ends for flags in "SA"])
+    return pop_arrivals(host.plane.maps.arrivals)
+
+
+def test_only_new_or_very_busy_addresses_make_a_taker_preferred(host):
+    assert connections(host, [0, 1]) == ({SLOT: 2}, True, False)
+    assert connections(host, [0, 0, 1]) == ({}, True, False)
+    assert connections(host, [0] * 60)[0] == {SLOT: 16}
+    from_router(host, "A", port=60_000, client="192.0.2.2")
+    assert pop_arrivals(host.plane.maps.arrivals) == ({}, False, True)
     host.plane.maps.hand_off.set_exempt([ip_network("192.0.2.0/24")])
-    assert connection(5, client=IPv4Address("192.0.2.2")) == nothing
+    assert connections(host, [7]) == ({}, False, False)
+
+
+def test_a_drain_ignores_only_four_steady_addresses(host):
+    def ignored():
+        return named_sources(host.plane.maps.arrivals, time.monotonic_ns())["ignored"]
+
+    def are_four_ignored():
+        assert connections(host, range(5))[1], "the fifth is a client"
+        return len(ignored()) == 4
+
+    wait_for(are_four_ignored, "the steady addresses", poll_s=0.5)
+    wait_for(lambda: not connections(host, range(4))[1], "a round without clients", poll_s=0.5)
+    time.sleep(1.5)
+    assert connections(host, [0])[1], "the address has left its rhythm"

@@ -90,12 +90,14 @@ def test_offer_is_idle_without_clients_and_without_a_passed_check():
     offers = OwnOffers()
     offers.change({0, 1, 2}, checked={2})
     assert offers.update(0).idle == {0, 1}
-    offers.on_new_clients({0}, 0)
+    offers.on_new_clients({0: 15, 1: 15}, 0)
+    assert offers.update(0) is None, "each checker's address is new once"
+    offers.on_new_clients({0: 1}, 0)
     assert offers.update(0).idle == {1}
-    offers.on_new_clients({1}, 1)
+    offers.on_new_clients({1: 1}, 1)
     assert offers.update(1) is None, "changes of the idle offers are rate-limited"
     assert offers.update(NS_PER_S).idle == set()
-    assert offers.on_new_clients((), IDLE_AFTER_NS) == [0]
+    offers.on_new_clients({}, IDLE_AFTER_NS)
     assert offers.update(IDLE_AFTER_NS).idle == {0}
     offers.change({0})
     assert offers.update(IDLE_AFTER_NS).slots == {0}, "a withdrawal is not delayed"
