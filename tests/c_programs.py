@@ -34,8 +34,7 @@ TABLE: Final = (
     "table/session_table.c", "table/session_cuckoo.c", "table/session_burst.c",
     "table/session_write_fast.c", "table/session_growth.c",
 )  # fmt: skip
-COUNTED: Final = PROGRAMS / "forward_counted.c"  # Tests link this instead of forward/forward.c.
-FORWARD: Final = (*TABLE, str(COUNTED), "forward/flow_hashes.c")
+FORWARD: Final = (*TABLE, "forward/forward.c")
 CODEC: Final = (
     *TABLE,
     "records/record_codec.c", "records/record_apply.c", "records/merge.c", "records/digest.c",

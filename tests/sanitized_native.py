@@ -65,7 +65,6 @@ def _objects() -> dict[str, Path]:
         for path in sorted(CSRC.glob("*/*.c"))
         if path.parent.name != "bpf"
     }
-    sources["forward/forward.c"] = c_programs.COUNTED  # The C tests use the same object file.
     objects = {
         name: c_programs.compiled(path, "gcc", c_programs.SANITIZED)
         for name, path in sources.items()

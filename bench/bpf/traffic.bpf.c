@@ -101,6 +101,8 @@ int bench_sink_plain(struct xdp_md *ctx)
 
 	if (!want || data + FRAME4_LEN > end)
 		return sink(0);
+	if (eth->ethertype_be == XG_BE16(XG_ETHERTYPE_IPV6))
+		return sink(((struct xg_ipv6 *)ip)->destination_be[3] == want->vip_be);
 	return sink(*(__u32 *)eth->destination == *(__u32 *)want->destination &&
 		    eth->ethertype_be == XG_BE16(XG_ETHERTYPE_IPV4) &&
 		    ip->destination_be == want->vip_be);

@@ -19,6 +19,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+#include <linux/bpf.h>
 
 #include "packet/header_template.h"
 #include "lookup_pipeline.h"
@@ -198,6 +201,24 @@ static void *map(size_t len)
 	return memory;
 }
 
+/* Maps a BPF array, which has small pages, as an agent's table does. */
+static void *map_array(size_t len)
+{
+	static union bpf_attr attr = {
+		.map_type = BPF_MAP_TYPE_ARRAY, .key_size = 4, .value_size = 64,
+		.map_flags = BPF_F_MMAPABLE,
+	};
+	void *memory = MAP_FAILED;
+	int fd;
+
+	attr.max_entries = len / attr.value_size;
+	if ((fd = syscall(SYS_bpf, BPF_MAP_CREATE, &attr, sizeof(attr))) >= 0)
+		memory = mmap(NULL, len, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+	if (memory == MAP_FAILED)
+		fail("a BPF array", strerror(errno));
+	return memory;
+}
+
 /* ---- filling ---- */
 
 static void fill(struct contest *c, int family, uint64_t entries)
@@ -233,7 +254,8 @@ static void make(struct contest *c, int family, uint64_t entries, uint32_t bucke
 	if (!c->rte)
 		fail("rte_hash", "cannot be made");
 #endif
-	if (xg_session_table_create(&c->ours, family, buckets, map(len), len, owners, hash_key))
+	if (xg_session_table_create(&c->ours, family, buckets, map_array(len), len, owners,
+				    hash_key))
 		fail("ours", "cannot be made");
 #ifdef WITH_CUCKOO
 	c->cuckoo = entries <= CUCKOO_MAX ? cuckoo_make(family, entries) : NULL;

@@ -6,10 +6,11 @@
  * bytes for each generated query, and prints the number of frames. Other hosts own all sessions.
  * TEMPLATE is a file that holds a header template of 128 bytes. HOW selects the code that runs:
  *   - "burst": the forwarder alone;
- *   - "turn": the AF_XDP loop, which calls the forwarder;
+ *   - "turn": the AF_XDP loop;
  *   - "plain": a baseline loop that only sends the frames back;
  *   - "timed": the AF_XDP loop and a loop that only copies the template, in turns. It prints their
- *     nanoseconds for a frame in each round.
+ *     nanoseconds for a frame in each round;
+ *   - "mixed": the same with 32 services, IPv6 and UDP.
  */
 #define _GNU_SOURCE
 #include <stdio.h>
@@ -64,7 +65,7 @@ static int time_loops(const struct kernel *fresh, const struct xg_forwarder *for
 
 int main(int argc, char **argv)
 {
-	static char headers[sizeof(struct xg_template)] __attribute__((aligned(64)));
+	static struct xg_template headers[HOSTS] __attribute__((aligned(64)));
 	static struct kernel kernel;
 	struct queries queries = { 0 };
 	struct xg_session_table *table;
@@ -78,7 +79,7 @@ int main(int argc, char **argv)
 	entries = strtoull(argv[2], NULL, 10);
 	frame_len = (uint32_t)atoi(argv[4]);
 	file = fopen(argv[5], "rb");
-	if (!file || fread(headers, sizeof(headers), 1, file) != 1)
+	if (!file || fread(headers, sizeof(*headers), 1, file) != 1)
 		return 1;
 	activate_hosts(owners);
 	table = make_table(entries, (uint32_t)atoi(argv[3]));
@@ -88,7 +89,11 @@ int main(int argc, char **argv)
 	queries_make(&queries, FAMILY, entries, 100, argv[6] ? strtoull(argv[6], NULL, 10) : 1);
 	if (make_kernel(&kernel, &queries, frame_len))
 		return 1;
-	if (!strcmp(argv[1], "timed"))
+	for (unsigned int i = 1; i < HOSTS; i++)
+		headers[i] = headers[0];
+	kernel.templates = headers;
+	kernel.is_mixed = !strcmp(argv[1], "mixed");
+	if (kernel.is_mixed || !strcmp(argv[1], "timed"))
 		return time_loops(&kernel, pipeline_forwarder(pipeline), headers);
 	if (!strcmp(argv[1], "turn"))
 		forwarded = run_our_loop(&kernel, pipeline_forwarder(pipeline));

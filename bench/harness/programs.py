@@ -134,9 +134,7 @@ def pipeline_alone() -> Path:
 
 
 def _pipeline() -> list[Path]:
-    objects = [
-        _object(CSRC / f"{name}.c") for name in (*TABLE, "forward/forward", "forward/flow_hashes")
-    ]
+    objects = [_object(CSRC / f"{name}.c") for name in (*TABLE, "forward/forward")]
     return [*objects, _object(HERE / "csrc" / "lookup_pipeline.c")]
 
 

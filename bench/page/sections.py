@@ -119,6 +119,8 @@ FORWARDING: Final = Section(
     {
         name: {"forwarder": ours, "peer": peer}
         for name, ours, peer in (
+            ("XDP program, mixed traffic", "ours-xdp-mixed", "testpmd-mixed"),
+            ("AF_XDP loop, mixed traffic", "ours-xsk-mixed", "testpmd-mixed"),
             ("XDP program, compared with DPDK", "ours-xdp", "testpmd"),
             ("XDP program, VXLAN", "ours-xdp-vxlan", "kernel-vxlan"),
             ("XDP program, IPv6 compared with IPv4", "ours-xdp-ipv6", "ours-xdp"),
@@ -132,7 +134,7 @@ FORWARDING: Final = Section(
     "A lower ratio is better. One core receives a backlog of 1,000 frames and then forwards it, so "
     "no sender limits the result. Ours looks up each frame among a million sessions and "
     "encapsulates it; testpmd and plain C only swap the MAC addresses. The IPv6 lines use IPv6 for "
-    "the clients and the tunnel.\n\n"
+    "the clients and the tunnel. Mixed traffic has 32 services, 30 % IPv6 and 25 % UDP.\n\n"
     "A veth has no zero-copy mode. The loop's time includes the XDP program, which must look up "
     "each frame to keep the host's own traffic out of the loop. The bare redirect skips that "
     "lookup, as testpmd does; an agent never runs that way.",
@@ -141,14 +143,13 @@ LOOP: Final = Section(
     "The AF_XDP loop alone",
     "loop",
     {
-        f"{entries:,} sessions": {"entries": entries}
-        for entries in (1_000, 100_000, MILLION, 10 * MILLION)
+        "one service": {"what": "loop on rings in memory", "entries": MILLION},
+        "32 services, IPv6 and UDP": {"what": "loop with mixed traffic"},
     },
     "A lower figure is better. The loop runs on rings in memory, without the driver and the XDP "
     "program. The other loop only copies the outer headers. A minimal frame takes 67 ns at "
-    "10 Gbit/s. The table has small pages, as in an agent, but the frames are in the core's own "
-    "cache, which a NIC's are not. A shared virtual CPU may run one size at half the speed of the "
-    "next.",
+    "10 Gbit/s. The frames are of a million sessions with 16 owners, and have the XDP program's "
+    "note. They are in the core's own cache, which a NIC's are not.",
 )
 STEADY: Final = Section(
     "Forwarding under a steady load",
@@ -213,7 +214,8 @@ LOOKUPS: Final = Section(
         for family, entries in ((4, MILLION), (6, MILLION), (4, 100 * MILLION))
         for percent in (100, 0)
     },
-    "A lower ratio is better. Both tables look up bursts of keys, as the AF_XDP loop does. Memory "
+    "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is a "
+    "BPF array with small pages, as in an agent, and rte_hash has huge pages. Memory "
     "limits them: each lookup reads a cache line at a random place.",
 )
 BUSY, SPARSE = "UDP echo in bursts of 224", "UDP echo at 1,000 a second"

@@ -19,15 +19,15 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
 from bench.harness.machine import interleaved_order, paired
 from bench.harness.world import World, inside
 from bench.veth import forward
-from bench.veth.forwarders import Forwarder, Running, dropping
-from bench.veth.link import HOST, SENDER, SENDER_DEVICE, strays
+from bench.veth.forwarders import Forwarder, Running, dropping, tunnelling
+from bench.veth.link import HOST, MIXED, SENDER, SENDER_DEVICE, strays
 from bench.veth.rounds import START_TIMEOUT_S, Bench, Effort, resumed
 from pyxdp_gossip import Umem, XskSocket
 
@@ -37,6 +37,14 @@ STRIDE: Final = 128  # The distance of two frames in the sender's UMEM.
 SLEEP_S: Final = 0.004  # Most backlogs are drained by then.
 SPIN: Final = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: sum(range(99999))"
 DROP: Final = Forwarder("drop", "bench_sink_plain", dropping)
+WITH_MIXED: Final = tuple(
+    replace(one, name=f"{one.name}-mixed", family=MIXED)
+    for one in (
+        tunnelling("ours-xdp", family=MIXED, plane="xdp"),
+        tunnelling("ours-xsk", family=MIXED, plane="xsk"),
+        *(one for one in forward.ALL if one.name == "testpmd"),
+    )
+)
 # Each pair is (our forwarder, the forwarder that it is compared with).
 COMPARISONS: Final = (
     ("ours-xdp", "testpmd"),
@@ -47,6 +55,8 @@ COMPARISONS: Final = (
     ("ours-xsk-alone", "testpmd"),
     ("ours-xsk-vxlan", "kernel-vxlan"),
     ("ours-xsk-ipv6", "ours-xsk"),
+    ("ours-xdp-mixed", "testpmd-mixed"),
+    ("ours-xsk-mixed", "testpmd-mixed"),
 )
 BOUND_BY: Final = "one core, which runs the veth's copies, the XDP program and the forwarder"
 
@@ -128,7 +138,7 @@ def measure(forwarders: Sequence[Forwarder], seed: int, effort: Effort) -> dict[
     each = FRAMES * BACKLOGS
     frames = {
         family: strays(effort.backlog_rounds * each, effort.sessions, seed, family)
-        for family in (4, 6)
+        for family in (4, 6, MIXED)
     }
     with World(SENDER, HOST) as world, ExitStack() as stack:
         candidates = [
@@ -145,7 +155,9 @@ def measure(forwarders: Sequence[Forwarder], seed: int, effort: Effort) -> dict[
 def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
     """Returns a row for each comparison."""
     effort = effort or Effort()
-    needed = [one for one in forward.ALL if any(one.name in pair for pair in COMPARISONS)]
+    needed = [
+        one for one in (*forward.ALL, *WITH_MIXED) if any(one.name in pair for pair in COMPARISONS)
+    ]
     missing = {one.name: one.missing() for one in needed}
     found = measure([one for one in needed if not missing[one.name]], seed, effort)
 

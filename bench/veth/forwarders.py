@@ -9,6 +9,7 @@ import shutil
 import signal
 import socket
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
@@ -27,13 +28,14 @@ from bench.veth.link import (
     HOST_DEVICE,
     HOST_MAC,
     LINK_MTU,
+    MIXED,
     PEER_ADDRESS,
-    PORT,
     PORTS_PER_CLIENT,
     SENDER_MAC,
     TUNNEL_PORT,
     VIPS,
     client_keys,
+    service_of,
 )
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
@@ -106,7 +108,7 @@ class Forwarder:
         outer_len: the length of the headers that replace the Ethernet header, or 0 if the
             forwarder does not encapsulate.
         missing: returns the reason why the forwarder cannot run on this machine, or None.
-        family: the IP version of the clients.
+        family: the IP version of the clients, or MIXED.
     """
 
     name: str
@@ -204,12 +206,13 @@ def settings(
     `extra` overrides keys of the [dataplane] section. `version` is the IP version of the tunnel,
     and `family` that of the clients.
     """
-    service = Service(VIPS[family], PORT, "tcp")
-    sizes = {"sessions_v4": 1000, "sessions_v6": 1000, f"sessions_v{family}": sessions}
+    kinds = sorted({service_of(client, family) for client in range(320)})
+    services = [_service(*one) for one in kinds]
+    sizes = {f"sessions_v{one}": sessions if family in (one, MIXED) else 1000 for one in VIPS}
     config = Config.lan(
         host_id=OWN_HOST,
         interface=HOST_DEVICE,
-        services=[service],
+        services=services,
         group="239.192.7.1:7946",
         insecure=True,
         tables={"table": sizes},
@@ -228,8 +231,12 @@ def settings(
     return DataplaneSettings(
         replace(config, dataplane=dataplane),
         ADDRESSES[version][0],
-        {service: 0},
+        {one: slot for slot, one in enumerate(services)},
     )
+
+
+def _service(version: int, port: int, protocol: str) -> Service:
+    return (Service.tcp if protocol == "tcp" else Service.udp)(VIPS[version], port)
 
 
 def fill(plane: Dataplane, sessions: int, family: int = 4) -> None:
@@ -239,14 +246,19 @@ def fill(plane: Dataplane, sessions: int, family: int = 4) -> None:
     log = OwnershipLog(plane.table4, plane.table6, OWN_HOST)
     suffixes = [key + bytes(2) for key in client_keys()]
     first = int(FIRST_CLIENT)
-    body = b"".join(
-        CLIENT_PREFIXES[family] + client.to_bytes(4, "big") + port
-        for client in range(first, first + sessions // PORTS_PER_CLIENT)
-        for port in suffixes
-    )
-    result = log.apply(PEER, OPEN_SECTIONS[family], body, bytes(2), clock=1, position=1, now_ms=1)
-    if result.applied != sessions:
-        raise RuntimeError(f"{result.applied} of {sessions} sessions are in the table")
+    clients = defaultdict(list)
+    for client in range(first, first + sessions // PORTS_PER_CLIENT):
+        clients[service_of(client, family)].append(client.to_bytes(4))
+    applied = 0
+    for kind, addresses in clients.items():
+        body = b"".join(
+            CLIENT_PREFIXES[kind[0]] + one + end for one in addresses for end in suffixes
+        )
+        slot = plane.settings.services[_service(*kind)].to_bytes(2, "little")
+        section = OPEN_SECTIONS[kind[0]]
+        applied += log.apply(PEER, section, body, slot, clock=1, position=1, now_ms=1).applied
+    if applied != sessions:
+        raise RuntimeError(f"{applied} of {sessions} sessions are in the table")
     address = plane.settings.address
     template = plane.settings.config.dataplane.tunnel.headers(
         address,
@@ -275,9 +287,10 @@ def ours(
     def start(setting: Setting) -> Iterator[Running]:
         world = setting.world
         with contextlib.ExitStack() as stack:
-            stack.enter_context(world.call(HOST, _listen, family))
             chosen = {"cpus": setting.cpus, **extra} if extra.get("plane") == "xsk" else extra
             plane_settings = settings(world, setting.sessions, chosen, version, family)
+            for service in plane_settings.services:
+                stack.enter_context(world.call(HOST, _listen, service))
             plane = world.call(HOST, Dataplane, plane_settings)
             stack.callback(plane.close)
             stack.callback(world.call, HOST, plane.detach)
@@ -303,10 +316,14 @@ def ours(
     return start
 
 
-def _listen(family: int) -> socket.socket:
-    return socket.create_server(
-        ("", PORT), family=socket.AF_INET6 if family == 6 else socket.AF_INET
-    )
+def _listen(service: Service) -> socket.socket:
+    family = socket.AF_INET6 if service.vip.version == 6 else socket.AF_INET
+    if service.protocol == "tcp":
+        return socket.create_server(("", service.port), family=family)
+    server = socket.socket(family, socket.SOCK_DGRAM)
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    server.bind(("", service.port))
+    return server
 
 
 def _attach(plane: Dataplane, cpus: Sequence[int]) -> None:
@@ -316,7 +333,9 @@ def _attach(plane: Dataplane, cpus: Sequence[int]) -> None:
 
 
 def _redirect_everything(plane: Dataplane) -> None:
-    shared = {name: plane.maps.by_name[name] for name in ("queues", "xsks", "counters")}
+    shared = {
+        name: plane.maps.by_name[name] for name in ("queues", "xsks", "counters", "templates")
+    }
     link = plane.attachments.for_uplink(plane.uplinks[0]).xdp
     assert isinstance(link, EntryLink)
     with contextlib.closing(programs.load("to_loop", shared=shared)) as loaded:

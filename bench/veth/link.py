@@ -25,7 +25,8 @@ SENDER_DEVICE, HOST_DEVICE = "sn0", "xg0"
 SENDER_MAC, HOST_MAC = bytes.fromhex("02000a080002"), bytes.fromhex("02000a080001")
 HOST_ADDRESS, PEER_ADDRESS = IPv4Address("10.8.0.1"), IPv4Address("10.8.0.2")
 VIP, PORT = IPv4Address("198.51.100.1"), 443
-VIPS: Final[dict[int, IPv4Address | IPv6Address]] = {4: VIP, 6: IPv6Address("2001:db8:100::1")}
+VIPS: Final[dict[int, IPv4Address | IPv6Address]] = {4: VIP, 6: IPv6Address(f"2001:db8::{VIP}")}
+MIXED: Final = 0  # In place of an IP version, this selects 32 services, 30 % IPv6 and 25 % UDP.
 TUNNEL_PORT: Final = 6080
 FIRST_CLIENT: Final = IPv4Address("11.0.0.0")
 # The bytes of a client's address in front of its last 32 bits, by IP version.
@@ -60,18 +61,29 @@ def make_frame(family: int = 4) -> tuple[bytes, int]:
     return frame.ljust(programs.FRAME_BYTES, b"\0"), sum(struct.unpack("!10H", ip))
 
 
+def service_of(client: int, family: int) -> tuple[int, int, str]:
+    """Returns the IP version, port and protocol of a client's sessions."""
+    if family != MIXED:
+        return family, PORT, "tcp"
+    return 6 if client // 32 % 10 < 3 else 4, PORT + client % 8, "tcp" if client & 24 else "udp"
+
+
 def strays(count: int, sessions: int, seed: int, family: int = 4) -> list[bytes]:
-    """Returns segments of random sessions. None of them looks like a retransmission."""
-    template, ip_sum = make_frame(family)
-    frame, frames, chance = bytearray(template), [], random.Random(seed)
-    client_at, tcp_at = (26, 34) if family == 4 else (34, 54)
+    """Returns packets of random sessions. None of them looks like a retransmission."""
+    templates, frames, chance = {one: make_frame(one) for one in VIPS}, [], random.Random(seed)
     for number in range(count):
         client, port = divmod(chance.randrange(sessions), PORTS_PER_CLIENT)
         client += int(FIRST_CLIENT)
+        version, vip_port, protocol = service_of(client, family)
+        frame, ip_sum = bytearray(templates[version][0]), templates[version][1]
+        protocol_at, client_at, l4_at = (23, 26, 34) if version == 4 else (20, 34, 54)
         struct.pack_into("!I", frame, client_at, client)
-        struct.pack_into("!H", frame, tcp_at, FIRST_PORT + port)
-        struct.pack_into("<II", frame, tcp_at + 4, number, number)
-        if family == 4:
+        struct.pack_into("!HH", frame, l4_at, FIRST_PORT + port, vip_port)
+        struct.pack_into("<II", frame, l4_at + 4, number, number)
+        if protocol == "udp":
+            frame[protocol_at], ip_sum = socket.IPPROTO_UDP, ip_sum + 17 - 6
+            struct.pack_into("!HH", frame, l4_at + 4, 20, 1)
+        if version == 4:
             struct.pack_into("!H", frame, 24, -(ip_sum + client) % 0xFFFF)
         frames.append(bytes(frame))
     return frames
@@ -152,7 +164,7 @@ class Link:
         state = seed * 2654435761
         for number, sender in enumerate(self._senders):
             sender.prepare(ifindex, sessions, state + number, int(FIRST_CLIENT), frame, ip_sum)
-        want = EXPECTED.pack(SENDER_MAC, outer_len, VIPS[family].packed[-4:])
+        want = EXPECTED.pack(SENDER_MAC, outer_len, VIP.packed)
         self._traffic.maps["expected"].update(bytes(4), want)
         empty = bytes(PER_CPU.size * possible_cpus())
         for which in (0, 1):

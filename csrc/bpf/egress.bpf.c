@@ -196,8 +196,8 @@ static __always_inline void record_datagram(struct __sk_buff *skb, struct xg_pac
 	}
 }
 
-SEC("tc")
-int xg_answers(struct __sk_buff *skb)
+/* The function is global, so that the other packets do not pay for its stack frame. */
+__noinline int examine_reply(struct __sk_buff *skb)
 {
 	struct xg_packet packet = {};
 	struct xg_service *service;
@@ -214,6 +214,30 @@ int xg_answers(struct __sk_buff *skb)
 		record_datagram(skb, &packet, service);
 	else if ((cfg = the_config()) && cfg->mss4)
 		lower_mss(skb, packet.l4_offset, packet.family == 4 ? cfg->mss4 : cfg->mss6);
+	return TC_CONTINUE;
+}
+
+/* Returns whether a frame is a plain TCP segment without SYN, as most are. */
+static __always_inline int is_later_segment(struct __sk_buff *skb)
+{
+	const void *l3 = (void *)(long)skb->data + XG_ETH_LEN, *end = (void *)(long)skb->data_end;
+	const struct xg_tcp *tcp4 = l3 + XG_IPV4_LEN, *tcp6 = l3 + XG_IPV6_LEN;
+	const struct xg_ipv4 *ip4 = l3;
+	const struct xg_ipv6 *ip6 = l3;
+
+	if ((const void *)(tcp4 + 1) > end)
+		return 0;
+	if (ip4->version_ihl == 0x45)
+		return ip4->protocol == XG_PROTO_TCP && !(tcp4->flags & XG_TCP_SYN);
+	return (const void *)(tcp6 + 1) <= end && ip4->version_ihl >> 4 == 6 &&
+	       ip6->next_header == XG_PROTO_TCP && !(tcp6->flags & XG_TCP_SYN);
+}
+
+SEC("tc")
+int xg_answers(struct __sk_buff *skb)
+{
+	if (!is_later_segment(skb))
+		examine_reply(skb);
 	return TC_CONTINUE;
 }
 

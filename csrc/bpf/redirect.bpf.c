@@ -31,11 +31,6 @@
  * Each stage returns a verdict (packet/stats.h). Only the entry point, xg_redirect(), turns the
  * verdict into an XDP action. docs/decision-table.md lists every rule with its reason.
  *
- * The AF_XDP loop looks the session up a second time. This program cannot leave the lookup to the
- * loop, for two reasons. The rate limits and the agent's events are implemented here. Also, packets
- * of sessions that are in no table would then depend on the loop, so a frozen loop would delay a
- * session's first segment.
- *
  * This program shares its maps (lib/maps.h, lib/session_maps.h) with three others:
  *
  *   sessions.bpf.c      sockops: reports the services' sockets as they open and close
@@ -81,12 +76,12 @@ static __always_inline int forward(struct xdp_md *ctx, struct xg_config *cfg,
 			return XG_COUNT_passed_syn;
 		if (retransmit == RETRANSMIT_QUERY && rate_limit_allows(cfg, XG_LIMIT_SEEN))
 			return flood(ctx, cfg, packet, XG_MARK_RETRANSMIT);
-		/* A segment on an alternative path (retransmits.h) is sent from here, because the
-		 * AF_XDP loop always uses a flow's default outer source port. So is a SYN: its
-		 * session is often just closing, and the loop would then have to drop it. */
+		/* The loop looks up a frame again if it has no note. It would then miss an
+		 * alternative path (retransmits.h), and drop a SYN whose session has closed. */
 		if (cfg->has_loops && !packet->fragment && !packet->path &&
 		    verdict != XG_COUNT_syn_forwarded && !is_merged(ctx, packet) &&
-		    redirect_to_xsk(ctx))
+		    redirect_stray(ctx, packet, found->template_index,
+				   verdict == XG_COUNT_quic_forwarded))
 			return REDIRECTED;
 		return encapsulate_here(ctx, packet, found->template_index, 0, verdict);
 	}
@@ -177,10 +172,6 @@ static __always_inline int classify_segment(struct xdp_md *ctx, const struct xg_
 	return classify_by_socket(packet, service, found->hash, decision,
 				  sock_state & ~XG_SOCK_OPENING);
 }
-
-/* Returned instead of a verdict for a datagram that must be sent with XG_MARK_UNKNOWN_ID, to the
- * host in `found`. */
-#define ASK_PREVIOUS_OWNER (-8)
 
 /* Classifies a datagram that the table assigns to another host or to no host. */
 static __always_inline int classify_by_server(struct xdp_md *ctx, const struct xg_packet *packet,
@@ -507,9 +498,12 @@ static __always_inline void restore_host_type(struct __sk_buff *skb)
 SEC("tc")
 int xg_ingress(struct __sk_buff *skb)
 {
-	struct merged_frame *frame = take_merged_frame(skb);
+	struct merged_frame *frame;
 	int verdict;
 
+	if (!skb->pkt_type && skb->protocol != XG_BE16(XG_NOTE_ETHERTYPE) && !has_generic_devices())
+		return TC_ACT_UNSPEC;
+	frame = take_merged_frame(skb);
 	if (frame) {
 		verdict = send_merged(skb, frame);
 	} else if (skb->protocol != XG_BE16(XG_NOTE_ETHERTYPE) ||

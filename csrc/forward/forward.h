@@ -7,7 +7,8 @@
  * and are rewritten in place. No function allocates. Errors are returned as -errno, and are listed
  * with each function.
  *
- * The AF_XDP loop of each RX queue uses a forwarder. Python uses one to explain and replay frames.
+ * An AF_XDP loop uses a forwarder for all but ordinary strays (loop/noted_strays.h): floods,
+ * chained and oversized frames. Python uses one to explain and replay frames.
  *
  * The loop receives only the frames that the XDP program redirects: packets of sessions that the
  * local kernel does not have. The forwarder looks up the owner and applies packet/decide.h:

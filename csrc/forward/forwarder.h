@@ -140,7 +140,7 @@ struct xg_forwarder {
 	uint16_t vlan;	/* The VLAN id to put on replies if the NIC stripped the tag, or 0. */
 };
 
-/* ---- Helpers for the pipeline stages ---- */
+/* ---- Helpers for the handlers ---- */
 
 /* Returns whether the frame is a tunnel packet for this host. `reason` is the parser's result. */
 static inline int xg_forward_is_tunnel(const struct xg_forwarder *forwarder, int reason,

@@ -16,11 +16,6 @@
 #include "packet/portless.h"
 #include "packet/decap.h"
 
-/* Returned instead of a verdict if the packet came to the wrong host and must be flooded once. */
-#define XG_RECEIVE_MISDIRECTED (-5)
-/* Returned instead of a verdict if a connection that was handed to this host must be sent back. */
-#define XG_RECEIVE_REFUSED (-6)
-
 /* An active host, from which this host accepts tunnel packets. */
 struct xg_sender {
 	struct xg_peer_key key;

@@ -13,7 +13,7 @@
 #include "packet/decap.h"
 #include "packet/hand_off.h"
 
-/* explain.c defines XG_TRACING as 1 and compiles the pipeline stages a second time. */
+/* explain.c defines XG_TRACING as 1 and compiles the forwarder a second time. */
 #ifndef XG_TRACING
 #define XG_TRACING 0
 #endif

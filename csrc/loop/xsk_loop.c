@@ -10,6 +10,7 @@
 
 #include <xdp/xsk.h>
 
+#include "loop/noted_strays.h"
 #include "loop/xsk_chain.h"
 
 #ifndef SOL_XDP
@@ -313,41 +314,14 @@ static uint32_t spare_frames(const struct xg_xsk_loop *loop, uint32_t count)
 						 count);
 }
 
-/* Sends the ordinary strays at the start of the burst on a fast path, and returns their number. It
- * stops at the first frame that is not an unfragmented stray, and skips a burst that contains a
- * multi-buffer frame. xg_receivable() has ensured that the frames fit on the TX ring. */
-static uint32_t send_strays(struct xg_xsk_loop *loop, const struct xg_loop_burst *burst)
-{
-	static const struct xg_result stray = { .verdict = XG_COUNT_stray_forwarded };
-	const uint32_t frame_size = loop->rings.frame_size;
-	const uint32_t limit = burst->rest_total ? 0 : burst->count;
-	const uintptr_t umem = (uintptr_t)loop->rings.umem;
-	struct xsk_ring_prod ring = *loop->rings.tx;
-	uint32_t count, index = 0;
-
-	if (xsk_ring_prod__reserve(&ring, limit, &index) != limit)
-		return 0;
-	for (count = 0; count < limit; count++) {
-		const struct xg_frame *frame = &burst->frames[count];
-		const uint64_t address = (uintptr_t)frame->data - umem;
-
-		if (memcmp(&frame->result, &stray, sizeof(stray)) ||
-		    !xg_is_within_chunk(burst->chunks[count], frame_size, address, frame->len))
-			break;
-		xg_put_desc(&ring, index + count, address, frame->len, true);
-	}
-	return xsk_ring_prod__reserve(loop->rings.tx, count, &index);
-}
-
 /* Sends or frees each frame of a burst according to the forwarder's verdict. */
 static uint32_t send_burst(struct xg_xsk_loop *loop, struct xg_loop_burst *burst)
 {
-	const uint32_t first = send_strays(loop, burst);
 	const struct xg_buffer *rest = burst->rest;
 	bool is_fragmented[XG_BURST];
-	uint32_t sent = first;
+	uint32_t sent = 0;
 
-	for (uint32_t i = first; i < burst->count; rest += burst->rest_count[i++]) {
+	for (uint32_t i = 0; i < burst->count; rest += burst->rest_count[i++]) {
 		struct xg_frame *frame = &burst->frames[i];
 		/* An ICMP reply uses only the first buffer of the frame that it replaces. */
 		uint32_t more = frame->beyond ? burst->rest_count[i] : 0;
@@ -365,7 +339,7 @@ static uint32_t send_burst(struct xg_xsk_loop *loop, struct xg_loop_burst *burst
 			put_free(loop, burst->chunks[i]);
 	}
 	rest = burst->rest;
-	for (uint32_t i = first; i < burst->count; rest += burst->rest_count[i++]) {
+	for (uint32_t i = 0; i < burst->count; rest += burst->rest_count[i++]) {
 		sent += send_copies(loop, &burst->frames[i], rest, burst->rest_count[i]);
 		if (is_fragmented[i])
 			put_free(loop, burst->chunks[i]);
@@ -408,26 +382,45 @@ static void receive_burst(struct xg_xsk_loop *loop, struct xg_loop_burst *burst,
 	loop->received += count;
 }
 
-uint32_t xg_xsk_loop_iterate(struct xg_xsk_loop *loop)
+/* Forwards consecutive frames that all have a stray's note, or all have none, which keeps them in
+ * order. Returns the number of their descriptors, which is at most `limit`. */
+static uint32_t forward_run(struct xg_xsk_loop *loop, uint32_t limit)
 {
 	struct xg_loop_burst burst;
-	uint32_t index = 0, count, sent = 0;
+	uint32_t index = 0, waiting, count, sent;
 
-	reap_completions(loop);
-	xg_xsk_loop_refill(loop);
 	/* The loop receives only as many frames as it can send. If the loop falls behind, its
 	 * credit runs out, and the XDP program forwards further frames without the loop. */
-	count = xg_receivable(loop);
-	count = count ? xsk_ring_cons__peek(loop->rings.rx, count, &index) : 0;
+	limit = min_u32(limit, xg_receivable(loop));
+	waiting = limit ? xsk_ring_cons__peek(loop->rings.rx, limit, &index) : 0;
+	if (!waiting)
+		return 0;
+	count = count_unnoted(loop, index, waiting);
 	if (count) {
 		receive_burst(loop, &burst, index, count);
 		loop->forwarder.spare_frames = spare_frames(loop, burst.count + burst.rest_total);
 		xg_forward_burst(&loop->forwarder, burst.frames, burst.count);
 		sent = send_burst(loop, &burst);
-		submit(loop, sent);
-		publish((uint64_t *)&loop->queue->consumed, consumed(loop));
+	} else {
+		count = send_noted(loop, index, waiting, &sent);
 	}
-	if (sent || loop->kick_pending)
+	xsk_ring_cons__cancel(loop->rings.rx, waiting - count);
+	submit(loop, sent);
+	return count;
+}
+
+uint32_t xg_xsk_loop_iterate(struct xg_xsk_loop *loop)
+{
+	const uint64_t sent_before = loop->sent;
+	uint32_t count = 0, more;
+
+	reap_completions(loop);
+	xg_xsk_loop_refill(loop);
+	while ((more = forward_run(loop, loop->rings.burst - count)))
+		count += more;
+	if (count)
+		publish((uint64_t *)&loop->queue->consumed, consumed(loop));
+	if (loop->sent != sent_before || loop->kick_pending)
 		xg_loop_kick(loop);
 	return count;
 }

@@ -16,9 +16,6 @@
 
 /* The functions below return a verdict or one of these results. The results are negative, so that
  * they differ from all verdicts. */
-#define XG_TUNNEL_CONTINUE (-1)	/* There is no verdict yet, and processing continues. */
-#define XG_TUNNEL_PORTLESS (-3)	/* Processing continues, but the inner packet has no ports. */
-#define XG_TUNNEL_NEEDS_SOCKET (-4)	/* The verdict depends on the socket lookup. */
 
 struct xg_tunnel {
 	struct xg_shim shim;

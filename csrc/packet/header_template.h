@@ -148,14 +148,16 @@ XG_INLINE void xg_patch_ipv6(struct xg_ipv6 *ip, const struct xg_packet *packet,
 XG_INLINE __u32 xg_patch_shim(void *at, const struct xg_packet *packet, __u8 mark,
 			      const enum xg_encapsulation encapsulation)
 {
-	__u16 ethertype = packet->family == 4 ? XG_ETHERTYPE_IPV4 : XG_ETHERTYPE_IPV6;
+	/* A branch on the family would be mispredicted in mixed traffic. */
+	const __u32 is_ipv6 = packet->family >> 1 & 1;
+	__u16 ethertype = XG_ETHERTYPE_IPV4 + is_ipv6 * (XG_ETHERTYPE_IPV6 - XG_ETHERTYPE_IPV4);
 	struct xg_gue *gue = at;
 	struct xg_geneve *geneve = at;
 	struct xg_eth *eth;
 	__u32 added;
 
 	if (encapsulation == XG_GUE) {
-		gue->proto_ctype = packet->family == 4 ? XG_PROTO_IPIP : XG_PROTO_IPV6;
+		gue->proto_ctype = XG_PROTO_IPIP + is_ipv6 * (XG_PROTO_IPV6 - XG_PROTO_IPIP);
 		added = gue->proto_ctype + (mark & (__u8)~gue->mark);
 		gue->mark |= mark;
 		return added;
@@ -242,9 +244,12 @@ XG_INLINE __u64 xg_template_layout(const struct xg_template *tmpl)
 				  encapsulation_, ipv6_, l2_len_); \
 		return XG_OUTER_BYTES(encapsulation_, ipv6_, l2_len_); \
 	}
-#define XG_TRY_TAGS(encapsulation_, ipv6_) \
-	XG_TRY(encapsulation_, ipv6_, XG_ETH_LEN) \
-	XG_TRY(encapsulation_, ipv6_, XG_ETH_LEN + XG_VLAN_LEN)
+#define XG_LAYOUTS_OF(X, encapsulation) \
+	X(encapsulation, 0, XG_ETH_LEN) X(encapsulation, 0, XG_ETH_LEN + XG_VLAN_LEN) \
+	X(encapsulation, 1, XG_ETH_LEN) X(encapsulation, 1, XG_ETH_LEN + XG_VLAN_LEN)
+#define XG_EACH_LAYOUT(X) \
+	XG_LAYOUTS_OF(X, XG_GUE) XG_LAYOUTS_OF(X, XG_GENEVE) \
+	XG_LAYOUTS_OF(X, XG_VXLAN) XG_LAYOUTS_OF(X, XG_IPIP)
 
 /* Writes the template to `dst`, without going past `end`. `inner_sum` comes from xg_sum_for().
  * Returns the bytes written, or 0 if the template has an unknown layout or does not fit. */
@@ -253,14 +258,7 @@ XG_INLINE __u32 xg_template_apply(void *dst, const void *end, const struct xg_te
 {
 	const __u64 layout = xg_template_layout(tmpl);
 
-	XG_TRY_TAGS(XG_GUE, 0)
-	XG_TRY_TAGS(XG_GUE, 1)
-	XG_TRY_TAGS(XG_GENEVE, 0)
-	XG_TRY_TAGS(XG_GENEVE, 1)
-	XG_TRY_TAGS(XG_VXLAN, 0)
-	XG_TRY_TAGS(XG_VXLAN, 1)
-	XG_TRY_TAGS(XG_IPIP, 0)
-	XG_TRY_TAGS(XG_IPIP, 1)
+	XG_EACH_LAYOUT(XG_TRY)
 	return 0;
 }
 

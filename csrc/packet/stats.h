@@ -111,4 +111,18 @@ enum xg_counter {
 	XG_COUNTERS
 };
 
+/* The negative results that a stage returns instead of a verdict. */
+enum xg_pending {
+	UNPREDICTED = -10,	/* The frame needs the XDP program's general path. */
+	LEFT_TO_FILTER,		/* The tc ingress program will send and count it. */
+	ASK_PREVIOUS_OWNER,	/* It must be sent with XG_MARK_UNKNOWN_ID. */
+	NEW_CONNECTION,		/* The caller, whose stack is shallower, applies the hand-off. */
+	XG_RECEIVE_REFUSED,	/* A connection that was handed to this host must be returned. */
+	XG_RECEIVE_MISDIRECTED,	/* The packet came to the wrong host, and must be flooded once. */
+	XG_TUNNEL_NEEDS_SOCKET,	/* The verdict depends on the socket lookup. */
+	XG_TUNNEL_PORTLESS,	/* Processing continues, but the inner packet has no ports. */
+	REDIRECTED,		/* The AF_XDP loop will count it, or transmit_on() has. */
+	XG_TUNNEL_CONTINUE,	/* Processing continues. */
+};
+
 #endif

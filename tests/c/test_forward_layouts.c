@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: BSD-2-Clause
 /*
- * Tests that the fast path writes the same outer headers as the slow path, for each layout.
+ * Tests that a stray's note gives the same outer headers as the forwarder, for each layout.
  */
-#include "forward_counted.h"
-#include "same_frames.h"
+#include "packet/loop_note.h"
+#include "forward_world.h"
 
 #include <stdio.h>
 
@@ -39,50 +39,46 @@ static uint32_t build_plain(int family, uint32_t number, uint8_t *bytes)
 	return build(&s, bytes);
 }
 
-/* The burst's first third has the first family, and the rest has the second. */
-static void assert_alike(struct xg_forwarder *f, int first, int second)
+static void assert_alike(struct xg_forwarder *f, int family, uint32_t number)
 {
-	struct xg_frame burst[XG_BURST], alone[XG_BURST];
-	uint8_t *blocks[XG_BURST], *others[XG_BURST];
 	static uint8_t bytes[FRAME_MAX];
+	uint32_t len = build_plain(family, number, bytes), index = number & 1 ? TO_2 : TO_3_TAGGED;
+	struct xg_packet packet = {};
+	struct xg_frame noted, whole;
+	struct xg_stray_note note;
+	uint8_t *blocks[2];
 
-	for (uint32_t i = 0; i < XG_BURST; i++) {
-		uint32_t len = build_plain(i < XG_BURST / 3 ? first : second, i, bytes);
-
-		burst[i] = place(bytes, len, XG_TEMPLATE_BYTES, &blocks[i]);
-		alone[i] = place(bytes, len, XG_TEMPLATE_BYTES, &others[i]);
-		assert(xg_forward_burst(f, &alone[i], 1) == 0);
+	for (uint32_t tags = number % 3; tags; tags--, len += XG_VLAN_LEN) {
+		memmove(bytes + 16, bytes + 12, len - 12);
+		memcpy(bytes + 12, "\x81\0\0\7", XG_VLAN_LEN);
 	}
-	assert(sent_fast == 0);
-	assert(xg_forward_burst(f, burst, XG_BURST) == 0);
-	for (uint32_t i = 0; i < XG_BURST; i++) {
-		assert_same(&burst[i], &alone[i]);
-		free(blocks[i]);
-		free(others[i]);
+	noted = place(bytes, len, XG_TEMPLATE_BYTES, &blocks[0]);
+	whole = place(bytes, len, XG_TEMPLATE_BYTES, &blocks[1]);
+	assert(xg_forward_burst(f, &whole, 1) == 0);
+	assert(xg_parse_frame(noted.data, noted.data + len, &packet) == XG_PARSE_OK);
+	xg_note_stray(noted.data, noted.data + len, &packet, &templates[index], index, number & 2);
+	memcpy(&note, noted.data, sizeof(note));
+	if (whole.result.verdict == XG_COUNT_stray_forwarded) {
+		assert(note.ethertype_be == XG_BE16(XG_STRAY_ETHERTYPE));
+		assert(len + xg_encapsulate_noted(noted.data, note, templates) == whole.len);
+		assert(!memcmp(noted.data + len - whole.len, whole.data, whole.len));
+	} else {
+		assert(!memcmp(noted.data, bytes, len));
 	}
+	free(blocks[0]);
+	free(blocks[1]);
 }
 
-/* The templates of the two owners run through all pairs of layouts, equal or different. */
 static void test_the_fast_path_writes_each_layout_as_the_slow_path_does(void)
 {
 	struct xg_forwarder f = make();
 
-	for (uint32_t layout = 0; layout < LAYOUTS * LAYOUTS; layout++) {
-		const uint32_t first = layout % LAYOUTS, second = layout / LAYOUTS;
-
-		templates[TO_2] = template_of(first);
-		templates[TO_3_TAGGED] = template_of(second);
-		for (int families = 0; families < 4; families++) {
-			sent_fast = 0;
-			assert_alike(&f, families & 1 ? 6 : 4, families & 2 ? 6 : 4);
-			/* Each run takes the loop for the layout of its first frame. */
-			assert(sent_fast > 0);
-			assert((sent_fast > XG_BURST / 2) ==
-			       (first % (LAYOUTS / 2) == second % (LAYOUTS / 2)));
-		}
+	for (uint32_t layout = 0; layout < LAYOUTS; layout++) {
+		templates[TO_2] = template_of(layout);
+		templates[TO_3_TAGGED] = template_of(LAYOUTS - 1 - layout);
+		for (uint32_t number = 0; number < 128; number++)
+			assert_alike(&f, number < 64 ? 4 : 6, number % 64);
 	}
-	for (uint32_t i = 0; i < XG_COUNTERS; i++)
-		assert(f.counters[i] % 2 == 0);
 	assert(f.counters[XG_COUNT_stray_forwarded] > 0);
 	assert(f.counters[XG_COUNT_too_big_answered] > 0);
 	destroy(&f);

@@ -3,7 +3,6 @@
  * Tests the burst forwarder with randomly mutated and truncated frames. It must stay within each
  * frame, and give a frame the same verdict in a burst as when the frame is forwarded alone.
  */
-#include "forward_counted.h"
 #include "same_frames.h"
 
 #include <errno.h>
@@ -243,7 +242,7 @@ static void test_a_frame_ends_in_a_burst_as_it_does_alone(void)
 	}
 	for (uint32_t i = 0; i < XG_COUNTERS; i++)
 		assert(f.counters[i] % 2 == 0);
-	assert(sent_fast > MUTATED_FRAMES / 10);
+	assert(f.counters[XG_COUNT_stray_forwarded] > MUTATED_FRAMES / 10);
 	destroy(&f);
 }
 

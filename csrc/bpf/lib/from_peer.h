@@ -94,10 +94,6 @@ static __always_inline int send_back(struct xdp_md *ctx, const struct xg_config 
 							     XG_COUNT_syn_returned);
 }
 
-/* Returned instead of a verdict for a packet that handle_new_connection() must get. The caller
- * calls it, because a deeper call would exceed the stack. */
-#define NEW_CONNECTION (-7)
-
 /*
  * Classifies a SYN that another host sent here by unicast, because its table names this host.
  *

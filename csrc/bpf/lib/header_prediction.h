@@ -18,9 +18,6 @@
 #include "bpf/lib/retransmits.h"
 #include "bpf/lib/tunnel.h"
 
-/* Returned instead of a verdict for a frame that needs the general path. */
-#define UNPREDICTED (-10)
-
 static __always_inline int parse_predicted4(const struct xg_ipv4 *ip, struct xg_packet *packet)
 {
 	if (ip->protocol != XG_PROTO_TCP || ip->version_ihl != 0x45 ||
@@ -84,7 +81,7 @@ static __always_inline int send_predicted(struct xdp_md *ctx, const struct xg_co
 	const struct xg_template *tmpl;
 	__u32 inner_sum;
 
-	if (is_for_loop && try_redirect(ctx, ANY_BUFFERS))
+	if (is_for_loop && redirect_stray_here(ctx, packet, index, 0))
 		return REDIRECTED;
 	tmpl = bpf_map_lookup_elem(&templates, &index);
 	if (!tmpl || tmpl->len == 0 || tmpl->len > XG_TEMPLATE_BYTES ||

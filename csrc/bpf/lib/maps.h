@@ -137,4 +137,32 @@ static __always_inline int agent_alive(const struct xg_config *cfg)
 	return (__s64)(bpf_ktime_get_ns() - cfg->heartbeat_ns) < (__s64)XG_HEARTBEAT_LIMIT_NS;
 }
 
+struct cached_clock {
+	__u64 jiffies;
+	__u64 coarse_ns;
+};
+
+/* Each CPU has its own copy, so that a host's queues share no cache line for it. */
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct cached_clock);
+} cached_clock SEC(".maps");
+
+/* Returns the coarse clock, at most one jiffy late. The verifier turns bpf_jiffies64() into a load,
+ * and from Linux 6.10 the lookup too (do_misc_fixups() in kernel/bpf/verifier.c). */
+static __always_inline __u64 cached_coarse_ns(void)
+{
+	__u32 zero = 0;
+	struct cached_clock *clock = bpf_map_lookup_elem(&cached_clock, &zero);
+	const __u64 jiffies = bpf_jiffies64();
+
+	if (!clock)
+		return 0;
+	if (clock->jiffies != jiffies)
+		*clock = (struct cached_clock){ jiffies, bpf_ktime_get_coarse_ns() };
+	return clock->coarse_ns;
+}
+
 #endif

@@ -26,8 +26,6 @@
 #include "bpf/lib/vlan.h"
 #include "packet/too_big.h"
 
-/* Returned instead of a verdict for a frame that the tc filter will send and count. */
-#define LEFT_TO_FILTER (-9)
 /* The size of the largest packet that a client on the Internet sends. */
 #define CLIENT_MTU 1500u
 #define MACS_LEN 12

@@ -113,7 +113,7 @@ static __always_inline struct flow_slot *find_flow(const struct xg_packet *packe
 
 static __always_inline __u8 current_tick(void)
 {
-	return (__u8)(bpf_ktime_get_coarse_ns() >> 26);
+	return (__u8)(cached_coarse_ns() >> 26);
 }
 
 /* Returns where the slot has the mark of the session with this hash, and loads it. Returns NULL if

@@ -160,7 +160,7 @@ static __always_inline struct timeout record_segment(struct retransmit_line *lin
 						     struct xg_packet *packet, __u64 hash)
 {
 	const __u8 *header = l4 + XG_TCP_WORDS_AT;
-	const __u64 ticks = TICKS(bpf_ktime_get_coarse_ns());
+	const __u64 ticks = TICKS(cached_coarse_ns());
 	const int data = xg_has_data(packet, header);
 	union retransmits seen, now = {};
 	__u32 segment, waited;

@@ -11,15 +11,15 @@
 #define XG_BPF_XSK_REDIRECT_H
 
 #include "bpf/lib/session_maps.h"
+#include "packet/loop_note.h"
+
+_Static_assert(XG_TEMPLATES <= 1024, "a stray's note has 10 bits for the index");
 
 /* The time after which a loop that consumes none of its waiting frames counts as stalled: it is
  * frozen, or other threads occupy its CPU. The value is ten scheduler time slices. A false alarm
  * costs nothing, because the XDP program then sends the same packets as the loop would. */
 #define LOOP_STALLED_NS 10000000ull
 
-/* Returned instead of a verdict for a redirected frame. The entry point counts no verdict for such
- * a frame, because the AF_XDP loop counts it later, or transmit_on() has already counted it. */
-#define REDIRECTED (-2)
 #define ANY_BUFFERS 0xffffffffu
 
 /* The number of frames that are redirected before the loop's state is read again. The state is not
@@ -86,9 +86,9 @@ static __always_inline __u32 request_buffers(struct xdp_md *ctx, struct xg_queue
 	return buffers;
 }
 
-/* Redirects the frame to the loop if it needs at most `buffers_max` buffers. Returns true on
- * success, and the program must then return XDP_REDIRECT. The function is global so that the
- * verifier checks it once. */
+/* Redirects the frame to the loop if it needs at most `buffers_max` buffers. Returns their number,
+ * and the program must then return XDP_REDIRECT; or 0 on failure. The function is global so that
+ * the verifier checks it once. */
 __noinline int try_redirect(struct xdp_md *ctx, __u32 buffers_max)
 {
 	__u32 index = ctx->rx_queue_index;
@@ -109,7 +109,30 @@ __noinline int try_redirect(struct xdp_md *ctx, __u32 buffers_max)
 	if (buffers > 1)
 		__sync_fetch_and_add(&queue->extra, buffers - 1);
 	__sync_fetch_and_add(&queue->redirected, 1);
-	return 1;
+	return buffers;
+}
+
+/* Works like try_redirect(), and gives the stray a note if it arrives in one buffer. */
+static __always_inline int redirect_stray_here(struct xdp_md *ctx, const struct xg_packet *packet,
+					       __u32 index, int is_by_id)
+{
+	const int buffers = try_redirect(ctx, ANY_BUFFERS);
+	const struct xg_template *tmpl = bpf_map_lookup_elem(&templates, &index);
+
+	if (buffers == 1 && tmpl && !packet->beyond)
+		xg_note_stray((void *)(long)ctx->data, (void *)(long)ctx->data_end, packet, tmpl,
+			      index, is_by_id);
+	return buffers;
+}
+
+/* Also counts `loop_behind`. The function is global so that the verifier checks it once. */
+__noinline int redirect_stray(struct xdp_md *ctx, const struct xg_packet *packet, __u32 index,
+			      int is_by_id)
+{
+	if (packet && redirect_stray_here(ctx, packet, index, is_by_id))
+		return 1;
+	count(XG_COUNT_loop_behind);
+	return 0;
 }
 
 /* Tries to redirect a frame that the XDP program would otherwise send itself. If the loop cannot

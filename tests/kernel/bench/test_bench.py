@@ -43,7 +43,6 @@ def assert_compared(row: dict[str, Any]) -> None:
 
 
 @IPV6_SUFFICES
-@pytest.mark.needs
 def test_lookup_rows_describe_what_was_measured(family: int) -> None:
     rows = lookup.measure(family, 1000, 1, rounds=2)  # This also verifies each lookup result.
     kinds = [(row["what"], row["hit_percent"]) for row in rows]

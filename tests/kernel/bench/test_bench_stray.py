@@ -73,7 +73,7 @@ def test_backlog_is_drained_by_a_loop_but_not_by_the_xdp_program() -> None:
 
 @pytest.mark.needs
 def test_loop_in_memory_is_compared_with_a_header_copy() -> None:
-    row = loop.measure(1000, 1)  # This raises an error if a frame is not forwarded.
+    row = loop.measure(1000, 1, is_mixed=True)  # This raises if a frame is not forwarded.
     assert len(row["samples"]) == len(row["theirs_samples"]) > 1
     assert min(row["min"], row["theirs_min"]) > 0
 

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.golden.world import PEER
 from tests.kernel.cases import full
 from tests.kernel.loop.loop_site import MARKER, STRAY, Site
 from tests.kernel.wire import wired_host
@@ -50,6 +51,29 @@ def test_frozen_loop_loses_no_frame_and_resumes_forwarding(site: Site) -> None:
         site.assert_all_ended_once()
         loops.close()
     assert site.risen("loop_lost") == 0
+
+
+def test_waiting_frames_keep_their_headers_when_their_owner_dies(site: Site) -> None:
+    with site.loops() as loops:
+        loops.freeze()
+        waiting = site.send_until(lambda: site.risen("handed_over") > 0)
+        site.host.plane.owners.deactivate(PEER)
+        site.host.plane.peers.set_template(PEER, None)
+        loops.thaw()
+        site.assert_all_ended_once()
+        assert site.risen("stray_forwarded") + site.risen("loop_stale") == waiting
+        site.expect(STRAY.output, site.risen("stray_forwarded"))
+        loops.close()
+
+
+def test_frame_from_the_wire_never_passes_for_a_note(site: Site) -> None:
+    with site.loops() as loops:
+        for ethertype in (b"\x88\xb5", b"\x88\xb6"):
+            site.far.send(bytes(8) + b"\x28\0\0\4" + ethertype + STRAY.frame[14:])
+        site.far.send(MARKER.frame)
+        site.expect(MARKER.output)
+        assert site.risen("passed_not_ip") >= 2 > site.risen("handed_over")
+        loops.close()
 
 
 def test_frames_that_waited_for_seconds_in_a_frozen_loop_are_dropped(site: Site) -> None:

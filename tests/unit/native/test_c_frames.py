@@ -9,7 +9,6 @@ from tests.c_programs import CODEC, FORWARD, TABLE
 PROGRAMS = {
     "test_template": (),
     "test_hash": (),
-    "test_flow_hashes": (*TABLE, "forward/flow_hashes.c"),
     "test_checksum": (),
     "test_quic_lb": (),
     "test_forward": FORWARD,

@@ -1,20 +1,16 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /*
- * Computes each frame's verdict and writes its outer headers, as the pipeline's last stage.
+ * Computes the verdict of each kind of parsed frame, and writes its outer headers.
  *
- * The verdict depends on the session's table entry. This file is the slow path, which handles the
- * frames that remain after fast_path.h has encapsulated the ordinary strays.
- *
- * Only forward.c and explain.c include this file.
+ * Only dispatch.h includes this file.
  */
-#ifndef XG_SEND_STAGE_H
-#define XG_SEND_STAGE_H
+#ifndef XG_HANDLERS_H
+#define XG_HANDLERS_H
 
 #include <stdbool.h>
 #include <string.h>
 
 #include "forward/fragments.h"
-#include "forward/lookup_stage.h"
 #include "forward/trace.h"
 #include "forward/receive.h"
 #include "packet/decide.h"
@@ -401,9 +397,6 @@ static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_fra
 	packet->l3_offset = (uint16_t)(sizeof(note) + note.gap);
 	l3 = frame->data + packet->l3_offset;
 	packet->beyond = 0;
-	packet->is_error = 0;
-	packet->path = 0;
-	packet->fragment = XG_FRAGMENT_NONE;
 	reason = xg_parse_either(l3, end, packet);
 	if (reason != XG_PARSE_OK && reason != XG_PARSE_FRAGMENT)
 		/* This should not happen, because the XDP program has parsed the same packet. */
@@ -451,60 +444,6 @@ static uint32_t handle_icmp_error(const struct xg_forwarder *forwarder, struct x
 		return XG_COUNT_icmp_dropped;
 	return encapsulate(forwarder, frame, session, index, is_flood ? XG_MARK_FLOOD : 0,
 			   is_flood ? XG_COUNT_icmp_flooded : XG_COUNT_icmp_forwarded);
-}
-
-#define PASSES(name, action, sentence) PASSES_##action(name)
-#define PASSES_PASS(name) case XG_COUNT_##name:
-#define PASSES_DROP(name)
-#define PASSES_TX(name)
-
-/* Maps every PASS verdict to `overtaken`, for callers that cannot pass frames to the stack. */
-static uint32_t verdict_without_stack(uint32_t verdict)
-{
-	switch (verdict) {
-		XG_VERDICTS(PASSES)
-		return XG_COUNT_overtaken;
-	default:
-		return verdict;
-	}
-}
-
-static uint32_t decide(const struct xg_forwarder *forwarder, struct xg_frame *frame, uint32_t i,
-		       struct pipeline *pipeline, struct half *half)
-{
-	struct xg_packet *packet = &pipeline->packets[i];
-
-	switch (pipeline->class[i]) {
-	case CLASS_SERVICE:
-		return handle_service_packet(forwarder, frame, packet, pipeline->services[i],
-					     meta_of(pipeline, half, i));
-	case CLASS_ICMP_ERROR:
-		return handle_icmp_error(forwarder, frame, packet, pipeline->services[i],
-					 meta_of(pipeline, half, i));
-	case CLASS_TUNNEL:
-		return handle_tunnel(forwarder, frame, packet);
-	case CLASS_NOTED:
-		return handle_noted(forwarder, frame, packet);
-	default:
-		return frame->result.verdict;
-	}
-}
-
-static void send_frame(struct xg_forwarder *forwarder, struct xg_frame *frame, uint32_t i,
-		       struct pipeline *pipeline, struct half *half)
-{
-	uint32_t verdict;
-
-	if (pipeline->class[i] == CLASS_SENT)
-		return;
-	verdict = decide(forwarder, frame, i, pipeline, half);
-	forwarder->spare_frames -= frame->result.fragments;
-	if (verdict == XG_COUNT_too_big && pipeline->class[i] == CLASS_SERVICE)
-		verdict = reply_too_big(forwarder, frame, &pipeline->packets[i]);
-	if (forwarder->cannot_pass)
-		verdict = verdict_without_stack(verdict);
-	frame->result.verdict = verdict;
-	forwarder->counters[verdict]++;
 }
 
 #endif
