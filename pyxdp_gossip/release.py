@@ -4,8 +4,8 @@
 import os
 from typing import Final
 
-RELEASE: Final = "0.2.0"
-"""It adds the gossip section IDLE, echoed path probes, and `control` 2 for unknown QUIC ids."""
+RELEASE: Final = "0.3.0"
+"""It adds no section, mark or file."""
 
 COMPATIBLE: Final = (
     "1f737ca30606",  # Version 1 of the gossip, the configuration, the key file and the state file.
@@ -14,7 +14,7 @@ COMPATIBLE: Final = (
     "3afdccdb3391",  # Adds no section, mark or file.
     "b8376504316c",  # Adds FORGET, confirmed UDP floods, the host id file and the chart's Secret.
     "aef7e266417e",  # Adds the hand-off, with OFFERS and its two tunnel marks.
-    "4cafe8206ef4",  # Adds the drain file, and is the first with the version 0.2.0.
+    "4cafe8206ef4",  # Version 0.2.0 adds IDLE, echoed path probes, `control` 2 and the drain file.
 )
 """The commits of the earlier releases, oldest first.
 
