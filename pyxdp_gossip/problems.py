@@ -89,8 +89,8 @@ NO_SERVICES: Final = _declare(
 UNOWNED_STRAYS: Final = _declare(
     "unowned_strays",
     WARNING,
-    "{count} active connections were reset because no known host owns them: either hosts missing "
-    "from this POP serve the same VIP, or clients use connections that the proxy closed long ago",
+    "{count} active connections were reset because no known host owns them: hosts missing "
+    "from this POP serve the same VIP, or clients use connections closed long ago",
     "check that `pyxdp-gossip members` lists all other hosts; if multicast does not reach them, "
     "replace [gossip] group with [gossip] members",
     "Stays listed for a minute.",

@@ -16,7 +16,7 @@ HEAD = """\
 Each host has one TOML file. `pyxdp-gossip config example` writes one with every key, `config check
 FILE` lists all errors, and `config show FILE` prints each value in effect, with the defaults.
 
-`pyxdp-gossip reload` applies new services and changes of keys marked *live* to a running agent. All
+`pyxdp-gossip reload` adds and removes services, and applies changes of keys marked *live*. All
 other changes need a restart of the agent.
 
 Numbers and booleans may be in quotes, and words such as `"TCP"` in any letter case. Spaces around a

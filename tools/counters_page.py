@@ -85,7 +85,8 @@ COUNTER_ADVICE: Final = {
     "icmp_flooded": NOTHING,
     "icmp_forwarded": NOTHING,
     "icmp_unknown": NOTHING,
-    "loop_behind": f"Nothing while an agent restarts. {LOOPS}",
+    "loop_behind": "Nothing while an agent restarts, or on a virtio NIC with spare queues. "
+    f"Elsewhere, it should be rare. {LOOPS}",
     "loop_lost": "Nothing after an agent was killed: clients retransmit. Otherwise report a bug.",
     "loop_stale": "Find out why the agent was frozen: a stopped process, or a suspended machine.",
     "merged_lost": "If it keeps rising, `pyxdp-gossip status` has the command that turns merging "
@@ -101,7 +102,8 @@ COUNTER_ADVICE: Final = {
     "`[dataplane] flood_new_rate_pps`, and `[table]` if it is full.",
     "miss_over_budget_seen": "Live clients may be waiting. Raise `[dataplane] flood_rate_pps`, and "
     "`[table]` if it is full.",
-    "miss_relayed": "Start this host's agent: without multicast, only the loops can flood.",
+    "miss_relayed": "Start this host's agent if it is down: without multicast, only the loops can "
+    "flood. Nothing on a host that runs no loops, as with several uplinks.",
     "miss_waits": "Start the host that `pyxdp-gossip status` reports as dead, or repair the path "
     "to it. After `[dataplane] silence_s` its clients are reset.",
     "no_checksum": "If it keeps rising, set `[dataplane] udp6_zero_checksum`.",

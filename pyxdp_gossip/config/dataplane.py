@@ -54,7 +54,7 @@ class DataplaneConfig:
         choice("xsk", "xdp"),
         'How strays (packets of another host\'s sessions) are forwarded: by AF_XDP sockets ("xsk") '
         'or by the XDP program alone ("xdp"). See [network.md](network.md#which-plane).',
-        '"xdp" uses less CPU time, but cannot fragment packets, and needs multicast.',
+        '"xdp" uses less CPU time, but fragments only UDP datagrams, and needs multicast.',
         example='"xdp"',
         default="xsk",
     )

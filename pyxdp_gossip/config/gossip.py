@@ -125,8 +125,8 @@ class GossipConfig:
     timing: Timing = PRESETS["lan"]
     idle_timeout_s: int = key(
         integer(0, IDLE_TIMEOUT_MAX_S),
-        "Seconds until an idle UDP session expires; a draining host's UDP sessions also end after "
-        "this time. 0 means 300, except that sessions claimed by an application never expire.",
+        "Seconds until a UDP session expires if it is idle or its host drains. Learned sessions "
+        "get at least 5. 0 means 300, except that an application's idle claims never expire.",
         example="60",
         default=IDLE_TIMEOUT_S,
     )

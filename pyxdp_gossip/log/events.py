@@ -48,7 +48,7 @@ EVENTS: Final = {
     "with any",
     "leaving with sessions": "the agent is leaving the POP with open sessions; next time, drain "
     "the host first",
-    "link resets": "this interface loses its link whenever the agent starts or stops",
+    "link resets": "this interface loses its link when the XDP program is attached or detached",
     "maps adopted": "the agent reuses the previous agent's session tables",
     "maps rebuilt": "the agent reads all sessions from the kernel again, because it cannot use the "
     "previous agent's tables",
