@@ -107,7 +107,7 @@ class TemplateOffsets:
         mark: the byte of the private data that holds the flood and hop flags.
         cookie: the cookie in the private data (8 bytes), which is precomputed.
 
-    Source: docs/wire-format.md.
+    Source: docs/tunnel-format.md.
     """
 
     tos: int

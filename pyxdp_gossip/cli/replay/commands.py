@@ -46,7 +46,7 @@ peer_config_option = click.option(
 state_option = click.option(
     "--state",
     type=FILE,
-    help="A state file in TOML or JSON, as written by `dump`. See docs/decision-table.md.",
+    help="A state file in TOML or JSON, as written by `dump`. See docs/diagnostics.md.",
 )
 sessions_option = click.option(
     "--sessions", type=FILE, help="A JSON or CSV file that lists sessions and their owners."

@@ -223,7 +223,7 @@ def test_state_is_the_same_in_toml_json_and_csv(tmp_path: Path) -> None:
 
 
 def test_the_state_file_of_the_documentation_can_be_read(tmp_path: Path) -> None:
-    text = (ROOT / "docs" / "decision-table.md").read_text()
+    text = (ROOT / "docs" / "diagnostics.md").read_text()
     path = tmp_path / "state.toml"
     path.write_text(text.partition("```toml\n")[2].partition("```")[0])
     table = tmp_path / "sessions.csv"
