@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the AF_XDP example programs of docs/python.md on a real link."""
+"""Runs the AF_XDP example programs of docs/python-frames.md on a real link."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ import pytest
 import pyxdp_gossip as xg
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, make_pair, payload
+from tests.pages import code_blocks
 from tests.waiting import WAIT_TIMEOUT_S
 from tools.paths import ROOT
 
-PAGE = (ROOT / "docs/python.md").read_text().partition("## AF_XDP\n")[2]
-UDP_SERVER, *SNIPPETS = re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)
+PAGE = "docs/python-frames.md"
 SENT = 20
 ENDLESS = "in socket.packets():"
 
@@ -37,16 +37,16 @@ def test_af_xdp_examples_of_the_docs_run(
         return enter(socket)
 
     def run(snippet: str) -> None:
-        text = snippet.replace('"eth0"', f'"{FAR}"')
+        text = re.sub("eth0|left0", FAR, snippet)
         text = text.replace(ENDLESS, "in socket.packets(1):").replace("wait()", "wait(1)")
-        exec(compile(text, "python.md", "exec"), scope)
+        exec(compile(text, PAGE, "exec"), scope)
         if "async def count" in text:
             scope["counted"] = asyncio.run(scope["count"](FAR))
 
     with pair.near.run(lambda: xg.XskSocket.open(NEAR, mode="copy")) as near:
         monkeypatch.setattr(xg.XskSocket, "__enter__", entered)
         monkeypatch.setattr(xg.XskSocket, "__aenter__", lambda one: asyncio.sleep(0, entered(one)))
-        for snippet in SNIPPETS:
+        for snippet in code_blocks(PAGE):
             program = threading.Thread(target=pair.far.run, args=(run, snippet))
             program.start()
             assert is_open.wait(WAIT_TIMEOUT_S)
@@ -54,20 +54,13 @@ def test_af_xdp_examples_of_the_docs_run(
             for number in range(SENT):
                 near.send(payload(number))
             program.join()
-        back = {bytes(packet[14:19]) for packet in near.packets(0)}
+        back = {bytes(packet[12:]) for packet in near.packets(0)}
     assert scope["counted"] > 0
     assert scope["headers"].shape == (scope["count"], 14)
-    assert {b"hello", bytes(5)} <= back, "what the programs sent"
+    assert {payload(0)[12:], bytes(48)} <= back, "what the programs sent"
 
 
 @pytest.mark.needs
-def test_udp_server_of_the_docs_is_the_example_that_other_tests_run() -> None:
-    example = (ROOT / "examples/respond.py").read_text()
-    assert all(line.partition("#")[0].strip() in example for line in UDP_SERVER.splitlines()[-2:])
-
-
-@pytest.mark.needs
-def test_af_xdp_docs_use_only_names_that_exist() -> None:
-    assert set(re.findall(r"\bxg\.(\w+)", PAGE)) <= set(xg.__all__)
-    called = set(re.findall(r"\bsocket\.(\w+)\(", PAGE))
+def test_af_xdp_docs_use_only_methods_that_exist() -> None:
+    called = set(re.findall(r"\bsocket\.(\w+)\(", (ROOT / PAGE).read_text()))
     assert {name for name in called if not hasattr(xg.XskSocket, name)} == set()

@@ -7,18 +7,23 @@ Each example that needs no privileges must give the results that its comments st
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
 import pyxdp_gossip as xg
+from tests.pages import code_blocks
 from tools.paths import ROOT
 
+# test_af_xdp_page.py and test_manual_programs.py run the examples that need root.
 PAGES = {
-    page: re.findall(
-        r"^```python\n(.*?)^```", (ROOT / page).read_text().partition("## AF_XDP\n")[0], re.M | re.S
-    )  # The rest of the page needs root: see tests/kernel/afxdp/test_af_xdp_page.py.
-    for page in ("docs/python.md", "tests/released/snippets.md")
+    "manual": code_blocks("docs/python-node.md") + code_blocks("docs/python.md"),
+    "released": code_blocks("tests/released/snippets.md"),
 }
+NAMING = ["README.md", "tests/released/snippets.md"]
+NAMING += [f"docs/python{topic}.md" for topic in ("", "-node", "-udp", "-frames")]
 RESULT = re.compile(r"^(?P<expression>\S.*?)\s+# → (?P<result>.+)$")
 
 
@@ -35,7 +40,7 @@ def test_snippets_run_and_give_their_documented_results(
     attaches, *others = PAGES[page]
     assert "xg.Node(" in attaches
     compile(attaches, page, "exec")
-    scope: dict[str, object] = {}
+    scope: dict[str, object] = {"xg": xg}
     for snippet in others:
         exec(compile(snippet, page, "exec"), scope)
         for expression, result in results(snippet):
@@ -44,9 +49,25 @@ def test_snippets_run_and_give_their_documented_results(
     assert capsys.readouterr().out.splitlines()[-1].startswith("tx: stray_forwarded. ")
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_snippets_use_only_existing_public_names(page: str) -> None:
-    used = {name for snippet in PAGES[page] for name in re.findall(r"\bxg\.(\w+)", snippet)}
-    assert used <= set(xg.__all__)
-    on_node = {name for snippet in PAGES[page] for name in re.findall(r"\bnode\.(\w+)", snippet)}
+def output_of(program: str, folder: Path) -> str:
+    script = folder / "example.py"
+    script.write_text(program)
+    return subprocess.check_output([sys.executable, script], cwd=folder, text=True)
+
+
+def test_readme_table_example_prints_what_its_comment_states(tmp_path: Path) -> None:
+    _, program = code_blocks("README.md")
+    assert output_of(program, tmp_path) == program.partition("# prints ")[2]
+
+
+def test_property_test_of_the_manual_passes_in_its_own_file(tmp_path: Path) -> None:
+    program = code_blocks("docs/python.md")[0]
+    assert output_of(f"{program}test_round_trip()", tmp_path) == ""
+
+
+@pytest.mark.parametrize("page", NAMING)
+def test_pages_use_only_existing_public_names(page: str) -> None:
+    text = (ROOT / page).read_text()
+    assert set(re.findall(r"\bxg\.(\w+)", text)) <= set(xg.__all__)
+    on_node = set(re.findall(r"\bnode\.(\w+)\(", text))
     assert {name for name in on_node if not hasattr(xg.Node, name)} == set()

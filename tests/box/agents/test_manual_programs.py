@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs the manual's programs that embed a node, unchanged and with the manual's own pop.toml."""
+
+import re
+import shutil
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from pyxdp_gossip.bpf.mounts import cgroup2_mount
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.processes import python_command
+from tests.box.control import request
+from tests.box.sockets import inside
+from tests.pages import code_blocks
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+PORT = 4000
+CLIENTS = 12
+ROUNDS = 10  # A busy client's first replies take the stack, and the others AF_XDP.
+# The file leaves all paths at their defaults, so each host gets its own in a mount namespace.
+OWN_PATHS = """
+mount --bind "$1" "$2"
+mount --bind "$3" /run/pyxdp-gossip
+umount -l /sys/fs/bpf || true
+mount -t tmpfs none /var/lib
+shift 3
+exec "$@"
+"""
+
+
+@pytest.fixture
+def key_file(tmp_path):
+    path = tmp_path / "gossip.key"
+    subprocess.run(python_command("pyxdp_gossip", "keygen", "--add", str(path)), check=True)
+    return path
+
+
+def start_program(box, host, key_file, page, config_page):
+    """Starts a page's first program in a folder that has only the key and pop.toml."""
+    folder = key_file.with_name(f"host-{host}")
+    folder.mkdir()
+    shutil.copy(key_file, folder)
+    [config] = code_blocks(config_page, "toml")
+    (folder / "pop.toml").write_text(config)
+    control = box.host_folder(host) / "control.sock"
+    control.symlink_to("host-auto.sock")
+    argv = ["unshare", "--mount", "--propagation=private", "sh", "-ec", OWN_PATHS, "sh"]
+    argv += map(str, (box.host_cgroup(host), cgroup2_mount(), box.host_folder(host)))
+    argv += ["env", "-C", str(folder), sys.executable, "-uc", code_blocks(page)[0]]
+    program = box.start_on_host(host, "program", argv)
+    program.wait_until(control.exists, "the node", WAIT_TIMEOUT_S)
+    return program
+
+
+def peer_of(box, host):
+    """Returns this host's view of the other one, once that is ready."""
+
+    def ready():
+        return [one for one in request(box, host, "status")["members"] if one["ready"]]
+
+    return wait_for(ready, "the nodes to join", poll_s=0.1)[0]
+
+
+def host_of(client, number):
+    """Sends a numbered request until it is echoed, and returns the host that the reply names."""
+
+    def exchange():
+        with suppress(TimeoutError, ConnectionRefusedError):
+            client.send(b"%d" % number)
+            while not (found := re.fullmatch(rb"host (\d+): %d" % number, client.recv(64))):
+                pass  # This was the reply to a retransmission of an earlier request.
+            return found
+
+    return int(wait_for(exchange, "a reply")[1])
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/python-udp.md"])
+def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, key_file, page):
+    box = make_box(hosts=2, proxy="none")
+    servers = [start_program(box, host, key_file, page, page) for host in box.host_ids]
+    for host in box.host_ids:
+        peer_of(box, host)
+    with ExitStack() as stack:
+        with inside(box.client_namespace(1)):
+            sockets = [socket.socket(type=socket.SOCK_DGRAM) for _ in range(CLIENTS + 1)]
+        for one in sockets:
+            stack.enter_context(one).connect((names.VIP4, PORT))
+            one.settimeout(1)
+        newcomer, *clients = sockets
+        box.set_next_hops([1])
+        owner = host_of(clients[0], 0)
+
+        def are_sessions():
+            assert {host_of(client, 0) for client in clients} == {owner}
+            return peer_of(box, 2)["sessions"] == CLIENTS
+
+        wait_for(are_sessions, "the sessions", poll_s=0.3)
+        box.set_next_hops([2])
+        assert host_of(newcomer, 0) != owner
+        assert {host_of(one, number) for number in range(1, ROUNDS) for one in clients} == {owner}
+    for server in servers:
+        assert "Warning" not in server.log.read_text(), "a fallback to the ordinary socket warns"
+
+
+def test_node_example_prints_its_events(make_box, key_file):
+    box = make_box(hosts=2, proxy="none")
+    program = start_program(box, 1, key_file, "docs/python-node.md", "README.md")
+    program.wait_until(lambda: "Synced(" in program.log.read_text(), "an event", WAIT_TIMEOUT_S)
