@@ -271,7 +271,8 @@ PYTHON: Final = Section(
     "all. A client that sends less often gains less, down to the rows of one-time clients.\n\n"
     "A busy server gets bursts of 224 datagrams of 64 bytes from one client. One-time clients are "
     "behind a gateway, and send one datagram each, in bursts of 64. Their replies "
-    "[take the stack](../python-udp.md#differences-from-an-ordinary-socket), except for the short ones "
+    "[take the stack](../python-udp.md#differences-from-an-ordinary-socket), "
+    "except for the short ones "
     "of a `UdpSocket` without an agent. At 1,000 a second, "
     "both sides also pay for the veth's copy of each request, and for waking the NAPI thread.",
 )
