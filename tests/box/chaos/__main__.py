@@ -24,9 +24,9 @@ from pyxdp_gossip.popbox import leftovers
 from pyxdp_gossip.popbox.failures import BoxError
 from tests.box.chaos import answers, verdict, witness
 from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, situation
-from tests.box.situations.judge import delays, harm
-from tests.box.situations.measured import Play
-from tests.box.situations.stage import Stage, play
+from tests.box.situations.runner.judge import delays, harm
+from tests.box.situations.runner.measured import Play
+from tests.box.situations.runner.stage import Stage, play
 from tools.paths import ROOT
 
 LOGS: Final = ROOT / "build" / "chaos"

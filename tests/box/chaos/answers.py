@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.popbox import names
-from tests.box.situations.stage import Stage
+from tests.box.situations.runner.stage import Stage
 
 LOG: Final = "answers"
 SYN_OR_RST: Final = 6

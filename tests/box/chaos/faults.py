@@ -9,13 +9,13 @@ from functools import partial
 from signal import SIGCONT, SIGHUP, SIGSTOP, SIGTERM
 from typing import Final
 
-from tests.box.situations.agent_events import (
+from tests.box.situations.events.agents import (
     agents_ended,
     agents_killed,
     agents_signalled,
     agents_started,
 )
-from tests.box.situations.events import (
+from tests.box.situations.events.hosts import (
     host_is_frozen,
     link_is,
     power_fails,
@@ -24,7 +24,7 @@ from tests.box.situations.events import (
     proxy_signalled,
     vips_are,
 )
-from tests.box.situations.network_events import (
+from tests.box.situations.events.network import (
     GOSSIP,
     MULTICAST,
     ONE_IN_TWENTY,
@@ -36,8 +36,8 @@ from tests.box.situations.network_events import (
     switch_drops,
     switch_recovers,
 )
-from tests.box.situations.situation import Action
-from tests.box.situations.stage import Stage
+from tests.box.situations.runner.situation import Action
+from tests.box.situations.runner.stage import Stage
 
 EVERYTHING: Final = ""
 WHOLE_HOST: Final = ("agent", "link", "proxy", "VIPs")

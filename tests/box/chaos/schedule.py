@@ -13,10 +13,10 @@ from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.routes import KINDS as HOP_KINDS
 from pyxdp_gossip.popbox.routes import Kind as HopKind
 from tests.box.chaos.faults import KINDS, NEXT_HOPS, WHOLE_HOST, Kind
-from tests.box.situations.events import CATCH_UP_S, PAUSE_S, next_hops, proxy_pauses
-from tests.box.situations.network_events import clients_far_away
-from tests.box.situations.situation import Action, Clients, Event, Situation
-from tests.box.situations.stage import Stage
+from tests.box.situations.events.hosts import CATCH_UP_S, PAUSE_S, next_hops, proxy_pauses
+from tests.box.situations.events.network import clients_far_away
+from tests.box.situations.runner.situation import Action, Clients, Event, Situation
+from tests.box.situations.runner.stage import Stage
 
 HOSTS: Final = 4
 CLIENTS: Final = (

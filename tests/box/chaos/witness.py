@@ -2,8 +2,9 @@
 """Runs the clients of a chaos run, which log each broken connection and each long wait.
 
 Each record also lists the hosts that still have the connection's socket. Run this module as
-`python -m tests.box.chaos.witness PLAN`, with the same protocol as `tests.box.situations.crowd`.
-Each `Incident` is written to standard error as one line of JSON.
+`python -m tests.box.chaos.witness PLAN`, with the same protocol as
+`tests.box.situations.traffic.crowd`. Each `Incident` is written to standard error as one line of
+JSON.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from typing import Any, Final
 
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.leftovers import NETNS_ROOT
-from tests.box.situations import crowd
-from tests.box.situations.clients import Client
-from tests.box.situations.judge import ALLOWED_DELAY_S
-from tests.box.situations.measured import LIMIT_S, Clock, Outcome
-from tests.box.situations.situation import SLOW_PROXY_PORT
+from tests.box.situations.runner.judge import ALLOWED_DELAY_S
+from tests.box.situations.runner.measured import LIMIT_S, Clock, Outcome
+from tests.box.situations.runner.situation import SLOW_PROXY_PORT
+from tests.box.situations.traffic import crowd
+from tests.box.situations.traffic.clients import Client
 
 LIVE_STATES: Final = ["state", "established", "state", "close-wait"]
 LIVE_SOCKETS: Final = ["ss", "-Htn", *LIVE_STATES, "sport", "<=", f":{SLOW_PROXY_PORT}"]

@@ -22,9 +22,9 @@ import click
 from bench.harness import machine
 from tests.box.combinations import links, play
 from tests.box.combinations.covering import DIMENSIONS, PLAIN, changed, name_of, of_seed, parse
-from tests.box.situations.page import COMBINATIONS, PAGE
-from tests.box.situations.row import Row
-from tests.box.situations.runner import PlayError, run
+from tests.box.situations.runner.page import COMBINATIONS, PAGE
+from tests.box.situations.runner.plays import PlayError, run
+from tests.box.situations.runner.row import Row
 from tests.released.build import NEWEST
 
 Result = Row | PlayError

@@ -9,8 +9,8 @@ from typing import Final
 from pyxdp_gossip.popbox import names
 from tests.box.combinations.pop import SPECIAL, Pop, Value
 from tests.box.control import request
-from tests.box.situations.agent_events import agents_killed, host_drained
-from tests.box.situations.hand_off_events import expect_status
+from tests.box.situations.events.agents import agents_killed, host_drained
+from tests.box.situations.events.hand_off import expect_status
 from tests.released import build
 
 ANNOUNCE_TABLE: Final = 7946

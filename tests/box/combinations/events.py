@@ -13,8 +13,8 @@ from typing import Final
 from tests.box.combinations import visits
 from tests.box.combinations.pop import Pop
 from tests.box.control import request
-from tests.box.situations import events
-from tests.box.situations.hand_off_events import expect_status
+from tests.box.situations.events import hosts as events
+from tests.box.situations.events.hand_off import expect_status
 
 WITHDRAWAL_S: Final = 0.3  # The time in which the router withdraws a dead host.
 NO_CARRIER_S: Final = 1.0

@@ -11,7 +11,7 @@ from pyxdp_gossip.config.gossip import DEFAULT_PORT
 from pyxdp_gossip.popbox import names
 from tests.box.combinations.pop import ADMIN_PORT, Pop, Value
 from tests.box.network import two_uplinks
-from tests.box.situations.situation import Clients
+from tests.box.situations.runner.situation import Clients
 
 TAG: Final = 7
 BULK: Final = Clients("bulk uploads", "asks", 4, pause_s=2, body=1_000_000)  # GRO merges these.

@@ -14,7 +14,7 @@ from pyxdp_gossip.popbox import names
 from tests.box.combinations.agents import ANNOUNCE_TABLE
 from tests.box.combinations.pop import ADMIN_PORT, Pop
 from tests.box.host_commands import done
-from tests.box.situations.measured import LIMIT_S
+from tests.box.situations.runner.measured import LIMIT_S
 from tests.box.sockets import FAMILIES, inside
 from tests.kernel.tc_programs import tc_programs
 

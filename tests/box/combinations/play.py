@@ -7,9 +7,9 @@
    has refused the set-up or `status` names a problem.
 3. If none is lost, `status` names no problem that the events do not justify.
 
-Run it as `python -m tests.box.combinations.play NAME HOW`, like `situations/stage.py`. NAME may end
-with `@COMMIT`, so that all hosts run that release. If this kernel lacks the uplink's devices, the
-play runs in a guest.
+Run it as `python -m tests.box.combinations.play NAME HOW`, like `situations/runner/stage.py`. NAME
+may end with `@COMMIT`, so that all hosts run that release. If this kernel lacks the uplink's
+devices, the play runs in a guest.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from tests.box.combinations import agents, events, guest, links, own_network, se
 from tests.box.combinations.covering import Combination, parse
 from tests.box.combinations.pop import HOSTS, SPECIAL, Pop
 from tests.box.control import request
-from tests.box.situations import judge, stage
-from tests.box.situations.situation import (
+from tests.box.situations.runner import judge, stage
+from tests.box.situations.runner.situation import (
     BUSY,
     DOWNLOADS,
     IDLE,
@@ -39,7 +39,7 @@ from tests.box.situations.situation import (
     Event,
     Situation,
 )
-from tests.box.situations.stage import Stage
+from tests.box.situations.runner.stage import Stage
 
 CLIENTS: Final = (
     replace(BUSY, count=15),

@@ -12,9 +12,9 @@ from typing import Any, Final
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.processes import Process
-from tests.box.situations.situation import Clients
-from tests.box.situations.stage import Stage
-from tests.box.situations.visitors import Visitors
+from tests.box.situations.runner.situation import Clients
+from tests.box.situations.runner.stage import Stage
+from tests.box.situations.traffic.visitors import Visitors
 
 HOSTS: Final = 3
 REFUSED: Final = 2  # The exit status of an agent that cannot start.

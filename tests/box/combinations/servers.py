@@ -17,10 +17,10 @@ from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.processes import Process, is_listening, python_command
 from tests.box.combinations.pop import Pop, Value
 from tests.box.combinations.visits import FIRST_PORTS
-from tests.box.situations.hand_off_events import SECOND_PORT, visit
-from tests.box.situations.servers import HTTP3_PORT
-from tests.box.situations.situation import BUSY, Clients
-from tests.box.situations.visitors import SERVED
+from tests.box.situations.events.hand_off import SECOND_PORT, visit
+from tests.box.situations.runner.situation import BUSY, Clients
+from tests.box.situations.traffic.servers import HTTP3_PORT
+from tests.box.situations.traffic.visitors import SERVED
 from tests.released import build
 
 NODE_SERVER: Final = str(Path(__file__).with_name("node_server.py"))
@@ -114,7 +114,7 @@ def _http3(pop: Pop) -> None:
         agent = pop.box.agent(host)
         agent.configure()
         words = ["aioquic", str(agent.config), pop.vip, "--ordinary"]
-        argv = python_command("tests.box.situations.xdp_servers", *words)
+        argv = python_command("tests.box.situations.traffic.xdp_servers", *words)
         started.append(pop.box.start_on_host(host, "aioquic", argv))
     _wait_ready(started)
 

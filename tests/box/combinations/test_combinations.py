@@ -13,8 +13,8 @@ from tests.box.combinations import __main__ as command
 from tests.box.combinations.covering import DIMENSIONS, is_possible, name_of, of_seed, parse
 from tests.box.combinations.links import STACKED
 from tests.box.combinations.play import situation_of
-from tests.box.situations.measured import Play
-from tests.box.situations.stage import row_of
+from tests.box.situations.runner.measured import Play
+from tests.box.situations.runner.stage import row_of
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +53,7 @@ def test_red_row_is_on_the_page_and_is_reduced_to_the_values_that_matter(
     red = parse("uplink=bridge,mtu=9000,firewall=drops,first=host-dies")
     page = tmp_path / "page.md"
     page.write_text("situations\n\n## Combinations\nof an earlier run\n")
-    monkeypatch.setattr("tests.box.situations.runner.play", fake_play)
+    monkeypatch.setattr("tests.box.situations.runner.plays.play", fake_play)
     monkeypatch.setattr(command, "of_seed", lambda *_: [parse("plain"), red])
     monkeypatch.setattr(command, "PAGE", page)
     result = CliRunner().invoke(command.main, [])

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from tests.box.combinations.pop import Pop
 from tests.box.control import request
-from tests.box.situations.events import paused_proxies
-from tests.box.situations.hand_off_events import expect_status
-from tests.box.situations.visitors import Visitor, Visitors
+from tests.box.situations.events.hand_off import expect_status
+from tests.box.situations.events.hosts import paused_proxies
+from tests.box.situations.traffic.visitors import Visitor, Visitors
 
 FIRST_PORTS: Final = range(3000, 3150)  # Each further group has the next ports.
 HEADERS: Final = {4: 52, 6: 72}  # The bytes of IP and TCP, with timestamps.

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.box.situations.catalogue import SITUATIONS
-from tests.box.situations.judge import harm
-from tests.box.situations.stage import play
+from tests.box.situations.catalogue.index import SITUATIONS
+from tests.box.situations.runner.judge import harm
+from tests.box.situations.runner.stage import play
 
 pytestmark = pytest.mark.usefixtures("no_box")
 

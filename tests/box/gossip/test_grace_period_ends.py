@@ -15,7 +15,7 @@ from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.families import ipv6_first
 from tests.box.kept import KeepPop, MakeBox
 from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke
-from tests.box.situations.clients import ACKNOWLEDGED_S
+from tests.box.situations.traffic.clients import ACKNOWLEDGED_S
 from tests.box.traffic import Connection, scaled_by_load, session_of
 from tests.waiting import wait_for
 

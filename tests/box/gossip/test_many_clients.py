@@ -15,9 +15,9 @@ from pyxdp_gossip.cli.export.collector import HostCollector
 from pyxdp_gossip.cli.status_view import format_status
 from pyxdp_gossip.forward.stats import Statistics
 from tests.box.control import request
-from tests.box.situations.of_size import ALL, CLIENTS, SITUATIONS, hosts_are_busy
-from tests.box.situations.situation import Event
-from tests.box.situations.stage import Stage, play
+from tests.box.situations.catalogue.size import ALL, CLIENTS, SITUATIONS, hosts_are_busy
+from tests.box.situations.runner.situation import Event
+from tests.box.situations.runner.stage import Stage, play
 from tests.waiting import wait_for
 
 SHARE = 5  # The test uses a fifth of the situation's 100,000 clients.

@@ -13,11 +13,11 @@ from pyxdp_gossip.popbox import Box
 from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
 from tests.box.kept import MakeBox
-from tests.box.situations.catalogue import SITUATIONS
-from tests.box.situations.measured import Play
-from tests.box.situations.of_udp import UDP_MIX
-from tests.box.situations.situation import Event
-from tests.box.situations.stage import Stage, play
+from tests.box.situations.catalogue.index import SITUATIONS
+from tests.box.situations.catalogue.udp import UDP_MIX
+from tests.box.situations.runner.measured import Play
+from tests.box.situations.runner.situation import Event
+from tests.box.situations.runner.stage import Stage, play
 from tests.waiting import WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.slow

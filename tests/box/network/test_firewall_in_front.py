@@ -8,10 +8,10 @@ from dataclasses import replace
 import pytest
 
 from tests.box.host_state import problems
-from tests.box.situations.catalogue import SITUATIONS
-from tests.box.situations.events import next_hops
-from tests.box.situations.situation import BUSY, Event
-from tests.box.situations.stage import Stage, play
+from tests.box.situations.catalogue.index import SITUATIONS
+from tests.box.situations.events.hosts import next_hops
+from tests.box.situations.runner.situation import BUSY, Event
+from tests.box.situations.runner.stage import Stage, play
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_box")]

@@ -5,14 +5,10 @@ Run it as `python -m tests.box.situations`. It prints a row as each situation en
 also writes docs/measurements/reliability.md. A "play" is one run of a situation in a new box. The
 play without agents is the baseline for the play with agents.
 
-* `situation.py` defines a situation. The `of_*.py` files list them, and `catalogue.py` joins those.
-* `events.py` and the `*_events.py` files hold the actions that situations are made of.
-  `udp/` has those with real UDP servers.
-* `stage.py` runs one play, with the clients of `crowd.py` or `many.py`. Events may add those of
-  `visitors.py`.
-* `runner.py` starts the plays, several at a time.
-* `measured.py` holds the measurements, and `judge.py` compares those of two plays.
-* `row.py` and `page.py` format the results.
+* `catalogue/` lists the situations by subject, and its `index.py` joins them.
+* `events/` holds the actions that situations are made of.
+* `traffic/` holds the clients and servers that a play runs.
+* `runner/` defines a situation, plays it, judges the two plays, and formats the results.
 """
 
 from __future__ import annotations
@@ -28,11 +24,11 @@ from typing import Any, Final
 import click
 
 from bench.harness import machine
-from tests.box.situations.catalogue import GROUPS, NOT_PLAYED, SITUATIONS
-from tests.box.situations.page import COMBINATIONS, PAGE, lines_of, page
-from tests.box.situations.row import Row
-from tests.box.situations.runner import PlayError, run
-from tests.box.situations.situation import Situation
+from tests.box.situations.catalogue.index import GROUPS, NOT_PLAYED, SITUATIONS
+from tests.box.situations.runner.page import COMBINATIONS, PAGE, lines_of, page
+from tests.box.situations.runner.plays import PlayError, run
+from tests.box.situations.runner.row import Row
+from tests.box.situations.runner.situation import Situation
 
 NOT_YET: Final = "not played yet"
 LINE: Final = "{:<60} {:>7} {:>16} {:>16}   {:>7} {:>16} {:>16}  {}"

@@ -15,8 +15,8 @@ from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.chaos import schedule
 from tests.box.kept import MakeBox
-from tests.box.situations.catalogue import SITUATIONS
-from tests.box.situations.stage import Stage
+from tests.box.situations.catalogue.index import SITUATIONS
+from tests.box.situations.runner.stage import Stage
 from tools.paths import ROOT
 
 OF_THE_BOX = {"host.id", "dataplane.pins", "dataplane.cgroup", "control.socket", "gossip.key_file"}

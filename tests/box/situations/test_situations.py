@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.box.situations.catalogue import SITUATIONS
-from tests.box.situations.stage import row_of
+from tests.box.situations.catalogue.index import SITUATIONS
+from tests.box.situations.runner.stage import row_of
 from tools.paths import ROOT
 
 pytestmark = pytest.mark.slow

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from tests.box.situations.judge import delays, harm
-from tests.box.situations.measured import LIMIT_S, Outcome, Play
-from tests.box.situations.row import Row
-from tests.box.situations.situation import IDLE, Situation
+from tests.box.situations.runner.judge import delays, harm
+from tests.box.situations.runner.measured import LIMIT_S, Outcome, Play
+from tests.box.situations.runner.row import Row
+from tests.box.situations.runner.situation import IDLE, Situation
 
 
 def play_of(

@@ -9,16 +9,16 @@ import pytest
 from click.testing import CliRunner
 
 from tests.box.situations import __main__ as runner
-from tests.box.situations import of_new_clients, of_udp_servers
-from tests.box.situations.catalogue import GROUPS, NOT_PLAYED, SITUATIONS
-from tests.box.situations.measured import LIMIT_S, Outcome, Play
-from tests.box.situations.page import lines_of, page
-from tests.box.situations.row import Row
-from tests.box.situations.situation import MIX
+from tests.box.situations.catalogue import guesses, new_clients, udp_servers
+from tests.box.situations.catalogue.index import GROUPS, NOT_PLAYED, SITUATIONS
+from tests.box.situations.runner.measured import LIMIT_S, Outcome, Play
+from tests.box.situations.runner.page import lines_of, page
+from tests.box.situations.runner.row import Row
+from tests.box.situations.runner.situation import MIX
 
 MACHINE = {"cpu": "a processor", "cores": 2, "memory_gib": 8.0, "kernel": "6.1", "source": "abc"}
 
-WITH_OWN_CLIENTS = of_new_clients.SITUATIONS + of_udp_servers.SITUATIONS
+WITH_OWN_CLIENTS = guesses.SITUATIONS + new_clients.SITUATIONS + udp_servers.SITUATIONS
 
 
 def play_of(*waits_s: float) -> Play:
@@ -66,14 +66,14 @@ def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
         return play_of(0.1)
 
     monkeypatch.setattr(runner, "PAGE", tmp_path / "page.md")
-    monkeypatch.setattr("tests.box.situations.runner.play", play_with_faults)
+    monkeypatch.setattr("tests.box.situations.runner.plays.play", play_with_faults)
     assert CliRunner().invoke(runner.main, []).exit_code == 1
     text = runner.PAGE.read_text()
     assert f"* {last}: not played yet" in text
     missing = SITUATIONS.keys() - lines_of(text).keys()
     assert {red, last} <= missing <= set(busy)
 
-    monkeypatch.setattr("tests.box.situations.runner.play", play_well)
+    monkeypatch.setattr("tests.box.situations.runner.plays.play", play_well)
     assert CliRunner().invoke(runner.main, ["--resume"]).exit_code == 0
     assert {red, last} <= set(played) <= set(busy)
     assert f"{len(SITUATIONS)} situations, 0 red." in runner.PAGE.read_text()

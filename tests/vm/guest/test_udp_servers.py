@@ -17,7 +17,7 @@ from pyxdp_gossip import MemberState, Session
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.quic_client import QuicClient, dialer
-from tests.box.situations.servers import HTTP3_PORT
+from tests.box.situations.traffic.servers import HTTP3_PORT
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE
 from tests.kernel.xsk_link import FAR, NEAR
@@ -78,7 +78,7 @@ def pop(pair, tmp_path):
 def serving(pop, kind):
     """Runs a server with a node on the first host, and asserts a clean exit."""
     words = (kind, str(pop.owner.config), VIP, "--node", "--mode", "zero-copy")
-    argv = python_command("tests.box.situations.xdp_servers", *words)
+    argv = python_command("tests.box.situations.traffic.xdp_servers", *words)
     space = pop.owner.namespace
     with space.run(lambda: subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE)) as server:
         try:

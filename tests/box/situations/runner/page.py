@@ -1,0 +1,144 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Generates docs/measurements/reliability.md from the rows of this run and of earlier runs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from tests.box.situations.runner.judge import ALLOWED_DELAY_S
+from tests.box.situations.runner.measured import LIMIT_S
+from tests.box.situations.runner.row import Row
+from tests.box.situations.runner.situation import MIX, Situation
+from tools.paths import ROOT
+
+PAGE: Final = ROOT / "docs" / "measurements" / "reliability.md"
+MIX_TABLE: Final = "\n".join([
+    "| " + " | ".join(group.name for group in MIX) + " |",
+    "|--:" * len(MIX) + "|",
+    "| " + " | ".join(str(group.count) for group in MIX) + " |",
+])  # fmt: skip
+INTRODUCTION: Final = f"""\
+# Tested failures
+
+`make situations` plays each situation below twice, on identical POPs in network namespaces
+([the box](../../tests/box/README.md)): once without agents, and once with them. Then it writes this
+page. It ends with status 1 if a row is red. The agents have the file that `init` writes, with
+`hand_off`.
+
+The play without agents is the oracle. Both plays give each connection the same owner, and the
+clients measure what happens to it. Each situation has this mix of clients, and some have more:
+
+{MIX_TABLE}
+
+| column | meaning |
+|---|---|
+| broken | Number of connections that broke. A connection that hangs does not count as broken. So \
+this number may be higher with agents: they reset clients that would otherwise wait in vain. |
+| served | The longest time that a client waited for an answer, or for the next part of a \
+download. If its connection broke, the client opens another one, and the wait goes on until that \
+is served. |
+| notified | The longest time until a client received anything: an answer, a reset, a FIN or a \
+refusal. |
+| *never* | Number of clients that waited for {LIMIT_S:g} s in vain. The downloads of a dead \
+host do so in both plays, because they send nothing. |
+| last column | *Red*: a connection survived only without agents; or it was reset although its \
+owner had the socket and was not unreachable for `silence_s`; or an answer was wrong; or a client \
+waited more than {ALLOWED_DELAY_S:g} s longer than without agents. *Limit*: clients waited longer, \
+and [limits.md](../limits.md#clients-that-wait) says why, and what to do. |
+
+The situations *UDP* add QUIC clients that are busy, are idle, clear the fixed bit, change their
+connection ids, or migrate; clients with a fixed port, which count as broken if another host
+answers; one-shot requests; and random bytes on port 443. A lost one-shot request counts as a reset.
+A client that migrates to another host is never answered, in both plays.
+
+The situations of *Hand-offs and drains* add clients that connect during the play. A refusal or an
+HTTP error counts as broken, and with agents each of them must be served.
+
+The *new clients* and the *UDP servers with their own clients* run without the mix, and are counted
+but not timed.
+
+The waits of each group of clients are compared in order: the longest without agents with the
+longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
+proxy are not compared. Nor is the survival of a client on the slow link whose host is away for
+`silence_s` or longer: chance decides whether it sends meanwhile.
+[`make chaos`](../../tests/README.md#random-failures) applies the same rules to random failures.
+
+A row is also red if packets circle: if the hosts forward, flood or hand off more than three times
+as many packets as the clients sent.
+"""
+COMBINATIONS: Final = "\n## Combinations\n"  # `make combinations` writes the rest of the page.
+RED: Final = "**red**"
+ROW: Final = re.compile(r"\| \*\*(.+?)\*\*: ")
+HEAD: Final = """\
+| situation | without: broken | served | notified | with: broken | served | notified | |
+|---|--:|--:|--:|--:|--:|--:|---|"""
+
+
+def page(
+    rows: Mapping[str, Row],
+    groups: Mapping[str, Sequence[Situation]],
+    failures: Mapping[str, str],
+    not_played: Mapping[str, str],
+    machine: Mapping[str, Any],
+    earlier: Mapping[str, str] | None = None,
+) -> str:
+    """Returns the text of the whole page.
+
+    Args:
+        rows: Maps a situation's name to its result.
+        groups: Maps the title of each table to its situations.
+        failures: Maps a situation's name to the reason why it had no result in this run.
+        not_played: Maps each situation that a box cannot reproduce to the reason.
+        machine: The result of `bench.harness.machine.describe`.
+        earlier: The previous page's rows from `lines_of`, for situations not played in this run.
+    """
+    lines = dict(earlier or {}) | {
+        one.name: _line(rows[one.name], one)
+        for group in groups.values()
+        for one in group
+        if one.name in rows
+    }
+    harmed = sum(row.harmed for row in rows.values())
+    red = {name: "; ".join(row.reasons) for name, row in rows.items() if row.is_red}
+    return "\n".join([
+        INTRODUCTION,
+        f"{len(lines)} situations, {len(red)} red. Connections that only agents broke: {harmed}.",
+        _machine_line(machine),
+        *_reasons("Red", red),
+        *(line for title, group in groups.items() for line in _table(title, group, lines)),
+        *_reasons("Without a result in this run", failures),
+        *_reasons("Not tested", not_played),
+        "",
+    ])  # fmt: skip
+
+
+def _machine_line(machine: Mapping[str, Any]) -> str:
+    kernel = machine["kernel"].partition("-")[0]
+    size = f"{machine['cores']} processors, {machine['memory_gib']:g} GiB"
+    return f"Last played on {machine['cpu']}, {size}, Linux {kernel}; source {machine['source']}."
+
+
+def lines_of(text: str) -> dict[str, str]:
+    """Returns a page's rows by situation name. Red rows are left out, as they must be replayed."""
+    lines = ((ROW.match(line), line) for line in text.splitlines() if RED not in line)
+    return {found[1]: line for found, line in lines if found}
+
+
+def _table(title: str, group: Sequence[Situation], lines: Mapping[str, str]) -> Iterator[str]:
+    yield f"\n## {title}\n"
+    yield HEAD
+    yield from (lines[one.name] for one in group if one.name in lines)
+
+
+def _line(row: Row, situation: Situation) -> str:
+    mark = RED if row.is_red else "[limit](../limits.md#clients-that-wait)" if row.limits else ""
+    cells = [*row.without.cells(), *row.with_agents.cells(), mark]
+    return f"| **{row.name}**: {situation.sentence} | " + " | ".join(cells) + " |"
+
+
+def _reasons(title: str, reasons: Mapping[str, str]) -> Iterator[str]:
+    if reasons:
+        yield f"\n## {title}\n"
+        yield from (f"* {name}: {reason}" for name, reason in reasons.items())
