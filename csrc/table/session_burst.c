@@ -171,14 +171,12 @@ typedef void (*next_step)(const struct xg_session_table *t, struct xg_burst_plan
 /* The look-up steps for one instruction set. */
 struct steps {
 	plan_keys plan4, plan6;
-	next_step probe4, probe6, finish4, finish6;
+	next_step finish4, finish6;
 };
 
 static enum xg_burst_isa widest = XG_BURST_ANY, preferred = XG_BURST_ANY;
 
-#define STEPS(isa) { \
-	plan4_##isa, plan6_##isa, probe4_##isa, probe6_##isa, finish4_##isa, finish6_##isa, \
-}
+#define STEPS(isa) { plan4_##isa, plan6_##isa, finish4_##isa, finish6_##isa }
 
 static const struct steps steps_of[] = {
 	[XG_BURST_ANY] = STEPS(any),
@@ -224,7 +222,6 @@ enum xg_burst_isa xg_session_burst_preferred(void)
 static void plan_by(const struct xg_session_table *t, enum xg_burst_isa isa, const void *keys,
 		    unsigned int count, struct xg_burst_plan *plan)
 {
-	plan->isa = isa;
 	(t->key_words == 1 ? steps_of[isa].plan4 : steps_of[isa].plan6)(t, keys, count, plan);
 }
 
@@ -232,20 +229,6 @@ void xg_session_table_plan(const struct xg_session_table *t, const void *keys, u
 			   struct xg_burst_plan *plan)
 {
 	plan_by(t, preferred, keys, count, plan);
-}
-
-void xg_session_table_probe(const struct xg_session_table *t, struct xg_burst_plan *plan)
-{
-	const struct steps *steps = &steps_of[plan->isa];
-
-	(t->key_words == 1 ? steps->probe4 : steps->probe6)(t, plan);
-}
-
-void xg_session_table_finish(const struct xg_session_table *t, struct xg_burst_plan *plan)
-{
-	const struct steps *steps = &steps_of[plan->isa];
-
-	(t->key_words == 1 ? steps->finish4 : steps->finish6)(t, plan);
 }
 
 int xg_session_table_find_burst_by(const struct xg_session_table *t, enum xg_burst_isa isa,
@@ -258,8 +241,7 @@ int xg_session_table_find_burst_by(const struct xg_session_table *t, enum xg_bur
 	if (isa > widest)
 		return -EOPNOTSUPP;
 	plan_by(t, isa, keys, count, &plan);
-	xg_session_table_probe(t, &plan);
-	xg_session_table_finish(t, &plan);
+	(t->key_words == 1 ? steps_of[isa].finish4 : steps_of[isa].finish6)(t, &plan);
 	memcpy(metas, plan.metas, count * sizeof(*metas));
 	return 0;
 }

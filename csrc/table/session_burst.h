@@ -1,13 +1,9 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /*
- * Looks up a burst of sessions in three steps, so that the caller can hide the cache misses.
+ * Exposes the first step of a burst look-up, which hashes the keys and prefetches the first bucket
+ * of each session. The writer does other work while the prefetches complete.
  *
- *   plan     hashes the keys, and prefetches the first bucket of each session
- *   probe    searches the first buckets, and prefetches the second buckets that are needed
- *   finish   searches the second buckets
- *
- * The caller does other work between the steps, while the prefetches complete. Any thread may look
- * up sessions while the writer changes the table. A plan belongs to the thread that created it.
+ * A plan belongs to the thread that created it.
  */
 #ifndef XG_SESSION_BURST_H
 #define XG_SESSION_BURST_H
@@ -29,7 +25,6 @@ struct xg_burst_search {
 
 /* The state that each step of the look-up passes to the next. */
 struct xg_burst_plan {
-	unsigned int isa;	/* enum xg_burst_isa */
 	__u64 moves;		/* The table's move counter before the first bucket was read. */
 	__u64 rest;		/* A bitmap of the sessions that may be in their second bucket. */
 	__u64 hashes[XG_BURST_MAX] XG_PLAN_ALIGNED;
@@ -43,9 +38,5 @@ struct xg_burst_plan {
  * and may be unaligned. */
 void xg_session_table_plan(const struct xg_session_table *table, const void *keys,
 			   unsigned int count, struct xg_burst_plan *plan);
-void xg_session_table_probe(const struct xg_session_table *table, struct xg_burst_plan *plan);
-
-/* Completes the look-up, and leaves the results in plan->metas. */
-void xg_session_table_finish(const struct xg_session_table *table, struct xg_burst_plan *plan);
 
 #endif

@@ -106,10 +106,12 @@ XG_TARGET XG_INLINE __u64 XG_ISA(search)(const char *memory, struct xg_burst_sea
 	return overflow & (count < XG_BURST_MAX ? (1ull << count) - 1 : ~0ull);
 }
 
-XG_TARGET XG_INLINE void XG_ISA(probe)(const struct xg_session_table *t,
-					   struct xg_burst_plan *plan, const int key_words)
+/* Searches the first buckets, and then the second buckets that are needed. */
+XG_TARGET XG_INLINE void XG_ISA(finish)(const struct xg_session_table *t,
+					    struct xg_burst_plan *plan, const int key_words)
 {
 	const char *memory = (const char *)t->memory;
+	__u64 metas[XG_BURST_MAX] XG_PLAN_ALIGNED;
 
 	load_moves(t, plan);
 	plan->rest = XG_ISA(search)(memory, &plan->first, key_words, PREFETCH_DISTANCE(key_words),
@@ -117,29 +119,12 @@ XG_TARGET XG_INLINE void XG_ISA(probe)(const struct xg_session_table *t,
 	plan_rest(t, plan, key_words);
 	for (unsigned int at = 0; at < plan->first.count; at += XG_LANES)
 		XG_ISA(mask_invalid)(t->owners, &plan->metas[at]);
-}
-
-XG_TARGET XG_INLINE void XG_ISA(finish)(const struct xg_session_table *t,
-					    struct xg_burst_plan *plan, const int key_words)
-{
-	const char *memory = (const char *)t->memory;
-	__u64 metas[XG_BURST_MAX] XG_PLAN_ALIGNED;
 
 	XG_ISA(search)(memory, &plan->second, key_words, 0, metas);
 	for (unsigned int at = 0; at < plan->second.count; at += XG_LANES)
 		XG_ISA(mask_invalid)(t->owners, &metas[at]);
 	put_rest(plan, metas);
 	retry_if_changed(t, plan, key_words);
-}
-
-XG_TARGET static void XG_ISA(probe4)(const struct xg_session_table *t, struct xg_burst_plan *plan)
-{
-	XG_ISA(probe)(t, plan, 1);
-}
-
-XG_TARGET static void XG_ISA(probe6)(const struct xg_session_table *t, struct xg_burst_plan *plan)
-{
-	XG_ISA(probe)(t, plan, 3);
 }
 
 XG_TARGET static void XG_ISA(plan4)(const struct xg_session_table *t, const void *keys,

@@ -50,7 +50,7 @@ def prefetches(functions: dict[str, list[str]], name: str) -> int:
     ("way", "lines"),
     [
         *(("xg_apply", 8), ("absorb", 7), ("reconcile_sockets", 3), ("plan6_any", 4)),
-        *(("probe6_any", 4), ("parse_half", 2), ("send_run", 2 * 16)),
+        *(("finish6_any", 4), ("parse_half", 2), ("send_run", 2 * 16)),
     ],
 )
 def test_records_and_bursts_are_prefetched(
