@@ -402,6 +402,15 @@ ffibuilder.set_source(
                                                                                         : 0;
     }
 
+    /* Closes the object that a probe has created. Returns 0, or the probe's -errno. */
+    static int probed(int fd)
+    {
+        if (fd < 0)
+            return fd;
+        close(fd);
+        return 0;
+    }
+
     /* Loads and unloads a minimal XDP program, because libbpf's own probes report a missing
      * privilege as a missing feature. Returns 0 or -errno. */
     static int xg_probe_xdp(void)
@@ -410,12 +419,8 @@ ffibuilder.set_source(
             { .code = BPF_ALU64 | BPF_MOV | BPF_K, .dst_reg = 0, .imm = XDP_PASS },
             { .code = BPF_JMP | BPF_EXIT },
         };
-        int fd = bpf_prog_load(BPF_PROG_TYPE_XDP, "xg_probe", "BSD", pass, 2, NULL);
 
-        if (fd < 0)
-            return fd;
-        close(fd);
-        return 0;
+        return probed(bpf_prog_load(BPF_PROG_TYPE_XDP, "xg_probe", "BSD", pass, 2, NULL));
     }
 
     /* Probes whether XDP programs may call bpf_probe_read_kernel(). A kernel in the lockdown mode
@@ -432,12 +437,8 @@ ffibuilder.set_source(
             { .code = BPF_ALU64 | BPF_MOV | BPF_K, .dst_reg = 0, .imm = XDP_PASS },
             { .code = BPF_JMP | BPF_EXIT },
         };
-        int fd = bpf_prog_load(BPF_PROG_TYPE_XDP, "xg_probe", "GPL", read, 7, NULL);
 
-        if (fd < 0)
-            return fd;
-        close(fd);
-        return 0;
+        return probed(bpf_prog_load(BPF_PROG_TYPE_XDP, "xg_probe", "GPL", read, 7, NULL));
     }
 
     /* Probes for XDP_USE_SG by binding to a nonexistent device. The kernel validates the flags
@@ -487,24 +488,16 @@ ffibuilder.set_source(
             { .code = BPF_ALU64 | BPF_MOV | BPF_K, .dst_reg = 0, .imm = XDP_PASS },
             { .code = BPF_JMP | BPF_EXIT },
         };
-        int fd = bpf_prog_load(BPF_PROG_TYPE_XDP, "xg_probe", "BSD", chain, 6, &options);
 
-        if (fd < 0)
-            return fd;
-        close(fd);
-        return 0;
+        return probed(bpf_prog_load(BPF_PROG_TYPE_XDP, "xg_probe", "BSD", chain, 6, &options));
     }
 
     static int xg_probe_map(int type, uint32_t key, uint32_t value, uint32_t entries,
                             uint32_t flags)
     {
         LIBBPF_OPTS(bpf_map_create_opts, options, .map_flags = flags);
-        int fd = bpf_map_create(type, "xg_probe", key, value, entries, &options);
 
-        if (fd < 0)
-            return fd;
-        close(fd);
-        return 0;
+        return probed(bpf_map_create(type, "xg_probe", key, value, entries, &options));
     }
 
     static int xg_umem_create(struct xsk_umem **umem, void *area, uint64_t size,

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 
 from pyxdp_gossip.bpf import kfuncs
 from pyxdp_gossip.bpf.failures import (
@@ -388,22 +388,35 @@ def opened_map(pin: Path) -> Iterator[BpfMap]:
         os.close(found.fd)
 
 
-class PinnedLink:
+Pin = TypeVar("Pin", bound=Path | None)
+
+
+class Pinned(Generic[Pin]):
+    """An open BPF object, and the path at which it is pinned."""
+
+    def __init__(self, pin: Pin, fd: int) -> None:
+        self.pin: Pin = pin
+        self.fd = fd
+
+    @classmethod
+    def find(cls, pin: Pin) -> Self | None:
+        """Opens the object that a previous process pinned, or returns None if there is none."""
+        fd = lib.bpf_obj_get(os.fsencode(str(pin))) if pin else -1
+        return cls(pin, fd) if fd >= 0 else None
+
+    def close(self) -> None:
+        """Closes the descriptor; the pin keeps the object alive."""
+        fd, self.fd = self.fd, -1
+        if fd >= 0:
+            os.close(fd)
+
+
+class PinnedLink(Pinned[Path | None]):
     """A BPF link whose pin keeps the program attached after the process exits.
 
     The programs of a crashed agent therefore keep running. The next agent opens the pin and
     replaces the program atomically, so every packet is handled by the old or by the new program.
     """
-
-    def __init__(self, pin: Path | None, fd: int) -> None:
-        self.pin = pin
-        self.fd = fd
-
-    @classmethod
-    def find(cls, pin: Path) -> PinnedLink | None:
-        """Opens the link that a previous process pinned, or returns None if there is none."""
-        fd = lib.bpf_obj_get(os.fsencode(pin))
-        return cls(pin, fd) if fd >= 0 else None
 
     @classmethod
     def create(
@@ -428,14 +441,14 @@ class PinnedLink:
             return link
         pin.unlink(missing_ok=True)
         try:
-            checked(f"cannot pin {pin}", lib.bpf_obj_pin(fd, os.fsencode(pin)))
+            link.pin_at(pin)
         except HostError:
             link.close()
             raise
         return link
 
     def pin_at(self, pin: Path) -> None:
-        """Pins this open link at `pin`, for use when its original pin is gone or hidden."""
+        """Pins this open link at `pin`, also when its original pin is gone or hidden."""
         checked(f"cannot pin {pin}", lib.bpf_obj_pin(self.fd, os.fsencode(pin)))
         self.pin = pin
 
@@ -469,12 +482,7 @@ class PinnedLink:
         The program id is compared too, because an interface in another network namespace may have
         the same index.
         """
-        program_id, mode = ffi.new("uint32_t *"), ffi.new("uint8_t *")
-        checked(
-            "cannot query the interface's XDP program",
-            lib.xg_xdp_attached(ifindex, program_id, mode),
-        )
-        return self._target == (ifindex, program_id[0])
+        return self._target == (ifindex, _attached(ifindex)[0])
 
     @property
     def _target(self) -> tuple[int, int]:
@@ -495,12 +503,6 @@ class PinnedLink:
         if self.pin:
             self.pin.unlink(missing_ok=True)
         self.detach()
-
-    def close(self) -> None:
-        """Closes the descriptor; the pin keeps the program attached."""
-        fd, self.fd = self.fd, -1
-        if fd >= 0:
-            os.close(fd)
 
 
 def maps_of(program_id: int) -> frozenset[int]:
@@ -524,12 +526,9 @@ def related_links(
     Raises:
         KernelError: CAP_SYS_ADMIN is missing.
     """
-    program_id, mode = ffi.new("uint32_t *"), ffi.new("uint8_t *")
-    checked(
-        "cannot query the interface's XDP program", lib.xg_xdp_attached(ifindex, program_id, mode)
-    )
-    wanted = maps(program_id[0]) if program_id[0] else frozenset()
-    link_id, kind = ffi.new("uint32_t *"), ffi.new("uint32_t *")
+    attached, _ = _attached(ifindex)
+    wanted = maps(attached) if attached else frozenset()
+    link_id, kind, program_id = ffi.new("uint32_t *"), ffi.new("uint32_t *"), ffi.new("uint32_t *")
     while wanted and (fd := lib.xg_next_link(link_id, kind, program_id)) != -errno.ENOENT:
         link = PinnedLink(None, checked("cannot list the BPF links", fd))
         if wanted & maps(program_id[0]):
@@ -585,14 +584,18 @@ def attached_names(ifindex: int) -> str:
     return ffi.string(names).decode(errors="replace") or "unknown"
 
 
-def attached_mode(ifindex: int) -> str | None:
-    """Returns the mode of an interface's XDP program ("native" or "skb"), or None without one."""
-    program_id = ffi.new("uint32_t *")
-    mode = ffi.new("uint8_t *")
+def _attached(ifindex: int) -> tuple[int, int]:
+    """Returns the id and the XDP_ATTACHED_* mode of an interface's XDP program, or zeros."""
+    program_id, mode = ffi.new("uint32_t *"), ffi.new("uint8_t *")
     checked(
         "cannot query the interface's XDP program", lib.xg_xdp_attached(ifindex, program_id, mode)
     )
-    return {1: "native", 2: "skb"}.get(mode[0])
+    return program_id[0], mode[0]
+
+
+def attached_mode(ifindex: int) -> str | None:
+    """Returns the mode of an interface's XDP program ("native" or "skb"), or None without one."""
+    return {1: "native", 2: "skb"}.get(_attached(ifindex)[1])
 
 
 def attach_sockops(pin: Path, program_fd: int, cgroup: Path) -> PinnedLink:

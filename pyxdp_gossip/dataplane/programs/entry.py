@@ -80,23 +80,8 @@ def array_pins(pins: Path) -> list[Path]:
     return sorted([*pins.glob(f"{PIN}*"), *pins.glob(f"{PIN_OF_SEVERAL}*")])
 
 
-class EntryArray:
-    """The program array of one entry program.
-
-    Args:
-        pin: The path at which the array is pinned.
-        fd: The array's descriptor.
-    """
-
-    def __init__(self, pin: Path, fd: int) -> None:
-        self.pin = pin
-        self.fd = fd
-
-    @classmethod
-    def find(cls, pin: Path) -> Self | None:
-        """Opens the array that a previous process pinned, or returns None if there is none."""
-        fd = lib.bpf_obj_get(os.fsencode(pin))
-        return cls(pin, fd) if fd >= 0 else None
+class EntryArray(libbpf.Pinned[Path]):
+    """The program array of one entry program. The pin keeps the program in the array."""
 
     @property
     def _map(self) -> BpfMap:
@@ -119,12 +104,6 @@ class EntryArray:
         """Removes the pin, and closes the descriptor."""
         self.pin.unlink(missing_ok=True)
         self.close()
-
-    def close(self) -> None:
-        """Closes the descriptor. The pin keeps the program in the array."""
-        fd, self.fd = self.fd, -1
-        if fd >= 0:
-            os.close(fd)
 
 
 class EntryLink(PinnedLink):

@@ -48,7 +48,7 @@ class Hook:
                 self.filter.attach(index, program_fd)
             return None
         pin = pins and self._pin(pins, index)
-        link = PinnedLink.find(pin) if pin else None
+        link = PinnedLink.find(pin)
         if not (link and programs[:1] == [link.program_id] and link.replace(program_fd)):
             if link:
                 link.remove()  # A chain cannot hold a program twice (bpf_mprog_attach()).
