@@ -976,10 +976,6 @@ def explain_miss(
     now: int,
 ) -> tuple[tuple[int, int, str] | None, int]: ...
 def apply_template(template: Buffer, frame: Buffer, mark: int = 0) -> bytes: ...
-
-DATAGRAM_BYTES_MAX: int
-"""The length in bytes of the longest datagram that is read without truncation."""
-
 def tickle_clients(
     fd: int, family: int, services: Buffer, keys: Buffer, share: int = 0, shares: int = 1
 ) -> int: ...
@@ -1057,8 +1053,6 @@ QUEUES: int
 """The maximum number of RX queues of one interface that can have a loop."""
 QUEUE_BYTES: int
 """The size of `struct xg_queue` in bytes."""
-FLOOD_COPIES: int
-"""The maximum number of hosts outside the flood group that can receive a copy of a flood."""
 
 def sum_counters(per_cpu: Buffer, queues: Buffer) -> tuple[int, ...]: ...
 def queue_progress(queues: Buffer) -> list[tuple[int, int]]: ...
@@ -1085,7 +1079,7 @@ class FloodList:
             copies: the templates of the hosts that the group does not reach.
 
         Raises:
-            ValueError: an index is out of range, or there are more than FLOOD_COPIES.
+            ValueError: an index is out of range, or there are more than XG_FLOOD_COPIES.
         """
     @property
     def first(self) -> int | None:

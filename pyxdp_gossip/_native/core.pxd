@@ -362,7 +362,6 @@ cdef extern from "forward/forward.h" nogil:
         const xg_service *services
         u32 service_mask
         u32 cannot_pass
-        u32 reads_notes
         u32 can_fragment
         u32 can_split
         u32 spare_frames
@@ -399,9 +398,6 @@ cdef extern from "records/reconcile.h" nogil:
 # ---- datagram_reader.h ----
 
 cdef extern from "io/datagram_reader.h" nogil:
-    enum:
-        XG_DATAGRAM_BYTES_MAX
-
     struct xg_source:
         unsigned char address[16]
         u16 port

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-2-Clause
 # Wraps the batched datagram reader and the raw senders. core.pyx includes this file.
 
-DATAGRAM_BYTES_MAX = XG_DATAGRAM_BYTES_MAX
-
 cdef enum:
     # The maximum number of cached source addresses. The cache is cleared when it is full, but no
     # POP has enough hosts to fill it.
@@ -38,7 +36,7 @@ cdef class DatagramReader:
 
         Returns:
             A list of (data, (address, port)) in order of arrival, which is empty if no datagram is
-            queued. Datagrams longer than `DATAGRAM_BYTES_MAX` are truncated.
+            queued. Datagrams longer than XG_DATAGRAM_BYTES_MAX are truncated.
 
         Raises:
             OSError: the kernel reported an error instead of a datagram.

@@ -52,7 +52,6 @@ cdef extern from "loop/xsk_loop.h" nogil:
 
 QUEUES = XG_QUEUES
 QUEUE_BYTES = sizeof(xg_queue)
-FLOOD_COPIES = XG_FLOOD_COPIES
 
 
 def sum_counters(per_cpu not None, queues not None):

@@ -71,7 +71,6 @@ class PathProber:
         self._host = context.local.host
         self._clock = context.clock
         self._outbox = context.outbox
-        self._counters = context.counters
         self._emit = context.emit
         self._members = members
         self._paths: dict[int, Path] = {}
