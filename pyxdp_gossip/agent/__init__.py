@@ -20,6 +20,7 @@ events to them. The parts share an `AgentContext` (`context.py`):
 * `network/` keeps the sockets, routes and interfaces in step with the network.
 * `sessions/` learns which sessions this host has.
 * `reset/` sends the packets that reset a client, or that make it retransmit.
+* `hand_off/` decides which host takes the new connections that this one cannot serve.
 * `health/` decides whether the host is ready, and reports its problems.
 
 `startup.py` checks the configuration against this host and creates the core. `reload.py` changes

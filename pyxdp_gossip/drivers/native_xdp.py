@@ -51,7 +51,7 @@ LIMITS: Final[Mapping[str, Limits]] = {
         "gve_main.c, gve_verify_xdp_configuration()",
         2032,
         "rx {count} tx {count}",
-        f"{DISABLE_LRO}, and ethtool -G {{name}} rx-buf-len 2048",
+        f"{DISABLE_LRO}, and ethtool -G {{name}} tcp-data-split off rx-buf-len 2048",
     ),
     "hv_netvsc": Limits("netvsc_bpf.c, netvsc_xdp_set()", 3506, undetectable=DISABLE_LRO),
     "i40e": Limits("i40e_xdp_setup() in Linux 6.1", 3046, is_mtu_lifted=True),

@@ -230,7 +230,7 @@ static void test_a_loop_that_cannot_send_lets_the_credit_end(void)
 	assert(k->queue.credit == 0);
 	/* The loop's own store of the credit arrives after a revocation by another thread. */
 	k->queue.credit = k->queue.redirected + RING;
-	transmit(k, RING);
+	transmit(k, RING / 2);
 	xg_xsk_loop_iterate(loop);
 	xg_xsk_loop_refill(loop);
 	assert(k->queue.credit == 0 && hand_over(k, bytes, len) == 0);

@@ -19,7 +19,7 @@
 #define CLIENTS_ENOUGH 16
 #define CHECKERS 4		/* This allows for two balancers with two addresses each. */
 #define SAME_OPENING_MS 250	/* The datagrams of one handshake count once. */
-#define CHECK_DURATION_MS 2000	/* No checker opens more than CHECKS_MAX connections in this time. */
+#define CHECK_DURATION_MS 2000	/* A checker opens at most CHECKS_MAX connections in this time. */
 #define CHECKS_MAX 8
 #define TWO_GAPS_MIN_MS 900	/* A steady checker opens at most two connections a second. */
 

@@ -5,9 +5,9 @@
  * This happens when the owner's server has exited or fails its health check, or when a new QUIC
  * connection opens from the same address and port, as behind a NAT.
  *
- * Such a client may then have connections on two hosts, but the table names one owner for its address
- * and port. A host that gets one of its own connection ids from the router takes the entry, and
- * remembers the previous owner. It sends each id that it does not know to that host first
+ * Such a client may then have connections on two hosts, but the table names one owner for its
+ * address and port. A host that gets one of its own connection ids from the router takes the entry,
+ * and remembers the previous owner. It sends each id that it does not know to that host first
  * (XG_MARK_UNKNOWN_ID). If neither knows the id, the packet comes back, and counts as a new id of
  * the connection here.
  *

@@ -2,7 +2,7 @@
 """Converts between bytes and messages.
 
 A datagram is a cleartext header, followed by a payload of sections. `gossip/sealing.py` encrypts
-and decrypts the payload. docs/wire-format.md has the bit diagrams.
+and decrypts the payload. docs/wire-format.md has the layouts.
 
 * `header.py` encodes and decodes the header.
 * `messages.py` defines one value type for each kind of section.

@@ -64,6 +64,7 @@ exec sleep infinity
 SHELL = f"""
 PATH={Path(sys.executable).parent}:$PATH
 reboot() {{ touch /run/reboot; }}
+systemctl() {{ :; }}
 poweroff() {{ touch /run/poweroff; }}
 cd /etc/pyxdp-gossip
 """

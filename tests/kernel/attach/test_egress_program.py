@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
+import socket
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -220,8 +221,11 @@ def test_agent_reattaches_the_program_and_detach_removes_it(
 
 
 def send_unanswered(host: Answering, family: int, count: int) -> None:
-    """Sends one datagram from each of `count` new clients."""
-    host.run_unchecked([bytes(host.frame(b"?", host.new_client(), family)) for _ in range(count)])
+    """Sends one datagram from each of `count` new clients to an open port."""
+    frames = [bytes(host.frame(b"?", host.new_client(), family)) for _ in range(count)]
+    with host.namespace.run(socket.socket, socket.AF_INET6, socket.SOCK_DGRAM) as server:
+        server.bind(("::", PORT))
+        host.run_unchecked(frames)
 
 
 def test_answers_unseen_names_only_the_service_that_has_the_problem(egress: Egress) -> None:

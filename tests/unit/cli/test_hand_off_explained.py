@@ -1,20 +1,22 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests that `explain` and `replay` apply the hand-off rules of a state file."""
 
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 
 import pytest
-from scapy.layers.inet import IP, TCP
+from scapy.layers.inet import IP, TCP, UDP
 from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.cli.replay.replay import destination_of
 from pyxdp_gossip.cli.replay.state_file import state_of_dict
 from pyxdp_gossip.forward.hand_off import HandOffRules
+from pyxdp_gossip.session import Service
 
 VIP, CLIENT = "198.51.100.1", "203.0.113.9"
+LINK = Ether(src="02:00:00:00:00:fe", dst="02:00:00:00:00:01")
 
 
-def forwarder(host, keys=(), **service):
+def forwarder(host, keys=(), known=(), **service):
     hosts = {
         one: {"id": one, "address": f"10.8.0.{one}", "mac": f"02:00:00:00:00:0{one}"}
         for one in (1, 2, 3)
@@ -24,12 +26,11 @@ def forwarder(host, keys=(), **service):
         "service": [{"vip": VIP, "port": 443, "protocol": "tcp", **service}],
         "peer": list(hosts.values()),
     }
-    return state_of_dict(tables, "state").forwarder([])
+    return state_of_dict(tables, "state").forwarder(known)
 
 
 def segment(flags="S", port=51000):
-    link = Ether(src="02:00:00:00:00:fe", dst="02:00:00:00:00:01")
-    return bytes(link / IP(src=CLIENT, dst=VIP) / TCP(sport=port, dport=443, flags=flags))
+    return bytes(LINK / IP(src=CLIENT, dst=VIP) / TCP(sport=port, dport=443, flags=flags))
 
 
 def steps(found):
@@ -77,6 +78,20 @@ def test_a_taker_that_refuses_returns_the_syn_and_it_goes_no_further():
         found = first.explain(returned)
         assert found.ending == "delivered_syn"
         assert "returned_here" in steps(found)
+
+
+@pytest.mark.parametrize(
+    ("first_byte", "kind", "is_new"),
+    [(0xC0, "quic", True), (0xE0, "quic", False), (0x40, "quic", False), (0xC0, "none", False)],
+)
+def test_only_a_quic_initial_is_new_on_the_port_of_a_peers_session(first_byte, kind, is_new):
+    service = Service(ip_address(VIP), 443, "udp", sessions=kind)
+    session = service, ip_address(CLIENT).packed, 9, 2, False
+    host = forwarder(1, known=[session], protocol="udp", sessions=kind)
+    payload = bytes([first_byte, 0, 0, 0, 1, 8]).ljust(1200, b"\0")
+    found = host.explain(bytes(LINK / IP(src=CLIENT, dst=VIP) / UDP(sport=9, dport=443) / payload))
+    assert found.ending == ("passed_udp_new" if is_new else "stray_forwarded")
+    assert ("new_quic" in steps(found)) == is_new
 
 
 def test_exempt_prefixes_are_read_back():

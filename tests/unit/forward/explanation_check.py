@@ -45,6 +45,7 @@ LEADS_TO = {
     "wanted": {"passed_syn", "passed_own", "passed_udp_new"},
     "exempt": {"passed_exempt"},
     "no_taker": {"passed_no_taker"},
+    "new_quic": {"passed_udp_new"},
     "fragmented": {"fragmented"},
     "too_big": {"too_big", "too_big_answered"},
     "tunnel_cut": {"tunnel_malformed"},

@@ -44,13 +44,13 @@ def prefetches(functions: dict[str, list[str]], name: str) -> int:
 
 # An IPv6 bucket and its cold data span three cache lines. For local events, the lines of the second
 # bucket and one digest bucket are prefetched too. The same holds for received records, in one loop
-# per address family, except that a burst's plan prefetches their first buckets. The forwarder has
-# one loop for each of 16 kinds of headers.
+# per address family, except that a burst's plan prefetches their first buckets. The loop
+# prefetches the note of a later frame, and the line before it.
 @pytest.mark.parametrize(
     ("way", "lines"),
     [
         *(("xg_apply", 8), ("absorb", 7), ("reconcile_sockets", 3), ("plan6_any", 4)),
-        *(("finish6_any", 4), ("parse_half", 2), ("send_run", 2 * 16)),
+        *(("finish6_any", 4), ("xg_xsk_loop_iterate", 2)),
     ],
 )
 def test_records_and_bursts_are_prefetched(
