@@ -337,7 +337,7 @@ class Node:
         fine. `claim` returns at once, and the agent handles all claims in its next iteration.
 
         Until the node is synced, a claim takes no session from another host. Claims also end with
-        the server's socket, and one `idle_timeout_s` after a drain has begun.
+        the server's socket, and one `idle_timeout_s` after a drain has begun, unless that is 0.
 
         Args:
             session: a UDP session of one of this host's services, or its text (`Session.parse`).

@@ -355,7 +355,7 @@ TAKER_FAILING: Final = _declare(
     "connections to {services} failed after they were handed off to {hosts}",
     "check that host's firewall, and its route to the clients; banned or forged clients also cause "
     "this, if no others arrive",
-    "[Hand-offs](hand-off.md) to that host are paused.",
+    "That host is no longer a preferred [taker](hand-off.md).",
 )
 HAND_OFF_MTU: Final = _declare(
     "hand_off_mtu",

@@ -14,7 +14,7 @@ HEAD = """\
 # Configuration
 
 Each host has one TOML file. `pyxdp-gossip config example` writes one with every key, `config check
-FILE` lists all errors, and `config show FILE` prints each value in effect, with the defaults.
+FILE` lists the errors, and `config show FILE` prints each value in effect, with the defaults.
 
 `pyxdp-gossip reload` adds and removes services, and applies changes of keys marked *live*. All
 other changes need a restart of the agent.

@@ -28,8 +28,8 @@
  *
  * Most TCP segments take a shortcut through these stages (lib/header_prediction.h).
  *
- * Each stage returns a verdict (packet/stats.h). Only the entry point, xg_redirect(), turns the
- * verdict into an XDP action. docs/decision-table.md lists every rule with its reason.
+ * Each stage returns a verdict (packet/stats.h). Only the entry points turn a verdict into an
+ * action. docs/decision-table.md lists every rule with its reason.
  *
  * This program shares its maps (lib/maps.h, lib/session_maps.h) with three others:
  *
@@ -257,11 +257,11 @@ static __always_inline int hand_off_if_new(struct xdp_md *ctx, const struct xg_p
 
 /* Gathers the evidence for the hand-off and for `drain`. It does not affect the packet. */
 static __always_inline void watch_arrival(struct xdp_md *ctx, const struct xg_packet *packet,
-					  __u32 slot, __u64 hash, int decision)
+					  __u32 slot, const struct found *found, int decision)
 {
 	note_arrival(packet, slot, xg_is_syn(packet) || decision == XG_COUNT_passed_udp_new);
 	if (has_recent_hand_offs())
-		confirm_hand_off(ctx, packet, slot, hash);
+		confirm_hand_off(ctx, packet, slot, found->hash, found->meta);
 }
 
 /* Returns whether a TCP segment is neither local nor in the table as open on another host. */
@@ -291,7 +291,7 @@ static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packe
 	/* Make a preliminary decision from the table, and check it against the local sockets. */
 	decision = xg_decide(packet, found->meta, cfg->host);
 	if (decision != XG_DECIDE_OWN)
-		watch_arrival(ctx, packet, service->slot, found->hash, decision);
+		watch_arrival(ctx, packet, service->slot, found, decision);
 	verdict = hand_off_if_new(ctx, packet, service, found, decision, by_id);
 	if (verdict != NOT_HANDED_OFF)
 		return verdict;

@@ -14,8 +14,7 @@
 #include "packet/header_template.h"
 #include "packet/too_big.h"
 
-/* The functions below return a verdict or one of these results. The results are negative, so that
- * they differ from all verdicts. */
+/* The functions below return a verdict or an enum xg_pending (packet/stats.h). */
 
 struct xg_tunnel {
 	struct xg_shim shim;

@@ -8,8 +8,8 @@
  * The frame's head is not moved up to the IP header, because that may fail if the driver leaves no
  * headroom (move_head() in bpf/lib/tunnel.h). The note gives the distance instead.
  *
- * A forged note from the network has no effect. Only the loop accepts notes, and the XDP program
- * redirects only frames that arrived as IP.
+ * A forged note from the network has no effect. The XDP program redirects only frames that arrived
+ * as IP, and the tc program requires a secret (bpf/lib/splitting.h).
  */
 #ifndef XG_LOOP_NOTE_H
 #define XG_LOOP_NOTE_H

@@ -185,7 +185,7 @@ class DataplaneConfig:
     )
     reset_idle_after_s: int | None = key(
         integer(1, RESET_IDLE_MAX_S),
-        "Seconds to wait before resetting a dead host's idle connections (at least `silence_s`). "
+        "Seconds to wait before resetting a dead host's idle connections (`silence_s` to 50). "
         "Make it longer than the router takes to withdraw a host. Use one value on all hosts.",
         "If the host was only unreachable, its idle connections are reset needlessly.",
         example="10",

@@ -33,7 +33,7 @@ The kernel still shows the program as attached. Tested on Linux 7.3: tests/vm/ni
 
 
 def resets_link(device: Link, kernel: str = "") -> str:
-    """Returns a warning if the device's link goes down each time the agent starts, otherwise "".
+    """Returns a warning if the device's link goes down when XDP is attached, otherwise "".
 
     Args:
         kernel: A kernel release as `uname -r` prints it, or "" for the running kernel.

@@ -170,14 +170,25 @@ static __always_inline int has_recent_hand_offs(void)
 	return 0;
 }
 
+/* Returns whether a datagram is of an older QUIC connection on the same port, which shows nothing
+ * about the taker. A client answers the taker's first reply with an Initial (RFC 9000 7.1). */
+static __always_inline int is_of_older_connection(struct xdp_md *ctx,
+						  const struct xg_packet *packet, __u64 meta,
+						  const struct hand_off_record *record)
+{
+	return packet->protocol == XG_PROTO_UDP && !(record->flags & RECORD_REPLIED) && meta &&
+	       xg_meta_owner(meta) != record->host && !opens_quic(ctx, packet);
+}
+
 /* Counts a hand-off as a success if the packet completes its handshake. The function is global so
  * that the verifier checks it once. */
 __noinline int confirm_hand_off(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
-				__u64 hash)
+				__u64 hash, __u64 meta)
 {
 	struct hand_off_record *record = sent_record(hash, RECORD_LIFETIME_MS);
 
-	if (!packet || !record || (record->flags & RECORD_SUCCEEDED))
+	if (!packet || !record || (record->flags & RECORD_SUCCEEDED) ||
+	    is_of_older_connection(ctx, packet, meta, record))
 		return 0;
 	if (packet->protocol == XG_PROTO_UDP ? opens_quic(ctx, packet) : xg_is_syn(packet))
 		return 0;
@@ -203,8 +214,9 @@ __noinline int follows_hand_off(struct xdp_md *ctx, const struct xg_packet *pack
 		return 0;
 	record = sent_record(found->hash, packet->protocol == XG_PROTO_TCP ? FOLLOW_TCP_MS :
 									     FOLLOW_QUIC_MS);
-	if (!record || (packet->protocol == XG_PROTO_UDP && found->meta &&
-			xg_meta_owner(found->meta) == record->host && !opens_quic(ctx, packet)))
+	if (!record || is_of_older_connection(ctx, packet, found->meta, record) ||
+	    (packet->protocol == XG_PROTO_UDP && found->meta &&
+	     xg_meta_owner(found->meta) == record->host && !opens_quic(ctx, packet)))
 		return 0;
 	if (packet->protocol == XG_PROTO_UDP && !(record->flags & RECORD_REPLIED)) {
 		if (!opens_quic(ctx, packet) || attempt_of(ctx, packet) != record->attempt)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Encodes and decodes the sections of a gossip datagram, with all length checks.
 
-docs/wire-format.md has the layout with layouts. All fields are in network byte order. A
+docs/wire-format.md has the layouts. All fields are in network byte order. A
 fixed-size body may be longer than this version expects; the extra bytes are for later versions.
 """
 
