@@ -160,6 +160,7 @@ VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
 
 def _advice(clients: list[str], ignored: list[str]) -> str:
     """Names the addresses that count as clients or as health checkers only by their traffic."""
+    clients = [one for one in clients if one not in ignored]
     text = f"; packets still come from {abbreviate_list(clients)}" * bool(clients)
     text += f"; ignored as health checkers: {', '.join(ignored)}" * bool(ignored)
     return text and f"{text}; list health checkers in [dataplane] hand_off_exempt"
@@ -194,7 +195,7 @@ def _wait(
     proxy, machine = (verdict or (None, None)) if not sessions else (False, False)
     text = f"no session is left; {VERDICTS[verdict]}{advice}"
     if sessions:
-        text = f"{sessions} sessions are left"
+        text = f"{sessions} sessions are left{advice * for_router}"
     elif unique := served_only_here(status):
         proxy = machine = False
         text = f"no session is left, but only this host serves {abbreviate_list(unique)}"

@@ -450,10 +450,12 @@ class OffersUpdated:
 
     Attributes:
         idle: the slots among them that have neither new clients nor a passing check here.
+        has_failure: whether some service is down here, so that even no offer is worth announcing.
     """
 
     slots: frozenset[int]
     idle: frozenset[int] = frozenset()
+    has_failure: bool = False
 
 
 @dataclass(frozen=True, slots=True)

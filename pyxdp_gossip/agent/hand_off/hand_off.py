@@ -23,6 +23,7 @@ from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.forward.hand_off import Refusal
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import OffersChanged
+from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.netlink.listeners import listener_devices
 from pyxdp_gossip.netlink.nat_rules import dnat_rules
 from pyxdp_gossip.problems import Faults
@@ -178,6 +179,7 @@ class HandOff:
             self._inputs = inputs
             self._write_rules()
             evidence = self._evidence.items()
+            self._offers.has_failure = may_offer and any(one.is_broken for _, one in evidence)
             self._offers.change(
                 (slot for slot, one in evidence if may_offer and one.is_working),
                 checked=(slot for slot, one in evidence if one.passes_check),
@@ -266,12 +268,19 @@ class HandOff:
         takers = self._rules.takers(slot)
         return {"refusal": reason, "takers": takers, "offered": slot in self._offers.slots}
 
-    def may_serve(self, host: int, service: Service) -> bool:
-        """Returns False if this or another host is known not to serve a service."""
+    def serves(self, service: Service, peer: MemberView | None = None) -> bool | None:
+        """Returns whether a peer, or else this host, serves a service; None if that is unknown."""
         slot = self._context.slots[service]
-        if host == self._context.config.host.id:
-            return slot not in self._evidence or not self._evidence[slot].is_broken
-        return slot not in self._evidence or slot not in self._takers.withdrawn.get(host, ())
+        evidence = self._evidence.get(slot)
+        if evidence is None or peer is None:
+            return None if evidence is None else not evidence.is_broken
+        if peer.offered is None or not self._can_send:
+            return None
+        # A working service is not offered behind NAT without a check, or before a QUIC reply.
+        would_offer = service.protocol == "tcp" and evidence.is_working
+        if would_offer or slot in peer.offered or slot in self._takers.withdrawn.get(peer.host, ()):
+            return slot in peer.offered
+        return None
 
     def problems(self, now: int) -> Faults:
         """Returns the current faults, by problem code."""
@@ -289,8 +298,10 @@ class HandOff:
             for service, result in announcing.results.items()
             if result.is_down and service in slots and not announcing.is_enabled
         }
-        self._handed_off = {
-            slot: self._last_hand_off(slot, now) for slot in map(slots.__getitem__, failing)
+        self._handed_off = {  # Hand-offs begin at the first failure, before a service is down.
+            slots[service]: self._last_hand_off(slots[service], now)
+            for service, result in announcing.results.items()
+            if service in slots and (result.is_down or not result.has_passed)
         }
         down = [
             service

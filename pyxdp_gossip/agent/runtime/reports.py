@@ -12,12 +12,11 @@ from typing import Any
 from pyxdp_gossip.agent.health.status import status_of
 from pyxdp_gossip.agent.runtime.parts import Parts
 from pyxdp_gossip.dataplane.maps.arrivals import named_sources
-from pyxdp_gossip.gossip.events import (
-    MemberState,
-    Synced,
-)
+from pyxdp_gossip.gossip.events import MemberState, Synced
+from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
 from pyxdp_gossip.problems import NO_LISTENER, PROXY_DOWN
+from pyxdp_gossip.session import Service
 
 
 def collect_status(parts: Parts) -> dict[str, Any]:
@@ -26,25 +25,9 @@ def collect_status(parts: Parts) -> dict[str, Any]:
     view, problems = parts.health.run_checks(now)
     states = parts.network.peers.states
     status = status_of(view, problems, parts.health.readiness, parts.dataplane, states)
-    ready = [
-        (one.host, frozenset(one.services), _unserved(one.report.details if one.report else None))
-        for one in view.active
-        if one.state is MemberState.ALIVE and (one.report is None or one.report.is_ready)
-    ]
-    unserved_here = _unserved(problems)
+    unique = _served_only_here(parts, view.services, view.active, problems)
     for service, keys in zip(view.services, status["services"], strict=True):
-        keys |= parts.hand_off.status_of(service)
-        name = keys["service"]
-        keys["only_here"] = (
-            name not in unserved_here
-            and parts.hand_off.may_serve(view.config.host.id, service)
-            and not any(
-                service in services
-                and name not in unserved
-                and parts.hand_off.may_serve(host, service)
-                for host, services, unserved in ready
-            )
-        )
+        keys |= parts.hand_off.status_of(service) | {"only_here": service in unique}
     return {
         **status,
         "arrivals": dict(parts.arrivals.counts),
@@ -57,10 +40,30 @@ def collect_status(parts: Parts) -> dict[str, Any]:
     }
 
 
-def _unserved(problems: Iterable[Problem] | None) -> set[str]:
-    """Returns the services that a host reports as down. Every release names them in the text."""
-    down = (one.text for one in problems or () if one.code in (NO_LISTENER.code, PROXY_DOWN.code))
-    return {name for text in down for name in re.findall(r"(?:tcp|udp) \S+:\d+", text)}
+def _served_only_here(
+    parts: Parts, services: Iterable[Service], peers: Iterable[MemberView], own: Iterable[Problem]
+) -> set[Service]:
+    """Returns the services that no ready peer serves, by its offers or else by its problems."""
+    serves = parts.hand_off.serves
+    down_here, unnamed_here = _unserved(own)
+    left = {one for one in services if serves(one) is not False and str(one) not in down_here}
+    for peer in peers:
+        if peer.state is MemberState.ALIVE and (peer.report is None or peer.report.is_ready):
+            down, unnamed = _unserved(peer.report.details if peer.report else None)
+            for one in left.intersection(peer.services):
+                known = serves(one, peer)
+                # A peer that lacks more services than it names, and than this host, may lack any.
+                if known or (known is None and str(one) not in down and unnamed <= unnamed_here):
+                    left.remove(one)
+    return left
+
+
+def _unserved(problems: Iterable[Problem] | None) -> tuple[set[str], int]:
+    """Returns the services that a host names as down, and how many more are, in any release."""
+    codes = NO_LISTENER.code, PROXY_DOWN.code
+    text = " ".join(one.text for one in problems or () if one.code in codes)
+    unnamed = max(map(int, re.findall(r":\d+ and (\d+) more", text)), default=0)
+    return set(re.findall(r"(?:tcp|udp) \S+:\d+", text)), unnamed
 
 
 def collect_counters(parts: Parts, synced: Synced | None) -> dict[str, Any]:

@@ -47,6 +47,7 @@ class MemberView:
         clock_ms: an estimate of how far that host's clock is ahead of the local clock.
         was_draining: whether the host was draining when it sent its last heartbeat.
         all_services_known: whether this host has all of `services` too.
+        offered: the local slots of the services that the host offers, or None if it announces none.
     """
 
     host: int
@@ -59,6 +60,7 @@ class MemberView:
     clock_ms: int = 0
     was_draining: bool = False
     all_services_known: bool = False
+    offered: frozenset[int] | None = None
 
 
 class Reports:
@@ -135,6 +137,7 @@ class Reports:
                     clock_ms=min(offsets, key=abs) if len(offsets) > 1 else 0,
                     was_draining=member.was_draining,
                     all_services_known=member.all_services_known,
+                    offered=member.offered_slots[0] if member.offers else None,
                 )
             )
         return views

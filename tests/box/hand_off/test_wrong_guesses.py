@@ -3,6 +3,7 @@
 
 import socket
 import time
+from contextlib import ExitStack
 
 import pytest
 
@@ -66,6 +67,33 @@ def test_listener_for_ipv6_only_does_not_let_the_last_ipv4_proxy_drain(make_box,
         assert f"only this host serves tcp {names.VIP4}:80, so" in done.stderr
         assert not pop.service(2).get("offered")
         assert pop.command(1, "drain", "--force").returncode == 0
+
+
+@pytest.mark.parametrize("hand_off", [True, False])
+def test_drain_is_refused_if_no_peer_names_the_service_that_it_lacks(make_box, hand_off):
+    pop, ports = Pop(make_box(hosts=3)), range(81, 88)
+    with ExitStack() as stack:
+        for host, served in ((1, ports), (2, ports[:3]), (3, ports[3:6])):
+            with inside(pop.box.host_namespace(host)):
+                for port in served:
+                    stack.enter_context(socket.create_server(("", port)))
+        services = [{"vip": names.VIP4, "port": [*ports], "protocol": "tcp"}]
+        pop.start_agents(dataplane={"hand_off": hand_off}, service=services)
+        wait_for(lambda: all(one["ready"] for one in pop.status(1)["members"]), "the reports")
+        wait_for(lambda: pop.status(1)["services"][-1]["only_here"], "the problems", poll_s=0.2)
+        assert pop.command(1, "drain").returncode == 1
+        assert pop.command(2, "drain").returncode == 0
+
+
+def test_drain_is_refused_if_the_peers_check_has_never_passed(make_box):
+    pop = Pop(make_box(hosts=2))
+    chain = "type filter hook input priority 0; tcp dport 80 reject with tcp reset;"
+    pop.shell(2, f"nft 'table ip broken {{ chain input {{ {chain} }}; }}'")
+    pop.start_agents(service=CHECKED)
+    pop.wait_takers(2, [1])
+    wait_for(lambda: pop.status(1)["members"][0]["ready"], "host 2's report", poll_s=0.2)
+    wait_for(lambda: pop.service(1)["only_here"] and not pop.problems(1), "the empty offers")
+    assert pop.command(1, "drain").returncode == 1
 
 
 def test_datagrams_to_a_closed_port_raise_no_problem(make_box):
