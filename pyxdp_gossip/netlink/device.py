@@ -13,6 +13,10 @@ from pyxdp_gossip.netlink.interfaces import RTM_GETLINK
 from pyxdp_gossip.netlink.messages import (
     GENERIC,
     IFLA_XDP,
+    IFLA_XDP_ATTACHED,
+    IFLA_XDP_FD,
+    IFLA_XDP_FLAGS,
+    IFLA_XDP_PROG_ID,
     LINK,
     NESTED,
     build_request,
@@ -43,7 +47,6 @@ NO_FAMILY: Final = "Linux before 6.3 does not report this"
 RTM_SETLINK: Final = 19
 XDP_FLAGS_UPDATE_IF_NOEXIST, XDP_FLAGS_DRV_MODE = 1, 4
 NO_PROGRAM: Final = -1
-IFLA_XDP_FD, IFLA_XDP_ATTACHED, IFLA_XDP_FLAGS, IFLA_XDP_PROG_ID = 1, 2, 3, 4
 
 # enum netdev_xdp_act
 XDP_BASIC, XDP_REDIRECT, XDP_NDO_XMIT, XDP_ZERO_COPY = 1, 2, 4, 8

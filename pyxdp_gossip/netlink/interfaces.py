@@ -20,10 +20,22 @@ from typing import NamedTuple, TypedDict
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.messages import (
     ADDRESS,
+    IFA_ADDRESS,
+    IFA_F_DADFAILED,
+    IFA_F_MCAUTOJOIN,
+    IFA_F_NODAD,
+    IFA_F_SECONDARY,
+    IFA_F_TEMPORARY,
+    IFA_FLAGS,
+    IFA_LOCAL,
     IFLA_ADDRESS,
     IFLA_ALT_IFNAME,
+    IFLA_CARRIER_CHANGES,
     IFLA_EXT_MASK,
     IFLA_IFNAME,
+    IFLA_INFO_DATA,
+    IFLA_INFO_KIND,
+    IFLA_INFO_SLAVE_KIND,
     IFLA_LINK,
     IFLA_LINK_NETNSID,
     IFLA_LINKINFO,
@@ -31,6 +43,8 @@ from pyxdp_gossip.netlink.messages import (
     IFLA_MTU,
     IFLA_NUM_RX_QUEUES,
     IFLA_NUM_TX_QUEUES,
+    IFLA_VLAN_ID,
+    IFLA_VLAN_PROTOCOL,
     LINK,
     build_request,
     nested,
@@ -55,12 +69,6 @@ from pyxdp_gossip.session import Address
 
 RTM_GETLINK = 18
 RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 20, 21, 22
-IFLA_CARRIER_CHANGES = 35
-IFLA_INFO_KIND, IFLA_INFO_DATA, IFLA_INFO_SLAVE_KIND = 1, 2, 4
-IFLA_VLAN_ID, IFLA_VLAN_PROTOCOL = 1, 5
-IFA_ADDRESS, IFA_LOCAL, IFA_FLAGS = 1, 2, 8
-IFA_F_TEMPORARY, IFA_F_NODAD, IFA_F_DADFAILED, IFA_F_MCAUTOJOIN = 0x01, 0x02, 0x08, 0x400
-IFA_F_SECONDARY = IFA_F_TEMPORARY  # IPv4 uses the same bit.
 
 IFF_UP = 0x1
 IFF_LOWER_UP = 0x10000  # The interface has carrier. Python's socket module lacks this constant.

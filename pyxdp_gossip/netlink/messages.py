@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Defines the netlink structs and attributes that modules share, and packs and parses them.
+"""Defines the netlink structs and attributes that this package uses, and packs and parses them.
 
 Sources: linux/rtnetlink.h, linux/if_link.h, linux/if_addr.h, linux/neighbour.h, linux/genetlink.h;
 Documentation/userspace-api/netlink/intro.rst. To add a message, copy its constants from these
@@ -35,15 +35,29 @@ TYPE_MASK: Final = 0x3FFF  # NLA_TYPE_MASK. The remaining bits are flags.
 NESTED: Final = 0x8000  # NLA_F_NESTED
 
 IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_LINK, IFLA_MASTER, IFLA_LINKINFO = 1, 3, 4, 5, 10, 18
+IFLA_CARRIER_CHANGES = 35
 IFLA_EXT_MASK, IFLA_NUM_TX_QUEUES, IFLA_NUM_RX_QUEUES, IFLA_LINK_NETNSID = 29, 31, 32, 37
 IFLA_XDP, IFLA_TARGET_NETNSID, IFLA_ALT_IFNAME = 43, 46, 53
+IFLA_INFO_KIND, IFLA_INFO_DATA, IFLA_INFO_SLAVE_KIND = 1, 2, 4
+IFLA_VLAN_ID, IFLA_VLAN_PROTOCOL = 1, 5
+IFLA_XDP_FD, IFLA_XDP_ATTACHED, IFLA_XDP_FLAGS, IFLA_XDP_PROG_ID = 1, 2, 3, 4
 
+IFA_ADDRESS, IFA_LOCAL, IFA_FLAGS = 1, 2, 8
+IFA_F_TEMPORARY, IFA_F_NODAD, IFA_F_DADFAILED, IFA_F_MCAUTOJOIN = 0x01, 0x02, 0x08, 0x400
+IFA_F_SECONDARY = IFA_F_TEMPORARY  # IPv4 uses the same bit.
+
+NETNSA_NSID, NETNSA_FD = 1, 3
 
 RTA_DST, RTA_SRC, RTA_OIF, RTA_GATEWAY, RTA_PRIORITY = 1, 2, 4, 5, 6
 RTA_PREFSRC, RTA_METRICS, RTA_MULTIPATH, RTA_TABLE, RTA_VIA, RTA_NH_ID = 7, 8, 9, 15, 18, 30
 
 NDA_DST, NDA_LLADDR, NDA_PROTOCOL, NDA_FLAGS_EXT = 1, 2, 12, 15
+NTF_USE, NTF_EXT_LEARNED = 0x01, 0x10
+NUD_REACHABLE, NUD_STALE, NUD_DELAY, NUD_PROBE = 0x02, 0x04, 0x08, 0x10
 NUD_NOARP, NUD_PERMANENT = 0x40, 0x80
+
+TCA_KIND, TCA_OPTIONS = 1, 2
+TCA_BPF_FD, TCA_BPF_NAME, TCA_BPF_FLAGS = 6, 7, 8
 
 
 def build_request(

@@ -17,8 +17,12 @@ from pyxdp_gossip.netlink.messages import (
     NDA_DST,
     NDA_LLADDR,
     NEIGHBOUR,
+    NUD_DELAY,
     NUD_NOARP,
     NUD_PERMANENT,
+    NUD_PROBE,
+    NUD_REACHABLE,
+    NUD_STALE,
     ROUTE,
     RTA_DST,
     read,
@@ -43,7 +47,6 @@ GROUPS = sum(1 << (group - 1) for group in (1, 3, 5, 7, 8, 9, 11, 19, 32))
 
 ROUTE_KINDS = (24, 25)  # RTM_NEWROUTE, RTM_DELROUTE
 RTM_NEWNEIGH, RTM_DELNEIGH = 28, 29
-NUD_REACHABLE, NUD_STALE, NUD_DELAY, NUD_PROBE = 0x02, 0x04, 0x08, 0x10
 ADDRESS_BITS = {socket.AF_INET: 32, socket.AF_INET6: 128}
 
 # Maps each message type to the kind of change that it reports. The types are RTM_NEW* and RTM_DEL*

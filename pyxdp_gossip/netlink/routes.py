@@ -25,6 +25,8 @@ from pyxdp_gossip.netlink.messages import (
     NDA_FLAGS_EXT,
     NDA_PROTOCOL,
     NEIGHBOUR,
+    NTF_EXT_LEARNED,
+    NTF_USE,
     NUD_NOARP,
     NUD_PERMANENT,
     build_request,
@@ -60,7 +62,6 @@ from pyxdp_gossip.session import Address
 RTM_NEWNEIGH = 28
 RTN_UNICAST, RTN_LOCAL = 1, 2
 NTF_EXT_MANAGED = 1
-NTF_USE, NTF_EXT_LEARNED = 0x01, 0x10
 RTM_F_LOOKUP_TABLE = 0x1000  # Without this flag, an IPv4 reply always names the main table.
 RTM_F_FIB_MATCH = 0x2000  # Requests the matching table entry instead of the resolved route.
 # Routes with prefixes up to this length serve as default routes: 0.0.0.0/1 and 2000::/3 are usual.

@@ -9,6 +9,11 @@ from typing import Literal, NamedTuple
 
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.messages import (
+    TCA_BPF_FD,
+    TCA_BPF_FLAGS,
+    TCA_BPF_NAME,
+    TCA_KIND,
+    TCA_OPTIONS,
     TRAFFIC_CONTROL,
     build_request,
     nested,
@@ -35,8 +40,6 @@ Direction = Literal["ingress", "egress"]
 
 RTM_NEWQDISC, RTM_DELQDISC, RTM_GETQDISC = 36, 37, 38
 RTM_NEWTFILTER, RTM_DELTFILTER, RTM_GETTFILTER = 44, 45, 46
-TCA_KIND, TCA_OPTIONS = 1, 2
-TCA_BPF_FD, TCA_BPF_NAME, TCA_BPF_FLAGS = 6, 7, 8
 
 TC_H_CLSACT = 0xFFFFFFF1
 CLSACT_HANDLE = 0xFFFF0000

@@ -20,6 +20,8 @@ from pyxdp_gossip.netlink.messages import (
     IFLA_TARGET_NETNSID,
     LINK,
     NAMESPACE,
+    NETNSA_FD,
+    NETNSA_NSID,
     build_request,
     number,
     read,
@@ -30,7 +32,6 @@ from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkError, NetlinkSock
 
 RTM_GETNSID: Final = 90
 CLONE_NEWNET: Final = 0x40000000
-NETNSA_NSID, NETNSA_FD = 1, 3
 NAMED_NAMESPACES: Final = Path(
     "/run/netns"
 )  # `ip netns` keeps its named namespaces in this folder.
