@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from pyxdp_gossip.dataplane.maps.arrivals import pop_arrivals
+from pyxdp_gossip.dataplane.runtime.arrivals import pop_arrivals
 from pyxdp_gossip.dataplane.runtime.reports import Reports
 from pyxdp_gossip.units import NS_PER_S
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from pyxdp_gossip.agent.health.status import status_of
 from pyxdp_gossip.agent.runtime.parts import Parts
-from pyxdp_gossip.dataplane.maps.arrivals import named_sources
+from pyxdp_gossip.dataplane.runtime.arrivals import named_sources
 from pyxdp_gossip.gossip.events import MemberState, Synced
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem

@@ -12,7 +12,6 @@ The entry point is `adoption.open_maps()`, which returns a `HostMaps`.
 * `lost_clients.py` accesses the maps that decide when the stack resets a client.
 * `forwarded_clients.py` finds the clients whose segments were forwarded recently.
 * `udp_maps.py` sizes, adopts and reads the maps of UDP sessions.
-* `arrivals.py` reads whether the router sends clients here.
 * `counters.py` reads the packet counters.
 * `outcomes.py` counts kept connections and sent resets.
 """

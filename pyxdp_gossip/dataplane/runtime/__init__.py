@@ -6,4 +6,5 @@
 * `reports.py` reads the counters and the services' sockets.
 * `queries.py` runs the programs on the agent's own frames.
 * `xsk_control.py` starts and stops the AF_XDP loops, or lends their queues.
+* `arrivals.py` reads whether the router sends clients here.
 """

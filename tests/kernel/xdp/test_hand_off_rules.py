@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from pyxdp_gossip.agent.hand_off.taker_failures import read_failures
-from pyxdp_gossip.dataplane.maps.arrivals import named_sources, pop_arrivals
+from pyxdp_gossip.dataplane.runtime.arrivals import named_sources, pop_arrivals
 from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.quic import INITIAL, V1, long

@@ -16,6 +16,7 @@ from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan
 from pyxdp_gossip.dataplane.loops.xsk_loops import NoLoop, plan_for
 from pyxdp_gossip.dataplane.settings import xsk_mode
+from pyxdp_gossip.drivers import quirks
 from pyxdp_gossip.errors import HostError
 
 ALL_FRAMES: Any = SimpleNamespace(takes_all=True, is_generic=False, is_attached_here=True)
@@ -31,7 +32,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     """Replaces the queries of the kernel with values that a test may change."""
     facts = SimpleNamespace(kernel=(6, 12), ring=1024, below=[], attached=None)
     monkeypatch.setattr(netlink, "rx_ring_size", lambda _: facts.ring)
-    monkeypatch.setattr(netlink, "lowest_devices", lambda _: facts.below)
+    monkeypatch.setattr(quirks, "lowest_devices", lambda _: facts.below)
     monkeypatch.setattr(libbpf, "attached_mode", lambda _: facts.attached)
     for module in (xsk_loops, open_mode):
         monkeypatch.setattr(module, "running_release", lambda: facts.kernel)

@@ -50,11 +50,11 @@ def prefetches(functions: dict[str, list[str]], name: str) -> int:
     ("way", "lines"),
     [
         *(("xg_apply", 8), ("absorb", 7), ("reconcile_sockets", 3), ("plan6_any", 4)),
-        *(("finish6_any", 4), ("xg_xsk_loop_iterate", 2)),
+        *(("finish6_any", 4), (("forward_run", "xg_xsk_loop_iterate"), 2)),
     ],
 )
 def test_records_and_bursts_are_prefetched(
-    functions: dict[str, list[str]], way: str, lines: int
+    functions: dict[str, list[str]], way: str | tuple[str, ...], lines: int
 ) -> None:
     names = [name for name in functions if name.endswith(way)]
     assert max(prefetches(functions, name) for name in names) >= lines, names

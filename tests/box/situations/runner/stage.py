@@ -184,7 +184,7 @@ def logged_problems(box: Box) -> list[str]:
     """Returns the codes in the agents' logs, without the hosts' ids."""
     logs = (box.agent(host).log for host in box.host_ids)
     text = "".join(one.read_text(errors="replace") for one in logs if one.exists())
-    return sorted(set(re.findall(r'\bproblem(?:=|": ?")([a-z_]*[a-z])', text)))
+    return sorted(set(re.findall(r" code='([a-z_]*[a-z])", text)))
 
 
 def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
