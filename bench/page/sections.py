@@ -214,8 +214,8 @@ LOOKUPS: Final = Section(
         for family, entries in ((4, MILLION), (6, MILLION), (4, 100 * MILLION))
         for percent in (100, 0)
     },
-    "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is a "
-    "BPF array with small pages, as in an agent, and rte_hash has huge pages. Memory "
+    "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. In these "
+    "rows both have huge pages, whereas an agent's table is a BPF array with small ones. Memory "
     "limits them: each lookup reads a cache line at a random place.",
 )
 BUSY, SPARSE = "UDP echo in bursts of 224", "UDP echo at 1,000 a second"
@@ -272,8 +272,7 @@ PYTHON: Final = Section(
     "A busy server gets bursts of 224 datagrams of 64 bytes from one client. One-time clients are "
     "behind a gateway, and send one datagram each, in bursts of 64. Their replies "
     "[take the stack](../python-udp.md#differences-from-an-ordinary-socket), "
-    "except for the short ones "
-    "of a `UdpSocket` without an agent. At 1,000 a second, "
+    "except for the short ones of a `UdpSocket` without an agent. At 1,000 a second, "
     "both sides also pay for the veth's copy of each request, and for waking the NAPI thread.",
 )
 SECTIONS: Final = (
