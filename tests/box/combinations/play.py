@@ -92,6 +92,7 @@ class Script:
             may_wait=mix if self._may_wait else (),
             before=(self._prepare,),
             after=(self._judge,),
+            problems=None,
             box={"proxy": "none", "mtu": self._mtu},
             late=tuple(range(1, hosts + 1)),
             timeout_s=guest.PLAY_TIMEOUT_S if self.needs_guest else PLAY_TIMEOUT_S,

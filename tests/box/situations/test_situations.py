@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.box.situations.catalogue.index import SITUATIONS
-from tests.box.situations.runner.stage import row_of
+from tests.box.situations.runner.stage import play, row_of
 from tools.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -29,6 +29,11 @@ def test_agents_keep_the_clients_that_the_control_loses(name: str) -> None:
     row = row_of(SITUATIONS[name])
     assert row.reasons == []
     assert row.with_agents.broken < row.without.broken
+
+
+@pytest.mark.usefixtures("no_box")
+def test_play_returns_the_problems_that_the_agents_log() -> None:
+    assert "answers_unseen" in play(SITUATIONS["taker's replies leave unseen"], True).problems
 
 
 @pytest.mark.full

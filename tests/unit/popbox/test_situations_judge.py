@@ -7,10 +7,11 @@ from dataclasses import replace
 
 import pytest
 
+from tests.box.situations.events.hosts import next_hops, power_fails
 from tests.box.situations.runner.judge import delays, harm
 from tests.box.situations.runner.measured import LIMIT_S, Outcome, Play
 from tests.box.situations.runner.row import Row
-from tests.box.situations.runner.situation import IDLE, Situation
+from tests.box.situations.runner.situation import IDLE, Event, Situation
 
 
 def play_of(
@@ -121,3 +122,10 @@ def test_a_documented_limit_excuses_waits_but_no_harm() -> None:
     reset, kept, hung = (Play([outcome], {}, 0, 20.0) for outcome in (RESET, KEPT, HUNG))
     assert Row.of(situation, reset, hung).verdict.startswith("known limit")
     assert Row.of(situation, kept, hung).is_red
+
+
+def test_a_problem_that_no_event_explains_is_red() -> None:
+    alarmed = replace(play_of(QUICK), problems=["host_dead"])
+    for action, reasons in ((next_hops(1), ["false alarm: host_dead"]), (power_fails(1), [])):
+        situation = Situation("name", "sentence", (Event(0, action),))
+        assert Row.of(situation, play_of(QUICK), alarmed).reasons == reasons

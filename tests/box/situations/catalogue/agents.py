@@ -141,6 +141,7 @@ SITUATIONS: Final = (
         "The tables have room for 16 sessions; the next hops change.",
         (WITHDRAWN_AT_ONCE,),
         settings={"table": {"sessions_v4": 16, "sessions_v6": 16}},
+        problems=("table_full",),
     ),
     Situation(
         "host killed, and one agent was dead already",

@@ -149,6 +149,7 @@ SITUATIONS: Final = (
         "another site number; both POPs lose a next hop.",
         (Event(1, next_hops_by_family([1], [3])),),
         clients=(replace(BUSY, name="busy, of the other POP", family=6),),
+        problems=("wrong_site",),
         before=(
             next_hops_by_family([1, 2], [3, 4]),
             setting("gossip", {"site": 2}, 3, 4),

@@ -14,6 +14,7 @@ from typing import Any, Final
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.http3 import crowd as http3
 from tests.box.hand_off.pop import Pop
+from tests.box.situations.runner.problems import NO_PROXY
 from tests.box.situations.runner.situation import Event, Situation
 from tests.box.situations.runner.stage import Stage
 
@@ -96,7 +97,9 @@ def _situation(name: str, sentence: str, scene: Scene, **more: Any) -> Situation
         assert stage.has_agents or stage.outcomes[0].broken, "the control has failed no client"
 
     events = (Event(0, act),)
-    return Situation(name, sentence, events, mix=(), settle_s=0, needs_hand_off=True, **more)
+    return Situation(
+        name, sentence, events, mix=(), settle_s=0, problems=NO_PROXY, needs_hand_off=True, **more
+    )
 
 
 SITUATIONS: Final = (

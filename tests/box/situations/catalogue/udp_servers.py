@@ -8,6 +8,7 @@ from typing import Final
 
 from tests.box.situations.events.udp import datagrams, ike, quic, sip
 from tests.box.situations.events.udp.pop import situation
+from tests.box.situations.runner.problems import LINK_DOWN, NO_PROXY
 
 SITUATIONS: Final = (
     situation(
@@ -30,16 +31,19 @@ SITUATIONS: Final = (
         "dnsdist fails its check",
         "It answers with errors, and the router withdraws its host.",
         partial(datagrams.server_fails, fault="errors"),
+        problems=NO_PROXY,
     ),
     situation(
         "dnsdist hangs",
         "The same, but it stands still.",
         partial(datagrams.server_fails, fault="hangs"),
+        problems=NO_PROXY,
     ),
     situation(
         "dnsdist fails and is stopped",
         "It answers with errors until it is stopped, and the service has no check.",
         partial(datagrams.server_fails, fault="stopped"),
+        problems=NO_PROXY,
     ),
     situation(
         "HTTP/3 on port 8443, route flaps",
@@ -50,11 +54,13 @@ SITUATIONS: Final = (
         "HTTP/3 on port 8443, link flaps",
         "The same, and the host is unreachable for 8 s.",
         partial(quic.route_flaps, port=8443, loses_link=True),
+        problems=LINK_DOWN,
     ),
     situation(
         "HTTP/3 on port 443, link flaps",
         "The same on the port where the agents expect QUIC.",
         partial(quic.route_flaps, port=443, loses_link=True),
+        problems=LINK_DOWN,
     ),
     situation(
         "HTTP/3, route flaps under new agents",

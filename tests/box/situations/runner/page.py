@@ -66,7 +66,8 @@ proxy are not compared. Nor is the survival of a client on the slow link whose h
 [`make chaos`](../../tests/README.md#random-failures) applies the same rules to random failures.
 
 A row is also red if packets circle: if the hosts forward, flood or hand off more than three times
-as many packets as the clients sent.
+as many packets as the clients sent. And it is red if an agent logs a problem that none of the
+situation's events explains.
 """
 COMBINATIONS: Final = "\n## Combinations\n"  # `make combinations` writes the rest of the page.
 RED: Final = "**red**"

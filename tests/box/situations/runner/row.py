@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from typing import Any, Self
 
-from tests.box.situations.runner import judge
+from tests.box.situations.runner import judge, problems
 from tests.box.situations.runner.measured import LIMIT_S, Play
 from tests.box.situations.runner.situation import Situation
 
@@ -69,12 +69,13 @@ class Row:
         delays = judge.delays(without, with_agents)
         limits = [delays.pop(group.name) for group in situation.may_wait if group.name in delays]
         limits += [with_agents.reported] if with_agents.reported else []
+        alarms = problems.unexplained(situation, with_agents)
         return cls(
             situation.name,
             Column.of(without),
             Column.of(with_agents),
             len(list(judge.broken_only_with_agents(without, with_agents))),
-            [*judge.harm(without, with_agents), *delays.values()],
+            [*judge.harm(without, with_agents), *delays.values(), *alarms],
             limits,
         )
 

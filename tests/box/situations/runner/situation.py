@@ -140,6 +140,7 @@ class Situation:
         crowd: The module that runs the clients.
         may_wait: The groups of clients that may wait too long, for a reason in docs/limits.md.
         problems: The problem codes that are expected, besides those in `problems.EXPLAINED`.
+            It is None if an action judges the problems.
         needs_hand_off: Whether the situation is left out of a run without `hand_off`.
         baseline: The name of a situation whose play without agents is identical. A run of both
             makes that play only once.
@@ -161,7 +162,7 @@ class Situation:
     is_busy: bool = False
     crowd: str = "tests.box.situations.traffic.crowd"
     may_wait: tuple[Clients, ...] = ()
-    problems: tuple[str, ...] = ()
+    problems: tuple[str, ...] | None = ()
     needs_hand_off: bool = False
     baseline: str = ""
     timeout_s: float = PLAY_TIMEOUT_S

@@ -7,6 +7,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
 from itertools import count
 from typing import Final, NamedTuple
 
@@ -136,7 +137,14 @@ def _session(client: socket.socket) -> Session:
 Scene = Callable[[Pop], Counts]
 
 
-def situation(name: str, sentence: str, scene: Scene, *, needs_agents: bool = False) -> Situation:
+def situation(
+    name: str,
+    sentence: str,
+    scene: Scene,
+    *,
+    needs_agents: bool = False,
+    problems: tuple[str, ...] = (),
+) -> Situation:
     """Returns the situation in which agents must harm no client of a scene.
 
     Args:
@@ -153,4 +161,5 @@ def situation(name: str, sentence: str, scene: Scene, *, needs_agents: bool = Fa
             stage.count_broken(harm, one.harmed)
 
     box, events = {"proxy": "none"}, (Event(0, act),)
-    return Situation(name, sentence, events, len(HOSTS), mix=(), box=box, settle_s=0, late=HOSTS)
+    plain = Situation(name, sentence, events, len(HOSTS), mix=(), box=box, settle_s=0, late=HOSTS)
+    return replace(plain, problems=problems)
