@@ -24,6 +24,7 @@ DISPLAY_NAMES: Final = {
     "ours-xsk-alone": "AF_XDP loop behind a bare redirect",
     "xdp-macswap": "MAC addresses swapped in XDP",
     "xdpsock-like": "plain AF_XDP loop",
+    "testpmd-mixed": "testpmd",
     "kernel-vxlan": "kernel's VXLAN device",
     "kernel-vxlan-rps": "kernel's VXLAN device with RPS",
     "wire_bytes": "size on the wire",

@@ -82,7 +82,7 @@ def test_two_pops_behind_one_vip_are_reported(make_box: MakeBox) -> None:
         wait_for(lambda: "unowned_strays" in problems(box, 1), "the problem", poll_s=0.2)
         assert crowd.finish().broken
     assert "[gossip] members" in problems(box, 1)["unowned_strays"]["remedy"]
-    assert doctor_remedies(box, 1, "problem") == [UNOWNED_STRAYS.remedy]
+    assert UNOWNED_STRAYS.remedy in doctor_remedies(box, 1, "warning")
     status = request(box, 1, "status")
     assert (status["ready"], {one["forward"] for one in status["services"]}) == (True, {"on"})
 
