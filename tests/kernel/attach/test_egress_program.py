@@ -246,7 +246,7 @@ def test_answers_unseen_has_the_obstacle_as_its_remedy(without_tcx: Egress) -> N
     without_tcx.tc(f"qdisc add dev {DEVICE} ingress")
     reply_check = UdpReplyCheck(without_tcx.host.plane)
     assert without_tcx.run(reply_check.problems, 0) == {}
-    send_unanswered(without_tcx.host, 4, UNANSWERED_MIN)
+    send_unanswered(without_tcx.host, 6, UNANSWERED_MIN)
     _, remedy, *_ = without_tcx.run(reply_check.problems, INTERVAL_NS)["answers_unseen"]
     assert remedy.startswith(f"on {DEVICE}, replace the `ingress` qdisc")
 
