@@ -91,7 +91,7 @@ class Guest:
         self._array_fd = -1
         self._closed = threading.Event()
         try:
-            # Of the processes that share an attached filter, one at a time listens.
+            # If several processes share an attached filter, only one listens at a time.
             if not self._listen() and not hook:
                 raise KernelError(
                     f"{interface}: other AF_XDP sockets already share this interface with the "

@@ -48,6 +48,8 @@ def _served_only_here(
     down_here, unnamed_here = _unserved(own)
     left = {one for one in services if serves(one) is not False and str(one) not in down_here}
     for peer in peers:
+        if not left:  # The first peer usually serves everything.
+            break
         if peer.state is MemberState.ALIVE and (peer.report is None or peer.report.is_ready):
             down, unnamed = _unserved(peer.report.details if peer.report else None)
             for one in left.intersection(peer.services):
