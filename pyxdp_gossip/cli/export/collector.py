@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from statistics import median
 from typing import Any, Final
 
@@ -18,6 +18,15 @@ from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.session import Service
 
 PREFIX: Final = "pyxdp_gossip"
+OUTCOMES: Final = {
+    "connections_kept": "Local connections that were kept alive by forwarding.",
+    "vip_resets": "TCP resets that this host sent to clients.",
+    "connections_handed_off": "Connections that this host has handed off, and that opened on their "
+    "taker.",
+    "connections_taken": "Connections that were established here after another host handed them "
+    "off.",
+}
+"""Maps each exported field of `Outcomes` to the help text of its counter."""
 
 
 class HostCollector(Collector):
@@ -46,11 +55,7 @@ class HostCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yields all metrics for one scrape."""
-        info = GaugeMetricFamily(
-            f"{PREFIX}_build_info", "Version of the exporter.", labels=["version"]
-        )
-        info.add_metric([self._version], 1)
-        yield info
+        yield _gauges("build_info", "Version of the exporter.", "version", [(self._version, 1)])
         try:
             yield from _counter_metrics(self._counters())
             yield from _outcome_metrics(self._outcomes())
@@ -69,6 +74,22 @@ class HostCollector(Collector):
 
 def _gauge(name: str, text: str, value: float) -> Metric:
     return GaugeMetricFamily(f"{PREFIX}_{name}", text, value=value)
+
+
+def _gauges(name: str, text: str, label: str, values: Iterable[tuple[object, float]]) -> Metric:
+    """Returns a gauge with one sample for each pair of a label value and a number."""
+    family = GaugeMetricFamily(f"{PREFIX}_{name}", text, labels=[label])
+    for key, value in values:
+        family.add_metric([str(key)], value)
+    return family
+
+
+def _service_counter(name: str, text: str, rows: Mapping[Service, object], field: str) -> Metric:
+    """Returns a counter whose samples are one field of each service's row."""
+    family = CounterMetricFamily(f"{PREFIX}_{name}", text, labels=["service"])
+    for service, row in rows.items():
+        family.add_metric([str(service)], getattr(row, field))
+    return family
 
 
 def _counter_metrics(counters: Statistics) -> Iterator[Metric]:
@@ -90,54 +111,18 @@ def _counter_metrics(counters: Statistics) -> Iterator[Metric]:
 
 
 def _service_metrics(counters: Statistics) -> Iterator[Metric]:
-    labels = ["service"]
-    strays = CounterMetricFamily(
-        f"{PREFIX}_service_strays",
-        "Received packets whose session belongs to another host.",
-        labels=labels,
-    )
-    misses = CounterMetricFamily(
-        f"{PREFIX}_service_misses",
-        "Received packets that match neither the session table nor a local socket.",
-        labels=labels,
-    )
-    forwards = GaugeMetricFamily(
-        f"{PREFIX}_service_forwards",
-        "1 if the service's stray packets are forwarded, 0 if they are only counted.",
-        labels=labels,
-    )
-    for service, counts in counters.services.items():
-        strays.add_metric([str(service)], counts.strays)
-        misses.add_metric([str(service)], counts.misses)
-        forwards.add_metric([str(service)], service.forward != "observe")
-    yield from (strays, misses, forwards)
+    text = "Received packets whose session belongs to another host."
+    yield _service_counter("service_strays", text, counters.services, "strays")
+    text = "Received packets that match neither the session table nor a local socket."
+    yield _service_counter("service_misses", text, counters.services, "misses")
+    text = "1 if the service's stray packets are forwarded, 0 if they are only counted."
+    forwards = ((service, service.forward != "observe") for service in counters.services)
+    yield _gauges("service_forwards", text, "service", forwards)
 
 
 def _outcome_metrics(outcomes: Mapping[Service, Outcomes]) -> Iterator[Metric]:
-    kept = CounterMetricFamily(
-        f"{PREFIX}_connections_kept",
-        "Local connections that were kept alive by forwarding.",
-        labels=["service"],
-    )
-    resets = CounterMetricFamily(
-        f"{PREFIX}_vip_resets", "TCP resets that this host sent to clients.", labels=["service"]
-    )
-    handed_off = CounterMetricFamily(
-        f"{PREFIX}_connections_handed_off",
-        "Connections that this host has handed off, and that opened on their taker.",
-        labels=["service"],
-    )
-    taken = CounterMetricFamily(
-        f"{PREFIX}_connections_taken",
-        "Connections that were established here after another host handed them off.",
-        labels=["service"],
-    )
-    for service, found in outcomes.items():
-        kept.add_metric([str(service)], found.connections_kept)
-        resets.add_metric([str(service)], found.vip_resets)
-        handed_off.add_metric([str(service)], found.connections_handed_off)
-        taken.add_metric([str(service)], found.connections_taken)
-    yield from (kept, resets, handed_off, taken)
+    for name, text in OUTCOMES.items():
+        yield _service_counter(name, text, outcomes, name)
 
 
 def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
@@ -147,51 +132,27 @@ def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     yield _gauge("sessions", "Open sessions of this host.", status["sessions"])
     text = "Clients with UDP sessions on this host. They are included in `sessions`."
     yield _gauge("clients_udp", text, status.get("clients_udp", 0))
-    capacity = GaugeMetricFamily(
-        f"{PREFIX}_sessions_max",
-        "Capacity of the session table, which holds the sessions of all hosts.",
-        labels=["family"],
-    )
-    for family, limit in status.get("sessions_max", {}).items():
-        capacity.add_metric([family], limit)
-    yield capacity
+    text = "Capacity of the session table, which holds the sessions of all hosts."
+    yield _gauges("sessions_max", text, "family", status.get("sessions_max", {}).items())
     if "config_stale" in status:  # A program that embeds a Node may have no configuration file.
         text = "Whether the configuration file differs from the configuration in effect."
         yield _gauge("config_stale", text, status["config_stale"])
     text = "Used fraction of the rate limit for packets sent to all hosts."
     yield _gauge("budget_used_ratio", text, status["budget"])
-    table = GaugeMetricFamily(
-        f"{PREFIX}_table_used_ratio", "Fraction of the session table in use.", labels=["family"]
-    )
-    for family, share in status["table"].items():
-        table.add_metric([family], share)
-    yield table
+    text = "Fraction of the session table in use."
+    yield _gauges("table_used_ratio", text, "family", status["table"].items())
     states = Counter(member["state"] for member in status["members"])
-    members = GaugeMetricFamily(
-        f"{PREFIX}_members", "Number of other hosts, by state.", labels=["state"]
-    )
-    for state in MemberState:
-        members.add_metric([state.value], states[state.value])
-    yield members
-    waiting = GaugeMetricFamily(
-        f"{PREFIX}_clients_waiting",
+    members = ((state.value, states[state.value]) for state in MemberState)
+    yield _gauges("members", "Number of other hosts, by state.", "state", members)
+    text = (
         "Clients whose host is dead or unreachable, and that have not been reset yet. Zero values "
-        "are omitted.",
-        labels=["peer"],
+        "are omitted."
     )
-    for member in status["members"]:
-        if member.get("waiting"):
-            waiting.add_metric([str(member["host"])], member["waiting"])
-    yield waiting
+    waiting = ((one["host"], one["waiting"]) for one in status["members"] if one.get("waiting"))
+    yield _gauges("clients_waiting", text, "peer", waiting)
     clocks = [one["clock_ms"] for one in status["members"] if one.get("clock_ms") is not None]
     if clocks:
         text = "How far this host's clock is ahead of the median of the others."
         yield _gauge("clock_offset_seconds", text, -median(clocks) / 1000)
-    problems = GaugeMetricFamily(
-        f"{PREFIX}_problem",
-        "Problems of this host, as `pyxdp-gossip status` shows them.",
-        labels=["code"],
-    )
-    for problem in status["problems"]:
-        problems.add_metric([problem["code"]], 1)
-    yield problems
+    text = "Problems of this host, as `pyxdp-gossip status` shows them."
+    yield _gauges("problem", text, "code", ((one["code"], 1) for one in status["problems"]))
