@@ -6,14 +6,16 @@ from __future__ import annotations
 import csv
 import difflib
 import json
+import re
 import socket
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
+from itertools import islice
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Self, cast
+from typing import Any, Final, NamedTuple, cast
 
 from pyxdp_gossip._native import (
     LINGER,
@@ -27,7 +29,7 @@ from pyxdp_gossip._native import (
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.config.text_file import parse_toml, read_text
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import PORT_MAX, Protocol, Service, Session
+from pyxdp_gossip.session import PORT_MAX, Protocol, Service
 
 SESSIONS_MAX: Final = 1 << 21
 FILE_MAX: Final = 1 << 29
@@ -36,6 +38,7 @@ UNOWNED_WORD: Final = "unowned"
 COLUMNS: Final = ("client", "client_port", "vip", "port", "protocol", "owner")
 # The name of the optional column that marks a closed session. Its default is false.
 CLOSED: Final = "closed"
+LINE: Final = re.compile(r".*\n|.+")
 SEPARATORS: Final = ",;\t|"
 HEADER_ROWS_MAX: Final = 20
 SIMILARITY_MIN: Final = 0.7
@@ -55,10 +58,6 @@ class KnownSession(NamedTuple):
     client_port: int
     owner: int
     is_closed: bool = False
-
-    @classmethod
-    def of(cls, session: Session, owner: int, is_closed: bool = False) -> Self:
-        return cls(session.service, session.client.packed, session.client_port, owner, is_closed)
 
 
 class SessionRows:
@@ -151,62 +150,39 @@ def _text(value: object) -> str:
 # ---- CSV ----
 
 
-class _Lines:
-    """Iterates over the lines of a long text without building a list of them.
-
-    Such a list would take three times as much memory as the text.
-    """
-
-    def __init__(self, text: str) -> None:
-        self._text = text
-        self._at = 0
-        self.number = 0
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> str:
-        if self._at >= len(self._text):
-            raise StopIteration
-        end = self._text.find("\n", self._at) + 1 or len(self._text)
-        line, self._at = self._text[self._at : end], end
-        self.number += 1
-        return line
-
-
 def _csv(text: str, label: str) -> Iterator[KnownSession]:
     """Parses CSV, ignoring rows above the header row, empty rows and additional columns."""
-    lines = _Lines(text)
-    separator, indices, closed = _header_row(lines, label)
+    # A list of the lines would take three times as much memory as the text.
+    lines = map(itemgetter(0), LINE.finditer(text))
+    header_line, separator, indices, closed = _header_row(lines, label)
+    rows = csv.reader(lines, delimiter=separator)
     columns_min, select_columns = max(indices) + 1, itemgetter(*indices)
     try:
-        for row in csv.reader(lines, delimiter=separator):
+        for row in rows:
             if len(row) >= columns_min and row[indices[0]]:
                 closed_text = row[closed] if closed is not None and closed < len(row) else ""
                 yield _session(select_columns(row), closed_text)
             elif any(map(str.strip, row)):
                 raise ValueError(f"the row {row} is incomplete, expected {', '.join(COLUMNS)}")
     except (ValueError, csv.Error) as error:
-        raise ConfigError(f"{label}:{lines.number}: {error}") from None
+        raise ConfigError(f"{label}:{header_line + rows.line_num}: {error}") from None
 
 
-def _header_row(lines: _Lines, label: str) -> tuple[str, list[int], int | None]:
-    """Finds the header row, and returns the separator and the indices of COLUMNS and CLOSED."""
+def _header_row(lines: Iterator[str], label: str) -> tuple[int, str, list[int], int | None]:
+    """Returns the header's line number, the separator, and the indices of COLUMNS and CLOSED."""
     first = ""
-    for line in lines:
+    for number, line in enumerate(islice(lines, HEADER_ROWS_MAX), 1):
         separator = max(SEPARATORS, key=line.count)
         names = [_name(cell) for cell in next(csv.reader([line], delimiter=separator), ())]
         if set(COLUMNS) <= set(names):
             near = difflib.get_close_matches(CLOSED, set(names) - set(COLUMNS), 1, SIMILARITY_MIN)
             if near and near[0] != CLOSED:
                 raise ConfigError(
-                    f"{label}:{lines.number}: unknown column `{near[0]}`; did you mean `{CLOSED}`?"
+                    f"{label}:{number}: unknown column `{near[0]}`; did you mean `{CLOSED}`?"
                 )
             indices = [names.index(name) for name in COLUMNS]
-            return separator, indices, names.index(CLOSED) if near else None
+            return number, separator, indices, names.index(CLOSED) if near else None
         first = first or line.strip()
-        if lines.number >= HEADER_ROWS_MAX:
-            break
     found = f"begins with {first[:60]!r}" if first else "is empty"
     raise ConfigError(
         f"{label}: {found}, expected a header row with the columns {', '.join(COLUMNS)}"

@@ -104,7 +104,8 @@ def golden_sessions() -> list[KnownSession]:
         for state, entry in ENTRIES.items():
             client = format_endpoint(CLIENTS[family], state.client_port)
             session = make(client, format_endpoint(VIPS[family], port))
-            found.append(KnownSession.of(session, entry.owner, entry.lingering))
+            key = session.service, session.client.packed, session.client_port
+            found.append(KnownSession(*key, entry.owner, entry.lingering))
     return found
 
 
