@@ -4,8 +4,7 @@
 import signal
 import sys
 from pathlib import Path
-from types import FrameType
-from typing import NoReturn, cast
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -20,17 +19,11 @@ from pyxdp_gossip.popbox.comparison import (
     run_demo,
 )
 from pyxdp_gossip.popbox.failures import BoxError
-from pyxdp_gossip.popbox.proxy import ProxyKind
 
 GIVEN = ParameterSource.COMMANDLINE
 STATUS_BAD = 1
 STATUS_NOT_STARTED = 2
 REWRITE = "\r\x1b[K"  # This escape sequence returns to the start of the line and erases it.
-
-
-def _on_terminate(number: int, frame: FrameType | None) -> NoReturn:
-    """Handles SIGTERM like Ctrl-C, so that the demo's network namespaces are cleaned up."""
-    raise KeyboardInterrupt
 
 
 def _measures(phase: PhaseResult) -> dict[str, int | None]:
@@ -157,17 +150,7 @@ def _run(options: DemoOptions) -> DemoResult:
     "random ECMP changes.",
 )
 @json_option
-def demo_command(
-    hosts: int,
-    connections: int,
-    changes: int,
-    seed: int,
-    proxy: str,
-    ipv6: bool,
-    plane: str,
-    bgp: bool,
-    json_path: Path | None,
-) -> None:
+def demo_command(json_path: Path | None, **values: Any) -> None:
     """Run it as root. It builds a POP in network namespaces, and runs three steps, first without
     and then with pyxdp-gossip. Each proxy is restarted while clients connect. The router's next
     hops change while clients hold connections. Finally, a host is killed.
@@ -178,12 +161,11 @@ def demo_command(
 
     Exit status 2: the demo could not run.
     """
-    options = DemoOptions(
-        hosts, connections, changes, seed, cast(ProxyKind, proxy), ipv6, plane, bgp
-    )
-    before = signal.signal(signal.SIGTERM, _on_terminate)
+    options = DemoOptions(**values)
+    # SIGTERM acts like Ctrl-C, so that the network namespaces are removed.
+    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        if bgp and click.get_current_context().get_parameter_source("changes") == GIVEN:
+        if options.bgp and click.get_current_context().get_parameter_source("changes") == GIVEN:
             raise BoxError("--changes cannot be combined with --bgp, which reboots each host once")
         if json_path is not None and not json_path.absolute().parent.is_dir():
             raise BoxError(f"--json {json_path}: the directory does not exist; create it first")
@@ -200,5 +182,5 @@ def demo_command(
         signal.signal(signal.SIGTERM, before)
     if json_path != STDOUT:
         lines = [*result_table(result), "", verdict(result)]
-        click.echo("\n".join(lines if bgp else [*lines, http3_verdict(result)]))
+        click.echo("\n".join(lines if options.bgp else [*lines, http3_verdict(result)]))
     sys.exit(0 if result.good else STATUS_BAD)
