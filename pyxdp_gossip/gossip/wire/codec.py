@@ -77,14 +77,14 @@ _GENERATION = struct.Struct("!I4x")
 _SERVICE = struct.Struct("!HHB3x16s")
 _OFFERS = struct.Struct("!II")
 _HELLO = struct.Struct("!IB3x")
-_WELCOME = struct.Struct("!IHHQ")
+_WELCOME = struct.Struct("!IH2xQ")
 _MEMBER = struct.Struct("!HHIQ16s")
 _SNAPSHOT_PART = struct.Struct("!IIQ")
 _SNAPSHOT_END = struct.Struct("!IIQ")
 _NUMBER = struct.Struct("!I4x")
-_DUPLICATE = struct.Struct("!HHIQ")
+_DUPLICATE = struct.Struct("!H6xQ")
 _FORGET = struct.Struct("!H6x")
-_RANGE = struct.Struct("!QII")
+_RANGE = struct.Struct("!QI4x")
 _SUMS = struct.Struct("!QHH4x")
 _SUM = struct.Struct("!Q")
 _ACCUSATION = struct.Struct("!HHIQ")
@@ -341,11 +341,6 @@ def _decode_hello(body: bytes) -> Hello:
     return Hello(request, bool(wanted & 1), bool(wanted & 2))
 
 
-def _decode_welcome(body: bytes) -> Welcome:
-    request, host, _, incarnation = _fixed(_WELCOME, body)
-    return Welcome(request, host, incarnation)
-
-
 def _encode_members(members: Members) -> bytes:
     return b"".join(
         _MEMBER.pack(row.host, row.tunnel_port, 0, row.incarnation, packed16(row.address))
@@ -363,12 +358,11 @@ def _decode_members(body: bytes) -> Members:
 
 
 def _decode_nack(body: bytes) -> Nack:
-    ranges: list[tuple[int, int]] = []
-    for first, count, _ in _rows(_RANGE, body, RANGES_IN_SECTION):
+    ranges = tuple(_rows(_RANGE, body, RANGES_IN_SECTION))
+    for first, count in ranges:
         if not 1 <= count <= BATCHES_IN_RANGE or first > BATCH_NUMBER_MAX:
             raise PeerError("malformed_body")
-        ranges.append((first, count))
-    return Nack(tuple(ranges))
+    return Nack(ranges)
 
 
 def _decode_path_loss(body: bytes) -> PathLoss:
@@ -522,11 +516,6 @@ def _decode_accusation(body: bytes) -> Accusation:
     return Accusation(host, incarnation, bool(agrees & 1))
 
 
-def _decode_duplicate(body: bytes) -> Duplicate:
-    host, _, _, incarnation = _fixed(_DUPLICATE, body)
-    return Duplicate(host, incarnation)
-
-
 _DECODERS: dict[int, Callable[[bytes], Message]] = {
     SectionKind.BATCH: _decode_batch,
     SectionKind.HEARTBEAT: _decode_heartbeat,
@@ -534,12 +523,12 @@ _DECODERS: dict[int, Callable[[bytes], Message]] = {
     SectionKind.OFFERS: _decode_offers,
     SectionKind.IDLE: _decode_idle_offers,
     SectionKind.HELLO: _decode_hello,
-    SectionKind.WELCOME: _decode_welcome,
+    SectionKind.WELCOME: lambda body: Welcome(*_fixed(_WELCOME, body)),
     SectionKind.MEMBERS: _decode_members,
     SectionKind.SHARD: lambda body: SnapshotPart(*_fixed(_SNAPSHOT_PART, body)),
     SectionKind.SHARD_END: lambda body: SnapshotEnd(*_fixed(_SNAPSHOT_END, body)),
     SectionKind.LEAVE: lambda body: Leaving(),
-    SectionKind.DUPLICATE: _decode_duplicate,
+    SectionKind.DUPLICATE: lambda body: Duplicate(*_fixed(_DUPLICATE, body)),
     SectionKind.NACK: _decode_nack,
     SectionKind.SUMS: _decode_digest_buckets,
     SectionKind.ASK_SUMS: lambda body: DigestRequest(),
@@ -559,7 +548,7 @@ _ENCODERS: dict[type, tuple[SectionKind, Callable[[Any], bytes]]] = {
     Offers: (SectionKind.OFFERS, _encode_offers),
     IdleOffers: (SectionKind.IDLE, _encode_offers),
     Hello: (SectionKind.HELLO, lambda m: _HELLO.pack(m.request, m.pull | m.members << 1)),
-    Welcome: (SectionKind.WELCOME, lambda m: _WELCOME.pack(m.request, m.host, 0, m.incarnation)),
+    Welcome: (SectionKind.WELCOME, lambda m: _WELCOME.pack(m.request, m.host, m.incarnation)),
     Members: (SectionKind.MEMBERS, _encode_members),
     SnapshotPart: (
         SectionKind.SHARD,
@@ -571,8 +560,8 @@ _ENCODERS: dict[type, tuple[SectionKind, Callable[[Any], bytes]]] = {
     ),
     Forget: (SectionKind.FORGET, lambda m: _FORGET.pack(m.host)),
     Leaving: (SectionKind.LEAVE, lambda m: b""),
-    Duplicate: (SectionKind.DUPLICATE, lambda m: _DUPLICATE.pack(m.host, 0, 0, m.incarnation)),
-    Nack: (SectionKind.NACK, lambda m: b"".join(_RANGE.pack(*row, 0) for row in m.ranges)),
+    Duplicate: (SectionKind.DUPLICATE, lambda m: _DUPLICATE.pack(m.host, m.incarnation)),
+    Nack: (SectionKind.NACK, lambda m: b"".join(_RANGE.pack(*row) for row in m.ranges)),
     DigestBuckets: (SectionKind.SUMS, _encode_digest_buckets),
     DigestRequest: (SectionKind.ASK_SUMS, lambda m: b""),
     PullBuckets: (SectionKind.PULL_BUCKETS, lambda m: _NUMBER.pack(m.request) + m.bitmap),
