@@ -34,6 +34,7 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkError,
     NetlinkSocket,
     host_error,
+    query,
 )
 
 NETLINK_GENERIC: Final = 16
@@ -177,11 +178,10 @@ def query_state(index: int) -> DeviceState:
         HostError: The device no longer exists.
     """
     request = build_request(RTM_GETLINK, 0, LINK.pack(0, 0, index, 0, 0))
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        try:
-            return device_state(netlink.reply(request))
-        except NetlinkError as error:
-            raise host_error(error, f"read interface {index}") from error
+    try:
+        return device_state(query(request))
+    except NetlinkError as error:
+        raise host_error(error, f"read interface {index}") from error
 
 
 def device_state(message: memoryview) -> DeviceState:

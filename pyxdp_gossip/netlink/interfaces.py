@@ -64,6 +64,8 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkError,
     NetlinkSocket,
     host_error,
+    query,
+    query_all,
 )
 from pyxdp_gossip.session import Address
 
@@ -161,16 +163,15 @@ def link(interface: str) -> Link:
     Raises:
         HostError: The interface does not exist. The message lists the existing interfaces.
     """
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        try:
-            if not 0 < len(interface.encode()) < ALTIFNAMSIZ or "\0" in interface:
-                raise NetlinkError(errno.ENODEV, os.strerror(errno.ENODEV))
-            return _as_link(netlink.reply(_link_request(0, interface)))
-        except NetlinkError as error:
-            if error.errno != errno.ENODEV:
-                raise host_error(error, f"read interface {interface!r}") from error
-            existing = ", ".join(name for _index, name in socket.if_nameindex())
-            raise HostError(f"no interface {interface!r}; there are: {existing}") from None
+    try:
+        if not 0 < len(interface.encode()) < ALTIFNAMSIZ or "\0" in interface:
+            raise NetlinkError(errno.ENODEV, os.strerror(errno.ENODEV))
+        return _as_link(query(_link_request(0, interface)))
+    except NetlinkError as error:
+        if error.errno != errno.ENODEV:
+            raise host_error(error, f"read interface {interface!r}") from error
+        existing = ", ".join(name for _index, name in socket.if_nameindex())
+        raise HostError(f"no interface {interface!r}; there are: {existing}") from None
 
 
 def _link_request(index: int, name: str | None = None) -> bytes:
@@ -353,11 +354,10 @@ def has_rx_vlan_offload(name: str) -> bool:
 
 def _all_links() -> dict[int, dict[int, bytes]]:
     all_links = build_request(RTM_GETLINK, NLM_F_DUMP, LINK.pack(0, 0, 0, 0, 0), WITHOUT_STATS)
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        try:
-            links = [read(message, LINK) for message in netlink.dump_all(all_links)]
-        except NetlinkError as error:
-            raise host_error(error, "list the interfaces") from error
+    try:
+        links = [read(message, LINK) for message in query_all(all_links)]
+    except NetlinkError as error:
+        raise host_error(error, "list the interfaces") from error
     return {index: values for (_, _, index, _, _), values in links}
 
 
@@ -443,13 +443,12 @@ def first_address(interface: str, version: int = 4, vips: Collection[Address] = 
     """
     index = link(interface).index
     family = socket.AF_INET if version == 4 else socket.AF_INET6
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        for row in _addresses(netlink, family):
-            is_global = row.scope == RT_SCOPE_UNIVERSE and not row.address.is_multicast
-            is_temporary = version == 6 and row.flags & IFA_F_TEMPORARY
-            is_own = is_global and not is_temporary and row.address not in vips
-            if row.interface == index and is_own:
-                return row.address
+    for row in _addresses(family):
+        is_global = row.scope == RT_SCOPE_UNIVERSE and not row.address.is_multicast
+        is_temporary = version == 6 and row.flags & IFA_F_TEMPORARY
+        is_own = is_global and not is_temporary and row.address not in vips
+        if row.interface == index and is_own:
+            return row.address
     raise HostError(
         f"interface {interface!r} has no global IPv{version} address: add one, or set [host] "
         "address"
@@ -459,31 +458,28 @@ def first_address(interface: str, version: int = 4, vips: Collection[Address] = 
 def addresses_of(interface: str) -> list[Address]:
     """Returns the interface's unicast addresses. Raises HostError if it does not exist."""
     index = link(interface).index
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        return [
-            row.address
-            for family in (socket.AF_INET, socket.AF_INET6)
-            for row in _addresses(netlink, family)
-            if row.interface == index and not row.address.is_multicast
-        ]
+    return [
+        row.address
+        for family in (socket.AF_INET, socket.AF_INET6)
+        for row in _addresses(family)
+        if row.interface == index and not row.address.is_multicast
+    ]
 
 
 def primary_addresses(interface_index: int) -> list[Address]:
     """Returns an interface's primary IPv4 addresses, including groups, in the kernel's order."""
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        return [
-            row.address
-            for row in _addresses(netlink, socket.AF_INET)
-            if row.interface == interface_index and not row.flags & IFA_F_SECONDARY
-        ]
+    return [
+        row.address
+        for row in _addresses(socket.AF_INET)
+        if row.interface == interface_index and not row.flags & IFA_F_SECONDARY
+    ]
 
 
 def interface_with(address: Address) -> str | None:
     """Returns the name of the interface that has this address, or None."""
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        for row in _addresses(netlink, family_of(address)):
-            if row.address == address:
-                return socket.if_indextoname(row.interface)
+    for row in _addresses(family_of(address)):
+        if row.address == address:
+            return socket.if_indextoname(row.interface)
     return None
 
 
@@ -494,9 +490,8 @@ def duplicates(addresses: Collection[Address]) -> set[Address]:
     """
     if all(address.version == 4 for address in addresses):
         return set()
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        rows = _addresses(netlink, socket.AF_INET6)
-        return {row.address for row in rows if row.flags & IFA_F_DADFAILED} & set(addresses)
+    rows = _addresses(socket.AF_INET6)
+    return {row.address for row in rows if row.flags & IFA_F_DADFAILED} & set(addresses)
 
 
 class AddressRow(NamedTuple):
@@ -508,19 +503,18 @@ class AddressRow(NamedTuple):
     flags: int
 
 
-def _addresses(netlink: NetlinkSocket, family: int) -> Iterator[AddressRow]:
+def _addresses(family: int) -> Iterator[AddressRow]:
     """Yields the addresses of all interfaces. For a point-to-point link, yields the local end."""
-    for message in netlink.dump_all(
-        build_request(RTM_GETADDR, NLM_F_DUMP, ADDRESS.pack(family, 0, 0, 0, 0))
-    ):
+    request = build_request(RTM_GETADDR, NLM_F_DUMP, ADDRESS.pack(family, 0, 0, 0, 0))
+    for message in query_all(request):
         (_, _, _, scope, index), values = read(message, ADDRESS)
         address = values.get(IFA_LOCAL) or values[IFA_ADDRESS]
         yield AddressRow(index, ip_address(address), scope, number(values.get(IFA_FLAGS)))
 
 
-def _rows_of(netlink: NetlinkSocket, index: int, address: Address) -> list[AddressRow]:
+def _rows_of(index: int, address: Address) -> list[AddressRow]:
     """Returns a list with the kernel's entry for an interface's address, or an empty list."""
-    rows = _addresses(netlink, family_of(address))
+    rows = _addresses(family_of(address))
     return [row for row in rows if row.interface == index and row.address == address]
 
 
@@ -550,20 +544,18 @@ def join_group_address(interface_index: int, group: Address) -> None:
                 raise HostError(f"cannot {what}: {TOO_MANY_GROUPS}") from error
             if error.errno != errno.EEXIST:
                 raise host_error(error, what) from error
-        for row in _rows_of(netlink, interface_index, group):
-            if row.flags & IFA_F_MCAUTOJOIN:
-                return
-            raise HostError(
-                f"cannot {what}: the interface already has this address, but without the "
-                "`autojoin` flag; remove the address from the interface"
-            )
+    for row in _rows_of(interface_index, group):
+        if row.flags & IFA_F_MCAUTOJOIN:
+            return
+        raise HostError(
+            f"cannot {what}: the interface already has this address, but without the "
+            "`autojoin` flag; remove the address from the interface"
+        )
 
 
 def has_joined(interface_index: int, group: Address) -> bool:
     """Returns whether the interface has joined a group by `join_group_address` or `autojoin`."""
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        rows = _rows_of(netlink, interface_index, group)
-    return any(row.flags & IFA_F_MCAUTOJOIN for row in rows)
+    return any(row.flags & IFA_F_MCAUTOJOIN for row in _rows_of(interface_index, group))
 
 
 def leave_group_address(interface_index: int, group: Address) -> None:

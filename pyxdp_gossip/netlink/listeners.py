@@ -18,9 +18,9 @@ from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, V4_MAPPED, dump_r
 from pyxdp_gossip.netlink.socket import (
     NETLINK_SOCK_DIAG,
     NetlinkError,
-    NetlinkSocket,
     host_error,
     no_module,
+    query_all,
 )
 from pyxdp_gossip.session import Address, Service, unpacked16
 
@@ -104,8 +104,7 @@ def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes]]:
     states = 1 << (TCP_LISTEN if protocol == "tcp" else TCP_CLOSE)
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
-            with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
-                messages = netlink.dump_all(dump_request(family, number, states))
+            messages = query_all(dump_request(family, number, states), NETLINK_SOCK_DIAG)
         except NetlinkError as error:
             what = f"read the {protocol} sockets (inet_diag)"
             if error.errno == errno.ENOENT:  # See inet_diag_lock_handler() in the kernel.

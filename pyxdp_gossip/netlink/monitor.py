@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import select
 import socket
@@ -206,11 +205,9 @@ class NetlinkMonitor(Closing):
         """Reads one datagram and returns the kinds that changed, or all kinds after an overflow."""
         try:
             datagram = self._netlink.receive()
-        except BlockingIOError:
+        except (BlockingIOError, InterruptedError):
             return set()
-        except OSError as error:
-            if error.errno == errno.EINTR:
-                return set()
+        except OSError:
             self._macs.clear()
             return set(EVERYTHING)
         return {

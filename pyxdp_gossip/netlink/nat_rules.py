@@ -11,9 +11,10 @@ from pyxdp_gossip.netlink.messages import build_request, nested, string, values_
 from pyxdp_gossip.netlink.socket import (
     NLM_F_DUMP,
     NetlinkError,
-    NetlinkSocket,
     NoFamilyError,
     host_error,
+    query,
+    query_all,
 )
 
 GETCHAIN: Final = 10 << 8 | 4  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETCHAIN
@@ -85,9 +86,8 @@ def ruleset_version() -> object:
     if not Path(COUNT_PATH).exists():
         return None
     try:
-        with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-            reply = netlink.reply(build_request(GETGEN, 0, FAMILY.pack(0)))
-            generation = bytes(values_of(reply, HEADERS)[GEN_ID])
+        reply = query(build_request(GETGEN, 0, FAMILY.pack(0)), NETLINK_NETFILTER)
+        generation = bytes(values_of(reply, HEADERS)[GEN_ID])
     except (NoFamilyError, NetlinkError):
         generation = b""
     return generation, _has_legacy_table()
@@ -106,8 +106,7 @@ def _has_legacy_table() -> bool:
 
 def _chains() -> list[memoryview]:
     try:
-        with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-            return netlink.dump_all(build_request(GETCHAIN, NLM_F_DUMP, FAMILY.pack(0)))
+        return query_all(build_request(GETCHAIN, NLM_F_DUMP, FAMILY.pack(0)), NETLINK_NETFILTER)
     except (NoFamilyError, NetlinkError):  # The kernel lacks nf_tables, or we lack CAP_NET_ADMIN.
         return []
 

@@ -56,6 +56,7 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkError,
     NetlinkSocket,
     host_error,
+    query_all,
 )
 from pyxdp_gossip.session import Address
 
@@ -308,14 +309,13 @@ def kept_neighbours(interface_index: int) -> list[Neighbour]:
     The result includes the entries of an earlier process, such as an agent that was killed.
     """
     found = []
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        all_entries = build_request(RTM_GETNEIGH, NLM_F_DUMP, NEIGHBOUR.pack(0, 0, 0, 0, 0))
-        for message in netlink.dump_all(all_entries):
-            (_, index, _, _, _), values = read(message, NEIGHBOUR)
-            entry = parse_neighbour(message)
-            is_ours = entry.protocol == NEIGHBOUR_PROTOCOL and _is_managed(entry)
-            if index == interface_index and is_ours:
-                found.append(Neighbour(index, ip_address(values[NDA_DST])))
+    all_entries = build_request(RTM_GETNEIGH, NLM_F_DUMP, NEIGHBOUR.pack(0, 0, 0, 0, 0))
+    for message in query_all(all_entries):
+        (_, index, _, _, _), values = read(message, NEIGHBOUR)
+        entry = parse_neighbour(message)
+        is_ours = entry.protocol == NEIGHBOUR_PROTOCOL and _is_managed(entry)
+        if index == interface_index and is_ours:
+            found.append(Neighbour(index, ip_address(values[NDA_DST])))
     return found
 
 

@@ -256,6 +256,18 @@ class NetlinkSocket(Closing):
         return found
 
 
+def query(request: bytes, protocol: int = NETLINK_ROUTE) -> memoryview:
+    """Sends one request on a new socket, and returns the reply. See `NetlinkSocket.reply`."""
+    with NetlinkSocket(protocol) as netlink:
+        return netlink.reply(request)
+
+
+def query_all(request: bytes, protocol: int = NETLINK_ROUTE) -> list[memoryview]:
+    """Requests one dump on a new socket, and returns its messages. See `NetlinkSocket.dump_all`."""
+    with NetlinkSocket(protocol) as netlink:
+        return netlink.dump_all(request)
+
+
 class InterruptedDumpError(Exception):
     """The dumped table changed while it was read (NLM_F_DUMP_INTR)."""
 

@@ -34,6 +34,7 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkSocket,
     host_error,
     no_module,
+    query_all,
 )
 
 Direction = Literal["ingress", "egress"]
@@ -180,13 +181,12 @@ class Entry(NamedTuple):
 def _dump(request_type: int, index: int, parent: int) -> list[Entry]:
     """Returns an interface's qdiscs or filters, or [] if it or the parent does not exist."""
     request = build_request(request_type, NLM_F_DUMP, TRAFFIC_CONTROL.pack(0, index, 0, parent, 0))
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        try:
-            messages = [read(one, TRAFFIC_CONTROL) for one in netlink.dump_all(request)]
-        except NetlinkError as error:
-            if error.errno in NOT_FOUND_ERRNOS:
-                return []
-            raise host_error(error, f"read the filters of interface {index}") from error
+    try:
+        messages = [read(one, TRAFFIC_CONTROL) for one in query_all(request)]
+    except NetlinkError as error:
+        if error.errno in NOT_FOUND_ERRNOS:
+            return []
+        raise host_error(error, f"read the filters of interface {index}") from error
     found = []
     for (_, interface, handle, _, info), values in messages:
         kind = string(values.get(TCA_KIND))

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from pyxdp_gossip.netlink.messages import build_request, read
 from pyxdp_gossip.netlink.sock_diag import SOCK_DIAG_BY_FAMILY
-from pyxdp_gossip.netlink.socket import NETLINK_SOCK_DIAG, NetlinkError, NetlinkSocket, host_error
+from pyxdp_gossip.netlink.socket import NETLINK_SOCK_DIAG, NetlinkError, host_error, query
 from pyxdp_gossip.session import Address, Service
 
 INET_DIAG_INFO: Final = 2
@@ -49,13 +49,12 @@ def tcp_info(service: Service, client: Address, port: int) -> TcpInfo | None:
         client.packed,
         NO_COOKIE,
     )
-    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
-        try:
-            reply = netlink.reply(build_request(SOCK_DIAG_BY_FAMILY, 0, request))
-        except NetlinkError as error:
-            if error.errno == errno.ENOENT:
-                return None
-            raise host_error(error, "read a TCP socket (inet_diag)") from error
+    try:
+        reply = query(build_request(SOCK_DIAG_BY_FAMILY, 0, request), NETLINK_SOCK_DIAG)
+    except NetlinkError as error:
+        if error.errno == errno.ENOENT:
+            return None
+        raise host_error(error, "read a TCP socket (inet_diag)") from error
     (state,), values = read(reply, REPLY)
     # If the session has no socket, the kernel returns the listener. A TIME_WAIT socket has no
     # tcp_info.
