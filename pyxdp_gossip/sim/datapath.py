@@ -56,7 +56,7 @@ class Datapath:
 
         `is_retransmit` marks a packet that retransmits data.
         """
-        owner, is_closed = self._owner(host, client)
+        owner, is_closed = host.entry(client) or (None, False)
         if syn and is_closed:
             return Outcome(host.id, "local")
         if owner not in (None, host.id, *host.unreachable):
@@ -136,10 +136,6 @@ class Datapath:
             return Outcome(None, "waits", lost=True)
         del host.first_miss_at[client]
         return Outcome(host.id, "over")
-
-    def _owner(self, host: Host, client: int) -> tuple[int | None, bool]:
-        """Returns the session's owner in the host's table, and whether the entry lingers."""
-        return host.entry(client) or (None, False)
 
     def _claim(self, host: Host, client: int) -> None:
         """Reports a claim for an established socket. A half-open socket is not claimed."""

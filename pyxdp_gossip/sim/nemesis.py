@@ -34,9 +34,9 @@ class Nemesis:
 
     def strike(self) -> None:
         """Starts one random fault, which ends either by itself or in `heal`."""
-        name = self._random.choice(tuple(FAULTS))
+        name = self._random.choice(FAULTS)
         self.injected.append(name)
-        FAULTS[name](self)
+        getattr(self, name)()
 
     def _some_host(self, *, others_min: int = 3) -> Host | None:
         """Returns a random host with a running agent, or None if too few other agents run."""
@@ -104,7 +104,7 @@ class Nemesis:
         host = self._some_host()
         if host is not None:
             host.frozen = True
-            self._later(50, 1500, lambda: self._thaw(host))
+            self._later(50, 1500, lambda: self.thaw(host))
 
     def kill(self) -> None:
         host = self._some_host()
@@ -114,12 +114,6 @@ class Nemesis:
 
     def _restart(self, host: Host) -> None:
         if host.up and host.core is None and not host.gone:
-            self.pop.start_agent(host)
-
-    def revive(self, host: Host) -> None:
-        """Resumes or restarts a host's agent, even after a crash, unless the host is `gone`."""
-        self._thaw(host)
-        if not host.gone and host.core is None:
             self.pop.start_agent(host)
 
     def crash(self) -> None:
@@ -183,7 +177,7 @@ class Nemesis:
         if host.runs and host.core is not None:
             host.core.handle_event(KeysChanged(self.pop.keys), self.pop.now)
 
-    def _thaw(self, host: Host) -> None:
+    def thaw(self, host: Host) -> None:
         was_frozen = host.frozen
         self.pop.thaw(host)
         if was_frozen:
@@ -195,27 +189,25 @@ class Nemesis:
         pop.network.heal()
         for host in pop.hosts.values():
             pop.unclog(host)
-            self._thaw(host)
+            self.thaw(host)
             self._restart(host)
 
 
-FAULTS: dict[str, Callable[[Nemesis], None]] = {
-    name: getattr(Nemesis, name)
-    for name in (
-        "loss",
-        "duplication",
-        "reordering",
-        "partition",
-        "one_way",
-        "clog",
-        "replay",
-        "freeze",
-        "kill",
-        "crash",
-        "join",
-        "drain",
-        "leave",
-        "skew",
-        "rotate",
-    )
-}
+FAULTS = (
+    "loss",
+    "duplication",
+    "reordering",
+    "partition",
+    "one_way",
+    "clog",
+    "replay",
+    "freeze",
+    "kill",
+    "crash",
+    "join",
+    "drain",
+    "leave",
+    "skew",
+    "rotate",
+)
+"""The names of the methods that inject a fault. A seed selects by position in this tuple."""

@@ -259,12 +259,7 @@ class Simulation(VirtualAgents):
             target.probed_at = self.now
         back = self.network.arrivals(wanted.host, host.id, there[0])
         for time in back:
-            self.at(time, partial(self._on_probe_reply, host, wanted))
-
-    def _on_probe_reply(self, host: Host, wanted: ProbeWanted) -> None:
-        if host.runs and host.core is not None:
-            host.core.handle_event(ProbeAnswered(wanted.host, wanted.nonce), self.now)
-            self.wake(host, self.now + ITERATION_NS)
+            self.at(time, partial(self._on_reply, host, ProbeAnswered(wanted.host, wanted.nonce)))
 
     def _probe_path(self, host: Host, other: int) -> None:
         """Sends a path probe. A simulated path may lose packets, but never limits the MTU."""
@@ -288,9 +283,9 @@ class Simulation(VirtualAgents):
         (row,) = unpack_records(wanted.record)
         answer = SocketQueryAnswered(wanted.nonce, self._lookup_socket(target, row))
         for time in self.network.arrivals(wanted.host, host.id, there[0]):
-            self.at(time, partial(self._on_query_reply, host, answer))
+            self.at(time, partial(self._on_reply, host, answer))
 
-    def _on_query_reply(self, host: Host, answer: SocketQueryAnswered) -> None:
+    def _on_reply(self, host: Host, answer: ProbeAnswered | SocketQueryAnswered) -> None:
         if host.runs and host.core is not None:
             host.core.handle_event(answer, self.now)
             self.wake(host, self.now + ITERATION_NS)

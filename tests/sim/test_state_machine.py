@@ -123,7 +123,7 @@ class GossipMachine(RuleBasedStateMachine):
     @rule(number=hosts)
     def restart(self, number: int) -> None:
         """Resumes or restarts a stopped host. A host that has left the POP stays away."""
-        self.nemesis.revive(self.pop.hosts[number])
+        self._revive(self.pop.hosts[number])
 
     @rule(number=hosts)
     def drain(self, number: int) -> None:
@@ -152,12 +152,18 @@ class GossipMachine(RuleBasedStateMachine):
     def nothing_is_violated(self) -> None:
         assert self.pop.violations == []
 
+    def _revive(self, host: Host) -> None:
+        """Resumes or restarts a host's agent, even after a crash, unless the host is `gone`."""
+        self.nemesis.thaw(host)
+        if not host.gone and host.core is None:
+            self.pop.start_agent(host)
+
     def teardown(self) -> None:
         """Ends all faults, waits, and checks that every table matches the kernels' sockets."""
         if not hasattr(self, "pop") or self.pop.violations:
             return
         for host in self.pop.hosts.values():
-            self.nemesis.revive(host)
+            self._revive(host)
         self.nemesis.heal()
         for client, owner in list(self.pop.live.items()):
             self.pop.acknowledge(client, self.pop.hosts[owner])
