@@ -21,11 +21,6 @@ from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.observer import Observed, Observer
 from pyxdp_gossip.popbox.processes import Process, is_listening
 
-END_CONNECTIONS = """
-! command -v nft > /dev/null || nft flush ruleset
-ss -HtnK state connected > /dev/null
-"""
-
 
 class Box:
     """A POP in network namespaces. A process can have only one box at a time.
@@ -232,16 +227,8 @@ class Box:
     ) -> Process:
         """Starts a process in a host's namespace and cgroup, so that `kill_host` kills it too."""
         self._require_host(host)
-        process = Process(
-            f"{name} of host {host}",
-            argv,
-            self.host_namespace(host),
-            self.host_cgroup(host),
-            self.host_folder(host) / f"{name}.log",
-            piped=piped,
-        )
-        self._processes.setdefault(f"h{host}", []).append(process)
-        return process
+        space, log = self.host_namespace(host), self.host_folder(host) / f"{name}.log"
+        return self._start(f"{name} of host {host}", argv, space, f"h{host}", log, piped=piped)
 
     def processes_on(self, host: int) -> list[Process]:
         """Returns the processes started on a host since its last boot, except for the agent."""
@@ -249,16 +236,8 @@ class Box:
 
     def start_on_router(self, name: str, argv: list[str]) -> Process:
         """Starts a process in the router's namespace."""
-        process = Process(
-            f"{name} of the router",
-            argv,
-            self.router_namespace(),
-            leftovers.box_cgroup(self._pid) / "rt",
-            self.folder / f"rt-{name}.log",
-            piped=False,
-        )
-        self._processes.setdefault("rt", []).append(process)
-        return process
+        space, log = self.router_namespace(), self.folder / f"rt-{name}.log"
+        return self._start(f"{name} of the router", argv, space, "rt", log, piped=False)
 
     def start_on_client(self, client: int, name: str, argv: list[str]) -> Process:
         """Starts a process in a client's namespace, with pipes for standard input and output."""
@@ -266,15 +245,16 @@ class Box:
             raise BoxError(
                 f"there is no client {client}; the box has {len(self.client_ids)} clients"
             )
-        process = Process(
-            f"{name} of client {client}",
-            argv,
-            self.client_namespace(client),
-            leftovers.box_cgroup(self._pid) / f"c{client}",
-            self.folder / f"c{client}-{name}.log",
-            piped=True,
-        )
-        self._processes.setdefault(f"c{client}", []).append(process)
+        space, log = self.client_namespace(client), self.folder / f"c{client}-{name}.log"
+        return self._start(f"{name} of client {client}", argv, space, f"c{client}", log, piped=True)
+
+    def _start(
+        self, name: str, argv: list[str], namespace: str, location: str, log: Path, *, piped: bool
+    ) -> Process:
+        """Starts a process in the box's cgroup named `location`, and registers it for teardown."""
+        cgroup = leftovers.box_cgroup(self._pid) / location
+        process = Process(name, argv, namespace, cgroup, log, piped=piped)
+        self._processes.setdefault(location, []).append(process)
         return process
 
     def run_in(self, namespace: str, argv: Sequence[str], stdin: str = "") -> str:
@@ -304,15 +284,6 @@ class Box:
             raise BoxError(
                 f"host {host} is dead or does not exist; the box has {len(self.host_ids)} hosts"
             )
-
-    def set_tcp_syncookies(self, host: int, value: int) -> None:
-        """Sets a host's SYN cookie mode: 0 (never), 1 (when the backlog overflows) or 2 (always).
-
-        All hosts share one cookie secret, because they share one kernel.
-        """
-        self._require_host(host)
-        script = network.set_sysctls([("ipv4/tcp_syncookies", value)])
-        self.run_in(self.host_namespace(host), ["sh", "-e", "-s"], script)
 
     def stop_proxy(self, host: int) -> None:
         """Stops the proxy that listens on a host's VIPs. It completes the running requests."""
@@ -360,45 +331,6 @@ class Box:
         commands.run_steps([self._host_step(host)])
         self.dead_hosts.remove(host)
         self._start_proxies([host])
-
-    def restore(self) -> None:
-        """Restores the box to its state after set-up, except for the agents and their maps.
-
-        Closes every TCP connection, and kills every process other than agents and proxies. It also
-        removes nftables rules, boots dead hosts, and makes all hosts next hops. Addresses, links
-        and sysctls are not restored.
-
-        Raises:
-            BoxError: A proxy has exited, or the connections cannot be closed. Closing them requires
-                a kernel with CONFIG_INET_DIAG_DESTROY.
-        """
-        for host in self.live_hosts():
-            for process in self._proxies[host]:
-                if process.popen.poll() is not None:
-                    raise BoxError(f"{process.name} has exited")
-        self._kill_user_processes()
-        clients = [self.client_namespace(client) for client in self.client_ids]
-        hosts = [self.host_namespace(host) for host in self.live_hosts()]
-        # The clients' connections are closed first, so that their resets also close the hosts' side
-        # of each connection.
-        for spaces in (clients, [*hosts, self.router_namespace()]):
-            what = "closing the connections"
-            commands.run_steps([script_in(space, what, END_CONNECTIONS) for space in spaces])
-        for host in sorted(self.dead_hosts):
-            self.boot_host(host)
-            self._observer.host_lives(names.host_address(host).mac)
-        self.set_next_hops(self.host_ids)
-
-    def _kill_user_processes(self) -> None:
-        """Kills all processes that were started in the box, except for the agents and proxies."""
-        for client in self.client_ids:
-            cgroups.kill(leftovers.box_cgroup(self._pid) / f"c{client}")
-        proxies = [process for some in self._proxies.values() for process in some]
-        for location, processes in self._processes.items():
-            for process in processes:
-                if process not in proxies:
-                    process.reap()
-            self._processes[location] = [process for process in processes if process in proxies]
 
     # ---- agents ----
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.commands import in_namespace
+from pyxdp_gossip.popbox.network import set_sysctls
 from pyxdp_gossip.popbox.processes import python_command
 
 COMMAND_S = 120.0
@@ -50,3 +51,12 @@ def announcer(box: Box) -> Iterator[None]:
     finally:
         ended.set()
         thread.join()
+
+
+def set_tcp_syncookies(box: Box, host: int, value: int) -> None:
+    """Sets a host's SYN cookie mode: 0 (never), 1 (when the backlog overflows) or 2 (always).
+
+    All hosts share one cookie secret, because they share one kernel.
+    """
+    script = set_sysctls([("ipv4/tcp_syncookies", value)])
+    box.run_in(box.host_namespace(host), ["sh", "-e", "-s"], script)

@@ -11,6 +11,7 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.agents import Settings
 from tests.box.pop import AGENTS, RunningPop
+from tests.box.reusable_box import ReusableBox
 
 SETTINGS: Settings = {
     "table": {"sessions_v4": 4096, "sessions_v6": 4096},
@@ -57,7 +58,7 @@ class Keeper:
 
     @staticmethod
     def _make(mode: str, settings: Settings, arguments: dict[str, Any]) -> RunningPop:
-        box = Box(**arguments).__enter__()
+        box = ReusableBox(**arguments).__enter__()
         try:
             return RunningPop(box, mode, settings)
         except BaseException:

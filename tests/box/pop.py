@@ -15,6 +15,7 @@ from pyxdp_gossip.popbox.processes import Process
 from pyxdp_gossip.session import Session
 from tests.box.control import request
 from tests.box.host_maps import HostMaps, session_key
+from tests.box.reusable_box import ReusableBox
 from tests.box.static_host import attach_static_host
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
@@ -63,6 +64,7 @@ class RunningPop:
             HostError, AssertionError: The POP cannot be restored, and must be rebuilt.
         """
         box = self.box
+        assert isinstance(box, ReusableBox)
         assert self.mode == AGENTS or not box.dead_hosts, "the programs of a dead host are gone"
         for host in box.live_hosts():
             if box.agent(host).process is not None:

@@ -10,6 +10,7 @@ import pytest
 
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.crowd import Crowd
+from tests.box.host_commands import set_tcp_syncookies
 from tests.box.kept import KeepPop
 from tests.box.pop import (
     AGENTS,
@@ -282,10 +283,10 @@ def cookies(pop: RunningPop, request: pytest.FixtureRequest) -> Iterator[int]:
     accept the cookies of host 1 too.
     """
     for host, value in ((1, request.param), (2, 0), (3, 0)):
-        pop.box.set_tcp_syncookies(host, value)
+        set_tcp_syncookies(pop.box, host, value)
     yield request.param // 2
     for host in (1, 2, 3):
-        pop.box.set_tcp_syncookies(host, 1)  # This is the kernel's default.
+        set_tcp_syncookies(pop.box, host, 1)  # This is the kernel's default.
 
 
 def cookies_received(box: Box, host: int) -> int:

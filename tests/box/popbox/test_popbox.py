@@ -15,6 +15,7 @@ from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.phase import DemoOptions, Phase
 from pyxdp_gossip.popbox.processes import PACKAGE_PARENT
 from tests.box.families import ipv4_first, ipv6_first
+from tests.box.host_commands import set_tcp_syncookies
 from tests.box.kept import MakeBox
 from tests.waiting import wait_for
 
@@ -303,7 +304,7 @@ def test_syn_cookies_are_set_per_host(make_box: MakeBox) -> None:
     box = make_box(hosts=2, proxy="none", tcp_syncookies={1: 2})
     show = ["cat", "/proc/sys/net/ipv4/tcp_syncookies"]
     assert box.run_in(box.host_namespace(1), show) == "2\n"
-    box.set_tcp_syncookies(2, 0)
+    set_tcp_syncookies(box, 2, 0)
     assert box.run_in(box.host_namespace(2), show) == "0\n"
 
 

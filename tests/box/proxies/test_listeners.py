@@ -17,6 +17,7 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip.popbox import Box, names
+from tests.box.host_commands import set_tcp_syncookies
 from tests.box.kept import KEEPER
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.proxies.listener import TCP_ULP, response_of, serve
@@ -248,7 +249,7 @@ def test_each_kind_of_listener_is_served(pop: RunningPop, kind: str, cookies: in
     if not _is_supported(kind):
         pytest.skip("this kernel has no kTLS (CONFIG_TLS)")
     for host in HOSTS:
-        pop.box.set_tcp_syncookies(host, cookies)
+        set_tcp_syncookies(pop.box, host, cookies)
     with listening(pop.box, kind):
         serves_all(pop.box)
 
@@ -262,7 +263,7 @@ def test_each_kind_of_listener_is_served_over_ipv6(pop: RunningPop, kind: str) -
 @pytest.mark.parametrize("state", ["killed", full("frozen")])
 def test_each_kind_of_listener_is_served_while_no_agent_runs(pop: RunningPop, state: str) -> None:
     for host in HOSTS:
-        pop.box.set_tcp_syncookies(host, BY_NEED)
+        set_tcp_syncookies(pop.box, host, BY_NEED)
         (pop.box.kill_agent if state == "killed" else pop.box.freeze_agent)(host)
     try:
         for kind in filter(_is_supported, KINDS):
