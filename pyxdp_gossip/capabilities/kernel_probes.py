@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import errno
 import mmap
-import os
 import socket
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -164,8 +163,3 @@ PROBES: Final[Mapping[str, Callable[[], ProbeResult]]] = {
     "cgroup-v2": has_cgroup2,
     "managed-neighbours": has_managed_neighbours,
 }
-
-
-def running_kernel() -> str:
-    """Returns the release of the running kernel, as `uname -r` prints it."""
-    return os.uname().release

@@ -14,7 +14,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES
 from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
-from pyxdp_gossip.capabilities.kernel_probes import PROBES, ProbeResult, running_kernel
+from pyxdp_gossip.capabilities.kernel_probes import PROBES, ProbeResult
 from pyxdp_gossip.drivers.kernel_support import lacks_native, needed_for
 from pyxdp_gossip.drivers.native_xdp import obstacles, remedy
 from pyxdp_gossip.errors import HostError
@@ -147,7 +147,7 @@ def features(interface: str | None = None, *, bind: bool = False) -> Features:
 
     Source: the netdev family, Documentation/netlink/specs/netdev.yaml; bpf(2).
     """
-    kernel = running_kernel()
+    kernel = os.uname().release
     probes = {name: probe() for name, probe in PROBES.items()}
     if interface is None:
         return Features("", None, kernel, kernel_features(probes))

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
@@ -98,7 +97,7 @@ def _parse_key(words: list[str]) -> Key | None:
         return None
     try:
         secret = base64.b64decode(words[1], validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         return None
     key_id = int(words[0])
     return Key(key_id, secret) if len(secret) == KEY_BYTES and 1 <= key_id <= KEY_ID_MAX else None

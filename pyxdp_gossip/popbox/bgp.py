@@ -10,7 +10,6 @@ import signal
 import time
 from collections.abc import Collection
 from pathlib import Path
-from typing import Any
 
 from pyxdp_gossip.popbox import commands, names
 from pyxdp_gossip.popbox.box import Box
@@ -116,14 +115,9 @@ class Bgp:
         argv = ["ip", "-json", family, "route", "show", vip]
         routes = json.loads(self._box.run_in(self._box.router_namespace(), argv) or "[]")
         hops = [hop for route in routes for hop in route.get("nexthops", [route])]
-        return {host for hop in hops if (host := self._host_at(hop.get("gateway"))) is not None}
-
-    def _host_at(self, gateway: Any) -> int | None:
-        for host in self._box.host_ids:
-            address = names.host_address(host)
-            if gateway in (address.ipv4, address.ipv6):
-                return host
-        return None
+        gateways = {hop.get("gateway") for hop in hops}
+        addresses = {host: names.host_address(host) for host in self._box.host_ids}
+        return {host for host, one in addresses.items() if gateways & {one.ipv4, one.ipv6}}
 
     def wait_next_hops(self, hosts: Collection[int], vip: str | None = None) -> None:
         """Waits until exactly these hosts are the router's next hops for a VIP.

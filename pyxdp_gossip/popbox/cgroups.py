@@ -4,6 +4,7 @@
 import os
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from pyxdp_gossip.popbox.failures import PATIENCE_S, BoxError
@@ -24,10 +25,8 @@ def processes(cgroup: Path) -> list[int]:
     """Returns the process ids in a cgroup and its child cgroups, or [] if the cgroup is missing."""
     found: list[int] = []
     for procs in [cgroup / "cgroup.procs", *cgroup.glob("*/cgroup.procs")]:
-        try:
+        with suppress(OSError):
             found += [int(line) for line in procs.read_text().split()]
-        except OSError:
-            continue
     return found
 
 
@@ -61,10 +60,8 @@ def _kill_once(cgroup: Path, pids: list[int]) -> None:
         switch.write_text("1")
         return
     for pid in pids:
-        try:
+        with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
-        except ProcessLookupError:
-            continue
 
 
 def remove(cgroup: Path) -> None:

@@ -5,6 +5,7 @@ import json
 import queue
 import threading
 import time
+from collections import Counter
 from collections.abc import Collection
 from dataclasses import asdict, dataclass
 from typing import Any, Self
@@ -39,9 +40,6 @@ def tally(outcomes: Collection[Outcome]) -> Tally:
     """
     broken = [outcome for outcome in outcomes if outcome.broken is not None]
     with_live_owner = [outcome for outcome in broken if not outcome.owner_died]
-    reasons: dict[str, int] = {}
-    for outcome in with_live_owner:
-        reasons[str(outcome.broken)] = reasons.get(str(outcome.broken), 0) + 1
     return Tally(
         connections=sum(max(1, outcome.opened) for outcome in outcomes),
         broken=len(with_live_owner),
@@ -49,7 +47,7 @@ def tally(outcomes: Collection[Outcome]) -> Tally:
         wrong_bytes=sum(outcome.wrong_bytes for outcome in outcomes),
         requests=sum(outcome.requests for outcome in outcomes),
         bytes=sum(outcome.bytes for outcome in outcomes),
-        reasons=reasons,
+        reasons=dict(Counter(str(outcome.broken) for outcome in with_live_owner)),
     )
 
 

@@ -96,8 +96,7 @@ class Process:
             time.sleep(POLL_S)
 
     def send(self, number: signal.Signals) -> None:
-        if self.popen.poll() is None:
-            self.popen.send_signal(number)
+        self.popen.send_signal(number)
 
     def stop(self, number: signal.Signals, timeout_s: float = PATIENCE_S) -> int:
         """Sends a signal, waits for the process to exit, and returns its exit status.
@@ -114,15 +113,12 @@ class Process:
 
     def reap(self) -> None:
         """Kills the process if it is still running, waits for it, and closes its pipes."""
-        if self.popen.poll() is None:
-            self.popen.kill()
+        self.popen.kill()
         self.popen.wait()
         for pipe in (self.popen.stdin, self.popen.stdout):
             if pipe is not None:
-                try:
+                with suppress(BrokenPipeError):  # Input for the killed process was still buffered.
                     pipe.close()
-                except BrokenPipeError:  # Input for the killed process was still buffered.
-                    continue
 
 
 def is_listening(pid: int, port: int) -> bool:
