@@ -56,6 +56,12 @@ def _is_trusted(connection: socket.socket) -> bool:
     return CREDENTIALS.unpack(peer)[1] in (0, os.geteuid())
 
 
+def _is_readable(one: socket.socket, timeout_s: float | None) -> bool:
+    poll = select.poll()
+    poll.register(one, select.POLLIN)
+    return bool(poll.poll(timeout_s and 1000 * timeout_s))
+
+
 class OwnHook(Protocol):
     """The attachment of a guest that started before the agent."""
 
@@ -133,7 +139,11 @@ class Guest:
         """Waits for an agent to connect, and puts the guest's program into its program array."""
         if self._connection:
             self._connection.close()
-        self._listener.settimeout(timeout_s)
+        # After a shutdown, only a blocking accept() fails. With a timeout, Python would spin on
+        # EAGAIN until the time is over (unix_accept() in net/unix/af_unix.c).
+        self._listener.setblocking(True)
+        if not _is_readable(self._listener, timeout_s):
+            raise TimeoutError
         self._connection = connection = self._listener.accept()[0]
         connection.settimeout(AGENT_WAIT_S)
         message, fds, _, _ = socket.recv_fds(connection, MESSAGE_MAX, 1)
@@ -240,9 +250,7 @@ class GuestConnection:
         The proof is valid if the kernel accepts it as an element of the program array.
         """
         if not self._is_privileged:
-            poll = select.poll()
-            poll.register(self._connection, select.POLLIN)
-            if not poll.poll(wait_s * 1000):
+            if not _is_readable(self._connection, wait_s):
                 return None
             with contextlib.suppress(OSError, HostError), contextlib.ExitStack() as received:
                 fds = socket.recv_fds(self._connection, MESSAGE_MAX, 1)[1]
