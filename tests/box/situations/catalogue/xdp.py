@@ -30,8 +30,7 @@ from tests.box.situations.traffic.servers import HTTP3_PORT
 
 HOSTS: Final = (1, 2, 3)
 NEW_PORTS: Final = range(4000, 4016)
-# A client's first three replies in each half second take the stack, so only busy clients get
-# replies through AF_XDP.
+# The reply that begins each lease takes the stack, so only busy clients get replies through AF_XDP.
 BUSY_UDP: Final = Clients("UDP, busy", "sends", 9, pause_s=0.03)
 UDP: Final = (BUSY_UDP, Clients("UDP, quiet", "sends", 9, pause_s=0.5))
 BUSY_HTTP3: Final = Clients("HTTP/3, busy", "speaks QUIC", 9, pause_s=0.15, is_http3=True)
@@ -43,6 +42,8 @@ HTTP3: Final = (
 )
 HTTP3_SERVICE: Final = {
     "vip": names.VIP4, "port": HTTP3_PORT, "protocol": "udp", "sessions": "quic",
+    # The few clients share their addresses, so without a check they could be health checkers.
+    "check": f"tcp://{names.VIP4}:{names.VIP_PORT}",
 }  # fmt: skip
 AIOQUIC_SERVICES: Final = [HTTP3_SERVICE, *DATAGRAM_SETTINGS["service"]]
 

@@ -33,6 +33,8 @@ EXPLAINED: Final[dict[str, tuple[str, ...]]] = {
     "link_is": LINK_DOWN,
     "port_forwards": UNREACHABLE,
     "power_fails": UNREACHABLE,
+    # An agent ignores resets for a while after a boot, but a box cannot restart the kernel's clock.
+    "power_returns": ("unowned_strays",),
     "proxy_crashes": NO_PROXY,
     "proxy_drained": NO_PROXY,
     "proxy_signalled": NO_PROXY,

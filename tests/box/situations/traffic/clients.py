@@ -234,12 +234,13 @@ class Client(threading.Thread):
     def _resume_at_the_end(self, connection: socket.socket) -> None:
         """Resumes the download when the play ends.
 
-        Reading more than the receive buffer holds proves that the connection has survived.
+        Reading more than the receive buffer holds proves that the connection has survived. Reading
+        much more would depend on how far a killed proxy had filled its send buffer.
         """
         self._clock.served()
         self._finish.wait()
         self._clock.start_wait()
-        left = CHUNK
+        left = 4 * PAUSED_BUFFER_BYTES
         while left > 0:
             left -= len(self._receive(connection))
         self._clock.served()
