@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import random
 import struct
+import subprocess
 from collections import Counter
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from socket import htons
@@ -20,6 +22,7 @@ from bench.harness import programs
 from bench.harness.machine import alone, interleaved_order, paired
 from bench.packet import own_sockets
 from bench.table.lookup import headers_to
+from pyxdp_gossip import Umem, XskSocket
 from pyxdp_gossip._native import pack_key4
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -33,6 +36,7 @@ OURS, NOTHING = range(2)  # The indexes in the map `measured`.
 FRAME_LEN, ETH_LEN, OUTER_LEN = 104, 14, 44
 FEED: Final = struct.Struct(f"<{FRAME_LEN}s5I4x")  # struct feed
 SESSION: Final = struct.Struct("<4sHxx")  # struct session
+GRANT: Final = struct.Struct("=Q24x2Q")  # `redirected`, `granted` and `granted_len` of xg_queue
 # The three groups of sessions in the map `order`: owned by this host, owned by another host, and
 # not in the session table.
 OWN, FOREIGN, NEW = range(3)
@@ -54,12 +58,13 @@ class Kind:
 
 
 FORWARDED: Final = Kind("forwarded stray", FOREIGN, "stray_forwarded")
+TO_LOOP: Final = Kind("stray passed to the AF_XDP loop", FOREIGN, "redirected")
 RECEIVED: Final = Kind("received stray", OWN, "delivered_stray")
 OWN_SEGMENT: Final = Kind("own connection, ACK of two segments", OWN, "passed_own")
 OWN_DOWNLOAD: Final = Kind("own connection, ACK of 64 KiB", OWN, "passed_own", step=1 << 16)
 NEW_SYN: Final = Kind("SYN", NEW, "passed_syn")
 CHECKED_SYN: Final = Kind("SYN, with hand_off", NEW, "passed_syn")
-KINDS: Final = (FORWARDED, RECEIVED, OWN_SEGMENT, OWN_DOWNLOAD, NEW_SYN, CHECKED_SYN)
+KINDS: Final = (FORWARDED, TO_LOOP, RECEIVED, OWN_SEGMENT, OWN_DOWNLOAD, NEW_SYN, CHECKED_SYN)
 
 
 class Feeder:
@@ -85,12 +90,18 @@ class Feeder:
         """Sends one packet of each session, and returns the ns per packet without the feeding."""
         self._plane.maps.hand_off.switch(kind is not NEW_SYN)
         self._acked[kind.group] += kind.step
-        before = self._plane.reports.statistics()[kind.verdict]
+        self._plane.program_config.set_forwarding("copy" if kind is TO_LOOP else "xdp")
+        before = self._counter(kind)
         whole, feeding = (self._run(program, kind, frame) for program in (OURS, NOTHING))
-        counted = self._plane.reports.statistics()[kind.verdict] - before
+        counted = self._counter(kind) - before
         if counted != self._count:
             raise RuntimeError(f"{kind.what}: {counted} of {self._count} runs ended as they should")
         return max(1.0, whole - feeding)
+
+    def _counter(self, kind: Kind) -> int:
+        if kind is TO_LOOP:
+            return int(GRANT.unpack_from(self._plane.maps.queues)[0])
+        return self._plane.reports.statistics()[kind.verdict]
 
     def _run(self, program: int, kind: Kind, frame: bytes) -> int:
         ip_offset = ETH_LEN + OUTER_LEN * (kind is RECEIVED)
@@ -115,6 +126,19 @@ def fill(plane: Dataplane, count: int, seed: int) -> bytes:
     return b"".join(order)
 
 
+@contextmanager
+def endless_loop(plane: Dataplane) -> Iterator[None]:
+    """Gives queue 0 a socket that accepts any number of frames. A test run delivers none."""
+    with ExitStack() as stack:
+        subprocess.run(["ip", "link", "add", "loop", "up", "type", "veth"], check=True)
+        stack.callback(subprocess.run, ["ip", "link", "delete", "loop"], check=True)
+        umem = stack.enter_context(Umem(64))
+        socket = stack.enter_context(XskSocket(umem, "loop", 0, mode="copy"))
+        plane.maps.by_name["xsks"].update(bytes(4), struct.pack("I", socket.fileno()))
+        GRANT.pack_into(plane.maps.queues, 0, 0, 1 << 60, FRAME_LEN)
+        yield
+
+
 def measure(
     plane: Dataplane, segment: bytes, syn: bytes, *, count: int, rounds: int, seed: int
 ) -> list[dict[str, Any]]:
@@ -124,9 +148,9 @@ def measure(
         destination_mac=bytes(6), mtu=1500, cookie=bytes(8), tunnel_port=6080,
     )  # fmt: skip
     received = to_this_host.apply(segment)
-    frames = dict(zip(KINDS, (segment, received, segment, segment, syn, syn), strict=True))
+    frames = dict.fromkeys(KINDS, segment) | {RECEIVED: received, NEW_SYN: syn, CHECKED_SYN: syn}
     times: dict[Kind, list[float]] = {kind: [] for kind in KINDS}
-    with closing(Feeder(plane, count, seed)) as feeder:
+    with closing(Feeder(plane, count, seed)) as feeder, endless_loop(plane):
         for kind in KINDS:  # The first pass, in which the sessions are new, is not counted.
             feeder.time(kind, frames[kind])
         for kind in interleaved_order(KINDS, rounds):
