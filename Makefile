@@ -123,7 +123,7 @@ test-slow: test-setup
 	@if $(CAN_BOOT_SERVERS); then $(FIRST_DAY); else \
 		echo "The emulated servers did not run, for the same reason."; fi
 
-## Run lint and every test, with the clusters and all servers (hours).
+## Run lint and every test except `test-systems` (hours).
 test-full: test-setup lint guest
 	@$(MAKE) --no-print-directory ZEROCOPY=$(ZEROCOPY) test-cluster test-servers full-variants
 
@@ -220,7 +220,7 @@ report: setup
 
 # ONLY=tunnel,records selects targets.
 FUZZ_SECONDS ?= 600
-## Run libFuzzer on each packet and gossip parser for ten minutes.
+## Run libFuzzer on each packet and record parser for ten minutes.
 fuzz: test-setup
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(if $(ONLY),--only "$(ONLY)")
 
