@@ -61,12 +61,10 @@ class MissingLookups:
     def hold_bound(self, bound: Collection[Service]) -> None:
         """Only observes the services whose listeners are bound to another device than an uplink."""
         changes = self._changes
-        try:
+        with self._context.errors.catch(HostError):  # The next call retries after an error.
             changes.release([one for one in self._held(BOUND) if one not in bound])
             new = [one for one in bound if one in self._context.slots and one not in changes.held]
             changes.hold(new, BOUND)
-        except HostError as error:  # The next call retries it.
-            self._context.errors.log_once(error)
 
     def check_if_due(self, now: int) -> None:
         """Runs `check` if its interval has passed; `now` is in ns."""
@@ -77,7 +75,7 @@ class MissingLookups:
     def check(self) -> None:
         """Examines the services. Call it as soon as the sessions of new services were read."""
         context, held = self._context, self._changes.held
-        try:
+        with context.errors.catch(HostError):  # The next check retries after an error.
             if context.plane.maps.redirect.conntrack_obstacle:
                 self._release_untranslated()
                 others = [one for one in context.slots if one not in held]
@@ -87,8 +85,6 @@ class MissingLookups:
                 udp = context.services.values()
                 tracked = [one for one in udp if one.sessions in REPLY_TRACKED_SESSIONS]
                 self._changes.hold(tracked, NO_MODULE)
-        except HostError as error:  # The next check retries it.
-            context.errors.log_once(error)
 
     def _check_bridges(self) -> None:
         """A translated packet looks like a client of its target, whose owner cannot answer it."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from pyxdp_gossip.log.events import former_name, with_text
@@ -118,6 +118,14 @@ class ErrorThrottle:
         self._log = log
         self._clock = clock
         self._last_seen_at: dict[str, float] = {}  # when each error last occurred, oldest first
+
+    @contextlib.contextmanager
+    def catch(self, kind: type[Exception]) -> Iterator[None]:
+        """Works like `contextlib.suppress`, but logs the error."""
+        try:
+            yield
+        except kind as error:
+            self.log_once(error)
 
     def log_once(self, message: object) -> None:
         """Logs an error, unless the same error occurred within the last ERROR_EXPIRY_S."""

@@ -191,7 +191,8 @@ class HandOff:
         if now < self._poll_at:
             return
         began = time.thread_time_ns()
-        try:
+        # After an error, the last result stays, and XDP still checks each connection.
+        with self._context.errors.catch(HostError):
             if (ruleset := netlink.ruleset_version()) != self._ruleset:
                 if (rules := dnat_rules()) != self._nat_rules:
                     self._had_listener.clear()  # A new rule may lead to the proxy's successor.
@@ -205,8 +206,6 @@ class HandOff:
             maps = self._context.plane.maps.by_name
             quic = (slot for slot, one in self._services.items() if one.protocol == "udp")
             self._unseen = {slot for slot in quic if not udp_service(maps, slot).answers_quic}
-        except HostError as error:  # The last result stays, and XDP still checks each connection.
-            self._context.errors.log_once(error)
         self._poll_at = now + POLL_SHARE * (time.thread_time_ns() - began)
 
     def _server_of(self, slot: int, service: Service, has_vip: bool | None) -> Server:

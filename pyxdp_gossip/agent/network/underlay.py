@@ -103,26 +103,20 @@ class Underlay:
                     f"the XDP program was detached from {interface.name}, so the agent reattaches "
                     "it; to remove it permanently, run `pyxdp-gossip leave`"
                 )
-            try:
+            with self._errors.catch(HostError):
                 any_exists |= interface.check()
-            except HostError as error:
-                self._errors.log_once(error)
         if not any_exists:
             return
-        try:
+        with self._errors.catch(HostError):
             self._routing.refresh()
-        except HostError as error:
-            self._errors.log_once(error)
         if self._routing.error:
             self._errors.log_once(self._routing.error)
 
     def check_queues(self, now: int) -> None:
         """Matches the AF_XDP loops to the current RX queues; `now` is in ns."""
         for queues in self._queues:
-            try:
+            with self._errors.catch(HostError):
                 queues.check(now)
-            except HostError as error:
-                self._errors.log_once(error)
 
     def problems(self) -> Faults:
         """Returns the current faults, by problem code."""

@@ -79,7 +79,7 @@ class Housekeeper:
         parts = self._parts
         if parts.network.underlay.lacks_program:
             self._refresh_underlay(now)
-        try:
+        with parts.context.errors.catch(HostError):
             parts.pins_lock.refresh()
             if missing := parts.dataplane.reattach():
                 parts.sessions.events.resync_soon()
@@ -87,5 +87,3 @@ class Housekeeper:
                     f"another program removed {', '.join(missing)}; the agent has undone this. To "
                     "remove the BPF programs permanently, run `pyxdp-gossip leave`"
                 )
-        except HostError as error:
-            parts.context.errors.log_once(error)

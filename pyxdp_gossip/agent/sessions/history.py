@@ -90,10 +90,8 @@ class HistoryRecorder:
         self._numbers = count(time.time_ns() // NS_PER_S & 0xFFFFFF)
         self._pending: dict[int, PendingHistoryQuery] = {}
         self._writer: store.HistoryWriter | None = None
-        try:
+        with errors.catch(HostError):
             self._writer = store.HistoryWriter(path, services)
-        except HostError as error:
-            errors.log_once(error)
 
     def close(self) -> None:
         """Writes the remaining anomalies, and closes the file without deleting it."""
@@ -121,10 +119,8 @@ class HistoryRecorder:
 
     def _append(self, records: bytes) -> None:
         if self._writer:
-            try:
+            with self._errors.catch(HostError):
                 self._writer.append(records)
-            except HostError as error:
-                self._errors.log_once(error)
 
     def record_resets(self, records: bytes) -> None:
         """Appends the agent's `struct xg_event` records of kind RESET, with the current time."""
@@ -141,10 +137,8 @@ class HistoryRecorder:
     def change_services(self, services: Mapping[int, Service]) -> None:
         """Sets the services to which the slots of later records refer."""
         if self._writer:
-            try:
+            with self._errors.catch(HostError):
                 self._writer.change_services(services)
-            except HostError as error:
-                self._errors.log_once(error)
 
     # ---- queries and replies ----
 

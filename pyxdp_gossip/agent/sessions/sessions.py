@@ -107,11 +107,9 @@ class Sessions:
             text = f"resets are not counted: {plane.attachments.uncounted_resets}"
             self._context.log.warning("resets not counted", text=text)
         self._core.handle_event(self.events.initial_udp_sessions(now), now)
-        try:
+        # Housekeeping retries a failed read. Until then, floods reach these sessions.
+        with self._context.errors.catch(HostError):
             self._core.handle_event(self.events.initial_sockets(now), now)
-        except HostError as error:
-            # Housekeeping retries the read. Until then, other hosts reach these sessions by floods.
-            self._context.errors.log_once(error)
 
     def read(self, now: int) -> bool:
         """Passes the kernel's waiting events to the core. Returns whether more work is waiting."""
@@ -179,8 +177,6 @@ class Sessions:
             self.events.resync_soon()
 
     def _report(self, events: Iterable[IncomingEvent], now: int) -> None:
-        try:
+        with self._context.errors.catch(HostError):  # A failed query is retried later.
             for event in events:
                 self._core.handle_event(event, now)
-        except HostError as error:  # The query is retried later.
-            self._context.errors.log_once(error)

@@ -12,6 +12,7 @@ import pytest
 from pyxdp_gossip.agent.network import underlay as module
 from pyxdp_gossip.agent.network.interfaces import InterfaceState
 from pyxdp_gossip.agent.network.underlay import REFRESH_SHARE, Underlay
+from pyxdp_gossip.log.adapter import ErrorThrottle
 
 REFRESH_NS = 20_000_000
 
@@ -48,7 +49,7 @@ def ways(monkeypatch: pytest.MonkeyPatch) -> FakeNetwork:
 
 @pytest.fixture
 def underlay(ways: Any) -> Underlay:
-    throttle: Any = SimpleNamespace()
+    throttle = ErrorThrottle(SimpleNamespace())
     return Underlay(ip_address("10.8.0.1"), [ways], [], ways, throttle)
 
 
