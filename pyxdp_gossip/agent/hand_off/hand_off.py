@@ -22,7 +22,6 @@ from pyxdp_gossip.dataplane.maps.udp_maps import udp_service
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.forward.hand_off import Refusal
 from pyxdp_gossip.gossip import GossipCore
-from pyxdp_gossip.gossip.events import OffersChanged
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.netlink.listeners import listener_devices
 from pyxdp_gossip.netlink.nat_rules import dnat_rules
@@ -65,7 +64,7 @@ class HandOff:
         self._behind_nat = behind_nat
         self._rules = context.plane.maps.hand_off
         self._failures = context.plane.maps.by_name["taker_failures"]
-        self._takers = Takers(context.config.host.id)
+        self.takers = Takers(context.config.host.id)  # `flush` applies its changes.
         self._suspensions = Suspensions()
         self._services: dict[int, Service] = {}  # Those whose connections can be handed off.
         self._followed: object = None
@@ -121,7 +120,7 @@ class HandOff:
             for slot, one in self._evidence.items()
             if self._services.get(slot) == before[slot]
         }
-        self._takers.changed.update(before, self._services)
+        self.takers.changed.update(before, self._services)
         # The gossip has dropped the offers of removed services, whose slots may be in use again.
         self._offers.change(())
         self._offers.announce_again()
@@ -129,30 +128,22 @@ class HandOff:
 
     # ---- events ----
 
-    def on_offers_changed(self, event: OffersChanged) -> None:
-        """Notes another host's offers. `flush` applies them."""
-        self._takers.set_offers(event.host, event.slots, event.idle)
-
     def on_new_clients(self, counts: Mapping[int, int], now: int) -> None:
         """Notes the services to which the router has sent clients since the last housekeeping."""
-        self._takers.on_new_clients(counts)
+        self.takers.on_new_clients(counts)
         self._offers.on_new_clients(counts, now)
-
-    def on_member_forgotten(self, host: int) -> None:
-        """Drops a host's offers."""
-        self._takers.set_offers(host, frozenset())
 
     def on_peers_changed(self) -> None:
         """Notes which hosts can take connections now. `flush` applies that."""
         if self._services:
-            self._takers.set_usable(self._network.peers.live_paths() if self._can_send else {})
+            self.takers.set_usable(self._network.peers.live_paths() if self._can_send else {})
 
     def flush(self) -> None:
         """Writes the takers of the services for which they may have changed."""
-        while self._takers.changed:
-            slot, choice = self._takers.changed.pop(), Choice([], [])
+        while self.takers.changed:
+            slot, choice = self.takers.changed.pop(), Choice([], [])
             if evidence := self._evidence.get(slot):
-                choice = self._takers.choose(slot, evidence, self._suspensions.current)
+                choice = self.takers.choose(slot, evidence, self._suspensions.current)
             self._rules.set_takers(slot, *choice)
 
     # ---- periodic work ----
@@ -242,7 +233,7 @@ class HandOff:
                 is_gone = evidence.server is Server.NOTHING
                 self._rules.set_listener(slot, evidence.lookup, is_gone=is_gone)
             if before != evidence:
-                self._takers.changed.add(slot)
+                self.takers.changed.add(slot)
             self._rules.set_refusal(slot, Refusal.DRAINING if is_draining else evidence.refusal)
 
     def _announce_offers(self, now: int) -> None:
@@ -253,7 +244,7 @@ class HandOff:
         for slot, host in self._suspensions.update(read_failures(self._failures, now), now):
             # Earlier clients must not count against the taker when its suspension ends.
             clear_failures(self._failures, slot, host)
-            self._takers.changed.add(slot)
+            self.takers.changed.add(slot)
 
     # ---- reports ----
 
@@ -277,7 +268,7 @@ class HandOff:
             return None
         # A working service is not offered behind NAT without a check, or before a QUIC reply.
         would_offer = service.protocol == "tcp" and evidence.is_working
-        if would_offer or slot in peer.offered or slot in self._takers.withdrawn.get(peer.host, ()):
+        if would_offer or slot in peer.offered or slot in self.takers.withdrawn.get(peer.host, ()):
             return slot in peer.offered
         return None
 
@@ -292,32 +283,23 @@ class HandOff:
         without a pod, as long as other hosts have the service.
         """
         announcing, slots = self._health.announcing, self._context.slots
-        failing = {
-            service: result.failure
-            for service, result in announcing.results.items()
-            if result.is_down and service in slots and not announcing.is_enabled
-        }
-        self._handed_off = {  # Hand-offs begin at the first failure, before a service is down.
-            slots[service]: self._last_hand_off(slots[service], now)
-            for service, result in announcing.results.items()
-            if service in slots and (result.is_down or not result.has_passed)
-        }
-        down = [
-            service
-            for service in failing
-            if now < self._handed_off[slots[service]][1] + RECENT_NS
-            or not (
-                slots[service] in self._services and list(self._takers.offering(slots[service]))
-            )
-        ]
-        if not down:
+        before, self._handed_off = self._handed_off, {}
+        down: dict[Service, str] = {}
+        for service, result in announcing.results.items():
+            # Hand-offs begin at the first failure, before a service is down.
+            if (slot := slots.get(service)) is None or (result.has_passed and not result.is_down):
+                continue
+            count = self._context.plane.maps.outcomes.handed_off(slot)
+            counted, rose_at = before.get(slot, (count, now - RECENT_NS))
+            rose_at = rose_at if count == counted else now
+            self._handed_off[slot] = count, rose_at
+            is_offered = slot in self._services and self.takers.is_offered(slot)
+            if result.is_down and (now < rose_at + RECENT_NS or not is_offered):
+                down[service] = result.failure
+        if not down or announcing.is_enabled:
             return {}
-        return problems.PROXY_DOWN.faults(services=abbreviate_list(down), reason=failing[down[0]])
-
-    def _last_hand_off(self, slot: int, now: int) -> tuple[int, int]:
-        count = self._context.plane.maps.outcomes.handed_off(slot)
-        before = self._handed_off.get(slot, (count, now - RECENT_NS))
-        return before if before[0] == count else (count, now)
+        reason = next(iter(down.values()))
+        return problems.PROXY_DOWN.faults(services=abbreviate_list(list(down)), reason=reason)
 
     def _failing_takers(self) -> Faults:
         suspended = [one for one in self._suspensions.current if one[0] in self._services]
@@ -333,7 +315,7 @@ class HandOff:
         for slot, evidence in self._evidence.items() if self._health.readiness.is_draining else ():
             if self._rules.takers(slot):
                 continue
-            if self._takers.are_all_narrow(slot, evidence):
+            if self.takers.are_all_narrow(slot, evidence):
                 narrow.append(self._services[slot])
             elif evidence.server is Server.NAT and not evidence.has_check:
                 unchecked.append(self._services[slot])

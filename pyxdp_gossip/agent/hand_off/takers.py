@@ -90,6 +90,10 @@ class Takers:
         paths, offers = self._paths.items(), self._offers
         return (host for host, path in paths if path >= fit and slot in offers.get(host, ()))
 
+    def is_offered(self, slot: int, fit: Fit = Fit.NO) -> bool:
+        """Returns whether `offering` yields any host."""
+        return next(self.offering(slot, fit), None) is not None
+
     def _is_routed(self, slot: int, host: int) -> bool:
         return slot in self._active[host] or host in self._countdowns.get(slot, ())
 
@@ -111,8 +115,7 @@ class Takers:
 
     def are_all_narrow(self, slot: int, here: Evidence) -> bool:
         """Returns whether some hosts offer a service, but the paths to all are too small."""
-        is_offered = next(self.offering(slot), None) is not None
-        return is_offered and next(self.offering(slot, _needed(here)), None) is None
+        return self.is_offered(slot) and not self.is_offered(slot, _needed(here))
 
 
 def _needed(here: Evidence) -> Fit:

@@ -145,7 +145,7 @@ class Dispatcher:
         parts = self._parts
         parts.dataplane.maps.set_returning(event.host, False)
         parts.network.peers.on_member_forgotten(event.host)
-        parts.hand_off.on_member_forgotten(event.host)
+        parts.hand_off.takers.set_offers(event.host, frozenset())
 
     def _on_reachability_changed(self, event: ReachabilityChanged, now: int) -> None:
         parts = self._parts
@@ -208,7 +208,9 @@ HANDLERS: Final[dict[type, Callable[[Dispatcher, Any, int], object]]] = {
         event.host, event.returns_unknown_ids
     ),
     MemberForgotten: Dispatcher._on_member_forgotten,
-    OffersChanged: lambda self, event, _: self._parts.hand_off.on_offers_changed(event),
+    OffersChanged: lambda self, event, _: self._parts.hand_off.takers.set_offers(
+        event.host, event.slots, event.idle
+    ),
     ReachabilityChanged: Dispatcher._on_reachability_changed,
     SessionsLost: Dispatcher._on_sessions_lost,
     PathProbesWanted: lambda self, event, _: self._parts.network.probes.send_path_probes(
