@@ -25,6 +25,16 @@ QUERY_SEGMENT_LEN: Final = 60  # A socket query reserves enough bytes for an IPv
 _VIEWS: Final = {view.value: view for view in KernelView}
 
 
+def _header(kind: int, cookie: bytes, argument: int = 0) -> bytes:
+    """Builds the GUE_LEN bytes with which each control message begins."""
+    return struct.pack("!BBHBBH8s", GUE_CONTROL, kind, 0, SHIM_FORMAT, argument, 0, cookie)
+
+
+def _reply_nonce(payload: bytes, kind: int, cookie: bytes, argument: int = 0) -> int | None:
+    is_reply = len(cookie) == 8 and payload[:GUE_LEN] == _header(kind, cookie, argument)
+    return int.from_bytes(payload[GUE_LEN : GUE_LEN + 8]) if is_reply else None
+
+
 def probe_payload(cookie: bytes, nonce: int) -> bytes:
     """Builds the 24-byte UDP payload of a liveness probe to a peer's tunnel port.
 
@@ -32,8 +42,7 @@ def probe_payload(cookie: bytes, nonce: int) -> bytes:
         cookie: the 8-byte cookie for the direction from this host to the peer.
         nonce: a number in 0..2^64-1, which the reply echoes.
     """
-    header = struct.pack("!BBHBBH8s", GUE_CONTROL, GUE_PROBE, 0, SHIM_FORMAT, 0, 0, cookie)
-    return header + struct.pack("!Q", nonce)
+    return _header(GUE_PROBE, cookie) + struct.pack("!Q", nonce)
 
 
 def probe_reply_nonce(payload: bytes, cookie: bytes) -> int | None:
@@ -43,13 +52,7 @@ def probe_reply_nonce(payload: bytes, cookie: bytes) -> int | None:
         payload: the received UDP payload.
         cookie: the 8-byte cookie for the direction from the peer to this host.
     """
-    if len(payload) != GUE_LEN + 8:
-        return None
-    head = struct.pack("!BBHBBH", GUE_CONTROL, GUE_PROBE_REPLY, 0, SHIM_FORMAT, 0, 0)
-    if payload[:GUE_LEN] != head + cookie:
-        return None
-    nonce: int = struct.unpack_from("!Q", payload, GUE_LEN)[0]
-    return nonce
+    return _reply_nonce(payload, GUE_PROBE_REPLY, cookie) if len(payload) == GUE_LEN + 8 else None
 
 
 class Echo(IntEnum):
@@ -73,9 +76,7 @@ def path_payload(
         version: the version of the outer IP header, 4 or 6.
         echo: offers echoes to the peer, or requests one.
     """
-    header = struct.pack(
-        "!BBHBBH8sIH", GUE_CONTROL, GUE_PATH, 0, SHIM_FORMAT, 0, 0, cookie, largest, echo
-    )
+    header = _header(GUE_PATH, cookie) + struct.pack("!IH", largest, echo)
     return header.ljust(size - IP_LEN[version] - UDP_LEN, b"\0")
 
 
@@ -90,9 +91,7 @@ def query_payload(cookie: bytes, nonce: int, segment: bytes) -> bytes:
         segment: the IP and TCP headers of one of the session's segments, 40 or 60 bytes.
     """
     inner = 4 if segment[0] >> 4 == 4 else 41
-    header = struct.pack(
-        "!BBHBBH8sQ", GUE_CONTROL, GUE_QUERY, 0, SHIM_FORMAT, inner, 0, cookie, nonce
-    )
+    header = _header(GUE_QUERY, cookie, inner) + struct.pack("!Q", nonce)
     return header + segment.ljust(QUERY_SEGMENT_LEN, b"\0")
 
 
@@ -107,8 +106,5 @@ def parse_query_reply(payload: bytes, cookie: bytes) -> tuple[int, KernelView] |
     """
     if len(payload) != GUE_LEN + 8 + QUERY_SEGMENT_LEN or payload[5] not in _VIEWS:
         return None
-    head = struct.pack("!BBHBBH", GUE_CONTROL, GUE_QUERY_REPLY, 0, SHIM_FORMAT, payload[5], 0)
-    if payload[:GUE_LEN] != head + cookie:
-        return None
-    nonce: int = struct.unpack_from("!Q", payload, GUE_LEN)[0]
-    return nonce, _VIEWS[payload[5]]
+    nonce = _reply_nonce(payload, GUE_QUERY_REPLY, cookie, payload[5])
+    return None if nonce is None else (nonce, _VIEWS[payload[5]])

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Mapping
-from ipaddress import IPv4Address
 from typing import Final
 
 from pyxdp_gossip.event_records import EVENT, EventKind
@@ -34,28 +33,20 @@ def frames(events: bytes, services: Mapping[int, Service]) -> Iterator[bytes | N
         service = services.get(slot)
         if service is None or service.vip.version != family:
             yield None
-            continue
-        if service.protocol == "udp":
+        elif service.protocol == "udp":
+            udp = struct.pack("!HHHH", port, service.port, UDP_BYTES, 0)
             has_sessions = service.sessions in REPLY_TRACKED_SESSIONS
-            yield _datagram(family, port, service, address) if has_sessions else None
-            continue
-        flags = TCP_ACK | TCP_PSH if kind == EventKind.RETRANSMIT else TCP_ACK
-        tcp = struct.pack("!HHIIBBHHH", port, service.port, seq, ack, 0x50, flags, 0xFFFF, 0, 0)
-        yield bytes(12) + ETHERTYPES[family] + _ip(family, address, service, len(tcp)) + tcp
+            yield _frame(address, service, udp) if has_sessions else None
+        else:
+            flags = TCP_ACK | TCP_PSH if kind == EventKind.RETRANSMIT else TCP_ACK
+            tcp = struct.pack("!HHIIBBHHH", port, service.port, seq, ack, 0x50, flags, 0xFFFF, 0, 0)
+            yield _frame(address, service, tcp)
 
 
-def _datagram(family: int, port: int, service: Service, client: bytes) -> bytes:
-    udp = struct.pack("!HHHH", port, service.port, UDP_BYTES, 0)
-    return bytes(12) + ETHERTYPES[family] + _ip(family, client, service, len(udp)) + udp
-
-
-def _ip(family: int, client: bytes, service: Service, payload_len: int) -> bytes:
-    protocol = PROTOCOL_NUMBERS[service.protocol]
-    if isinstance(service.vip, IPv4Address):
-        return struct.pack(
-            "!BBHHHBBH4s4s",
-            0x45, 0, 20 + payload_len, 0, 0, 64, protocol, 0, client[:4], service.vip.packed,
-        )  # fmt: skip
-    return struct.pack(
-        "!IHBB16s16s", 6 << 28, payload_len, protocol, 64, client, service.vip.packed
-    )
+def _frame(client: bytes, service: Service, payload: bytes) -> bytes:
+    protocol, size = PROTOCOL_NUMBERS[service.protocol], len(payload)
+    if service.vip.version == 4:
+        ip = struct.pack("!BBHHHBBH4s", 0x45, 0, 20 + size, 0, 0, 64, protocol, 0, client[:4])
+    else:
+        ip = struct.pack("!IHBB16s", 6 << 28, size, protocol, 64, client)
+    return bytes(12) + ETHERTYPES[service.vip.version] + ip + service.vip.packed + payload
