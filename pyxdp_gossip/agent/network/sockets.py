@@ -234,17 +234,10 @@ class GossipSocket(Closing):
         A network error is counted instead of raised, and the gossip treats it as packet loss.
         """
         for target in self._destinations if destination is None else (destination,):
-            self._send_one(target, data)
-
-    def _send_one(self, target: tuple[str, int], data: bytes) -> None:
-        try:
-            self._unicast.sendto(data, target)
-        except OSError as error:
-            if error.errno not in _TRANSIENT_ERRORS:
-                raise
-            self._send_failed += 1
-        else:
-            self._sent += 1
+            if _send(self._unicast, data, target):
+                self._sent += 1
+            else:
+                self._send_failed += 1
 
     def receive(self, limit: int) -> list[tuple[bytes, tuple[str, int]]]:
         """Returns up to `limit` waiting datagrams, each with its source.
@@ -274,6 +267,17 @@ class GossipSocket(Closing):
             opened.close()
         self._sockets.clear()
         self._readers.clear()
+
+
+def _send(opened: socket.socket, data: bytes, target: tuple[str, int]) -> bool:
+    """Sends one datagram, and returns False after a transient error."""
+    try:
+        opened.sendto(data, target)
+    except OSError as error:
+        if error.errno not in _TRANSIENT_ERRORS:
+            raise
+        return False
+    return True
 
 
 def _is_link_scoped_group(address: Address) -> bool:
@@ -367,13 +371,7 @@ class ProbeSocket(Closing):
             if not self._random_bytes:
                 self._random_bytes += os.urandom(RANDOM_BATCH)
             flow = self._random_bytes.pop()
-        try:
-            self._ports[flow % PROBE_PORTS].sendto(payload, (address, port))
-        except OSError as error:
-            if error.errno not in _TRANSIENT_ERRORS:
-                raise
-            return False
-        return True
+        return _send(self._ports[flow % PROBE_PORTS], payload, (address, port))
 
     def receive(self, limit: int = 64) -> list[tuple[bytes, tuple[str, int]]]:
         """Returns up to `limit` waiting replies from each port. ICMP errors are ignored."""

@@ -4,17 +4,18 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, closing
-from typing import Final, Self
+from typing import Final
 
 from pyxdp_gossip._native import EventRing
 from pyxdp_gossip.agent.network.sockets import GossipSocket
 from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.descriptors.closing import Closing
 
 PROGRAM: Final = "xg_gossip_call"
 ZERO_COUNT: Final = bytes(8)
 
 
-class GossipWakeup:
+class GossipWakeup(Closing):
     """A context manager that attaches the wake-up filter to the gossip sockets.
 
     Raises:
@@ -31,10 +32,8 @@ class GossipWakeup:
             gossip.attach_filter(loaded.program_fd(PROGRAM))
             self._stack = stack.pop_all()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
+    def close(self) -> None:
+        """Closes the filter's program and maps."""
         self._stack.close()
 
     def fileno(self) -> int:

@@ -199,10 +199,6 @@ class EventReader:
             parts += self._resync.advance()
         return SocketEvents(b"".join(parts))
 
-    def initial_udp_sessions(self, now: int) -> SocketEvents:
-        """Returns the existing UDP sessions, as learned from this host's replies."""
-        return SocketEvents(self._udp.initial_sessions(now))
-
     def change_services(self, services: Mapping[int, Service]) -> None:
         """Sets the services, by slot."""
         self._tcp = {slot: one for slot, one in services.items() if one.protocol == "tcp"}

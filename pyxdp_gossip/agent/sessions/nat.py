@@ -48,6 +48,7 @@ class NatSessions:
         self._close_poller = ClosePoller(self._listener.find_closed)
         self.poll = self._close_poller.poll
         self.sessions = self._close_poller.sessions
+        self.drop_slots = self._close_poller.drop_slots
         self.change_services = self._listener.change_services
         self.close = self._listener.close
 
@@ -93,10 +94,6 @@ class NatSessions:
             for one in each_record(b"".join(parts))
             if one[0] == EventKind.OPEN and not self._close_poller.has(one)
         ]
-
-    def drop_slots(self, slots: Collection[int]) -> None:
-        """Stops following the sessions of removed services."""
-        self._close_poller.drop_slots(slots)
 
     def read(self, now: int) -> bytes:
         """Returns CLOSE records for the sessions whose end conntrack has reported."""

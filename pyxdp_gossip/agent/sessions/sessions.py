@@ -21,7 +21,7 @@ from pyxdp_gossip.agent.sessions.table_sizes import TableSizes
 from pyxdp_gossip.agent.sessions.udp import UdpSessions
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip import GossipCore
-from pyxdp_gossip.gossip.events import IncomingEvent, ServicesChanged
+from pyxdp_gossip.gossip.events import IncomingEvent, ServicesChanged, SocketEvents
 from pyxdp_gossip.session import Address, Service
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
@@ -106,7 +106,7 @@ class Sessions:
         if plane.attachments.uncounted_resets:
             text = f"resets are not counted: {plane.attachments.uncounted_resets}"
             self._context.log.warning("resets not counted", text=text)
-        self._core.handle_event(self.events.initial_udp_sessions(now), now)
+        self._core.handle_event(SocketEvents(self.udp.initial_sessions(now)), now)
         # Housekeeping retries a failed read. Until then, floods reach these sessions.
         with self._context.errors.catch(HostError):
             self._core.handle_event(self.events.initial_sockets(now), now)
