@@ -219,16 +219,6 @@ class Dataplane:
 
     # ---- Interfaces ----
 
-    @property
-    def link(self) -> netlink.Link:
-        """The first uplink's interface, as of its last lookup."""
-        return self.uplinks[0].link
-
-    @property
-    def device(self) -> netlink.Link:
-        """The device that receives the first uplink's frames."""
-        return self.uplinks[0].device
-
     def uplink_at(self, index: int) -> Uplink | None:
         """Returns the uplink whose interface has this index, or None."""
         return next((one for one in self.uplinks if one.link.index == index), None)

@@ -176,7 +176,7 @@ class HostUnderTest:
     def _run_program(self, frame: bytes) -> ProgramRun:
         """Runs the XDP program as if the interface had received the frame."""
         fd = self.plane.maps.program_fd("xg_redirect")
-        return run_program(fd, frame, ifindex=self.plane.link.index)
+        return run_program(fd, frame, ifindex=self.plane.uplinks[0].link.index)
 
     def forget_fragments(self) -> None:
         """Clears the program's cache of first fragments."""

@@ -36,9 +36,8 @@ def attach(pins: Path, maps: Mapping[str, BpfMap]) -> None:
                 PinnedLink.create(pins / name, fd, 0, lib.BPF_TRACE_RAW_TP, 0, what).close()
 
 
-def detach(pins: Path) -> bool:
-    """Detaches the programs that are pinned in `pins`, and returns whether there were any."""
-    found = [pins / name for name in PROGRAMS if (pins / name).exists()]
-    for pin in found:
-        pin.unlink(missing_ok=True)
-    return bool(found)
+def detach(pins: Path) -> None:
+    """Detaches the programs that are pinned in `pins`."""
+    for name in PROGRAMS:
+        if (pins / name).exists():
+            (pins / name).unlink(missing_ok=True)

@@ -43,7 +43,7 @@ class Egress:
 
     def __init__(self, host: Answering, outside: Namespace) -> None:
         self.host, self.outside = host, outside
-        self.pins, self.index = host.plane.settings.pins, host.plane.link.index
+        self.pins, self.index = host.plane.settings.pins, host.plane.uplinks[0].link.index
         self.run = host.namespace.run
 
     def attach(self) -> None:

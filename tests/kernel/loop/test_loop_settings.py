@@ -182,7 +182,7 @@ def test_twenty_kills_under_traffic_cause_no_kernel_warning(mode: str) -> None:
                     before = site.counters()["handed_over"]
                     until(lambda: site.counters()["handed_over"] > before)  # noqa: B023
                     loops.kill()
-                index = host.plane.link.index
+                index = host.plane.uplinks[0].link.index
                 assert host.namespace.run(libbpf.attached_mode, index), "the program stays"
         finally:
             stop.set()

@@ -97,7 +97,7 @@ def follow(host: HostUnderTest) -> None:
     """Checks the device as the agent does, until no queue waits for its loop."""
 
     def is_done() -> bool:
-        host.namespace.run(host.plane.xsk.check, host.plane.device.rx_queues)
+        host.namespace.run(host.plane.xsk.check, host.plane.uplinks[0].device.rx_queues)
         loops = host.plane.xsk.loops
         assert loops
         return not (loops.plane and loops.plane.pending)

@@ -48,7 +48,7 @@ def run_without_headroom(
     Args:
         metadata_len: the number of headroom bytes that are already in use.
     """
-    program, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.link.index
+    program, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.uplinks[0].link.index
     before = host.plane.reports.statistics()
     try:
         action, _ = host.namespace.run(run_with_layout, program, frame, ifindex, None, metadata_len)

@@ -42,7 +42,7 @@ def test_syn_accepted_on_one_cpu_is_seen_at_once_on_another(host: HostUnderTest)
     The segments that follow the SYN belong to this host, whichever CPU handles them.
     """
     ports = range(20_000, 20_500)
-    fd, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.link.index
+    fd, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.uplinks[0].link.index
     accepted: Queue[int] = Queue(1)
 
     def frame(flags: str, port: int) -> bytes:
@@ -88,7 +88,7 @@ def test_returned_syn_ends_the_record_of_the_earlier_connection(host: HostUnderT
         packet.seq = seq
         return ip(4) / packet
 
-    fd, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.link.index
+    fd, ifindex = host.plane.maps.program_fd("xg_redirect"), host.plane.uplinks[0].link.index
 
     def is_counted(frame: bytes, verdict: str) -> bool:
         before = host.plane.reports.statistics()

@@ -55,7 +55,7 @@ def assert_same(host: HostUnderTest, general: BpfObject, frames: Iterable[bytes]
         host.forget_misses()
         host.forget_segments()
         before = host.plane.reports.statistics()
-        run = run_program(fd, frame, ifindex=host.plane.link.index)
+        run = run_program(fd, frame, ifindex=host.plane.uplinks[0].link.index)
         risen = host.plane.reports.statistics().since(before)
         return run.action, run.frame, [risen[name] for name in VERDICTS], risen.services
 

@@ -34,7 +34,7 @@ def test_headers_are_parsed_in_any_buffer(host: HostUnderTest, linear: int) -> N
     if not has_kfunc:
         pytest.skip("this kernel cannot bring headers into the first buffer: Linux 6.18 can")
     program = host.plane.maps.program_fd("xg_redirect")
-    ifindex = host.plane.link.index
+    ifindex = host.plane.uplinks[0].link.index
     for row in samples():
         before = host.plane.reports.statistics()
         host.forget_segments()
