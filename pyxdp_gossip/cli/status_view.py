@@ -50,7 +50,7 @@ def local_time(seconds: float, layout: str = "%F %T") -> str:
 
 def format_status(status: Mapping[str, Any]) -> str:
     """Formats the status: this host, then the other hosts, then the problems and their remedies."""
-    hosts = [COLUMNS, _own_row(status), *map(_row, status["members"])]
+    hosts = [COLUMNS, *map(_row, hosts_of(status))]
     lines = aligned(hosts)
     if max(map(len, lines)) > WIDTH_MAX:
         lines = aligned(hosts, gap=" ")
@@ -185,28 +185,36 @@ def _hand_off(services: Sequence[Mapping[str, Any]]) -> list[str]:
     return ["", *lines] if lines else []
 
 
-def _own_row(status: Mapping[str, Any]) -> Sequence[str]:
+def hosts_of(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Returns this host in the form of a member, followed by the members."""
     state = "draining" if status["draining"] else "here"
-    problems = len(status["problems"])
-    return _row({**status, "state": state, "clock_ms": None, "problems": problems})
+    own = {**status, "state": state, "clock_ms": None, "problems": len(status["problems"])}
+    return [own, *status["members"]]
+
+
+def load_cells(host: Mapping[str, Any]) -> Sequence[str]:
+    """Formats a host's columns `sessions`, `strays/s`, `table` and `floods`."""
+    return (
+        count_cell(host["sessions"]),
+        count_cell(host["strays_per_s"]),
+        UNKNOWN if host["table"] is None else f"{100 * max(host['table'].values()):.0f} %",
+        UNKNOWN if host["budget"] is None else f"{100 * host['budget']:.0f} %",
+    )
 
 
 def _row(host: Mapping[str, Any]) -> Sequence[str]:
-    table, clock = host["table"], host["clock_ms"]
+    clock = host["clock_ms"]
     is_ready = None if host["state"] in GONE else host["ready"]
     return (
         str(host["host"]),
         host["address"],
         host["state"],
         UNKNOWN if is_ready is None else "yes" if is_ready else "no",
-        f"{host['sessions']:,}",
-        _number(host["strays_per_s"]),
-        UNKNOWN if table is None else f"{100 * max(table.values()):.0f} %",
-        UNKNOWN if host["budget"] is None else f"{100 * host['budget']:.0f} %",
+        *load_cells(host),
         UNKNOWN if clock is None or host["ready"] is None else f"{clock:+d} ms",
-        _number(host["key"] or None),
+        count_cell(host["key"] or None),
         _short_version(host.get("version") or host["release"] or UNKNOWN),
-        _number(host["problems"]),
+        count_cell(host["problems"]),
     )
 
 
@@ -216,5 +224,6 @@ def _short_version(version: str) -> str:
     return commit[1] if commit else version
 
 
-def _number(value: int | None) -> str:
+def count_cell(value: int | None) -> str:
+    """Formats a count, which is None if it is unknown."""
     return UNKNOWN if value is None else f"{value:,}"

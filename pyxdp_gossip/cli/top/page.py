@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from pyxdp_gossip.cli.status_view import count_cell, hosts_of, load_cells
 from pyxdp_gossip.cli.text_table import aligned
 from pyxdp_gossip.cli.top.sample import Sample
 from pyxdp_gossip.errors import printable
@@ -15,7 +16,6 @@ from pyxdp_gossip.units import NS_PER_S
 
 # The minimum height of a table: its heading, and the line that counts the omitted rows.
 TABLE_LINES_MIN: Final = 2
-UNKNOWN: Final = "-"
 KEYS: Final = "q quit   p pause   sort hosts by: h host  s sessions  t strays"
 NO_AGENT: Final = "the agent does not respond; showing only the counters of its BPF programs"
 HARMLESS_DROPS: Final = frozenset({"flood_unknown", "path_probed"})
@@ -117,26 +117,12 @@ def _head(now: Sample, delta: Statistics | None, seconds: float) -> list[str]:
 
 
 def _hosts(status: Row, order: str) -> Table:
-    state = "draining" if status["draining"] else "here"
-    own = {**status, "state": state, "problems": len(status["problems"])}
-    return Table(
-        HOST_COLUMNS,
-        [_host(host) for host in sorted([own, *status["members"]], key=ORDERS[order])],
-    )
+    return Table(HOST_COLUMNS, [_host(one) for one in sorted(hosts_of(status), key=ORDERS[order])])
 
 
 def _host(host: Row) -> Sequence[str]:
-    table, flood_usage = host["table"], host["budget"]
-    return (
-        str(host["host"]),
-        host["state"],
-        _number(host["sessions"]),
-        _number(host["strays_per_s"]),
-        UNKNOWN if table is None else f"{100 * max(table.values()):.0f} %",
-        UNKNOWN if flood_usage is None else f"{100 * flood_usage:.0f} %",
-        _number(host["problems"]),
-        host["address"],
-    )
+    problems = count_cell(host["problems"])
+    return str(host["host"]), host["state"], *load_cells(host), problems, host["address"]
 
 
 def _services(now: Sample, counters: Statistics, delta: Statistics, seconds: float) -> Table:
@@ -156,9 +142,9 @@ def _services(now: Sample, counters: Statistics, delta: Statistics, seconds: flo
             (
                 _rate(new.strays, seconds),
                 _rate(new.misses, seconds),
-                _number(counts.strays),
-                _number(counts.misses),
-                _number(kept.get(str(service))),
+                count_cell(counts.strays),
+                count_cell(counts.misses),
+                count_cell(kept.get(str(service))),
                 service.forward or "on",
                 str(service),
             )
@@ -173,7 +159,7 @@ def _drops(counters: Statistics, delta: Statistics, seconds: float) -> Table:
     causes.sort(key=lambda name: (-delta[name], -counters[name]))
     return Table(
         ("dropped/s", "dropped", " cause"),
-        [(_rate(delta[name], seconds), _number(counters[name]), name) for name in causes],
+        [(_rate(delta[name], seconds), count_cell(counters[name]), name) for name in causes],
     )
 
 
@@ -190,7 +176,7 @@ def _queues(before: Sample, now: Sample, seconds: float) -> Table:
                 str(number),
                 _rate(redirected - redirected_before, seconds),
                 _rate(consumed - consumed_before, seconds),
-                _number(max(0, redirected - consumed)),
+                count_cell(max(0, redirected - consumed)),
             )
             for number, ((redirected, consumed), (redirected_before, consumed_before)) in enumerate(
                 zip(now.queues, earlier, strict=False)
@@ -200,8 +186,4 @@ def _queues(before: Sample, now: Sample, seconds: float) -> Table:
 
 
 def _rate(count: int, seconds: float) -> str:
-    return _number(round(count / seconds))
-
-
-def _number(value: int | None) -> str:
-    return UNKNOWN if value is None else f"{value:,}"
+    return count_cell(round(count / seconds))
