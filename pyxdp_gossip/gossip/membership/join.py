@@ -69,15 +69,9 @@ class Join:
 
     def next_timer(self) -> int | None:
         """Returns when to send a HELLO, request a snapshot or end the join, in ns."""
-        pull_at = self._snapshot_client.next_timer()
-        times = [time for time in (pull_at, self._members_at) if time is not None]
-        if self.synced:
-            return min(times, default=None)
-        if self._hello_at is not None:
-            times.append(self._hello_at)
-        if not self._heartbeats.joined:
-            times.append(self._concludes_at())
-        return min(times, default=None)
+        concludes_at = None if self._heartbeats.joined else self._concludes_at()
+        times = self._snapshot_client.next_timer(), self._members_at, self._hello_at, concludes_at
+        return min((time for time in times if time is not None), default=None)
 
     def handle_timer(self, now: int) -> None:
         """Sends the HELLOs and snapshot requests that are due, and ends the join when it can."""

@@ -132,8 +132,7 @@ class SnapshotClient:
     def accept_part(self, member: Member, part: SnapshotPart, now: int) -> bool:
         """Records a snapshot datagram. Returns False if it is unsolicited or a duplicate."""
         pull = self._pulls.get(member.host)
-        wanted = pull is not None and pull.request == part.request
-        if pull is None or not wanted or part.number >= SNAPSHOT_DATAGRAMS_MAX:
+        if pull is None or pull.request != part.request or part.number >= SNAPSHOT_DATAGRAMS_MAX:
             self._counters.add("shard_datagrams_ignored")
             return False
         if part.number in pull.numbers:
