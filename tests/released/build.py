@@ -71,6 +71,6 @@ def released(release: str = FIRST) -> Path:
 
 
 if __name__ == "__main__":
-    # Only tests that are marked `full` run the older releases, and they build them.
+    # The few tests that run an older release build it themselves.
     if not needs.missing("history"):  # The tests report that.
         print(f"released version: {released(NEWEST)}")

@@ -22,10 +22,11 @@ from pyxdp_gossip.cli.doctor.anonymize import Anonymizer, without_tokens
 from pyxdp_gossip.cli.doctor.checks import build_context, examine
 from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.member_list import MemberList
 from pyxdp_gossip.config.text_file import read_text
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.dataplane.identity import with_interface
-from pyxdp_gossip.errors import GossipError, HostError
+from pyxdp_gossip.errors import ConfigError, GossipError, HostError
 from pyxdp_gossip.history.json_view import anomaly_dict
 from pyxdp_gossip.history.store import search
 
@@ -64,6 +65,9 @@ def support_command(config: Path, anon: bool, archive: Path | None) -> None:
     timestamp = time.strftime("%Y%m%d-%H%M%S")
     path = archive or Path(f"pyxdp-gossip-support-{timestamp}.tar.gz")
     names = (platform.node(), *loaded.gossip.member_names)
+    if loaded.gossip.members_file:
+        with suppress(ConfigError):  # The archive's doctor.txt reports it.
+            names += MemberList.load(loaded.gossip.members_file).names
     hide = Anonymizer(os.urandom(32), names).hide if anon else without_tokens
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

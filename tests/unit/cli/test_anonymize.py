@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+import tarfile
 from collections.abc import Callable
 from ipaddress import IPv4Address, IPv6Address
 
@@ -11,6 +12,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from pyxdp_gossip.cli.doctor import support_command as support
 from pyxdp_gossip.cli.doctor.anonymize import Anonymizer, without_tokens
 
 ANONYMIZER = Anonymizer(b"k" * 32, ("proxy-1",))
@@ -96,3 +98,16 @@ def test_history_row_reveals_no_client_address() -> None:
 
 def test_ipv4_address_is_hidden_but_its_port_is_kept() -> None:
     assert re.fullmatch(r"ip4-\w{8}:7946", ANONYMIZER.hide("10.8.0.11:7946"))
+
+
+def test_archive_hides_the_names_of_the_members_file(tmp_path, monkeypatch):
+    config, members, archive = (tmp_path / name for name in ("pop.toml", "members", "a.tar.gz"))
+    members.write_text("edge-2.example\n")
+    config.write_text(
+        f'[host]\nid = 1\ninterface = "lo"\n[gossip]\ninsecure = true\nmembers_file = "{members}"\n'
+        '[[service]]\nvip = "198.51.100.1"\nport = 443\nprotocol = "tcp"\n'
+    )
+    monkeypatch.setattr(support, "contents", lambda *_: [("log.txt", "resolve edge-2.example")])
+    support.support_command.callback(config, anon=True, archive=archive)
+    with tarfile.open(archive) as packed:
+        assert packed.extractfile("support/log.txt").read().startswith(b"resolve name-")
