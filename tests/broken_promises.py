@@ -20,7 +20,8 @@ from typing import Final
 from tests.examples import LIMIT_VARIABLE
 from tools.paths import ROOT
 
-NOT_COPIED: Final = (".git", ".venv", "dist", "__pycache__", ".*_cache", "vm", "released-*")
+# build/ has root file systems, whose device nodes `copytree` would read without end.
+NOT_COPIED: Final = (".git", ".venv", "build", "dist", "__pycache__", ".*_cache")
 C_TEST: Final = (
     "tests/unit/native/test_c_frames.py::test_c_test_passes_under_asan_and_ubsan[{}-gcc]"
 )
