@@ -19,6 +19,7 @@ def test_counters_page_matches_the_code() -> None:
 def test_counters_page_describes_exactly_the_existing_counters() -> None:
     assert set(COUNTER_ADVICE) == set(NAMES)
     source = Path(collector.__file__).read_text()
-    metrics = re.findall(r'(?:\{PREFIX\}_|_gauge\(")(\w+)"', source)
+    metrics = re.findall(r'(?:\{PREFIX\}_|_(?:gauges?|counter)\(")(\w+)"', source)
+    metrics += collector.OUTCOMES
     assert set(METRIC_ADVICE) == set(metrics)
     assert all(f"| `pyxdp_gossip_{name}" in page() for name in metrics)
