@@ -171,13 +171,13 @@ static __always_inline int has_recent_hand_offs(void)
 }
 
 /* Returns whether a datagram is of an older QUIC connection on the same port, which shows nothing
- * about the taker. A client answers the taker's first reply with an Initial (RFC 9000 7.1). */
+ * about the taker. A client answers the taker's first reply with a long header (RFC 9000 7.1). */
 static __always_inline int is_of_older_connection(struct xdp_md *ctx,
 						  const struct xg_packet *packet, __u64 meta,
 						  const struct hand_off_record *record)
 {
 	return packet->protocol == XG_PROTO_UDP && !(record->flags & RECORD_REPLIED) && meta &&
-	       xg_meta_owner(meta) != record->host && !opens_quic(ctx, packet);
+	       xg_meta_owner(meta) != record->host && !(first_octet(ctx, packet) & XG_QUIC_LONG);
 }
 
 /* Counts a hand-off as a success if the packet completes its handshake. The function is global so

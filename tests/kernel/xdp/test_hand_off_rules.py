@@ -12,7 +12,7 @@ from pyxdp_gossip.agent.hand_off.taker_failures import read_failures
 from pyxdp_gossip.dataplane.runtime.arrivals import named_sources, pop_arrivals
 from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
 from tests.golden.packets import ethernet, ip, tcp
-from tests.golden.quic import INITIAL, V1, long
+from tests.golden.quic import HANDSHAKE, INITIAL, V1, long
 from tests.golden.tunnel import HOP_MARK, tunnelled
 from tests.golden.world import CLIENTS, PEER, PORT, VIPS, VLAN_PEER, State, mac
 from tests.kernel import udp_host
@@ -99,17 +99,18 @@ def test_hand_off_counts_against_its_taker_until_the_handshake_completes(host):
         assert state() == (0, 1)
 
 
-def test_older_quic_connection_on_the_same_port_confirms_no_hand_off(netns, veth):
+@pytest.mark.parametrize("answer", [INITIAL, HANDSHAKE])
+def test_older_quic_connection_on_the_same_port_confirms_no_hand_off(netns, veth, answer):
     with udp_host.answering_host(make_pair(netns, veth)[0]) as host:
         maps, slot, port = host.plane.maps, udp_host.SLOT, State.OTHER.client_port
         maps.hand_off.switch(True)
         maps.hand_off.set_refusal(slot, Refusal.DRAINING)
         maps.hand_off.set_takers(slot, [VLAN_PEER], ())
-        for cid, verdict, opened in (
-            (udp_host.CLIENT_ID, "stray_forwarded", 0),
-            (udp_host.SERVER_ID, "handed_off", 1),  # The taker has replied.
+        for kind, cid, verdict, opened in (
+            (INITIAL, udp_host.CLIENT_ID, "stray_forwarded", 0),
+            (answer, udp_host.SERVER_ID, "handed_off", 1),  # The taker has replied.
         ):
-            assert host.arrives(long(V1, INITIAL, cid), port) == "handed_off"
+            assert host.arrives(long(V1, kind, cid), port) == "handed_off"
             assert host.arrives(udp_host.short(udp_host.SERVER_ID), port) == verdict
             assert maps.outcomes.handed_off(slot) == opened
 

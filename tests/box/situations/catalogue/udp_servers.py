@@ -85,4 +85,10 @@ SITUATIONS: Final = (
         quic.one_socket,
         needs_agents=True,
     ),
+    situation(
+        "second HTTP/3 connection is handed off",
+        "The same, but the new next hop drains too.",
+        quic.second_is_handed_off,
+        needs_agents=True,
+    ),
 )

@@ -36,6 +36,8 @@ REBINDS_AT_ONCE: Final = 20  # This many floods stay within the rate limit.
 REBIND_PAUSE_S: Final = 0.15
 FLOOD_GROUP: Final = "239.192.7.2"
 FLOOD_OUTAGE_S: Final = 3.0
+HAND_OFF_S = 10
+"""How long datagrams follow a hand-off (FOLLOW_QUIC_MS)."""
 
 
 def group_of(pop: Pop, port: int) -> QuicGroup:
@@ -203,4 +205,23 @@ def one_socket(pop: Pop) -> Counts:
     for one in second:
         one.change_id()
     count_broken("after the second's new id")
+    return counts
+
+
+def second_is_handed_off(pop: Pop) -> Counts:
+    """Each socket of host 3's clients connects again, by way of host 2. Both hosts drain."""
+    clients, connections = open_known(pop, CONNECTIONS)
+    first = [one for one in connections if one.host == 3]
+    pop.box.set_next_hops([2])
+    if pop.has_agents:
+        request(pop.box, 2, "drain")
+        request(pop.box, 3, "drain")
+        wait_for(lambda: _state_of_3(pop) == "draining", "the drain at host 1", poll_s=POLL_S)
+    second = clients.open_beside(first)
+    missed = sum(one.host != (1 if pop.has_agents else 2) for one in second)
+    counts = {"second connections stall or miss their host": Count(missed, len(second))}
+    for when, pause_s in (("at once", 0), ("later", HAND_OFF_S)):
+        clients.run(pause_s)
+        broken = clients.unanswered(first + second, PATIENCE_S if pop.has_agents else HOPELESS_S)
+        counts[f"connections break {when}"] = Count(len(broken), 2 * len(first))
     return counts
