@@ -52,12 +52,14 @@ class Anonymizer:
 
     def __init__(self, key: bytes, names: tuple[str, ...] = ()) -> None:
         self._key = key
-        self._names = tuple(name for name in names if len(name) > 2)
+        # A short name may be the first label of a longer one, whose domain must not remain.
+        self._names = sorted((name for name in names if len(name) > 2), key=len, reverse=True)
 
     def hide(self, text: str) -> str:
         """Returns the text with all names, URLs and addresses replaced by pseudonyms."""
         for name in self._names:
-            text = re.sub(rf"(?<!\w){re.escape(name)}(?!\w)", self._pseudonym("name", name), text)
+            pseudonym = self._pseudonym("name", name.lower())
+            text = re.sub(rf"(?i)(?<!\w){re.escape(name)}(?!\w)", pseudonym, text)
         text = URL.sub(lambda found: self._pseudonym("url", found[0]), text)
         return ADDRESS.sub(lambda found: self._replace_address(found[0]), text)
 

@@ -7,6 +7,7 @@ import io
 import json
 import os
 import platform
+import re
 import subprocess
 import tarfile
 import time
@@ -22,7 +23,7 @@ from pyxdp_gossip.cli.doctor.anonymize import Anonymizer, without_tokens
 from pyxdp_gossip.cli.doctor.checks import build_context, examine
 from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.config.member_list import MemberList
+from pyxdp_gossip.config.member_list import is_name
 from pyxdp_gossip.config.text_file import read_text
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.dataplane.identity import with_interface
@@ -67,7 +68,9 @@ def support_command(config: Path, anon: bool, archive: Path | None) -> None:
     names = (platform.node(), *loaded.gossip.member_names)
     if loaded.gossip.members_file:
         with suppress(ConfigError):  # The archive's doctor.txt reports it.
-            names += MemberList.load(loaded.gossip.members_file).names
+            # A file with a wrong line has names too, so it is not parsed as a whole.
+            words = re.findall(r"#.*|[\w.:-]*[\w:]", read_text(loaded.gossip.members_file))
+            names += tuple(filter(is_name, words))
     hide = Anonymizer(os.urandom(32), names).hide if anon else without_tokens
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -100,9 +100,18 @@ def test_ipv4_address_is_hidden_but_its_port_is_kept() -> None:
     assert re.fullmatch(r"ip4-\w{8}:7946", ANONYMIZER.hide("10.8.0.11:7946"))
 
 
-def test_archive_hides_the_names_of_the_members_file(tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    "listed",
+    [
+        "edge-2.example",
+        "EDGE-2.example.  # resolve",
+        "edge-2\nedge-2.example",
+        "10.0.0.0/8\nedge-1.example, edge-2.example",
+    ],
+)
+def test_archive_hides_the_names_of_the_members_file(tmp_path, monkeypatch, listed):
     config, members, archive = (tmp_path / name for name in ("pop.toml", "members", "a.tar.gz"))
-    members.write_text("edge-2.example\n")
+    members.write_text(listed)
     config.write_text(
         f'[host]\nid = 1\ninterface = "lo"\n[gossip]\ninsecure = true\nmembers_file = "{members}"\n'
         '[[service]]\nvip = "198.51.100.1"\nport = 443\nprotocol = "tcp"\n'
@@ -110,4 +119,4 @@ def test_archive_hides_the_names_of_the_members_file(tmp_path, monkeypatch):
     monkeypatch.setattr(support, "contents", lambda *_: [("log.txt", "resolve edge-2.example")])
     support.support_command.callback(config, anon=True, archive=archive)
     with tarfile.open(archive) as packed:
-        assert packed.extractfile("support/log.txt").read().startswith(b"resolve name-")
+        assert re.fullmatch(rb"resolve name-\w{8}", packed.extractfile("support/log.txt").read())
