@@ -16,8 +16,8 @@ HEAD = """\
 Each host has one TOML file. `pyxdp-gossip config example` writes one with every key, `config check
 FILE` lists the errors, and `config show FILE` prints each value in effect, with the defaults.
 
-`pyxdp-gossip reload` adds and removes services, and applies changes of keys marked *live*. All
-other changes need a restart of the agent.
+`pyxdp-gossip reload` adds and removes services, and applies changes of keys marked *live*.
+Others need a restart, and `mode` may need [`leave`](network.md#nic-drivers).
 
 Numbers and booleans may be in quotes, and words such as `"TCP"` in any letter case. Spaces around a
 value are ignored, except in a path. An IPv6 address may be in brackets. A list may be one value, or

@@ -55,7 +55,7 @@ class HostConfig:
     )
     address: Address | None = key(
         ADDRESS,
-        "This host's address, at which the other hosts reach it.",
+        "This host's address for other hosts. Required with several `interfaces`.",
         example='"10.8.0.13"',
         default=None,
         default_is="the interface's first address, or else the default route's `src`",
