@@ -26,7 +26,7 @@ SIGUSR1 makes the agent write the counters to a file ([signals](operating.md#sig
 
 Every frame that the XDP program receives raises exactly one counter whose *frame* column says what
 happened to the frame. The others count events. [decision-table.md](decision-table.md) has the rule
-behind each counter. Terms:
+behind each verdict. Terms:
 
 * A *stray* is a packet of a live session that arrived at a host that does not own the session.
 * A *miss* is a TCP or QUIC packet that opens no connection, and whose session is neither in the
@@ -40,7 +40,7 @@ behind each counter. Terms:
 METRICS_HEAD = """\
 ## Prometheus metrics
 
-While no agent runs, the metrics of the agent are missing. Those of the data path continue.
+While no agent runs, its metrics are missing. The data path's continue unless it was detached.
 
 | metric | labels | what it is | what to do |
 |---|---|---|---|"""
@@ -74,14 +74,14 @@ COUNTER_ADVICE: Final = {
     "flood_unknown": "Nothing: all hosts but the owner drop a flood.",
     "fragment_forwarded": NOTHING,
     "fragment_no_frames": MTU,
-    "fragment_over_budget": "See `miss_over_budget_seen`.",
+    "fragment_over_budget": "See `miss_over_budget_new`.",
     "fragment_refused": HASHING,
     "fragment_unknown": HASHING,
     "fragmented": f"Nothing. A larger MTU between the hosts avoids it {MTU_PAGE}.",
     "fragments_lost": MTU,
     "fragments_sent": NOTHING,
     "handed_over": NOTHING,
-    "icmp_dropped": "Nothing, unless `miss_over_budget_seen` rises too. The sender times out.",
+    "icmp_dropped": "Nothing, unless `miss_over_budget_new` rises too. The sender times out.",
     "icmp_flooded": NOTHING,
     "icmp_forwarded": NOTHING,
     "icmp_unknown": NOTHING,
@@ -166,7 +166,7 @@ COUNTER_ADVICE: Final = {
 """Maps each counter of csrc/packet/stats.h to the action an operator should take when it rises."""
 
 METRIC_ADVICE: Final = {
-    "agent_up": "0: start the agent. Forwarding continues, but new sessions are not announced.",
+    "agent_up": "0: start the agent. If attached, XDP forwards; new sessions are not announced.",
     "attached": "0: start the agent; strays are not forwarded.",
     "budget_used_ratio": "Near 1: packets will soon be dropped; see `miss_over_budget_seen`.",
     "build_info": NOTHING,
