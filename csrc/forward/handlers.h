@@ -272,7 +272,7 @@ static uint32_t route_by_quic_id(const struct xg_forwarder *forwarder, struct xg
 
 /* Returns whether the datagram is a QUIC miss: it has no table entry, but it continues an existing
  * connection, so some host must own it. Only the XDP program knows whether it has detected QUIC on
- * a service. If it has not, it redirects no such datagram to a loop. */
+ * a service, or greasing. If it has not, it redirects no such datagram to a loop. */
 static int is_quic_miss(const struct xg_forwarder *forwarder, const struct xg_frame *frame,
 			const struct xg_packet *packet, const struct xg_service *service,
 			int decision)
@@ -281,7 +281,8 @@ static int is_quic_miss(const struct xg_forwarder *forwarder, const struct xg_fr
 
 	return decision == XG_COUNT_passed_udp_new && (service->flags & quic) &&
 	       xg_quic_continues((const void *)(frame->data + packet->l4_offset),
-				 frame->data + frame->len, xg_transport_len(packet), 0);
+				 frame->data + frame->len, xg_transport_len(packet),
+				 (int)forwarder->cannot_pass);
 }
 
 /* Applies the hand-off to a new connection, as the XDP program does at its first attempt. Returns

@@ -24,7 +24,9 @@ from tests.box.situations.events.hosts import (
     unreachable_for_long,
 )
 from tests.box.situations.events.servers import UDP_SETTINGS, udp_servers
+from tests.box.situations.runner.judge import lost_with_live_owner
 from tests.box.situations.runner.situation import UNTIL_THE_END_S, Clients, Event, Situation
+from tests.box.situations.runner.stage import Stage
 from tests.box.situations.traffic.servers import RANDOM_PORT
 
 QUIC: Final = Clients("QUIC", "speaks QUIC", 8, pause_s=0.5)
@@ -52,11 +54,17 @@ def of_udp(name: str, sentence: str, *events: Event, **more: Any) -> Situation:
         f"UDP: {name}",
         sentence,
         tuple(Event(3 + event.at_s, event.do) for event in events),
-        clients=UDP_MIX,
+        clients=more.pop("clients", UDP_MIX),
         before=(udp_servers(*HOSTS),),
         settings={**UDP_SETTINGS, **more.pop("settings", {})},
         **more,
     )
+
+
+def agents_keep_all(stage: Stage) -> None:
+    """Requires with agents that no connection is lost, even one that the control loses too."""
+    lost = set(lost_with_live_owner(stage.outcomes, stage.gone))
+    stage.expect(not (lost and stage.has_agents), f"connections were lost: {sorted(lost)}")
 
 
 SITUATIONS: Final = (
@@ -66,6 +74,14 @@ SITUATIONS: Final = (
         "A host is taken out of the next hops, and then another one instead.",
         Event(0, WITHDRAWN),
         Event(2, next_hops(2, 3, 4)),
+    ),
+    of_udp(
+        "network without multicast",
+        "The agents are configured with `members`; QUIC clients roam, and clear the fixed bit.",
+        Event(0, WITHDRAWN),
+        clients=(replace(QUIC, habit="roams", is_greased=True),),
+        box={"multicast": False},
+        after=(agents_keep_all,),
     ),
     of_udp(
         "agents start for the first time",
