@@ -11,6 +11,7 @@ from pyxdp_gossip.afxdp.umem import PROGRAM_HINTS
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
 from pyxdp_gossip.descriptors.closing import Closing, closed_at_fork
+from pyxdp_gossip.drivers.quirks import sockets_get_native_frames
 
 
 class QueueSocket(Protocol):
@@ -36,7 +37,7 @@ class XskProgram(Closing):
     Args:
         interface: the interface's name, in the calling thread's network namespace.
         mode: "native", "skb" (generic XDP), or "auto", which selects "native" if the driver
-            supports it and "skb" otherwise.
+            supports it for sockets, which a bond does not, and "skb" otherwise.
 
     Attributes:
         mode: the selected mode, "native" or "skb".
@@ -54,7 +55,10 @@ class XskProgram(Closing):
             raise ValueError(f"mode is {mode!r}, expected auto, native or skb")
         self.interface = interface
         self._sockets: list[QueueSocket] = []
-        self._index = netlink.link(interface).index
+        device = netlink.link(interface)
+        self._index = device.index
+        if mode == "auto" and not sockets_get_native_frames(device):
+            mode = "skb"
         self._object = BpfObject("xsk_all")
         try:
             fd = self._object.program_fd("xg_to_socket")

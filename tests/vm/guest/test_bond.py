@@ -6,6 +6,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.xsk_program import XskProgram
 from pyxdp_gossip.dataplane.checks.interface_hint import why_unusable
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.vm.guest.two_hosts import PORTS, connect_bond, two_hosts, upload_over_a_change
@@ -37,3 +38,11 @@ def test_bond_port_is_refused_with_the_name_of_its_bond() -> None:
         assert host.run(objection, "bond0") == ("", "")
         ports = host.run(lambda: netlink.xdp_ports(netlink.link("bond0")))
         assert [one.name for one in ports] == ["port0"]
+
+
+def test_program_for_sockets_is_generic_on_a_bond() -> None:
+    with own_namespaces() as make:
+        host = make("b")
+        host.ip("link add bond0 type bond mode active-backup")
+        with host.run(XskProgram, "bond0") as program:
+            assert program.mode == "skb"
