@@ -18,6 +18,7 @@ has_tool_of() {
 	libelf-dev) name=elfutils-libelf-devel; has_header libelf.h ;;
 	libpcap-dev) name=libpcap-devel; has_header pcap.h ;;
 	liblwip-dev) ;; # Few distributions have it, so the tests that need it report it.
+	libnginx-mod-stream) name=nginx-mod-stream; nginx -V 2>&1 | grep -e --with-stream ;;
 	libdpdk-dev | dpdk-dev) name=dpdk-devel; pkg-config libdpdk ;;
 	libcuckoo-dev) name=libcuckoo-devel; [ -d /usr/include/libcuckoo ] ;;
 	linux-libc-dev) name=kernel-headers; has_header linux/bpf.h ;;
