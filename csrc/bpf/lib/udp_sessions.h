@@ -39,7 +39,7 @@ struct {
 	__type(value, __u64);
 } answered_ids SEC(".maps");
 
-/* The unconfirmed clients. They have a separate map, so that forged datagrams evict no session. */
+/* The unconfirmed clients. They have a separate map, so that one-time sources evict no session. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, XG_FIRST_ANSWERS);

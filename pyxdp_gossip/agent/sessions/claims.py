@@ -28,7 +28,7 @@ class Claims:
 
     Args:
         idle_ns: how long a claim lasts. With 0, claims never expire and are not stored.
-        capacity: the maximum number of claims, which is the size of the session tables. If there
+        capacity: the maximum number of claims, which is the tables' configured size. If there
             are more claims, the oldest expire early.
     """
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Pins the maps so that they outlive the agent, and locks the pin folder.
 
-The map `stamp` records the layout, host id, services and table sizes for which the maps were
+The map `stamp` records the layout, host id and table sizes for which the maps were
 created. The next agent adopts the maps only if that stamp matches its own.
 """
 
