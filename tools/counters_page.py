@@ -159,7 +159,7 @@ COUNTER_ADVICE: Final = {
     "hosts that joined since. Otherwise block the tunnel's port at the network border, unless "
     "another tunnel on this host uses it.",
     "tunnel_ecn_dropped": "Look for a congested link between the hosts.",
-    "tunnel_malformed": "Set the same `[dataplane] encapsulation` and `vni` on all hosts.",
+    "tunnel_malformed": "Set the same `[dataplane] encapsulation` on all hosts.",
     "tunnel_no_service": "Configure the same services on all hosts.",
     "tx_refused": BUG,
 }
