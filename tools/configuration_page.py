@@ -14,7 +14,8 @@ HEAD = """\
 # Configuration
 
 Each host has one TOML file. `pyxdp-gossip config example` writes one with every key, `config check
-FILE` lists the errors, and `config show FILE` prints each value in effect, with the defaults.
+FILE` lists the errors, and `config show FILE` prints services and each `[section]`'s
+effective values.
 
 `pyxdp-gossip reload` adds and removes services, and applies changes of keys marked *live*.
 Others need a restart, and `mode` may need [`leave`](network.md#nic-drivers).

@@ -73,8 +73,8 @@ class HostConfig:
         choice("leave", "stay"),
         'On SIGTERM: "leave" leaves the POP and detaches all programs; "stay" keeps them attached '
         "for the next start.",
-        'With "stay", forwarding continues after you disable the service. Run `pyxdp-gossip '
-        "detach` to stop it.",
+        'With "stay" or the supplied systemd unit, forwarding continues after a stop, until '
+        "`pyxdp-gossip detach`.",
         example='"stay"',
         default="leave",
     )
