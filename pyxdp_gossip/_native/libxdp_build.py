@@ -16,7 +16,7 @@ ffibuilder.cdef(
     struct bpf_map;
     struct bpf_program;
 
-    struct bpf_object *xg_open_object(const char *path);
+    struct bpf_object *bpf_object__open_file(const char *path, void *options);
     int bpf_object__load(struct bpf_object *object);
     void bpf_object__close(struct bpf_object *object);
     struct bpf_map *bpf_object__next_map(const struct bpf_object *object,
@@ -57,18 +57,28 @@ ffibuilder.cdef(
     int bpf_prog_get_fd_by_id(uint32_t id);
     int bpf_link_detach(int link_fd);
     int bpf_iter_create(int link_fd);
-    int xg_map_shape(int fd, uint32_t shape[5]);
     int xg_link_create(int program_fd, int target, int attach_type, uint32_t flags);
-    int xg_link_update(int link_fd, int program_fd);
+    int bpf_link_update(int link_fd, int program_fd, void *options);
     int xg_link_target(int link_fd, uint64_t *target, uint32_t *program_id);
-    int xg_next_link(uint32_t *id, uint32_t *type, uint32_t *program_id);
+    int bpf_link_get_next_id(uint32_t id, uint32_t *next_id);
+    int bpf_link_get_fd_by_id(uint32_t id);
     int bpf_prog_query(int target, int attach_type, uint32_t query_flags, uint32_t *attach_flags,
                        uint32_t *program_ids, uint32_t *count);
-    int xg_program_maps(uint32_t program_id, uint32_t *ids, uint32_t most);
-    int xg_xdp_attached(int ifindex, uint32_t *program_id, uint8_t *mode);
-    int xg_test_run(int program_fd, const void *data_in, uint32_t data_in_len, void *data_out,
-                    uint32_t *data_out_len, uint32_t ifindex, uint32_t repeat,
-                    uint32_t *action, uint32_t *duration_ns);
+
+    /* ---- libbpf: queries and test runs ---- */
+    struct bpf_map_info { uint32_t id, type, key_size, value_size, max_entries, map_flags; ...; };
+    struct bpf_prog_info { uint32_t nr_map_ids; unsigned long long map_ids; ...; };
+    struct bpf_link_info { uint32_t type, prog_id; ...; };
+    struct bpf_xdp_query_opts { size_t sz; uint32_t prog_id; uint8_t attach_mode; ...; };
+    struct xdp_md { uint32_t data_end, ingress_ifindex; ...; };
+    struct bpf_test_run_opts {
+        size_t sz; const void *data_in, *ctx_in; void *data_out; int repeat;
+        uint32_t data_size_in, data_size_out, ctx_size_in, retval, duration; ...;
+    };
+
+    int bpf_obj_get_info_by_fd(int fd, void *info, uint32_t *info_len);
+    int bpf_xdp_query(int ifindex, int flags, struct bpf_xdp_query_opts *options);
+    int bpf_prog_test_run_opts(int program_fd, struct bpf_test_run_opts *options);
 
     /* ---- libbpf: kernel feature probes ---- */
     int libbpf_probe_bpf_prog_type(int type, const void *options);
@@ -118,7 +128,6 @@ ffibuilder.cdef(
 
     int xg_attached_names(int ifindex, char *names, size_t size);
     void xg_capture_libxdp(void);
-    int xg_program_uses(int program_fd, int map_fd);
     long libxdp_get_error(const void *pointer);
     struct xdp_multiprog *xdp_multiprog__get_from_ifindex(int ifindex);
     void xdp_multiprog__close(struct xdp_multiprog *all);
@@ -237,38 +246,11 @@ ffibuilder.set_source(
     static const char *xg_messages(void) { return messages; }
     static void xg_clear_message(void) { messages[0] = 0; }
 
-    static struct bpf_object *xg_open_object(const char *path)
-    {
-        return bpf_object__open_file(path, NULL);
-    }
-
-    /* Fills `shape` with a map's type, key size, value size, maximum entries and flags. */
-    static int xg_map_shape(int fd, uint32_t shape[5])
-    {
-        struct bpf_map_info info = {};
-        uint32_t len = sizeof(info);
-        int rc = bpf_obj_get_info_by_fd(fd, &info, &len);
-
-        if (rc)
-            return rc;
-        shape[0] = info.type;
-        shape[1] = info.key_size;
-        shape[2] = info.value_size;
-        shape[3] = info.max_entries;
-        shape[4] = info.map_flags;
-        return 0;
-    }
-
     static int xg_link_create(int program_fd, int target, int attach_type, uint32_t flags)
     {
         LIBBPF_OPTS(bpf_link_create_opts, options, .flags = flags);
 
         return bpf_link_create(program_fd, target, attach_type, &options);
-    }
-
-    static int xg_link_update(int link_fd, int program_fd)
-    {
-        return bpf_link_update(link_fd, program_fd, NULL);
     }
 
     /* Gets a link's program id and its target, which is an ifindex or a cgroup id. The target is 0
@@ -281,58 +263,6 @@ ffibuilder.set_source(
 
         *target = info.type == BPF_LINK_TYPE_XDP ? info.xdp.ifindex : info.cgroup.cgroup_id;
         *program_id = info.prog_id;
-        return rc;
-    }
-
-    /* Returns an fd for the first link after *id. Returns -ENOENT at the end of the list, and
-     * -EPERM without CAP_SYS_ADMIN. */
-    static int xg_next_link(uint32_t *id, uint32_t *type, uint32_t *program_id)
-    {
-        struct bpf_link_info info = {};
-        uint32_t len = sizeof(info);
-        int fd, rc;
-
-        do {
-            if (bpf_link_get_next_id(*id, id))
-                return -errno;
-            fd = bpf_link_get_fd_by_id(*id);
-        } while (fd < 0 && errno == ENOENT); /* The link was destroyed in the meantime. */
-        if (fd < 0)
-            return -errno;
-        rc = bpf_obj_get_info_by_fd(fd, &info, &len);
-        if (rc) {
-            close(fd);
-            return rc;
-        }
-        *type = info.type;
-        *program_id = info.prog_id;
-        return fd;
-    }
-
-    /* Stores the ids of the maps that a program uses, and returns their number. */
-    static int xg_program_maps(uint32_t program_id, uint32_t *ids, uint32_t most)
-    {
-        struct bpf_prog_info info = {
-            .nr_map_ids = most, .map_ids = (uint64_t)(uintptr_t)ids,
-        };
-        uint32_t len = sizeof(info);
-        int fd = bpf_prog_get_fd_by_id(program_id);
-        int rc;
-
-        if (fd < 0)
-            return -errno;
-        rc = bpf_obj_get_info_by_fd(fd, &info, &len);
-        close(fd);
-        return rc ? rc : (int)(info.nr_map_ids < most ? info.nr_map_ids : most);
-    }
-
-    static int xg_xdp_attached(int ifindex, uint32_t *program_id, uint8_t *mode)
-    {
-        LIBBPF_OPTS(bpf_xdp_query_opts, options);
-        int rc = bpf_xdp_query(ifindex, 0, &options);
-
-        *program_id = options.prog_id;
-        *mode = options.attach_mode;
         return rc;
     }
 
@@ -360,27 +290,6 @@ ffibuilder.set_source(
                 used += (size_t)snprintf(names + used, size - used, "%s%s", used ? ", " : "",
                                          xdp_program__name(program));
         xdp_multiprog__close(all);
-        return 0;
-    }
-
-    #define XG_MAPS 16
-
-    /* Returns 1 if the program uses the map, 0 if it does not, or -errno. */
-    static int xg_program_uses(int program_fd, int map_fd)
-    {
-        uint32_t used[XG_MAPS] = {}, length = sizeof(struct bpf_map_info);
-        struct bpf_map_info map = {};
-        struct bpf_prog_info program = { .nr_map_ids = XG_MAPS, .map_ids = (uintptr_t)used };
-        int rc = bpf_obj_get_info_by_fd(map_fd, &map, &length);
-
-        length = sizeof(program);
-        if (!rc)
-            rc = bpf_obj_get_info_by_fd(program_fd, &program, &length);
-        if (rc)
-            return rc;
-        for (uint32_t i = 0; i < program.nr_map_ids && i < XG_MAPS; i++)
-            if (used[i] == map.id)
-                return 1;
         return 0;
     }
 
@@ -552,25 +461,6 @@ ffibuilder.set_source(
                           : recvfrom(fd, NULL, 0, MSG_DONTWAIT, NULL, NULL);
 
         return rc < 0 ? -errno : 0;
-    }
-
-    static int xg_test_run(int program_fd, const void *data_in, uint32_t data_in_len,
-                           void *data_out, uint32_t *data_out_len, uint32_t ifindex,
-                           uint32_t repeat, uint32_t *action, uint32_t *duration_ns)
-    {
-        struct xdp_md context = { .data_end = data_in_len, .ingress_ifindex = ifindex };
-        LIBBPF_OPTS(bpf_test_run_opts, options,
-            .data_in = data_in, .data_size_in = data_in_len,
-            .data_out = data_out, .data_size_out = *data_out_len,
-            .ctx_in = ifindex ? &context : NULL,
-            .ctx_size_in = ifindex ? sizeof(context) : 0,
-            .repeat = (int)repeat);
-        int rc = bpf_prog_test_run_opts(program_fd, &options);
-
-        *data_out_len = options.data_size_out;
-        *action = options.retval;
-        *duration_ns = options.duration;
-        return rc;
     }
     """,
     libraries=["xdp", "bpf"],

@@ -32,7 +32,7 @@ from pyxdp_gossip.bpf.failures import (
     messages,
     system_error,
 )
-from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
+from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject, open_object, uses_map
 from pyxdp_gossip.bpf.libxdp import ffi, lib
 from pyxdp_gossip.errors import HostError
 
@@ -124,7 +124,7 @@ def entries(ifindex: int, array: int) -> list[Entry]:
         programs = []
         one = lib.xdp_multiprog__next_prog(ffi.NULL, found) if found else ffi.NULL
         while one != ffi.NULL:
-            if lib.xg_program_uses(lib.xdp_program__fd(one), array) == 1:
+            if uses_map(lib.xdp_program__fd(one), array):
                 entry = Entry(lib.xdp_program__id(one), lib.xdp_program__run_prio(one))
                 programs.append(entry)
             one = lib.xdp_multiprog__next_prog(one, found)
@@ -134,12 +134,8 @@ def entries(ifindex: int, array: int) -> list[Entry]:
 @contextmanager
 def _open_entry(array: int) -> Iterator[Any]:
     """Opens the BPF object of a new entry that tail-calls through an array, without loading it."""
-    lib.xg_capture_messages()
     lib.xg_capture_libxdp()
-    lib.xg_clear_message()
-    found = lib.xg_open_object(os.fsencode(OBJECT_DIR / "dispatcher_entry.bpf.o"))
-    if found == ffi.NULL:
-        raise system_error("cannot open dispatcher_entry.bpf.o", ffi.errno)
+    found = open_object(OBJECT_DIR / "dispatcher_entry.bpf.o")
     try:
         own_array = lib.bpf_object__find_map_by_name(found, ARRAY)
         checked("cannot reuse the program array", lib.bpf_map__reuse_fd(own_array, array))

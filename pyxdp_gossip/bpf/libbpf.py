@@ -7,7 +7,7 @@ import errno
 import mmap
 import os
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -173,11 +173,23 @@ class BpfMap:
             raise system_error(f"cannot mmap {self.name}", error.errno or errno.EINVAL) from None
 
 
+def _info(fd: int, struct: str, what: str, **inputs: int) -> Any:
+    """Returns the kernel's description of a BPF object. `what` names the query in an error."""
+    info = ffi.new(f"struct {struct} *", inputs)
+    length = ffi.new("uint32_t *", ffi.sizeof(info[0]))
+    checked(f"cannot {what}", lib.bpf_obj_get_info_by_fd(fd, info, length))
+    return info
+
+
+def _options(struct: str) -> Any:
+    """Returns one of libbpf's option structs with its defaults, as LIBBPF_OPTS() does."""
+    return ffi.new(f"struct {struct} *", {"sz": ffi.sizeof(f"struct {struct}")})
+
+
 def map_shape(fd: int) -> MapShape:
     """Returns a map's shape. If `fd` is not a map, the result differs from every map's shape."""
-    shape = ffi.new("uint32_t[5]")
-    checked("cannot query a pinned map", lib.xg_map_shape(fd, shape))
-    return MapShape(*shape)
+    info = _info(fd, "bpf_map_info", "query a pinned map")
+    return MapShape(info.type, info.key_size, info.value_size, info.max_entries, info.map_flags)
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,18 +215,19 @@ def run_program(program_fd: int, frame: bytes, *, ifindex: int = 0, repeat: int 
 
     Source: Documentation/bpf/bpf_prog_run.rst of the kernel.
     """
-    output = ffi.new("char[]", TEST_RUN_BYTES)
-    length = ffi.new("uint32_t *", TEST_RUN_BYTES)
-    action = ffi.new("uint32_t *")
-    duration = ffi.new("uint32_t *")
-    rc = lib.xg_test_run(
-        program_fd, ffi.from_buffer(frame), len(frame), output, length, ifindex, repeat,
-        action, duration,
-    )  # fmt: skip
-    checked("BPF_PROG_TEST_RUN", rc)
-    code = action[0]
+    # The struct does not keep the buffers alive, so each of them has a variable.
+    given, output = ffi.from_buffer(frame), ffi.new("char[]", TEST_RUN_BYTES)
+    run = _options("bpf_test_run_opts")
+    run.data_in, run.data_size_in = given, len(frame)
+    run.data_out, run.data_size_out = output, TEST_RUN_BYTES
+    run.repeat = repeat
+    if ifindex:
+        context = ffi.new("struct xdp_md *", {"data_end": len(frame), "ingress_ifindex": ifindex})
+        run.ctx_in, run.ctx_size_in = context, ffi.sizeof("struct xdp_md")
+    checked("BPF_PROG_TEST_RUN", lib.bpf_prog_test_run_opts(program_fd, run))
+    code = run.retval
     name = XDP_ACTIONS[code] if code < len(XDP_ACTIONS) else str(code)
-    return ProgramRun(name, bytes(ffi.buffer(output, length[0])), duration[0])
+    return ProgramRun(name, bytes(ffi.buffer(output, run.data_size_out)), run.duration)
 
 
 def may_read_kernel() -> bool:
@@ -234,6 +247,16 @@ def lru_size(entries: int, cpus: int) -> int:
     """
     idle = LRU_BATCH * cpus
     return entries + idle if idle > entries // 100 else entries
+
+
+def open_object(path: Path) -> Any:
+    """Opens a BPF object file without loading it. The caller must close the returned handle."""
+    lib.xg_capture_messages()
+    lib.xg_clear_message()
+    handle = lib.bpf_object__open_file(os.fsencode(path), ffi.NULL)
+    if handle == ffi.NULL:
+        raise system_error(f"cannot open {path.name}", ffi.errno)
+    return handle
 
 
 class BpfObject:
@@ -268,15 +291,11 @@ class BpfObject:
         multi_buffer: str = "",
         no_attach_type: str = "",
     ) -> None:
-        lib.xg_capture_messages()
-        lib.xg_clear_message()
         path = OBJECT_DIR / f"{name}.bpf.o"
         if not path.exists():
             raise HostError(f"{path.name} is not built: run `make setup`")
         self.name = name
-        self._object = lib.xg_open_object(os.fsencode(path))
-        if self._object == ffi.NULL:
-            raise system_error(f"cannot open {path.name}", ffi.errno)
+        self._object = open_object(path)
         try:
             self._respect_lockdown()
             self._size_maps(max_entries or {})
@@ -454,7 +473,7 @@ class PinnedLink(Pinned[Path | None]):
 
     def replace(self, program_fd: int) -> bool:
         """Replaces the program atomically. Returns False if the device or cgroup is gone."""
-        rc: int = lib.xg_link_update(self.fd, program_fd)
+        rc: int = lib.bpf_link_update(self.fd, program_fd, ffi.NULL)
         if rc == 0:
             return True
         if -rc in (errno.ENOLINK, errno.ENODEV, errno.EINVAL):
@@ -505,13 +524,28 @@ class PinnedLink(Pinned[Path | None]):
         self.detach()
 
 
+def _map_ids(program_fd: int) -> frozenset[int]:
+    ids = ffi.new("uint32_t[]", MAPS_MAX)
+    room = {"nr_map_ids": MAPS_MAX, "map_ids": int(ffi.cast("uintptr_t", ids))}
+    info = _info(program_fd, "bpf_prog_info", "query a BPF program", **room)
+    return frozenset(list(ids)[: info.nr_map_ids])
+
+
 def maps_of(program_id: int) -> frozenset[int]:
     """Returns the ids of a program's maps."""
-    ids = ffi.new("uint32_t[]", MAPS_MAX)
-    count = lib.xg_program_maps(program_id, ids, MAPS_MAX)
-    if count == -errno.ENOENT:  # The program was unloaded in the meantime.
+    fd = lib.bpf_prog_get_fd_by_id(program_id)
+    if fd == -errno.ENOENT:  # The program was unloaded in the meantime.
         return frozenset()
-    return frozenset(ids[number] for number in range(checked("cannot query a BPF program", count)))
+    with closing(Pinned(None, checked("cannot query a BPF program", fd))):
+        return _map_ids(fd)
+
+
+def uses_map(program_fd: int, map_fd: int) -> bool:
+    """Returns whether a program uses a map. The result is False if either cannot be queried."""
+    try:
+        return _info(map_fd, "bpf_map_info", "query a BPF map").id in _map_ids(program_fd)
+    except HostError:
+        return False
 
 
 def related_links(
@@ -528,13 +562,19 @@ def related_links(
     """
     attached, _ = _attached(ifindex)
     wanted = maps(attached) if attached else frozenset()
-    link_id, kind, program_id = ffi.new("uint32_t *"), ffi.new("uint32_t *"), ffi.new("uint32_t *")
-    while wanted and (fd := lib.xg_next_link(link_id, kind, program_id)) != -errno.ENOENT:
+    link_id = ffi.new("uint32_t *")
+    while wanted and (rc := lib.bpf_link_get_next_id(link_id[0], link_id)) != -errno.ENOENT:
+        checked("cannot list the BPF links", rc)
+        fd = lib.bpf_link_get_fd_by_id(link_id[0])
+        if fd == -errno.ENOENT:  # The link was destroyed in the meantime.
+            continue
         link = PinnedLink(None, checked("cannot list the BPF links", fd))
-        if wanted & maps(program_id[0]):
-            yield int(kind[0]), link
-        else:
-            link.close()
+        with ExitStack() as unless_related:
+            unless_related.callback(link.close)
+            info = _info(fd, "bpf_link_info", "list the BPF links")
+            if wanted & maps(info.prog_id):
+                unless_related.pop_all()
+                yield info.type, link
 
 
 def attach_xdp(
@@ -586,11 +626,9 @@ def attached_names(ifindex: int) -> str:
 
 def _attached(ifindex: int) -> tuple[int, int]:
     """Returns the id and the XDP_ATTACHED_* mode of an interface's XDP program, or zeros."""
-    program_id, mode = ffi.new("uint32_t *"), ffi.new("uint8_t *")
-    checked(
-        "cannot query the interface's XDP program", lib.xg_xdp_attached(ifindex, program_id, mode)
-    )
-    return program_id[0], mode[0]
+    found = _options("bpf_xdp_query_opts")
+    checked("cannot query the interface's XDP program", lib.bpf_xdp_query(ifindex, 0, found))
+    return found.prog_id, found.attach_mode
 
 
 def attached_mode(ifindex: int) -> str | None:
