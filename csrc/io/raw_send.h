@@ -16,6 +16,15 @@
 #define XG_RAW_BURST_MAX 128u	/* The maximum number of packets per system call. */
 #define XG_RAW_PAYLOAD_MAX 56u	/* The maximum IP payload, in bytes. */
 
+/* The socket and the services with which packets are sent to the clients of one family. */
+struct xg_raw_sender {
+	int fd;		/* A raw socket of `family` that sends packets with their own IP header. */
+	int family;	/* 4 or 6. Events of the other family are skipped. */
+	/* The services, indexed by slot. A service with port 0 is skipped. */
+	const struct xg_service *services;
+	__u32 service_count;
+};
+
 struct xg_client_packet {
 	union {
 		struct sockaddr_in four;
@@ -48,12 +57,13 @@ __u8 *xg_raw_burst_add(struct xg_raw_burst *burst, const struct xg_service *serv
 /* Sends the queued packets. Packets that the kernel rejects are dropped. */
 void xg_raw_burst_send(struct xg_raw_burst *burst);
 
-/* Returns `rows[slot]`, or NULL if the service's clients must be skipped. That is the case if
- * `slot` is not below `count`, or if the row's port is 0. */
-static inline const struct xg_service *xg_service_by_slot(const struct xg_service *rows,
-							  __u32 count, __u16 slot)
+/* Returns the service in a slot, or NULL if its clients must be skipped. */
+static inline const struct xg_service *xg_service_by_slot(const struct xg_raw_sender *sender,
+							  __u16 slot)
 {
-	return slot < count && rows[slot].port_be ? &rows[slot] : NULL;
+	const struct xg_service *rows = sender->services;
+
+	return slot < sender->service_count && rows[slot].port_be ? &rows[slot] : NULL;
 }
 
 /* Returns the service's VIP as `address_len` bytes in network order. */

@@ -7,8 +7,6 @@
 
 #include <string.h>
 
-#include "io/raw_send.h"
-
 #define TCP_LEN 20u
 #define IPV4_CHECKSUM_OFFSET 10
 
@@ -58,19 +56,18 @@ static size_t write_error(__u8 *message, const struct xg_service *service,
 }
 
 /* Queues one ICMP error for each client. */
-static void send_once(const struct xg_rto_revert *revert, const struct xg_event *events,
+static void send_once(const struct xg_raw_sender *sender, const struct xg_event *events,
 		      __u32 count, struct xg_raw_burst *burst)
 {
-	const size_t address_len = revert->family == 4 ? 4 : 16;
-	const __u8 protocol = revert->family == 4 ? IPPROTO_ICMP : IPPROTO_ICMPV6;
+	const size_t address_len = sender->family == 4 ? 4 : 16;
+	const __u8 protocol = sender->family == 4 ? IPPROTO_ICMP : IPPROTO_ICMPV6;
 	__u8 message[XG_RAW_PAYLOAD_MAX];
 
 	for (const struct xg_event *event = events; event < events + count; event++) {
-		const struct xg_service *service =
-			xg_service_by_slot(revert->services, revert->service_count, event->slot);
+		const struct xg_service *service = xg_service_by_slot(sender, event->slot);
 		size_t len;
 
-		if (!service || event->family != revert->family)
+		if (!service || event->family != sender->family)
 			continue;
 		len = write_error(message, service, event, address_len);
 		memcpy(xg_raw_burst_add(burst, service, event->address, address_len, protocol, len),
@@ -78,16 +75,16 @@ static void send_once(const struct xg_rto_revert *revert, const struct xg_event 
 	}
 }
 
-void xg_rto_revert_send(const struct xg_rto_revert *revert, const struct xg_event *events,
-			__u32 count)
+void xg_rto_revert_send(const struct xg_raw_sender *sender, const struct xg_event *events,
+			__u32 count, __u32 doublings)
 {
 	struct xg_raw_burst burst;
 
-	burst.fd = revert->fd;
+	burst.fd = sender->fd;
 	burst.count = 0;
 	/* Each round sends one error to every client. A full queue on the path then drops only one
 	 * of a client's errors, and not all of them. */
-	for (__u32 i = 0; i < revert->doublings; i++)
-		send_once(revert, events, count, &burst);
+	for (__u32 i = 0; i < doublings; i++)
+		send_once(sender, events, count, &burst);
 	xg_raw_burst_send(&burst);
 }

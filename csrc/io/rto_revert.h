@@ -10,21 +10,12 @@
 #ifndef XG_RTO_REVERT_H
 #define XG_RTO_REVERT_H
 
-#include "packet/services.h"
-#include "packet/xg_types.h"
-
-struct xg_rto_revert {
-	int fd;		/* A raw socket of `family` that sends packets with their own IP header. */
-	int family;	/* 4 or 6. Events of the other family are skipped. */
-	/* The services, indexed by slot. A service with port 0 is skipped. */
-	const struct xg_service *services;
-	__u32 service_count;
-	__u32 doublings;	/* The number of RTO backoff steps to revert. */
-};
+#include "io/raw_send.h"
 
 /* Sends the ICMP errors. Each event identifies a client and the segment that it should retransmit.
- * Packets that the kernel rejects are dropped. */
-void xg_rto_revert_send(const struct xg_rto_revert *revert, const struct xg_event *events,
-			__u32 count);
+ * `doublings` is the number of RTO backoff steps to revert. Packets that the kernel rejects are
+ * dropped. */
+void xg_rto_revert_send(const struct xg_raw_sender *sender, const struct xg_event *events,
+			__u32 count, __u32 doublings);
 
 #endif

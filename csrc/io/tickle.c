@@ -7,8 +7,6 @@
 
 #include <string.h>
 
-#include "io/raw_send.h"
-
 #define DATA_OFFSET 0x50
 #define RST 0x04
 #define ACK 0x10
@@ -60,14 +58,16 @@ static void add_segment(struct xg_raw_burst *burst, const struct xg_service *ser
 	       &tcp, sizeof(tcp));
 }
 
-__u32 xg_tickle_send(const struct xg_tickle *t, const void *keys, __u32 count)
+__u32 xg_tickle_send(const struct xg_raw_sender *sender, const void *keys, __u32 count, __u32 share,
+		     __u32 shares)
 {
-	const size_t key_len = t->family == 4 ? sizeof(struct xg_key4) : sizeof(struct xg_key6);
-	const size_t address_len = t->family == 4 ? 4 : 16;
+	const size_t key_len =
+		sender->family == 4 ? sizeof(struct xg_key4) : sizeof(struct xg_key6);
+	const size_t address_len = sender->family == 4 ? 4 : 16;
 	struct xg_raw_burst burst;
 	__u32 clients = 0;
 
-	burst.fd = t->fd;
+	burst.fd = sender->fd;
 	burst.count = 0;
 	for (const __u8 *key = keys; count; key += key_len, count--) {
 		const struct xg_service *service;
@@ -75,8 +75,8 @@ __u32 xg_tickle_send(const struct xg_tickle *t, const void *keys, __u32 count)
 
 		memcpy(&port_be, key + address_len, sizeof(port_be));
 		memcpy(&slot, key + address_len + sizeof(port_be), sizeof(slot));
-		service = xg_service_by_slot(t->services, t->service_count, slot);
-		if (!service || crc32(key, key_len) % t->shares != t->share)
+		service = xg_service_by_slot(sender, slot);
+		if (!service || crc32(key, key_len) % shares != share)
 			continue;
 		for (int i = 0; i < XG_TICKLE_SEGMENTS; i++)
 			add_segment(&burst, service, key, address_len, port_be,
@@ -87,20 +87,19 @@ __u32 xg_tickle_send(const struct xg_tickle *t, const void *keys, __u32 count)
 	return clients;
 }
 
-void xg_tickle_send_known(const struct xg_tickle *t, const struct xg_event *events, __u32 count,
-			  int resets)
+void xg_tickle_send_known(const struct xg_raw_sender *sender, const struct xg_event *events,
+			  __u32 count, int resets)
 {
-	const size_t address_len = t->family == 4 ? 4 : 16;
+	const size_t address_len = sender->family == 4 ? 4 : 16;
 	struct xg_raw_burst burst;
 
-	burst.fd = t->fd;
+	burst.fd = sender->fd;
 	burst.count = 0;
 	for (const struct xg_event *event = events; event < events + count; event++) {
-		const struct xg_service *service =
-			xg_service_by_slot(t->services, t->service_count, event->slot);
+		const struct xg_service *service = xg_service_by_slot(sender, event->slot);
 		struct segment reset = { .seq_be = htonl(event->ack), .flags = RST };
 
-		if (service && event->family == t->family)
+		if (service && event->family == sender->family)
 			add_segment(&burst, service, event->address, address_len, event->port_be,
 				    resets ? reset :
 					     tickle(event->ack & SEQ_HALF, event->seq & SEQ_HALF));

@@ -13,8 +13,7 @@
 #ifndef XG_TICKLE_H
 #define XG_TICKLE_H
 
-#include "packet/services.h"
-#include "packet/xg_types.h"
+#include "io/raw_send.h"
 
 /* The number of segments that each client gets: one for every combination of 0 and 2^31 as the
  * sequence and acknowledgement number. Connection tracking on the path passes a segment only if its
@@ -23,21 +22,13 @@
  * through. */
 #define XG_TICKLE_SEGMENTS 4
 
-struct xg_tickle {
-	int fd;		/* A raw socket of `family` that sends packets with their own IP header. */
-	int family;	/* 4 or 6 */
-	/* The services, indexed by slot. A service with port 0 is skipped. */
-	const struct xg_service *services;
-	__u32 service_count;
-	/* The hosts divide the clients into `shares` groups by the CRC-32 of their key, modulo
-	 * `shares`. This host tickles the group with the number `share`. */
-	__u32 share;
-	__u32 shares;	/* Must be at least 1. */
-};
-
 /* Tickles the clients in this host's share of `count` packed keys (struct xg_key4 or xg_key6).
+ * The hosts divide the clients into `shares` groups, at least 1, by the CRC-32 of their key modulo
+ * `shares`. This host tickles the group with the number `share`.
+ *
  * Returns the number of clients tickled. Packets that the kernel rejects are dropped. */
-__u32 xg_tickle_send(const struct xg_tickle *tickle, const void *keys, __u32 count);
+__u32 xg_tickle_send(const struct xg_raw_sender *sender, const void *keys, __u32 count, __u32 share,
+		     __u32 shares);
 
 /* Tickles the clients of `count` packet events, regardless of the share. An event contains the
  * client's sequence and acknowledgement numbers, so only one of the four segments is needed: the
@@ -47,7 +38,7 @@ __u32 xg_tickle_send(const struct xg_tickle *tickle, const void *keys, __u32 cou
  * If the server's sequence number is less than one window below 0 or 2^31, that one segment is
  * nearly 2^31 behind. Connection tracking then takes it to be beyond the window's upper end, and
  * marks it invalid. With a window of 64 KiB, this happens to one connection in 32,768. */
-void xg_tickle_send_known(const struct xg_tickle *tickle, const struct xg_event *events,
+void xg_tickle_send_known(const struct xg_raw_sender *sender, const struct xg_event *events,
 			  __u32 count, int resets);
 
 #endif

@@ -13,9 +13,6 @@
 #include "loop/noted_strays.h"
 #include "loop/xsk_chain.h"
 
-#ifndef SOL_XDP
-#define SOL_XDP 283
-#endif
 /* This socket option, added in Linux 6.17, sets how many frames one send call transmits in copy
  * mode. Earlier kernels transmit 32. */
 #ifndef XDP_MAX_TX_SKB_BUDGET

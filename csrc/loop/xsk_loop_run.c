@@ -11,10 +11,6 @@
 
 #include "loop/xsk_chain.h"
 
-#ifndef SOL_XDP
-#define SOL_XDP 283
-#endif
-
 #define IDLE_MS 1000		/* An idle loop wakes up this often to check for drops. */
 #define PENDING_MS 1		/* The retry delay if the kernel could not send all frames. */
 #define DOWN_MS 100		/* The retry delay while the interface is down. */

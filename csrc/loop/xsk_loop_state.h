@@ -8,9 +8,14 @@
 #define XG_XSK_LOOP_STATE_H
 
 #include <stdbool.h>
+#include <sys/socket.h>
 #include <time.h>
 
 #include "loop/xsk_loop.h"
+
+#ifndef SOL_XDP
+#define SOL_XDP 283
+#endif
 
 #define NS_PER_MS 1000000ull
 

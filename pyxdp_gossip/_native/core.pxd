@@ -194,9 +194,6 @@ cdef extern from "records/record_codec.h" nogil:
 
     struct xg_statement:
         xg_session_id session
-        u64 clock
-        u32 position
-        u32 now_ms
         u16 owner
         u8 kind
 
@@ -262,7 +259,6 @@ cdef extern from "packet/header_template.h" nogil:
     struct xg_template:
         u16 mtu
         u16 len
-        u8 flags
 
 
 cdef extern from "packet/services.h" nogil:
@@ -271,7 +267,7 @@ cdef extern from "packet/services.h" nogil:
         XG_SERVICE_BUCKETS
 
     struct xg_service:
-        pass
+        u16 slot
 
     int xg_service_put_both(xg_service *places, u32 mask, const xg_service *service) noexcept
     int xg_service_sync(xg_service *live, const xg_service *wanted, u32 mask) noexcept
@@ -325,7 +321,6 @@ cdef extern from "forward/forward.h" nogil:
     struct xg_result:
         u32 verdict
         u16 fragments
-        u16 copies
     struct xg_frame:
         u8 *data
         u32 len
@@ -339,7 +334,6 @@ cdef extern from "forward/forward.h" nogil:
     void xg_flood_publish(xg_flood *list, u16 group, const u16 *to, u16 copies) noexcept
     struct xg_icmp_rate_limit:
         u64 interval_ns
-        u64 full_at_ns
     struct xg_receiver
     enum xg_kernel_lookup:
         XG_KERNEL_NOT_QUERIED
@@ -361,7 +355,6 @@ cdef extern from "forward/forward.h" nogil:
         const xg_quic_lb *quic
         const xg_service *services
         u32 service_mask
-        u32 cannot_pass
         u32 can_fragment
         u32 can_split
         u32 spare_frames
@@ -399,7 +392,6 @@ cdef extern from "records/reconcile.h" nogil:
 
 cdef extern from "io/datagram_reader.h" nogil:
     struct xg_source:
-        unsigned char address[16]
         u16 port
         u16 family
 
@@ -421,27 +413,20 @@ cdef extern from "io/datagram_reader.h" nogil:
 # ---- tickle.h ----
 
 cdef extern from "io/tickle.h" nogil:
-    struct xg_tickle:
+    struct xg_raw_sender:
         int fd
         int family
         const xg_service *services
         u32 service_count
-        u32 share
-        u32 shares
 
-    u32 xg_tickle_send(const xg_tickle *tickle, const void *keys, u32 count) noexcept
-    void xg_tickle_send_known(const xg_tickle *tickle, const xg_event *events, u32 count,
+    u32 xg_tickle_send(const xg_raw_sender *sender, const void *keys, u32 count, u32 share,
+                       u32 shares) noexcept
+    void xg_tickle_send_known(const xg_raw_sender *sender, const xg_event *events, u32 count,
                               bint resets) noexcept
 
 
 # ---- rto_revert.h ----
 
 cdef extern from "io/rto_revert.h" nogil:
-    struct xg_rto_revert:
-        int fd
-        int family
-        const xg_service *services
-        u32 service_count
-        u32 doublings
-
-    void xg_rto_revert_send(const xg_rto_revert *revert, const xg_event *events, u32 count) noexcept
+    void xg_rto_revert_send(const xg_raw_sender *sender, const xg_event *events, u32 count,
+                            u32 doublings) noexcept

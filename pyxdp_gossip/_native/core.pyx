@@ -205,12 +205,10 @@ def session_hash(hash_key not None, key not None):
 
     Source: Aumasson, Bernstein, "SipHash: a fast short-input PRF", 2012.
     """
-    cdef const u8[::1] secret = octets(hash_key)
     cdef const u8[::1] view = octets(key)
     cdef u64 words[XG_KEY_WORDS_MAX]
     cdef u64 secret_words[2]
-    need("hash key", secret.shape[0], HASH_KEY_BYTES)
-    memcpy(secret_words, &secret[0], sizeof(secret_words))
+    copy_in(secret_words, sizeof(secret_words), "hash key", hash_key)
     if view.shape[0] == 8:
         memcpy(words, &view[0], 8)
         return xg_hash4(secret_words, words[0])

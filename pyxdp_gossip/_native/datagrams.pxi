@@ -72,7 +72,14 @@ cdef class DatagramReader:
         return xg_datagram_reader_overflows(self._reader)
 
 
-def tickle_clients(int fd, int family, services not None, keys not None, share=0, shares=1):
+cdef xg_raw_sender raw_sender(int fd, int family, const u8[::1] services) except *:
+    """Returns a sender that points into `services`, so the caller must keep that view."""
+    cdef u32 count = count_rows(services.shape[0], sizeof(xg_service))
+    return xg_raw_sender(fd, family, <const xg_service *>start(services), count)
+
+
+def tickle_clients(int fd, int family, services not None, keys not None, u32 share=0,
+                   int shares=1):
     """Sends tickles (out-of-window segments) to TCP clients, which reply with an ACK.
 
     Args:
@@ -92,17 +99,12 @@ def tickle_clients(int fd, int family, services not None, keys not None, share=0
     """
     cdef const u8[::1] service_view = octets(services)
     cdef const u8[::1] key_view = octets(keys)
-    cdef Py_ssize_t key_len = 8 if family == 4 else 24
-    cdef xg_tickle tickle
-    cdef u32 count
-    if service_view.shape[0] % sizeof(xg_service) or key_view.shape[0] % key_len or shares < 1:
-        raise ValueError("services= or keys= ends in a partial entry, or shares= is less than 1")
-    tickle.fd, tickle.family = fd, family
-    tickle.services = <const xg_service *>start(service_view)
-    tickle.service_count = service_view.shape[0] // sizeof(xg_service)
-    tickle.share, tickle.shares = share, shares
+    cdef xg_raw_sender sender = raw_sender(fd, family, service_view)
+    cdef u32 count = count_rows(key_view.shape[0], 8 if family == 4 else 24)
+    if shares < 1:
+        raise ValueError(f"shares is {shares}, expected 1 or more")
     with nogil:
-        count = xg_tickle_send(&tickle, start(key_view), key_view.shape[0] // key_len)
+        count = xg_tickle_send(&sender, start(key_view), count, share, shares)
     return count
 
 
@@ -119,15 +121,10 @@ def tickle_known_clients(int fd, int family, services not None, events not None,
     """
     cdef const u8[::1] service_view = octets(services)
     cdef const u8[::1] event_view = octets(events)
-    cdef xg_tickle tickle
-    if service_view.shape[0] % sizeof(xg_service) or event_view.shape[0] % sizeof(xg_event):
-        raise ValueError("services= or events= ends in a partial entry")
-    tickle.fd, tickle.family = fd, family
-    tickle.services = <const xg_service *>start(service_view)
-    tickle.service_count = service_view.shape[0] // sizeof(xg_service)
+    cdef xg_raw_sender sender = raw_sender(fd, family, service_view)
+    cdef u32 count = count_rows(event_view.shape[0], sizeof(xg_event))
     with nogil:
-        xg_tickle_send_known(&tickle, <const xg_event *>start(event_view),
-                             event_view.shape[0] // sizeof(xg_event), resets)
+        xg_tickle_send_known(&sender, <const xg_event *>start(event_view), count, resets)
 
 
 def revert_client_backoff(int fd, int family, services not None, events not None, int doublings):
@@ -146,12 +143,7 @@ def revert_client_backoff(int fd, int family, services not None, events not None
     """
     cdef const u8[::1] service_view = octets(services)
     cdef const u8[::1] event_view = octets(events)
-    cdef xg_rto_revert request
-    if service_view.shape[0] % sizeof(xg_service) or event_view.shape[0] % sizeof(xg_event):
-        raise ValueError("services= or events= ends in a partial entry")
-    request.fd, request.family, request.doublings = fd, family, doublings
-    request.services = <const xg_service *>start(service_view)
-    request.service_count = service_view.shape[0] // sizeof(xg_service)
+    cdef xg_raw_sender sender = raw_sender(fd, family, service_view)
+    cdef u32 count = count_rows(event_view.shape[0], sizeof(xg_event))
     with nogil:
-        xg_rto_revert_send(&request, <const xg_event *>start(event_view),
-                       event_view.shape[0] // sizeof(xg_event))
+        xg_rto_revert_send(&sender, <const xg_event *>start(event_view), count, doublings)

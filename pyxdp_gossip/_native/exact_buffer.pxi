@@ -2,8 +2,6 @@
 # Allocates a buffer of exactly one frame's size, so that a sanitizer detects a one-byte overrun.
 # core.pyx includes this file.
 
-from libc.stdlib cimport free, malloc
-
 
 cdef class _ExactBuffer:
     """One allocation with zeroed headroom followed by a copy of `content`, and no tailroom."""
@@ -26,3 +24,8 @@ cdef class _ExactBuffer:
 
     def __dealloc__(self):
         free(self.start)
+
+    cdef void describe(self, xg_frame *frame) noexcept:
+        """Points a frame at the content and its headroom."""
+        frame.data, frame.len = self.content, self.length
+        frame.headroom, frame.beyond = self.content - self.start, 0

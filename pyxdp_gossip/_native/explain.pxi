@@ -93,13 +93,6 @@ cdef extern from "table/session_table.h" nogil:
 
 cdef extern from *:
     """
-    #define XG_SLOT_OF(service) ((service)->slot)
-    """
-    u16 XG_SLOT_OF(const xg_service *service)
-
-
-cdef extern from *:
-    """
     #define XG_NAME_STEP(name) #name,
     static const char *const xg_step_names[] = { XG_STEPS(XG_NAME_STEP) };
     """
@@ -157,9 +150,7 @@ def explain_steps(Forwarder forwarder not None, frame not None, kernel_knows=Non
     cdef _ExactBuffer block = _ExactBuffer(128, given)
     if kernel_knows is not None:
         answer = XG_KERNEL_HAS_SESSION if kernel_knows else XG_KERNEL_NO_SESSION
-    one.data = block.content
-    one.headroom, one.beyond = 128, 0
-    one.len = <u32>len(given)
+    block.describe(&one)
     forwarder._forwarder.spare_frames = FRAMES_UNLIMITED
     xg_explain(&forwarder._forwarder, &one, answer, &found)
     return (
@@ -235,7 +226,7 @@ def explain_miss(Forwarder forwarder not None, frame not None, read_client, *, c
     Raises:
         ValueError: the frame is not a service's packet, or a struct has the wrong length.
     """
-    cdef bytes given = bytes(frame), value = bytes(config)
+    cdef bytes given = bytes(frame)
     cdef _ExactBuffer block = _ExactBuffer(0, given)
     cdef const xg_service *service = NULL
     cdef const xg_session_table *table
@@ -248,14 +239,11 @@ def explain_miss(Forwarder forwarder not None, frame not None, read_client, *, c
         service = xg_forward_service_of(&forwarder._forwarder, &packet)
     if service == NULL:
         raise ValueError("the frame is not a TCP or UDP packet to a service")
-    need("config", len(value), sizeof(xg_config))
-    memcpy(&state.config, <const char *>value, sizeof(xg_config))
-    xg_forward_key(&packet, XG_SLOT_OF(service), words)
+    copy_in(&state.config, sizeof(xg_config), "config", bytes(config))
+    xg_forward_key(&packet, service.slot, words)
     client = read_client(packet.family, (<char *>words)[:8 if packet.family == 4 else 24])
     if client is not None:
-        value = bytes(client)
-        need("client", len(value), sizeof(xg_lost_client))
-        memcpy(&state.client, <const char *>value, sizeof(xg_lost_client))
+        copy_in(&state.client, sizeof(xg_lost_client), "client", bytes(client))
     state.has_client, state.has_entry = client is not None, has_entry
     state.complete_ns, state.probed_ns = complete_ns, probed_ns
     state.now = max(now, state.client.flooded_ns)  # The record may be newer than `now`.

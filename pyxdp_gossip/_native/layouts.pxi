@@ -21,10 +21,11 @@ cdef const u8 *first_of(const u8[::1] data, object name, size_t size) except NUL
     return &data[0]
 
 
-cdef int check_rows(Py_ssize_t length, Py_ssize_t size) except -1:
+cdef Py_ssize_t count_rows(Py_ssize_t length, Py_ssize_t size) except -1:
+    """Returns the number of rows in a buffer. Raises ValueError if the last one is partial."""
     if length % size:
         raise ValueError(f"the buffer is {length} bytes, expected a multiple of {size}")
-    return 0
+    return length // size
 
 
 def pack_event(u8 kind, u8 family, u16 slot, port_be not None, address not None, u64 at_ns,
@@ -91,10 +92,8 @@ class EventStruct(NamedTuple):
         A storm of misses produces thousands of events, so they are read in place without slicing.
         """
         cdef const u8[::1] view = octets(rows)
-        cdef Py_ssize_t at
-        check_rows(view.shape[0], sizeof(xg_event))
-        return iter([cls._make(event_fields(&view[at]))
-                     for at in range(0, view.shape[0], sizeof(xg_event))])
+        cdef Py_ssize_t count = count_rows(view.shape[0], sizeof(xg_event)), i
+        return iter([cls._make(event_fields(&view[i * sizeof(xg_event)])) for i in range(count)])
 
 
 cdef extern from *:

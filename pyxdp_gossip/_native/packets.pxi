@@ -147,6 +147,22 @@ def build_service_table(services not None, entries=None):
 
 # ---- Forwarder: frames in, frames and verdicts out ----
 
+cdef int set_tables(xg_forwarder *forwarder, SessionTable table4, SessionTable table6,
+                    OwnerStates owners, const u8[::1] templates, const u8[::1] services,
+                    const u8[::1] quic) except -1:
+    """Points a forwarder at the tables that it reads. The caller must keep them alive."""
+    forwarder.table4, forwarder.table6 = table4._table, table6._table
+    forwarder.owners = owners._states
+    forwarder.templates = <const xg_template *>start(templates)
+    forwarder.template_count = templates.shape[0] // sizeof(xg_template)
+    forwarder.services = <const xg_service *>start(services)
+    forwarder.service_mask = services.shape[0] // sizeof(xg_service) - 1
+    if quic is not None:
+        need("quic", quic.shape[0], XG_QUIC_LAYOUTS * sizeof(xg_quic_lb))
+        forwarder.quic = <const xg_quic_lb *>start(quic)
+    return 0
+
+
 cdef class Forwarder:
     """Classifies and encapsulates bursts of frames on plain buffers, as the AF_XDP loop does.
 
@@ -193,9 +209,6 @@ cdef class Forwarder:
         if templates.shape[0] % sizeof(xg_template):
             raise ValueError(f"templates are {templates.shape[0]} bytes, expected a multiple "
                              "of 128")
-        if quic is not None:
-            need("quic", quic.shape[0], XG_QUIC_LAYOUTS * sizeof(xg_quic_lb))
-            self._forwarder.quic = <const xg_quic_lb *>&quic[0]
         if hand_off is not None:
             need("hand_off", hand_off.shape[0], sizeof(xg_hand_off))
             self._forwarder.hand_off = <const xg_hand_off *>&hand_off[0]
@@ -203,14 +216,7 @@ cdef class Forwarder:
         self._templates, self._quic = templates, quic
         self._services = build_service_table(services)
         self._forwarder.host = host
-        self._forwarder.table4 = table4._table
-        self._forwarder.table6 = table6._table
-        self._forwarder.owners = owners._states
-        self._forwarder.template_count = templates.shape[0] // sizeof(xg_template)
-        self._forwarder.services = <const xg_service *>&self._services[0]
-        self._forwarder.service_mask = self._services.shape[0] // sizeof(xg_service) - 1
-        if self._forwarder.template_count:
-            self._forwarder.templates = <const xg_template *>&templates[0]
+        set_tables(&self._forwarder, table4, table6, owners, templates, self._services, quic)
         self._flood.group = XG_NO_TEMPLATE if flood_template is None else flood_template
         self._forwarder.flood = &self._flood
         self._forwarder.counters = self._counters
@@ -222,21 +228,14 @@ cdef class Forwarder:
 
     cdef _enable_decap(self, receiver):
         """Enables the decapsulation of tunnel packets."""
-        cdef const u8[::1] address = octets(receiver.address)
-        cdef const u8[::1] group = octets(receiver.flood_group)
-        cdef const u8[::1] mac = octets(receiver.mac)
         cdef const u8[::1] senders = octets(receiver.senders)
-        need("address", address.shape[0], 16)
-        need("flood_group", group.shape[0], 16)
-        need("mac", mac.shape[0], 6)
+        copy_in(self._forwarder.address_be, 16, "address", receiver.address)
+        copy_in(self._forwarder.flood_group_be, 16, "flood_group", receiver.flood_group)
+        copy_in(self._receiver.mac, 6, "mac", receiver.mac)
         if senders.shape[0] % sizeof(xg_sender):
             raise ValueError(f"senders are {senders.shape[0]} bytes, expected a multiple of 64")
-        memcpy(self._forwarder.address_be, &address[0], 16)
-        memcpy(self._forwarder.flood_group_be, &group[0], 16)
-        memcpy(self._receiver.mac, &mac[0], 6)
         self._senders = senders
-        if senders.shape[0]:
-            self._receiver.senders = <const xg_sender *>&senders[0]
+        self._receiver.senders = <const xg_sender *>start(senders)
         self._receiver.sender_count = senders.shape[0] // sizeof(xg_sender)
         self._forwarder.tunnel_port_be = network16(u16_of("tunnel port", receiver.port))
         self._forwarder.encapsulation = receiver.encapsulation
@@ -257,16 +256,12 @@ cdef class Forwarder:
             ValueError: there are more than 64 frames.
         """
         cdef xg_frame burst[64]
-        cdef _ExactBuffer block
         cdef list blocks = [_ExactBuffer(128, octets(frame)) for frame in frames]
         cdef Py_ssize_t count = len(blocks), index
         if count > 64:
             raise ValueError(f"{count} frames, expected at most 64 per burst")
         for index in range(count):
-            block = blocks[index]
-            burst[index].data = block.content
-            burst[index].headroom, burst[index].beyond = 128, 0
-            burst[index].len = block.length
+            (<_ExactBuffer>blocks[index]).describe(&burst[index])
         self._forwarder.spare_frames = FRAMES_UNLIMITED
         check(xg_forward_burst(&self._forwarder, burst, count))
         return [
@@ -290,8 +285,7 @@ cdef class Forwarder:
         cdef _ExactBuffer given = _ExactBuffer(128, octets(frame))
         cdef _ExactBuffer out = _ExactBuffer(128 + given.length, b"")
         cdef list found = []
-        whole.data, whole.headroom, whole.len = given.content, 128, given.length
-        whole.beyond = 0
+        given.describe(&whole)
         self._forwarder.spare_frames = FRAMES_UNLIMITED
         check(xg_forward_burst(&self._forwarder, &whole, 1))
         while whole.result.fragments:

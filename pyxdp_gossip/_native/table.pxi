@@ -68,7 +68,6 @@ cdef class SessionTable:
     def __cinit__(self, int family=4, buckets=None, OwnerStates owners=None, *, sessions=None,
                   memory=None, hash_key=None, bint adopt=False):
         cdef u64 secret[2]
-        cdef const u8[::1] secret_view
         cdef void *base = NULL
         if (buckets is None) == (sessions is None):
             raise ValueError("pass either sessions= or buckets=, as in "
@@ -92,9 +91,8 @@ cdef class SessionTable:
                 raise ValueError(f"table memory is {self._memory.shape[0]} bytes, expected at "
                                  f"least {self._memory_bytes}")
             base = &self._memory[0]
-        secret_view = octets(os.urandom(HASH_KEY_BYTES) if hash_key is None else hash_key)
-        need("hash key", secret_view.shape[0], HASH_KEY_BYTES)
-        memcpy(secret, &secret_view[0], sizeof(secret))
+        hash_key = os.urandom(HASH_KEY_BYTES) if hash_key is None else hash_key
+        copy_in(secret, sizeof(secret), "hash key", hash_key)
         check(xg_session_table_create(&self._table, family, buckets, base, self._memory_bytes,
                                       owners._states, NULL if adopt else secret))
         owners._tables.add(self)

@@ -10,7 +10,6 @@ cdef extern from "loop/xsk_loop.h" nogil:
 
     struct xg_queue:
         u64 redirected
-        u64 credit
         u64 consumed
         u64 counters[XG_QUEUE_COUNTERS]
 
@@ -43,7 +42,6 @@ cdef extern from "loop/xsk_loop.h" nogil:
                            const xg_forwarder *forwarder, xg_queue *queue) noexcept
     void xg_xsk_loop_destroy(xg_xsk_loop *loop) noexcept
     void xg_xsk_loop_refill(xg_xsk_loop *loop) noexcept
-    u32 xg_xsk_loop_iterate(xg_xsk_loop *loop) noexcept
     int xg_xsk_loop_run(xg_xsk_loop *loop) noexcept
     void xg_xsk_loop_revoke_credit(xg_xsk_loop *loop) noexcept
     void xg_xsk_loop_stop(xg_xsk_loop *loop) noexcept
@@ -73,11 +71,9 @@ def sum_counters(per_cpu not None, queues not None):
     cdef u64 handed_over = 0
     cdef const u64 *words
     cdef const xg_queue *queue
-    cdef Py_ssize_t cpus = cpu_view.shape[0] // <Py_ssize_t>sizeof(sums)
-    cdef Py_ssize_t count = queue_view.shape[0] // <Py_ssize_t>sizeof(xg_queue)
+    cdef Py_ssize_t cpus = count_rows(cpu_view.shape[0], sizeof(sums))
+    cdef Py_ssize_t count = count_rows(queue_view.shape[0], sizeof(xg_queue))
     cdef Py_ssize_t row, index
-    if cpu_view.shape[0] % sizeof(sums) or queue_view.shape[0] % sizeof(xg_queue):
-        raise ValueError("the buffer of counters or queues ends in a partial row")
     for index in range(XG_COUNTERS):
         sums[index] = 0
     for row in range(cpus):
@@ -107,13 +103,9 @@ def queue_progress(queues not None):
         ValueError: the buffer's length is not a multiple of QUEUE_BYTES.
     """
     cdef const u8[::1] view = octets(queues)
-    cdef const xg_queue *queue
-    cdef Py_ssize_t at
-    check_rows(view.shape[0], sizeof(xg_queue))
-    found = []
-    for at in range(0, view.shape[0], sizeof(xg_queue)):
-        queue = <const xg_queue *>(&view[at])
-        found.append((queue.redirected, queue.consumed))
+    cdef const xg_queue *rows = <const xg_queue *>start(view)
+    cdef Py_ssize_t count = count_rows(view.shape[0], sizeof(xg_queue)), i
+    found = [(rows[i].redirected, rows[i].consumed) for i in range(count)]
     while found and found[-1] == (0, 0):
         found.pop()
     return found
@@ -139,10 +131,9 @@ def sum_service_row(per_cpu not None):
     cdef const xg_service_row *row
     cdef xg_service_row sums
     cdef Py_ssize_t at, i
-    check_rows(view.shape[0], sizeof(sums))
     memset(&sums, 0, sizeof(sums))
-    for at in range(0, view.shape[0], sizeof(sums)):
-        row = <const xg_service_row *>(&view[at])
+    for at in range(count_rows(view.shape[0], sizeof(sums))):
+        row = <const xg_service_row *>start(view) + at
         for i in range(XG_SERVICES_PER_ROW):
             sums.of[i].strays += row.of[i].strays
             sums.of[i].misses += row.of[i].misses
@@ -162,10 +153,8 @@ def release_dead_queues(u8[::1] queues not None):
         ValueError: the buffer's length is not a multiple of QUEUE_BYTES.
     """
     cdef Py_ssize_t at
-    if queues.shape[0] % sizeof(xg_queue):
-        raise ValueError("the buffer of queues ends in a partial row")
-    for at in range(0, queues.shape[0], sizeof(xg_queue)):
-        xg_queue_abandon(<xg_queue *>&queues[at])
+    for at in range(count_rows(queues.shape[0], sizeof(xg_queue))):
+        xg_queue_abandon(<xg_queue *>&queues[at * sizeof(xg_queue)])
 
 
 cdef class FloodList:
@@ -224,28 +213,18 @@ cdef class XskLoop:
         cdef xg_loop_rings rings
         memset(&forwarder, 0, sizeof(forwarder))  # Zero means "none" in every field not set below.
         need("queue", queue.shape[0], sizeof(xg_queue))
-        need("address", len(address), sizeof(forwarder.address_be))
+        copy_in(forwarder.address_be, sizeof(forwarder.address_be), "address", address)
         need("services", services.shape[0], SERVICE_TABLE_ENTRIES * sizeof(xg_service))
         self._keep = (table4, table6, owners, flood, keep)
         self._queue, self._templates = queue, templates
-        need("quic", quic.shape[0], XG_QUIC_LAYOUTS * sizeof(xg_quic_lb))
         self._services, self._quic = services, quic
-        forwarder.table4, forwarder.table6 = table4._table, table6._table
-        forwarder.owners = owners._states
-        forwarder.templates = <const xg_template *>start(templates)
-        forwarder.template_count = templates.shape[0] // sizeof(xg_template)
+        set_tables(&forwarder, table4, table6, owners, templates, services, quic)
         forwarder.host = host
-        forwarder.tunnel_port_be = int.from_bytes(tunnel_port.to_bytes(2, "big"), "little")
-        memcpy(forwarder.address_be, <const u8 *>address, sizeof(forwarder.address_be))
+        forwarder.tunnel_port_be = network16(tunnel_port)
         forwarder.encapsulation = encapsulation
         forwarder.flood = &flood._list
-        forwarder.quic = <const xg_quic_lb *>start(quic)
-        forwarder.services = <const xg_service *>start(services)
-        forwarder.service_mask = services.shape[0] // sizeof(xg_service) - 1
-        forwarder.cannot_pass, forwarder.kernel = 1, XG_KERNEL_NOT_QUERIED
-        forwarder.counters = NULL
+        forwarder.kernel = XG_KERNEL_NOT_QUERIED
         forwarder.icmp_limit.interval_ns = 1000000000 // too_big_rate_pps if too_big_rate_pps else 0
-        forwarder.icmp_limit.full_at_ns = 0
         forwarder.vlan = vlan
         rings.fill, rings.completion = <xsk_ring_prod *>fill, <xsk_ring_cons *>completion
         rings.rx, rings.tx = <xsk_ring_cons *>rx, <xsk_ring_prod *>tx
