@@ -28,8 +28,7 @@
 #define XG_RING_BYTES (1u << 20)
 /* Holds 87,000 events, so that an agent may be late by 0.8 s at 50,000 connections a second. */
 #define XG_SOCKET_RING_BYTES (1u << 22)
-/* The number of valid cookies per peer and destination: one for the current key, and one for the
- * previous key. */
+/* The number of valid cookies per peer and destination: one for each of the first two keys. */
 #define XG_COOKIES 2
 
 /* The magic number of struct xg_stamp, whose bytes spell "STAMPSTX". */

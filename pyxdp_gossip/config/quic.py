@@ -72,6 +72,9 @@ def read_layouts(
         config_id, server_id = values["config_id"], values["server_id_length"]
         nonce_max = PLAINTEXT_MAX - server_id
         nonce = table.get("nonce_length", integer(NONCE_MIN, nonce_max), values["nonce_length"])
+        if nonce > nonce_max:
+            what = f"{server_id} leaves no room for the default nonce"
+            raise table.reject("server_id_length", f"{what}; set nonce_length = {nonce_max}")
         key, key_warnings = _read_key(table, folder, values["key_file"])
         layout = QuicLb(config_id, server_id, nonce, key)
         if layout in layouts:

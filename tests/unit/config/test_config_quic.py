@@ -66,6 +66,7 @@ def test_a_key_that_others_can_read_is_a_warning(tmp_path: Path) -> None:
             r"\[quic\] config_id \(entry 2\): 0 ",
         ),
         ([{"server_id_length": 1}], r"server_id_length is 1, expected .* 2\.\.15"),
+        ([{"server_id_length": 14}], "set nonce_length = 5"),
         ([{"nonce_length": 18}], r"nonce_length is 18, expected .* 4\.\.17"),
         ([{"nonce": 6}], "unknown key `nonce` in \\[quic\\]; .* `nonce_len"),
         ([{"key_file": 3}], r"\[quic\] key_file is 3, expected a path"),
