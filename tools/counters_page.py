@@ -93,7 +93,7 @@ COUNTER_ADVICE: Final = {
     "off ([limits.md](limits.md#merged-packets)).",
     "misdirected_dropped": "Nothing, if it is rare: clients retransmit. If it keeps rising, look "
     "for problems in `pyxdp-gossip status`.",
-    "misdirected_flooded": "Nothing: another host's table was out of date, and is corrected.",
+    "misdirected_flooded": "Nothing: the sender's table was stale, or it counted `miss_relayed`.",
     "miss_flooded": "Nothing, if it rises briefly after next hops changed. If it keeps rising, "
     "look at `pyxdp_gossip_table_used_ratio`: sessions beyond a full table are flooded.",
     "miss_no_flood": "If it keeps rising, look for missing hosts in `pyxdp-gossip status`.",
