@@ -31,6 +31,8 @@ from pyxdp_gossip.errors import ConfigError, GossipError, HostError
 from pyxdp_gossip.history.json_view import anomaly_dict
 from pyxdp_gossip.history.store import search
 
+# Comments and IPv6 addresses match as a whole, so that no part of them passes for a name.
+MEMBER_WORD: Final = re.compile(r"#.*|\w*:\w*:[\w:.]*|[\w.-]*\w")
 UNIT: Final = "pyxdp-gossip.service"
 COMMAND_TIMEOUT_S: Final = 20.0
 # These commands run once for the host. INTERFACE_COMMANDS run once for each interface.
@@ -69,7 +71,7 @@ def support_command(config: Path, anon: bool, archive: Path | None) -> None:
     if loaded.gossip.members_file:
         with suppress(ConfigError):  # The archive's doctor.txt reports it.
             # A file with a wrong line has names too, so it is not parsed as a whole.
-            words = re.findall(r"#.*|[\w.:-]*[\w:]", read_text(loaded.gossip.members_file))
+            words = MEMBER_WORD.findall(read_text(loaded.gossip.members_file))
             names += tuple(filter(is_name, words))
     hide = Anonymizer(os.urandom(32), names).hide if anon else without_tokens
     try:

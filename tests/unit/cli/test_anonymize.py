@@ -104,6 +104,7 @@ def test_ipv4_address_is_hidden_but_its_port_is_kept() -> None:
     "listed",
     [
         "edge-2.example",
+        "edge-2.example:7946",
         "EDGE-2.example.  # resolve",
         "edge-2\nedge-2.example",
         "10.0.0.0/8\nedge-1.example, edge-2.example",
