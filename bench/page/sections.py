@@ -98,6 +98,7 @@ PACKETS: Final = Section(
             for what in (
                 "own connection, ACK of two segments",
                 "own connection, ACK of 64 KiB",
+                "stray passed to the AF_XDP loop",
                 "received stray",
                 "SYN",
                 "SYN, with hand_off",
@@ -111,7 +112,8 @@ PACKETS: Final = Section(
     "Each packet belongs to another session, so it misses the CPU's caches. `hand_off` is on, "
     "except in the two plain SYN lines. It adds a socket lookup to a SYN, whose cache misses the "
     "stack would otherwise have. The last two lines show what remains of that: they include the "
-    "veth, the stack and its SYN-ACK.",
+    "veth, the stack and its SYN-ACK. A stray that is passed to the loop costs the sum of its line "
+    "here and of [the loop alone](#the-af_xdp-loop-alone), plus the driver's time.",
 )
 FORWARDING: Final = Section(
     "Forwarding over a veth",
@@ -214,8 +216,8 @@ LOOKUPS: Final = Section(
         for family, entries in ((4, MILLION), (6, MILLION), (4, 100 * MILLION))
         for percent in (100, 0)
     },
-    "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. In these "
-    "rows both have huge pages, whereas an agent's table is a BPF array with small ones. Memory "
+    "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is "
+    "the BPF array that an agent has, with small pages, whereas rte_hash has huge ones. Memory "
     "limits them: each lookup reads a cache line at a random place.",
 )
 BUSY, SPARSE = "UDP echo in bursts of 224", "UDP echo at 1,000 a second"
