@@ -313,8 +313,8 @@ PROXY_DOWN: Final = _declare(
     WARNING,
     "the health check of {services} fails: {reason}",
     "check the proxy and its log; if the proxy works, correct the service's `check` setting",
-    "See [checks](bgp.md#checks). Without `[announce]`, reported only if clients arrived in the "
-    "last minute or no other host offers the service.",
+    "See [checks](bgp.md#checks). With `hand_off` but no `[announce]`, reported only if clients "
+    "arrived within a minute or no peer offers the service.",
 )
 PROXY_DOWN_WITHDRAWN: Final = PROXY_DOWN.variant(
     "this host has withdrawn {vips}, because a health check fails: {reason}",
