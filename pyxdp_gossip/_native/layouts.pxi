@@ -151,6 +151,7 @@ cdef extern from "packet/reset_rules.h" nogil:
 
     struct xg_lost_client:
         u64 flooded_ns
+        u16 owner
         bint is_done, is_reset, has_data
 
 
@@ -173,6 +174,17 @@ def lost_client_flags(entry not None):
     cdef xg_lost_client client
     copy_in(&client, sizeof(client), "struct xg_lost_client", entry)
     return client.is_done, client.is_reset, client.has_data
+
+
+def as_unclaimed(entry not None):
+    """Backdates a `struct xg_lost_client`, so that xg_miss_cause() passes its retransmissions.
+
+    Returns None for a failed host's client, which follows that host's reset policy.
+    """
+    cdef xg_lost_client client
+    copy_in(&client, sizeof(client), "struct xg_lost_client", entry)
+    client.flooded_ns = 0
+    return (<char *>&client)[:sizeof(client)] if client.owner == XG_HOST_UNOWNED else None
 
 
 def pass_for_reset_entry(u64 hashed, u32 seq, long long now_ns):

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from pyxdp_gossip._native import (
+    as_unclaimed,
     hash_key_in,
     last_miss_in,
     lost_client_flags,
@@ -40,6 +41,8 @@ class LostClientMaps:
     def pass_to_stack(self, family: int, key: bytes, seq: int, now: int) -> None:
         """Passes an unowned session's packets to the local stack for one to two seconds.
 
+        A client may have backed off for longer, so its flooded data is passed at any later time.
+
         Args:
             seq: The sequence number of the client's last segment.
         """
@@ -48,6 +51,9 @@ class LostClientMaps:
         # `entry` fills `accepted_syn` of struct flow_slot, and the padding clears `open_marks`.
         slot = entry.to_bytes(syns.value_size, "little")
         syns.update((hashed % syns.max_entries).to_bytes(4, "little"), slot)
+        clients, client_key = self._maps["lost_clients"], hashed.to_bytes(8, "little")
+        if (client := clients.lookup(client_key)) and (unclaimed := as_unclaimed(client)):
+            clients.update(client_key, unclaimed)
 
     def cancel_reset(self, family: int, key: bytes) -> None:
         """Cancels a client's pending reset, because a host has been found to own the session.

@@ -36,6 +36,19 @@ def test_session_passed_to_the_stack_is_not_flooded_until_it_expires(host: HostU
     assert host.run(frame).ending == "miss_flooded"
 
 
+def test_backed_off_retransmission_is_passed_after_the_entry_expired(host: HostUnderTest) -> None:
+    segment = tcp(State.ABSENT, "A", sport=49_987)
+    frame = bytes(ethernet() / ip(4) / segment / b"request")
+    key = session_key(4, TCP_SLOTS[4], 49_987, CLIENTS[4].packed.ljust(16, b"\0"))
+    maps, now = host.plane.maps, time.monotonic_ns()
+    host.remembers_syns = host.remembers_misses = True
+    assert host.run(frame).ending == "miss_flooded"
+    maps.lost_clients.pass_to_stack(4, key, segment.seq, now - PASS_TO_STACK_NS)
+    assert host.run(frame).ending == "passed_unowned"
+    maps.lost_clients.cancel_reset(4, key)
+    assert host.run(frame).ending == "miss_flooded"
+
+
 def test_syn_accepted_on_one_cpu_is_seen_at_once_on_another(host: HostUnderTest) -> None:
     """A client reuses its port while the table still has a lingering entry of another host.
 
