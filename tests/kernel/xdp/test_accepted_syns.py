@@ -46,6 +46,7 @@ def test_backed_off_retransmission_is_passed_after_the_entry_expired(host: HostU
     maps.lost_clients.pass_to_stack(4, key, segment.seq, now - PASS_TO_STACK_NS)
     assert host.run(frame).ending == "passed_unowned"
     maps.lost_clients.cancel_reset(4, key)
+    host.remembers_misses = False
     assert host.run(frame).ending == "miss_flooded"
 
 
