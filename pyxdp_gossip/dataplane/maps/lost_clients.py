@@ -51,7 +51,7 @@ class LostClientMaps:
         # `entry` fills `accepted_syn` of struct flow_slot, and the padding clears `open_marks`.
         slot = entry.to_bytes(syns.value_size, "little")
         syns.update((hashed % syns.max_entries).to_bytes(4, "little"), slot)
-        clients, client_key = self._maps["lost_clients"], hashed.to_bytes(8, "little")
+        clients, client_key = self._maps["lost_clients"], self._client_key(family, key)
         if (client := clients.lookup(client_key)) and (unclaimed := as_unclaimed(client)):
             clients.update(client_key, unclaimed)
 

@@ -36,7 +36,7 @@ REBINDS_AT_ONCE: Final = 20  # This many floods stay within the rate limit.
 REBIND_PAUSE_S: Final = 0.15
 FLOOD_GROUP: Final = "239.192.7.2"
 FLOOD_OUTAGE_S: Final = 3.0
-HAND_OFF_S = 10
+HAND_OFF_S: Final = 10
 """How long datagrams follow a hand-off (FOLLOW_QUIC_MS)."""
 
 
@@ -175,13 +175,17 @@ def _state_of_3(pop: Pop) -> str:
     )
 
 
+def _drain_host_3(pop: Pop) -> None:
+    request(pop.box, 3, "drain")
+    wait_for(lambda: _state_of_3(pop) == "draining", "the drain at host 1", poll_s=POLL_S)
+
+
 def one_socket(pop: Pop) -> Counts:
     """Clients of the draining host 3 open a second connection from the same socket, to host 1."""
     clients, connections = open_known(pop, CONNECTIONS)
     first = [one for one in connections if one.host == 3]
     if pop.has_agents:
-        request(pop.box, 3, "drain")
-        wait_for(lambda: _state_of_3(pop) == "draining", "the drain at host 1", poll_s=POLL_S)
+        _drain_host_3(pop)
     pop.box.set_next_hops([1])
     second = clients.open_beside(first)
     elsewhere = sum(one.host != 1 for one in second)
@@ -215,8 +219,7 @@ def second_is_handed_off(pop: Pop) -> Counts:
     pop.box.set_next_hops([2])
     if pop.has_agents:
         request(pop.box, 2, "drain")
-        request(pop.box, 3, "drain")
-        wait_for(lambda: _state_of_3(pop) == "draining", "the drain at host 1", poll_s=POLL_S)
+        _drain_host_3(pop)
     second = clients.open_beside(first)
     missed = sum(one.host != (1 if pop.has_agents else 2) for one in second)
     counts = {"second connections stall or miss their host": Count(missed, len(second))}
