@@ -4,7 +4,7 @@
 import os
 from typing import Final
 
-RELEASE: Final = "0.3.0"
+RELEASE: Final = "0.4.0"
 """It adds no section, mark or file."""
 
 COMPATIBLE: Final = (
@@ -15,6 +15,7 @@ COMPATIBLE: Final = (
     "b8376504316c",  # Adds FORGET, confirmed UDP floods, the host id file and the chart's Secret.
     "aef7e266417e",  # Adds the hand-off, with OFFERS and its two tunnel marks.
     "4cafe8206ef4",  # Version 0.2.0 adds IDLE, echoed path probes, `control` 2 and the drain file.
+    "e5e744a39fd2",  # Version 0.3.0 adds no section, mark or file.
 )
 """The commits of the earlier releases, oldest first.
 
