@@ -9,7 +9,14 @@ from enum import Enum
 
 from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.config.key_file import Key
-from pyxdp_gossip.gossip.wire.messages import Anomaly, History, HistoryQuery, HostReport, Versions
+from pyxdp_gossip.gossip.wire.messages import (
+    Anomaly,
+    History,
+    HistoryQuery,
+    HostReport,
+    ServingReport,
+    Versions,
+)
 from pyxdp_gossip.session import Address, KernelView, Service, services_of
 
 
@@ -459,6 +466,13 @@ class OffersUpdated:
 
 
 @dataclass(frozen=True, slots=True)
+class ServingUpdated:
+    """Reports the state of this host's services, by slot, to the other hosts."""
+
+    report: ServingReport
+
+
+@dataclass(frozen=True, slots=True)
 class KeysChanged:
     """A reload has changed this host's keys.
 
@@ -543,6 +557,7 @@ IncomingEvent = (
     | KernelAnswer
     | ServicesChanged
     | OffersUpdated
+    | ServingUpdated
     | KeysChanged
     | PathChanged
     | RouteChanged

@@ -69,6 +69,7 @@ class Parts:
             self.heartbeats,
             self.services,
             self.services.offers,
+            self.services.serving,
             self.nack_sender,
             self.retransmitter,
             self.comparer,

@@ -33,6 +33,7 @@ class SectionDispatcher:
             wire.Services: parts.services.on_services,
             wire.Offers: parts.services.offers.on_offers,
             wire.IdleOffers: parts.services.offers.on_idle_offers,
+            wire.ServingReport: parts.services.serving.on_report,
             wire.Batch: parts.peer_logs.on_batch,
             wire.SnapshotPart: parts.peer_logs.on_snapshot_part,
             wire.Records: parts.peer_logs.on_records,

@@ -17,7 +17,7 @@ from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX, MemberTable
 from pyxdp_gossip.gossip.state.rate_limit import KeyedTokenBucket
 from pyxdp_gossip.gossip.wire.codec import EVENTS_IN_SECTION, HISTORY_PARTS
 from pyxdp_gossip.gossip.wire.header import DatagramType
-from pyxdp_gossip.gossip.wire.messages import History, HistoryQuery, HostReport
+from pyxdp_gossip.gossip.wire.messages import History, HistoryQuery, HostReport, ServingReport
 from pyxdp_gossip.session import Address, Service
 from pyxdp_gossip.units import NS_PER_MS
 
@@ -48,6 +48,8 @@ class MemberView:
         was_draining: whether the host was draining when it sent its last heartbeat.
         all_services_known: whether this host has all of `services` too.
         offered: the local slots of the services that the host offers, or None if it announces none.
+        serving: the state of the host's services by local slot, or None if it has reported none.
+        is_first_release: whether the host runs the release that sends no reports.
     """
 
     host: int
@@ -61,6 +63,8 @@ class MemberView:
     was_draining: bool = False
     all_services_known: bool = False
     offered: frozenset[int] | None = None
+    serving: ServingReport | None = None
+    is_first_release: bool = False
 
 
 class Reports:
@@ -138,6 +142,8 @@ class Reports:
                     was_draining=member.was_draining,
                     all_services_known=member.all_services_known,
                     offered=member.offered_slots[0] if member.offers else None,
+                    serving=member.served_slots,
+                    is_first_release=member.established and not member.control,
                 )
             )
         return views

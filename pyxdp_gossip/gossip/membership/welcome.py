@@ -85,6 +85,7 @@ class HelloResponder:
         if hello.pull or len(self._services.service_map.services) <= self._outbox.capacity.services:
             self._services.announce(endpoint)
         self._services.offers.announce(endpoint)
+        self._services.serving.announce(endpoint)
         return True
 
     def _is_list_sender(self, requester: int, request: int) -> bool:

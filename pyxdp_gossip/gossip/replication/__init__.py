@@ -12,7 +12,7 @@ entry points are `LocalLog` for sending and `PeerLogs` for receiving.
   `snapshot_server.py` sends it. The wire format and the counters call a snapshot a "shard".
 * `service_exchange.py` exchanges the hosts' service lists, and `service_map.py` translates a peer's
   service indexes to local slots. `offers.py` exchanges which services the hosts take new
-  connections for.
+  connections for, and `serving.py` the state of each service.
 
 A lost batch is repaired in two stages:
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
 from pyxdp_gossip.gossip.replication.offers import OfferExchange
 from pyxdp_gossip.gossip.replication.service_map import ServiceMap, count_known
+from pyxdp_gossip.gossip.replication.serving import ServingExchange
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
@@ -42,6 +43,7 @@ class ServiceExchange:
         self._next_at = now
         self.service_map = ServiceMap(context.local.services)
         self.offers = OfferExchange(context, self.service_map)
+        self.serving = ServingExchange(context, self.service_map)
         self._log.set_services(self.service_map.ids())
 
     def announce(self, destination: Destination) -> None:
@@ -76,6 +78,7 @@ class ServiceExchange:
         self._next_at = now
         self.handle_timer(now)  # The announcement must precede any record of a new service.
         self.offers.on_services_changed(removed, now)
+        self.serving.on_services_changed(removed, now)
         for member in self._members:
             self._translate(member)
             # The member's records for a service were skipped as long as this host did not have that
@@ -112,4 +115,5 @@ class ServiceExchange:
             member.translation = self.service_map.translate(changed, before)
         member.all_services_known = count_known(member.translation) == len(services)
         self.offers.translate(member)
+        self.serving.translate(member)
         return member.translation != before

@@ -9,7 +9,7 @@ from enum import Enum, auto
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.state.batch_window import BatchWindow
 from pyxdp_gossip.gossip.state.outbox import Endpoint
-from pyxdp_gossip.gossip.wire.messages import CONTROL, IdleOffers, Offers
+from pyxdp_gossip.gossip.wire.messages import CONTROL, IdleOffers, Offers, ServingReport
 from pyxdp_gossip.session import Address, Service
 
 
@@ -100,6 +100,9 @@ class Member:
     idle_offers: IdleOffers | None = None
     # The local slots of the services in `offers` and in `idle_offers`.
     offered_slots: tuple[frozenset[int], frozenset[int]] = (frozenset(), frozenset())
+    serving: ServingReport | None = None
+    # The same by local slot. It outlasts a restart of the peer's agent, as the peer's routes do.
+    served_slots: ServingReport | None = None
     all_services_known: bool = True  # Whether this host has all of the peer's services.
     misses_services: bool = False  # Whether records were skipped because of an unknown service.
     batches: BatchWindow = field(default_factory=BatchWindow)
@@ -166,4 +169,4 @@ class Member:
         self.forget_log()
         self.generation = None
         self.services = {}
-        self.offers = self.idle_offers = None
+        self.offers = self.idle_offers = self.serving = None

@@ -269,6 +269,7 @@ class MemberTable:
         member.was_dead = member.state is MemberState.DEAD
         self._lose_sessions(member, member.last_reachable_at)
         member.has_previous = False
+        member.serving = member.served_slots = None
         member.forget_log()
 
     def recover(self, member: Member, salt: int) -> None:

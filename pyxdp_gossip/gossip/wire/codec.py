@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import lru_cache
+from itertools import zip_longest
 from typing import Any
 
 from pyxdp_gossip.config.host import HOST_ID_MAX
@@ -44,6 +45,7 @@ from pyxdp_gossip.gossip.wire.messages import (
     PullBuckets,
     Records,
     Services,
+    ServingReport,
     SnapshotEnd,
     SnapshotPart,
     Unknown,
@@ -58,6 +60,7 @@ DATAGRAM_MIN = 1200
 # the same list periodically. Each list has at most 1.3 KB.
 SERVICE_LISTS_CACHED = 1024
 OFFERS_BYTES_MAX = 512  # One bit for each of the 4,096 slots.
+SERVING_BYTES_MAX = 1024  # Two bits for each slot.
 OFFERS_CACHED = 64  # Hosts with the same services mostly send the same bytes.
 # The maximum number of sections that a received datagram may have. This version sends fewer than
 # ten.
@@ -76,6 +79,8 @@ HEARTBEAT_NUMBERS = struct.Struct("!QQQ")
 _GENERATION = struct.Struct("!I4x")
 _SERVICE = struct.Struct("!HHB3x16s")
 _OFFERS = struct.Struct("!II")
+_SERVING = struct.Struct("!IIIIB3x")
+_FOUR_STATES = [bytes(byte >> shift & 3 for shift in (0, 2, 4, 6)) for byte in range(256)]
 _HELLO = struct.Struct("!IB3x")
 _WELCOME = struct.Struct("!IH2xQ")
 _MEMBER = struct.Struct("!HHIQ16s")
@@ -183,6 +188,7 @@ class SectionKind(IntEnum):
     FORGET = 0x28
     OFFERS = 0x29
     IDLE = 0x2A
+    SERVING = 0x2B
 
 
 def encode_section(kind: int, body: bytes) -> bytes:
@@ -334,6 +340,22 @@ def _decode_offers(body: bytes) -> Offers:
 def _decode_idle_offers(body: bytes) -> IdleOffers:
     offers = _decode_offers(body)
     return IdleOffers(offers.generation, offers.serial, offers.indexes)
+
+
+def _encode_serving(report: ServingReport) -> bytes:
+    flags = report.is_available | report.is_ready << 1 | report.is_draining << 2
+    head = _SERVING.pack(report.generation, report.serial, report.request, report.reply_to, flags)
+    fours = zip_longest(*(report.states[first::4] for first in range(4)), fillvalue=0)
+    return head + bytes(a | b << 2 | c << 4 | d << 6 for a, b, c, d in fours)
+
+
+def _decode_serving(body: bytes) -> ServingReport:
+    generation, serial, request, reply_to, flags = _fixed(_SERVING, body)
+    if len(body) > _SERVING.size + SERVING_BYTES_MAX:
+        raise PeerError("malformed_body")
+    states = b"".join(_FOUR_STATES[byte] for byte in body[_SERVING.size :])
+    bits = bool(flags & 1), bool(flags & 2), bool(flags & 4)
+    return ServingReport(states, *bits, request, reply_to, generation, serial)
 
 
 def _decode_hello(body: bytes) -> Hello:
@@ -522,6 +544,7 @@ _DECODERS: dict[int, Callable[[bytes], Message]] = {
     SectionKind.SERVICES: _decode_services,
     SectionKind.OFFERS: _decode_offers,
     SectionKind.IDLE: _decode_idle_offers,
+    SectionKind.SERVING: _decode_serving,
     SectionKind.HELLO: _decode_hello,
     SectionKind.WELCOME: lambda body: Welcome(*_fixed(_WELCOME, body)),
     SectionKind.MEMBERS: _decode_members,
@@ -547,6 +570,7 @@ _ENCODERS: dict[type, tuple[SectionKind, Callable[[Any], bytes]]] = {
     Services: (SectionKind.SERVICES, _encode_services),
     Offers: (SectionKind.OFFERS, _encode_offers),
     IdleOffers: (SectionKind.IDLE, _encode_offers),
+    ServingReport: (SectionKind.SERVING, _encode_serving),
     Hello: (SectionKind.HELLO, lambda m: _HELLO.pack(m.request, m.pull | m.members << 1)),
     Welcome: (SectionKind.WELCOME, lambda m: _WELCOME.pack(m.request, m.host, m.incarnation)),
     Members: (SectionKind.MEMBERS, _encode_members),

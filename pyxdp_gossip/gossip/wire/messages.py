@@ -166,6 +166,29 @@ class IdleOffers:
 
 
 @dataclass(frozen=True, slots=True)
+class ServingReport:
+    """The state of the sender's services, on which its peers base their routes and drains.
+
+    Attributes:
+        states: one value of 0 to 3 for each service index (`announce.facts.ServiceState`).
+        is_available, is_ready, is_draining: see `announce.facts.Report`.
+        request: the number of the sender's pending request for a drain, or 0.
+        reply_to: the receiver's `request` to which this report replies, or 0.
+        generation: the generation of the service list that the indexes refer to.
+        serial: counts the changes of the report, within one incarnation.
+    """
+
+    states: bytes
+    is_available: bool
+    is_ready: bool
+    is_draining: bool
+    request: int = 0
+    reply_to: int = 0
+    generation: int = 0
+    serial: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class Hello:
     """Requests the receiver's state.
 
@@ -383,6 +406,7 @@ Message = (
     | Services
     | Offers
     | IdleOffers
+    | ServingReport
     | Hello
     | Welcome
     | Members

@@ -103,6 +103,13 @@ LAYOUTS = {
     0x28: Layout("FORGET", "host:2 -:6"),
     0x29: Layout("OFFERS", "generation:4 serial:4", "bits:1", 0, 512),
     0x2A: Layout("IDLE", "generation:4 serial:4", "bits:1", 0, 512),
+    0x2B: Layout(
+        "SERVING",
+        "generation:4 serial:4 request:4 reply_to:4 standing:1&7 -:3",
+        "states:1",
+        0,
+        1024,
+    ),
     0x27: Layout(
         name="HISTORY",
         head="number:4 part:2 parts:2 begins_ms:8",

@@ -59,6 +59,16 @@ def offers_fields(offers: m.Offers | m.IdleOffers) -> dict[str, Any]:
     return attributes("generation", "serial")(offers) | {"rows": [{"bits": one} for one in bitmap]}
 
 
+def serving_fields(report: m.ServingReport) -> dict[str, Any]:
+    packed = bytearray(len(report.states) // 4)
+    for index, state in enumerate(report.states):
+        packed[index // 4] |= state << 2 * (index % 4)
+    return attributes("generation", "serial", "request", "reply_to")(report) | {
+        "standing": report.is_available + 2 * report.is_ready + 4 * report.is_draining,
+        "rows": [{"states": one} for one in packed],
+    }
+
+
 PLAIN: dict[type, tuple[str, Callable[[Any], dict[str, Any]]]] = {
     m.Batch: ("BATCH", attributes("number", "clock")),
     m.Heartbeat: (
@@ -94,6 +104,7 @@ PLAIN: dict[type, tuple[str, Callable[[Any], dict[str, Any]]]] = {
     m.Forget: ("FORGET", attributes("host")),
     m.Offers: ("OFFERS", offers_fields),
     m.IdleOffers: ("IDLE", offers_fields),
+    m.ServingReport: ("SERVING", serving_fields),
     m.Leaving: ("LEAVE", attributes()),
     m.Duplicate: ("DUPLICATE", attributes("host", "incarnation")),
     m.Nack: ("NACK", lambda s: {"rows": [{"first": a, "count": n} for a, n in s.ranges]}),
@@ -180,6 +191,7 @@ USUAL = {
     "host": st.integers(0, 65000),
     "protocol": st.sampled_from([6, 17, 17, 6, 132]),
     "wanted": st.integers(0, 3),
+    "standing": st.integers(0, 7),
     "family": st.just(6),
 }
 """The strategies for fields with restricted values. All other fields may have any value."""

@@ -42,6 +42,7 @@ from pyxdp_gossip.gossip.wire.messages import (
     PullBuckets,
     Records,
     Services,
+    ServingReport,
     SnapshotEnd,
     SnapshotPart,
     Unknown,
@@ -100,6 +101,11 @@ SECTIONS: list[tuple[str, Message, str]] = [
     ("shard end", SnapshotEnd(4, 2, 7), "08000010" + "00000004" + "00000002" + "0000000000000007"),
     ("offers", Offers(2, 7, frozenset({0, 9})), "2900000a" + "0000000200000007" + "0102"),
     ("idle", IdleOffers(2, 7, frozenset({9})), "2a00000a" + "0000000200000007" + "0002"),
+    (
+        "serving",
+        ServingReport(bytes([3, 0, 1, 2]), True, False, True, 5, 6, 2, 7),
+        "2b000015" + "0000000200000007" + "0000000500000006" + "05000000" + "93",
+    ),
     ("leave", Leaving(), "09000000"),
     ("duplicate", Duplicate(3, 8), "0d000010" + "0003000000000000" + "0000000000000008"),
     (
