@@ -21,7 +21,8 @@ from pyxdp_gossip.agent.sessions.claims import ClaimQueue, claimable, close_reco
 from pyxdp_gossip.agent.sessions.confirm import confirm
 from pyxdp_gossip.agent.sessions.history import as_json
 from pyxdp_gossip.agent.sessions.lookup import Found, sessions_of
-from pyxdp_gossip.agent.thread import AgentThread
+from pyxdp_gossip.agent.thread import CALL_TIMEOUT_S, AgentThread
+from pyxdp_gossip.announce.policy import Decision
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.config import Config, config_of
 from pyxdp_gossip.config.host import AUTO_ID
@@ -463,6 +464,16 @@ class Node:
         """
         self._call(lambda agent: agent.drain(persist=persist))
 
+    def _drain_if_replaced(self) -> dict[str, Any]:
+        """Carries out the `drain` command; see `Agent.request_drain`."""
+        return self._call(Agent.request_drain).result(CALL_TIMEOUT_S)
+
+    @property
+    def _decision(self) -> Decision:
+        """The agent's decision, from which the daemon takes the ready file and the node's label."""
+        agent = self._runner.agent
+        return agent.serving.decision if agent else Decision()
+
     def announce(self) -> None:
         """Makes this host ready without waiting for other hosts.
 
@@ -512,7 +523,7 @@ class Node:
         """Whether this host is draining. A node continues a persistent drain from its start."""
         self._check()
         agent = self._runner.agent
-        return agent is not None and agent.health.readiness.is_draining
+        return agent is not None and agent.serving.is_draining
 
     def status(self) -> dict[str, Any]:
         """Returns the status of this host and of the whole POP as a dictionary of JSON values.
@@ -622,7 +633,7 @@ class Node:
         """
         addresses = list(map(address_of, [gone] if isinstance(gone, str) else gone))
         services = frozenset(map(service_of, service_list(unserved)))
-        self._call(lambda agent: agent.hand_off.set_without_backend(services))
+        self._call(lambda agent: agent.set_without_backend(services))
         self._call(lambda agent: agent.sessions.events.set_gone_backends(addresses))
 
     def events(self) -> EventStream:

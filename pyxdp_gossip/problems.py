@@ -13,6 +13,11 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final, Self
 
+from pyxdp_gossip.units import NS_PER_S
+
+TRANSIENT_NS: Final = 60 * NS_PER_S
+"""A transient problem stays listed for this long after it last occurred."""
+
 Fault = tuple[str, str]
 """A description of what is wrong, and its remedy."""
 Faults = dict[str, Fault | tuple[str, str, int]]
@@ -306,7 +311,8 @@ NO_LISTENER: Final = _declare(
     WARNING,
     "no program listens on {services}, so this host cannot serve those clients",
     "start the proxy, or remove the service and reload",
-    "With `[announce]`, see `proxy_down`. Behind NAT, reported only after a client is refused.",
+    "A failing check of `[announce]` is reported as `proxy_down` instead. Behind NAT, reported "
+    "only after a client is refused.",
 )
 PROXY_DOWN: Final = _declare(
     "proxy_down",
@@ -323,6 +329,12 @@ PROXY_DOWN_WITHDRAWN: Final = PROXY_DOWN.variant(
 PROXY_DOWN_LAST_RESORT: Final = PROXY_DOWN_WITHDRAWN.variant(
     "this host still announces {vips} as the router's last choice, although a health check fails: "
     "{reason}"
+)
+NO_READY_HOST: Final = _declare(
+    "no_ready_host",
+    WARNING,
+    "no host of the POP is ready; this one waits for {reason}",
+    "run `pyxdp-gossip undrain` on a drained host whose proxy runs, or repair a host's proxy",
 )
 NOT_ANNOUNCED: Final = _declare(
     "not_announced",

@@ -208,10 +208,24 @@ CHANGES: Final = (
     ),
     Change(
         "no end of the agent withdraws a VIP",
-        "pyxdp_gossip/agent/health/announcing.py",
+        "pyxdp_gossip/agent/serving/announcing.py",
         "self._checker.stop()",
         "self._checker.close(withdraw=True)",
         "tests/kernel/network/test_announced_routes.py",
+    ),
+    Change(
+        "drains of all hosts at once leave one host",
+        "pyxdp_gossip/announce/policy.py",
+        "if peer.report is None or not peer.is_current:",
+        "if peer.report is None:",
+        "tests/unit/announce/test_whole_pop.py",
+    ),
+    Change(
+        "a host withdraws only in favour of a better peer",
+        "pyxdp_gossip/announce/policy.py",
+        "if any(theirs < ours for ours, theirs in ranks):",
+        "if False:",
+        "tests/unit/announce/test_whole_pop.py",
     ),
     Change(
         "a reload takes no key file that would cut the host off",

@@ -22,9 +22,9 @@ PYTHON = {
     "descriptors": set(),
     "errors": set(),
     "log": set(),
-    "problems": set(),
     "release": set(),
     "units": set(),
+    "problems": {"units"},
     "session": {"_compat"},
     "event_records": {"_native", "session"},
     "bpf": {"_native", "errors"},
@@ -47,10 +47,13 @@ PYTHON = {
     "agent": {
         "_native", "afxdp", "announce", "bpf", "config", "dataplane", "descriptors", "errors",
         "event_records", "forward", "gossip", "history", "log", "netlink", "problems", "release",
-        "drivers", "session", "units",
+        "_compat", "drivers", "session", "units",
     },
     "control": {"agent", "config", "descriptors", "errors", "session"},
-    "node": {"agent", "bpf", "config", "control", "errors", "forward", "gossip", "log", "session"},
+    "node": {
+        "agent", "announce", "bpf", "config", "control", "errors", "forward", "gossip", "log",
+        "session",
+    },
     "async_node": {"agent", "config", "node", "session"},
 }  # fmt: skip
 ENTRY_POINTS = {"__init__", "__main__", "cli"}  # These may import anything.
@@ -68,7 +71,7 @@ LAYERS = {
     ],
     "agent": [
         {"context", "drain_file", "loop", "startup"}, {"network", "reset"},
-        {"node_events", "sessions"}, {"health", "reload", "unowned_strays"},
+        {"node_events", "serving", "sessions"}, {"health", "reload", "unowned_strays"},
         {"hand_off", "missing_lookups"}, {"runtime"}, {"agent"}, {"thread"},
     ],
 }  # fmt: skip

@@ -32,12 +32,21 @@ groups:
           summary: "Connections on {{ $labels.instance }} break when next hops change: {{ $labels.code }}"
           description: "Look up the code in docs/reference.md. The agent's log has the details."
       - alert: ProxyDown
-        expr: pyxdp_gossip_problem{code=~"proxy_down|not_announced"} == 1
+        expr: |
+          pyxdp_gossip_problem{code=~"proxy_down|no_listener|not_announced"} == 1
+            unless on (instance) pyxdp_gossip_draining == 1
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} fails a health check, or cannot announce a VIP"
+          summary: "{{ $labels.instance }} has a stopped proxy, fails a health check, or cannot announce a VIP"
           description: "Run `pyxdp-gossip status` on that host for the VIP and the reason. See docs/bgp.md."
+      - alert: NoReadyHost
+        expr: pyxdp_gossip_problem{code="no_ready_host"} == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "No host in the POP of {{ $labels.instance }} is ready"
+          description: "All hosts are drained or fail their health checks. Run `pyxdp-gossip status` on any host."
       - alert: ResetsAboveTheUsual
         expr: |
           sum by (instance, service) (rate(pyxdp_gossip_vip_resets_total[5m])) > 1

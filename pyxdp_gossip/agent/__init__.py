@@ -21,7 +21,8 @@ events to them. The parts share an `AgentContext` (`context.py`):
 * `sessions/` learns which sessions this host has.
 * `reset/` sends the packets that reset a client, or that make it retransmit.
 * `hand_off/` decides which host takes the new connections that this one cannot serve.
-* `health/` decides whether the host is ready, and reports its problems.
+* `serving/` finds out what the host serves, and applies the decision on its routes.
+* `health/` reports the host's problems.
 
 `startup.py` checks the configuration against this host and creates the core. `reload.py` changes
 the services of a running agent, and `missing_lookups.py` stops forwarding those that need a missing

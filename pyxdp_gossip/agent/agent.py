@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import ExitStack, closing
 from types import MappingProxyType
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from pyxdp_gossip.agent import startup
 from pyxdp_gossip.agent.context import slots_of
@@ -32,6 +33,11 @@ from pyxdp_gossip.gossip.events import (
     Undrain,
 )
 from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.units import NS_PER_S
+
+# A drain is refused if the peers that it needs have not replied within this time.
+DRAIN_REPLY_NS: Final = 5 * NS_PER_S
+REQUEST_MAX: Final = 0xFFFFFFFF  # The number of a request has 32 bits in the gossip, and is not 0.
 
 
 class Agent:
@@ -50,6 +56,8 @@ class Agent:
         self.config = config
         self.log = log
         self._stay_attached = False
+        self._drain_reply: Future[dict[str, Any]] = Future()
+        self._drain_deadline = 0
         startup.warn_of_settings_without_effect(config, log)
         startup.warn_of_observed_services(config, log)
         settings = startup.dataplane_settings(config, slots_of(dict(enumerate(config.services))))
@@ -57,6 +65,7 @@ class Agent:
             self.parts = parts = Parts(settings, log, publish, stack)
             self.dataplane, self.network, self.core = parts.dataplane, parts.network, parts.core
             self.sessions, self.health, self.hand_off = parts.sessions, parts.health, parts.hand_off
+            self.serving = parts.serving
             self._housekeeper = Housekeeper(parts)
             self._dispatcher = Dispatcher(parts, self._housekeeper)
             self._loop = stack.enter_context(closing(self._dispatcher.loop))
@@ -111,6 +120,8 @@ class Agent:
         self._loop.run_once()
         if self._dispatcher.failure:
             raise self._dispatcher.failure
+        if self.serving.drain_request:
+            self._settle_drain(time.monotonic_ns())
 
     def wake(self) -> None:
         """Makes `run_once` return soon. Any thread may call it."""
@@ -137,14 +148,44 @@ class Agent:
             self.parts.drain_file.store(True)
         self._set_draining(True)
 
+    def request_drain(self) -> Future[dict[str, Any]]:
+        """Begins a persistent drain once the peers have confirmed that they can replace this host.
+
+        Returns:
+            A future for the "takers" and "only_here" of the `DrainVerdict`, as JSON values.
+        """
+        if not self.serving.drain_request:
+            now = time.monotonic_ns()
+            self._drain_reply, self._drain_deadline = Future(), now + DRAIN_REPLY_NS
+            # The clock provides a number that differs from those of this host's earlier agents.
+            self.serving.drain_request = 1 + now % REQUEST_MAX
+            self.serving.update(now, is_urgent=True)
+            self.wake()
+        return self._drain_reply
+
+    def _settle_drain(self, now: int) -> None:
+        verdict = self.serving.drain_verdict()
+        if not verdict.is_allowed and verdict.may_change and now < self._drain_deadline:
+            return
+        self.serving.drain_request = 0
+        if verdict.is_allowed:
+            self.drain(persist=True)
+        self.serving.update(now)
+        self._dispatcher.send(now)
+        services = self.parts.context.services
+        only_here = [str(one) for slot, one in services.items() if slot in verdict.only_here]
+        self._drain_reply.set_result({"takers": list(verdict.takers), "only_here": only_here})
+
     def undrain(self) -> None:
         """Ends the drain, so that this host accepts new sessions again."""
         self.parts.drain_file.store(False)
+        if self.serving.is_draining:  # The proxy was probably stopped on purpose.
+            self.serving.announcing.recheck()
         self._set_draining(False)
 
     def _set_draining(self, is_draining: bool) -> None:
         now = time.monotonic_ns()
-        self.health.readiness.is_draining = is_draining
+        self.serving.is_draining = is_draining
         self.sessions.udp.set_draining(is_draining, now)
         self.core.handle_event(Drain() if is_draining else Undrain(), now)
         self.health.update(now)
@@ -152,7 +193,7 @@ class Agent:
 
     def announce(self) -> None:
         """Stops waiting for other hosts, because the operator confirms that this host is alone."""
-        self.health.readiness.force()
+        self.serving.readiness.force()
         self.health.update(time.monotonic_ns())
 
     def inherit_readiness(self) -> bool:
@@ -163,7 +204,7 @@ class Agent:
         Returns:
             False if that agent's programs were gone, as after a reboot. Nothing is recorded then.
         """
-        self.health.readiness.was_announced |= self._had_predecessor
+        self.serving.readiness.was_announced |= self._had_predecessor
         return self._had_predecessor
 
     def services(self) -> Mapping[Service, int]:
@@ -181,12 +222,12 @@ class Agent:
     @property
     def is_ready(self) -> bool:
         """Whether this host may be announced."""
-        return self.health.readiness.is_ready
+        return self.serving.decision.is_ready
 
     @property
     def has_joined(self) -> bool:
         """Whether this host is ready, or will be ready as soon as its proxy is."""
-        return self.health.readiness.may_announce
+        return self.serving.has_joined
 
     def change_keys(self, keys: Sequence[Key]) -> None:
         """Changes the gossip keys. The first key encrypts, and all keys decrypt.
@@ -210,7 +251,8 @@ class Agent:
         Raises:
             HostError: the routing table cannot be read; nothing was changed.
         """
-        self.health.announcing.change(config, services)
+        self.serving.announcing.change(config, services)
+        self._update_serving()
 
     def change_services(self, services: Sequence[Service], *, remove: bool) -> list[Service]:
         """Adds, updates or removes services (see `ServiceChanges.apply`), and announces the VIPs.
@@ -227,9 +269,19 @@ class Agent:
         unlisted = self.parts.reload.apply(services, remove=remove)
         self.parts.lookups.check()
         self._housekeeper.check_addresses(time.monotonic_ns())
-        self.health.announcing.change_services(services, () if remove else set(unlisted))
-        self.hand_off.housekeeping(time.monotonic_ns())
+        self.serving.announcing.change_services(services, () if remove else set(unlisted))
+        self._update_serving()
         return unlisted
+
+    def set_without_backend(self, services: frozenset[Service]) -> None:
+        """Sets the services that have no ready backend here, whatever their last check found."""
+        self.serving.without_backend = services
+        self._update_serving()
+
+    def _update_serving(self) -> None:
+        now = time.monotonic_ns()
+        self.serving.update(now)
+        self.hand_off.housekeeping(now)
 
     def members(self) -> dict[int, MemberState]:
         """Returns the state of each known peer, by host id."""

@@ -234,7 +234,7 @@ class AgentThread:
             with Agent(config, log=log, publish=self._published.append) as agent:
                 if is_picked:
                     _store_id(config, log)
-                if before and before.health.readiness.is_draining:
+                if before and before.serving.is_draining:
                     agent.drain()
                 self.agent = agent
                 if not started.done():

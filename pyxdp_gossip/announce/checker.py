@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Runs the services' health checks in a separate thread.
 
-The agent's thread passes in the host's state with `update()` and reads `results`. Neither thread
-waits for the other, so an unresponsive proxy does not delay the gossip.
+The agent's thread only reads `results`, so an unresponsive proxy does not delay the gossip.
 """
 
 from __future__ import annotations
@@ -11,17 +10,18 @@ import asyncio
 import contextlib
 import threading
 import time
+from collections import deque
 from collections.abc import Mapping, Sequence
 from copy import copy
 from typing import Any, Final
 
-from pyxdp_gossip.announce.health_check import run_check
-from pyxdp_gossip.announce.policy import AnnounceInputs, CheckResult, Stage
+from pyxdp_gossip.announce.facts import CheckResult
+from pyxdp_gossip.announce.health_check import REFUSED, run_check
 from pyxdp_gossip.announce.rise_fall import RiseFall
 from pyxdp_gossip.announce.shared_checks import SharedChecks
 from pyxdp_gossip.config.announce import AnnounceConfig, Target
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.session import Service
+from pyxdp_gossip.session import Service, Session
 
 # The longest time between two calls of `Checker._act`.
 ACT_INTERVAL_S: Final = 1.0
@@ -42,9 +42,10 @@ class Checker:
     Args:
         vrf: The index of the VRF device that has the VIPs, or 0 without a VRF.
         log: The agent's logger, from `log_of()`.
-        previous: The checker that this one replaces. Its results hold until there are new ones.
+        previous: The checker that this one replaces, and whose results it continues.
 
     Attributes:
+        targets: The target of each service that has a check.
         results: Has an entry for each service that has a check. It is replaced as a whole when a
             result changes, so any thread may read it.
     """
@@ -60,19 +61,22 @@ class Checker:
         self.config = config
         self._vrf = vrf
         self._log = log
-        self._inputs = AnnounceInputs()
-        self._endpoints = {(service.vip, service.port) for service in services}
-        self._target_of = {one: target for one in services if (target := config.target(one))}
+        self.targets = {one: target for one in services if (target := config.target(one))}
         # Targets that share a check also share one `RiseFall`.
         self._target_health = {
             target: RiseFall(config.rise, config.fall, config.hold_down_s)
-            for target in self._target_of.values()
+            for target in self.targets.values()
         }
         self._shared = SharedChecks(list(self._target_health), vrf)
         self._plan: dict[Target, Target] = {}
         self._last: dict[Target, CheckResult] = {}
         if previous:
-            self._last = {previous._target_of[one]: last for one, last in previous.results.items()}
+            self._last = {previous.targets[one]: last for one, last in previous.results.items()}
+            for target in self._target_health.keys() & previous._target_health.keys():
+                self._target_health[target].resume(previous._target_health[target])
+        # The client ends of each target's last two checks. The earlier one may still be closing.
+        self._clients = {one: deque[tuple[str, int]](maxlen=2) for one in self._target_health}
+        self._must_recheck = False
         self.results: Mapping[Service, CheckResult] = {}
         self._publish()
         self._loop = asyncio.new_event_loop()
@@ -83,8 +87,8 @@ class Checker:
 
     # ---- called by the agent's thread ----
 
-    def update(self, inputs: AnnounceInputs) -> None:
-        """Passes the current state of this host to the checker's thread.
+    def check_thread(self) -> None:
+        """Checks that the checker's thread still runs.
 
         Raises:
             RuntimeError: The checker's thread has failed. The agent then exits, and its next
@@ -92,9 +96,19 @@ class Checker:
         """
         if not self._thread.is_alive():
             raise RuntimeError("the health check thread has stopped")
-        if inputs != self._inputs:
-            self._inputs = inputs
-            self._wake()
+
+    def recheck(self) -> None:
+        """Checks the failing targets again as if they were new, without a hold-down."""
+        self._must_recheck = True
+        self._wake()
+
+    def sessions(self) -> set[Session]:
+        """Returns the connections of the latest checks, which may still be open."""
+        return {
+            Session.tcp(client, Service(target.address, target.port, "tcp"))
+            for target, clients in self._clients.items()
+            for client in tuple(clients)
+        }
 
     def stop(self) -> None:
         """Stops the health checks. It is safe to call this more than once."""
@@ -124,6 +138,9 @@ class Checker:
         async with asyncio.TaskGroup() as group:
             while not self._is_closed:
                 self._changed.clear()
+                if self._must_recheck:
+                    self._must_recheck, plan_at = False, 0.0
+                    self._forget_failures(checks)
                 if time.monotonic() >= plan_at:
                     plan_at = time.monotonic() + PLAN_INTERVAL_S
                     self._update_checks(group, checks)
@@ -136,6 +153,13 @@ class Checker:
                     continue
             for check in checks.values():
                 check.cancel()
+
+    def _forget_failures(self, checks: dict[Target, asyncio.Task[None]]) -> None:
+        config = self.config
+        for target in list(checks):
+            if self._target_health[target].failure or not self._target_health[target].is_up:
+                checks.pop(target).cancel()
+                self._target_health[target] = RiseFall(config.rise, config.fall, config.hold_down_s)
 
     def _update_checks(
         self, group: asyncio.TaskGroup, checks: dict[Target, asyncio.Task[None]]
@@ -158,18 +182,9 @@ class Checker:
         self._target_health = {one: self._target_health[by] for one, by in self._plan.items()}
 
     async def _monitor_target(self, target: Target, health: RiseFall, delay_s: float) -> None:
-        """Checks one target periodically.
-
-        If the target is a service's own VIP and port, each check opens a session. Such checks pause
-        during a drain, because the operator is waiting for the last session to end.
-        """
-        is_session = (target.address, target.port) in self._endpoints
+        """Checks one target periodically."""
         await asyncio.sleep(delay_s)
         while True:
-            if is_session and self._inputs.stage is Stage.DRAINING:
-                health.reset()
-                await asyncio.sleep(INITIAL_INTERVAL_S)
-                continue
             started_at = time.monotonic()
             await self._check_target(target, health)
             is_first = health.is_up is None and not health.failure
@@ -177,13 +192,13 @@ class Checker:
             await asyncio.sleep(INITIAL_INTERVAL_S if is_first else remaining_s)
 
     async def _check_target(self, target: Target, health: RiseFall) -> None:
-        failure = await run_check(target, self.config.interval_s, self._vrf)
+        on_connect = self._clients[target].append
+        failure = await run_check(target, self.config.interval_s, self._vrf, on_connect)
         if failure is None:
             return
-        before = health.is_up, bool(health.failure)
         health.record(failure, time.monotonic())
-        result = CheckResult(not failure, health.is_up is False, health.reason)
-        if result != self._last.get(target) or (health.is_up, bool(failure)) != before:
+        result = CheckResult(not failure, health.is_up, health.reason, failure.endswith(REFUSED))
+        if result != self._last.get(target):
             self._last[target] = result
             self._changed.set()
 
@@ -192,9 +207,9 @@ class Checker:
         return self._last.get(target, shared) if shared.has_passed is None else shared
 
     def _publish(self) -> None:
-        results = {service: self._result(target) for service, target in self._target_of.items()}
+        results = {service: self._result(target) for service, target in self.targets.items()}
         if results != self.results:
             self.results = results
 
     def _act(self) -> None:
-        """Lets a subclass act on a change of the health or of the inputs."""
+        """Lets a subclass do its own work in this thread, after each wake-up."""

@@ -8,7 +8,7 @@ import os
 import socket
 import ssl
 import struct
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Final
 
 from pyxdp_gossip.config.announce import HTTP_PORTS, Target
@@ -16,16 +16,22 @@ from pyxdp_gossip.netlink.vrf import bind_to_vrf
 from pyxdp_gossip.session import format_endpoint
 
 NO_HTTP: Final = "the response is not HTTP"
+REFUSED: Final = "connection refused"
 HEALTHY_STATUSES: Final = range(200, 400)
 TIMEOUT_STEPS: Final = 10
 
+OnConnect = Callable[[tuple[str, int]], object]
 
-async def run_check(target: Target, timeout_s: float, vrf: int) -> str | None:
+
+async def run_check(
+    target: Target, timeout_s: float, vrf: int, on_connect: OnConnect = lambda _: None
+) -> str | None:
     """Runs one health check against the target.
 
     Args:
         timeout_s: The time limit for the whole check.
         vrf: The index of the VRF device that has the services, or 0 without a VRF.
+        on_connect: Is called with the local address and port of a connection that the proxy sees.
 
     Returns:
         A description of the failure, "" if the check passed, or None if it could not be run.
@@ -35,11 +41,11 @@ async def run_check(target: Target, timeout_s: float, vrf: int) -> str | None:
     except OSError:  # This process is out of descriptors or memory. The proxy is not at fault.
         return None
     try:
-        return await _within(timeout_s, _probe(target, sock))
+        return await _within(timeout_s, _probe(target, sock, on_connect))
     except TimeoutError:
         return f"{target}: no response within {timeout_s:g} s"
     except ConnectionRefusedError:
-        return f"{target}: connection refused"
+        return f"{target}: {REFUSED}"
     except ssl.SSLError as error:
         return f"{target}: TLS error ({error.reason})"
     except OSError as error:
@@ -65,12 +71,13 @@ async def _within(timeout_s: float, probe: Coroutine[None, None, str]) -> str:
         task.cancel()
 
 
-async def _probe(target: Target, sock: socket.socket) -> str:
+async def _probe(target: Target, sock: socket.socket, on_connect: OnConnect) -> str:
     with sock:
         loop = asyncio.get_running_loop()
         await loop.sock_connect(sock, (str(target.address), target.port))
         if target.scheme == "tcp":
             return ""
+        on_connect(sock.getsockname()[:2])
         tls = _unverified_tls_context() if target.scheme == "https" else None
         # SNI cannot carry an IP address, so the ssl module omits it for a target without a name.
         name = (target.name or str(target.address)) if tls else None

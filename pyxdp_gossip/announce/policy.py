@@ -1,12 +1,34 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Chooses the metric of a VIP's route, and gives the reason for it. This module does no I/O."""
+"""Decides how this host attracts clients, and whether it may drain. This module does no I/O.
+
+Every host runs this code alone, and together they must leave the router a way to each VIP. Suppose
+that a shared backend makes the health URL fail on hosts 1 and 2, and host 3's proxy is stopped.
+Hosts 1 and 2 keep their routes and ready files, because no peer does better. Host 3 withdraws.
+
+**A host withdraws only in favour of a better peer.** For one service, passing the check is better
+than failing it, which is better than refusing connections. A peer is better if it is so for one
+service, and worse for none. Between equals, the one that is not draining is better. This is a
+strict partial order, so some host has no better peer, and stays. A route compares the services of
+its VIP, and the ready file compares all services.
+
+A host reports its first failed check at once, but withdraws only after `fall` of them. So if a
+check begins to fail everywhere, the reports arrive before any host acts.
+
+**A drain relies only on peers that have seen its request.** The host first reports that it wants to
+drain, and then counts the peers whose reply shows that they neither drain nor want to. Of two hosts
+that ask at once, at least one therefore sees the other's request, however late the datagrams are.
+If each needs the other, the one with the higher id is refused, and the other then proceeds.
+
+tests/unit/announce/test_whole_pop.py checks these rules for all states of small POPs.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from enum import Enum
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
+from pyxdp_gossip.announce.facts import Facts, Peer, Report, ServiceFacts, ServiceState
 from pyxdp_gossip.session import Address
 
 READY: Final = 100
@@ -18,52 +40,20 @@ The routing daemon's filter adds the GRACEFUL_SHUTDOWN community to any route wh
 above READY.
 """
 LAST_RESORT: Final = 300
-"""The metric of a VIP that stays announced although its health check fails.
+"""The metric of a VIP whose health check fails, and for which no peer is better."""
 
-Such a route is the last resort for clients: it exists only while no other host is ready.
-"""
+JOINING: Final = "the other hosts' sessions"
+# Only a check withdraws a route, so the states from this one upwards rank alike.
+PASSING: Final = ServiceState.NO_LISTENER
 
-
-class Stage(Enum):
-    """The agent's lifecycle stage, independent of the health checks."""
-
-    JOINING = "joining"
-    WAITING = "not ready"
-    READY = "ready"
-    DRAINING = "draining"
+Vip = Sequence[ServiceFacts]
+"""The services of one VIP."""
+Candidate = tuple[Report, bool]
+"""The report of a peer that might replace this host, and whether its agent runs."""
 
 
 @dataclass(frozen=True, slots=True)
-class AnnounceInputs:
-    """The state of the agent that the policy depends on.
-
-    Attributes:
-        others_ready: Whether another host is ready and passes its health checks.
-        waits_for: The condition that this host is waiting for while it is not ready.
-    """
-
-    stage: Stage = Stage.JOINING
-    others_ready: bool = False
-    waits_for: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class CheckResult:
-    """The state of a service's health check.
-
-    Attributes:
-        has_passed: Whether the last check passed, or None before the first one.
-        is_down: Whether enough checks have failed for the service to count as down.
-        failure: Why the service is not up, or "".
-    """
-
-    has_passed: bool | None = None
-    is_down: bool = False
-    failure: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Announcement:
+class Route:
     """How one VIP is announced.
 
     Attributes:
@@ -72,70 +62,222 @@ class Announcement:
         is_failing: Whether the VIP's health check fails.
     """
 
-    vip: Address
-    metric: int | None
+    metric: int | None = None
     reason: str = ""
     is_failing: bool = False
 
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the route was made for a proxy that passed its checks."""
+        return self.metric in (READY, DRAINING)
+
 
 @dataclass(frozen=True, slots=True)
-class AnnouncerView:
-    """The announcer's result, which the agent reads.
+class Decision:
+    """The state that the rest of the agent applies.
 
     Attributes:
-        announcements: One announcement per VIP, in the order of the services.
-        unhealthy_reason: Why a VIP's services are not up, for the first VIP that is unannounced or
-            failing.
-        is_failing: Whether a VIP's health check fails. Such a VIP is withdrawn, or stays announced
-            with the metric LAST_RESORT because no other host is ready to take its clients.
-        is_health_unconfirmed: Whether any service is not up, or has failed its last check. One
-            failed check sets this flag, whereas `is_failing` needs several.
-        route_error: Why the routes could not be installed in the kernel, or "".
-        restored: The VIPs whose routes another program deleted most recently.
-        restored_at: When those routes were restored, in ns of CLOCK_MONOTONIC.
+        routes: The route of each VIP. It is empty without [announce].
+        waits_for: Why this host is not ready, or "".
+        ready_file: Whether the ready file should exist, or None if it stays as it is.
+        label: Whether a Kubernetes node should have the ready label, or None if it stays as it is.
+        report: The report for the peers, or None while that of the previous agent still holds.
+        lacks_ready_host: Whether neither this host nor a peer is ready.
     """
 
-    announcements: tuple[Announcement, ...] = ()
-    unhealthy_reason: str = ""
-    is_failing: bool = False
-    is_health_unconfirmed: bool = False
-    route_error: str = ""
-    restored: tuple[Address, ...] = ()
-    restored_at: int = 0
+    routes: Mapping[Address, Route] = field(default_factory=dict)
+    waits_for: str = JOINING
+    ready_file: bool | None = None
+    label: bool | None = None
+    report: Report | None = None
+    lacks_ready_host: bool = False
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the host has joined, is not draining, and passes the checks of [announce]."""
+        return not self.waits_for
 
 
-def announcement(
-    before: Announcement,
-    inputs: AnnounceInputs,
-    is_up: bool | None,
-    failure: str,
-    *,
-    has_last_resort: bool,
-) -> Announcement:
-    """Decides how one VIP is announced.
+@dataclass(frozen=True, slots=True)
+class DrainVerdict:
+    """Whether a drain may begin.
+
+    Attributes:
+        takers: The peers that accept new sessions.
+        only_here: The slots of the services that none of them serves as well as this host does.
+        may_change: Whether a peer has yet to reply, or to settle its own request.
+    """
+
+    takers: tuple[int, ...]
+    only_here: frozenset[int]
+    may_change: bool
+
+    @property
+    def is_allowed(self) -> bool:
+        return bool(self.takers) and not self.only_here
+
+
+def decide(facts: Facts, peers: Collection[Peer], before: Decision) -> Decision:
+    """Returns this host's routes, ready file, label and report.
 
     Args:
-        before: The VIP's previous announcement, possibly left by an earlier agent.
-        is_up: Whether all services of the VIP are up, or None if that is still unknown.
-        failure: The reason why one of the services is not up.
-        has_last_resort: Whether a VIP whose health check fails stays announced, with the metric
-            LAST_RESORT, while no other host is ready (`[announce] if_all_fail = "stay"`).
+        peers: The other hosts. They have no effect on a host that is ready.
+        before: The previous decision. At the start, it has the routes that an earlier agent left.
     """
-    vip, stage = before.vip, inputs.stage
-    # While a restarted agent joins, the VIP keeps its route: a restart is no reason to withdraw it.
-    if stage is Stage.JOINING:
-        return Announcement(vip, before.metric, "this host is joining the POP")
-    if stage is Stage.WAITING:
-        return Announcement(vip, None, f"this host is waiting for {inputs.waits_for}")
-    if stage is Stage.DRAINING and before.metric is None:
-        return Announcement(vip, None, "this host is draining")
-    if is_up is None and stage is Stage.READY:
-        return Announcement(vip, before.metric, failure)
-    if is_up is False:
-        if inputs.others_ready or not has_last_resort:
-            return Announcement(vip, None, failure, is_failing=True)
-        reason = f"{failure}; no other host is ready"
-        return Announcement(vip, LAST_RESORT, reason, is_failing=True)
-    if stage is Stage.DRAINING:
-        return Announcement(vip, DRAINING, "this host is draining")
-    return Announcement(vip, READY)
+    # In a large POP, most reports are equal.
+    candidates = {(p.report, p.is_running) for p in peers if p.report and p.report.is_available}
+    vips: dict[Address, list[ServiceFacts]] = {}
+    for service in facts.services if facts.if_all_fail else ():
+        vips.setdefault(service.vip, []).append(service)
+    routes = {
+        address: _route(facts, vip, candidates, before.routes.get(address, Route()))
+        for address, vip in vips.items()
+    }
+    waits_for = _waits_for(facts, vips, routes, was_ready=before.is_ready)
+    ready_file = _ready_file(facts, vips.values(), candidates) if waits_for else True
+    has_joined = facts.is_synced and not facts.waits_for
+    is_out = has_joined and bool(waits_for) and ready_file is not None
+    report = _report(facts, routes, has_joined=has_joined, is_ready=not waits_for)
+    return Decision(
+        routes,
+        waits_for,
+        ready_file,
+        # The label stands for all Services of a node, so no failure of one of them removes it.
+        label=False if facts.is_draining else ready_file or None,
+        report=report if facts.is_synced or facts.wants_drain else None,
+        lacks_ready_host=is_out and all(one.report and not one.report.is_ready for one in peers),
+    )
+
+
+def decide_drain(facts: Facts, peers: Collection[Peer]) -> DrainVerdict:
+    """Returns whether the peers can replace this host."""
+    staying: dict[int, Report] = {}
+    may_change = False
+    for peer in (one for one in peers if one.is_running):
+        if peer.report is None or not peer.is_current:
+            may_change = True
+        elif peer.report.wants_drain:
+            may_change |= peer.host > facts.host
+        elif peer.report.is_available and not peer.report.is_draining:
+            staying[peer.host] = peer.report
+    reports, only_here = set(staying.values()), set()
+    for one in facts.services:
+        ours = one.state(is_failing=one.check is not None and one.check.has_passed is False)
+        is_replaced = any(each.state(one.slot) in (ours, ServiceState.SERVING) for each in reports)
+        if one.accepts and one.slot is not None and not is_replaced:
+            only_here.add(one.slot)
+    takers = (host for host, report in staying.items() if report.is_ready or any(report.states))
+    return DrainVerdict(tuple(takers), frozenset(only_here), may_change)
+
+
+def _route(facts: Facts, vip: Vip, candidates: Iterable[Candidate], before: Route) -> Route:
+    is_up, failure = _health(vip)
+    if facts.is_synced and facts.waits_for:
+        return Route(None, f"this host is waiting for {facts.waits_for}")
+    if not facts.is_synced or is_up is None:
+        # Neither a restart nor a reload is a reason to change a route.
+        if facts.is_draining and before.is_healthy:
+            return Route(DRAINING, "this host is draining")
+        return Route(before.metric, failure if facts.is_synced else "this host is joining the POP")
+    if is_up:
+        return Route(DRAINING, "this host is draining") if facts.is_draining else Route(READY)
+    if (
+        facts.if_all_fail == "withdraw"
+        or (facts.is_draining and not _accepts(vip))
+        or any(_is_better(one, facts, [vip]) for one in candidates)
+    ):
+        return Route(None, failure, is_failing=True)
+    return Route(LAST_RESORT, f"{failure}; no other host is ready to replace it", is_failing=True)
+
+
+def _waits_for(
+    facts: Facts, vips: Mapping[Address, Vip], routes: Mapping[Address, Route], *, was_ready: bool
+) -> str:
+    if facts.is_draining:
+        return "the end of its drain"
+    if not facts.is_synced:
+        return JOINING
+    if facts.waits_for or facts.missing:
+        return facts.waits_for or facts.missing
+    for address, route in routes.items():
+        # A ready host does not wait for a new VIP's first checks, because all hosts reload at once.
+        if route.is_failing or not (route.is_healthy or was_ready):
+            return f"its proxy ({_health(vips[address])[1]})"
+    return ""
+
+
+def _ready_file(
+    facts: Facts, vips: Collection[Vip], candidates: Iterable[Candidate]
+) -> bool | None:
+    """Decides on the ready file of a host that is not ready."""
+    if facts.is_draining or facts.missing or (facts.is_synced and facts.waits_for):
+        return False
+    if not facts.is_synced or not any(one.is_down for one in facts.services):
+        return None
+    if facts.if_all_fail == "withdraw" or not any(map(_accepts, vips)):
+        return False
+    return not any(_is_better(one, facts, vips) for one in candidates if not one[0].is_draining)
+
+
+def _is_better(candidate: Candidate, facts: Facts, vips: Collection[Vip]) -> bool:
+    """Returns whether this host may leave these VIPs to a peer."""
+    report, is_running = candidate
+    ranks = {
+        (min(one.state(is_failing=one.is_down), PASSING), min(report.state(one.slot), PASSING))
+        for vip in vips
+        for one in vip
+    }
+    if any(theirs < ours for ours, theirs in ranks):
+        return False
+    served = [vip for vip in vips if _accepts(vip)]
+    if not all(any(report.state(one.slot).accepts for one in vip) for vip in served):
+        return False
+    if served and not is_running and any(theirs < PASSING for _, theirs in ranks):
+        return False  # That peer may have withdrawn, and cannot return without its agent.
+    if report.is_draining:  # Its proxy is about to stop, so it only replaces one that has stopped.
+        return any(theirs > ours == ServiceState.REFUSING for ours, theirs in ranks)
+    return facts.is_draining or any(theirs > ours for ours, theirs in ranks)
+
+
+def _accepts(vip: Vip) -> bool:
+    """Returns whether a VIP has a server here. Beside checked services, the others do not count."""
+    return any(one.accepts for one in [one for one in vip if one.check] or vip)
+
+
+def _health(vip: Vip) -> tuple[bool | None, str]:
+    """Returns whether all of a VIP's services are up, and the reason of the first that is not.
+
+    The first value is None if no service is down, but the health of one is still unknown.
+    """
+    for verdict in (False, None):
+        for one in vip:
+            if one.check and one.check.is_up is verdict:
+                return verdict, one.check.failure
+    return True, ""
+
+
+def _report(
+    facts: Facts, routes: Mapping[Address, Route], *, has_joined: bool, is_ready: bool
+) -> Report:
+    states = {one.slot: _reported_state(one, routes.get(one.vip)) for one in facts.services}
+    slots = range(1 + max((slot for slot in states if slot is not None), default=-1))
+    return Report(
+        bytes(states.get(slot, ServiceState.REFUSING) for slot in slots),
+        is_available=has_joined and not facts.missing,
+        is_ready=is_ready and not (routes and min(states.values()) < PASSING),
+        is_draining=facts.is_draining,
+        wants_drain=facts.wants_drain,
+    )
+
+
+def _reported_state(service: ServiceFacts, route: Route | None) -> ServiceState:
+    """Returns a state that is never better than the one on which this host acts."""
+    check = service.check
+    if route and route.metric is None and not route.is_failing:
+        return ServiceState.REFUSING  # The VIP is not announced yet.
+    if check is None:
+        return service.state(is_failing=False)
+    if route is None:
+        return service.state(is_failing=not check.has_passed)
+    is_up = route.is_healthy if check.is_up is None else check.is_up
+    return service.state(is_failing=check.has_passed is False or not is_up)

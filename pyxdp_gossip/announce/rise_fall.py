@@ -28,10 +28,11 @@ class RiseFall:
         self.is_up: bool | None = None
         self.failure = ""
 
-    def reset(self) -> None:
-        """Discards all results, so that the health is unknown until the paused checks resume."""
-        self._passed = self._failed = 0
-        self.is_up, self.failure = None, ""
+    def resume(self, earlier: RiseFall) -> None:
+        """Continues from the results of another instance, whose settings may differ."""
+        self._passed, self._failed = earlier._passed, earlier._failed
+        self._held_until = earlier._held_until
+        self.is_up, self.failure = earlier.is_up, earlier.failure
 
     def record(self, failure: str, now: float) -> None:
         """Records the result of one check.

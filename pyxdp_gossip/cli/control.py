@@ -131,15 +131,14 @@ def sessions_command(
     )
 
 
-def accepting_hosts(status: dict[str, Any]) -> list[dict[str, Any]]:
-    """Returns the other hosts that accept new sessions."""
-    return [
-        one for one in status["members"] if one["state"] == "alive" and one["ready"] is not False
-    ]
+def ready_hosts(status: dict[str, Any]) -> list[int]:
+    """Returns the ids of the other hosts that are ready."""
+    members = status["members"]
+    return [one["host"] for one in members if one["state"] == "alive" and one["ready"] is not False]
 
 
 def served_only_here(status: dict[str, Any]) -> list[str]:
-    """Returns the services that this host may serve, while all ready hosts are known not to."""
+    """Returns the services that no other undrained host serves as well as this one."""
     return [one["service"] for one in status["services"] if one.get("only_here")]
 
 
@@ -172,7 +171,7 @@ def leave_command(
     `pyxdp-gossip detach` instead.
     """
     path = find_socket(socket, config)
-    if withdraw and not force and not accepting_hosts(send_request(path, "status")):
+    if withdraw and not force and not ready_hosts(send_request(path, "status")):
         raise HostError(
             "no other host is ready, so the VIPs would become unreachable; add --force to "
             "withdraw them anyway"

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from pyxdp_gossip.cli.control import accepting_hosts, agent_options, as_json, served_only_here, show
+from pyxdp_gossip.cli.control import agent_options, as_json, ready_hosts, served_only_here, show
 from pyxdp_gossip.control.client import find_socket, send_request
 from pyxdp_gossip.errors import abbreviate_list, format_count
 
@@ -53,15 +53,21 @@ def drain_command(
     connections that still arrive go to other hosts. Open sessions continue until they end.
     `undrain` reverses this.
 
-    Use --wait before you stop the proxy, and --wait-router after you withdraw the route and before
-    you stop the machine. It ignores `hand_off_exempt`, and up to four steady health checkers.
+    Use --wait before you stop the proxy, and --wait-router before you stop the routing daemon or
+    the machine. It ignores `hand_off_exempt`, and up to four steady health checkers.
 
-    Exit status 1: only this host serves some service, so nothing was changed; or the --deadline has
-    passed.
+    Exit status 1: only this host serves some service, so it is not drained; or the --deadline has
+    passed, and it stays drained.
     """
     path = find_socket(socket, config)
     status = send_request(path, "status")
-    others, unique = accepting_hosts(status), served_only_here(status)
+    others, unique = status.get("takers", ready_hosts(status)), served_only_here(status)
+    is_guarded = not (check or force or status["draining"])
+    # The agent confirms the drain with its peers. One before 0.4.0 cannot, and lists no takers.
+    agent_decides = is_guarded and "takers" in status
+    if agent_decides:
+        reply = send_request(path, "drain", if_replaced=True)
+        others, unique = reply["takers"], reply["only_here"]
     message = (
         f"this host has {format_count(status['sessions'], 'session')}; new sessions are accepted "
         f"by {format_count(len(others), 'other host')}"
@@ -69,24 +75,26 @@ def drain_command(
     if others and unique:
         message += f", but only this host serves {abbreviate_list(unique)}"
         others = []
-    found = {"sessions": status["sessions"], "takers": [one["host"] for one in others]}
+    found = {"sessions": status["sessions"], "takers": others}
     if check:
         show(found, message, as_json)
         sys.exit(0 if others else 1)
-    if not others and not force and not status["draining"]:
+    if is_guarded and not others:
         if as_json:
             show(found, "", as_json)
         click.echo(
             f"{message}, so clients could not connect; add --force to drain anyway", err=True
         )
         sys.exit(1)
-    send_request(path, "drain")
+    if not agent_decides:
+        send_request(path, "drain")
     if not as_json:
         fate = fate_of_new_connections(send_request(path, "status"))
         click.echo(f"draining: {message}\n{fate}")
     if wait or wait_router:
         ends_at = None if deadline is None else time.monotonic() + deadline
-        _wait(path, ends_at, as_json, for_router=wait_router, is_forced=force or not others)
+        is_forced = force or not others
+        _wait(path, ends_at, as_json, for_router=wait_router, is_forced=is_forced, undo=is_guarded)
     elif as_json:
         show(found, "", as_json)
 
@@ -167,9 +175,19 @@ def _advice(clients: list[str], ignored: list[str]) -> str:
 
 
 def _wait(
-    path: Path, ends_at: float | None, is_json: bool, *, for_router: bool, is_forced: bool
+    path: Path,
+    ends_at: float | None,
+    is_json: bool,
+    *,
+    for_router: bool,
+    is_forced: bool,
+    undo: bool,
 ) -> None:
-    """Polls until this host has no session left, or exits with status 1 at the deadline."""
+    """Polls until this host has no session left, or exits with status 1 at the deadline.
+
+    Args:
+        undo: whether to end the drain if the other hosts have stopped serving during the wait.
+    """
     printed_at, status = 0.0, send_request(path, "status")
     arrivals = Arrivals(status.get("arrivals"), time.monotonic())
     if for_router and arrivals.counts is None:
@@ -199,6 +217,9 @@ def _wait(
     elif unique := served_only_here(status):
         proxy = machine = False
         text = f"no session is left, but only this host serves {abbreviate_list(unique)}"
+        if is_done and undo:
+            send_request(path, "undrain")
+            text += ", so the drain was undone"
         is_done &= is_forced
     found = {"sessions": sessions, "proxy_may_stop": proxy, "machine_may_stop": machine}
     if is_done or is_json:

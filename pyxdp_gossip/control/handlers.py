@@ -43,7 +43,7 @@ class RequestHandlers:
             "owner": self._owner,
             "sessions": self._sessions,
             "history": self._history,
-            "drain": lambda _: node.drain(persist=True),
+            "drain": self._drain,
             "undrain": lambda _: node.undrain(),
             "forget": self._forget,
             "ready": lambda _: node.announce(),
@@ -75,6 +75,12 @@ class RequestHandlers:
                 f"unknown request {name!r}, expected one of {', '.join(self._handlers)}"
             )
         return self._handlers[name](request)
+
+    def _drain(self, request: Mapping[str, Any]) -> dict[str, Any] | None:
+        if request.get("if_replaced"):
+            return self._node._drain_if_replaced()
+        self._node.drain(persist=True)
+        return None
 
     def _forget(self, request: Mapping[str, Any]) -> None:
         host = request.get("host")

@@ -49,6 +49,8 @@ class Agent(Protocol):
 
     @property
     def is_ready(self) -> bool: ...
+    @property
+    def label(self) -> bool | None: ...
     def reload(self) -> dict[str, Any]: ...
     def status(self) -> dict[str, Any]: ...
     def forget(self, host: int) -> None: ...
@@ -296,14 +298,13 @@ class Controller:
                     await asyncio.to_thread(agent.forget, member["host"])
 
     async def _update_label(self) -> None:
-        """Sets the label of a ready node, and removes that of a draining one."""
-        node, is_ready = self._node.first, bool(self._status.get("ready"))
-        if node is None or self._is_stopping:
+        """Applies the agent's decision on the label, unless the agent does not reply."""
+        node, is_set = self._node.first, self.agent.label if self.agent and self._status else None
+        if node is None or is_set is None or self._is_stopping:
             return
-        lacks_label = labels.is_stale(node) or not labels.has_label(node)
-        if lacks_label if is_ready else labels.has_label(node) and self._status.get("draining"):
-            await labels.set_label(self._client, node, is_ready)
-            self._log.info("node label", is_set=is_ready)
+        if is_set != labels.has_label(node) or (is_set and labels.is_stale(node)):
+            await labels.set_label(self._client, node, is_set)
+            self._log.info("node label", is_set=is_set)
 
     async def _check_data_plane(self) -> None:
         if self._status and (now := time.monotonic()) >= self._data_plane_at:

@@ -4,7 +4,6 @@
 The entry point is `hand_off.HandOff`. csrc/bpf/lib/hand_off.h describes what happens to a packet.
 
     hand_off.py        writes the rules
-    evidence.py        decides whether this host can serve a service
     offers.py          announces this host's offers, and which of them get no clients
     takers.py          chooses the hosts that get a service's connections
     suspension.py      excludes a host whose hand-offs fail

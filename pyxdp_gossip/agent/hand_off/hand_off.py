@@ -5,38 +5,29 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Address, IPv6Address
+from dataclasses import replace
 from typing import Any, Final
 
-from pyxdp_gossip import netlink, problems
+from pyxdp_gossip import problems
 from pyxdp_gossip.agent.context import AgentContext
-from pyxdp_gossip.agent.hand_off.evidence import Evidence, Server
 from pyxdp_gossip.agent.hand_off.offers import OwnOffers
 from pyxdp_gossip.agent.hand_off.suspension import Suspensions
 from pyxdp_gossip.agent.hand_off.taker_failures import clear_failures, read_failures
 from pyxdp_gossip.agent.hand_off.takers import Choice, Takers
-from pyxdp_gossip.agent.health.health import Health
 from pyxdp_gossip.agent.network.network import Network
+from pyxdp_gossip.agent.serving.evidence import Evidence, Server
+from pyxdp_gossip.agent.serving.servers import POLL_SHARE
+from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.dataplane.maps.udp_maps import udp_service
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.forward.hand_off import Refusal
 from pyxdp_gossip.gossip import GossipCore
-from pyxdp_gossip.gossip.membership.reports import MemberView
-from pyxdp_gossip.netlink.listeners import listener_devices
-from pyxdp_gossip.netlink.nat_rules import dnat_rules
 from pyxdp_gossip.problems import Faults
-from pyxdp_gossip.session import Address, Prefix, Service
+from pyxdp_gossip.session import Prefix, Service
 from pyxdp_gossip.units import NS_PER_S
 
-ANY4, ANY6 = IPv4Address(0), IPv6Address(0)
-# Reading the listeners takes at most one part in this many of the agent's time. The kernel walks
-# all UDP sockets for it, of which a proxy may have very many.
-POLL_SHARE: Final = 100
 RECENT_NS: Final = 60 * NS_PER_S
-
-Listeners = Mapping[tuple[str, Address, int], int]
-"""Maps a listener's protocol, address and port to the index of the device it is bound to, or 0."""
 
 
 class HandOff:
@@ -44,38 +35,23 @@ class HandOff:
 
     The XDP program looks for the listener itself, at each new connection. So only the offers and
     the health checks are as old as the last housekeeping. Times are in ns of CLOCK_MONOTONIC.
-
-    Args:
-        behind_nat: the slots of the services whose connections DNAT redirects.
     """
 
     def __init__(
-        self,
-        context: AgentContext,
-        core: GossipCore,
-        network: Network,
-        health: Health,
-        behind_nat: set[int],
+        self, context: AgentContext, core: GossipCore, network: Network, serving: Serving
     ) -> None:
         self._context = context
         self._core = core
         self._network = network
-        self._health = health
-        self._behind_nat = behind_nat
+        self._serving = serving
         self._rules = context.plane.maps.hand_off
         self._failures = context.plane.maps.by_name["taker_failures"]
         self.takers = Takers(context.config.host.id)  # `flush` applies its changes.
         self._suspensions = Suspensions()
         self._services: dict[int, Service] = {}  # Those whose connections can be handed off.
         self._followed: object = None
-        self._ports: set[tuple[str, int]] = set()
         self._evidence: dict[int, Evidence] = {}
-        self._had_listener: set[Service] = set()  # These had one under the current NAT rules.
-        self._ruleset: object = None
-        self._listeners: Listeners = {}
-        self._nat_rules: frozenset[object] = frozenset()
         self._unseen: set[int] = set()
-        self._without_backend: frozenset[Service] = frozenset()
         self._can_send = False
         self._inputs: object = None
         self._offers = OwnOffers()
@@ -95,14 +71,8 @@ class HandOff:
         check_hand_off(self._context.config.dataplane.encapsulation, is_on, exempt)
         self._rules.set_exempt(exempt)
         self._rules.switch(is_on)
-        self._follow_services()
+        self._followed = None
         self.housekeeping(time.monotonic_ns())
-
-    def set_without_backend(self, services: frozenset[Service]) -> None:
-        """Sets the services that have no ready backend here, whatever their last check found."""
-        if services != self._without_backend:
-            self._without_backend, self._inputs = services, None
-            self.housekeeping(time.monotonic_ns())
 
     def _follow_services(self) -> None:
         """Selects the services that have connections, and that are not only observed."""
@@ -113,8 +83,7 @@ class HandOff:
             for slot, one in (services.items() if self._rules.is_on else ())
             if one.forward != "observe" and (one.protocol == "tcp" or one.sessions == "quic")
         }
-        self._ports = {(one.protocol, one.port) for one in self._services.values()}
-        self._had_listener &= set(self._services.values())
+        self._serving.servers.urgent = {one.protocol for one in self._services.values()}
         self._evidence = {
             slot: one
             for slot, one in self._evidence.items()
@@ -150,9 +119,10 @@ class HandOff:
 
     def housekeeping(self, now: int) -> None:
         """Gathers the evidence, and updates the rules and the offers if it has changed."""
-        readiness, plane = self._health.readiness, self._context.plane
+        serving, plane = self._serving, self._context.plane
         if plane.settings.services is not self._followed:  # Each change replaces the mapping.
             self._follow_services()
+            serving.update(now)
         if not self._services:
             self._announce_offers(now)
             return
@@ -161,11 +131,8 @@ class HandOff:
         self._poll(now)
         self.on_peers_changed()
         self._suspend(now)
-        may_offer = readiness.may_announce and self._can_send
-        inputs = (
-            self._listeners, self._nat_rules, self._unseen, set(self._behind_nat), may_offer,
-            readiness.is_draining, self._health.addresses.local, self._health.announcing.results,
-        )  # fmt: skip
+        may_offer = serving.has_joined and self._can_send
+        inputs = serving.observed, self._unseen, may_offer, serving.is_draining
         if inputs != self._inputs:
             self._inputs = inputs
             self._write_rules()
@@ -179,54 +146,23 @@ class HandOff:
         self.flush()
 
     def _poll(self, now: int) -> None:
+        """Finds the QUIC services whose replies the agent has not seen."""
         if now < self._poll_at:
             return
         began = time.thread_time_ns()
         # After an error, the last result stays, and XDP still checks each connection.
         with self._context.errors.catch(HostError):
-            if (ruleset := netlink.ruleset_version()) != self._ruleset:
-                if (rules := dnat_rules()) != self._nat_rules:
-                    self._had_listener.clear()  # A new rule may lead to the proxy's successor.
-                self._ruleset, self._nat_rules = ruleset, rules
-            self._listeners = {
-                (protocol, address, port): device
-                for protocol in {protocol for protocol, _ in self._ports}
-                for (address, port), device in listener_devices(protocol).items()
-                if (protocol, port) in self._ports
-            }
             maps = self._context.plane.maps.by_name
             quic = (slot for slot, one in self._services.items() if one.protocol == "udp")
             self._unseen = {slot for slot in quic if not udp_service(maps, slot).answers_quic}
         self._poll_at = now + POLL_SHARE * (time.thread_time_ns() - began)
 
-    def _server_of(self, slot: int, service: Service, has_vip: bool | None) -> Server:
-        if slot in self._behind_nat:
-            return Server.NAT
-        if has_vip is None and self._nat_rules:
-            return Server.MAYBE_NAT  # A wildcard listener on this port is another program's.
-        for address in (service.vip, ANY4 if service.vip.version == 4 else ANY6):
-            device = self._listeners.get((service.protocol, address, service.port))
-            if device is not None:
-                self._had_listener.add(service)
-                is_hidden = device or self._network.gossip.vrf
-                return Server.HIDDEN_LISTENER if is_hidden else Server.LISTENER
-        if self._nat_rules and service not in self._had_listener:
-            return Server.MAYBE_NAT
-        return Server.NOTHING
-
     def _write_rules(self) -> None:
-        results, is_draining = self._health.announcing.results, self._health.readiness.is_draining
-        for slot, service in self._services.items():
-            result, before = results.get(service), self._evidence.get(slot)
-            has_vip = self._health.addresses.is_local(service.vip)
-            passes_check = result.has_passed if result else None
-            self._evidence[slot] = evidence = Evidence(
-                self._server_of(slot, service, has_vip),
-                passes_check=service not in self._without_backend and passes_check,
-                has_check=result is not None,
-                has_vip=has_vip,
-                is_seen=slot not in self._unseen,
-            )
+        is_draining = self._serving.is_draining
+        for slot in self._services:
+            before = self._evidence.get(slot)
+            evidence = replace(self._serving.evidence[slot], is_seen=slot not in self._unseen)
+            self._evidence[slot] = evidence
             # A hidden listener may have been replaced by one that the XDP program cannot find.
             is_hidden = evidence.server is Server.HIDDEN_LISTENER
             if before is None or before.server != evidence.server or is_hidden:
@@ -258,20 +194,6 @@ class HandOff:
         takers = self._rules.takers(slot)
         return {"refusal": reason, "takers": takers, "offered": slot in self._offers.slots}
 
-    def serves(self, service: Service, peer: MemberView | None = None) -> bool | None:
-        """Returns whether a peer, or else this host, serves a service; None if that is unknown."""
-        slot = self._context.slots[service]
-        evidence = self._evidence.get(slot)
-        if evidence is None or peer is None:
-            return None if evidence is None else not evidence.is_broken
-        if peer.offered is None or not self._can_send:
-            return None
-        # A working service is not offered behind NAT without a check, or before a QUIC reply.
-        would_offer = service.protocol == "tcp" and evidence.is_working
-        if would_offer or slot in peer.offered or slot in self.takers.withdrawn.get(peer.host, ()):
-            return slot in peer.offered
-        return None
-
     def problems(self, now: int) -> Faults:
         """Returns the current faults, by problem code."""
         return self._failing_checks(now) | self._failing_takers() | self._stuck_drain()
@@ -282,7 +204,7 @@ class HandOff:
         A failing check is no problem on a host that gets no clients, such as a Kubernetes node
         without a pod, as long as other hosts have the service.
         """
-        announcing, slots = self._health.announcing, self._context.slots
+        announcing, slots = self._serving.announcing, self._context.slots
         before, self._handed_off = self._handed_off, {}
         down: dict[Service, str] = {}
         for service, result in announcing.results.items():
@@ -294,7 +216,8 @@ class HandOff:
             rose_at = rose_at if count == counted else now
             self._handed_off[slot] = count, rose_at
             is_offered = slot in self._services and self.takers.is_offered(slot)
-            if result.is_down and (now < rose_at + RECENT_NS or not is_offered):
+            is_down = result.is_down and not self._serving.is_in_maintenance(service)
+            if is_down and (now < rose_at + RECENT_NS or not is_offered):
                 down[service] = result.failure
         if not down or announcing.is_enabled:
             return {}
@@ -312,7 +235,7 @@ class HandOff:
     def _stuck_drain(self) -> Faults:
         """Reports that a draining host keeps its new connections because of a setting."""
         narrow, unchecked = [], []
-        for slot, evidence in self._evidence.items() if self._health.readiness.is_draining else ():
+        for slot, evidence in self._evidence.items() if self._serving.is_draining else ():
             if self._rules.takers(slot):
                 continue
             if self.takers.are_all_narrow(slot, evidence):

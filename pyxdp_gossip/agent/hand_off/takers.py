@@ -8,9 +8,9 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from pyxdp_gossip._native import TAKERS_MAX
-from pyxdp_gossip.agent.hand_off.evidence import Evidence
 from pyxdp_gossip.agent.hand_off.suspension import Taker
 from pyxdp_gossip.agent.network.peers import Fit
+from pyxdp_gossip.agent.serving.evidence import Evidence
 
 AVOIDED_AFTER: Final = 10
 """An idle host counts as avoided after this many housekeepings with new clients on this host.
@@ -40,7 +40,6 @@ class Takers:
         host: this host's id.
 
     Attributes:
-        withdrawn: the slots that each usable host has offered, but no longer offers.
         changed: the slots whose takers must be chosen again. The caller empties the set.
     """
 
@@ -51,14 +50,11 @@ class Takers:
         # By slot: the hosts that have become idle, each with its countdown from AVOIDED_AFTER.
         self._countdowns: dict[int, dict[int, int]] = {}
         self._paths: dict[int, Fit] = {}
-        self.withdrawn: dict[int, frozenset[int]] = {}
         self.changed: set[int] = set()
 
     def set_offers(self, host: int, slots: frozenset[int], idle: frozenset[int] = NOTHING) -> None:
         """Sets the services that a host offers, and those for which it gets no new clients."""
         active, was_active = slots - idle, self._active.pop(host, NOTHING)
-        known = self.withdrawn.get(host, NOTHING) | self._offers.get(host, NOTHING)
-        self.withdrawn[host] = known - slots
         self.changed |= (slots ^ self._offers.pop(host, NOTHING)) | (active ^ was_active)
         for slot in was_active - active:
             self._countdowns.setdefault(slot, {})[host] = AVOIDED_AFTER
@@ -79,7 +75,6 @@ class Takers:
         """Sets the hosts that are alive and reachable, each with the size of its path."""
         for host, _ in paths.items() ^ self._paths.items():
             self.changed |= self._offers.get(host, NOTHING)
-            self.withdrawn.pop(host, None)  # It may return without `hand_off`.
         # A rule holds only the first takers. Each host begins with its own successor, so that all
         # hosts of a large POP get a share.
         order = sorted(paths, key=lambda host: (host < self._host, host))

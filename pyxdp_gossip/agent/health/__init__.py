@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Decides whether this host is ready, and reports its problems.
+"""Finds and reports this host's problems.
 
 `Health` (`health.py`) is the entry class.
 
-* Readiness: `readiness.py` decides whether the host may take new connections, and
-  `announcing.py` passes that on to the announcer of the VIPs.
 * Problems: `monitor.py` runs a list of checks, and logs when each problem begins and ends.
   `pop_checks.py` has the checks that are pure functions of a `HostView`. `host_checks.py`,
-  `addresses.py` and `lost_replies.py` have the checks that query the kernel.
+  `nat_ingress.py` and `lost_replies.py` have the checks that query the kernel.
 * Reports: `load.py` turns counters into rates, and `status.py` builds the result of `status`.
 
 To add a health check, declare its problem in `pyxdp_gossip/problems.py`, and write a function that

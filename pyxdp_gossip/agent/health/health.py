@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Ties together this host's readiness, its health checks and its reports."""
+"""Ties together this host's health checks and its reports."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from typing import Final
 from pyxdp_gossip import problems
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.health import pop_checks
-from pyxdp_gossip.agent.health.addresses import AddressCheck
-from pyxdp_gossip.agent.health.announcing import Announcing
 from pyxdp_gossip.agent.health.host_checks import (
     HostSettingsCheck,
     IngressCheck,
@@ -27,9 +25,9 @@ from pyxdp_gossip.agent.health.load import Load, LoadSampler
 from pyxdp_gossip.agent.health.lost_replies import LostRepliesCheck
 from pyxdp_gossip.agent.health.monitor import HealthCheck, HealthMonitor, HostView
 from pyxdp_gossip.agent.health.nat_ingress import NatIngressCheck
-from pyxdp_gossip.agent.health.readiness import Readiness
 from pyxdp_gossip.agent.health.status import host_report
 from pyxdp_gossip.agent.network.network import Network
+from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.agent.sessions.event_reader import EventReader
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.dataplane.checks.default_route import DefaultRouteCheck
@@ -45,7 +43,7 @@ FAILED_STATES: Final = (MemberState.SILENT, MemberState.DEAD)
 
 
 class Health:
-    """Decides this host's readiness, runs its checks, and reports both to the other hosts.
+    """Runs this host's checks, and reports their results to the other hosts.
 
     Args:
         events: the event reader, which provides the sessions that recently opened on this host.
@@ -54,9 +52,6 @@ class Health:
 
     Attributes:
         bound_elsewhere: the services whose listeners do not get forwarded packets.
-
-    Raises:
-        HostError: the routing table of [announce] cannot be read.
     """
 
     def __init__(
@@ -64,17 +59,18 @@ class Health:
         context: AgentContext,
         core: GossipCore,
         network: Network,
+        serving: Serving,
         events: EventReader,
         checks: Sequence[HealthCheck],
         now: int,
     ) -> None:
-        config, plane, vrf = context.config, context.plane, network.gossip.vrf
+        config, plane = context.config, context.plane
         self._context = context
         self._config = config  # `change_expect` replaces it.
         self._core = core
         self._network = network
         self.settings_check = HostSettingsCheck(plane, context.log)
-        self.addresses = AddressCheck(config.host, plane.settings.address, vrf, plane.gone_vips)
+        self._serving = serving
         self._listeners = ListenerCheck(events.behind_nat, plane.maps.outcomes.kernel_resets)
         self.bound_elsewhere = bound_elsewhere(plane)
         self._behind_nat = events.behind_nat
@@ -87,14 +83,9 @@ class Health:
         self._keys = config.gossip.keys
         self._synced_at: int | None = None
         self._states: Mapping[int, MemberState] = {}
-        self._active_peers = 0
         self._failed_peers: frozenset[int] = frozenset()
         self._reported_at = now
-        self._reported = self._failed_peers, (False, False, "")
-        # `Announcing` starts a thread, so it is created after everything else that can fail.
-        self.announcing = Announcing(config, vrf, context.log)
-        self.readiness = Readiness(config.gossip.expect, config.gossip.group is None, now)
-        self.readiness.was_announced = self.announcing.was_announced
+        self._reported = self._summary()
 
     def _checks(self, events: EventReader) -> list[HealthCheck]:
         context, plane, network = self._context, self._context.plane, self._network
@@ -111,8 +102,7 @@ class Health:
             lambda _: network.underlay.problems(),
             lambda _: network.peers.problems() if network.underlay.is_up else {},
             lambda view: network.echoes.problems(view.now),
-            # Skip the listener check if the announcer runs, as its health checks are more precise.
-            lambda _: {} if self.announcing.is_enabled else listeners.problems(context.slots),
+            lambda _: listeners.problems(context.slots, self._serving.needs_listener_check),
             lambda view: {} if view.synced_at is None else ingress.problems(view.synced_at),
             lambda view: {} if view.synced_at is None else nat_ingress.problems(view.now),
             # This check overrides the two above, which have the same code but a vaguer remedy.
@@ -120,13 +110,9 @@ class Health:
                 [one.link.name for one in plane.uplinks], view.services, network.underlay.refreshes
             ),
             lambda view: replies.problems(view.now),
-            lambda _: self.addresses.problems(listeners.translated_vips(context.slots)),
-            lambda view: self.announcing.problems(view.now),
+            lambda _: self._serving.addresses.problems(listeners.translated_vips(context.slots)),
+            lambda view: self._serving.problems(view.now),
         ]
-
-    def close(self) -> None:
-        """Ends the proxy's health checks. The announced routes stay."""
-        self.announcing.close()
 
     # ---- events ----
 
@@ -134,11 +120,12 @@ class Health:
         """Handles the end of the join, whether it was complete or partial."""
         if self._synced_at is None:
             self._synced_at = now
+        self._serving.is_synced = True
         self.update(now)
 
     def on_datagram_refused(self, event: DatagramRefused, now: int) -> None:
         """Reports that this host cannot read another host's gossip."""
-        self.readiness.saw_unreadable_peer(now)
+        self._serving.readiness.saw_unreadable_peer(now)
         faults = problems.REFUSALS[event.reason].faults(address=event.address[0])
         self._monitor.raise_transient(faults, now, time.time())
 
@@ -167,7 +154,7 @@ class Health:
     def change_expect(self, expect: int | None) -> None:
         """Applies a new `[gossip] expect`."""
         self._config = replace(self._config, gossip=replace(self._config.gossip, expect=expect))
-        self.readiness.expect = expect
+        self._serving.readiness.expect = expect
         self._reported_at = 0
 
     # ---- periodic work ----
@@ -184,7 +171,9 @@ class Health:
         A VIP may be missing for half of the grace period, because a network manager that restarts
         removes the addresses for a moment. The other half is left for resetting the clients.
         """
-        gone = self.addresses.gone_before(now - self._config.dataplane.silence_s * NS_PER_S // 2)
+        gone = self._serving.addresses.gone_before(
+            now - self._config.dataplane.silence_s * NS_PER_S // 2
+        )
         inputs = gone, set(self._behind_nat if gone else ())
         if inputs != self._unusable_inputs:
             is_translated = self._listeners.translated_vips(self._context.slots)
@@ -194,7 +183,7 @@ class Health:
 
     def failing_udp(self) -> frozenset[Service]:
         """Returns the UDP services whose forwarded datagrams would get no reply here."""
-        down = (one for one, result in self.announcing.results.items() if result.is_down)
+        down = (one for one, result in self._serving.announcing.results.items() if result.is_down)
         return frozenset(one for one in (*down, *self.bound_elsewhere) if one.protocol == "udp")
 
     def update(self, now: int) -> None:
@@ -202,21 +191,15 @@ class Health:
 
         A report is due every CHECK_INTERVAL_NS, and at once after either of these changes:
 
-        * The proxy's health changed. The other hosts need to learn this quickly, because no host
-          may withdraw its VIPs if the health check fails on all hosts.
+        * The readiness or the proxy's health changed. Hosts of earlier releases base their routes
+          and drains on this report.
         * A peer failed or returned. An operator may query any host for that peer's state.
         """
         self._follow_peers(self._network.peers.states)
-        announced = self.announcing.view
-        self._update_readiness(now, needs_peers=announced.is_health_unconfirmed)
-        proxy = (self._accepts_new_sessions, announced.is_failing, announced.route_error)
-        failed_before, proxy_before = self._reported
-        if (
-            self._failed_peers != failed_before
-            or (self.announcing.is_enabled and proxy != proxy_before)
-            or now - self._reported_at >= CHECK_INTERVAL_NS
-        ):
-            self._reported_at, self._reported = now, (self._failed_peers, proxy)
+        self._serving.update(now)
+        state = self._summary()
+        if state != self._reported or now - self._reported_at >= CHECK_INTERVAL_NS:
+            self._reported_at, self._reported = now, state
             self.bound_elsewhere = bound_elsewhere(self._context.plane)
             self._load = self._sampler.sample(
                 self._context.plane.reports.statistics().as_dict(), now
@@ -248,26 +231,15 @@ class Health:
     def _follow_peers(self, states: Mapping[int, MemberState]) -> None:
         if states is not self._states:  # `Peers` replaces the mapping at each change.
             self._states = states
-            self._active_peers = sum(state.active for state in states.values())
             self._failed_peers = frozenset(one for one in states if states[one] in FAILED_STATES)
 
-    def _update_readiness(self, now: int, *, needs_peers: bool) -> None:
-        readiness, log = self.readiness, self._context.log
-        is_synced, is_up = self._synced_at is not None, self._network.underlay.is_up
-        before = readiness.is_ready, readiness.waits_for
-        unannounced = self.announcing.missing(was_ready=readiness.is_ready)
-        readiness.missing = self.addresses.missing(now) or unannounced
-        readiness.update(now, is_synced=is_synced, is_up=is_up, others=self._active_peers)
-        if is_synced and (readiness.is_ready, readiness.waits_for) != before:
-            if readiness.is_ready:
-                log.info("ready", others=self._active_peers)
-            else:
-                (log.info if readiness.is_draining else log.warning)(
-                    "not ready", waits_for=readiness.waits_for
-                )
-        members = self._core.members() if needs_peers else ()
-        self.announcing.update(readiness, is_synced=is_synced, members=members)
+    def _summary(self) -> object:
+        """Returns the state whose changes are reported at once."""
+        decision = self._serving.decision
+        is_ready = self._accepts_new_sessions
+        return self._failed_peers, is_ready, decision.waits_for, decision.lacks_ready_host
 
     @property
     def _accepts_new_sessions(self) -> bool:
-        return self.readiness.is_ready and not self.announcing.view.is_health_unconfirmed
+        report = self._serving.decision.report
+        return report is not None and report.is_ready

@@ -271,11 +271,18 @@ class ListenerCheck:
         # Maps a slot to its reset count when the service was first found without a listener.
         self._resets_before: dict[int, int] = {}
 
-    def problems(self, services: Mapping[Service, int]) -> Faults:
+    def problems(
+        self,
+        services: Mapping[Service, int],
+        is_reported: Callable[[Service], bool] = lambda _: True,
+    ) -> Faults:
         """Returns the current faults, by problem code.
 
         A service that had a listener at the last check is not reported yet, because its proxy may
         be restarting.
+
+        Args:
+            is_reported: selects the services whose missing listener is a problem.
         """
         listeners = Listeners()
         try:
@@ -288,6 +295,7 @@ class ListenerCheck:
             if one not in served
             and one not in self._served
             and slot not in self._behind_nat
+            and is_reported(one)
             and (one.protocol == "tcp" or one in self._had_listener)
         ]
         self._served = served

@@ -5,19 +5,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 from pyxdp_gossip.agent.health.load import Load
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
-from pyxdp_gossip.problems import Faults
+from pyxdp_gossip.problems import TRANSIENT_NS, Faults
 from pyxdp_gossip.session import Service
-from pyxdp_gossip.units import NS_PER_S
-
-TRANSIENT_NS: Final = 60 * NS_PER_S
-"""A transient problem stays listed for this long after it last occurred."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from dataclasses import asdict, replace
 from typing import Any, Final
 
 from pyxdp_gossip.agent.health.monitor import HostView
-from pyxdp_gossip.agent.health.readiness import Readiness
+from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.forward.stats import Statistics
@@ -48,7 +48,7 @@ def host_report(view: HostView, problems: Sequence[Problem], *, is_ready: bool) 
 def status_of(
     view: HostView,
     problems: Sequence[Problem],
-    readiness: Readiness,
+    serving: Serving,
     plane: Dataplane,
     states: Mapping[int, MemberState],
 ) -> dict[str, Any]:
@@ -63,9 +63,9 @@ def status_of(
         "address": str(plane.settings.address),
         "release": ".".join(map(str, RELEASE_NUMBERS)),
         "version": VERSION,
-        "ready": readiness.is_ready,
-        "waits_for": readiness.waits_for,
-        "draining": readiness.is_draining,
+        "ready": serving.decision.is_ready,
+        "waits_for": serving.decision.waits_for,
+        "draining": serving.is_draining,
         "strays_per_s": view.load.strays_per_s,
         "table": {"v4": view.table_use[0] / 1000, "v6": view.table_use[1] / 1000},
         "sessions_max": {f"v{family}": n for family, n in plane.settings.sessions_max.items()},

@@ -39,7 +39,7 @@ class Housekeeper:
         parts.hand_off.housekeeping(now)
         if underlay.needs_refresh and underlay.may_refresh(now):
             self._refresh_underlay(now)
-        elif parts.health.addresses.is_address_missing:
+        elif parts.serving.addresses.is_address_missing:
             self.check_addresses(now)
         underlay.check_queues(now)
         if now >= self._reattach_at:
@@ -67,7 +67,7 @@ class Housekeeper:
 
     def check_addresses(self, now: int) -> None:
         """Checks that this host still has its own address and the VIPs."""
-        self._parts.health.addresses.check(
+        self._parts.serving.addresses.check(
             (service.vip for service in self._parts.context.slots), now
         )
 

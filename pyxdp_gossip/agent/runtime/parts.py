@@ -20,6 +20,7 @@ from pyxdp_gossip.agent.missing_lookups import MissingLookups
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.reload import ServiceChanges
 from pyxdp_gossip.agent.reset.resets import Resets
+from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.agent.sessions.sessions import Sessions
 from pyxdp_gossip.agent.unowned_strays import MissTotals, UnownedStraysCheck
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -70,8 +71,10 @@ class Parts:
             lambda _: self.lookups.problems(),
             lambda view: self.hand_off.problems(view.now),
         ]
-        self.health = enter(closing(Health(context, core, network, sessions.events, checks, now)))
-        self.hand_off = HandOff(context, core, network, self.health, sessions.events.behind_nat)
+        events = sessions.events
+        self.serving = enter(closing(Serving(context, core, network, events.behind_nat, now)))
+        self.health = Health(context, core, network, self.serving, events, checks, now)
+        self.hand_off = HandOff(context, core, network, self.serving)
 
     def _on_interface_changed(self) -> None:
         # Socket events may have been missed while the interface was changing.

@@ -99,6 +99,14 @@ class SessionLookup:
         owner = self._owner(self._record(session, EventKind.OPEN, 0))
         return self._host if owner is None and session in self._early else owner
 
+    def is_open_here(self, session: Session) -> bool:
+        """Returns whether a connection counts as one of this host's open sessions."""
+        if session.service not in self._slots:
+            return False
+        record = self._record(session, EventKind.OPEN, 0)
+        entry = self._tables[record.family].get(record.key)
+        return entry is not None and entry.owner == self._host and not entry.flags & LINGER
+
     def _owner(self, record: EventRecord) -> int | None:
         entry = self._tables[record.family].get(record.key)
         return None if entry is None or entry.owner > HOST_ID_MAX else entry.owner

@@ -142,11 +142,11 @@ class Daemon:
 
     def _report_state(self) -> None:
         """Reports the node's state through the ready file and to the service manager."""
-        # Read `has_joined` before `is_ready`. In the other order, the node could join between the
-        # two reads, and READY=1 would be sent before the ready file is written.
+        # Read `has_joined` before the decision. In the other order, the node could join between
+        # the two reads, and READY=1 would be sent before the ready file is written.
         has_started = self._node.is_synced and (self._node.has_joined or self._node.is_draining)
-        if self._node.is_synced:  # Until then, the previous agent's ready file stays.
-            self._ready_marker.update(self._node.is_ready)
+        if (is_wanted := self._node._decision.ready_file) is not None:
+            self._ready_marker.update(is_wanted)
         # READY=1 does not wait for the proxy's health checks, because the service manager might not
         # start the proxy until the agent is ready. Nor does it wait for the end of a drain, which
         # would make the start time out.
@@ -238,6 +238,11 @@ class Daemon:
     def is_ready(self) -> bool:
         """Whether this host may be announced."""
         return self._node.is_ready
+
+    @property
+    def label(self) -> bool | None:
+        """Whether a Kubernetes node should have the ready label, or None if it stays as it is."""
+        return self._node._decision.label
 
     def forget(self, host: int) -> None:
         """Makes all hosts forget a host that is dead or has left."""

@@ -61,7 +61,7 @@ def test_prometheus_scrapes_and_each_query_of_the_dashboard_has_data(
 ) -> None:
     rules = EXAMPLES / "alerts.yml"
     checked = subprocess.run(["promtool", "check", "rules", rules], capture_output=True, check=True)
-    assert b"11 rules found" in checked.stdout
+    assert b"12 rules found" in checked.stdout
     box = make_box(hosts=2)
     box.start_agents()
     start_export(box)

@@ -19,8 +19,9 @@ import pytest
 
 from pyxdp_gossip.announce import checker
 from pyxdp_gossip.announce.announcer import Announcer
+from pyxdp_gossip.announce.facts import Facts, ServiceFacts
 from pyxdp_gossip.announce.health_check import run_check
-from pyxdp_gossip.announce.policy import AnnounceInputs, Stage
+from pyxdp_gossip.announce.policy import Decision, decide
 from pyxdp_gossip.announce.routes import reconcile, withdraw_all
 from pyxdp_gossip.config.announce import AnnounceConfig, Target, parse_url
 from pyxdp_gossip.netlink.table_routes import routes_of
@@ -208,6 +209,15 @@ def listener(host: Namespace, vip: Address) -> socket.socket:
     return made
 
 
+def follow(host: Namespace, announcer: Announcer) -> list[str]:
+    """Applies the policy to the announcer's checks, as an agent does, and returns the routes."""
+    results = announcer.results.items()
+    services = tuple(ServiceFacts(None, one.vip, True, check) for one, check in results)
+    facts = Facts(1, services, "withdraw", is_synced=True)
+    announcer.set_routes(decide(facts, [], Decision(announcer.routes)).routes)
+    return shown(host)
+
+
 def test_vip_is_withdrawn_with_its_service_and_flushed_routes_come_back(
     host: Namespace,
 ) -> None:
@@ -216,14 +226,13 @@ def test_vip_is_withdrawn_with_its_service_and_flushed_routes_come_back(
     first, second = (listener(host, vip) for vip in VIPS)
     announcer = host.run(lambda: Announcer(config, services, 0, log))
     with first, second:
-        announcer.update(AnnounceInputs(Stage.READY, others_ready=True))
-        wait_for(lambda: len(shown(host)) == 2, "both VIPs")
+        wait_for(lambda: len(follow(host, announcer)) == 2, "both VIPs")
         first.close()
-        wait_for(lambda: len(shown(host)) == 1, "the end of one")
+        wait_for(lambda: len(follow(host, announcer)) == 1, "the end of one")
         host.ip(f"-6 route flush table {TABLE}")
-        wait_for(lambda: len(shown(host)) == 1, "its repair")
+        wait_for(lambda: len(follow(host, announcer)) == 1, "its repair")
         with listener(host, VIPS[0]):
-            wait_for(lambda: len(shown(host)) == 2, "its return")
+            wait_for(lambda: len(follow(host, announcer)) == 2, "its return")
             assert not announcer.close(withdraw=False)
             assert len(shown(host)) == 2, "a killed agent's stay as well"
             assert host.run(lambda: announcer.close(withdraw=True))
@@ -234,34 +243,20 @@ def test_vip_is_withdrawn_with_its_service_and_flushed_routes_come_back(
     assert log.restored == [two]
 
 
-def test_draining_host_runs_no_checks(host: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
-    under_way: set[object] = set()
-    begun: list[object] = []
-
-    async def tracked_check(*arguments: Any) -> str:
-        begun.append(check := object())
-        under_way.add(check)
-        try:
-            return await run_check(*arguments)
-        finally:
-            under_way.remove(check)
-
-    monkeypatch.setattr(checker, "run_check", tracked_check)
-    services = [Service(VIPS[0], 80, "tcp")]
+def test_hold_down_outlasts_a_reload_but_not_a_recheck(host: Namespace) -> None:
+    service, config = Service(VIPS[0], 80, "tcp"), AnnounceConfig(TABLE, fall=1, hold_down_s=3600)
     with listener(host, VIPS[0]):
-        announcer = host.run(lambda: Announcer(AnnounceConfig(TABLE), services, 0, Log()))
-        announcer.update(AnnounceInputs(Stage.READY))
-        wait_for(lambda: "metric 100" in str(shown(host)), "the VIP")
-        announcer.update(AnnounceInputs(Stage.DRAINING))
-        wait_for(lambda: "metric 200" in str(shown(host)), "the drain")
-        wait_for(lambda: not under_way, "the end of the last check")
-        before = len(begun)
-        time.sleep(1.5)  # This is one and a half check intervals.
-        assert len(begun) == before
-        announcer.update(AnnounceInputs(Stage.READY))
-        wait_for(lambda: "metric 100" in str(shown(host)), "its return")
-        assert len(begun) > before
-        host.run(lambda: announcer.close(withdraw=True))
+        first = host.run(lambda: checker.Checker(config, [service], 0, Log()))
+        wait_for(lambda: first.results[service].is_up, "the first checks")
+    wait_for(lambda: first.results[service].is_refused, "the failure")
+    first.stop()
+    with listener(host, VIPS[0]):
+        second = host.run(lambda: checker.Checker(config, [service], 0, Log(), first))
+        wait_for(lambda: second.results[service].has_passed, "the recovery")
+        assert second.results[service].is_down
+        second.recheck()
+        wait_for(lambda: second.results[service].is_up, "the end of the hold-down")
+    second.stop()
 
 
 def test_announcer_survives_an_unexpected_error(
@@ -279,8 +274,7 @@ def test_announcer_survives_an_unexpected_error(
     announcer = host.run(
         lambda: Announcer(AnnounceConfig(TABLE), [Service(VIPS[0], 80, "tcp")], 0, log)
     )
-    announcer.update(AnnounceInputs(Stage.READY))
-    wait_for(lambda: "metric 100" in str(shown(host)), "the VIP")
+    wait_for(lambda: "metric 100" in str(follow(host, announcer)), "the VIP")
     host.run(lambda: announcer.close(withdraw=True))
     assert any("ZeroDivisionError" in reason for reason in log.errors)
 
@@ -290,9 +284,9 @@ def test_vips_of_a_wildcard_listener_share_one_check(
 ) -> None:
     checked: set[Address] = set()
 
-    async def tracked_check(target: Target, timeout_s: float, vrf: int) -> str | None:
+    async def tracked_check(target: Target, *more: Any) -> str | None:
         checked.add(target.address)
-        return await run_check(target, timeout_s, vrf)
+        return await run_check(target, *more)
 
     monkeypatch.setattr(checker, "run_check", tracked_check)
     host.ip("route add local 203.0.113.0/24 dev lo")
@@ -301,9 +295,11 @@ def test_vips_of_a_wildcard_listener_share_one_check(
     config = AnnounceConfig(TABLE, if_all_fail="withdraw")
     with host.run(socket.create_server, ("", 80)):
         announcer = host.run(lambda: Announcer(config, services, 0, Log()))
-        announcer.update(AnnounceInputs(Stage.READY))
-        wait_for(lambda: len(shown(host)) == len(shared) and missing in checked, "the local VIPs")
-    wait_for(lambda: not shown(host), "their withdrawal")
+        wait_for(
+            lambda: len(follow(host, announcer)) == len(shared) and missing in checked,
+            "the local VIPs",
+        )
+    wait_for(lambda: not follow(host, announcer), "their withdrawal")
     announcer.close(withdraw=False)
     assert checked == {shared[0], missing}
 

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 import pytest
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.agent.health.addresses import LOST_AFTER_NS, AddressCheck
+from pyxdp_gossip.agent.serving.addresses import LOST_AFTER_NS, AddressCheck
 from pyxdp_gossip.config.host import HostConfig
 from pyxdp_gossip.errors import HostError
 from tests.kernel.namespaces import Namespace, connect

@@ -49,7 +49,7 @@ def test_package_import_loads_no_slow_modules() -> None:
     "module",
     [
         "agent.loop",
-        "agent.health.readiness",
+        "agent.serving.readiness",
         "cli.assess.bursts",
         "history.rehash",
         "cli.replay.pcap",

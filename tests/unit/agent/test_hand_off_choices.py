@@ -4,12 +4,12 @@
 import pytest
 
 from pyxdp_gossip._native import TAKERS_MAX
-from pyxdp_gossip.agent.hand_off.evidence import Evidence, Server
 from pyxdp_gossip.agent.hand_off.offers import IDLE_AFTER_NS, OwnOffers
 from pyxdp_gossip.agent.hand_off.suspension import HANDSHAKE_NS, Suspensions
 from pyxdp_gossip.agent.hand_off.taker_failures import TakerFailures
 from pyxdp_gossip.agent.hand_off.takers import AVOIDED_AFTER, Takers
 from pyxdp_gossip.agent.network.peers import Fit
+from pyxdp_gossip.agent.serving.evidence import Evidence, Server
 from pyxdp_gossip.units import NS_PER_S
 
 BROKEN, WORKING = Evidence(Server.NOTHING), Evidence(Server.LISTENER)

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.announce.policy import AnnounceInputs, Announcement, Stage, announcement
+from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, Report, ServiceFacts, ServiceState
+from pyxdp_gossip.announce.policy import Decision, Route, decide
 from pyxdp_gossip.announce.rise_fall import RiseFall
 from pyxdp_gossip.cli.status_view import format_status
 from pyxdp_gossip.config.announce import AnnounceConfig, Target
@@ -17,7 +18,8 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.errors import ConfigError
 
 VIP = ip_address("198.51.100.1")
-READY, DRAINING = Stage.READY, Stage.DRAINING
+JOINING, READY = {"is_synced": False}, {"is_synced": True}
+WAITING, DRAINING = READY | {"waits_for": "more hosts"}, READY | {"is_draining": True}
 
 # Each row has: the stage, the previous metric, whether the VIP's services are up, whether another
 # host is ready, whether the last resort is enabled, and the expected metric.
@@ -31,32 +33,30 @@ METRICS = [
     (READY, 100, None, True, True, 100),  # a new agent, or a new service
     (READY, None, None, True, True, None),
     (DRAINING, 100, True, True, True, 200),
-    (DRAINING, None, True, True, True, None),  # nothing new is announced
+    (DRAINING, None, True, True, True, 200),  # a drained proxy has been started again
+    (DRAINING | WAITING, None, True, True, True, None),
     (DRAINING, 100, None, True, True, 200),  # no check has finished yet
     (DRAINING, 200, False, True, True, None),
     (DRAINING, 200, False, False, True, 300),
-    (Stage.JOINING, 100, False, False, True, 100),  # a killed agent left this route
-    (Stage.JOINING, None, True, True, True, None),
-    (Stage.WAITING, 100, True, True, True, None),
+    (JOINING, 100, False, False, True, 100),  # a killed agent left this route
+    (JOINING, None, True, True, True, None),
+    (WAITING, 100, True, True, True, None),
 ]
 
 
 @pytest.mark.parametrize(("stage", "before", "is_up", "others", "last_resort", "after"), METRICS)
 def test_metric_depends_on_stage_service_health_and_other_hosts(
-    stage: Stage,
+    stage: dict[str, Any],
     before: int | None,
     is_up: bool | None,
     others: bool,
     last_resort: bool,
     after: int | None,
 ) -> None:
-    now = announcement(
-        Announcement(VIP, before),
-        AnnounceInputs(stage, others, "more hosts"),
-        is_up,
-        "" if is_up else "nobody listens",
-        has_last_resort=last_resort,
-    )
+    service = ServiceFacts(0, VIP, True, CheckResult(is_up, is_up, "" if is_up else "status 503"))
+    facts = Facts(1, (service,), "stay" if last_resort else "withdraw", **stage)
+    peer = Peer(2, Report(bytes([ServiceState.SERVING]), is_available=others, is_ready=others))
+    now = decide(facts, [peer], Decision({VIP: Route(before)})).routes[VIP]
     assert now.metric == after
     assert (now.reason == "") == (after == 100 and stage is READY and is_up is True)
 

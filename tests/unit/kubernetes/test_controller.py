@@ -16,6 +16,8 @@ from typing import Any
 import pytest
 from lightkube.resources import core_v1
 
+from pyxdp_gossip.announce.facts import Facts
+from pyxdp_gossip.announce.policy import Decision, decide
 from pyxdp_gossip.config.config import SERVICES_MAX, Config
 from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.errors import ConfigError
@@ -90,6 +92,11 @@ class FakeAgent:
         self.vips: list[str] = []
         self.backends: Any = None
         self.hangs = False
+
+    @property
+    def label(self) -> bool | None:
+        facts = Facts(1, is_synced=self.is_ready, is_draining=self.is_draining)
+        return decide(facts, [], Decision()).label
 
     def reload(self) -> dict[str, Any]:
         self.vips = [str(one.vip) for one in Config.load(self._config).services]

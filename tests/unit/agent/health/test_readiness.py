@@ -5,12 +5,12 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip.agent.health.readiness import PEER_TIMEOUT_NS, UNREADABLE_PEER_NS, Readiness
+from pyxdp_gossip.agent.serving.readiness import PEER_TIMEOUT_NS, UNREADABLE_PEER_NS, Readiness
 
 
 def is_ready(readiness: Readiness, now: int, *, others: int = 0) -> bool:
-    readiness.update(now, is_synced=True, is_up=True, others=others)
-    return readiness.is_ready
+    readiness.update(now, is_up=True, others=others)
+    return readiness.has_joined
 
 
 def test_lone_host_is_not_ready_while_it_receives_unreadable_gossip() -> None:
@@ -19,6 +19,13 @@ def test_lone_host_is_not_ready_while_it_receives_unreadable_gossip() -> None:
     assert not is_ready(readiness, PEER_TIMEOUT_NS + UNREADABLE_PEER_NS - 1)
     assert readiness.waits_for == "hosts whose gossip it cannot read"
     assert is_ready(readiness, PEER_TIMEOUT_NS + UNREADABLE_PEER_NS)
+
+
+def test_announced_host_does_not_wait_after_a_restart() -> None:
+    readiness = Readiness(3, False, 0)
+    readiness.was_announced = True
+    readiness.saw_unreadable_peer(0)
+    assert is_ready(readiness, 1)
 
 
 def test_unreadable_gossip_does_not_hold_back_a_host_with_a_peer() -> None:

@@ -4,33 +4,23 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from pyxdp_gossip import problems
-from pyxdp_gossip.agent.health.monitor import TRANSIENT_NS
-from pyxdp_gossip.agent.health.readiness import Readiness
-from pyxdp_gossip.announce.policy import (
-    LAST_RESORT,
-    AnnounceInputs,
-    AnnouncerView,
-    CheckResult,
-    Stage,
-)
+from pyxdp_gossip.announce.facts import CheckResult
+from pyxdp_gossip.announce.policy import Route
 from pyxdp_gossip.announce.stale_routes import record_table, withdraw_replaced
-from pyxdp_gossip.config.announce import CHECKS_ONLY, AnnounceConfig
+from pyxdp_gossip.config.announce import CHECKS_ONLY, AnnounceConfig, Target
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import foreign_routes
 from pyxdp_gossip.errors import abbreviate_list
-from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.netlink.table_routes import routes_of
-from pyxdp_gossip.problems import Faults
-from pyxdp_gossip.session import Service
+from pyxdp_gossip.problems import TRANSIENT_NS, Faults
+from pyxdp_gossip.session import Address, Service, Session
 
 if TYPE_CHECKING:
     from pyxdp_gossip.announce.announcer import Announcer
     from pyxdp_gossip.announce.checker import Checker
-
-EMPTY_VIEW: Final = AnnouncerView()
 
 
 class Announcing:
@@ -39,6 +29,9 @@ class Announcing:
     Args:
         vrf: index of the VRF device that has the VIPs, or 0.
         log: a logger as returned by `log_of()`.
+
+    Attributes:
+        services: the services whose VIPs are announced, or None without [announce].
 
     Raises:
         HostError: the routing table cannot be read.
@@ -51,6 +44,7 @@ class Announcing:
         self._announcer: Announcer | None = None
         self._checker: Checker | None = None  # With [announce], this is the announcer.
         self._settings: object = None
+        self.services: Sequence[Service] | None = None
         self._served: Sequence[Service] = config.services
         if old := withdraw_replaced(config):
             text = f"[announce] table has changed, so the routes in table {old} were removed"
@@ -58,9 +52,9 @@ class Announcing:
         self.change(config.announce, config.services)
 
     @property
-    def view(self) -> AnnouncerView:
-        """The current state of the announcements."""
-        return self._announcer.view if self._announcer else EMPTY_VIEW
+    def routes(self) -> Mapping[Address, Route]:
+        """The route of each VIP, from this agent or from an earlier one."""
+        return self._announcer.routes if self._announcer else {}
 
     @property
     def results(self) -> Mapping[Service, CheckResult]:
@@ -73,20 +67,22 @@ class Announcing:
         return self._announcer is not None
 
     @property
-    def was_announced(self) -> bool:
-        """Whether a VIP has a route, either from this agent or from an earlier one."""
-        return any(one.metric is not None for one in self.view.announcements)
+    def if_all_fail(self) -> str | None:
+        """That key of [announce], or None without the section."""
+        return self._announcer.config.if_all_fail if self._announcer else None
 
-    def missing(self, *, was_ready: bool) -> str:
-        """Returns the reason why a VIP is not announced although the host has joined, or "".
+    @property
+    def missing(self) -> str:
+        """Names the routes if they cannot be installed, or is ""."""
+        return "its routes" if self._announcer and self._announcer.route_error else ""
 
-        A ready host does not wait for a new VIP's first checks, because all hosts reload at once.
-        """
-        view = self.view
-        if view.route_error:
-            return "its routes"
-        reason = view.unhealthy_reason if view.is_failing or not was_ready else ""
-        return reason and f"its proxy ({reason})"
+    def target(self, service: Service) -> Target | None:
+        """Returns the target of a service's health check, if it has one."""
+        return self._checker.targets.get(service) if self._checker else None
+
+    def sessions(self) -> set[Session]:
+        """Returns the connections of the latest checks, which may still be open."""
+        return self._checker.sessions() if self._checker else set()
 
     # ---- configuration ----
 
@@ -109,7 +105,7 @@ class Announcing:
 
             record_table(self._config, config.table)
             self._checker = self._announcer = Announcer(
-                config, wanted, self._vrf, self._log, self.view.announcements, previous
+                config, wanted, self._vrf, self._log, previous
             )
             self._warn_of_foreign_routes(config.table)
         elif any(map(CHECKS_ONLY.target, wanted)):
@@ -119,7 +115,7 @@ class Announcing:
             self._announcer = None
         else:
             self._checker = self._announcer = None
-        self._settings = settings
+        self._settings, self.services = settings, wanted if config else None
         if previous:
             previous.stop()
         if before:
@@ -148,49 +144,27 @@ class Announcing:
 
     # ---- inputs and reports ----
 
-    def update(
-        self, readiness: Readiness, *, is_synced: bool, members: Sequence[MemberView]
-    ) -> None:
-        """Passes the current state of this host and its peers to the announcer.
+    def check_thread(self) -> None:
+        """Raises RuntimeError if the thread of the health checks has failed."""
+        if self._checker:
+            self._checker.check_thread()
 
-        Args:
-            members: the other hosts. Their readiness matters only while a health check of this
-                host's proxy fails.
-        """
-        if self._checker is None:
-            return
-        others = any(one.state.active and one.report and one.report.is_ready for one in members)
-        stage = _stage(readiness, is_synced)
-        self._checker.update(AnnounceInputs(stage, others, readiness.waits_for))
+    def recheck(self) -> None:
+        """Checks the failing services again at once, and ends their hold-down."""
+        if self._checker:
+            self._checker.recheck()
+
+    def set_routes(self, routes: Mapping[Address, Route]) -> None:
+        """Announces the VIPs with these routes."""
+        if self._announcer:
+            self._announcer.set_routes(routes)
 
     def problems(self, now: int) -> Faults:
-        """Returns the current faults, by problem code; `now` is in ns of CLOCK_MONOTONIC."""
-        view = self.view
-        found: Faults = {}
-        if view.route_error:
-            found |= problems.NOT_ANNOUNCED.faults(reason=view.route_error)
-        failing = [one for one in view.announcements if one.is_failing]
-        if failing:
-            vips = abbreviate_list([one.vip for one in failing])
-            is_kept = failing[0].metric == LAST_RESORT
-            kind = problems.PROXY_DOWN_LAST_RESORT if is_kept else problems.PROXY_DOWN_WITHDRAWN
-            found |= kind.faults(vips=vips, reason=failing[0].reason)
-        if self._announcer and view.restored and now < view.restored_at + TRANSIENT_NS:
-            table = self._announcer.config.table
-            found |= problems.ROUTE_DELETED.faults(vips=abbreviate_list(view.restored), table=table)
+        """Returns the faults of the routing table; `now` is in ns of CLOCK_MONOTONIC."""
+        announcer, found = self._announcer, Faults()
+        if announcer and announcer.route_error:
+            found |= problems.NOT_ANNOUNCED.faults(reason=announcer.route_error)
+        if announcer and announcer.restored and now < announcer.restored_at + TRANSIENT_NS:
+            vips = abbreviate_list(announcer.restored)
+            found |= problems.ROUTE_DELETED.faults(vips=vips, table=announcer.config.table)
         return found
-
-    def status(self) -> list[dict[str, Any]]:
-        """Returns the state of each VIP, as JSON values."""
-        return [
-            {"vip": str(one.vip), "metric": one.metric, "reason": one.reason}
-            for one in self.view.announcements
-        ]
-
-
-def _stage(readiness: Readiness, is_synced: bool) -> Stage:
-    if readiness.is_draining:
-        return Stage.DRAINING
-    if not is_synced:
-        return Stage.JOINING
-    return Stage.READY if readiness.may_announce else Stage.WAITING

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Decides, without I/O, whether this host may be announced.
+"""Decides, without I/O, how long a new host waits for its peers.
 
-In particular, a host must not be announced if it sees no peers because of a misconfiguration.
+A new host must not be announced if it sees no peers because of a misconfiguration.
 """
 
 from __future__ import annotations
@@ -25,19 +25,17 @@ unable to read the other hosts' gossip.
 
 
 class Readiness:
-    """Tracks the reasons not to announce this host. Times are in ns of CLOCK_MONOTONIC.
+    """Tracks the reasons not to announce a new host. Times are in ns of CLOCK_MONOTONIC.
 
     Args:
         expect: the number of hosts in the POP, including this one, or None if it is not configured.
         has_configured_peers: whether the configuration names other hosts.
 
     Attributes:
-        missing: describes what this host itself lacks, such as its proxy; "" if nothing is missing.
         was_announced: whether an earlier agent left this host announced. If so, this host does
-            not wait for missing peers.
-        may_announce: whether all conditions for announcing this host are met, apart from `missing`.
-        is_ready: whether this host may be announced.
-        waits_for: describes what this host is waiting for, or is "" if it is ready.
+            not wait, because all hosts may have restarted at once.
+        has_joined: whether the wait is over. It stays so if the host loses its peers or its link.
+        waits_for: describes what this host is waiting for, or is "".
     """
 
     def __init__(self, expect: int | None, has_configured_peers: bool, now: int) -> None:
@@ -46,12 +44,9 @@ class Readiness:
         self._peer_deadline = now + PEER_TIMEOUT_NS
         self._unreadable_until = 0
         self._is_forced = False
-        self.is_draining = False
-        self.missing = ""
         self.was_announced = False
-        self.may_announce = False
-        self.is_ready = False
-        self.waits_for = "the other hosts' sessions"
+        self.has_joined = False
+        self.waits_for = ""
 
     def saw_unreadable_peer(self, now: int) -> None:
         """Records that a datagram from a POP host arrived, and could not be read."""
@@ -61,33 +56,24 @@ class Readiness:
         """Stops waiting for peers, because the operator confirms that this host is alone."""
         self._is_forced = True
 
-    def update(self, now: int, *, is_synced: bool, is_up: bool, others: int) -> None:
-        """Evaluates the readiness again.
+    def update(self, now: int, *, is_up: bool, others: int) -> None:
+        """Evaluates the wait again. Call it only after the join.
 
         Args:
-            is_synced: whether the join has ended.
             is_up: whether at least one interface is up.
             others: the number of active peers.
         """
-        self.waits_for = self._reason(now, is_synced, is_up, others)
-        self.may_announce = not self.waits_for
-        self.waits_for = self.waits_for or self.missing
-        self.is_ready = not self.waits_for
+        self.waits_for = self._reason(now, is_up, others)
+        self.has_joined = not self.waits_for
 
-    def _reason(self, now: int, is_synced: bool, is_up: bool, others: int) -> str:
-        if self.is_draining:
-            return "the end of its drain"
-        if not is_synced:
-            return "the other hosts' sessions"
-        # A host that was ready stays ready if it loses its peers or its link.
-        if self._is_forced or self.may_announce:
+    def _reason(self, now: int, is_up: bool, others: int) -> str:
+        if self._is_forced or self.was_announced or self.has_joined:
             return ""
         if not is_up:
             return "its interface"
         if not others and now < self._unreadable_until:
             return "hosts whose gossip it cannot read"
-        may_wait = now < self._peer_deadline and not self.was_announced
         needed = (self.expect or 1 + self._has_configured_peers) - 1
-        if others < needed and may_wait:
+        if others < needed and now < self._peer_deadline:
             return format_count(needed - others, "more host")
         return ""

@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Converts the peers' gossip to the reports that the policy takes. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from pyxdp_gossip._compat.peer_problems import unserved
+from pyxdp_gossip.agent.serving.evidence import Evidence
+from pyxdp_gossip.announce.facts import Peer, Report, ServiceState
+from pyxdp_gossip.gossip.membership.reports import MemberView
+from pyxdp_gossip.gossip.state.member import AGENT_RUNNING
+from pyxdp_gossip.session import Service
+
+SENDS_SERVING: Final = (0, 4, 0)  # The first release that has the SERVING section.
+
+
+class PeerReports:
+    """Converts the reports for one state of this host's services, which are given by slot."""
+
+    def __init__(self, services: Mapping[int, Service], evidence: Mapping[int, Evidence]) -> None:
+        self._services = services
+        self._evidence = evidence
+        # The states of older peers, by host, with the inputs from which they were derived.
+        self._older: dict[int, tuple[object, bytes]] = {}
+
+    def peers(self, members: Iterable[MemberView], request: int) -> list[Peer]:
+        """Returns the active members. `request` numbers this host's pending drain, or is 0."""
+        return [self._peer(one, request) for one in members if one.state.active]
+
+    def _peer(self, member: MemberView, request: int) -> Peer:
+        is_running, serving = member.state in AGENT_RUNNING, member.serving
+        if member.report.release < SENDS_SERVING if member.report else member.is_first_release:
+            is_ready = not member.was_draining and (not member.report or member.report.is_ready)
+            report = Report(self._older_states(member), is_available=is_ready, is_ready=is_ready)
+            return Peer(member.host, report, is_running)
+        if serving is None:
+            return Peer(member.host, None, is_running)
+        report = Report(
+            serving.states,
+            is_available=serving.is_available,
+            is_ready=serving.is_ready,
+            is_draining=serving.is_draining,
+            wants_drain=bool(serving.request),
+        )
+        return Peer(member.host, report, is_running, is_current=request in (0, serving.reply_to))
+
+    def _older_states(self, member: MemberView) -> bytes:
+        problems = (member.report and member.report.details) or ()
+        inputs = problems, member.offered, tuple(member.services)
+        if self._older.get(member.host, (None,))[0] != inputs:
+            named, unnamed = unserved((one.code, one.text) for one in problems)
+            self._older[member.host] = inputs, self._derive_states(member, named, unnamed)
+        return self._older[member.host][1]
+
+    def _derive_states(self, member: MemberView, named: set[str], unnamed: int) -> bytes:
+        """Derives what an older peer serves from its offers, or else from its problems."""
+        # A peer that lacks more services than it names, and than this host, may lack any.
+        broken_here = sum(one.is_broken for one in self._evidence.values())
+        may_lack_any = unnamed and len(named) + unnamed > broken_here
+        states, theirs = bytearray(1 + max(self._services, default=-1)), set(member.services)
+        for slot, service in self._services.items():
+            # A working service is not offered behind NAT without a check, or before a QUIC reply.
+            would_offer = (
+                service.protocol == "tcp"
+                and service.forward != "observe"
+                and self._evidence[slot].is_working
+            )
+            if member.offered is not None and (would_offer or slot in member.offered):
+                serves = slot in member.offered
+            else:
+                serves = not may_lack_any and str(service) not in named
+            if service in theirs:
+                states[slot] = ServiceState.SERVING if serves else ServiceState.NO_LISTENER
+        return bytes(states)

@@ -1,0 +1,223 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Gathers this host's facts, runs the policy when they change, and passes on its decision."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from pyxdp_gossip import problems
+from pyxdp_gossip.agent.context import AgentContext
+from pyxdp_gossip.agent.network.network import Network
+from pyxdp_gossip.agent.serving.addresses import AddressCheck
+from pyxdp_gossip.agent.serving.announcing import Announcing
+from pyxdp_gossip.agent.serving.evidence import Evidence, Server
+from pyxdp_gossip.agent.serving.peer_reports import PeerReports
+from pyxdp_gossip.agent.serving.readiness import Readiness
+from pyxdp_gossip.agent.serving.servers import Servers
+from pyxdp_gossip.announce import policy
+from pyxdp_gossip.announce.facts import Facts, Peer, ServiceFacts
+from pyxdp_gossip.errors import abbreviate_list
+from pyxdp_gossip.gossip import GossipCore
+from pyxdp_gossip.gossip.events import ServingUpdated
+from pyxdp_gossip.gossip.wire.messages import ServingReport
+from pyxdp_gossip.problems import Faults
+from pyxdp_gossip.session import Service
+
+
+class Serving:
+    """Keeps `decision` up to date. Times are in ns of CLOCK_MONOTONIC.
+
+    Args:
+        behind_nat: the slots of the services whose connections DNAT redirects.
+
+    Attributes:
+        decision: the policy's result. It is replaced as a whole, so any thread may read it.
+        evidence: describes each service, by slot.
+        observed: the inputs of `evidence`, so that other parts can detect their changes.
+        is_synced, is_draining: inputs, which the next `update` applies, like the two below.
+        drain_request: the number of the pending request for a drain, or 0.
+        without_backend: the services that have no ready backend, whatever their checks found.
+
+    Raises:
+        HostError: the routing table of [announce] cannot be read.
+    """
+
+    def __init__(
+        self,
+        context: AgentContext,
+        core: GossipCore,
+        network: Network,
+        behind_nat: set[int],
+        now: int,
+    ) -> None:
+        config, plane, vrf = context.config, context.plane, network.gossip.vrf
+        self._context = context
+        self._core = core
+        self._network = network
+        self.is_synced = self.is_draining = False
+        self.drain_request = 0
+        self.without_backend: frozenset[Service] = frozenset()
+        self.addresses = AddressCheck(config.host, plane.settings.address, vrf, plane.gone_vips)
+        self.servers = Servers(context, vrf, behind_nat)
+        self.readiness = Readiness(config.gossip.expect, config.gossip.group is None, now)
+        self.evidence: Mapping[int, Evidence] = {}
+        self.decision = policy.Decision()
+        self.observed: object = None
+        self._services: tuple[ServiceFacts, ...] = ()
+        self._reports = PeerReports({}, {})
+        self._facts = Facts(config.host.id)
+        self._inputs: object = None
+        # `Announcing` starts a thread, so it is created after everything else that can fail.
+        self.announcing = Announcing(config, vrf, context.log)
+        self.readiness.was_announced = any(one.metric for one in self.announcing.routes.values())
+
+    def close(self) -> None:
+        """Ends the proxy's health checks. The announced routes stay."""
+        self.announcing.close()
+
+    @property
+    def has_joined(self) -> bool:
+        """Whether this host is ready, or will be ready as soon as its proxy is."""
+        facts = self._facts
+        return facts.is_synced and not facts.waits_for and not facts.is_draining
+
+    # ---- the decision ----
+
+    def update(self, now: int, *, is_urgent: bool = False) -> None:
+        """Decides again if an input has changed. `is_urgent` reads the listeners early."""
+        self.announcing.check_thread()
+        self._observe_services(now, is_urgent=is_urgent)
+        if self.is_synced and not self.readiness.has_joined:
+            is_up = self._network.underlay.is_up
+            self.readiness.update(now, is_up=is_up, others=self._count_peers())
+        facts = Facts(
+            self._context.config.host.id,
+            self._services,
+            self.announcing.if_all_fail,
+            is_synced=self.is_synced,
+            waits_for=self.readiness.waits_for,
+            missing=self.addresses.missing(now) or self.announcing.missing,
+            is_draining=self.is_draining,
+            wants_drain=bool(self.drain_request),
+        )
+        if facts == self._facts and self.decision.is_ready:
+            return  # The peers have no effect on a ready host, so their reports are not read.
+        peers = self._peers() if self.is_synced else []
+        if (facts, peers) != self._inputs:
+            self._inputs = facts, peers
+            before = replace(self.decision, routes=self.announcing.routes)
+            self._apply(policy.decide(facts, peers, before), now)
+            self._facts = facts  # A thread that sees `has_joined` must also see the decision.
+
+    def drain_verdict(self) -> policy.DrainVerdict:
+        """Returns whether this host may drain, by the facts of the last `update`."""
+        return policy.decide_drain(self._facts, self._peers())
+
+    def _peers(self) -> list[Peer]:
+        return self._reports.peers(self._core.members(), self.drain_request)
+
+    def _count_peers(self) -> int:
+        return sum(state.active for state in self._network.peers.states.values())
+
+    def _apply(self, decision: policy.Decision, now: int) -> None:
+        before, self.decision, log = self.decision, decision, self._context.log
+        self.announcing.set_routes(decision.routes)
+        if report := decision.report:
+            flags = report.is_available, report.is_ready, report.is_draining
+            section = ServingReport(report.states, *flags, request=self.drain_request)
+            self._core.handle_event(ServingUpdated(section), now)
+        if not self.is_synced or decision.waits_for == before.waits_for:
+            return
+        if decision.is_ready:
+            log.info("ready", others=self._count_peers())
+        else:
+            (log.info if self.is_draining else log.warning)(
+                "not ready", waits_for=decision.waits_for
+            )
+
+    # ---- the services ----
+
+    def _observe_services(self, now: int, *, is_urgent: bool) -> None:
+        announcing, slots = self.announcing, self._context.slots
+        results = announcing.results
+        observed = (
+            self.servers.poll(now, is_urgent=is_urgent),
+            self.addresses.local,
+            self.without_backend,
+            announcing.services,
+            results,
+        )
+        if observed == self.observed:
+            return
+        self.observed = observed
+        self.evidence = {slot: self._evidence_of(slot, one) for one, slot in slots.items()}
+        self._reports = PeerReports(dict(self._context.services), self.evidence)
+        self._services = tuple(
+            ServiceFacts(slots.get(one), one.vip, self._accepts(one), results.get(one))
+            for one in (slots if announcing.services is None else announcing.services)
+        )
+
+    def _evidence_of(self, slot: int, service: Service) -> Evidence:
+        result, has_vip = self.announcing.results.get(service), self.addresses.is_local(service.vip)
+        passes_check = result.has_passed if result else None
+        return Evidence(
+            self.servers.server_of(slot, service, has_vip),
+            passes_check=service not in self.without_backend and passes_check,
+            has_check=result is not None,
+            has_vip=has_vip,
+        )
+
+    def _accepts(self, service: Service) -> bool:
+        """Returns False if the service's new connections are known to be refused."""
+        result, slot = self.announcing.results.get(service), self._context.slots.get(service)
+        is_refused = result is not None and result.is_refused
+        if service in self.without_backend:
+            return False
+        if slot is None or not self.evidence[slot].needs_listener:
+            return not is_refused
+        target = self.announcing.target(service)
+        is_direct = target and service == Service(target.address, target.port, "tcp")
+        if is_direct and result and (result.has_passed or is_refused):
+            return not is_refused
+        evidence = self.evidence[slot]
+        return evidence.server is not Server.NOTHING and bool(evidence.has_vip)
+
+    # ---- reports ----
+
+    def is_in_maintenance(self, service: Service) -> bool:
+        """Returns whether a failing check may only mean that a drained proxy was stopped."""
+        target = self.announcing.target(service)
+        return self.is_draining and target is not None and target.address == service.vip
+
+    def needs_listener_check(self, service: Service) -> bool:
+        """Returns whether a missing listener is a problem that no check of [announce] reports."""
+        if not self.announcing.is_enabled:
+            return True
+        result = self.announcing.results.get(service)
+        if self.is_draining or (result and not result.has_passed):
+            return False
+        return self.servers.had_listener(service)  # A proxy behind TPROXY never has one.
+
+    def problems(self, now: int) -> Faults:
+        """Returns the current faults, by problem code."""
+        found, routes = self.announcing.problems(now), self.decision.routes
+        down = (one for one, result in self.announcing.results.items() if result.is_down)
+        unexpected = {one.vip for one in down if not self.is_in_maintenance(one)}
+        if vips := [vip for vip, route in routes.items() if route.is_failing and vip in unexpected]:
+            first = routes[vips[0]]
+            kind = (
+                problems.PROXY_DOWN_LAST_RESORT if first.metric else problems.PROXY_DOWN_WITHDRAWN
+            )
+            found |= kind.faults(vips=abbreviate_list(vips), reason=first.reason)
+        if self.decision.lacks_ready_host:
+            found |= problems.NO_READY_HOST.faults(reason=self.decision.waits_for)
+        return found
+
+    def announced(self) -> list[dict[str, Any]]:
+        """Returns the state of each VIP, as JSON values."""
+        return [
+            {"vip": str(vip), "metric": route.metric, "reason": route.reason}
+            for vip, route in self.decision.routes.items()
+        ]

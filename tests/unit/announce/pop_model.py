@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs the announce policy on each host of a POP, and states what the hosts owe the router."""
+
+from dataclasses import replace
+from functools import cache
+from ipaddress import ip_address
+from itertools import product
+from typing import NamedTuple
+
+from pyxdp_gossip.announce import policy
+from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, ServiceFacts
+
+VIPS = ip_address("198.51.100.1"), ip_address("198.51.100.2")
+PROXIES = SERVES, FAILS, STOPPED = "serves", "fails its check", "stopped"
+UP, DOWN = CheckResult(True, True, ""), CheckResult(False, False, "it fails")
+
+
+class State(NamedTuple):
+    proxies: tuple[str, ...]  # There is one for each VIP.
+    is_drained: bool = False
+
+    def steps(self):
+        """Yields the states that differ from this one by a drain, or by one or both proxies."""
+        yield self._replace(is_drained=not self.is_drained)
+        for one, other in product(PROXIES, repeat=2):
+            if one == other or one == self.proxies[0] or other == self.proxies[1]:
+                yield self._replace(proxies=(one, other))
+
+
+STATES = [State(*one) for one in product(product(PROXIES, repeat=2), (False, True))]
+
+
+@cache
+def facts_of(host, state, if_all_fail="stay"):
+    services = tuple(
+        ServiceFacts(slot, VIPS[slot], proxy != STOPPED, UP if proxy == SERVES else DOWN)
+        for slot, proxy in enumerate(state.proxies)
+    )
+    return Facts(host, services, if_all_fail, is_synced=True, is_draining=state.is_drained)
+
+
+class Host(NamedTuple):
+    """A host. Its ready file, its label and its last report outlast its agent."""
+
+    facts: Facts
+    decision: policy.Decision = policy.Decision()
+    has_file: bool = False
+    has_label: bool = False
+    report: object = None
+    is_running: bool = True
+
+    def metric(self, slot):
+        return self.decision.routes[VIPS[slot]].metric
+
+    def accepts(self, slot):
+        return self.facts.services[slot].accepts
+
+
+def peers_of(pop, host):
+    return [Peer(one.facts.host, one.report, one.is_running) for one in pop if one is not host]
+
+
+def changed(pop, number, **changes):
+    return [one._replace(**changes) if n == number else one for n, one in enumerate(pop)]
+
+
+def step(pop, decide=policy.decide):
+    """Lets all running agents decide at once, on the reports from before this step."""
+
+    def apply(host):
+        made = decide(host.facts, peers_of(pop, host), host.decision)
+        has_file = host.has_file if made.ready_file is None else made.ready_file
+        has_label = host.has_label if made.label is None else made.label
+        return Host(host.facts, made, has_file, has_label, made.report or host.report)
+
+    return [apply(host) if host.is_running else host for host in pop]
+
+
+def settle(pop, decide=policy.decide):
+    """Runs one step with late reports, and one after they have arrived."""
+    return step(step(pop, decide), decide)
+
+
+def start(states, if_all_fail="stay", decide=policy.decide):
+    """Returns a POP that was healthy, and whose hosts then entered these states at once."""
+    healthy = State((SERVES, SERVES))
+    pop = step([Host(facts_of(n, healthy, if_all_fail)) for n in range(len(states))], decide)
+    pop = [host._replace(facts=facts_of(n, states[n], if_all_fail)) for n, host in enumerate(pop)]
+    return settle(pop, decide)
+
+
+def restart(pop, numbers):
+    """Yields the POP while new agents join, wait for their first checks, and have the results."""
+    settled = {n: pop[n].facts for n in numbers}
+    for n in numbers:
+        routes = {vip: policy.Route(one.metric) for vip, one in pop[n].decision.routes.items()}
+        pop = changed(pop, n, decision=policy.Decision(routes), is_running=True)
+    for is_synced, is_checked in (False, False), (True, False), (True, True):
+        for n, facts in settled.items():
+            unchecked = tuple(replace(one, check=CheckResult()) for one in facts.services)
+            services = facts.services if is_checked else unchecked
+            pop = changed(pop, n, facts=replace(facts, is_synced=is_synced, services=services))
+        yield (pop := settle(pop))
+
+
+def violations(pop):
+    """Yields the name of each broken rule. A host without an agent can only keep what it has."""
+    for slot in range(len(VIPS)):
+        # With "withdraw", a VIP is owed a route only by the hosts that pass its check.
+        owing = [
+            one
+            for one in pop
+            if one.is_running
+            and one.accepts(slot)
+            and (one.facts.if_all_fail == "stay" or not one.facts.services[slot].is_down)
+        ]
+        routed = [one for one in pop if one.metric(slot)]
+        best = min((one.metric(slot) for one in routed), default=None)
+        if owing and not any(one.accepts(slot) for one in routed if one.metric(slot) == best):
+            yield "no route to a proxy"
+        # A router may ignore the MED, and then ranks the metrics 200 and 300 alike.
+        refusing = [one for one in routed if one.is_running and not one.accepts(slot)]
+        if refusing and any(one.accepts(slot) for one in routed):
+            yield "route to a stopped proxy"
+        if any(one.facts.if_all_fail == "stay" and not one.facts.is_draining for one in owing):
+            if not any(one.has_file and one.accepts(slot) for one in pop):
+                yield "no ready file at a proxy"
+            if not any(one.has_label and one.accepts(slot) for one in pop):
+                yield "no label at a proxy"
+    for host in (one for one in pop if one.is_running):
+        if host.facts.is_draining and (host.has_file or host.has_label):
+            yield "drained host is ready"
+        if host.decision.lacks_ready_host == any(one.decision.is_ready for one in pop):
+            yield "wrong report on ready hosts"
+        for slot, vip in enumerate(VIPS):
+            if not host.accepts(slot) and not host.decision.routes[vip].is_failing:
+                yield "dead server is not reported"

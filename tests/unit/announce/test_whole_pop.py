@@ -1,0 +1,198 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests what all hosts together leave for the router, in every state of a small POP.
+
+Observing and `hand_off` are no inputs of the policy, so each case here stands for all their values.
+tests/box/maintenance/test_drains.py shows that with real agents.
+"""
+
+import subprocess
+import sys
+from dataclasses import replace
+from itertools import combinations, combinations_with_replacement, product
+from types import ModuleType
+
+import pytest
+
+from pyxdp_gossip.announce import policy
+from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, Report, ServiceFacts
+from tests.unit.announce import pop_model as model
+from tests.unit.announce.pop_model import FAILS, SERVES, STATES, STOPPED, VIPS, State
+from tools.paths import ROOT
+
+HOSTS = [2, pytest.param(3, marks=pytest.mark.slow)]
+HEALTHY = State((SERVES, SERVES))
+
+
+def pops(hosts):
+    """Returns all states of a POP. The routes do not depend on the order of the hosts."""
+    return combinations_with_replacement(STATES, hosts)
+
+
+def applied(pop):
+    return [(one.metric(0), one.metric(1), one.has_file, one.has_label) for one in pop]
+
+
+@pytest.mark.parametrize("if_all_fail", ["stay", "withdraw"])
+@pytest.mark.parametrize("hosts", [2, 3])
+def test_rules_hold_and_nothing_oscillates_in_any_state(hosts, if_all_fail):
+    for states in pops(hosts):
+        pop = model.start(states, if_all_fail)
+        assert not [*model.violations(pop)], states
+        assert model.step(pop) == pop, states
+
+
+@pytest.mark.parametrize("hosts", HOSTS)
+def test_rules_hold_after_any_change_also_while_another_agent_is_down(hosts):
+    for states in pops(hosts):
+        before = model.start(states)
+        for number, down in product(range(hosts), repeat=2):
+            pop = model.changed(before, down, is_running=down == number)
+            for state in states[number].steps():
+                after = model.settle(
+                    model.changed(pop, number, facts=model.facts_of(number, state))
+                )
+                assert not [*model.violations(after)], (states, number, state, down)
+
+
+@pytest.mark.parametrize("hosts", HOSTS)
+def test_restart_of_any_agents_withdraws_nothing(hosts):
+    for states, count in product(pops(hosts), range(1, hosts + 1)):
+        before = model.start(states)
+        for numbers in combinations(range(hosts), count):
+            for pop in model.restart(before, numbers):
+                for was, now in zip(applied(before), applied(pop), strict=True):
+                    assert all(a == b for a, b in zip(was, now, strict=True) if a), states
+            assert not [*model.violations(pop)], states
+
+
+def test_check_that_begins_to_fail_everywhere_withdraws_nothing_for_a_moment():
+    pop = model.start([HEALTHY] * 3)
+    for check in CheckResult(has_passed=False, is_up=True), model.DOWN:
+        for n, host in enumerate(pop):
+            services = tuple(replace(one, check=check) for one in host.facts.services)
+            pop = model.changed(pop, n, facts=replace(host.facts, services=services))
+        pop = model.step(pop)
+        assert all(map(all, applied(pop)))
+
+
+def test_hosts_with_different_services_and_checks_keep_a_vip_announced():
+    kinds = [None, *product((False, True), (None, model.UP, model.DOWN))]
+    hosts = [
+        tuple(ServiceFacts(slot, VIPS[0], *kind) for slot, kind in enumerate(two) if kind)
+        for two in product(kinds, repeat=2)
+        if any(two)
+    ]
+    for pair in combinations_with_replacement(hosts, 2):
+        pop = [model.Host(Facts(n, one, "stay", is_synced=True)) for n, one in enumerate(pair)]
+        assert any(one.metric(0) for one in model.settle(pop)), pair
+
+
+def test_unchecked_service_does_not_keep_the_ready_file_of_a_dead_proxy():
+    services = ServiceFacts(0, VIPS[0], False, model.DOWN), ServiceFacts(1, VIPS[0], True)
+    facts = Facts(1, services, "stay", is_synced=True)
+    assert policy.decide(facts, [], policy.Decision()).ready_file is False
+
+
+# ---- drains ----
+
+
+def best_proxies(states):
+    order = [STOPPED, FAILS, SERVES]
+    serving = [one.proxies for one in states if not one.is_drained]
+    return [max((order.index(one[slot]) for one in serving), default=0) for slot in (0, 1)]
+
+
+@pytest.mark.parametrize("hosts", [2, 3])
+def test_drain_is_refused_exactly_if_a_vip_would_be_served_worse(hosts):
+    for states in pops(hosts):
+        pop = model.start(states)
+        for n, host in enumerate(pop):
+            left = best_proxies(states[:n] + states[n + 1 :])
+            is_harmless = any(left) and left == best_proxies(states)
+            verdict = policy.decide_drain(host.facts, model.peers_of(pop, host))
+            assert states[n].is_drained or verdict.is_allowed == is_harmless, (states, n)
+
+
+def test_peer_without_an_agent_does_not_justify_a_drain():
+    pop = model.changed(model.start([HEALTHY] * 2), 1, is_running=False)
+    assert not policy.decide_drain(pop[0].facts, model.peers_of(pop, pop[0])).is_allowed
+
+
+def ends_of_drains(states):
+    """Yields how the drains of all hosts can end, for every order of requests and replies.
+
+    A host has a phase, and for each peer the phase in its last reply. Before that, it only has the
+    peer's report from before all requests.
+    """
+    hosts, phases = range(len(states)), ("idle", "asks", "drained", "refused")
+    facts = {
+        (n, phase): replace(
+            model.facts_of(n, states[n]),
+            wants_drain=phase == "asks",
+            is_draining=phase == "drained",
+        )
+        for n, phase in product(hosts, phases)
+    }
+    reports = {key: policy.decide(one, [], policy.Decision()).report for key, one in facts.items()}
+
+    def moves(pop, n):
+        phase, seen = pop[n]
+        if phase == "idle":
+            yield "asks", (None,) * len(pop)
+        if phase == "asks":
+            others = [m for m in hosts if m != n]
+            yield from ((phase, (*seen[:m], pop[m][0], *seen[m + 1 :])) for m in others)
+            peers = [Peer(m, reports[m, seen[m] or "idle"], True, bool(seen[m])) for m in others]
+            verdict = policy.decide_drain(facts[n, phase], peers)
+            if verdict.is_allowed or not verdict.may_change:
+                yield "drained" if verdict.is_allowed else "refused", ()
+
+    known, todo = set(), [(("idle", ()),) * len(states)]
+    while todo:
+        pop = todo.pop()
+        after = {(*pop[:n], move, *pop[n + 1 :]) for n in hosts for move in moves(pop, n)} - {pop}
+        if not after:
+            yield [phase for phase, _ in pop]
+        todo += after - known
+        known |= after
+
+
+@pytest.mark.parametrize("hosts", HOSTS)
+def test_drains_of_all_hosts_at_once_leave_each_vip_its_best_proxy(hosts):
+    kinds = HEALTHY, State((SERVES, STOPPED)), State((FAILS, SERVES))
+    for states in product(kinds, repeat=hosts):
+        ends = list(ends_of_drains(states))
+        assert ends
+        for phases in ends:
+            assert set(phases) <= {"drained", "refused"}, "the hosts wait for each other"
+            left = [one for one, end in zip(states, phases, strict=True) if end == "refused"]
+            assert best_proxies(left) == best_proxies(states), (states, phases)
+            assert "drained" in phases or len(set(states)) > 1
+
+
+# ---- the control ----
+
+
+@pytest.mark.slow
+@pytest.mark.needs("history")
+def test_policy_of_version_0_3_breaks_the_rules(monkeypatch):
+    argv = ["git", "show", "e5e744a39fd2:pyxdp_gossip/announce/policy.py"]
+    monkeypatch.setitem(sys.modules, "old", old := ModuleType("old"))
+    exec(subprocess.check_output(argv, cwd=ROOT), vars(old))
+
+    def decide(facts, peers, before):
+        """Calls that policy as its agent did, which paused its checks during a drain."""
+        stage = old.Stage.DRAINING if facts.is_draining else old.Stage.READY
+        inputs = old.AnnounceInputs(stage, any(one.report and one.report.is_ready for one in peers))
+        routes = {}
+        for one in facts.services:
+            last = before.routes.get(one.vip, old.Announcement(one.vip, None))
+            is_up = None if facts.is_draining else one.check.is_up
+            routes[one.vip] = old.announcement(last, inputs, is_up, "", has_last_resort=True)
+        ready = not (facts.is_draining or any(one.is_failing for one in routes.values()))
+        label = not facts.is_draining
+        return policy.Decision(routes, "" if ready else "?", ready, label, Report(is_ready=ready))
+
+    assert not [*model.violations(model.start([HEALTHY] * 2, decide=decide))]
+    found = {rule for one in pops(2) for rule in model.violations(model.start(one, decide=decide))}
+    assert found >= {"no route to a proxy", "route to a stopped proxy", "no ready file at a proxy"}
