@@ -48,7 +48,7 @@ REPLACED = {
 CONNECTIONS = 60
 SHORT = 8  # The requests of a short connection, which lasts one or two seconds.
 REPORTS = 4  # The crowd reports every 0.25 s, and each client sends at least every 0.3 s.
-LOOP_S = 300.0
+RECIPES = "tests/box/maintenance/test_recipes.py"
 CONFIG, KEY = "etc/pyxdp-gossip/pop.toml", "etc/pyxdp-gossip/gossip.key"
 
 MACHINE = """
@@ -63,16 +63,9 @@ exec sleep infinity
 """
 SHELL = f"""
 PATH={Path(sys.executable).parent}:$PATH
-reboot() {{ touch /run/reboot; }}
 systemctl() {{ :; }}
 poweroff() {{ touch /run/poweroff; }}
 cd /etc/pyxdp-gossip
-"""
-SSH = """
-ssh() {
-    local machine=$(cat "$BOX/h$1/machine.pid"); shift
-    nsenter --mount --net --target $machine bash -c "$SHELL_THERE $*"
-}
 """
 
 
@@ -97,7 +90,6 @@ class Operator:
         argv = ["unshare", "--mount", "sh", "-ec", MACHINE, str(folder)]
         self.machines[host] = machine = self.box.start_on_host(host, "machine", argv)
         machine.wait_until(self.path(host, "run/booted").exists, "its mounts")
-        (folder / "machine.pid").write_text(str(machine.pid))
         # `announcer` polls this ready file.
         self.box.agent(host).ready = self.path(host, "run/pyxdp-gossip/ready")
 
@@ -297,22 +289,6 @@ class Operator:
         self.type(2, code)
         self.type(2, "pyxdp-gossip undrain")
         self.status()
-
-    def reboot_all(self, code: str) -> None:
-        hosts = " ".join(map(str, self.box.host_ids))
-        known = [f"HOSTS={hosts}", f"BOX={self.box.folder}", f"SHELL_THERE={SHELL}"]
-        loop = self.box.start_on_router("loop", ["env", *known, "bash", "-c", SSH + code])
-
-        def has_ended() -> bool:
-            for host in self.box.host_ids:
-                if self.path(host, "run/reboot").exists():
-                    self.box.kill_host(host)
-                    self.box.boot_host(host)
-                    self.boot(host)
-                    self.start(host)
-            return loop.popen.poll() is not None
-
-        wait_for(has_ended, "the end of the loop", timeout_s=LOOP_S)
         self.end_connections()
         self.open_connections()
 
@@ -416,16 +392,18 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("pyxdp-gossip reload", Operator.forward_all),
     ("[gossip]", Operator.without_multicast),
     ("pyxdp-gossip drain ", Operator.drain),
-    ("pyxdp-gossip drain --wait-router && poweroff", Operator.retire),
+    ("pyxdp-gossip drain --wait-router --deadline 600 && ", Operator.retire),
     ("pyxdp-gossip forget N", Operator.forget),
     ("pyxdp-gossip drain --wait-router --deadline ", Operator.scale_in),
-    ("for host in $HOSTS", Operator.reboot_all),
+    ("(for host in $HOSTS", RECIPES),
+    ("(for host in $HOSTS", RECIPES),
     ("systemctl restart", Operator.restart),
     ("pyxdp-gossip upgrade", Operator.upgrade),
     ("apt install --allow-downgrades ", "tests/kernel/packaging/test_package.py"),
     ("pyxdp-gossip keygen --add gossip.key", Operator.add_key),
     ("pyxdp-gossip reload", Operator.change_keys),
     ("pyxdp-gossip status", Operator.status),
+    ("roll_out() ", RECIPES),
     ("pyxdp-gossip reload", Operator.another_vip),
     ("systemctl disable --now pyxdp-gossip", Operator.disable),
     ("pyxdp-gossip detach", Operator.detach),

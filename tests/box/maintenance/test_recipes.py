@@ -1,0 +1,163 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs the maintenance recipes of docs/operating.md against BIRD, while clients keep connecting.
+
+The agents, BIRD and nginx are real. A script stands for SSH, and the test itself does what systemd
+and the package manager would. tests/servers runs those two.
+"""
+
+import re
+import shutil
+import signal
+import sys
+import time
+from contextlib import closing, contextmanager
+
+import pytest
+
+from tests.box.host_state import runs_release
+from tests.box.maintenance.pop import ANNOUNCE, InitPop
+from tests.box.other_agents import released_agents
+from tests.box.traffic import Connection
+from tests.released import build
+from tests.waiting import wait_for
+from tools.paths import ROOT
+
+pytestmark = pytest.mark.slow
+
+BGP_LATE_S = 20
+ASK_TEST = 'echo "${0##*/} $*" > asking; mv asking asked; while [ -e asked ]; do sleep 0.1; done'
+PROGRAMS = {
+    "ssh": 'cd "$BOX/h$1" && [ ! -e unreachable ] || exit 255; shift; '
+    'exec nsenter --net=/run/netns/$(cat namespace) sh -c "$*"',
+    "scp": 'ssh ${3%%:*} cp -p "$PWD/$2" .',
+    "birdc": 'PATH=${PATH#*:} exec birdc -s bird.ctl "$@"',
+    "pyxdp-gossip": '[ $1 = keygen ] || set -- "$@" --socket control.sock; '
+    f'exec {sys.executable} -m pyxdp_gossip "$@"',
+    **dict.fromkeys(["systemctl", "systemd-run", "poweroff", "apt"], ASK_TEST),
+}
+
+
+def recipe(heading):
+    section = (ROOT / "docs/operating.md").read_text().partition(f"\n## {heading}\n")[2]
+    return re.search(r"```sh\n(.*?)```", section.partition("\n## ")[0], re.S)[1]
+
+
+class Fleet(InitPop):
+    """Two hosts with BIRD. `done` lists what the recipes have asked of systemd and apt."""
+
+    def __init__(self, make_box):
+        super().__init__(box := make_box(hosts=2))
+        self.done, self.bgp_at = [], {}
+        self.settings["gossip"]["key_file"] = "gossip.key"
+        (box.folder / "bin").mkdir()
+        for name, code in PROGRAMS.items():
+            (path := box.folder / "bin" / name).write_text(f"#!/bin/sh\n{code}\n")
+            path.chmod(0o755)
+        for host in box.host_ids:
+            (box.host_folder(host) / "namespace").write_text(box.host_namespace(host))
+            shutil.copy(box.folder / "gossip.key", box.host_folder(host))
+        self.start_bgp()
+        self.start_agents(announce=ANNOUNCE)
+        self.bgp.wait_next_hops(box.host_ids)
+
+    def run(self, code):
+        """Runs a recipe, and returns its exit status and its output."""
+        start = f"export BOX={self.box.folder} HOSTS='1 2'; PATH=$BOX/bin:$PATH; cd $BOX\n"
+        shell = self.box.start_on_router("recipe", ["sh", "-c", start + code])
+        wait_for(lambda: self._serve() or shell.popen.poll() is not None, "its end", timeout_s=900)
+        print(output := shell.log.read_text())
+        shell.log.unlink()
+        return shell.popen.returncode, output
+
+    def _serve(self):
+        for host in self.box.host_ids:
+            if (asked := self.box.host_folder(host) / "asked").exists():
+                words = asked.read_text().split()
+                (action,) = {"stop", "reboot", "poweroff", "install"}.intersection(words)
+                getattr(self, action)(host)
+                self.done.append((host, action))
+                asked.unlink()
+            if time.monotonic() > self.bgp_at.get(host, float("inf")):
+                del self.bgp_at[host]
+                self.start_bird(host)
+
+    def stop(self, host):
+        self.bgp.stop_host(host)
+
+    def poweroff(self, host):
+        self.box.kill_host(host)
+
+    def reboot(self, host):
+        self.box.kill_host(host)
+        self.box.boot_host(host)
+        self.box.agent(host).spawn(self.settings)
+        self.bgp_at[host] = time.monotonic() + BGP_LATE_S
+
+    def install(self, host):
+        self.box.agent(host).stop(signal.SIGRTMIN)
+        self.box.agent(host).spawn(self.settings)
+
+    def delay_bgp(self, host):
+        self.bgp.stop_host(host)
+        self.bgp.wait_next_hops([3 - host])
+        self.bgp_at[host] = time.monotonic() + BGP_LATE_S
+
+    @contextmanager
+    def endless_stream(self, host):
+        """Holds a connection to a host, which must still work afterwards."""
+        while (stream := Connection(self.box).connect()).ask() != host:
+            stream.close()
+        with closing(stream):
+            yield
+            assert stream.ask() == host
+
+    @contextmanager
+    def clients(self):
+        with self.stream(rate=20, timeout_s=30) as stream:
+            yield
+            stream.wait_opened(20)
+            assert not stream.finish().failures
+
+
+def test_reboot_loop_waits_for_bgp_and_stops_at_an_endless_stream(make_box):
+    fleet, loop = Fleet(make_box), recipe("Rebooting all hosts")
+    with fleet.clients():
+        with fleet.endless_stream(1):
+            status, output = fleet.run(loop.replace("--deadline 600", "--deadline 3"))
+        assert (status, fleet.done, "stopped: 1 " in output) == (1, [], True)
+        fleet.bgp.wait_next_hops([1, 2])
+        assert fleet.run(loop)[0] == 0
+    assert fleet.done == [(1, "stop"), (1, "reboot"), (2, "stop"), (2, "reboot")]
+
+
+def test_retirement_waits_for_the_peers_bgp_and_spares_the_last_host(make_box):
+    fleet, chain = Fleet(make_box), recipe("Retiring a host")
+    with fleet.clients():
+        with fleet.endless_stream(1):
+            status, output = fleet.run(f"ssh 1 '{chain.replace('600', '3')}'")
+        assert (status, fleet.done, "sessions are left" in output) == (1, [], True)
+        fleet.delay_bgp(2)
+        assert fleet.run(f"ssh 1 '{chain}'")[0] == 0
+        status, output = fleet.run(f"ssh 2 '{chain}'")
+        assert (status, "--force" in output) == (1, True)
+    assert fleet.done == [(1, "stop"), (1, "poweroff")]
+
+
+def test_upgrade_and_key_rotation_keep_a_stream_and_stop_at_an_unreachable_host(make_box):
+    with released_agents(build.NEWEST):
+        fleet = Fleet(make_box)
+    key, cut = fleet.box.folder / "gossip.key", fleet.box.host_folder(1) / "unreachable"
+    first_key = key.read_text()
+    with fleet.clients(), fleet.endless_stream(1):
+        fleet.delay_bgp(1)  # The stream's packets are strays meanwhile.
+        for heading in "Upgrade", "Rotating keys":
+            cut.touch()
+            status, output = fleet.run(recipe(heading))
+            assert (status, "stopped: 1 " in output) == (1, True)
+            cut.unlink()
+            key.write_text(first_key)
+            assert fleet.run(recipe(heading))[0] == 0
+    assert fleet.done == [(1, "install"), (2, "install")]
+    for host in fleet.box.host_ids:
+        assert not runs_release(fleet.box, host, build.NEWEST)
+        assert fleet.status(host)["keys"] == [2]
