@@ -7,7 +7,7 @@ import json
 import os
 import shlex
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_network
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import Any, Final
 import click
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.cli.proxy_ports import Listener, Port, find_listeners, guessed_ports
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.gossip import DEFAULT_GROUPS, DEFAULT_PORT
 from pyxdp_gossip.config.key_file import generate_key_line
@@ -24,7 +25,6 @@ from pyxdp_gossip.config.summary import collapse, format_prefix, summarize
 from pyxdp_gossip.drivers.native_xdp import first_start_warnings
 from pyxdp_gossip.errors import ConfigError, HostError, abbreviate_list, printable
 from pyxdp_gossip.forward.templates import CLIENT_MTU
-from pyxdp_gossip.netlink.listeners import listener_devices
 from pyxdp_gossip.netlink.routes import DefaultRoute, default_interface, default_route
 from pyxdp_gossip.netlink.table_routes import loopback_prefixes
 from pyxdp_gossip.session import Address, Prefix, format_endpoint
@@ -54,9 +54,6 @@ EXAMPLE_SERVICE: Final = (
     '#protocol = "tcp"',
 )
 
-Listener = tuple[str, Address, int]
-"""A listening socket's protocol, address and port."""
-
 
 @click.command()
 @click.option(
@@ -70,6 +67,8 @@ def init_command(folder: Path) -> None:
     """Run it on one host while the proxy is running. The addresses on `lo` become the VIPs, and
     their listeners become the services. An existing key is kept, and no file is overwritten.
 
+    A port that may belong to another program than the proxy gets `check = "none"`.
+
     The hosts find each other by multicast. In a routed network or a cloud, set `[gossip] members`
     in the written file.
     """
@@ -80,9 +79,14 @@ def init_command(folder: Path) -> None:
     route = default_route(version)
     address = _unnumbered_address(route, version)
     prefixes = [one for one in loopback_prefixes() if not address or one != ip_network(address)]
-    listeners = [(name, *one) for name in ("tcp", "udp") for one in listener_devices(name)]
+    listeners = {
+        listener: processes
+        for listener, processes in find_listeners().items()
+        if any(dict(_served(prefix, [listener])) for prefix in prefixes)
+    }
+    guessed = guessed_ports(listeners, has_nat=netlink.has_dnat_rules())
     notes: list[str] = []
-    services = service_lines(prefixes, listeners, notes)
+    services = service_lines(prefixes, list(listeners), guessed, notes)
     lines = [
         "# Use this file on every host of the POP. `pyxdp-gossip config example` shows all keys.",
         *_gossip_lines(route, address, version, notes),
@@ -172,13 +176,17 @@ def _dataplane_lines(uplinks: Sequence[str], version: int, notes: list[str]) -> 
 
 
 def service_lines(
-    prefixes: Sequence[Prefix], listeners: Sequence[Listener], notes: list[str]
+    prefixes: Sequence[Prefix],
+    listeners: Sequence[Listener],
+    guessed: Mapping[Port, str],
+    notes: list[str],
 ) -> list[str]:
     """Returns the [[service]] tables for the listeners on these prefixes.
 
     Args:
-        notes: receives a sentence about each prefix that is left out, and the reason if no service
-            is found.
+        guessed: the result of `guessed_ports`. These ports get no health check.
+        notes: receives a sentence about each prefix that is left out and each guessed port, and the
+            reason if no service is found.
     """
     vips_of: defaultdict[tuple[str, int], list[Any]] = defaultdict(list)
     room = SERVICES_MAX
@@ -193,26 +201,39 @@ def service_lines(
         room -= count
         for endpoint, vips in served.items():
             vips_of[endpoint] += vips
-    ports_of: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
+    ports_of: defaultdict[tuple[str, str, str], list[int]] = defaultdict(list)
     for (protocol, port), vips in sorted(vips_of.items()):
-        ports_of[protocol, _toml(list(map(format_prefix, collapse(vips))))].append(port)
-    protocols_of: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-    for (protocol, vip), ports in ports_of.items():
-        protocols_of[vip, _toml(ports)].append(protocol)
+        if program := guessed.get((protocol, port), ""):
+            notes.append(
+                f"{protocol.upper()} port {port} belongs to {program}, which may not be your "
+                'proxy. If it is, remove that service\'s `check = "none"`.'
+            )
+        ports_of[program, protocol, _toml(list(map(format_prefix, collapse(vips))))].append(port)
+    protocols_of: defaultdict[tuple[str, str, str], list[str]] = defaultdict(list)
+    for (program, protocol, vip), ports in ports_of.items():
+        protocols_of[program, vip, _toml(ports)].append(protocol)
     if not protocols_of:
         notes += _why_no_service(prefixes, listeners)
         return ["", *EXAMPLE_SERVICE]
     return [
         line
-        for (vip, port), names in protocols_of.items()
+        for (program, vip, port), names in protocols_of.items()
         for line in (
             "",
             "[[service]]",
             f"vip = {vip}",
             f"port = {port}",
             f"protocol = {_toml(names)}",
+            *(_unchecked_lines(program) if program else ()),
         )
     ]
+
+
+def _unchecked_lines(program: str) -> Iterator[str]:
+    yield f"# This is {program}, which listens on all addresses and may not be your proxy."
+    yield "# Its connections are protected, but its failure withdraws no VIP. If it is your proxy,"
+    yield "# remove `check`. If no client reaches it through a VIP, remove this service."
+    yield 'check = "none"'
 
 
 def _why_no_service(prefixes: Sequence[Prefix], listeners: Sequence[Listener]) -> Iterator[str]:

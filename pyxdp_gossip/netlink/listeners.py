@@ -27,6 +27,7 @@ from pyxdp_gossip.session import Address, Service, unpacked16
 TCP_CLOSE, TCP_LISTEN = 7, 10  # An unconnected UDP socket is in the state TCP_CLOSE.
 DIAG_LEN, SKV6ONLY = 88, 11  # The size of the headers, and INET_DIAG_SKV6ONLY.
 BOUND_TO: Final = struct.Struct("=I")  # The field idiag_if, which follows the fields of RECORD.
+INODE: Final = struct.Struct("=84xI")  # The field idiag_inode, which ends the headers.
 WILDCARDS: Final = {4: V4_MAPPED + bytes(4), 6: NO_ADDRESS}
 
 Endpoint = tuple[bytes, bytes]
@@ -83,7 +84,7 @@ class Listeners:
 def listening_sockets(protocol: str) -> dict[Endpoint, set[int]]:
     """Maps each endpoint on which sockets listen to the indexes of their devices."""
     found: dict[Endpoint, set[int]] = {}
-    for family, device, port, address in _dump(protocol):
+    for family, device, port, address, _ in _dump(protocol):
         is_any4 = family == socket.AF_INET and address == NO_ADDRESS
         found.setdefault((port, WILDCARDS[4] if is_any4 else address), set()).add(device)
     return found
@@ -91,15 +92,24 @@ def listening_sockets(protocol: str) -> dict[Endpoint, set[int]]:
 
 def listener_devices(protocol: str) -> dict[tuple[Address, int], int]:
     """Maps each listener's address and port to the index of the device it is bound to, or 0."""
-    found = {}
-    for family, device, port, raw in _dump(protocol):
-        address = ip_address(raw[:4]) if family == socket.AF_INET else unpacked16(raw)
-        found[address, int.from_bytes(port)] = device
-    return found
+    return {
+        (_address(family, raw), int.from_bytes(port)): device
+        for family, device, port, raw, _ in _dump(protocol)
+    }
 
 
-def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes]]:
-    """Yields the family, device, port and address of each listener, twice for a dual-stack one."""
+def listener_inodes(protocol: str) -> Iterator[tuple[Address, int, int]]:
+    """Yields each listener's address, port and inode number."""
+    for family, _, port, raw, inode in _dump(protocol):
+        yield _address(family, raw), int.from_bytes(port), inode
+
+
+def _address(family: int, raw: bytes) -> Address:
+    return ip_address(raw[:4]) if family == socket.AF_INET else unpacked16(raw)
+
+
+def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes, int]]:
+    """Yields each listener's family, device, port, address and inode, twice if it is dual-stack."""
     number = socket.IPPROTO_TCP if protocol == "tcp" else socket.IPPROTO_UDP
     states = 1 << (TCP_LISTEN if protocol == "tcp" else TCP_CLOSE)
     for family in (socket.AF_INET, socket.AF_INET6):
@@ -113,6 +123,7 @@ def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes]]:
         for message in messages:
             port, address = RECORD.unpack_from(message)
             (bound_to,) = BOUND_TO.unpack_from(message, RECORD.size)
-            yield family, bound_to, port, address
+            (inode,) = INODE.unpack_from(message)
+            yield family, bound_to, port, address, inode
             if address == NO_ADDRESS and values_of(message, DIAG_LEN).get(SKV6ONLY) == b"\0":
-                yield socket.AF_INET, bound_to, port, address
+                yield socket.AF_INET, bound_to, port, address, inode

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import socket
+import subprocess
+import sys
 import tomllib
 from collections.abc import Callable
 
@@ -11,10 +13,20 @@ import pytest
 from click.testing import CliRunner
 
 from pyxdp_gossip.cli.init import init_command
+from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.drivers import quirks
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.host_commands import init
 from tests.kernel.namespaces import Namespace, connect
+from tests.waiting import wait_for
+
+EXPORTER = """
+import pathlib, socket, sys
+pathlib.Path("/proc/self/comm").write_bytes({name!r})
+with socket.create_server(("", 9113)):
+    print(flush=True)
+    sys.stdin.read()
+"""
 
 
 def test_init_warns_if_the_first_start_resets_the_link(
@@ -89,3 +101,32 @@ def test_agent_runs_on_two_unnumbered_uplinks_with_the_file_of_init(
     process = lone_agent.start_synced()
     assert set(lone_agent.counters(process)["interfaces"]) == {"up0", "up1"}
     lone_agent.stop(process)
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"),
+    [(b"exporter", "'exporter'"), (b"\n[x]\r\x1b\x7f\xff", r"'\n[x]\r\x1b\x7f\ufffd'")],
+)
+def test_guessed_port_is_protected_and_withdraws_no_vip(
+    lone_agent: AgentHost, name: bytes, shown: str
+) -> None:
+    space, path = lone_agent.namespace, lone_agent.folder / "etc" / "pop.toml"
+    space.ip(f"route add default via 10.8.0.1 dev {DEVICE}")
+    space.ip("addr replace 198.51.100.1/32 dev lo")
+    words = ["ip", "netns", "exec", space.name, sys.executable, "-c", EXPORTER.format(name=name)]
+    with space.run(socket.create_server, ("", 80)):
+        with space.run(socket.create_server, ("", 8443)):
+            with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as exporter:
+                assert exporter.stdout is not None
+                assert exporter.stdout.readline()
+                status, output = init(lone_agent)
+            assert (status, shown in output, shown in path.read_text()) == (0, True, True), output
+            assert {one.port for one in Config.load(path).services} == {80, 8443, 9113}
+
+            written = tomllib.loads(path.read_text())
+            lone_agent.tables["service"] = written["service"]
+            announce = {"table": 7946, "if_all_fail": "withdraw"}
+            lone_agent.configure({"dataplane": written["dataplane"], "announce": announce})
+            lone_agent.start_synced()
+            assert "198.51.100.1" in space.ip("route show table 7946")
+        wait_for(lambda: not space.ip("route show table 7946"), "the check of the proxy's port")

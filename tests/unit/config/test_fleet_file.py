@@ -92,7 +92,7 @@ def test_config_check_limits_the_size_of_the_key_file(tmp_path: Path) -> None:
 def found_services(prefixes: list[str], *listeners: tuple[str, str, int]) -> tuple[Any, list[str]]:
     notes: list[str] = []
     parsed = [(name, ip_address(address), port) for name, address, port in listeners]
-    lines = service_lines([ip_network(one) for one in prefixes], parsed, notes)
+    lines = service_lines([ip_network(one) for one in prefixes], parsed, {}, notes)
     return tomllib.loads("\n".join(lines)).get("service"), notes
 
 

@@ -1,0 +1,90 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Separates the proxy's ports from those of the host's other programs, for `init`.
+
+Any listener on the wildcard address accepts connections to the VIPs, also that of a monitoring
+daemon. Protecting such a port is harmless, but its health check would withdraw a working proxy.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from pyxdp_gossip.netlink.listeners import listener_inodes
+from pyxdp_gossip.session import Address
+
+WEB_PORTS: Final = (80, 443)
+PROXIES: Final = frozenset(("caddy", "dnsdist", "envoy", "haproxy", "nginx", "traefik", "varnishd"))
+# These programs hold the listeners of unrelated services (socket activation).
+SUPERVISORS: Final = frozenset(("inetd", "systemd", "xinetd"))
+
+Listener = tuple[str, Address, int]
+"""A listening socket's protocol, address and port."""
+Port = tuple[str, int]
+"""A protocol and a port number."""
+
+
+class Process(NamedTuple):
+    """A process that holds a listener. It chooses its own `name`, which may have any character."""
+
+    pid: int
+    name: str
+
+
+def find_listeners() -> dict[Listener, set[Process]]:
+    """Maps each listener to its processes, as far as this user may inspect them."""
+    sockets = {
+        (f"socket:[{inode}]", (protocol, address, port))
+        for protocol in ("tcp", "udp")
+        for address, port, inode in listener_inodes(protocol)
+    }
+    holders: dict[str, set[Process]] = {target: set() for target, _ in sockets}
+    for folder in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # The process has exited, or belongs to another user.
+            name = (folder / "comm").read_bytes()[:-1].decode(errors="replace")
+            for target in holders.keys() & _open_files(folder):
+                holders[target].add(Process(int(folder.name), name))
+    found: dict[Listener, set[Process]] = {}
+    for target, listener in sockets:
+        found.setdefault(listener, set()).update(holders[target])
+    return found
+
+
+def _open_files(process: Path) -> Iterator[str]:
+    for descriptor in os.listdir(process / "fd"):
+        with suppress(FileNotFoundError):  # The descriptor has just been closed.
+            yield os.readlink(f"{process}/fd/{descriptor}")
+
+
+def guessed_ports(
+    listeners: Mapping[Listener, Collection[Process]], *, has_nat: bool
+) -> dict[Port, str]:
+    """Maps each port that may not be the proxy's to the names of its programs, quoted in ASCII.
+
+    A process counts as a proxy if it binds a VIP, listens on a web port, has the name of a common
+    proxy, or holds all the listeners. None of its ports is a guess.
+
+    Args:
+        listeners: the listeners that accept connections to a VIP.
+        has_nat: whether the host has DNAT rules, behind which the proxy needs no listener here.
+    """
+    holders: defaultdict[Port, set[Process]] = defaultdict(set)
+    certain: set[Port] = set()
+    for (protocol, address, number), processes in listeners.items():
+        holders[protocol, number].update(processes)
+        is_named = any(one.name in PROXIES for one in processes)
+        if is_named or number in WEB_PORTS or not address.is_unspecified:
+            certain.add((protocol, number))
+    proxies = {one for port in certain for one in holders[port]}
+    if holders and not has_nat:
+        proxies |= set.intersection(*holders.values())
+    proxies = {one for one in proxies if one.name not in SUPERVISORS}
+    return {
+        port: ", ".join(sorted({ascii(one.name) for one in processes})) or "an unknown program"
+        for port, processes in holders.items()
+        if port not in certain and proxies.isdisjoint(processes)
+    }

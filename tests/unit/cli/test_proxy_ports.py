@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests which ports `init` attributes to the proxy."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+
+import pytest
+
+from pyxdp_gossip.cli.proxy_ports import Process, guessed_ports
+
+ANY, VIP = ip_address("0.0.0.0"), ip_address("198.51.100.1")
+SYSTEMD, NGINX = Process(1, "systemd"), Process(2, "nginx")
+PROXY, EXPORTER = Process(3, "python3"), Process(4, "python3")
+CASES = {
+    "web port": ({443: [PROXY], 8443: [PROXY], 9113: [EXPORTER]}, {9113}),
+    "common proxy": ({8443: [NGINX], 9113: [EXPORTER]}, {9113}),
+    "only program": ({8443: [PROXY], 8444: [PROXY]}, set()),
+    "no evidence": ({8443: [PROXY], 9113: [EXPORTER]}, {8443, 9113}),
+    "socket activation": ({443: [SYSTEMD, PROXY], 9113: [SYSTEMD, EXPORTER]}, {9113}),
+    "hidden processes": ({443: [], 9113: []}, {9113}),
+    "no listener": ({}, set()),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_wildcard_port_is_a_guess_unless_a_proxy_holds_it(case: str) -> None:
+    holders, expected = CASES[case]
+    listeners = {("tcp", ANY, port): processes for port, processes in holders.items()}
+    assert {port for _, port in guessed_ports(listeners, has_nat=False)} == expected
+
+
+def test_process_that_binds_a_vip_is_a_proxy() -> None:
+    listeners = {("udp", VIP, 53): [PROXY], ("tcp", ANY, 53): [PROXY], ("tcp", ANY, 9113): []}
+    assert guessed_ports(listeners, has_nat=False) == {("tcp", 9113): "an unknown program"}
+
+
+def test_only_program_is_a_guess_if_the_proxy_may_be_behind_nat() -> None:
+    listeners = {("tcp", ANY, 9113): [EXPORTER]}
+    assert guessed_ports(listeners, has_nat=True) == {("tcp", 9113): "'python3'"}
