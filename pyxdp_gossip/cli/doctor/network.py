@@ -11,6 +11,7 @@ from pathlib import Path
 from shlex import quote
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.agent.drain_file import drain_path
 from pyxdp_gossip.agent.network.sockets import bind_local
 from pyxdp_gossip.bpf import dispatcher, kfuncs, libbpf
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding, State
@@ -27,6 +28,7 @@ from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.netlink.device import query_state
 from pyxdp_gossip.netlink.listeners import Listeners
+from pyxdp_gossip.netlink.table_routes import routes_of
 from pyxdp_gossip.netlink.unsupported_services import served_elsewhere
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
 from pyxdp_gossip.problems import NO_SERVICES
@@ -234,8 +236,37 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
     for line in summarize(behind_nat):
         text = f"{line} has no local listener, so a NAT rule must redirect its clients to the proxy"
         yield Finding("listener", "ok", text)
-    for line in summarize(unserved):
+    unattended = _unattended_vips(config, link) if unserved and link else set()
+    # One table often lists TCP and UDP for all its ports, although only some have a UDP server.
+    working = {one.vip for one in served}
+    refused = dict.fromkeys(
+        one
+        for one in unserved
+        if one.vip in unattended
+        and one.check != "none"
+        and (one.protocol == "tcp" or one.vip not in working)
+    )
+    for line in summarize(list(refused)):
+        text = (
+            f"clients of {line} are refused: no program listens, and no agent runs to hand them "
+            "off or withdraw the VIP"
+        )
+        yield Finding("listener", "problem", text, "start the proxy and the agent")
+    for line in summarize([one for one in unserved if one not in refused]):
         yield Finding("listener", "warning", *host_faults.no_listener([line]))
+
+
+def _unattended_vips(config: Config, link: netlink.Link) -> set[Address]:
+    """Returns the VIPs that an agent has left in service when it stopped or was killed."""
+    pins = config.dataplane.pins
+    has_pins = is_live(pins)
+    # If this process sees no pins, an attached program may still be that of a running agent.
+    may_run = agent_runs(pins) if has_pins else query_state(netlink.device_of(link).index).attached
+    if may_run or os.path.exists(drain_path(config)):
+        return set()
+    if config.announce:
+        return {route.address for route in routes_of(config.announce.table)}
+    return {one.vip for one in config.services} if has_pins else set()
 
 
 def settings(context: CheckContext) -> Iterator[Finding]:

@@ -269,3 +269,30 @@ def test_doctor_log_and_status_warn_of_the_same_settings_until_fixed(
     agent.send_signal(signal.SIGTERM)
     log = agent.communicate(timeout=WAIT_TIMEOUT_S)[1]
     assert [line for line in reported.values() if line.partition("; ")[0] not in log] == []
+
+
+@pytest.mark.parametrize(
+    ("announces", "how"), [(False, signal.SIGKILL), (True, signal.SIGKILL), (True, signal.SIGTERM)]
+)
+def test_dead_proxy_is_a_problem_once_the_agent_is_gone(
+    host: AgentHost, announces: bool, how: signal.Signals
+) -> None:
+    host.tables["service"] += [
+        {"vip": VIP, "port": 9113, "protocol": "tcp", "check": "none"},
+        {"vip": VIP, "port": 80, "protocol": "udp"},
+    ]
+    host.configure({"announce": {"table": 7946}} if announces else {})
+    with host.namespace.run(socket.create_server, ("", 80)):
+        agent = host.start_synced()
+        agent.send_signal(how)
+        agent.wait()
+        assert lines(host, "listener", "problem") == []
+    assert "start the proxy and the agent" in lines(host, "listener", "problem")[0]
+
+
+def test_dead_proxy_is_a_warning_with_an_agent_or_after_a_drain(host: AgentHost) -> None:
+    agent = host.start_synced()
+    assert lines(host, "listener", "warning")
+    send_request(host.folder / "control.sock", "drain")
+    host.stop(agent, signal.SIGHUP)
+    assert lines(host, "listener", "warning")
