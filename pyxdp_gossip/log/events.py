@@ -11,6 +11,7 @@ EVENTS: Final = {
     "keeps its last known state",
     "Kubernetes step failed": "the agent cannot update the gossip key, the services, the node "
     "label or its status in Kubernetes",
+    "mode not applied": "the XDP program keeps the previous agent's mode, not the configured one",
     "NOTIFY_SOCKET takes nothing": "the service manager does not accept the agent's messages",
     "announce table changed": "[announce] table has changed, so the routes in the "
     "old `table` were removed",

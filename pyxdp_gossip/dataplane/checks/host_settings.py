@@ -7,6 +7,7 @@ faults when it attaches its program, and `status` shows each fault until it is f
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,6 +20,7 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import small_mtu
 from pyxdp_gossip.dataplane.checks.interface_hint import name_of
 from pyxdp_gossip.dataplane.programs import tc
+from pyxdp_gossip.dataplane.settings import ATTACH_MODES
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.drivers.native_xdp import STRIDING, disable_striding, largest_mtu
 from pyxdp_gossip.drivers.quirks import (
@@ -28,7 +30,7 @@ from pyxdp_gossip.drivers.quirks import (
 )
 from pyxdp_gossip.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, private_flags, xdp_ports
-from pyxdp_gossip.netlink.device import has_xdp_xmit
+from pyxdp_gossip.netlink.device import has_xdp_xmit, query_state
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of
 from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
@@ -177,6 +179,26 @@ def driver(setup: Setup) -> Iterator[SettingFault]:
             yield SettingFault(warning, KEEP_PROGRAM)
 
 
+def kept_mode(setup: Setup) -> Iterator[SettingFault]:
+    """Checks that the attached program runs in the configured mode.
+
+    A restart keeps the mode, because the kernel cannot change it atomically. Strays are reset while
+    no program is attached, and some drivers lose their link, so the hosts must change in turn.
+    """
+    if setup.config is None:
+        return
+    plane, device = setup.config.dataplane, setup.uplink.device
+    wanted = ATTACH_MODES[plane.mode]
+    if wanted == "auto" or not os.path.exists(plane.pins):
+        return
+    if (found := query_state(device.index).attached) and found.mode != wanted:
+        yield SettingFault(
+            f'[dataplane] mode is "{plane.mode}", but the XDP program on {device.name} runs in '
+            f"mode {found.mode}, which a restart keeps",
+            "on one host at a time, drain, run `pyxdp-gossip leave`, start the agent, and undrain",
+        )
+
+
 def hidden_headers(setup: Setup) -> Iterator[SettingFault]:
     """Checks for mlx5 with jumbo frames, where the XDP program may not see any packet's headers."""
     for device in () if setup.reads_any_buffer else _native_devices(setup):
@@ -260,6 +282,7 @@ CHECKS: Final = (
     Check("tc", egress_hook, "packets lost"),
     Check("far end", veth_peer, "packets lost"),
     Check("driver", driver, "link resets"),
+    Check("mode", kept_mode, "mode not applied"),
     Check("jumbo frames", hidden_headers, "packets lost", breaks_connections=True),
     Check("zero-copy", zero_copy, "no AF_XDP"),
     Check("listener", bound_listeners, "no listener", ("services",), breaks_connections=True),
