@@ -167,6 +167,13 @@ HOSTS_MISSING: Final = _declare(
     "the POP has {count} of the {total} expected hosts",
     "start the missing hosts, or correct [gossip] expect and reload",
 )
+MEMBERS_INVALID: Final = _declare(
+    "members_invalid",
+    WARNING,
+    "the members file is ignored, so new hosts in it are not contacted: {reason}",
+    "correct the file; the agent reads it again without a reload",
+    "The current members are kept. A missing file is only logged.",
+)
 WAY_TO: Final = _declare(
     "way_to_{host}",
     WARNING,

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -15,10 +16,15 @@ from pyxdp_gossip.session import Address
 
 @dataclass(frozen=True, slots=True)
 class ResolvedMembers:
-    """The result of one poll: all addresses, and one line for each error."""
+    """The result of one poll: all addresses, and one line for each error.
+
+    Attributes:
+        file_error: the error of a members file that exists but cannot be used, or "".
+    """
 
     addresses: tuple[Address, ...] = ()
     errors: tuple[str, ...] = ()
+    file_error: str = ""
 
 
 class MemberSource:
@@ -52,11 +58,13 @@ class MemberSource:
             refresh_names: whether to resolve all names. With False, only new names are resolved.
         """
         errors: list[str] = []
+        file_error = ""
         if self._file:
             try:
                 self._in_file = MemberList.load(self._file)
             except ConfigError as error:
                 errors.append(str(error))
+                file_error = str(error) if os.path.exists(self._file) else ""
         names = dict.fromkeys([*self._configured.names, *self._in_file.names])
         for name in names:
             if refresh_names or name not in self._resolved:
@@ -66,7 +74,7 @@ class MemberSource:
         for name in names:
             addresses += self._resolved[name]
         of_version = (one for one in addresses if one.version == self._version)
-        return ResolvedMembers(tuple(dict.fromkeys(of_version)), tuple(errors))
+        return ResolvedMembers(tuple(dict.fromkeys(of_version)), tuple(errors), file_error)
 
     def _resolve(self, name: str) -> None:
         family = socket.AF_INET if self._version == 4 else socket.AF_INET6

@@ -7,7 +7,10 @@ import threading
 from typing import Final, Self
 
 from pyxdp_gossip.config.member_source import MemberSource, ResolvedMembers
+from pyxdp_gossip.problems import MEMBERS_INVALID, Faults
 
+# An error quotes the wrong line, and all problems of a host must fit into one report.
+REASON_MAX: Final = 200
 POLL_INTERVAL_S: Final = 1.0
 POLLS_PER_LOOKUP: Final = 30
 """The number of polls between two DNS lookups of a name.
@@ -43,6 +46,11 @@ class MemberDiscovery:
             return None
         self._last_returned = latest
         return latest
+
+    def problems(self) -> Faults:
+        """Returns the current faults, by problem code."""
+        reason = self._latest.file_error if self._latest else ""
+        return MEMBERS_INVALID.faults(reason=reason[:REASON_MAX]) if reason else {}
 
     def _run(self) -> None:
         before, polls = None, 0

@@ -35,6 +35,7 @@ class Network:
         probes: sends probes and socket queries, and receives the replies.
         echoes: tests that the other hosts' forwarded packets arrive.
         peers: the other hosts, as the gossip core has reported them.
+        discovery: follows the members file and the members' names.
         underlay: the interfaces, their queues and the routes.
         changes: is readable after a link, address, route or neighbour has changed.
 
@@ -72,7 +73,7 @@ class Network:
             self.probes = Probes(self.probe_socket, self._routing, overhead)
             self.echoes = Echoes(self.probes.request_echo)
             self.peers = Peers(config, address, self._routing, self.gossip, log)
-            self._discovery = enter(MemberDiscovery(MemberSource(gossip, address.version)))
+            self.discovery = enter(MemberDiscovery(MemberSource(gossip, address.version)))
             self._stack = stack.pop_all()
 
     def close(self) -> None:
@@ -107,7 +108,7 @@ class Network:
 
     def poll_discovery(self) -> None:
         """Applies any change of the configured members."""
-        if found := self._discovery.poll():
+        if found := self.discovery.poll():
             self.peers.configure(found.addresses)
             for line in found.errors:
                 text = f"{line}; the current members are kept"

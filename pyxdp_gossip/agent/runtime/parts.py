@@ -68,6 +68,7 @@ class Parts:
         self.arrivals = Arrivals(plane.reports, plane.maps.arrivals)
         self.unowned = UnownedStraysCheck(self._miss_totals)
         checks: list[HealthCheck] = [
+            lambda _: network.discovery.problems(),
             lambda _: self.lookups.problems(),
             lambda view: self.hand_off.problems(view.now),
         ]

@@ -28,3 +28,23 @@ def test_hosts_added_to_the_members_file_join_and_stay_without_it(hosts: nodes.P
     assert "No such file or directory" in line
     (member,) = status(one)["members"]
     assert (member["host"], member["state"]) == (2, "alive")
+
+
+def test_wrong_line_is_reported_on_all_hosts_until_it_is_gone(hosts: nodes.Pair) -> None:
+    def reported() -> list[str]:
+        problems = (one for host in hosts for one in status(host)["pop_problems"])
+        return [one["text"] for one in problems if one["code"] == "members_invalid"]
+
+    one, two = hosts
+    path = one.folder / "members"
+    path.write_text(f"{two.address}\n")
+    for host in hosts:
+        host.configure({"gossip": BY_FILE})
+        host.start()
+    wait_for(lambda: one.ready.exists() and two.ready.exists(), "both")
+    assert reported() == []  # The second host has no file, which is allowed.
+    path.write_text(f"{two.address}\n10.8.0.13 {'x' * 2000}\n")
+    one.stays_ready_until(lambda: len(reported()) == 2)
+    assert all("members:2: '10.8.0.13 x" in text for text in reported())
+    path.write_text(f"{two.address}\n")
+    wait_for(lambda: not reported(), "the end of the problem")
