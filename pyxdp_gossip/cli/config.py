@@ -231,30 +231,36 @@ def keygen_command(key_id: int | None, path: Path | None) -> None:
     """To rotate keys, change the key file three times, and reload all agents after each change.
     Add the same new key on all hosts, then move it to the first line, then remove the old key.
     """
-    from pyxdp_gossip.config.key_file import generate_key_line
+    from pyxdp_gossip.config.key_file import TUNNEL_KEYS, generate_key_line
 
     if path is None:
         make_stdout_private()
         click.echo(generate_key_line(os.urandom, key_id or 1))
         return
     try:
-        added = _add_key(path, key_id)
+        *known, added = _add_key(path, key_id)
     except OSError as error:
         raise HostError(f"{path}: {error.strerror}; no key was added") from None
     click.echo(printable(f"{path}: key {added} added"))
+    if len(known) >= TUNNEL_KEYS:
+        click.echo(
+            "warning: forwarded packets are accepted only with the first two keys; move key "
+            f"{added} to the second line, and reload all hosts, before you make it the first",
+            err=True,
+        )
 
 
-def _add_key(path: Path, key_id: int | None) -> str:
-    """Appends a new key to the key file, and returns the key's id."""
+def _add_key(path: Path, key_id: int | None) -> list[int]:
+    """Appends a new key to the key file, and returns the ids of all its keys."""
     from pyxdp_gossip.config.key_file import generate_key_line, parse_keys
 
     text = read_text(path) if path.exists() else ""
     known = [key.id for key in parse_keys(text, str(path), may_be_empty=True)]
     line = generate_key_line(os.urandom, key_id or max(known, default=0) % 65535 + 1)
     whole = f"{text.rstrip()}\n{line}\n".lstrip()
-    parse_keys(whole, str(path))  # This rejects a duplicate id, and too many keys.
+    keys = parse_keys(whole, str(path))  # This rejects a duplicate id, and too many keys.
     _overwrite(path, whole.encode())
-    return line.split()[0]
+    return [key.id for key in keys]
 
 
 def _overwrite(path: Path, data: bytes) -> None:

@@ -17,6 +17,11 @@ KEY_ID_MAX = 65535
 # The maximum number of keys in a key file. A key rotation needs only two, and a long file makes
 # mistakes hard to see.
 KEYS_MAX = 16
+TUNNEL_KEYS = 2
+"""The number of keys, from the start of the key file, whose tunnel cookies are accepted.
+
+The XDP program accepts two keys, because a key rotation needs both the old and the new key.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from typing import Final
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.agent.health.monitor import HealthCheck, HostView
+from pyxdp_gossip.config.key_file import TUNNEL_KEYS
 from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.membership.reports import MemberView
@@ -23,11 +24,6 @@ If the clocks differ by more than the time between two claims, the earlier claim
 """
 # A session table is reported as full once this share of it is in use, in thousandths.
 TABLE_FULL: Final = 900
-TUNNEL_KEYS: Final = 2
-"""The number of keys, from the start of the key file, whose tunnel cookies are accepted.
-
-The XDP program accepts two keys, because a key rotation needs both the old and the new key.
-"""
 
 
 def _gossip_path(view: HostView) -> str:

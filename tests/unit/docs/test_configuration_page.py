@@ -117,3 +117,9 @@ def test_keygen_add_uses_the_next_key_id(tmp_path: Path) -> None:
     done = CliRunner().invoke(cli, ["keygen", "--add", str(path), "--id", "2"])
     assert "key id 2 " in str(done.exception)
     assert len(parse_keys(path.read_text(), "file")) == 3
+
+
+def test_keygen_add_warns_of_a_third_key(tmp_path: Path) -> None:
+    words = ["keygen", "--add", str(tmp_path / "gossip.key")]
+    outputs = [CliRunner().invoke(cli, words).output for _ in range(3)]
+    assert ["to the second line" in one for one in outputs] == [False, False, True]
