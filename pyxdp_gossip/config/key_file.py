@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from pyxdp_gossip.errors import ConfigError
@@ -49,6 +49,19 @@ def key_list(keys: Iterable[Key] | Key) -> list[Key]:
             f"a secret of {KEY_BYTES} bytes"
         )
     return found
+
+
+def check_key_order(old: Sequence[Key], new: Sequence[Key]) -> None:
+    """Raises ConfigError if hosts with these two key files would share gossip, but no tunnel."""
+    for sender, receiver, remedy in (
+        (new, old, "move it to the second line, and reload all hosts, before you make it first"),
+        (old, new, "keep it on the second line until all hosts have the new first key"),
+    ):
+        if sender and sender[0] in receiver[TUNNEL_KEYS:]:
+            raise ConfigError(
+                f"packets that are forwarded with key {sender[0].id} would be dropped, because a "
+                f"host accepts only its first two keys; {remedy}"
+            )
 
 
 def generate_key_line(random: Callable[[int], bytes], key_id: int = 1) -> str:

@@ -17,7 +17,7 @@ from pyxdp_gossip.cli.run.ready_file import ReadyFile, write_atomically
 from pyxdp_gossip.cli.run.sd_notify import ServiceManager
 from pyxdp_gossip.cli.run.sys_admin import exit_if_conntrack_loaded
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.config.key_file import Key
+from pyxdp_gossip.config.key_file import Key, check_key_order
 from pyxdp_gossip.errors import ConfigError, GossipError, format_count
 from pyxdp_gossip.node import Node
 from pyxdp_gossip.session import Address, Service
@@ -210,7 +210,7 @@ class Daemon:
 
         Raises:
             ConfigError: `keys` contains none of the keys in use, so this host and its peers could
-                no longer decrypt each other's datagrams.
+                no longer decrypt each other's datagrams. Or their order would break the tunnel.
         """
         if self._keys and not set(self._keys) & set(keys):
             known = ", ".join(str(key.id) for key in self._keys)
@@ -219,6 +219,7 @@ class Daemon:
                 "lose contact with the others; keep an old key until all hosts have the new key, "
                 "or restart the agent to force the change"
             )
+        check_key_order(self._keys, keys)
         self._node.change_keys(keys)
         self._keys = tuple(keys)
 

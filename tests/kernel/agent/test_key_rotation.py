@@ -19,6 +19,7 @@ hosts = nodes.hosts
 
 OLD = f"1 {base64.b64encode(bytes(range(32))).decode()}\n"
 NEW = f"2 {base64.b64encode(bytes(range(1, 33))).decode()}\n"
+THIRD = f"3 {base64.b64encode(bytes(range(2, 34))).decode()}\n"
 Running = list[tuple[AgentHost, subprocess.Popen[str]]]
 
 
@@ -97,3 +98,18 @@ def test_status_names_the_hosts_that_have_another_key_file(hosts: Pair) -> None:
     (one.folder / "gossip.key").write_text(OLD + NEW)
     send_request(one.folder / "control.sock", "reload")
     wait_for(lambda: not differ_after_reload(), "its end")
+
+
+def test_key_passes_the_second_line_on_its_way_to_or_from_the_first(hosts: Pair) -> None:
+    host, control = hosts[0], hosts[0].folder / "control.sock"
+    host.start_synced()
+    for text, is_refused, in_use in (
+        (OLD + NEW + THIRD, False, [1, 2, 3]),
+        (THIRD + OLD + NEW, True, [1, 2, 3]),
+        (OLD + THIRD + NEW, False, [1, 3, 2]),
+        (THIRD + NEW + OLD, True, [1, 3, 2]),
+        (THIRD + OLD + NEW, False, [3, 1, 2]),
+    ):
+        (host.folder / "gossip.key").write_text(text)
+        assert ("second line" in send_request(control, "reload").get("error", "")) == is_refused
+        assert send_request(control, "status")["keys"] == in_use
