@@ -3,7 +3,8 @@
 
 There are two files. When the newer file reaches FILE_BYTES, it replaces the older file. Each file
 starts with a line of JSON that maps slots to services, followed by raw `struct xg_event` records.
-The writer does not parse the records, and the reader holds only one chunk of a file in memory.
+The writer appends records without parsing them, and the reader holds only one chunk in memory.
+When the services change, the newer file is replaced by a copy that uses the new slots.
 """
 
 from __future__ import annotations
@@ -11,13 +12,15 @@ from __future__ import annotations
 import json
 import os
 import time
+from array import array
 from collections import deque
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
+from itertools import count
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, BinaryIO, Final, Literal
 
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.event_records import EVENT, EventKind, EventRecord, unpack_records
@@ -35,6 +38,9 @@ NO_ADDRESS: Final = IPv6Address(0)
 EVENTS_MAX: Final = 20_000
 NO_SESSION_ADDRESS: Final = bytes(16)  # The address in an event that is not tied to a session.
 ADDRESS_OFFSET: Final = 16  # The offset of the address in struct xg_event.
+SLOTS: Final = slice(1, None, EVENT.size // 2)  # The records' slots, among their 16-bit words.
+# Removed services are numbered from here, above the slots that the programs use (XG_SERVICES).
+FIRST_REMOVED_SLOT: Final = 4096
 
 
 def tai_ns() -> int:
@@ -71,24 +77,51 @@ class HistoryWriter:
 
     def __init__(self, path: Path, services: Mapping[int, Service]) -> None:
         self._path = path
-        self._head = _services_line(services)
+        self._services = _service_rows(services)
         self._fd = -1
         self._size = 0
         with _as_host_error(path):
             self._open()
 
     def _open(self) -> None:
-        """Appends to the existing file if it lists the same services, or else starts a new file."""
-        before = _read_head(self._path)
-        if before is None or before.services != json.loads(self._head):
+        """Appends to the existing file after marking the gap, or else starts a new file."""
+        before = None
+        with suppress(FileNotFoundError), self._path.open("rb") as file:
+            before = _read_head(file)
+        if before is None:
             self._rotate()
             return
         self._fd = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
         status = os.fstat(self._fd)
         self._size = status.st_size - (status.st_size - before.length) % EVENT.size
         os.truncate(self._fd, self._size)  # Drop a partial record left when the machine stopped.
+        if before.services != self._services and not self._rewrite():
+            self._rotate()
         gap_s = max(0, int(time.time() - status.st_mtime))
         self._write(event(EventKind.GAP, number=gap_s))
+
+    def _rewrite(self) -> bool:
+        """Atomically replaces the newer file by a copy that uses the current slots.
+
+        Returns:
+            False if the file is lost, or if the copy exceeds a size limit or the free space.
+        """
+        copy = self._path.with_name(self._path.name + ".new")
+        try:
+            with self._path.open("rb") as file:
+                content = _renumbered(file, self._services)
+            if content is None:
+                return False
+            copy.touch(0o600)
+            copy.write_bytes(content)
+            copy.replace(self._path)
+        except OSError:
+            copy.unlink(missing_ok=True)
+            return False
+        self.close()
+        self._fd = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+        self._size = len(content)
+        return True
 
     def _rotate(self) -> None:
         if self._path.exists():
@@ -97,9 +130,7 @@ class HistoryWriter:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         self._path.parent.mkdir(parents=True, exist_ok=True)
         self._fd = os.open(self._path, flags, 0o600)
-        begins_ms = time.time_ns() // NS_PER_MS
-        self._size = os.write(self._fd, f'{{"begins_ms": {begins_ms}, '.encode())
-        self._size += os.write(self._fd, f'"services": {self._head}}}\n'.encode())
+        self._size = os.write(self._fd, _head_line(time.time_ns() // NS_PER_MS, self._services))
 
     def append(self, records: bytes) -> None:
         """Writes records of `struct xg_event`, with times of CLOCK_TAI.
@@ -120,16 +151,39 @@ class HistoryWriter:
             os.truncate(self._fd, self._size)
 
     def change_services(self, services: Mapping[int, Service]) -> None:
-        """Starts a new file, whose records refer to these slots and services."""
-        self._head = _services_line(services)
+        """Sets the slots and services of later records. Earlier records keep their services."""
+        self._services = _service_rows(services)
         with _as_host_error(self._path):
-            self._rotate()
+            if not self._rewrite():
+                self._rotate()
 
     def close(self) -> None:
         """Closes the file without deleting it. It is safe to call this more than once."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
+
+
+def _renumbered(file: BinaryIO, services: Mapping[str, Any]) -> bytes | None:
+    """Returns a file's content with the slots of `services`, or None if it is invalid or too large.
+
+    A removed service stays in the header line only if a record refers to it.
+    """
+    head = _read_head(file)
+    if head is None:
+        return None
+    records = file.read(FILE_BYTES)
+    words = array("H", records[: len(records) - len(records) % EVENT.size])
+    slots = {json.dumps(row): int(slot) for slot, row in services.items()}
+    listed, moved, unused = dict(services), {}, count(FIRST_REMOVED_SLOT)
+    for slot in set(words[SLOTS]):
+        if row := head.services.get(str(slot)):
+            moved[slot] = slots.get(json.dumps(row), next(unused))
+            listed[str(moved[slot])] = row
+    words[SLOTS] = array("H", [moved.get(slot, slot) for slot in words[SLOTS]])
+    line = _head_line(head.begins_ms, listed)
+    fits = len(line) <= min(HEADER_BYTES_MAX, FILE_BYTES - len(records))
+    return line + words.tobytes() if fits else None
 
 
 @contextmanager
@@ -171,13 +225,10 @@ def search(path: Path, client: Address | None, port: int = 0, since_ms: int = 0)
     # TAI is ahead by whole seconds (adjtimex(2)). The rest is the delay between the two calls.
     begins_ms, ahead_ns = 0, round(tai_ns() - time.time_ns(), -9)
     with _as_host_error(path):
-        for one in (_older(path), path):
-            head = _read_head(one)
-            if head is None:
-                continue
+        for head, file in _open_files(path):
             begins_ms = begins_ms or head.begins_ms
             slots = {int(slot): _service(row) for slot, row in head.services.items()}
-            for record in _records(one, head.length, client):
+            for record in _records(file, client):
                 if port in (0, record.client_port) or record.address == NO_SESSION_ADDRESS:
                     row = _to_anomaly(record, slots, ahead_ns)
                     if row.at_ms >= since_ms:
@@ -196,20 +247,33 @@ def _older(path: Path) -> Path:
     return path.with_name(path.name + ".old")
 
 
-def _read_head(path: Path) -> _Head | None:
-    """Parses the header line. Returns None if the file is missing or is not a history file."""
+def _open_files(path: Path) -> Iterator[tuple[_Head, BinaryIO]]:
+    """Yields the valid files, the older one first, each positioned at its first record.
+
+    Each file is opened only once, because the writer may replace it during a search.
+    """
+    for one in (_older(path), path):
+        with suppress(FileNotFoundError), one.open("rb") as file:
+            if head := _read_head(file):
+                yield head, file
+
+
+def _read_head(file: BinaryIO) -> _Head | None:
+    """Parses the header line. Returns None if the file is not a history file."""
+    line = file.readline(HEADER_BYTES_MAX)
     try:
-        with path.open("rb") as file:
-            line = file.readline(HEADER_BYTES_MAX)
         head = json.loads(line)
         return _Head(len(line), int(head["begins_ms"]), dict(head["services"]))
-    except (FileNotFoundError, ValueError, KeyError, TypeError):
+    except (ValueError, KeyError, TypeError):
         return None
 
 
-def _services_line(services: Mapping[int, Service]) -> str:
-    rows = {slot: [str(one.vip), one.port, one.protocol] for slot, one in services.items()}
-    return json.dumps(rows)
+def _head_line(begins_ms: int, services: Mapping[str, Any]) -> bytes:
+    return json.dumps({"begins_ms": begins_ms, "services": services}).encode() + b"\n"
+
+
+def _service_rows(services: Mapping[int, Service]) -> dict[str, Any]:
+    return {str(slot): [str(one.vip), one.port, one.protocol] for slot, one in services.items()}
 
 
 def _service(row: list[Any]) -> Service:
@@ -218,20 +282,16 @@ def _service(row: list[Any]) -> Service:
     return Service(ip_address(vip), port, kind)
 
 
-def _records(path: Path, start: int, client: Address | None) -> Iterator[EventRecord]:
+def _records(file: BinaryIO, client: Address | None) -> Iterator[EventRecord]:
     """Yields, in order, the client's records and the records that are not tied to a session."""
     wanted = None if client is None else (client.packed.ljust(16, b"\0"), client.version)
-    with path.open("rb") as file:
-        file.seek(start)
-        while chunk := file.read(CHUNK_BYTES):
-            chunk = chunk[: len(chunk) - len(chunk) % EVENT.size]
-            offsets = (
-                range(0, len(chunk), EVENT.size)
-                if wanted is None
-                else _matching_offsets(chunk, wanted)
-            )
-            for at in offsets:
-                yield unpack_records(chunk[at : at + EVENT.size])[0]
+    while chunk := file.read(CHUNK_BYTES):
+        chunk = chunk[: len(chunk) - len(chunk) % EVENT.size]
+        offsets = (
+            range(0, len(chunk), EVENT.size) if wanted is None else _matching_offsets(chunk, wanted)
+        )
+        for at in offsets:
+            yield unpack_records(chunk[at : at + EVENT.size])[0]
 
 
 def _matching_offsets(chunk: bytes, wanted: tuple[bytes, int]) -> list[int]:

@@ -3,11 +3,13 @@
 
 from __future__ import annotations
 
+import errno
 from datetime import datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -131,7 +133,74 @@ def test_records_keep_their_service_when_slots_change(path: Path) -> None:
     writer.close()
     # The new agent has different services in the slots.
     HistoryWriter(path, SERVICES).append(record(port=3))
-    assert [one.port for one in search(path, CLIENT4).events] == [80, 443]
+    assert [one.port for one in search(path, CLIENT4).events] == [443, 80, 0, 443]  # 0 is the gap.
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_changes_of_the_services_keep_all_events(path: Path, restarts: bool) -> None:
+    """Services are added, moved to other slots, removed and added again."""
+    writer, written = HistoryWriter(path, SERVICES), []
+    begun = search(path, None).begins_ms
+    for ports in ([80], [80, 81], [81, 80], [82], [83], [], [81, 83, 80]):
+        services = {slot: Service(VIP4, port, "tcp") for slot, port in enumerate(ports)}
+        if restarts:
+            writer.close()
+            writer = HistoryWriter(path, services)
+        else:
+            writer.change_services(services)
+        writer.append(b"".join(record(slot=slot) for slot in services))
+        written += ports
+    found = search(path, CLIENT4)
+    assert [one.port for one in found.events if one.kind != EventKind.GAP] == written
+    assert found.begins_ms == begun
+    assert [one.stat().st_mode & 0o777 for one in path.parent.iterdir()] == [0o600]
+
+
+def test_removed_services_without_events_take_no_space(path: Path) -> None:
+    writer, before = HistoryWriter(path, SERVICES), path.read_bytes()
+    writer.change_services({9: Service(VIP4, 80, "tcp")})
+    writer.change_services(SERVICES)
+    assert path.read_bytes() == before
+
+
+@pytest.mark.parametrize("limit", ["FILE_BYTES", "HEADER_BYTES_MAX"])
+def test_history_stays_bounded_while_services_change(
+    path: Path, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(store, limit, 1000)
+    writer = HistoryWriter(path, SERVICES)
+    for port in range(1, 101):
+        writer.change_services({0: Service(VIP4, port, "tcp")})
+        writer.append(record())
+        assert path.stat().st_size <= store.FILE_BYTES
+        assert search(path, CLIENT4).events[-1].port == port
+    assert 10 < len(search(path, CLIENT4).events) < 100
+
+
+def test_records_keep_their_service_without_space_for_a_copy(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer = HistoryWriter(path, SERVICES)
+    writer.append(record())
+    monkeypatch.setattr(Path, "write_bytes", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    writer.change_services({0: Service(VIP4, 80, "tcp")})
+    writer.append(record())
+    assert [one.port for one in search(path, CLIENT4).events] == [443, 80]
+    assert not list(path.parent.glob("*.new"))
+
+
+def test_search_is_not_disturbed_by_a_change_of_the_services(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer, records = HistoryWriter(path, SERVICES), store._records
+    writer.append(record() * 1000)
+
+    def change_and_read(*arguments: Any) -> Any:
+        writer.change_services({0: Service(VIP4, 80, "tcp")})
+        return records(*arguments)
+
+    monkeypatch.setattr(store, "_records", change_and_read)
+    assert [one.port for one in search(path, CLIENT4).events] == [443] * 1000
 
 
 @pytest.mark.parametrize("content", [b"", b"no json\n", b"[]\n", b'{"begins_ms": 1}\n'])
