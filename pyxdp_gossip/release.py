@@ -5,7 +5,7 @@ import os
 from typing import Final
 
 RELEASE: Final = "0.4.0"
-"""It adds the section SERVING."""
+"""It adds the section SERVING, and `control` 3."""
 
 COMPATIBLE: Final = (
     "1f737ca30606",  # Version 1 of the gossip, the configuration, the key file and the state file.

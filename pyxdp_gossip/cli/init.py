@@ -167,7 +167,7 @@ def _dataplane_lines(uplinks: Sequence[str], version: int, notes: list[str]) -> 
     mtu, interface = min((netlink.link(name).mtu, name) for name in uplinks)
     needed = CLIENT_MTU + defaults.dataplane.tunnel.overhead(version)
     if mtu < needed:
-        yield f"# `mss` leaves room for tunnel headers. Remove it if the MTU is {needed} or more."
+        yield f"# `mss` leaves room for tunnel headers. Keep it while any MTU is below {needed}."
         yield 'mss = "auto"'
         notes.append(
             f"{interface} has an MTU of {mtu}, so the file lowers the TCP MSS to leave room for "

@@ -109,7 +109,7 @@ class DataplaneConfig:
     mss: int | Literal["auto"] | None = key(
         integer_or_auto(MSS_MIN, MSS_MAX),
         'Largest TCP segment that the services accept from clients, in bytes. "auto": the largest '
-        "that fits into the tunnel. See [network.md](network.md#mtu).",
+        "that fits into the tunnel from every other host. See [network.md](network.md#mtu).",
         "Lower: uploads need more packets.",
         example='"auto"',
         default=None,

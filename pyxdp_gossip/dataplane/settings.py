@@ -92,11 +92,17 @@ def announced_mss(mss: int | Literal["auto"] | None, mtu: int, overhead: int) ->
     return min(mss6 + IPV6_TCP_HEADERS - IPV4_TCP_HEADERS, MSS_MAX), mss6
 
 
+def fitted_mtu(settings: DataplaneSettings, config: ConfigStruct) -> int | None:
+    """Returns the MTU that a configuration's MSS fits, or None if it does not limit the MSS."""
+    overhead = settings.config.dataplane.tunnel.overhead(settings.address.version)
+    return config.mss6 + IPV6_TCP_HEADERS + overhead if config.mss6 else None
+
+
 def mss_fits(mss: int | Literal["auto"] | None, mtu: int, path_mtu: int, overhead: int) -> bool:
     """Returns whether segments of the announced MSS fit the path MTU between the hosts.
 
     Args:
-        mtu: The interface's MTU.
+        mtu: The MTU from which "auto" derives the MSS.
     """
     announced, limit = announced_mss(mss, mtu, overhead), announced_mss("auto", path_mtu, overhead)
     return 0 < announced[0] <= limit[0] and announced[1] <= limit[1]
@@ -122,7 +128,7 @@ def config_for_programs(
         mac: This host's 6-byte MAC address.
         copies: The template indexes of the hosts that the flood group does not reach. If there is
             no flood group, these hosts may also serve as relays, which flood a miss for this host.
-        mtu: The interface's MTU.
+        mtu: The smallest MTU of the interfaces and of the paths from the peers.
         has_loops: Whether any AF_XDP loop is running.
         only_loops_send: Whether the driver drops the packets that the XDP program itself sends.
         is_tracked: Whether conntrack tracks any connection. If so, some of those connections may

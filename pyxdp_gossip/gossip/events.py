@@ -64,10 +64,12 @@ class SupportChanged:
 
     Attributes:
         returns_unknown_ids: whether it returns the QUIC packets whose connection id it lacks.
+        fits_mss_to_paths: whether its `mss = "auto"` fits the paths from all its peers.
     """
 
     host: int
     returns_unknown_ids: bool
+    fits_mss_to_paths: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,5 +10,5 @@
   destinations of unicast gossip. `discovery.py` resolves the configured members.
 
 `sockets.py` owns the UDP sockets. `probes.py` sends probes and socket queries to the peers' XDP
-programs, and `wakeup.py` wakes the agent for urgent gossip.
+programs, and measures the paths from the peers. `wakeup.py` wakes the agent for urgent gossip.
 """

@@ -12,7 +12,7 @@ from pyxdp_gossip.agent.network.discovery import MemberDiscovery
 from pyxdp_gossip.agent.network.echoes import Echoes
 from pyxdp_gossip.agent.network.interfaces import InterfaceChanged, InterfaceMonitor, InterfaceState
 from pyxdp_gossip.agent.network.peers import Peers
-from pyxdp_gossip.agent.network.probes import Probes
+from pyxdp_gossip.agent.network.probes import InboundPaths, Probes
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.agent.network.rx_queues import RxQueueMonitor
 from pyxdp_gossip.agent.network.sockets import GossipSocket, ProbeSocket
@@ -34,6 +34,7 @@ class Network:
         gossip: the sockets of the gossip.
         probes: sends probes and socket queries, and receives the replies.
         echoes: tests that the other hosts' forwarded packets arrive.
+        inbound: measures the paths from the other hosts.
         peers: the other hosts, as the gossip core has reported them.
         discovery: follows the members file and the members' names.
         underlay: the interfaces, their queues and the routes.
@@ -72,7 +73,9 @@ class Network:
             overhead = config.dataplane.tunnel.overhead(address.version)
             self.probes = Probes(self.probe_socket, self._routing, overhead)
             self.echoes = Echoes(self.probes.request_echo)
-            self.peers = Peers(config, address, self._routing, self.gossip, log)
+            programs, adopted = plane.program_config, (one.host for one in plane.adopted_hosts)
+            self.inbound = InboundPaths(programs.set_path_mtu, programs.path_mtu, adopted)
+            self.peers = Peers(config, address, self._routing, self.gossip, self.inbound, log)
             self.discovery = enter(MemberDiscovery(MemberSource(gossip, address.version)))
             self._stack = stack.pop_all()
 

@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Any, Final
 
 from pyxdp_gossip import problems
+from pyxdp_gossip.agent.network.probes import InboundPaths
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.agent.network.sockets import GossipSocket
 from pyxdp_gossip.config.config import Config
@@ -22,8 +23,10 @@ from pyxdp_gossip.gossip.events import (
     PathMtuChanged,
     ReachabilityChanged,
     RouteChanged,
+    SupportChanged,
     UnreachableReason,
 )
+from pyxdp_gossip.gossip.membership.path_mtu import MTU_MIN
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address
 
@@ -60,6 +63,7 @@ class Peers:
         address: Address,
         routing: Routing,
         gossip: GossipSocket,
+        inbound: InboundPaths,
         log: Any,
     ) -> None:
         self._address = address
@@ -71,6 +75,8 @@ class Peers:
         )
         self._routing = routing
         self._gossip = gossip
+        self._inbound = inbound
+        self._fits_mss_to_paths: dict[int, bool] = {}
         self._log = log
         self._latest: dict[int, MemberChanged] = {}
         self._unreachable: dict[int, UnreachableReason] = {}
@@ -82,6 +88,7 @@ class Peers:
         self._latest[event.host] = event
         self.states = {**self.states, event.host: event.state}
         self._log.info("member", peer=event.host, state=event.state.value)
+        self._inbound.on_member_changed(event)
         try:
             self._route(event)
         except HostError as error:  # A failure for one host must not affect the other hosts.
@@ -91,11 +98,17 @@ class Peers:
     def on_member_forgotten(self, host: int) -> None:
         """Removes a host that was dead or had left."""
         self._latest.pop(host, None)
+        self._inbound.forget(host)
+        self._fits_mss_to_paths.pop(host, None)
         self._unreachable.pop(host, None)
         self.states = {one: state for one, state in self.states.items() if one != host}
         self._log.info("member forgotten", peer=host)
         self._routing.remove(host)
         self._update_destinations()
+
+    def on_support_changed(self, event: SupportChanged) -> None:
+        """Notes how a host's release chooses its MSS."""
+        self._fits_mss_to_paths[event.host] = event.fits_mss_to_paths
 
     def _route(self, event: MemberChanged) -> None:
         if event.state.active and event.address.version == self._address.version:
@@ -155,7 +168,7 @@ class Peers:
         self._routing.set_path_mtu(event.host, event.mtu)
         path = self._routing.path(event.host)
         mtu = event.mtu or (path.mtu if path else 0)
-        if event.mtu is None or self._fit(event.mtu):
+        if event.mtu is None or self._fit(event.host, event.mtu):
             self._log.info("path", peer=event.host, mtu=mtu)
         else:
             text = (
@@ -164,17 +177,22 @@ class Peers:
             )
             self._log.warning("path too small", text=text, peer=event.host, mtu=mtu)
 
-    def _fit(self, mtu: int) -> Fit:
+    def _fit(self, host: int, mtu: int) -> Fit:
+        """Judges the path to a host, which is assumed to have the same `[dataplane] mss`."""
         added = self._plane.tunnel.overhead(self._address.version)
         if mtu >= CLIENT_MTU + added:
             return Fit.ALWAYS
-        return Fit.CLAMPED if mss_fits(self._plane.mss, self._routing.mtu, mtu, added) else Fit.NO
+        if self._fits_mss_to_paths.get(host):
+            fitted = max(mtu, MTU_MIN)
+        else:  # In earlier releases, "auto" follows only the MTU of the host's own interface.
+            fitted = max(self._routing.mtu, self._inbound.route_mtu(host))
+        return Fit.CLAMPED if mss_fits(self._plane.mss, fitted, mtu, added) else Fit.NO
 
     def live_paths(self) -> dict[int, Fit]:
         """Maps each live host that has a path to how clients' largest packets fit into it."""
         alive = (host for host, state in self.states.items() if state is MemberState.ALIVE)
         mtus = {host: self._routing.path_mtu(host) for host in alive}
-        return {host: self._fit(mtu) for host, mtu in mtus.items() if mtu}
+        return {host: self._fit(host, mtu) for host, mtu in mtus.items() if mtu}
 
     def configure(self, addresses: Sequence[Address]) -> None:
         """Replaces the configured members. Gossip still goes to hosts that are already known."""

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Sends probes and socket queries to the peers' XDP programs, and authenticates the replies."""
+"""Sends probes and socket queries to the peers' XDP programs, and evaluates what arrives."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
@@ -11,6 +12,7 @@ from typing import Final
 from pyxdp_gossip._native import PEERS_MAX
 from pyxdp_gossip.agent.network.routing import PeerPath, Routing
 from pyxdp_gossip.agent.network.sockets import ProbeSocket
+from pyxdp_gossip.event_records import unpack_records
 from pyxdp_gossip.forward import query_frames
 from pyxdp_gossip.forward.control_messages import (
     Echo,
@@ -22,11 +24,13 @@ from pyxdp_gossip.forward.control_messages import (
 )
 from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip.events import (
+    MemberChanged,
     ProbeAnswered,
     ProbeWanted,
     SocketQueryAnswered,
     SocketQueryWanted,
 )
+from pyxdp_gossip.gossip.membership.path_mtu import INTERVAL_NS, MISSED_INTERVALS, MTU_MIN
 from pyxdp_gossip.gossip.reset.socket_queries import IN_FLIGHT_MAX
 from pyxdp_gossip.session import Address, Service
 
@@ -38,6 +42,9 @@ PATH_SIZES: Final = (128, 1280, 1400, 1450, 1500, 1550, 1600, 3498, 4096, 8192)
 
 The first size is small enough for any path. The others are typical MTUs of links and tunnels.
 """
+# For this long after a probe, the smaller probes that a peer tries beside it are ignored.
+VALID_NS: Final = MISSED_INTERVALS * INTERVAL_NS
+MTU_MAX: Final = 0xFFFF
 
 
 @lru_cache(PEERS_MAX)
@@ -135,3 +142,68 @@ class Probes:
         """
         host, expected = self._pending.pop(nonce, (None, None))
         return host if expected == source else None
+
+
+@dataclass(frozen=True, slots=True)
+class _Path:
+    mtu: int
+    route_mtu: int = MTU_MAX
+    valid_until: int = 0
+
+
+class InboundPaths:
+    """Finds the narrowest path from a peer to this host, which `mss = "auto"` must fit.
+
+    A connection keeps its MSS for life, and any peer may have to forward its segments later. Each
+    peer sends path probes as large as its route allows, and smaller ones while those are lost. The
+    largest probe that arrives is therefore the largest tunnel packet that the peer sends to this
+    host.
+
+    An MSS that is too small costs a few more packets, but one that is too large stalls uploads. So
+    missing probes never widen a path, and a host that is down counts until it is forgotten.
+
+    Args:
+        apply: is called with the smallest MTU when it may have changed, or None without members.
+        inherited: the MTU that the previous agent's MSS fitted, or None.
+        adopted: the previous agent's peers.
+    """
+
+    def __init__(
+        self,
+        apply: Callable[[int | None], None],
+        inherited: int | None = None,
+        adopted: Iterable[int] = (),
+    ) -> None:
+        self._apply = apply
+        self._inherited = inherited
+        self._paths = dict.fromkeys(adopted, _Path(inherited)) if inherited else {}
+
+    def on_member_changed(self, event: MemberChanged) -> None:
+        """Assumes Ethernet's usual MTU for a host that joins, until its first probe arrives."""
+        assumed = CLIENT_MTU if event.state.active else self._inherited
+        if assumed and event.host not in self._paths:
+            self._paths[event.host] = _Path(assumed)
+            self._update()
+
+    def forget(self, host: int) -> None:
+        """Removes a host that is no longer a member."""
+        self._paths.pop(host, None)
+        self._update()
+
+    def on_path_probes(self, records: bytes, now: int) -> None:
+        """Notes the probes that have arrived, given as PATH records; `now` is in ns."""
+        has_changed = False
+        for probe in unpack_records(records):
+            path, mtu = self._paths.get(probe.host), max(probe.probe_len, MTU_MIN)
+            if path and (mtu >= min(path.mtu, probe.probe_len_max) or now >= path.valid_until):
+                self._paths[probe.host] = _Path(mtu, probe.probe_len_max, now + VALID_NS)
+                has_changed |= mtu != path.mtu
+        if has_changed:
+            self._update()
+
+    def route_mtu(self, host: int) -> int:
+        """Returns the MTU of a peer's route to this host, or MTU_MAX while it is unknown."""
+        return self._paths[host].route_mtu if host in self._paths else MTU_MAX
+
+    def _update(self) -> None:
+        self._apply(min((path.mtu for path in self._paths.values()), default=None))

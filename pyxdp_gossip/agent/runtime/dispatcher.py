@@ -141,6 +141,12 @@ class Dispatcher:
         parts.sessions.history.on_member_changed(event)
         parts.hand_off.on_peers_changed()
 
+    def _on_support_changed(self, event: SupportChanged, _now: int) -> None:
+        parts = self._parts
+        parts.dataplane.maps.set_returning(event.host, event.returns_unknown_ids)
+        parts.network.peers.on_support_changed(event)
+        parts.hand_off.on_peers_changed()
+
     def _on_member_forgotten(self, event: MemberForgotten, _now: int) -> None:
         parts = self._parts
         parts.dataplane.maps.set_returning(event.host, False)
@@ -204,9 +210,7 @@ class Dispatcher:
 
 HANDLERS: Final[dict[type, Callable[[Dispatcher, Any, int], object]]] = {
     MemberChanged: Dispatcher._on_member_changed,
-    SupportChanged: lambda self, event, _: self._parts.dataplane.maps.set_returning(
-        event.host, event.returns_unknown_ids
-    ),
+    SupportChanged: Dispatcher._on_support_changed,
     MemberForgotten: Dispatcher._on_member_forgotten,
     OffersChanged: lambda self, event, _: self._parts.hand_off.takers.set_offers(
         event.host, event.slots, event.idle

@@ -10,6 +10,7 @@ from typing import Final
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.agent.network.echoes import Echoes
+from pyxdp_gossip.agent.network.probes import InboundPaths
 from pyxdp_gossip.agent.reset.scheduler import TickleScheduler
 from pyxdp_gossip.agent.sessions.close_poller import ClosePoller
 from pyxdp_gossip.agent.sessions.nat import NatEvidence, NatSessions
@@ -55,6 +56,7 @@ class EventReader:
         udp: receives the UDP claims, because the kernel reports no close for UDP sessions.
         tickles: receives the clients of lost sessions.
         echoes: receives the path probes and their echoes.
+        inbound: also receives the path probes.
 
     Attributes:
         behind_nat: the slots of the services whose new connections DNAT redirects.
@@ -72,8 +74,10 @@ class EventReader:
         udp: UdpSessions,
         tickles: TickleScheduler,
         echoes: Echoes,
+        inbound: InboundPaths,
     ) -> None:
         self._echoes = echoes
+        self._inbound = inbound
         self._dataplane = dataplane
         self._udp = udp
         self._tickles = tickles
@@ -157,6 +161,7 @@ class EventReader:
             self._echoes.on_echoes(by_kind[EventKind.ECHO])
         if EventKind.PATH in by_kind:
             self._echoes.on_path_probes(by_kind[EventKind.PATH], now)
+            self._inbound.on_path_probes(by_kind[EventKind.PATH], now)
             yield PathProbes(by_kind[EventKind.PATH])
 
     def _packets(self) -> dict[int, bytes]:

@@ -75,7 +75,9 @@ class Sessions:
         )
         self.confirmer = OwnerConfirmer(network.probes, network.peers, services)
         with ExitStack() as stack:
-            self.events = EventReader(plane, ownership, services, self.udp, tickles, network.echoes)
+            self.events = EventReader(
+                plane, ownership, services, self.udp, tickles, network.echoes, network.inbound
+            )
             stack.enter_context(closing(self.events))
             path = config.control_socket.with_suffix(".history")
             self.history = HistoryRecorder(

@@ -3,13 +3,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import NO_TEMPLATE, FloodList
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
-from pyxdp_gossip.dataplane.settings import DataplaneSettings, config_for_programs
+from pyxdp_gossip.dataplane.settings import DataplaneSettings, config_for_programs, fitted_mtu
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.drivers.zero_copy import DROPS_XDP_TX
 
@@ -21,6 +21,8 @@ class ProgramConfig:
         copy_hosts: The hosts that get a unicast copy of each flood. Call `publish` after a change.
         flood: The destinations of a flood, for the AF_XDP loops.
         forwarding: The last published `XskControl.mode`.
+        path_mtu: The MTU of the narrowest path from a peer, or None. It starts with the previous
+            agent's value, so that a restart does not raise the MSS.
     """
 
     def __init__(
@@ -28,13 +30,14 @@ class ProgramConfig:
         settings: DataplaneSettings,
         maps: HostMaps,
         uplinks: Sequence[Uplink],
-        adopted_hosts: Iterable[int],
+        adopted_hosts: Collection[int],
     ) -> None:
         self._settings, self._maps, self._uplinks = settings, maps, uplinks
         has_group = settings.config.gossip.flood_group is not None
         self.copy_hosts = frozenset(() if has_group else adopted_hosts)
         self.flood = FloodList()
         self.forwarding = "xdp"
+        self.path_mtu = fitted_mtu(settings, maps.config) if adopted_hosts else None
         self._mac = uplinks[0].link.mac
         self._is_tracked = True
         self._netns_cookie = netlink.netns_cookie()
@@ -44,6 +47,7 @@ class ProgramConfig:
         """Writes the configuration, including the destinations of floods."""
         slots, uplinks, mode = self._maps.slots, self._uplinks, self.forwarding
         flood, copies = slots.get(FLOOD), slots.of_hosts(self.copy_hosts)
+        mtu = min(uplink.latest.mtu for uplink in uplinks)
         self._maps.publish(
             config_for_programs(
                 self._settings,
@@ -52,7 +56,7 @@ class ProgramConfig:
                 # With several uplinks, the host has no single MAC address.
                 mac=self._mac if len(uplinks) == 1 else bytes(6),
                 copies=copies,
-                mtu=min(uplink.latest.mtu for uplink in uplinks),
+                mtu=min(mtu, self.path_mtu or mtu),
                 has_loops=mode != "xdp",
                 only_loops_send=mode == "zero-copy" and uplinks[0].device.kind in DROPS_XDP_TX,
                 is_tracked=self._is_tracked,
@@ -64,6 +68,12 @@ class ProgramConfig:
         """Updates the configuration if the first loop has started or the last one has ended."""
         if mode != self.forwarding:
             self.forwarding = mode
+            self.publish()
+
+    def set_path_mtu(self, mtu: int | None) -> None:
+        """Sets the MTU that `mss = "auto"` must fit in addition to that of the interfaces."""
+        if mtu != self.path_mtu:
+            self.path_mtu = mtu
             self.publish()
 
     def set_own_mac(self, mac: bytes) -> None:

@@ -31,6 +31,7 @@ from pyxdp_gossip.gossip.state.outbox import Destination, Endpoint
 from pyxdp_gossip.gossip.state.rate_limit import OncePerInterval
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import (
+    FITS_MSS_TO_PATHS,
     RETURNS_UNKNOWN_IDS,
     Accusation,
     Heartbeat,
@@ -226,7 +227,8 @@ class FailureDetector:
         member.established = beat.state is not HostState.JOINING
         if beat.control != member.control:
             member.control = beat.control
-            self._emit(SupportChanged(member.host, beat.control >= RETURNS_UNKNOWN_IDS))
+            supported = beat.control >= RETURNS_UNKNOWN_IDS, beat.control >= FITS_MSS_TO_PATHS
+            self._emit(SupportChanged(member.host, *supported))
         member.pause_ms = beat.pause_ms
         if pace != (member.pause_ms, member.established):
             self._update_heartbeat_interval(delivery.now)

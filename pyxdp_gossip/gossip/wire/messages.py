@@ -50,6 +50,7 @@ class Batch(NamedTuple):
 # The levels of `Heartbeat.control`. Each includes the lower ones, and all releases compare by >=.
 CONTROL = 1  # The host supports socket queries and path probes.
 RETURNS_UNKNOWN_IDS = 2  # The host returns a packet with XG_MARK_UNKNOWN_ID, unless it has the id.
+FITS_MSS_TO_PATHS = 3  # With `mss = "auto"`, the host fits its MSS to the probes that it receives.
 
 
 class Heartbeat(NamedTuple):
@@ -62,7 +63,7 @@ class Heartbeat(NamedTuple):
             detects any difference between its own table and the host's sessions.
         sessions: the number of the host's open sessions after that batch.
         control: what the host's XDP program supports besides liveness probes. The value is
-            `RETURNS_UNKNOWN_IDS` in this release, and `CONTROL` or 0 in earlier releases.
+            `FITS_MSS_TO_PATHS` in this release, and lower in earlier releases.
         tunnel_format: identifies the host's encapsulation, or is 0 if it is not announced.
         pause_ms: the longest heartbeat interval that the host tolerates from its peers, or 0 if the
             host runs a release that does not announce the interval.

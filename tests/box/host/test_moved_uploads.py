@@ -9,7 +9,10 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from tests.box.control import request
+from tests.box.hand_off.pop import Pop
 from tests.box.host.hosts import connect, segment_bytes, serve, settings, shell
+from tests.box.other_agents import other_agents
+from tests.released import build
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -84,9 +87,68 @@ def test_server_in_a_container_gets_the_mss(box):
         upload_through_host_2(box)
 
 
-def test_auto_follows_the_mtu(box):
+def set_switch_mtu(box, mtu):
+    for port in ("h1", "h2", "pop"):
+        box.run_in(box.router_namespace(), ["ip", "link", "set", port, "mtu", str(mtu)])
+
+
+def wait_sizes(box, expected):
+    wait_for(lambda: sizes(box) == expected, "the new MSS", poll_s=0.2)
+
+
+def raise_mtu_of_host_1(box):
+    set_switch_mtu(box, 1600)
+    shell(box, 1, "ip link set eth0 mtu 1600")
+    wait_for(lambda: "mtu=1500" in box.agent(1).log.read_text(), "the measured path")
+
+
+def test_auto_follows_the_mtu_of_each_host_and_of_the_switch(box):
     serve(box, 1, 81)
     box.start_agents(settings=settings(81))
-    for mtu, expected in ((1544, FULL), (1500, FITTING)):
-        shell(box, 1, f"ip link set eth0 mtu {mtu}")
-        wait_for(lambda wanted=expected: sizes(box) == wanted, "the new MSS", poll_s=0.2)
+    set_switch_mtu(box, 1544)
+    for narrow in (1, 2, "switch"):
+        for host in box.host_ids:
+            shell(box, host, "ip link set eth0 mtu 1544")
+        wait_sizes(box, FULL)
+        if narrow == "switch":
+            set_switch_mtu(box, 1500)
+        else:
+            shell(box, narrow, "ip link set eth0 mtu 1500")
+        wait_sizes(box, FITTING)
+        upload_through_host_2(box)
+
+
+def test_auto_fits_a_host_that_joins_also_after_a_restart_without_probes(box):
+    serve(box, 1, 81)
+    shell(box, 2, "ip link set eth0 mtu 1400")
+    box.start_agent(1, settings(81))
+    assert sizes(box) == FITTING
+    box.start_agent(2, settings(81))
+    narrow = {family: size - 100 for family, size in FITTING.items()}
+    wait_sizes(box, narrow)
+    box.kill_agent(2)
+    box.kill_agent(1)
+    box.start_agent(1, settings(81))
+    assert sizes(box) == narrow
+
+
+@pytest.mark.parametrize("old_host", [None, 1, 2])
+def test_uploads_survive_a_drain_while_the_mtu_is_raised_host_by_host(box, old_host):
+    pop = Pop(box)
+    for host in box.host_ids:
+        serve(box, host, 81)
+        with other_agents(build.BEFORE_PATH_MSS if host == old_host else None):
+            box.start_agent(host, settings(81))
+    upload_through_host_2(box)
+    raise_mtu_of_host_1(box)
+    request(box, 2, "drain")
+    if old_host == 1:
+        wait_for(lambda: "hand_off_mtu" in pop.problems(2), "the problem", poll_s=0.2)
+    else:
+        upload_through_host_2(box)
+        wait_for(lambda: sizes(box) and pop.service(2)["takers"] == [1], "the taker", poll_s=0.2)
+    box.set_next_hops([2])
+    with connect(box, 4, 81) as client:
+        echo(client, UPLOAD)
+        is_handed_off = bool(shell(box, 1, f"ss -Htn dport = {client.getsockname()[1]}"))
+    assert is_handed_off == (old_host != 1)

@@ -16,6 +16,7 @@ import pytest
 
 from pyxdp_gossip._native import LINGER, OwnershipLog
 from pyxdp_gossip.agent.network.echoes import Echoes
+from pyxdp_gossip.agent.network.probes import InboundPaths
 from pyxdp_gossip.agent.reset.follow_ups import FollowUps
 from pyxdp_gossip.agent.sessions import resync as resync_module
 from pyxdp_gossip.agent.sessions.close_poller import BATCHES_MAX, POLL_BATCH
@@ -64,7 +65,8 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> FakeKernel:
 
 
 def reader_of(plane, log: OwnershipLog) -> EventReader:
-    return EventReader(plane, log, BY_SLOT, NO_DATAGRAMS, FollowUps(0), Echoes(lambda *_: False))
+    echoes, inbound = Echoes(lambda *_: False), InboundPaths(lambda _: None)
+    return EventReader(plane, log, BY_SLOT, NO_DATAGRAMS, FollowUps(0), echoes, inbound)
 
 
 def make_reader(kernel: Any) -> EventReader:

@@ -12,6 +12,7 @@ import pytest
 
 from pyxdp_gossip._native import NO_TEMPLATE
 from pyxdp_gossip.agent.network.peers import Peers
+from pyxdp_gossip.agent.network.probes import InboundPaths
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks import host_settings
 from pyxdp_gossip.dataplane.settings import (
@@ -80,8 +81,8 @@ def test_path_mtu_warning_appears_only_if_client_packets_do_not_fit(
         host_id=3, interface="eth0", services=["198.51.100.1:443"], group="239.192.7.1:7946",
         insecure=True, tables=tables,
     )  # fmt: skip
-    log = Mock()
-    members = Peers(config, IPv4Address("10.8.0.13"), Mock(mtu=9000), Mock(), log)
+    log, inbound = Mock(), InboundPaths(Mock())
+    members = Peers(config, IPv4Address("10.8.0.13"), Mock(mtu=9000), Mock(), inbound, log)
     members.on_path_mtu_changed(PathMtuChanged(2, way))
     assert (log.warning.call_count, log.info.call_count) == (warnings, 1 - warnings)
 
