@@ -29,7 +29,7 @@ def find_socket(path: Path | None, config: Path | None) -> Path:
         config: The path of the agent's configuration, or None. The key file is not read.
 
     Raises:
-        ConfigError: The configuration is invalid.
+        ConfigError: The configuration has an error that leaves the socket in doubt.
         HostError: Neither path is given, and FOLDER has no socket or several sockets.
     """
     if path is not None:
@@ -37,7 +37,12 @@ def find_socket(path: Path | None, config: Path | None) -> Path:
     if config is not None:
         from pyxdp_gossip.config.config import Config
 
-        return Config.load(config, with_keys=False).control_socket
+        try:
+            return Config.load(config, with_keys=False).control_socket
+        except ConfigError as error:
+            from pyxdp_gossip.config.salvage import SOCKET, salvage
+
+            return salvage(config, SOCKET, error).control_socket
     found = sorted(FOLDER.glob("*.sock"))
     if len(found) == 1:
         return found[0]

@@ -30,28 +30,51 @@ def detach_all(config: Config) -> list[str]:
             is missing. Nothing was changed.
     """
     pins = config.dataplane.pins
-    found = []
-    indexes = _interfaces(config)
+    indexes = set().union(*_uplinks(config))
     repin.repin(config, indexes)
-    if _pins_exist(pins):
-        try:
-            lock = FolderLock(pins)
-        except RunningError:
-            raise HostError(
-                f"an agent is running with the pins in {pins}: stop it first (SIGTERM)"
-            ) from None
-        with closing(lock):
-            _check_namespace(pins)
-            for link in link_pins.links(pins):
-                indexes.add(link.ifindex)
-                link.remove()
-                found.append("the XDP program")
-            found += _remove_other_pins(pins)
-    indexes.discard(0)  # A link whose interface was deleted has the index 0.
+    found, linked = _remove_pins(pins)
+    indexes |= linked
     for index in indexes:
         if other := detach_other(pins, index):
             found.append(f"the stale programs of {other.name}")
-    group = config.gossip.flood_group
+    return found + _clear_interfaces(config, indexes)
+
+
+def detach_pinned(config: Config) -> list[str]:
+    """Acts like `detach_all`, for a configuration of which only the pin folder is reliable.
+
+    It changes only the interfaces that the pins lead to, because another agent may use the others.
+    """
+    found, linked = _remove_pins(config.dataplane.pins)
+    confirmed = (uplink for uplink in _uplinks(config) if uplink & linked)
+    return found + _clear_interfaces(config, linked.union(*confirmed))
+
+
+def _remove_pins(pins: Path) -> tuple[list[str], set[int]]:
+    """Returns descriptions of the removed programs, and the indexes of their interfaces."""
+    if not _pins_exist(pins):
+        return [], set()
+    try:
+        lock = FolderLock(pins)
+    except RunningError:
+        raise HostError(
+            f"an agent is running with the pins in {pins}: stop it first (SIGTERM)"
+        ) from None
+    found, indexes = [], set()
+    with closing(lock):
+        _check_namespace(pins)
+        for link in link_pins.links(pins):
+            indexes.add(link.ifindex)
+            link.remove()
+            found.append("the XDP program")
+        found += _remove_other_pins(pins)
+    return found, indexes - {0}  # A link whose interface was deleted has the index 0.
+
+
+def _clear_interfaces(config: Config, indexes: set[int]) -> list[str]:
+    """Removes the tc filters, the flood group and the managed neighbours."""
+    pins, group = config.dataplane.pins, config.gossip.flood_group
+    found = []
     for index in indexes:
         found += tc.detach(pins, index)
         if group and netlink.has_joined(index, group):
@@ -98,14 +121,15 @@ def detach_other(pins: Path, index: int) -> Path | None:
     return other
 
 
-def _interfaces(config: Config) -> set[int]:
+def _uplinks(config: Config) -> list[set[int]]:
+    """Returns the index of each uplink, together with that of its parent if it is a VLAN."""
     with suppress(HostError):  # The pinned links name the interface too.
         config = with_interface(config)
-    found = set()
+    found = []
     for name in config.host.uplinks:
         with suppress(HostError):  # The interface was deleted, together with its programs.
             interface = netlink.link(name)
-            found |= {interface.index, netlink.device_of(interface).index}
+            found.append({interface.index, netlink.device_of(interface).index})
     return found
 
 

@@ -41,6 +41,21 @@ def test_detach_removes_what_a_killed_or_stopped_agent_left(
     assert detach(host) == (0, "nothing was attached\n", "")
 
 
+def test_detach_with_a_broken_file_removes_only_its_own_agent(host: AgentHost) -> None:
+    agent = host.start_synced()
+    agent.kill()
+    agent.communicate()
+    broken = f"{host.config.read_text()}\nnot TOML\n"
+    host.config.write_text(broken.replace(str(host.pins), str(host.pins.with_name("host-9"))))
+    assert detach(host)[:2] == (0, "nothing was attached\n")
+    assert host.attached() == EVERYTHING
+    host.config.write_text(broken)
+    status, output, warning = detach(host)
+    assert (status, output) == (0, ALL)
+    assert "not valid TOML" in warning
+    assert host.attached() == []
+
+
 def test_detach_finds_the_interface_of_the_default_route(host: AgentHost) -> None:
     host.namespace.ip(f"route add default via 10.8.0.1 dev {DEVICE}")
     host.configure({"host": {"interface": None}})
