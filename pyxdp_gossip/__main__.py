@@ -13,7 +13,7 @@ def main() -> None:
     """
     if sys.argv[1:2] == ["run"]:
         handled = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-        signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+        signal.pthread_sigmask(signal.SIG_BLOCK, (*handled, signal.SIGRTMIN))
     from pyxdp_gossip.cli import main as command_line
 
     command_line()

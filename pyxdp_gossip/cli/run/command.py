@@ -74,6 +74,8 @@ def run_command(
 
     SIGHUP: stop for an upgrade, and leave the programs attached for the next start.
 
+    SIGRTMIN: stop for a restart. It acts like SIGHUP, but also keeps the ready file.
+
     SIGUSR1: write the counters to READY-FILE.stats.json, or to the log if there is no ready file.
 
     SIGUSR2: reload the configuration, like `pyxdp-gossip reload`.
@@ -126,7 +128,7 @@ def _run(
         raise HostError(f"--ready-file {ready_file}: the directory does not exist; create it first")
     # The control socket is opened below, with the daemon as the handler of reloads and stops.
     with Node(config, log=log, control=False) as node:
-        # An agent that was killed or has failed leaves its ready file, which stays valid as long as
+        # An agent that is restarted, is killed or fails leaves its ready file, which is valid while
         # its programs forward. No other agent is running, because Node() would have raised.
         agent = node._runner.agent if ready_file and os.path.isfile(ready_file) else None
         if not (agent and agent.inherit_readiness()):
@@ -146,7 +148,7 @@ def _run(
             daemon.stopping(withdraw=isinstance(error, DuplicateHostError))
             node.stop(stay_attached=True)
             raise
-        daemon.stopping(withdraw=True)
+        daemon.stopping(withdraw=not daemon.is_restarting)
     log.info("ended", reason=daemon.ended_by)
     if node.failure:
         raise node.failure

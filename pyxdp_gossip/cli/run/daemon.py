@@ -22,7 +22,12 @@ from pyxdp_gossip.errors import ConfigError, GossipError, format_count
 from pyxdp_gossip.node import Node
 from pyxdp_gossip.session import Address, Service
 
-SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+# The unit's RestartKillSignal. It kills an agent of the earlier releases without a core dump, which
+# also leaves the programs and the ready file.
+RESTART: Final = signal.SIGRTMIN
+SIGNALS: Final = (
+    signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, RESTART,
+)  # fmt: skip
 # The interval between checks of the node's state. The ready file lags by at most this time.
 POLL_S: Final = 0.2
 # How long the BPF programs stay attached after the VIPs are withdrawn. Packets keep arriving during
@@ -53,6 +58,7 @@ class Daemon:
 
     Attributes:
         ended_by: The reason why the daemon stopped.
+        is_restarting: Whether it stopped for a restart, during which the host stays announced.
     """
 
     def __init__(
@@ -82,6 +88,7 @@ class Daemon:
         # could apply only some of the changes.
         self._applied_content = _content(path)
         self.ended_by = ""
+        self.is_restarting = False
 
     def run(self, *, awaits_conntrack: bool = False) -> None:
         """Handles signals until one of them stops the daemon. Raises the error of a failed node."""
@@ -109,13 +116,16 @@ class Daemon:
         if number == signal.SIGUSR1:
             return False
         name = signal.Signals(number).name
-        stays = number == signal.SIGHUP or (
+        stays = number in (signal.SIGHUP, RESTART) or (
             self._node.config.host.on_stop == "stay" and not self._must_leave
         )
         if stays and self._controller and self._controller.leaves_for_good():
             stays = False
             time.sleep(WITHDRAW_GRACE_S)
         self.ended_by = f"{name}: {'the programs stay attached' if stays else 'left the POP'}"
+        self.is_restarting = stays and number == RESTART
+        if self.is_restarting:
+            self._report_state()  # The ready file must reflect a drain that has just begun.
         if stays:
             self._node.stop(stay_attached=True)
         else:

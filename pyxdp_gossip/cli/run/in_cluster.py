@@ -26,7 +26,7 @@ from pyxdp_gossip.netlink.nat_rules import may_have_kube_proxy
 from pyxdp_gossip.netlink.unsupported_services import served_elsewhere
 from pyxdp_gossip.session import Service
 
-STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGRTMIN)
 # The longest wait for the Kubernetes API if the previous pod has left its files. After this time,
 # the agent starts with those files.
 API_WAIT_S: Final = 3.0

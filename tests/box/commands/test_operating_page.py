@@ -384,6 +384,7 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("systemctl enable --now pyxdp-gossip", Operator.enable),
     ("pyxdp-gossip status", Operator.status),
     ("pyxdp-gossip ready", Operator.type_on_all),
+    ("systemctl restart", "tests/box/agents/test_restart_at_once.py"),
     ("pyxdp-gossip history ", Operator.history),
     ("203.0.113.9:51000 -> ", Operator.history_answer),
     ("pyxdp-gossip support", Operator.support),
