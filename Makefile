@@ -15,7 +15,7 @@ DEBIAN_DEMO := ethtool iproute2 nginx-light util-linux
 DEBIAN_TEST := haproxy bird2 procps nftables tcpdump libclang-rt-dev tshark bsdextrautils git \
 	bind9-dnsutils liblwip-dev
 DEBIAN_SLOW := wrk nghttp2-client prometheus m4 pkg-config libpcap-dev conntrackd systemd \
-	libnginx-mod-stream
+	libnginx-mod-stream curl
 DEBIAN_SERVERS := mmdebstrap e2fsprogs openssh-client
 DEBIAN_BENCH := dpdk-dev libdpdk-dev libcuckoo-dev pkg-config valgrind
 

@@ -4,7 +4,8 @@
 A stray is a packet that arrives at a host that does not own its session. To get started, call
 `help(pyxdp_gossip.NAME)` with one of these names:
 
-    Node, AsyncNode         run an agent inside a program: members, sessions, statistics
+    RemoteNode              queries this host's agent: members, sessions, statistics, drains
+    Node, AsyncNode         do the same for an agent that runs inside the program
     Config                  holds the agent's settings, from a file or from Python
     Session, Service        identify a client's connection, and a (VIP, port, protocol)
     UdpSocket               serves a UDP port through AF_XDP
@@ -24,6 +25,7 @@ from pyxdp_gossip.release import VERSION
 _APPLICATION_NAMES: Final = {
     "ABSENT": "_native",
     "AsyncNode": "async_node",
+    "AsyncRemoteNode": "control.async_remote_node",
     "BpfMap": "bpf.libbpf",
     "Config": "config.config",
     "ConfigError": "errors",
@@ -32,8 +34,8 @@ _APPLICATION_NAMES: Final = {
     "DuplicateHost": "gossip.events",
     "DuplicateHostError": "errors",
     "EventRing": "_native",
-    "EventStream": "agent.node_events",
-    "EventsLost": "agent.node_events",
+    "EventStream": "api.events",
+    "EventsLost": "api.events",
     "Explanation": "forward.explanation",
     "Feature": "capabilities.report",
     "Features": "capabilities.report",
@@ -42,8 +44,8 @@ _APPLICATION_NAMES: Final = {
     "HeaderTemplate": "forward.templates",
     "HostError": "errors",
     "IncompatibleHost": "gossip.events",
-    "InterfaceChanged": "agent.network.interfaces",
-    "InterfaceState": "agent.network.interfaces",
+    "InterfaceChanged": "api.events",
+    "InterfaceState": "api.events",
     "KernelError": "errors",
     "Key": "config.key_file",
     "MARK_FLOOD": "forward.encapsulation",
@@ -51,19 +53,21 @@ _APPLICATION_NAMES: Final = {
     "MemberChanged": "gossip.events",
     "MemberState": "gossip.events",
     "Node": "node",
-    "NodeEvent": "agent.node_events",
+    "NodeEvent": "api.events",
     "OwnerStates": "_native",
     "PacketStream": "afxdp.packet_stream",
     "PeerCookies": "forward.tunnel_receiver",
-    "QueuesChanged": "agent.network.rx_queues",
+    "QueuesChanged": "api.events",
     "QuicLb": "forward.quic_lb",
     "RemoteClaims": "control.claims",
+    "RemoteNode": "control.remote_node",
     "RunningError": "errors",
     "Service": "session",
     "ServiceCounts": "forward.stats",
     "Session": "session",
     "SessionTable": "_native",
     "Statistics": "forward.stats",
+    "Status": "api.status",
     "Step": "forward.explanation",
     "Synced": "gossip.events",
     "TemplateOffsets": "forward.templates",

@@ -14,16 +14,24 @@ from pyxdp_gossip.afxdp.udp.endpoint import create_datagram_endpoint
 from pyxdp_gossip.afxdp.udp_socket import Datagram, DatagramStream, UdpSocket
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket, XskStatistics
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets
-from pyxdp_gossip.agent.network.interfaces import InterfaceChanged, InterfaceState
-from pyxdp_gossip.agent.network.rx_queues import QueuesChanged
-from pyxdp_gossip.agent.node_events import EventsLost, EventStream, NodeEvent
+from pyxdp_gossip.api.events import (
+    EventsLost,
+    EventStream,
+    InterfaceChanged,
+    InterfaceState,
+    NodeEvent,
+    QueuesChanged,
+)
+from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.async_node import AsyncNode
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.capabilities.report import Feature, Features, features
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.timing import Timing
+from pyxdp_gossip.control.async_remote_node import AsyncRemoteNode
 from pyxdp_gossip.control.claims import RemoteClaims
+from pyxdp_gossip.control.remote_node import RemoteNode
 from pyxdp_gossip.errors import (
     ConfigError,
     DuplicateHostError,
@@ -74,6 +82,7 @@ __all__ = [
     "UNOWNED",
     "AskKernel",
     "AsyncNode",
+    "AsyncRemoteNode",
     "BpfMap",
     "Config",
     "ConfigError",
@@ -120,6 +129,7 @@ __all__ = [
     "QueuesChanged",
     "QuicLb",
     "RemoteClaims",
+    "RemoteNode",
     "RunningError",
     "Service",
     "ServiceCounts",
@@ -128,6 +138,7 @@ __all__ = [
     "SessionTable",
     "SocketEvents",
     "Statistics",
+    "Status",
     "Step",
     "Synced",
     "TemplateOffsets",

@@ -5,33 +5,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
-from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from pyxdp_gossip.agent.node_events import EventStream
+from pyxdp_gossip.api.awaited import AsyncWrapper, awaited
+from pyxdp_gossip.api.events import EventStream
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.node import Node
 from pyxdp_gossip.session import Session
 
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 
-
-def _awaited(
-    method: Callable[Concatenate[Node, Arguments], Result],
-) -> Callable[Concatenate[AsyncNode, Arguments], Coroutine[Any, Any, Result]]:
-    """Turns a blocking `Node` method into a coroutine that runs the method in a worker thread."""
-
-    @functools.wraps(method)
-    async def call(self: AsyncNode, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
-        return await asyncio.to_thread(method, self._node, *args, **kwargs)
-
-    return call
-
-
-class AsyncNode:
+class AsyncNode(AsyncWrapper[Node]):
     """The methods of `Node` as coroutines. `async with Node(config) as node` returns this object.
 
     `claim()`, `events()`, `fileno()` and the properties return at once, and are not awaited.
@@ -47,7 +30,7 @@ class AsyncNode:
         if not isinstance(node, Node):
             kind = type(node).__name__
             raise TypeError(f"node is of type {kind}, expected a Node: write Node(config)")
-        self._node = node
+        super().__init__(node)
         self._done: dict[tuple[asyncio.AbstractEventLoop, Future[None]], asyncio.Event] = {}
 
     async def start(self) -> None:
@@ -106,7 +89,7 @@ class AsyncNode:
         Args:
             stay_attached: the same as in `Node.stop`.
         """
-        stopping = asyncio.ensure_future(asyncio.to_thread(self._node.stop, stay_attached))
+        stopping = self._in_thread(lambda: self._node.stop(stay_attached))
         try:
             await asyncio.shield(stopping)
         except asyncio.CancelledError:
@@ -164,26 +147,26 @@ class AsyncNode:
         """Whether this host is draining; see `Node.is_draining`."""
         return self._node.is_draining
 
-    owner = _awaited(Node.owner)
-    find = _awaited(Node.find)
-    history = _awaited(Node.history)
-    own_sessions = _awaited(Node.own_sessions)
-    release = _awaited(Node.release)
-    members = _awaited(Node.members)
-    forget = _awaited(Node.forget)
-    stats = _awaited(Node.stats)
-    report = _awaited(Node.report)
-    status = _awaited(Node.status)
-    explain = _awaited(Node.explain)
-    drain = _awaited(Node.drain)
-    undrain = _awaited(Node.undrain)
-    announce = _awaited(Node.announce)
-    change_expect = _awaited(Node.change_expect)
-    change_keys = _awaited(Node.change_keys)
-    change_services = _awaited(Node.change_services)
-    change_announce = _awaited(Node.change_announce)
-    change_hand_off = _awaited(Node.change_hand_off)
-    set_backends = _awaited(Node.set_backends)
+    owner = awaited(Node.owner)
+    find = awaited(Node.find)
+    history = awaited(Node.history)
+    own_sessions = awaited(Node.own_sessions)
+    release = awaited(Node.release)
+    members = awaited(Node.members)
+    forget = awaited(Node.forget)
+    stats = awaited(Node.stats)
+    report = awaited(Node.report)
+    status = awaited(Node.status)
+    explain = awaited(Node.explain)
+    drain = awaited(Node.drain)
+    undrain = awaited(Node.undrain)
+    announce = awaited(Node.announce)
+    change_expect = awaited(Node.change_expect)
+    change_keys = awaited(Node.change_keys)
+    change_services = awaited(Node.change_services)
+    change_announce = awaited(Node.change_announce)
+    change_hand_off = awaited(Node.change_hand_off)
+    set_backends = awaited(Node.set_backends)
 
     async def _wait_for(self, future: Future[None]) -> None:
         """Waits for another thread's future. Cancelling the wait does not cancel the future.

@@ -15,14 +15,17 @@ from typing import Any, Self, TypeVar
 
 import pyxdp_gossip as xg
 from pyxdp_gossip.agent.agent import Agent
-from pyxdp_gossip.agent.node_events import EventStream
-from pyxdp_gossip.agent.runtime.reports import collect_counters, collect_status
-from pyxdp_gossip.agent.sessions.claims import ClaimQueue, claimable, close_record
+from pyxdp_gossip.agent.runtime.reports import collect_counters
+from pyxdp_gossip.agent.runtime.status import collect_status
+from pyxdp_gossip.agent.sessions.claims import close_record
 from pyxdp_gossip.agent.sessions.confirm import confirm
 from pyxdp_gossip.agent.sessions.history import as_json
-from pyxdp_gossip.agent.sessions.lookup import Found, sessions_of
+from pyxdp_gossip.agent.sessions.lookup import sessions_of
 from pyxdp_gossip.agent.thread import CALL_TIMEOUT_S, AgentThread
 from pyxdp_gossip.announce.policy import Decision
+from pyxdp_gossip.api.events import EventStream
+from pyxdp_gossip.api.sessions import ClaimQueue, Found, claimable, require_session
+from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.config import Config, config_of
 from pyxdp_gossip.config.host import AUTO_ID
@@ -35,7 +38,6 @@ from pyxdp_gossip.forward.stats import Statistics
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.log.adapter import log_of
 from pyxdp_gossip.session import (
-    SESSION_TEXT,
     Address,
     Endpoint,
     Prefix,
@@ -46,7 +48,6 @@ from pyxdp_gossip.session import (
     parse_client,
     service_list,
     service_of,
-    session_of,
 )
 
 Result = TypeVar("Result")
@@ -235,7 +236,7 @@ class Node:
             ConfigError: this host does not have the session's service.
             RuntimeError: the node is not running.
         """
-        parsed = _require_session(session)
+        parsed = require_session(session)
         return self._call(lambda agent: agent.sessions.lookup.owner(parsed))
 
     def find(
@@ -525,7 +526,7 @@ class Node:
         agent = self._runner.agent
         return agent is not None and agent.serving.is_draining
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Status:
         """Returns the status of this host and of the whole POP as a dictionary of JSON values.
 
         `pyxdp-gossip status` prints this data.
@@ -663,10 +664,3 @@ class Node:
         """
         self._check()
         return self._runner.events.fileno()
-
-
-def _require_session(session: Session | str) -> Session:
-    if not isinstance(session, Session) and "->" not in str(session):
-        hint = "use find() to look up a client's sessions and their owners"
-        raise ValueError(f"{session!r}: expected {SESSION_TEXT}; {hint}")
-    return session_of(session)

@@ -34,6 +34,7 @@ PYTHON = {
     "forward": {"_compat", "_native", "event_records", "session"},
     "config": {"_compat", "_native", "errors", "forward", "session"},
     "gossip": {"_compat", "_native", "config", "errors", "event_records", "session", "units"},
+    "api": {"gossip", "session"},
     "announce": {"config", "errors", "netlink", "session"},
     "dataplane": {
         "_native", "afxdp", "bpf", "config", "descriptors", "drivers", "errors", "event_records",
@@ -43,18 +44,18 @@ PYTHON = {
     "capabilities": {"_compat", "afxdp", "bpf", "dataplane", "drivers", "errors", "netlink"},
     "sim": {"_native", "config", "errors", "event_records", "gossip", "session"},
     "popbox": {"bpf", "capabilities", "config", "descriptors", "errors"},
-    "kubernetes": {"config", "errors", "problems", "session"},
+    "kubernetes": {"api", "config", "errors", "problems", "session"},
     "agent": {
         "_native", "afxdp", "announce", "bpf", "config", "dataplane", "descriptors", "errors",
         "event_records", "forward", "gossip", "history", "log", "netlink", "problems", "release",
-        "_compat", "drivers", "session", "units",
+        "_compat", "api", "drivers", "session", "units",
     },
-    "control": {"agent", "config", "descriptors", "errors", "session"},
+    "control": {"api", "config", "descriptors", "errors", "forward", "gossip", "session"},
     "node": {
         "agent", "announce", "bpf", "config", "control", "errors", "forward", "gossip", "log",
-        "session",
+        "api", "session",
     },
-    "async_node": {"agent", "config", "node", "session"},
+    "async_node": {"api", "config", "node", "session"},
 }  # fmt: skip
 ENTRY_POINTS = {"__init__", "__main__", "cli"}  # These may import anything.
 
@@ -71,7 +72,7 @@ LAYERS = {
     ],
     "agent": [
         {"context", "drain_file", "loop", "startup"}, {"network", "reset"},
-        {"node_events", "serving", "sessions"}, {"health", "reload", "unowned_strays"},
+        {"serving", "sessions"}, {"health", "reload", "unowned_strays"},
         {"hand_off", "missing_lookups"}, {"runtime"}, {"agent"}, {"thread"},
     ],
 }  # fmt: skip

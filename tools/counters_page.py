@@ -7,10 +7,11 @@ Their sources are csrc/packet/stats.h and the exporter. `make docs` runs this mo
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from prometheus_client.core import Metric
 
+from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.cli.export.collector import HostCollector
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes
 from pyxdp_gossip.forward.stats import COUNTERS, Statistics
@@ -213,7 +214,7 @@ def metrics() -> Iterable[Metric]:
     """Returns all metric families, sorted by name."""
     service = Service.tcp("198.51.100.1:443")
     collector = HostCollector(
-        "", lambda: Statistics({}), lambda: {service: Outcomes(0, 0)}, lambda: STATUS
+        "", lambda: Statistics({}), lambda: {service: Outcomes(0, 0)}, lambda: cast(Status, STATUS)
     )
     return sorted(collector.collect(), key=lambda family: family.name)
 

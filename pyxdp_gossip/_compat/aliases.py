@@ -13,6 +13,7 @@ from typing import Any, Final
 
 MOVED: Final = {
     "agent.interface_watch": "agent.network.interfaces",
+    "agent.node_events": "api.events",
     "agent.queue_watch": "agent.network.rx_queues",
     "bpf_object": "bpf.libbpf",
     "config_dataplane": "config.dataplane",
@@ -24,7 +25,7 @@ MOVED: Final = {
     "gossip.messages": "gossip.wire.messages",
     "interface_watch": "agent.network.interfaces",
     "key_file": "config.key_file",
-    "node_events": "agent.node_events",
+    "node_events": "api.events",
     "popbox.demo": "cli.demo",
     "queue_watch": "agent.network.rx_queues",
     "quic_lb": "forward.quic_lb",

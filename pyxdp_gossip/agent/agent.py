@@ -284,7 +284,7 @@ class Agent:
         self.hand_off.housekeeping(now)
 
     def members(self) -> dict[int, MemberState]:
-        """Returns the state of each known peer, by host id."""
+        """Returns the state of each known peer, by host id. Any thread may call it."""
         return dict(self.network.peers.states)
 
     def forget(self, host: int) -> None:

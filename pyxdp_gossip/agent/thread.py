@@ -24,7 +24,8 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
 from pyxdp_gossip.agent.agent import Agent
-from pyxdp_gossip.agent.node_events import EventQueue, NodeEvent
+from pyxdp_gossip.api.event_log import EventLog
+from pyxdp_gossip.api.events import EventQueue, NodeEvent
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID
 from pyxdp_gossip.dataplane.identity import store_id, with_identity
@@ -54,6 +55,7 @@ class AgentThread:
         agent: the agent, or None before it has started. Use it through `call`, except for the
             methods that are documented as thread-safe.
         events: the agent's events for the program.
+        event_log: the same events, for other processes.
         failure: the error that ended the agent or prevented its start.
         joined: completes when the join has ended, or when the agent has ended.
         ended: completes when the agent has ended and `failure` is final.
@@ -71,6 +73,7 @@ class AgentThread:
         self._log = log_of(log)
         self.agent: Agent | None = None
         self.events = EventQueue()
+        self.event_log = EventLog()
         self._published: deque[object] = deque()  # The agent's events of the current iteration.
         self.failure: Exception | None = None
         self.joined: Future[None] = Future()
@@ -214,6 +217,7 @@ class AgentThread:
             self.stopping = True
             self._forward_events()
             self.events.close()
+            self.event_log.close()
             self._end_join()
             _running.discard(self)
             self.ended.set_result(None)
@@ -276,9 +280,10 @@ class AgentThread:
             event = self._published.popleft()
             if isinstance(event, NodeEvent):
                 self.events.put(event)
+                self.event_log.put(event)
 
     def _run_calls(self, agent: Agent) -> None:
-        while not self.calls.empty():
+        for _ in range(self.calls.qsize()):  # Later calls wait until the gossip has had its turn.
             function, future = self.calls.get()
             if not future.set_running_or_notify_cancel():
                 continue

@@ -15,8 +15,11 @@ from typing import Any, Final
 
 import click
 
+from pyxdp_gossip.api.status import (
+    Status,
+)
 from pyxdp_gossip.cli.status_view import format_status, problems_of
-from pyxdp_gossip.control.client import find_socket, parse_client, send_request
+from pyxdp_gossip.control.client import find_socket, parse_client, read_status, send_request
 from pyxdp_gossip.errors import HostError, abbreviate_list, printable
 
 # The type of a file option. Click's readability check is disabled, because the error from opening
@@ -59,11 +62,11 @@ def status_command(config: Path | None, socket: Path | None, as_json: bool, watc
     Exit status 2: the agent is not running, or does not respond.
     """
     path = find_socket(socket, config)
-    status = send_request(path, "status")
+    status = read_status(path)
     while watch:
         click.echo((CLEAR if sys.stdout.isatty() else "") + printable(format_status(status)))
         time.sleep(REFRESH_S)
-        status = send_request(path, "status")
+        status = read_status(path)
     show(status, format_status(status), as_json)
     sys.exit(1 if problems_of(status) or not status["ready"] else 0)
 
@@ -73,7 +76,7 @@ def status_command(config: Path | None, socket: Path | None, as_json: bool, watc
 @as_json
 def members_command(config: Path | None, socket: Path | None, as_json: bool) -> None:
     """Exit status 1: no other host is alive."""
-    members = send_request(find_socket(socket, config), "status")["members"]
+    members = read_status(find_socket(socket, config))["members"]
     lines = [f"{one['host']} {one['address']} {one['state']}" for one in members]
     show(members, "\n".join(lines) or "no other host is known", as_json)
     sys.exit(0 if any(one["state"] in ("alive", "draining") for one in members) else 1)
@@ -131,13 +134,13 @@ def sessions_command(
     )
 
 
-def ready_hosts(status: dict[str, Any]) -> list[int]:
+def ready_hosts(status: Status) -> list[int]:
     """Returns the ids of the other hosts that are ready."""
     members = status["members"]
     return [one["host"] for one in members if one["state"] == "alive" and one["ready"] is not False]
 
 
-def served_only_here(status: dict[str, Any]) -> list[str]:
+def served_only_here(status: Status) -> list[str]:
     """Returns the services that no other undrained host serves as well as this one."""
     return [one["service"] for one in status["services"] if one.get("only_here")]
 
@@ -171,7 +174,7 @@ def leave_command(
     `pyxdp-gossip detach` instead.
     """
     path = find_socket(socket, config)
-    if withdraw and not force and not ready_hosts(send_request(path, "status")):
+    if withdraw and not force and not ready_hosts(read_status(path)):
         raise HostError(
             "no other host is ready, so the VIPs would become unreachable; add --force to "
             "withdraw them anyway"

@@ -8,20 +8,21 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
+from pyxdp_gossip.api.status import (
+    Status,
+)
 from pyxdp_gossip.cli.control import agent_options, as_json, ready_hosts, served_only_here, show
-from pyxdp_gossip.control.client import find_socket, send_request
+from pyxdp_gossip.control.client import find_socket, read_status, send_request
 from pyxdp_gossip.errors import abbreviate_list, format_count
 
 POLL_S: Final = 1.0
 PROGRESS_INTERVAL_S: Final = 10.0
 QUIET_S: Final = 3.0
 """The agent cannot see the router's table. This long without a client suggests a withdrawal."""
-
-Status = Mapping[str, Any]
 
 
 @click.command()
@@ -60,7 +61,7 @@ def drain_command(
     passed, and it stays drained.
     """
     path = find_socket(socket, config)
-    status = send_request(path, "status")
+    status = read_status(path)
     others, unique = status.get("takers", ready_hosts(status)), served_only_here(status)
     is_guarded = not (check or force or status["draining"])
     # The agent confirms the drain with its peers. One before 0.4.0 cannot, and lists no takers.
@@ -89,7 +90,7 @@ def drain_command(
     if not agent_decides:
         send_request(path, "drain")
     if not as_json:
-        fate = fate_of_new_connections(send_request(path, "status"))
+        fate = fate_of_new_connections(read_status(path))
         click.echo(f"draining: {message}\n{fate}")
     if wait or wait_router:
         ends_at = None if deadline is None else time.monotonic() + deadline
@@ -188,7 +189,7 @@ def _wait(
     Args:
         undo: whether to end the drain if the other hosts have stopped serving during the wait.
     """
-    printed_at, status = 0.0, send_request(path, "status")
+    printed_at, status = 0.0, read_status(path)
     arrivals = Arrivals(status.get("arrivals"), time.monotonic())
     if for_router and arrivals.counts is None:
         raise click.UsageError("the running agent is too old for --wait-router: upgrade it first")
@@ -209,7 +210,7 @@ def _wait(
             printed_at = now
             click.echo(f"{sessions} sessions" if sessions else f"waiting for the router{advice}")
         time.sleep(POLL_S)
-        status = send_request(path, "status")
+        status = read_status(path)
     proxy, machine = (verdict or (None, None)) if not sessions else (False, False)
     text = f"no session is left; {VERDICTS[verdict]}{advice}"
     if sessions:

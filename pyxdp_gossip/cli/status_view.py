@@ -9,6 +9,12 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
+from pyxdp_gossip.api.status import (
+    MemberStatus,
+    RouteStatus,
+    ServiceStatus,
+    Status,
+)
 from pyxdp_gossip.cli.text_table import aligned
 from pyxdp_gossip.config.summary import summarize
 from pyxdp_gossip.errors import abbreviate_list, format_count
@@ -48,7 +54,7 @@ def local_time(seconds: float, layout: str = "%F %T") -> str:
     return moment.strftime(layout)
 
 
-def format_status(status: Mapping[str, Any]) -> str:
+def format_status(status: Status) -> str:
     """Formats the status: this host, then the other hosts, then the problems and their remedies."""
     hosts = [COLUMNS, *map(_row, hosts_of(status))]
     lines = aligned(hosts)
@@ -73,7 +79,7 @@ def format_status(status: Mapping[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def _waiting(members: Sequence[Mapping[str, Any]]) -> list[str]:
+def _waiting(members: Sequence[MemberStatus]) -> list[str]:
     """Returns a line for each failed host, with the number of its clients that are waiting here.
 
     A client is waiting if its packets arrive at this host and it has not been reset yet.
@@ -87,7 +93,7 @@ def _waiting(members: Sequence[Mapping[str, Any]]) -> list[str]:
     return ["", *lines] if lost else []
 
 
-def problems_of(status: Mapping[str, Any]) -> Sequence[Mapping[str, Any]]:
+def problems_of(status: Status) -> Sequence[Mapping[str, Any]]:
     """Returns the problems of the whole POP, each with its host.
 
     An agent of an earlier release reports only its own problems.
@@ -96,7 +102,7 @@ def problems_of(status: Mapping[str, Any]) -> Sequence[Mapping[str, Any]]:
     return list(status.get("pop_problems", own))
 
 
-def _announced(vips: Sequence[Mapping[str, Any]]) -> list[str]:
+def _announced(vips: Sequence[RouteStatus]) -> list[str]:
     """Returns one line for all normally announced VIPs, and one line for each other VIP."""
     if not vips:  # Without [announce], another program announces the VIPs.
         return []
@@ -130,7 +136,7 @@ def _summarized(
     ]
 
 
-def _lacking(services: Sequence[Mapping[str, Any]]) -> list[str]:
+def _lacking(services: Sequence[ServiceStatus]) -> list[str]:
     """Lists the services that some hosts do not have."""
     groups = _summarized([one for one in services if one["hosts"] < one["of"]], "hosts")
     lines = [f"{name}: {one['hosts']} of {one['of']} hosts serve it" for name, (one, *_) in groups]
@@ -138,7 +144,7 @@ def _lacking(services: Sequence[Mapping[str, Any]]) -> list[str]:
     return ["", *lines[:SERVICES_SHOWN], *more] if lines else []
 
 
-def _service_table(services: Sequence[Mapping[str, Any]]) -> list[str]:
+def _service_table(services: Sequence[ServiceStatus]) -> list[str]:
     """Returns a table of each service's strays, misses, kept connections and resets.
 
     The busiest service comes first.
@@ -185,7 +191,7 @@ def _hand_off(services: Sequence[Mapping[str, Any]]) -> list[str]:
     return ["", *lines] if lines else []
 
 
-def hosts_of(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+def hosts_of(status: Status) -> list[Mapping[str, Any]]:
     """Returns this host in the form of a member, followed by the members."""
     state = "draining" if status["draining"] else "here"
     own = {**status, "state": state, "clock_ms": None, "problems": len(status["problems"])}

@@ -237,10 +237,7 @@ class Config:
             ConfigError: the file cannot be read, or a value is wrong.
         """
         path = Path(path)
-        data = read_toml(path)
-        if not with_keys and isinstance(data.get("gossip"), dict):
-            data["gossip"] = {**data["gossip"], "insecure": True}
-            data["gossip"].pop("key_file", None)
+        data = read_toml(path) if with_keys else without_keys(read_toml(path))
         return cls.from_dict(data, label=str(path), folder=path.parent)
 
     @classmethod
@@ -424,6 +421,14 @@ class Config:
             control_group=simple["control"]["group"],
             announce=config_announce.read(announce, services) if top.has("announce") else None,
         )
+
+
+def without_keys(data: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Returns the tables without the key file, for a caller that needs no keys."""
+    if not isinstance(data.get("gossip"), Mapping):
+        return data
+    gossip = {key: value for key, value in data["gossip"].items() if key != "key_file"}
+    return {**data, "gossip": {**gossip, "insecure": True}}
 
 
 def config_of(config: Config | Mapping[str, Any] | str | os.PathLike[str]) -> Config:

@@ -1,11 +1,16 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Implements the control socket, through which operators query and control a running agent.
+"""Implements the control socket, through which operators and programs reach a running agent.
 
-Each request and each reply is one line of JSON on a Unix stream socket. The entry points are
-`server.ControlServer` in the agent and `client.send_request()` in the commands.
+Each request and each reply is one line of JSON on a Unix stream socket. In the agent:
 
-    server.py     listens on the socket and serves each client in a thread
-    handlers.py   executes the requests
-    client.py     finds the socket and sends a request
-    claims.py     claims sessions from a worker process
+    server.py      listens on the socket and serves each client in a thread
+    turns.py       queues the requests of workers
+    handlers.py    executes the requests
+
+In other processes:
+
+    client.py      finds the socket and sends a request, for the commands and the classes below
+    claims.py      has `RemoteClaims`, which a `Node` also uses in a forked child
+    remote_node.py, async_remote_node.py   extend it to the rest of a node's API
+    event_feed.py  reads the agent's events for them
 """

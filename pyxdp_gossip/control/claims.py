@@ -9,10 +9,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from pyxdp_gossip.agent.sessions.claims import ClaimQueue, claimable
-from pyxdp_gossip.config.config import Config, config_of
-from pyxdp_gossip.control.client import AgentError, send_request
-from pyxdp_gossip.errors import ConfigError, GossipError
+from pyxdp_gossip.api.sessions import ClaimQueue, claimable
+from pyxdp_gossip.config.config import Config, config_of, without_keys
+from pyxdp_gossip.control.client import (
+    TIMEOUT_S,
+    AgentError,
+    OldAgentError,
+    find_socket,
+    send_request,
+)
+from pyxdp_gossip.errors import ConfigError, GossipError, HostError
 from pyxdp_gossip.session import Service, Session
 
 # The most claims in one request. Even with IPv6 sessions, such a request fits into the server's
@@ -25,27 +31,51 @@ class RemoteClaims:
 
     That process may embed a `Node`, or be `pyxdp-gossip run`. The worker needs access to
     `[control] socket`: it runs as root, or as a member of `[control] group`. The class is
-    thread-safe, and may be created before a fork.
+    thread-safe, and may be created before a fork. `RemoteNode` adds the other methods of a node.
 
     Args:
-        config: the node's configuration, as for `Node`. With a path, the key file is not read.
+        config: the node's configuration, as for `RemoteNode`.
 
     Raises:
-        ConfigError: the file cannot be read, or a value is wrong.
+        ConfigError: the file cannot be read, or does not show where the socket is.
     """
 
-    def __init__(self, config: Config | Mapping[str, Any] | str | Path) -> None:
-        if isinstance(config, str | Path):
-            config = Config.load(config, with_keys=False)
-        self._path = config_of(config).control_socket
+    def __init__(self, config: Config | Mapping[str, Any] | str | Path | None = None) -> None:
+        self._path = None if config is None else _socket_of(config)
+        self._begin_process()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} at {self._path or 'the default socket'}>"
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {"path": self._path}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        self._path = state["path"]
         self._begin_process()
 
     def _begin_process(self) -> None:
-        self._process = os.getpid()
         self._queue = ClaimQueue()
         # This lock keeps a release from reaching the node before an earlier, queued claim does.
-        self._sending = threading.RLock()
+        self._lock = threading.RLock()
         self._accepted: set[Service] = set()
+        self._process = os.getpid()
+
+    def _check_process(self) -> None:
+        """Discards the parent's state in a forked child, whose lock another thread may hold."""
+        if os.getpid() != self._process:
+            self._begin_process()
+
+    def _request(self, do: str, timeout_s: float = TIMEOUT_S, **values: Any) -> Any:
+        """Sends a request, which waits its turn among those of the host's other workers."""
+        path = find_socket(self._path, None)
+        try:
+            return send_request(path, do, timeout_s=timeout_s, worker=True, **values)
+        except AgentError as error:
+            if str(error).startswith("unknown request"):
+                text = f"{path}: the agent is too old for this call; upgrade it to 0.4.0 or newer"
+                raise OldAgentError(text) from None
+            raise (ConfigError if error.is_invalid else HostError)(str(error)) from None
 
     def claim(self, session: Session | str) -> None:
         """Declares that this host owns a UDP session, like `Node.claim`.
@@ -64,8 +94,7 @@ class RemoteClaims:
         if self._accepted and self._queue.is_repeat(session):
             return
         session = claimable(session)
-        if os.getpid() != self._process:
-            self._begin_process()
+        self._check_process()
         if session.service not in self._accepted:
             self._send("claim", [session])
             self._accepted.add(session.service)
@@ -79,15 +108,14 @@ class RemoteClaims:
             session: the same as in `claim`.
         """
         session = claimable(session)
-        if os.getpid() != self._process:
-            self._begin_process()
-        with self._sending:
+        self._check_process()
+        with self._lock:
             self._send_queued()
             self._queue.forget(session)
             self._send("release", [session])
 
     def _send_queued(self) -> None:
-        with self._sending:
+        with self._lock:
             sessions = self._queue.drain()
             try:
                 for first in range(0, len(sessions), CLAIMS_PER_REQUEST):
@@ -96,7 +124,13 @@ class RemoteClaims:
                 self._accepted = set()
 
     def _send(self, request: str, sessions: list[Session]) -> None:
-        try:
-            send_request(self._path, request, sessions=list(map(str, sessions)))
-        except AgentError as error:
-            raise ConfigError(str(error)) from None
+        self._request(request, sessions=list(map(str, sessions)))
+
+
+def _socket_of(config: Config | Mapping[str, Any] | str | Path) -> Path:
+    """Returns the control socket without reading the key file, which a worker may not read."""
+    if isinstance(config, str | os.PathLike):
+        return find_socket(None, Path(config))
+    if isinstance(config, Mapping):
+        config = without_keys(config)
+    return config_of(config).control_socket

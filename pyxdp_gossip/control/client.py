@@ -5,17 +5,33 @@ from __future__ import annotations
 
 import json
 import socket
+import time
 from pathlib import Path
 from typing import Any, Final
 
+from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.errors import ConfigError, GossipError, HostError
 
 FOLDER: Final = Path("/run/pyxdp-gossip")
 TIMEOUT_S: Final = 15.0
+RETRY_S: Final = 0.01
+TOO_BUSY: Final = "the agent is too busy to answer"
 
 
 class AgentError(GossipError):
-    """The agent refused a request."""
+    """The agent refused a request.
+
+    Args:
+        is_invalid: Whether the request was wrong. Otherwise the agent could not execute it.
+    """
+
+    def __init__(self, text: str, is_invalid: bool = False) -> None:
+        super().__init__(text)
+        self.is_invalid = is_invalid
+
+
+class OldAgentError(HostError):
+    """The agent's release does not have a request."""
 
 
 def find_socket(path: Path | None, config: Path | None) -> Path:
@@ -64,8 +80,7 @@ def send_request(path: Path, do: str, *, timeout_s: float = TIMEOUT_S, **values:
     request = {"do": do, **{name: value for name, value in values.items() if value is not None}}
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-            sock.settimeout(timeout_s)
-            sock.connect(str(path))
+            _connect(sock, path, timeout_s)
             sock.sendall(json.dumps(request).encode() + b"\n")
             with sock.makefile("rb") as lines:
                 reply = json.loads(lines.readline() or b"{}")
@@ -84,9 +99,34 @@ def send_request(path: Path, do: str, *, timeout_s: float = TIMEOUT_S, **values:
         raise HostError(
             f"{path}: the reply is not JSON, so this is not an agent's control socket"
         ) from None
-    if "answer" not in reply:
-        raise AgentError(str(reply.get("error", "the agent closed the connection without a reply")))
-    return reply["answer"]
+    if "answer" in reply:
+        return reply["answer"]
+    if "error" not in reply:
+        raise AgentError("the agent closed the connection without a reply")
+    # An agent before 0.4.0 does not report whose fault an error is.
+    raise AgentError(str(reply["error"]), reply.get("invalid", reply["error"] != TOO_BUSY))
+
+
+def _connect(sock: socket.socket, path: Path, timeout_s: float) -> None:
+    """Connects, and leaves the rest of the time as the socket's timeout.
+
+    A socket with a timeout is non-blocking, and so gets EAGAIN while the listener's backlog is full
+    (unix_stream_connect() in the kernel).
+    """
+    deadline = time.monotonic() + timeout_s
+    while (left_s := deadline - time.monotonic()) > 0:
+        sock.settimeout(left_s)
+        try:
+            return sock.connect(str(path))
+        except BlockingIOError:
+            time.sleep(RETRY_S)
+    raise TimeoutError
+
+
+def read_status(path: Path, timeout_s: float = TIMEOUT_S) -> Status:
+    """Returns the agent's status, or raises an error of `send_request`."""
+    status: Status = send_request(path, "status", timeout_s=timeout_s)
+    return status
 
 
 def parse_client(text: str) -> tuple[str, int | None]:

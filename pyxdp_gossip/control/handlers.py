@@ -7,8 +7,9 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
 import pyxdp_gossip as xg
+from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import Address, Service, parse_client
+from pyxdp_gossip.session import Address, Service, Session, parse_client
 
 SESSIONS_MAX: Final = 10_000
 """The most sessions that one reply lists. The reply's count still includes all sessions."""
@@ -16,6 +17,18 @@ SESSIONS_MAX: Final = 10_000
 # still fits into a gossip message after it is converted to milliseconds.
 SECONDS_MAX: Final = 1 << 40
 SUPERVISED: Final = ("reload", "upgrade", "leave")
+QUEUED: Final = (
+    "status",
+    "stats",
+    "owner",
+    "session_owner",
+    "drain",
+    "undrain",
+    "claim",
+    "release",
+)
+"""The requests of workers that give the agent's thread work."""
+EVENTS_WAIT_S: Final = 10.0  # The longest wait for an event. The client's timeout is longer.
 
 
 class Supervisor(Protocol):
@@ -24,7 +37,7 @@ class Supervisor(Protocol):
     def reload(self) -> dict[str, Any]: ...
     def end_for_upgrade(self) -> None: ...
     def leave(self, withdraw: bool) -> None: ...
-    def status(self) -> dict[str, Any]: ...
+    def status(self) -> Status: ...
 
 
 class RequestHandlers:
@@ -40,6 +53,11 @@ class RequestHandlers:
         self._node = node
         self._handlers: dict[str, Callable[[Mapping[str, Any]], Any]] = {
             "status": lambda _: node.status(),
+            "state": self._state,
+            "members": self._members,
+            "stats": self._stats,
+            "events": self._events,
+            "session_owner": lambda request: node.owner(_session(request.get("session"))),
             "owner": self._owner,
             "sessions": self._sessions,
             "history": self._history,
@@ -76,10 +94,51 @@ class RequestHandlers:
             )
         return self._handlers[name](request)
 
+    def _state(self, _request: Mapping[str, Any]) -> dict[str, Any]:
+        node, synced = self._node, self._node._runner.synced
+        node._runner.check_running()
+        return {
+            "host": node.host_id,
+            "synced": None if synced is None else not synced.partial,
+            "ready": node.is_ready,
+            "draining": node.is_draining,
+        }
+
+    def _members(self, _request: Mapping[str, Any]) -> dict[str, Any]:
+        runner = self._node._runner
+        runner.check_running()
+        states = runner.agent.members() if runner.agent else {}
+        return {"members": [{"host": host, "state": one.value} for host, one in states.items()]}
+
+    def _stats(self, _request: Mapping[str, Any]) -> dict[str, Any]:
+        stats = self._node.stats()
+        services = [
+            {
+                "service": [
+                    str(one.vip),
+                    one.port,
+                    one.protocol,
+                    one.quic,
+                    one.forward,
+                    one.sessions,
+                ],
+                "strays": counts.strays,
+                "misses": counts.misses,
+            }
+            for one, counts in stats.services.items()
+        ]
+        return {"counters": stats.as_dict(), "services": services}
+
+    def _events(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        position = request.get("position", 0)
+        if type(position) is not int or position < 0:
+            raise ConfigError(f"position is {position!r}, expected that of the last reply")
+        return self._node._runner.event_log.read(request.get("log"), position, EVENTS_WAIT_S)
+
     def _drain(self, request: Mapping[str, Any]) -> dict[str, Any] | None:
         if request.get("if_replaced"):
             return self._node._drain_if_replaced()
-        self._node.drain(persist=True)
+        self._node.drain(persist=bool(request.get("persist", True)))
         return None
 
     def _forget(self, request: Mapping[str, Any]) -> None:
@@ -129,6 +188,13 @@ def _for_each_session(request: Mapping[str, Any], action: Callable[[str], None])
             action(str(text))
     except ValueError as error:
         raise ConfigError(str(error)) from None
+
+
+def _session(text: object) -> Session:
+    try:
+        return Session.parse(str(text))
+    except ValueError as error:
+        raise ConfigError(f"invalid session: {error}") from None
 
 
 def _service(text: object) -> Service:

@@ -15,26 +15,29 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 import pyxdp_gossip as xg
-from pyxdp_gossip.control.handlers import RequestHandlers, Supervisor
+from pyxdp_gossip.control.client import TOO_BUSY
+from pyxdp_gossip.control.handlers import QUEUED, RequestHandlers, Supervisor
+from pyxdp_gossip.control.turns import WORKERS_REQUESTS_MAX, Turns
 from pyxdp_gossip.descriptors.closing import closed_at_fork
-from pyxdp_gossip.errors import GossipError
+from pyxdp_gossip.errors import ConfigError, GossipError
 
 MODE: Final = 0o660
-CLIENTS_MAX: Final = 32
+# The workers cannot fill all connections, so some are left for the operator. Further clients wait
+# in the backlog.
+CLIENTS_MAX: Final = WORKERS_REQUESTS_MAX + 64
 # A client that neither sends nor reads for this long is disconnected.
 CLIENT_TIMEOUT_S: Final = 10.0
 # The server checks this often that its socket file still exists.
 FILE_CHECK_INTERVAL_S: Final = 5.0
 RETRY_INTERVAL_S: Final = 1.0
 REQUEST_MAX: Final = 65536
-TOO_BUSY: Final = "the agent is too busy to answer"
 
 
 class ControlServer:
     """A context manager that serves the control socket of one node.
 
-    Each client is served in its own thread, so no client can block another client or the agent. If
-    the socket cannot be created, the server logs the error and retries, and the node keeps running.
+    Each client is served in its own thread, and the requests of workers take turns (`turns.py`).
+    If the socket cannot be created, the server logs the error and retries while the node runs.
 
     Args:
         node: A running node.
@@ -56,6 +59,7 @@ class ControlServer:
         self._spare_fd: int | None = None
         self._ended = threading.Event()
         self._client_slots = threading.BoundedSemaphore(CLIENTS_MAX)
+        self._turns = Turns(QUEUED)
 
     def __enter__(self) -> Self:
         self._open()
@@ -138,11 +142,9 @@ class ControlServer:
             if self._listener is None or not self._owns_socket_file():
                 self._open()
             self._keep_spare()
-            client = self._next_client()
-            if client and self._client_slots.acquire(blocking=False):
+            if client := self._next_client():
+                self._client_slots.acquire()
                 self._start_client_thread(client)
-            elif client:
-                client.close()
         if self._spare_fd is not None:
             os.close(self._spare_fd)
 
@@ -175,23 +177,26 @@ class ControlServer:
         client.settimeout(CLIENT_TIMEOUT_S)
         try:
             with client, client.makefile("rb") as requests:
-                while (line := requests.readline(REQUEST_MAX)) and not _has_hung_up(client):
-                    client.sendall(json.dumps(self._handle_request(line)).encode() + b"\n")
+                while line := requests.readline(REQUEST_MAX):
+                    reply = json.dumps(self._handle_request(line, client))
+                    client.sendall(reply.encode() + b"\n", socket.MSG_NOSIGNAL)
         except OSError:
             pass  # The client disconnected or timed out.
         finally:
             self._client_slots.release()
 
-    def _handle_request(self, line: bytes) -> dict[str, Any]:
+    def _handle_request(self, line: bytes, client: socket.socket) -> dict[str, Any]:
         try:
             request = json.loads(line)
             if not isinstance(request, dict):
                 return {"error": 'expected an object like {"do": "status"}'}
-            return {"answer": self._handlers(request)}
+            name = str(request.get("do"))
+            with self._turns.turn(name) if request.get("worker") else contextlib.nullcontext():
+                return {} if _has_hung_up(client) else {"answer": self._handlers(request)}
         except (ValueError, RecursionError):
             return {"error": "the request is not valid JSON"}
         except (GossipError, RuntimeError, OSError, ReferenceError) as error:
-            return {"error": str(error) or TOO_BUSY}
+            return {"error": str(error) or TOO_BUSY, "invalid": isinstance(error, ConfigError)}
 
 
 def _close_in_child(server: ControlServer) -> None:

@@ -17,6 +17,9 @@ from lightkube.resources import core_v1
 from lightkube.resources.core_v1 import Node, Secret
 from lightkube.resources.discovery_v1 import EndpointSlice
 
+from pyxdp_gossip.api.status import (
+    Status,
+)
 from pyxdp_gossip.errors import ConfigError, GossipError, abbreviate_list
 from pyxdp_gossip.kubernetes import desired, labels, removal, secret
 from pyxdp_gossip.kubernetes.files import AgentFiles
@@ -52,7 +55,7 @@ class Agent(Protocol):
     @property
     def label(self) -> bool | None: ...
     def reload(self) -> dict[str, Any]: ...
-    def status(self) -> dict[str, Any]: ...
+    def status(self) -> Status: ...
     def forget(self, host: int) -> None: ...
     def set_backends(self, *, gone: Iterable[Address], unserved: Iterable[Service]) -> None: ...
 
@@ -115,7 +118,7 @@ class Controller:
         self._has_unknown_data_plane = False
         self._data_plane_at = 0.0
         self._problems: dict[str, str] = {}  # The controller's own problems, by their source.
-        self._status: dict[str, Any] = {}
+        self._status: Status | None = None
         self._status_at = 0.0
         self._is_stopping = False
         self._loop = asyncio.new_event_loop()
@@ -286,9 +289,9 @@ class Controller:
         if agent is None or self._is_stopping:
             return
         is_recent = now - self._status_at < STATUS_INTERVAL_S
-        if is_recent and agent.is_ready == self._status.get("ready"):
+        if is_recent and self._status and agent.is_ready == self._status["ready"]:
             return
-        self._status = {}  # An agent that does not reply is not ready.
+        self._status = None  # An agent that does not reply is not ready.
         self._status, self._status_at = await asyncio.to_thread(agent.status), now
         addresses = set(map(str, self._files.members))
         for member in self._status["members"] if self.is_current.is_set() else ():
@@ -313,7 +316,7 @@ class Controller:
 
     async def _update_lease(self) -> None:
         status = self._status
-        problems = [f"{one['code']}: {one['text']}" for one in status.get("problems", ())]
+        problems = [f"{one['code']}: {one['text']}" for one in status["problems"]] if status else []
         problems += [text for step, text in self._problems.items() if step != "_update_lease"]
         if skipped := [one for one in self._selected if one.obstacle]:
             text, _ = SERVICE_SKIPPED.describe(name=skipped[0], reason=skipped[0].obstacle)
@@ -323,8 +326,8 @@ class Controller:
         if self._has_unknown_data_plane:
             problems.append(f"{UNKNOWN_DATA_PLANE.code}: {UNKNOWN_DATA_PLANE.text}")
         await self._reports.update_lease(
-            is_ready=bool(status.get("ready")),
-            sessions=status.get("sessions", 0),
+            is_ready=status is not None and status["ready"],
+            sessions=status["sessions"] if status else 0,
             problems=problems,
         )
 

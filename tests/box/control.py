@@ -4,8 +4,7 @@
 import time
 from typing import Any
 
-from pyxdp_gossip.control.client import AgentError, send_request
-from pyxdp_gossip.control.server import TOO_BUSY
+from pyxdp_gossip.control.client import TOO_BUSY, AgentError, send_request
 from pyxdp_gossip.popbox import Box
 from tests.waiting import WAIT_TIMEOUT_S
 

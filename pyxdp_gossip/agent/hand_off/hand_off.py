@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.agent.context import AgentContext
@@ -18,6 +18,7 @@ from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.serving.evidence import Evidence, Server
 from pyxdp_gossip.agent.serving.servers import POLL_SHARE
 from pyxdp_gossip.agent.serving.serving import Serving
+from pyxdp_gossip.api.status import ServiceStatus
 from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.dataplane.maps.udp_maps import udp_service
 from pyxdp_gossip.errors import HostError, abbreviate_list
@@ -184,15 +185,12 @@ class HandOff:
 
     # ---- reports ----
 
-    def status_of(self, service: Service) -> dict[str, Any]:
-        """Returns a service's keys for `status`; none if its connections are never handed off."""
-        slot = self._context.slots[service]
-        if slot not in self._evidence:
-            return {}
-        refusal = self._rules.refusal(slot)
-        reason = refusal.name.lower() if refusal else None
-        takers = self._rules.takers(slot)
-        return {"refusal": reason, "takers": takers, "offered": slot in self._offers.slots}
+    def add_status(self, service: Service, keys: ServiceStatus) -> None:
+        """Adds to a service's status, unless its connections are never handed off."""
+        if (slot := self._context.slots[service]) in self._evidence:
+            refusal = self._rules.refusal(slot)
+            keys["refusal"] = refusal.name.lower() if refusal else None
+            keys["takers"], keys["offered"] = self._rules.takers(slot), slot in self._offers.slots
 
     def problems(self, now: int) -> Faults:
         """Returns the current faults, by problem code."""

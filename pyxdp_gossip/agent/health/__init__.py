@@ -6,7 +6,7 @@
 * Problems: `monitor.py` runs a list of checks, and logs when each problem begins and ends.
   `pop_checks.py` has the checks that are pure functions of a `HostView`. `host_checks.py`,
   `nat_ingress.py` and `lost_replies.py` have the checks that query the kernel.
-* Reports: `load.py` turns counters into rates, and `status.py` builds the result of `status`.
+* Reports: `load.py` turns counters into rates, and `status.py` builds the report for the peers.
 
 To add a health check, declare its problem in `pyxdp_gossip/problems.py`, and write a function that
 takes a `HostView` and returns the faults it finds. List the function in `pop_checks.CHECKS`, or in

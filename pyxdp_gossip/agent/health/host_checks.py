@@ -11,6 +11,9 @@ from shlex import quote
 from typing import Any, Final
 
 from pyxdp_gossip import netlink, problems
+from pyxdp_gossip.api.status import (
+    WarningStatus,
+)
 from pyxdp_gossip.bpf.kfuncs import can_pull_data
 from pyxdp_gossip.dataplane.checks.faults import no_listener
 from pyxdp_gossip.dataplane.checks.host_settings import Check, SettingFault, Setup, checks_of
@@ -210,7 +213,7 @@ class HostSettingsCheck:
     def __init__(self, plane: Dataplane, log: Any) -> None:
         self._plane = plane
         self._log = log
-        self._warnings: list[dict[str, str]] = []
+        self._warnings: list[WarningStatus] = []
         self._expires_at = 0
 
     def log_faults(self, uplink: Uplink) -> None:
@@ -221,7 +224,7 @@ class HostSettingsCheck:
             text = f"{fault.text}; {fault.remedy}"
             write(check.event, text=text, interface=uplink.name, **fault.values)
 
-    def warnings(self, now: int) -> list[dict[str, str]]:
+    def warnings(self, now: int) -> list[WarningStatus]:
         """Returns the faulty settings of all interfaces, as JSON values; `now` is in ns."""
         if now >= self._expires_at:
             self._expires_at = now + CACHE_TTL_NS

@@ -6,35 +6,16 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from enum import Enum
 
 from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.agent.network.sockets import GossipSocket
+from pyxdp_gossip.api.events import InterfaceChanged, InterfaceState
 from pyxdp_gossip.dataplane.checks import interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.drivers.quirks import LOSES_PROGRAM_ON_RESET
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.session import Address
-
-
-class InterfaceState(Enum):
-    """The state of one of this host's interfaces."""
-
-    UP = "up"
-    DOWN = "down"
-    """The interface is administratively down, or has no carrier. The programs stay attached."""
-    GONE = "gone"
-    """The interface was deleted or moved to another namespace, which detached its programs."""
-
-
-@dataclass(frozen=True, slots=True)
-class InterfaceChanged:
-    """An interface of this host has changed its state. In the state `UP`, it forwards packets."""
-
-    name: str
-    state: InterfaceState
 
 
 def _index_of(name: str) -> int:

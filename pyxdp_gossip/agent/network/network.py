@@ -10,7 +10,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.network.discovery import MemberDiscovery
 from pyxdp_gossip.agent.network.echoes import Echoes
-from pyxdp_gossip.agent.network.interfaces import InterfaceChanged, InterfaceMonitor, InterfaceState
+from pyxdp_gossip.agent.network.interfaces import InterfaceMonitor
 from pyxdp_gossip.agent.network.peers import Peers
 from pyxdp_gossip.agent.network.probes import InboundPaths, Probes
 from pyxdp_gossip.agent.network.routing import Routing
@@ -18,6 +18,7 @@ from pyxdp_gossip.agent.network.rx_queues import RxQueueMonitor
 from pyxdp_gossip.agent.network.sockets import GossipSocket, ProbeSocket
 from pyxdp_gossip.agent.network.underlay import Underlay
 from pyxdp_gossip.agent.network.wakeup import GossipWakeup
+from pyxdp_gossip.api.events import InterfaceChanged, InterfaceState
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.member_source import MemberSource
 from pyxdp_gossip.dataplane.uplink import Uplink

@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final
 
 from pyxdp_gossip import netlink, problems
+from pyxdp_gossip.api.events import QueuesChanged
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.problems import Fault
@@ -17,17 +17,6 @@ from pyxdp_gossip.units import NS_PER_S
 # It polls rarely, because the query needs the lock that a driver holds while it recreates its
 # queues.
 POLL_INTERVAL_NS: Final = NS_PER_S
-
-
-@dataclass(frozen=True, slots=True)
-class QueuesChanged:
-    """The number of RX queues of an interface has changed, for example through `ethtool -L`.
-
-    The XDP program forwards a new queue's strays until that queue has an AF_XDP loop.
-    """
-
-    name: str
-    queues: int
 
 
 class RxQueueMonitor:

@@ -8,9 +8,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from pyxdp_gossip import problems
-from pyxdp_gossip.agent.network.interfaces import InterfaceMonitor, InterfaceState
+from pyxdp_gossip.agent.network.interfaces import InterfaceMonitor
 from pyxdp_gossip.agent.network.routing import Routing
 from pyxdp_gossip.agent.network.rx_queues import RxQueueMonitor
+from pyxdp_gossip.api.events import InterfaceState
 from pyxdp_gossip.dataplane.checks.faults import interfaces_down
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.log.adapter import ErrorThrottle

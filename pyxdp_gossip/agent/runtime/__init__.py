@@ -4,5 +4,5 @@
 * `parts.py` creates the parts and connects them.
 * `housekeeping.py` does the periodic work, and follows changes of the underlay.
 * `dispatcher.py` passes input to the gossip core, and the core's events to the parts.
-* `reports.py` collects the parts' status and counters.
+* `status.py` collects the parts' status, and `reports.py` their counters.
 """

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.agent.context import AgentContext
@@ -18,6 +17,9 @@ from pyxdp_gossip.agent.serving.readiness import Readiness
 from pyxdp_gossip.agent.serving.servers import Servers
 from pyxdp_gossip.announce import policy
 from pyxdp_gossip.announce.facts import Facts, Peer, ServiceFacts
+from pyxdp_gossip.api.status import (
+    RouteStatus,
+)
 from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import ServingUpdated
@@ -215,7 +217,7 @@ class Serving:
             found |= problems.NO_READY_HOST.faults(reason=self.decision.waits_for)
         return found
 
-    def announced(self) -> list[dict[str, Any]]:
+    def announced(self) -> list[RouteStatus]:
         """Returns the state of each VIP, as JSON values."""
         return [
             {"vip": str(vip), "metric": route.metric, "reason": route.reason}

@@ -1,23 +1,18 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Queues the application's claims for the agent, and expires the claims that become idle."""
+"""Expires the application's claims that become idle."""
 
 from __future__ import annotations
 
 import sys
-import time
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from typing import Final
 
 from pyxdp_gossip._native import pack_event
 from pyxdp_gossip.event_records import EventKind
-from pyxdp_gossip.session import Session, session_of
 
 # The most claims that one call of `Claims.expire` removes, which takes a few milliseconds. Further
 # expired claims wait for the next call.
 RELEASE_BATCH: Final = 4096
-# A claim that is repeated within this time is ignored. The claim cannot expire as a result, because
-# every claim lasts at least 1 s.
-DEDUPLICATE_S: Final = 0.5
 
 
 class Claims:
@@ -76,56 +71,3 @@ def close_record(session: bytes, now: int) -> bytes:
 def slot_of(session: bytes) -> int:
     """Returns the service's slot in a session identifier from `session_in`."""
     return int.from_bytes(session[1:3], sys.byteorder)
-
-
-def claimable(session: Session | str) -> Session:
-    """Parses a session, and raises ValueError unless an application may claim it."""
-    claimed = session_of(session)
-    if claimed.protocol != "udp":
-        raise ValueError(
-            f"{claimed}: only UDP sessions can be claimed; TCP is tracked automatically"
-        )
-    return claimed
-
-
-class ClaimQueue:
-    """Collects claims from any thread, so that the caller need not wait for the agent.
-
-    The queue has no lock. A signal handler may interrupt `put` at any line and stop the node, which
-    would deadlock if `put` held a lock.
-    """
-
-    def __init__(self) -> None:
-        self._waiting: deque[Session] = deque()
-        self._is_notified = False  # whether the agent has been notified to drain the queue
-        self._recent: dict[Session, Session] = {}
-        self._recent_objects: dict[int, Session] = {}  # The same by id(), which is faster.
-        self._recent_since = 0.0
-
-    def is_repeat(self, session: object) -> bool:
-        """Returns whether this very object was just claimed, so that no check is needed."""
-        is_known = id(session) in self._recent_objects
-        return is_known and time.monotonic() - self._recent_since < DEDUPLICATE_S
-
-    def put(self, session: Session) -> bool:
-        """Queues a claim, and returns True if the caller must notify the agent to call `drain`."""
-        now = time.monotonic()
-        if now - self._recent_since >= DEDUPLICATE_S:
-            self._recent, self._recent_objects, self._recent_since = {}, {}, now
-        if session in self._recent:
-            return False
-        self._recent[session] = self._recent_objects[id(session)] = session
-        self._waiting.append(session)
-        if self._is_notified:
-            return False
-        self._is_notified = True
-        return True
-
-    def forget(self, session: Session) -> None:
-        """Forgets a released session, so that its next claim is not ignored as a repeat."""
-        self._recent_objects.pop(id(self._recent.pop(session, None)), None)
-
-    def drain(self) -> list[Session]:
-        """Removes and returns all queued claims, oldest first."""
-        self._is_notified = False
-        return [self._waiting.popleft() for _ in range(len(self._waiting))]

@@ -4,11 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Final
 
 from pyxdp_gossip._native import LINGER, SessionTable
 from pyxdp_gossip.agent.sessions.claims import Claims
+from pyxdp_gossip.api.sessions import Found
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.event_records import (
@@ -23,22 +23,6 @@ from pyxdp_gossip.gossip.events import FlushNow, SocketEvents
 from pyxdp_gossip.session import PORT_MAX, UDP_SESSIONS_CACHED, Address, Service, Session
 
 SERVICES_SEARCHED: Final = 32
-
-
-@dataclass(frozen=True, slots=True)
-class Found:
-    """The session table's entry for one session.
-
-    Attributes:
-        is_closed: whether the session has closed, and lingers only for its last packets.
-        is_confirmed: whether the owner's kernel has the session too. None means unknown: either
-            the owner did not reply, or its kernel does not track this kind of session. An example
-            is a UDP session that an application has claimed.
-    """
-
-    owner: int
-    is_closed: bool
-    is_confirmed: bool | None = None
 
 
 class SessionLookup:

@@ -10,16 +10,19 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip.agent.health.pop_checks import CLOCK_SKEW_MAX_MS
 from pyxdp_gossip.agent.network.sockets import GossipSocket
+from pyxdp_gossip.api.status import (
+    Status,
+)
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding, State
 from pyxdp_gossip.cli.doctor.mtu_probe import probe_mtu
 from pyxdp_gossip.cli.doctor.network import agent_runs
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import HOST_ID_MAX
-from pyxdp_gossip.control.client import AgentError, send_request
+from pyxdp_gossip.control.client import AgentError, read_status
 from pyxdp_gossip.errors import HostError, PeerError
 from pyxdp_gossip.forward.encapsulation import CLIENT_MTU, overhead
 from pyxdp_gossip.gossip.sealing import Envelope
@@ -69,7 +72,7 @@ def others(context: CheckContext) -> Iterator[Finding]:
     if config is None or own is None or link is None or context.key_problem:
         return
     try:
-        status = send_request(config.control_socket, "status")
+        status = read_status(config.control_socket)
     except (HostError, AgentError):
         if not link.up:
             return
@@ -118,7 +121,7 @@ def others(context: CheckContext) -> Iterator[Finding]:
             yield Finding("others", "warning", text, remedy)
 
 
-def _replies_from_status(status: dict[str, Any]) -> PeerReplies:
+def _replies_from_status(status: Status) -> PeerReplies:
     """Extracts the alive and draining members from the agent's status."""
     return PeerReplies({
         one["host"]: PeerReply(one["address"], one["key"], answered=True, clock_ms=one["clock_ms"])

@@ -25,7 +25,7 @@ from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_list import is_name
 from pyxdp_gossip.config.text_file import read_text
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.control.client import read_status
 from pyxdp_gossip.dataplane.identity import with_interface
 from pyxdp_gossip.errors import ConfigError, GossipError, HostError
 from pyxdp_gossip.history.json_view import anomaly_dict
@@ -99,7 +99,7 @@ def contents(path: Path, config: Config) -> Iterator[tuple[str, str]]:
         "doctor.txt",
         text_or_error(lambda: "\n".join(map(str, examine(build_context(path, None))))),
     )
-    yield "status.json", text_or_error(lambda: send_request(config.control_socket, "status"))
+    yield "status.json", text_or_error(lambda: read_status(config.control_socket))
     yield "counters.json", text_or_error(lambda: counters(config.dataplane.pins))
     yield (
         "history.jsonl",

@@ -6,11 +6,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from statistics import median
-from typing import Any, Final
+from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from pyxdp_gossip.api.status import (
+    Status,
+)
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes
 from pyxdp_gossip.errors import GossipError
 from pyxdp_gossip.forward.stats import VERDICTS, Statistics
@@ -46,7 +49,7 @@ class HostCollector(Collector):
         version: str,
         counters: Callable[[], Statistics],
         outcomes: Callable[[], Mapping[Service, Outcomes]],
-        status: Callable[[], Mapping[str, Any]],
+        status: Callable[[], Status],
     ) -> None:
         self._version = version
         self._counters = counters
@@ -125,7 +128,7 @@ def _outcome_metrics(outcomes: Mapping[Service, Outcomes]) -> Iterator[Metric]:
         yield _service_counter(name, text, outcomes, name)
 
 
-def _status_metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
+def _status_metrics(status: Status) -> Iterator[Metric]:
     """Yields the metrics that come from the agent's status."""
     yield _gauge("ready", "Whether the host is ready to attract traffic.", status["ready"])
     yield _gauge("draining", "Whether the host is draining.", status["draining"])

@@ -13,7 +13,7 @@ import click
 from pyxdp_gossip.cli import hardening
 from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.control.client import read_status
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.release import VERSION
 from pyxdp_gossip.session import format_endpoint
@@ -43,7 +43,7 @@ def export_command(config: Path) -> None:
         VERSION,
         lambda: read_statistics(loaded.dataplane.pins),
         lambda: read_live_outcomes(loaded.dataplane.pins),
-        lambda: send_request(loaded.control_socket, "status"),
+        lambda: read_status(loaded.control_socket),
     )
     try:
         server = MetricsServer(address, port, collector)

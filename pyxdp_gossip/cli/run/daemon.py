@@ -13,6 +13,9 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from pyxdp_gossip.api.status import (
+    Status,
+)
 from pyxdp_gossip.cli.run.ready_file import ReadyFile, write_atomically
 from pyxdp_gossip.cli.run.sd_notify import ServiceManager
 from pyxdp_gossip.cli.run.sys_admin import exit_if_conntrack_loaded
@@ -155,7 +158,7 @@ class Daemon:
         # Read `has_joined` before the decision. In the other order, the node could join between
         # the two reads, and READY=1 would be sent before the ready file is written.
         has_started = self._node.is_synced and (self._node.has_joined or self._node.is_draining)
-        if (is_wanted := self._node._decision.ready_file) is not None:
+        if self._node.is_synced and (is_wanted := self._node._decision.ready_file) is not None:
             self._ready_marker.update(is_wanted)
         # READY=1 does not wait for the proxy's health checks, because the service manager might not
         # start the proxy until the agent is ready. Nor does it wait for the end of a drain, which
@@ -233,10 +236,10 @@ class Daemon:
         self._node.change_keys(keys)
         self._keys = tuple(keys)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Status:
         """Returns the node's status, plus problems of the ready file and `config_stale`."""
         status = self._node.status()
-        own = [{**one, "host": status["host"]} for one in self._ready_marker.problems()]
+        own = self._ready_marker.problems(status["host"])
         return {
             **status,
             "problems": [*own, *status["problems"]],
@@ -319,7 +322,7 @@ def _content(path: Path) -> bytes | None:
         return None
 
 
-def summary(status: dict[str, Any]) -> str:
+def summary(status: Status) -> str:
     """Summarizes the host's status in one line."""
     state = "ready" if status["ready"] else f"waits for {status['waits_for']}"
     others = sum(one["state"] not in ("dead", "left") for one in status["members"])

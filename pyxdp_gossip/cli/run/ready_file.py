@@ -8,6 +8,9 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
+from pyxdp_gossip.api.status import (
+    ProblemStatus,
+)
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.problems import READY_FILE, READY_FILE_STAYS
 
@@ -57,10 +60,10 @@ class ReadyFile:
             self._log.info("problem over", code=CODE)
             self._error = ""
 
-    def problems(self) -> list[dict[str, Any]]:
+    def problems(self, host: int) -> list[ProblemStatus]:
         """Returns the current failure to write or remove the file, if any, as JSON values."""
         text, _, remedy = self._error.partition("; ")
-        found = {"code": CODE, "text": text, "remedy": remedy, "since": self._since}
+        found = ProblemStatus(code=CODE, text=text, remedy=remedy, since=self._since, host=host)
         return [found] if text else []
 
 

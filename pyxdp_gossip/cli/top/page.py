@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.cli.status_view import count_cell, hosts_of, load_cells
 from pyxdp_gossip.cli.text_table import aligned
 from pyxdp_gossip.cli.top.sample import Sample
@@ -116,7 +117,7 @@ def _head(now: Sample, delta: Statistics | None, seconds: float) -> list[str]:
     return lines
 
 
-def _hosts(status: Row, order: str) -> Table:
+def _hosts(status: Status, order: str) -> Table:
     return Table(HOST_COLUMNS, [_host(one) for one in sorted(hosts_of(status), key=ORDERS[order])])
 
 

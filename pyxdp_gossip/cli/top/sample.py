@@ -4,12 +4,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from pyxdp_gossip.control.client import send_request
+from pyxdp_gossip.api.status import (
+    Status,
+)
+from pyxdp_gossip.control.client import read_status
 from pyxdp_gossip.dataplane.live_tables import read_queues, read_statistics
 from pyxdp_gossip.errors import GossipError
 from pyxdp_gossip.forward.stats import Statistics
@@ -33,7 +36,7 @@ class Sample:
     """
 
     at_ns: int
-    status: Mapping[str, Any]
+    status: Status
     agent_replied: bool
     counters: Statistics | None
     queues: Sequence[tuple[int, int]] = ()
@@ -52,13 +55,13 @@ class Sampler:
 
     def __init__(self, socket: Path) -> None:
         self._socket = socket
-        self._status: Mapping[str, Any] = send_request(socket, "status")
+        self._status: Status = read_status(socket)
 
     def sample(self, now: int) -> Sample:
         """Takes a sample at `now` (ns). The counters keep counting even while no agent runs."""
         agent_replied = True
         try:
-            self._status = send_request(self._socket, "status", timeout_s=STATUS_TIMEOUT_S)
+            self._status = read_status(self._socket, timeout_s=STATUS_TIMEOUT_S)
         except GossipError:
             agent_replied = False
         if os.geteuid() != 0:

@@ -40,7 +40,7 @@ def key_file(tmp_path):
 
 
 def start_program(box, host, key_file, page, config_page):
-    """Starts a page's first program in a folder that has only the key and pop.toml."""
+    """Starts a page's first `Node` in a folder that has only the key and pop.toml."""
     folder = key_file.with_name(f"host-{host}")
     folder.mkdir()
     shutil.copy(key_file, folder)
@@ -50,7 +50,14 @@ def start_program(box, host, key_file, page, config_page):
     control.symlink_to("host-auto.sock")
     argv = ["unshare", "--mount", "--propagation=private", "sh", "-ec", OWN_PATHS, "sh"]
     argv += map(str, (box.host_cgroup(host), cgroup2_mount(), box.host_folder(host)))
-    argv += ["env", "-C", str(folder), sys.executable, "-uc", code_blocks(page)[0]]
+    argv += [
+        "env",
+        "-C",
+        str(folder),
+        sys.executable,
+        "-uc",
+        next(one for one in code_blocks(page) if "xg.Node(" in one),
+    ]
     program = box.start_on_host(host, "program", argv)
     program.wait_until(control.exists, "the node", WAIT_TIMEOUT_S)
     return program

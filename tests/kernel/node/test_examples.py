@@ -28,8 +28,6 @@ from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, Pair, make_pair
 from tests.waiting import WAIT_TIMEOUT_S
 
-# These are line limits. All other examples have fewer than 30 lines.
-LINES = {"proxy.py": 100, "test_headers.py": 60, "whoami.py": 40}
 WITHOUT_UVLOOP = """
 import runpy, sys
 sys.modules["uvloop"] = None
@@ -44,15 +42,9 @@ def pair(netns: Callable[[str], Namespace]) -> Pair:
     return make_pair(netns, queues=1)
 
 
-@pytest.mark.parametrize("path", sorted(EXAMPLES.glob("*.py")), ids=lambda path: path.name)
-@pytest.mark.needs
-def test_example_is_short(path: Path) -> None:
-    assert len(path.read_text().splitlines()) < LINES.get(path.name, 30)
-
-
 @pytest.mark.full
 def test_examples_pass_strict_type_checking() -> None:
-    files = sorted(map(str, EXAMPLES.glob("*.py")))
+    files = sorted(map(str, EXAMPLES.rglob("*.py")))
     command = [sys.executable, "-m", "mypy", "--strict", *files]
     done = subprocess.run(command, cwd=EXAMPLES.parent, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout

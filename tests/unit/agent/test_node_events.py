@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from pyxdp_gossip.agent.node_events import EventQueue, EventsLost, EventStream, NodeEvent
+from pyxdp_gossip.api.events import EventQueue, EventsLost, EventStream, NodeEvent
 from pyxdp_gossip.gossip.events import Synced, UnknownService
 
 TIMEOUT_S = 60.0  # long enough for a loaded machine; these tests measure no time

@@ -143,6 +143,7 @@ def run_micro(*argv: str) -> None:
 
 
 @pytest.mark.full
+@pytest.mark.needs("namespaces", "btf", "cgroups")
 def test_all_micro_benchmarks_run() -> None:
     run_micro("bench/micro", "--benchmark-disable")
 

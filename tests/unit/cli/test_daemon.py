@@ -82,16 +82,16 @@ def test_ready_file_failure_is_logged_and_retried(
     path.parent.mkdir()
     ready.update(True)
     assert path.read_text() == f"{os.getpid()}\n"
-    assert ready.problems() == []
+    assert ready.problems(1) == []
     path.unlink()
     path.mkdir()
     ready.update(False)
     assert "may still be announced" in log.messages.pop()
-    (problem,) = ready.problems()
+    (problem,) = ready.problems(1)
     assert problem["code"] == "ready_file"
     assert "withdraw" in problem["remedy"]
     ready.update(True)  # the path exists, and the host may be announced again
-    assert ready.problems() == []
+    assert ready.problems(1) == []
     path.rmdir()
     ready.update(False)
     ReadyFile(None, log).update(True)

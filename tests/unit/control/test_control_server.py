@@ -9,7 +9,9 @@ import resource
 import socket
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from io import StringIO
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,10 +19,13 @@ from typing import Any, cast
 
 import pytest
 
+from pyxdp_gossip.control import turns
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.control.server import ControlServer, _has_hung_up
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.log.handler import Log
 from pyxdp_gossip.node import Node
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 
 def test_half_closed_client_is_not_treated_as_hung_up() -> None:
@@ -90,3 +95,34 @@ def test_control_server_replies_if_no_thread_can_start(
 
     monkeypatch.setattr(threading.Thread, "start", refuse)
     assert send_request(control, "status") == 1
+
+
+def test_workers_take_turns_and_cannot_lock_out_the_operator(tmp_path, monkeypatch):
+    monkeypatch.setattr(turns, "WORKERS_REQUESTS_MAX", 40)
+    calls, may_end = [], threading.Event()
+
+    def status():
+        calls.append(None)
+        return len(calls) > 1 or may_end.wait()
+
+    config = SimpleNamespace(control_socket=(path := tmp_path / "c.sock"), control_group=None)
+    ask = partial(send_request, path, "status", timeout_s=WAIT_TIMEOUT_S)
+    node = SimpleNamespace(config=config, status=status)
+    with ControlServer(node, log=None), ThreadPoolExecutor(41) as pool:
+        workers = as_completed([pool.submit(ask, worker=True) for _ in range(41)])
+        try:
+            assert "already serving 40" in str(next(workers).exception())
+            wait_for(lambda: calls, "the first worker's turn")
+            assert (ask(), len(calls)) == (True, 2)
+        finally:
+            may_end.set()
+        assert all(one.result() for one in workers)
+
+
+def test_client_waits_at_a_full_backlog_until_its_limit(tmp_path):
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as first:
+        listener.bind(str(path := tmp_path / "c.sock"))
+        listener.listen(0)
+        first.connect(str(path))
+        with pytest.raises(HostError, match="did not answer"):
+            send_request(path, "status", timeout_s=0.05)

@@ -17,9 +17,9 @@ import pyxdp_gossip as xg
 from tests.pages import code_blocks
 from tools.paths import ROOT
 
-# test_af_xdp_page.py and test_manual_programs.py run the examples that need root.
+# test_af_xdp_page.py, test_manual_programs.py and test_remote_node.py run those that need root.
 PAGES = {
-    "manual": code_blocks("docs/python-node.md") + code_blocks("docs/python.md"),
+    "manual": code_blocks("docs/python-node.md")[1:] + code_blocks("docs/python.md"),
     "released": code_blocks("tests/released/snippets.md"),
 }
 NAMING = ["README.md", "tests/released/snippets.md"]

@@ -10,10 +10,9 @@ import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
+from enum import Enum
 from typing import TYPE_CHECKING, Final
 
-from pyxdp_gossip.agent.network.interfaces import InterfaceChanged
-from pyxdp_gossip.agent.network.rx_queues import QueuesChanged
 from pyxdp_gossip.gossip.events import (
     DuplicateHost,
     IncompatibleHost,
@@ -24,6 +23,35 @@ from pyxdp_gossip.gossip.events import (
 
 QUEUE_CAPACITY: Final = 4096
 """The capacity of the event queue. It holds eight state changes for each of 500 hosts."""
+
+
+class InterfaceState(Enum):
+    """The state of one of this host's interfaces."""
+
+    UP = "up"
+    DOWN = "down"
+    """The interface is administratively down, or has no carrier. The programs stay attached."""
+    GONE = "gone"
+    """The interface was deleted or moved to another namespace, which detached its programs."""
+
+
+@dataclass(frozen=True, slots=True)
+class InterfaceChanged:
+    """An interface of this host has changed its state. In the state `UP`, it forwards packets."""
+
+    name: str
+    state: InterfaceState
+
+
+@dataclass(frozen=True, slots=True)
+class QueuesChanged:
+    """The number of RX queues of an interface has changed, for example through `ethtool -L`.
+
+    The XDP program forwards a new queue's strays until that queue has an AF_XDP loop.
+    """
+
+    name: str
+    queues: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +95,8 @@ class EventQueue:
         self._limit = limit
         self._events: deque[NodeEvent] = deque()
         self._unreported_drops = 0  # events dropped since the last `EventsLost`
-        self._closed = False
+        self.is_closed = False
+        self._failure: Exception | None = None
         self._waiters: list[_Waiter] = []
         self._changed = threading.Condition()
         self._signal = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
@@ -84,16 +113,19 @@ class EventQueue:
         """Adds an event and wakes all readers."""
         with self._changed:
             self._events.append(event)
+            if isinstance(event, EventsLost):  # Another process has dropped these.
+                self.lost += event.count
             if len(self._events) > self._limit:
                 self._events.popleft()
                 self._unreported_drops += 1
                 self.lost += 1
             self._wake()
 
-    def close(self) -> None:
-        """Ends the stream of events. Readers stop once they have read the queued events."""
+    def close(self, failure: Exception | None = None) -> None:
+        """Ends the stream. After the queued events, readers stop, or raise `failure`."""
         with self._changed:
-            self._closed = True
+            self._failure = failure
+            self.is_closed = True
             self._wake()
 
     def get_nowait(self) -> NodeEvent | None:
@@ -104,7 +136,9 @@ class EventQueue:
                 self._unreported_drops = 0
             else:
                 event = self._events.popleft() if self._events else None
-            if self._signalled and not self._events and not self._closed:
+            if event is None and self._failure:
+                raise self._failure
+            if self._signalled and not self._events and not self.is_closed:
                 os.eventfd_read(self._signal)
                 self._signalled = False
             return event
@@ -112,7 +146,7 @@ class EventQueue:
     def wait(self, timeout_s: float | None) -> NodeEvent | None:
         """Waits for an event and returns it. Returns None on timeout, or after the last event."""
         with self._changed:
-            self._changed.wait_for(lambda: self._events or self._closed, timeout_s)
+            self._changed.wait_for(lambda: self._events or self.is_closed, timeout_s)
             return self.get_nowait()
 
     async def wait_async(self) -> NodeEvent | None:
@@ -123,7 +157,7 @@ class EventQueue:
         while True:
             with self._changed:
                 event = self.get_nowait()
-                if event is not None or self._closed:
+                if event is not None or self.is_closed:
                     return event
                 waiter: _Waiter = (loop, loop.create_future())
                 self._waiters.append(waiter)

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Collects the status of this host and of the whole POP from the agent's parts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Container, Iterator
+
+from pyxdp_gossip.agent.health.monitor import HostView
+from pyxdp_gossip.agent.health.status import RELEASE_NUMBERS, flood_limit_use, pop_problems
+from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.api.status import MemberStatus, ProblemStatus, ServiceStatus, Status
+from pyxdp_gossip.dataplane.maps import udp_maps
+from pyxdp_gossip.dataplane.runtime.arrivals import named_sources
+from pyxdp_gossip.gossip.membership.reports import MemberView
+from pyxdp_gossip.gossip.wire.messages import Problem
+from pyxdp_gossip.release import VERSION
+
+
+def collect_status(parts: Parts) -> Status:
+    """Runs the health checks, and returns the status."""
+    now, plane, serving = time.monotonic_ns(), parts.dataplane, parts.serving
+    serving.update(now, is_urgent=True)
+    view, problems = parts.health.run_checks(now)
+    host, verdict = view.config.host.id, serving.drain_verdict()
+    return {
+        "host": host,
+        "address": str(plane.settings.address),
+        "release": ".".join(map(str, RELEASE_NUMBERS)),
+        "version": VERSION,
+        "ready": serving.decision.is_ready,
+        "waits_for": serving.decision.waits_for,
+        "draining": serving.is_draining,
+        "strays_per_s": view.load.strays_per_s,
+        "table": {"v4": view.table_use[0] / 1000, "v6": view.table_use[1] / 1000},
+        "sessions_max": {f"v{family}": n for family, n in plane.settings.sessions_max.items()},
+        "budget": flood_limit_use(view) / 1000,
+        "key": view.keys[0].id if view.keys else 0,
+        "keys": [key.id for key in view.keys],
+        "hand_off": plane.maps.hand_off.is_on,
+        "attached": plane.mode,
+        "forwarding": plane.forwarding,
+        "pins": str(view.config.dataplane.pins),
+        "members": [_member(parts, one) for one in view.members],
+        "services": list(_services(parts, view, verdict.only_here)),
+        "problems": list(map(_problem, problems)),
+        "pop_problems": list(map(_problem, pop_problems(host, problems, view.members))),
+        "arrivals": dict(parts.arrivals.counts),
+        "sources": named_sources(plane.maps.arrivals, now),
+        "sessions": _count_sessions(parts),
+        "takers": list(verdict.takers),
+        "clients_udp": len(parts.sessions.udp),
+        "interfaces": parts.network.underlay.report()["interfaces"],
+        "announced": serving.announced(),
+        "warnings": parts.health.settings_check.warnings(now),
+    }
+
+
+def _count_sessions(parts: Parts) -> int:
+    """Counts this host's sessions, without those of the checks, for which no drain must wait."""
+    checks = parts.serving.announcing.sessions() if parts.serving.is_draining else ()
+    return parts.sessions.count - sum(map(parts.sessions.lookup.is_open_here, checks))
+
+
+def _member(parts: Parts, member: MemberView) -> MemberStatus:
+    report = member.report
+    return {
+        "host": member.host,
+        "address": str(member.address),
+        "state": parts.network.peers.states.get(member.host, member.state).value,
+        "sessions": member.sessions,
+        "release": ".".join(map(str, report.release)) if report else "",
+        "version": report.version if report else "",
+        "ready": report.is_ready if report else None,
+        "strays_per_s": report.strays_per_s if report else None,
+        "table": {"v4": report.table4 / 1000, "v6": report.table6 / 1000} if report else None,
+        "budget": report.budget / 1000 if report else None,
+        "key": member.key,
+        "clock_ms": member.clock_ms,
+        "problems": report.problems if report else None,
+        "waiting": parts.dataplane.owners.waiting(member.host),
+    }
+
+
+def _services(parts: Parts, view: HostView, only_here: Container[int]) -> Iterator[ServiceStatus]:
+    plane, served = parts.dataplane, [frozenset(member.services) for member in view.active]
+    outcomes, counts = plane.reports.outcomes(), plane.reports.statistics().services
+    for service, slot in plane.settings.services.items():
+        outcome = outcomes[service]
+        keys: ServiceStatus = {
+            "service": str(service),
+            "hosts": 1 + sum(service in theirs for theirs in served),
+            "of": 1 + len(served),
+            "connections_kept": outcome.connections_kept,
+            "vip_resets": outcome.vip_resets,
+            "connections_handed_off": outcome.connections_handed_off,
+            "connections_taken": outcome.connections_taken,
+            "forward": service.forward or "on",
+            "strays": counts[service].strays,
+            "misses": counts[service].misses,
+            "only_here": slot in only_here,
+        }
+        parts.hand_off.add_status(service, keys)
+        if service.sessions:
+            keys["sessions"] = udp_maps.resolve_auto(plane.maps.by_name, slot, service).sessions
+        yield keys
+
+
+def _problem(one: Problem) -> ProblemStatus:
+    return {
+        "code": one.code,
+        "text": one.text,
+        "remedy": one.remedy,
+        "since": one.since,
+        "host": one.host,
+    }

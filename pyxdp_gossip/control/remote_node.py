@@ -1,0 +1,219 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Defines the public class `RemoteNode`, the API of an agent that runs in another process."""
+
+from __future__ import annotations
+
+import time
+import weakref
+from collections.abc import Iterator
+from typing import Any, Final, Self
+
+import pyxdp_gossip as xg
+from pyxdp_gossip.api.events import EventStream
+from pyxdp_gossip.api.sessions import Found, require_session
+from pyxdp_gossip.api.status import Status
+from pyxdp_gossip.control.claims import RemoteClaims
+from pyxdp_gossip.control.client import TIMEOUT_S, OldAgentError
+from pyxdp_gossip.control.event_feed import EventFeed
+from pyxdp_gossip.errors import ConfigError
+from pyxdp_gossip.forward.stats import SENTENCES, ServiceCounts, Statistics
+from pyxdp_gossip.gossip.events import MemberState
+from pyxdp_gossip.session import Address, Endpoint, Service, Session, parse_client
+
+SYNC_LIMIT_S: Final = 300.0  # The systemd unit gives the agent as long to start.
+SYNC_POLL_S: Final = 0.1
+
+
+class RemoteNode(RemoteClaims):
+    """This host's agent, as seen from another process, such as a worker of a web server.
+
+        node = xg.RemoteNode()
+        node.members()
+
+    The agent is `pyxdp-gossip run`, or a `Node` in another program. The caller needs no privilege
+    except membership of `[control] group`. The methods have the results and errors of `Node`'s. In
+    an asyncio program, `async with` returns an `AsyncRemoteNode`.
+
+    Each call opens its own connection. So the object may be created before the agent runs, outlasts
+    its restarts, and works across threads, forks, pickling and gevent.
+
+    Args:
+        config: the agent's configuration, as for `Node`, whose key file is not read. None selects
+            the only control socket in /run/pyxdp-gossip, as the commands do.
+
+    Raises:
+        ConfigError: the file cannot be read, or does not show where the socket is.
+
+    Raises (in each method and property):
+        HostError: no agent runs, which is raised at once; the agent has not replied for 15 s; or
+            it is too old for the call.
+    """
+
+    def _begin_process(self) -> None:
+        self._feed: EventFeed | None = None
+        super()._begin_process()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        """Ends the streams of `events()`. The agent keeps running."""
+        if self._feed and not self._feed.is_inherited:
+            self._feed.queue.close()
+
+    async def __aenter__(self) -> xg.AsyncRemoteNode:
+        return xg.AsyncRemoteNode(self)  # This name is imported lazily, and with it asyncio.
+
+    async def __aexit__(self, *exc: object) -> None:
+        self.__exit__()
+
+    def _part_of_status(self, request: str, timeout_s: float = TIMEOUT_S) -> Any:
+        """Returns some keys of the status, for which the agent runs no health check."""
+        try:
+            return self._request(request, timeout_s)
+        except OldAgentError:
+            return self._request("status", timeout_s)
+
+    @property
+    def host_id(self) -> int:
+        """This host's id. An id that the host has picked itself may change until it is synced."""
+        return int(self._part_of_status("state")["host"])
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether this host may be announced to the router; see `Node.is_ready`."""
+        return bool(self._part_of_status("state")["ready"])
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether this host is draining."""
+        return bool(self._part_of_status("state")["draining"])
+
+    def members(self) -> dict[int, MemberState]:
+        """Returns the state of each other known host, by host id."""
+        members = self._part_of_status("members")["members"]
+        return {one["host"]: MemberState(one["state"]) for one in members}
+
+    def status(self) -> Status:
+        """Runs the agent's health checks, and returns the status of this host and of the POP."""
+        status: Status = self._request("status")
+        return status
+
+    def stats(self) -> Statistics:
+        """Returns a snapshot of the data path's counters."""
+        reply = self._request("stats")
+        # An agent of a later release may have more counters.
+        counters = {name: count for name, count in reply["counters"].items() if name in SENTENCES}
+        services = {
+            Service(*one["service"]): ServiceCounts(one["strays"], one["misses"])
+            for one in reply["services"]
+        }
+        return Statistics(counters, services)
+
+    def wait_synced(self, timeout_s: float | None = None) -> bool:
+        """Waits until this host has received every member's sessions, or has found no other host.
+
+        Args:
+            timeout_s: the longest wait in seconds. None waits for five minutes.
+
+        Returns:
+            True if the join is complete, or False if it ended without some members' sessions.
+
+        Raises:
+            TimeoutError: the join did not end in time.
+        """
+        pauses = sync_pauses(timeout_s)
+        while (is_complete := self._join_result()) is None:
+            time.sleep(next(pauses))
+        return is_complete
+
+    def _join_result(self) -> bool | None:
+        is_complete: bool | None = self._request("state")["synced"]
+        return is_complete
+
+    def owner(self, session: Session | str) -> int | None:
+        """Returns the id of the host that owns a session, or None if the table has no owner.
+
+        Args:
+            session: a session of one of this host's services, or its text (`Session.parse`).
+
+        Raises:
+            ValueError: the argument is not a session.
+            ConfigError: this host does not have the session's service.
+        """
+        parsed = require_session(session)
+        try:
+            owner: int | None = self._request("session_owner", session=str(parsed))
+        except OldAgentError:
+            if all(one["service"] != str(parsed.service) for one in self.status()["services"]):
+                raise ConfigError(f"{parsed.service} is not a service of this host") from None
+            found = dict(self.find(parsed.client, parsed.client_port)).get(parsed)
+            owner = found.owner if found else None
+        return owner
+
+    def find(
+        self, client: Address | Endpoint, port: int | None = None
+    ) -> list[tuple[Session, Found]]:
+        """Returns all sessions of a client that are in this host's tables, like `Node.find`.
+
+        Args:
+            client: the client's address, or a text like `203.0.113.9` or `203.0.113.9:51000`.
+            port: the client's port. None searches all ports, which takes 0.1 s for each service.
+
+        Raises:
+            ValueError: the client cannot be parsed.
+            ConfigError: no port is given, and there are too many services to search.
+        """
+        address, port = parse_client(client, port)
+        found = []
+        for row in self._request("owner", client=str(address), port=port):
+            service = Service.parse(row["service"])
+            session = Session(address, row["port"], service.vip, service.port, service.protocol)
+            found.append((session, Found(row["owner"], row["closed"], row["confirmed"])))
+        return found
+
+    def drain(self, *, persist: bool = False) -> None:
+        """Notifies the POP that this host expects no new sessions, even if no other host serves.
+
+        The drain belongs to the agent, and so outlasts the calling process.
+
+        Args:
+            persist: the drain also outlasts a restart of the agent. With an agent before 0.4.0,
+                it always does.
+        """
+        self._request("drain", persist=bool(persist))
+
+    def undrain(self) -> None:
+        """Ends a drain, so that this host expects new sessions again."""
+        self._request("undrain")
+
+    def events(self) -> EventStream:
+        """Returns the agent's events from now on: MemberChanged, Synced and others.
+
+        Each process gets all events. Within a process, the streams of this object share one queue.
+
+        Returns:
+            An iterator, also usable with `async for`. After a restart, it continues with all events
+            of the new agent. It raises HostError if no agent has replied for a minute, and it ends
+            with this object's `with` block.
+        """
+        self._check_process()
+        with self._lock:
+            if self._feed is None or self._feed.queue.is_closed:
+                self._feed = EventFeed(weakref.WeakMethod(self._request))
+            feed = self._feed
+
+        def check() -> None:  # Through this function, the stream keeps `self` alive.
+            if feed.is_inherited:
+                raise RuntimeError(f"call events() of {self!r} again after a fork")
+
+        return EventStream(feed.queue, check)
+
+
+def sync_pauses(timeout_s: float | None) -> Iterator[float]:
+    """Yields the pauses between the polls of `wait_synced`, and then raises its TimeoutError."""
+    limit_s = SYNC_LIMIT_S if timeout_s is None else timeout_s
+    deadline = time.monotonic() + limit_s
+    while (left_s := deadline - time.monotonic()) > 0:
+        yield min(SYNC_POLL_S, left_s)
+    raise TimeoutError(f"the node did not sync within {limit_s} s")
