@@ -70,6 +70,11 @@ class ServiceFacts:
         return ServiceState.SERVING if self.accepts else ServiceState.NO_LISTENER
 
     @property
+    def has_failed(self) -> bool:
+        """Whether the last check failed."""
+        return self.check is not None and self.check.has_passed is False
+
+    @property
     def is_down(self) -> bool:
         """Whether enough checks have failed for the service to count as down."""
         return self.check is not None and self.check.is_down
@@ -105,7 +110,7 @@ class Report:
     Attributes:
         states: One `ServiceState` for each slot.
         is_available: Whether the host has joined the POP, and is able to announce itself.
-        is_ready: Whether the host is ready, and has passed its last checks.
+        is_ready: Whether the host is ready, which a single failed check does not change.
     """
 
     states: bytes = b""

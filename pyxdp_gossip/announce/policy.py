@@ -12,7 +12,8 @@ strict partial order, so some host has no better peer, and stays. A route compar
 its VIP, and the ready file compares all services.
 
 A host reports its first failed check at once, but withdraws only after `fall` of them. So if a
-check begins to fail everywhere, the reports arrive before any host acts.
+check begins to fail everywhere, the reports arrive before any host acts. A host that has withdrawn
+does not return for such a first failure, because its route would flap.
 
 **A drain relies only on peers that have seen its request.** The host first reports that it wants to
 drain, and then counts the peers whose reply shows that they neither drain nor want to. Of two hosts
@@ -25,7 +26,7 @@ tests/unit/announce/test_whole_pop.py checks these rules for all states of small
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from pyxdp_gossip.announce.facts import Facts, Peer, Report, ServiceFacts, ServiceState
@@ -82,6 +83,8 @@ class Decision:
         ready_file: Whether the ready file should exist, or None if it stays as it is.
         label: Whether a Kubernetes node should have the ready label, or None if it stays as it is.
         report: The report for the peers, or None while that of the previous agent still holds.
+        is_confirmed: Whether the host is ready, and has passed the last checks of [announce]. Peers
+            of earlier releases withdraw in favour of such a host.
         lacks_ready_host: Whether neither this host nor a peer is ready.
     """
 
@@ -90,6 +93,7 @@ class Decision:
     ready_file: bool | None = None
     label: bool | None = None
     report: Report | None = None
+    is_confirmed: bool = False
     lacks_ready_host: bool = False
 
     @property
@@ -129,12 +133,14 @@ def decide(facts: Facts, peers: Collection[Peer], before: Decision) -> Decision:
     vips: dict[Address, list[ServiceFacts]] = {}
     for service in facts.services if facts.if_all_fail else ():
         vips.setdefault(service.vip, []).append(service)
-    routes = {
-        address: _route(facts, vip, candidates, before.routes.get(address, Route()))
-        for address, vip in vips.items()
-    }
+    steady = {(_without_first_failures(report), runs) for report, runs in candidates}
+    routes = {}
+    for address, vip in vips.items():
+        route = before.routes.get(address, Route())
+        routes[address] = _route(facts, vip, candidates if route.metric else steady, route)
     waits_for = _waits_for(facts, vips, routes, was_ready=before.is_ready)
-    ready_file = _ready_file(facts, vips.values(), candidates) if waits_for else True
+    rivals = candidates if before.ready_file else steady
+    ready_file = _ready_file(facts, vips.values(), rivals) if waits_for else True
     has_joined = facts.is_synced and not facts.waits_for
     is_out = has_joined and bool(waits_for) and ready_file is not None
     report = _report(facts, routes, has_joined=has_joined, is_ready=not waits_for)
@@ -145,6 +151,8 @@ def decide(facts: Facts, peers: Collection[Peer], before: Decision) -> Decision:
         # The label stands for all Services of a node, so no failure of one of them removes it.
         label=False if facts.is_draining else ready_file or None,
         report=report if facts.is_synced or facts.wants_drain else None,
+        is_confirmed=not waits_for
+        and all(report.state(one.slot) >= PASSING for vip in vips.values() for one in vip),
         lacks_ready_host=is_out and all(one.report and not one.report.is_ready for one in peers),
     )
 
@@ -156,18 +164,35 @@ def decide_drain(facts: Facts, peers: Collection[Peer]) -> DrainVerdict:
     for peer in (one for one in peers if one.is_running):
         if peer.report is None or not peer.is_current:
             may_change = True
-        elif peer.report.wants_drain:
+        elif peer.report.wants_drain and facts.wants_drain:
             may_change |= peer.host > facts.host
-        elif peer.report.is_available and not peer.report.is_draining:
+        elif _takes_clients(peer.report, facts):
             staying[peer.host] = peer.report
     reports, only_here = set(staying.values()), set()
     for one in facts.services:
-        ours = one.state(is_failing=one.check is not None and one.check.has_passed is False)
+        ours = one.state(is_failing=one.has_failed)
         is_replaced = any(each.state(one.slot) in (ours, ServiceState.SERVING) for each in reports)
         if one.accepts and one.slot is not None and not is_replaced:
             only_here.add(one.slot)
-    takers = (host for host, report in staying.items() if report.is_ready or any(report.states))
-    return DrainVerdict(tuple(takers), frozenset(only_here), may_change)
+    return DrainVerdict(tuple(staying), frozenset(only_here), may_change)
+
+
+def _takes_clients(report: Report, facts: Facts) -> bool:
+    """Returns whether a drain may rely on a peer. One that fails all checks may be hanging."""
+    if not report.is_available or report.is_draining:
+        return False
+    checked = (one.slot for one in facts.services if one.check)
+    return report.is_ready or any(report.state(slot) is ServiceState.SERVING for slot in checked)
+
+
+def _without_first_failures(report: Report) -> Report:
+    """Returns a report without the failures that have not yet ended its host's readiness."""
+    failing, serving = bytes([ServiceState.FAILING]), bytes([ServiceState.SERVING])
+    return (
+        replace(report, states=report.states.replace(failing, serving))
+        if report.is_ready
+        else report
+    )
 
 
 def _route(facts: Facts, vip: Vip, candidates: Iterable[Candidate], before: Route) -> Route:
@@ -179,8 +204,12 @@ def _route(facts: Facts, vip: Vip, candidates: Iterable[Candidate], before: Rout
         if facts.is_draining and before.is_healthy:
             return Route(DRAINING, "this host is draining")
         return Route(before.metric, failure if facts.is_synced else "this host is joining the POP")
+    if is_up and facts.is_draining:
+        return Route(DRAINING, "this host is draining")
     if is_up:
-        return Route(DRAINING, "this host is draining") if facts.is_draining else Route(READY)
+        # The end of a drain attracts no clients to a proxy that has just begun to fail.
+        is_suspect = before.metric == DRAINING and any(one.has_failed for one in vip)
+        return Route(DRAINING, "its last health check failed") if is_suspect else Route(READY)
     if (
         facts.if_all_fail == "withdraw"
         or (facts.is_draining and not _accepts(vip))
@@ -264,7 +293,7 @@ def _report(
     return Report(
         bytes(states.get(slot, ServiceState.REFUSING) for slot in slots),
         is_available=has_joined and not facts.missing,
-        is_ready=is_ready and not (routes and min(states.values()) < PASSING),
+        is_ready=is_ready,
         is_draining=facts.is_draining,
         wants_drain=facts.wants_drain,
     )
@@ -280,4 +309,4 @@ def _reported_state(service: ServiceFacts, route: Route | None) -> ServiceState:
     if route is None:
         return service.state(is_failing=not check.has_passed)
     is_up = route.is_healthy if check.is_up is None else check.is_up
-    return service.state(is_failing=check.has_passed is False or not is_up)
+    return service.state(is_failing=service.has_failed or not is_up)

@@ -69,13 +69,12 @@ def drain_command(
     if agent_decides:
         reply = send_request(path, "drain", if_replaced=True)
         others, unique = reply["takers"], reply["only_here"]
-    message = (
-        f"this host has {format_count(status['sessions'], 'session')}; new sessions are accepted "
-        f"by {format_count(len(others), 'other host')}"
-    )
+    message = f"this host has {format_count(status['sessions'], 'session')}; "
     if others and unique:
-        message += f", but only this host serves {abbreviate_list(unique)}"
+        message += f"only this host serves {abbreviate_list(unique)}"
         others = []
+    else:
+        message += f"new sessions are accepted by {format_count(len(others), 'other host')}"
     found = {"sessions": status["sessions"], "takers": others}
     if check:
         show(found, message, as_json)

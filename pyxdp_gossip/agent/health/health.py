@@ -206,7 +206,9 @@ class Health:
             )
             lost = merged_lost(self._context.plane, self._load.increases)
             self._monitor.raise_transient(lost, now, time.time())
-            report = host_report(*self.run_checks(now), is_ready=self._accepts_new_sessions)
+            report = host_report(
+                *self.run_checks(now), is_ready=self._serving.decision.is_confirmed
+            )
             self._core.handle_event(ReportUpdated(report), now)
 
     def run_checks(self, now: int) -> tuple[HostView, Sequence[Problem]]:
@@ -236,10 +238,9 @@ class Health:
     def _summary(self) -> object:
         """Returns the state whose changes are reported at once."""
         decision = self._serving.decision
-        is_ready = self._accepts_new_sessions
-        return self._failed_peers, is_ready, decision.waits_for, decision.lacks_ready_host
-
-    @property
-    def _accepts_new_sessions(self) -> bool:
-        report = self._serving.decision.report
-        return report is not None and report.is_ready
+        return (
+            self._failed_peers,
+            decision.is_confirmed,
+            decision.waits_for,
+            decision.lacks_ready_host,
+        )

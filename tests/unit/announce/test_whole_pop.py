@@ -21,6 +21,7 @@ from tools.paths import ROOT
 
 HOSTS = [2, pytest.param(3, marks=pytest.mark.slow)]
 HEALTHY = State((SERVES, SERVES))
+FAILED_ONCE = CheckResult(has_passed=False, is_up=True)
 
 
 def pops(hosts):
@@ -65,14 +66,32 @@ def test_restart_of_any_agents_withdraws_nothing(hosts):
             assert not [*model.violations(pop)], states
 
 
+def checked(pop, numbers, check, **changes):
+    """Gives all services of some hosts this result of their check."""
+    for n in numbers:
+        services = tuple(replace(one, check=check) for one in pop[n].facts.services)
+        pop = model.changed(pop, n, facts=replace(pop[n].facts, services=services, **changes))
+    return pop
+
+
 def test_check_that_begins_to_fail_everywhere_withdraws_nothing_for_a_moment():
     pop = model.start([HEALTHY] * 3)
-    for check in CheckResult(has_passed=False, is_up=True), model.DOWN:
-        for n, host in enumerate(pop):
-            services = tuple(replace(one, check=check) for one in host.facts.services)
-            pop = model.changed(pop, n, facts=replace(host.facts, services=services))
-        pop = model.step(pop)
+    for check in FAILED_ONCE, model.DOWN:
+        pop = model.step(checked(pop, range(3), check))
         assert all(map(all, applied(pop)))
+        assert not any(one.decision.is_confirmed for one in pop)
+
+
+def test_single_failed_check_of_a_peer_does_not_bring_back_a_withdrawn_host():
+    pop = model.start([HEALTHY, State((FAILS, FAILS))])
+    assert applied(model.settle(checked(pop, [0], FAILED_ONCE))) == applied(pop)
+
+
+def test_undrain_does_not_promote_a_proxy_whose_last_check_failed():
+    pop = model.start([HEALTHY._replace(is_drained=True), HEALTHY])
+    pop = model.settle(checked(pop, [0], FAILED_ONCE, is_draining=False))
+    assert pop[0].metric(0) == policy.DRAINING
+    assert model.step(checked(pop, [0], model.UP))[0].metric(0) == policy.READY
 
 
 def test_hosts_with_different_services_and_checks_keep_a_vip_announced():
@@ -107,8 +126,10 @@ def test_drain_is_refused_exactly_if_a_vip_would_be_served_worse(hosts):
     for states in pops(hosts):
         pop = model.start(states)
         for n, host in enumerate(pop):
-            left = best_proxies(states[:n] + states[n + 1 :])
-            is_harmless = any(left) and left == best_proxies(states)
+            # A proxy that fails all of its checks may be hanging, and so replaces no other.
+            others = [one for m, one in enumerate(states) if m != n and SERVES in one.proxies]
+            left = best_proxies(others)
+            is_harmless = any(left) and left == best_proxies([*others, states[n]])
             verdict = policy.decide_drain(host.facts, model.peers_of(pop, host))
             assert states[n].is_drained or verdict.is_allowed == is_harmless, (states, n)
 
@@ -116,6 +137,13 @@ def test_drain_is_refused_exactly_if_a_vip_would_be_served_worse(hosts):
 def test_peer_without_an_agent_does_not_justify_a_drain():
     pop = model.changed(model.start([HEALTHY] * 2), 1, is_running=False)
     assert not policy.decide_drain(pop[0].facts, model.peers_of(pop, pop[0])).is_allowed
+
+
+def test_drained_host_still_counts_on_a_peer_whose_request_will_be_refused():
+    pop = model.start([HEALTHY._replace(is_drained=True), HEALTHY])
+    pop = model.step(checked(pop, [1], model.UP, wants_drain=True))
+    verdicts = [policy.decide_drain(one.facts, model.peers_of(pop, one)) for one in pop]
+    assert [one.is_allowed for one in verdicts] == [True, False]
 
 
 def ends_of_drains(states):
