@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Echoes a queue's packets with their addresses swapped: `echo.py INTERFACE [QUEUE]`."""
+"""Echoes a queue's packets with their addresses swapped: `echo.py INTERFACE [QUEUE]`.
+
+Unlike tcpdump, it takes the packets away from the host, and so needs a spare interface.
+"""
 
 import sys
 from contextlib import suppress
+
+from spare_interface import require_spare
 
 import pyxdp_gossip as xg
 
@@ -15,6 +20,7 @@ def swap_addresses(packet: memoryview) -> memoryview:
 
 
 def echo(interface: str, queue: str = "0") -> None:
+    require_spare(interface)
     with xg.XskSocket.open(interface, int(queue)) as socket:
         print(f"{interface}, queue {queue}: {socket.mode}", flush=True)
         socket.send(map(swap_addresses, socket.packets()))

@@ -1,15 +1,20 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Counts IPv4 packets by protocol, in bursts with NumPy: `protocols.py INTERFACE`, until Ctrl-C."""
+"""Counts IPv4 packets by protocol, in bursts with NumPy: `protocols.py INTERFACE`, until Ctrl-C.
+
+Unlike tcpdump, it takes the packets away from the host, and so needs a spare interface.
+"""
 
 import sys
 from contextlib import suppress
 
 import numpy as np
+from spare_interface import require_spare
 
 import pyxdp_gossip as xg
 
 if len(sys.argv) != 2:
     sys.exit("usage: protocols.py INTERFACE")
+require_spare(sys.argv[1])
 counts = np.zeros(256, np.int64)
 places = np.empty((256, 2), np.int64)  # The offset and length of each packet of a burst.
 with xg.XskSocket.open(sys.argv[1], queue=0) as socket, suppress(KeyboardInterrupt):

@@ -59,6 +59,24 @@ def test_example_works_and_detaches_its_program(
     assert pair.far.run(libbpf.attached_mode, index) is None, "the program went with it"
 
 
+@pytest.mark.parametrize(
+    ("name", "use"),
+    [
+        ("sources.py", f"addr add 10.9.0.2/24 dev {FAR}"),
+        ("protocols.py", f"route add default via 10.9.0.1 dev {FAR} onlink"),
+        ("echo.py", f"link add upper link {FAR} type macvlan"),
+        ("echo.py", f"link add br0 type bridge; link set {FAR} master br0"),
+    ],
+)
+def test_example_without_a_filter_refuses_an_interface_in_use(pair, name, use):
+    for words in use.split("; "):
+        pair.far.ip(words)
+    with start(pair.far, name, FAR) as process:
+        if process.stdout.readline():
+            process.kill()
+        assert f"the host uses {FAR}" in process.stderr.read()
+
+
 @pytest.mark.parametrize("words", [("echo.py", "nosuch0"), full(("generate.py", "nosuch0", "1"))])
 def test_example_lists_the_interfaces_if_the_given_one_is_missing(
     pair: Pair, words: tuple[str, ...]
