@@ -22,6 +22,8 @@ BEFORE_ENTRY: Final = "aef7e266417e"
 """The last release that attaches its XDP program directly, without an entry program."""
 BEFORE_PATH_MSS: Final = "e5e744a39fd2"
 """The last release whose `mss = "auto"` ignores the paths from the other hosts."""
+BEFORE_RESTART_SIGNAL: Final = "e5e744a39fd2"
+"""The last release whose unit restarts the agent by SIGHUP, which removes the ready file."""
 NEWEST: Final = COMPATIBLE[-1]
 QUICK: Final = {"CFLAGS": "-O0 -fno-lto", "LDFLAGS": "-fno-lto"}
 
@@ -55,10 +57,7 @@ def released(release: str = FIRST) -> Path:
         folder.parent.mkdir(exist_ok=True)
         unfinished = Path(tempfile.mkdtemp(prefix="unfinished-", dir=folder.parent))
         try:
-            archive = subprocess.run(
-                ["git", "archive", release], cwd=ROOT, capture_output=True, check=True
-            )
-            subprocess.run(["tar", "x"], cwd=unfinished, input=archive.stdout, check=True)
+            _extract(release, unfinished)
             build = [sys.executable, "setup.py", "-q", "build_ext", "--inplace"]
             subprocess.run(
                 build, cwd=unfinished, env=os.environ | QUICK, capture_output=True, check=True
@@ -70,6 +69,33 @@ def released(release: str = FIRST) -> Path:
         finally:
             shutil.rmtree(unfinished, ignore_errors=True)
     return folder
+
+
+def released_package(release: str) -> Path:
+    """Returns a release's Debian package, which its own Makefile builds once, unoptimized.
+
+    Raises:
+        MissingError: The release cannot be built here.
+    """
+    folder = ROOT / "build" / f"package-{release[:7]}"
+    if not folder.exists():
+        _require(release)
+        with tempfile.TemporaryDirectory(prefix="unfinished-", dir=folder.parent) as name:
+            tree = Path(name)
+            _extract(release, tree)
+            (tree / ".venv").symlink_to(sys.prefix)
+            # Without --old-file, make would install the release into this environment.
+            make = ["make", "--old-file=.venv/.built", "deb", "DIST=dist"]
+            quick = {**QUICK, "XG_CFLAGS": QUICK["CFLAGS"]}
+            subprocess.run(make, cwd=tree, env=os.environ | quick, check=True)
+            (tree / "dist").replace(folder)
+    (package,) = folder.glob("*.deb")
+    return package
+
+
+def _extract(release: str, folder: Path) -> None:
+    archive = subprocess.run(["git", "archive", release], cwd=ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "x"], cwd=folder, input=archive.stdout, check=True)
 
 
 if __name__ == "__main__":

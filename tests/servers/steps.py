@@ -19,7 +19,8 @@ from typing import Any, Final
 import yaml
 
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
-from tests.released.build import BEFORE_HAND_OFF
+from pyxdp_gossip.cli.run.command import WRONG_CONFIG
+from tests.released.build import BEFORE_HAND_OFF, BEFORE_RESTART_SIGNAL, released_package
 from tests.servers.clients import Clients, refused_during
 from tests.servers.pop import Pop, add_firewall, move_behind_nat
 from tests.servers.server import POLL_S, TIMEOUT_S, Server
@@ -29,6 +30,7 @@ from tools.paths import ROOT
 
 UNIT: Final = "pyxdp-gossip.service"
 OWN_UNIT: Final = f"/etc/systemd/system/{UNIT}"
+DROP_INS: Final = f"/run/systemd/system/{UNIT}.d"
 CONFIG: Final = "/etc/pyxdp-gossip/pop.toml"
 STATUS: Final = "pyxdp-gossip status"
 FLOOD_GROUP: Final = "239.192.7.2"
@@ -77,23 +79,43 @@ def privileges(pop: Pop, _package: Path) -> None:
     for findings in pop.on_each(_doctor):
         assert not [one for one in findings if one["state"] == "problem"], findings
         assert [one["state"] for one in findings if one["check"] == "BPF programs"] == ["ok"]
-    drop_in = f"/run/systemd/system/{UNIT}.d"
     pop.plain.run(
-        f"mkdir {drop_in}; printf '[Service]\\nCapabilityBoundingSet=~CAP_PERFMON CAP_SYS_ADMIN\\n'"
-        f" > {drop_in}/less.conf; systemctl daemon-reload"
+        f"mkdir {DROP_INS};"
+        "printf '[Service]\\nCapabilityBoundingSet=~CAP_PERFMON CAP_SYS_ADMIN\\n'"
+        f" > {DROP_INS}/less.conf; systemctl daemon-reload"
     )
     [problem] = [one for one in _doctor(pop.plain) if one["state"] == "problem"]
-    pop.plain.run(f"rm -r {drop_in}; systemctl daemon-reload")
+    pop.plain.run(f"rm -r {DROP_INS}; systemctl daemon-reload")
     assert re.search("verifier refused|libbpf: ", problem["text"]), problem
 
 
 def restart(pop: Pop, _package: Path) -> None:
-    """`systemctl restart` on one host after the other, while the connections are forwarded."""
-    with _kept(pop):
+    """`systemctl restart` on all hosts at once, while the connections are forwarded. No ready file
+    is removed at any time.
+    """
+    with _kept(pop), _announced(pop):
         pop.route_to(*pop.servers[1:], pop.plain)
-        for server in pop.servers:
-            _restart_by(server, f"systemctl restart {UNIT}")
-        _wait_joined(pop)
+        pop.on_each(lambda one: _restart_by(one, f"systemctl restart {UNIT}"))
+
+
+def typo(pop: Pop, _package: Path) -> None:
+    """All hosts get a file with a misspelt key, and are restarted. No agent starts, but the ready
+    files and the connections stay. `status` and `detach` accept the file. Once it is corrected, the
+    agents start, and `systemctl stop` does remove a ready file.
+    """
+    with _announced(pop, pop.firewalled, pop.behind_nat):
+        with _kept(pop):
+            pop.on_each(lambda one: one.run(f"sed -i.good s/^hand_off/handoff/ {CONFIG}"))
+            assert pop.plain.query(f"{STATUS} --json --config {CONFIG}")["config_stale"]
+            failing = f"systemctl restart {UNIT} || systemctl show -P ExecMainStatus {UNIT}"
+            assert set(pop.on_each(lambda one: one.run(failing))) == {str(WRONG_CONFIG)}
+        removed = pop.plain.run(f"pyxdp-gossip detach; test -e {READY}")
+        assert "XDP" in removed, removed
+        assert FLOOD_GROUP in removed, removed
+        pop.on_each(lambda one: one.run(f"mv {CONFIG}.good {CONFIG}; systemctl start {UNIT}"))
+    _wait_joined(pop)
+    pop.plain.run(f"systemctl stop {UNIT}; test ! -e {READY}; systemctl start {UNIT}")
+    _wait_joined(pop)
 
 
 def proxy_restart(pop: Pop, _package: Path) -> None:
@@ -125,18 +147,24 @@ def proxy_restart(pop: Pop, _package: Path) -> None:
 
 
 def upgrade(pop: Pop, package: Path) -> None:
-    """The same on all hosts at once, by `apt install` of the package under a higher version."""
+    """The same, by `apt install` of the package under a higher version."""
     with tempfile.TemporaryDirectory() as folder:
         script = (
             'dpkg-deb -R "$0" tree; sed -i "s/^Version: .*/&.1/" tree/DEBIAN/control;'
             "dpkg-deb -Zgzip -z1 -b tree newer.deb"
         )
         subprocess.run(["sh", "-ec", script, package], cwd=folder, capture_output=True, check=True)
-        pop.on_each(lambda one: one.upload(Path(folder, "newer.deb"), "newer.deb"))
-    with _kept(pop):
-        pop.route_to(*pop.servers[1:], pop.plain)
-        pop.on_each(lambda one: _restart_by(one, "apt install ./newer.deb"))
-        _wait_joined(pop)
+        _install(pop, Path(folder, "newer.deb"))
+
+
+def released_upgrade(pop: Pop, package: Path) -> None:
+    """All hosts at once roll back to the package of version 0.3.0, and are then upgraded from it.
+    The ready files and the connections stay, no agent dumps core, and no unit fails.
+    """
+    _install(pop, released_package(BEFORE_RESTART_SIGNAL))
+    # A host that was never rolled back does not have the drop-in.
+    pop.on_each(lambda one: one.run(f"rm -r {DROP_INS}; systemctl daemon-reload"))
+    _install(pop, package)
 
 
 def reboot(pop: Pop, _package: Path) -> None:
@@ -271,6 +299,25 @@ def _kept(pop: Pop, *servers: Server) -> Iterator[Clients]:
     assert not clients.broken, f"broken connections: {dict(clients.broken)}"
 
 
+@contextmanager
+def _announced(pop: Pop, *servers: Server) -> Iterator[None]:
+    """Asserts that the ready files of all or some servers exist throughout the block."""
+    # The shell's `read` waits without starting a process, which is slow under emulation.
+    watch = f"while test -e {READY}; do read -t 0.1; done <> <(:)"
+    start = f"bash -c '{watch}; touch withdrawn' > /dev/null 2>&1 & echo $! > watcher"
+    pop.on_each(lambda one: one.run(start), servers)
+    yield
+    pop.on_each(lambda one: one.run("test ! -e withdrawn; kill $(cat watcher)"), servers)
+
+
+def _install(pop: Pop, package: Path) -> None:
+    """Replaces the package on all hosts at once, while the connections are forwarded."""
+    pop.on_each(lambda one: one.upload(package, "other.deb"))
+    with _kept(pop), _announced(pop):
+        pop.route_to(*pop.servers[1:], pop.plain)
+        pop.on_each(lambda one: _restart_by(one, "apt install -y --allow-downgrades ./other.deb"))
+
+
 def _readme_commands() -> list[tuple[str, str]]:
     """Returns each command of "On your hosts", and its comment, which says where to type it."""
     section = (ROOT / "README.md").read_text().partition("## On your hosts\n")[2]
@@ -298,6 +345,8 @@ def _restart_by(server: Server, command: str) -> None:
     before = _invocation(server)
     server.run(command)
     assert _invocation(server) != before, f"{server}: `{command}` did not restart the agent"
+    ending = server.run(f"systemctl is-active {UNIT}; journalctl -o cat INVOCATION_ID={before}")
+    assert "Deactivated successfully" in ending, f"{server}: the old agent failed: {ending}"
 
 
 def _wait_joined(pop: Pop) -> None:

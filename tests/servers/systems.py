@@ -18,7 +18,10 @@ INSTALLATION: Final[tuple[Step, ...]] = (steps.control, steps.readme)
 FIRST_DAY: Final = (*INSTALLATION, steps.removal)
 OPERATION: Final = (*INSTALLATION, steps.restart, steps.upgrade, steps.reboot)
 MODULES: Final = (steps.privileges, steps.released_unit, steps.late_module, steps.no_modules)
-ALL_STEPS: Final = (*OPERATION, *MODULES, steps.removal, steps.container, steps.proxy_restart)
+MAINTENANCE: Final = (steps.typo, steps.released_upgrade)
+ALL_STEPS: Final = (
+    *OPERATION, *MODULES, steps.removal, steps.container, steps.proxy_restart, *MAINTENANCE,
+)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +44,7 @@ SYSTEMS: Final = {
     "bookworm": System(
         "Debian 12",
         Disk("bookworm"),
-        steps=(*OPERATION, steps.proxy_restart, *MODULES, steps.removal),
+        steps=(*OPERATION, *MAINTENANCE, steps.proxy_restart, *MODULES, steps.removal),
     ),
     "trixie": System(
         "Debian 13",
