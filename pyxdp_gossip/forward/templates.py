@@ -325,8 +325,10 @@ class HeaderTemplate:
         left_out = {*range(12), at.tos, ttl}
         if at.checksum is not None:
             left_out |= {at.checksum, at.checksum + 1}
-        head = enumerate(frame[: len(self.header)])
-        return bytes(value for offset, value in head if offset not in left_out)
+        header = bytearray(frame[: len(self.header)])
+        if self.version == 6:  # The traffic class ends in the byte where the flow label begins.
+            header[at.tos + 1] &= 0x0F
+        return bytes(value for offset, value in enumerate(header) if offset not in left_out)
 
     @classmethod
     def unpack(cls, packed: bytes) -> HeaderTemplate | None:

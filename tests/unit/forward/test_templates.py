@@ -174,3 +174,18 @@ def test_ipv4_template_keeps_its_released_attributes_through_pack() -> None:
     one = template(ROUTES[PEER])
     assert (one.udp_checksum, one.sum) == (False, templates.ipv4_header_sum(one.header[14:34]))
     assert HeaderTemplate.unpack(one.pack()) == one
+
+
+@pytest.mark.parametrize("encapsulation", ["gue", "geneve", "vxlan", "ipip"])
+def test_strip_accepts_ecn_marks_over_ipv6_but_no_other_flow_label(encapsulation: Any) -> None:
+    headers = HeaderTemplate.build(
+        source="fd08::13", destination="fd08::17", tunnel_port=6080, mtu=1600, cookie=bytes(8),
+        source_mac="02:00:00:00:00:03", destination_mac="02:00:00:00:00:07",
+        encapsulation=encapsulation,
+    )  # fmt: skip
+    frame = bytes(ethernet() / ip(4) / tcp(State.OTHER))
+    sent, at = headers.apply(frame), headers.l2_len + 1
+    for ecn in range(4):
+        assert headers.strip(patched(sent, at, bytes([sent[at] | ecn << 4]))) == frame[14:]
+    with pytest.raises(ValueError, match="this template"):
+        headers.strip(patched(sent, at, bytes([sent[at] ^ 1])))
