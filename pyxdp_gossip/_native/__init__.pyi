@@ -487,6 +487,13 @@ class SessionTable:
             OSError: EINVAL if `continue_growth` has not returned True.
         """
 
+    def __contains__(self, key: Buffer, /) -> bool:
+        """Returns whether `get` would find an entry. Like `find_burst`, it may run during writes.
+
+        Raises:
+            ValueError: the key has the wrong length.
+        """
+
     def __len__(self) -> int:
         """Returns the number of used slots. Invalid entries count until swept or overwritten."""
 

@@ -226,6 +226,9 @@ cdef class Forwarder:
         if receiver is not None:
             self._enable_decap(receiver)
 
+    def __repr__(self):
+        return f"<Forwarder host {self._forwarder.host}, {self._keep[0]!r}, {self._keep[1]!r}>"
+
     cdef _enable_decap(self, receiver):
         """Enables the decapsulation of tunnel packets."""
         cdef const u8[::1] senders = octets(receiver.senders)

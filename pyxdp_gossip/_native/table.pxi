@@ -454,6 +454,21 @@ cdef class SessionTable:
         """The size of the table's shared memory in bytes."""
         return self._memory_bytes
 
+    def __repr__(self):
+        return f"<SessionTable IPv{self._family}, {len(self)} of {self.capacity} slots used>"
+
+    def __contains__(self, key not None):
+        """Returns whether `get` would find an entry. Like `find_burst`, it may run during writes.
+
+        Raises:
+            ValueError: the key has the wrong length.
+        """
+        cdef u64 words[XG_KEY_WORDS_MAX]
+        cdef u64 metas[XG_BURST_MAX]
+        self._load_key(key, words)
+        xg_session_table_find_burst(self._table, <const u8 *>words, 1, metas)
+        return metas[0] != 0
+
     def __len__(self):
         """Returns the number of used slots. Invalid entries count until swept or overwritten."""
         return xg_session_table_used(self._table)
