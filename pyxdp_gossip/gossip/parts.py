@@ -130,7 +130,7 @@ class Parts:
     def resume_after_stall(self, now: int, pause: int) -> None:
         """Extends the parts' timeouts, because this agent did not run for `pause` ns."""
         self.local_log.resume_after_stall(now)
-        self.failure_detector.resume_after_stall(now)
+        self.failure_detector.resume_after_stall(now, pause)
         self.members.resume_after_stall(now, pause)
         self.pending.resume_after_stall(now)
         self.paths.resume_after_stall(now)

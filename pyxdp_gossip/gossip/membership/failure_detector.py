@@ -81,7 +81,6 @@ class FailureDetector:
         self._heartbeats = heartbeats
         self._health = heartbeats.health
         self._nonces = nonces
-        self._listening_since = 0
         heartbeat, iteration = timing.heartbeat_ms * NS_PER_MS, timing.turn_ms * NS_PER_MS
         self._heartbeat_ns = heartbeat
         # Unless `is_prompt` is set, this agent reads heartbeats only in its periodic iterations. A
@@ -89,6 +88,9 @@ class FailureDetector:
         # arrival time is late by that much. The timeout is shortened to compensate.
         waited = 0 if timing.is_prompt else heartbeat // 2
         self._suspect_after_ns = heartbeat * timing.suspect_after - waited
+        self._grace_ns = timing.silence_ms * NS_PER_MS
+        # Even a very late agent begins to probe after one grace period, because clients wait.
+        self._suspect_after_max_ns = max(self._grace_ns, 2 * self._suspect_after_ns)
         self._hold_ns = iteration + iteration // 2
         self._probe_interval_ns = timing.probe_interval_ms * NS_PER_MS
         self._silent_interval_ns = timing.silent_probe_interval_ms * NS_PER_MS
@@ -291,11 +293,19 @@ class FailureDetector:
 
     # ---- timers ----
 
-    def resume_after_stall(self, now: int) -> None:
-        """Restarts the timeouts after this agent stalled, so that no member is falsely suspect."""
-        self._listening_since = now
+    def resume_after_stall(self, now: int, pause: int) -> None:
+        """Restarts the timeouts after this agent stalled, so that no member is falsely suspect.
+
+        Short stalls restart a member's timeouts only once until it responds. Otherwise an agent
+        that stalls all the time would never detect a failure. After a `pause` of a whole grace
+        period, all evidence is outdated.
+        """
         self._health.on_stall()
         for member in self._members:
+            responded_at = max(member.last_received_at, member.answered_at)
+            if responded_at < member.timeouts_restarted_at and pause < self._grace_ns:
+                continue
+            member.timeouts_restarted_at = now
             if member.state in (MemberState.SUSPECT, MemberState.SILENT):
                 self._clear_suspicion(member)
                 self._schedule_probe(member, now)
@@ -330,13 +340,14 @@ class FailureDetector:
         return forget_at if member.state is MemberState.LEFT else min(forget_at, member.probe_at)
 
     def _missed_at(self, member: Member) -> int:
-        received_at = max(member.last_received_at, self._listening_since)
+        received_at = max(member.last_received_at, member.timeouts_restarted_at)
         # The timeout is normally lengthened while this agent runs late (`LocalHealth`). But if
         # other hosts accuse the member too, this agent's lateness is not the cause of the missing
         # heartbeats, so the plain timeout applies.
         if member.accusers:
             return received_at + self._suspect_after_ns
-        return received_at + self._health.stretch(self._suspect_after_ns)
+        stretched = self._health.stretch(self._suspect_after_ns)
+        return received_at + min(stretched, self._suspect_after_max_ns)
 
     def handle_timer(self, now: int) -> None:
         """Suspects the members whose heartbeats are overdue, and sends the probes that are due."""

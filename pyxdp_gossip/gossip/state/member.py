@@ -77,6 +77,8 @@ class Member:
     last_received_at: int
     # When the peer's last datagram or probe reply arrived, or when this agent's last stall ended.
     last_reachable_at: int = 0
+    # When a stall of this agent last restarted the failure detector's timeouts for the peer.
+    timeouts_restarted_at: int = 0
     answered_at: int = 0  # When the peer's last probe reply arrived.
     inactive_since: int = 0  # When the peer was declared dead, or left.
     was_draining: bool = False  # Whether the peer was draining when it sent its last heartbeat.

@@ -247,6 +247,22 @@ def test_repeatedly_stalled_agent_declares_no_host_dead() -> None:
     assert DEAD not in second.states(1) + third.states(1)
 
 
+@pytest.mark.parametrize("stall_ms", [600, 1000, 2500])
+def test_agents_that_always_stall_find_the_dead_host_and_no_other(stall_ms: int) -> None:
+    pop = ScriptedPop(timing=PRESETS["lan"])
+    first, second, third, fourth = pop.start_all(1, 2, 3, 4)
+    fourth.runs = False  # Its XDP program still replies to probes.
+    for iteration in range(50):
+        if iteration == 25:
+            crash(third)
+        first.runs = second.runs = False
+        pop.run(stall_ms)
+        first.runs = second.runs = True
+        pop.run(5)
+    assert first.states(3)[-1] is second.states(3)[-1] is DEAD
+    assert DEAD not in first.states(2) + second.states(1) + first.states(4) + second.states(4)
+
+
 # ---- replay protection ----
 
 
