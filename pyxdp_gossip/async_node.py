@@ -83,7 +83,7 @@ class AsyncNode(AsyncWrapper[Node]):
                 await self._wait_for(runner.ended)
         return runner.ended.done()
 
-    async def stop(self, stay_attached: bool = False) -> None:
+    async def stop(self, stay_attached: bool | None = None) -> None:
         """Stops the node like `Node.stop`. Even a cancelled call waits until the node has stopped.
 
         Args:

@@ -64,7 +64,8 @@ class Node:
     asyncio program, `async with` returns an `AsyncNode`.
 
     Everything is detached when the node stops, when its last reference is dropped, or when the
-    program exits. The exception is a signal that kills the process: the BPF programs then stay
+    program exits, unless `[host] on_stop` is "stay". An end that the program did not request is
+    logged as an error. After a failure or a signal that kills the process, the BPF programs stay
     attached, and the next start takes them over. A forked child may only call `claim` and
     `release`. These calls are sent to the parent's node, as with `RemoteClaims`. Every other method
     raises RuntimeError in the child, and the child's exit does not affect the node.
@@ -84,6 +85,7 @@ class Node:
     Raises (at `start` or entry):
         ConfigError: the configuration needs a feature that this version does not support.
         HostError: a privilege, a kernel feature or an interface is missing. Nothing stays attached.
+            Under gevent, or if the host already has an agent (`RunningError`), use `RemoteNode`.
     """
 
     def __init__(
@@ -102,6 +104,10 @@ class Node:
         self._claims_of_children = RemoteClaims(config)
         # The finalizer is disabled at program exit, because agent/thread.py cleans up then.
         weakref.finalize(self, self._runner.abandon).atexit = False
+
+    def __repr__(self) -> str:
+        has_id = self._runner.agent or self.config.host.id != AUTO_ID
+        return f"<Node host {self.host_id if has_id else 'auto'}, {self._runner.state}>"
 
     def __enter__(self) -> Self:
         self.start()
@@ -128,13 +134,14 @@ class Node:
         self._check()
         self._runner.start()
 
-    def stop(self, stay_attached: bool = False) -> None:
-        """Leaves the POP and detaches everything. It is safe to call more than once.
+    def stop(self, stay_attached: bool | None = None) -> None:
+        """Stops the agent. It is safe to call more than once.
 
         Args:
             stay_attached: True stops only the agent, for an upgrade. The host stays in the POP and
                 its BPF programs stay attached. The other hosts mark it as *silent* and keep sending
-                it strays, and the next start takes the programs over.
+                it strays, and the next start takes the programs over. False leaves the POP and
+                detaches everything. None obeys `[host] on_stop`, whose default is to leave.
 
         Raises:
             HostError: the agent did not stop within 10 s, or could not detach everything.

@@ -409,6 +409,13 @@ MERGED_LOST: Final = _declare(
     "run `{commands}`",
     "Stays listed for a minute. See [the causes](limits.md#merged-packets).",
 )
+STARVED: Final = _declare(
+    "starved",
+    WARNING,
+    "the node detects failed hosts late, because other threads of its program hold the GIL",
+    "start the agent with `pyxdp-gossip run`, and use `RemoteNode` instead of `Node`",
+    "Stays listed for a minute.",
+)
 ANSWERS_LOST: Final = _declare(
     "answers_lost",
     WARNING,

@@ -73,7 +73,7 @@ LAYERS = {
     "agent": [
         {"context", "drain_file", "loop", "startup"}, {"network", "reset"},
         {"serving", "sessions"}, {"health", "reload", "unowned_strays"},
-        {"hand_off", "missing_lookups"}, {"runtime"}, {"agent"}, {"thread"},
+        {"hand_off", "missing_lookups"}, {"runtime"}, {"agent"}, {"embedding"}, {"thread"},
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12

@@ -2,8 +2,8 @@
 """Runs an agent in a thread, and passes calls and events between it and other threads.
 
 Nothing here refers to the `Node`, so a forgotten Node can be garbage-collected while its thread
-runs. A program that forgets to stop its Node leaves nothing attached, because the interpreter
-stops all agents of this process when it exits. A forked child never stops its parent's agents.
+runs. The interpreter stops all agents of this process when it exits, in case the program forgets
+to. A forked child never stops its parent's agents.
 
 This module uses no lock. A signal handler or the garbage collector may stop an agent at any line,
 and would deadlock if the interrupted code held a lock that stopping needs.
@@ -23,13 +23,14 @@ from concurrent.futures import Future
 from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
+from pyxdp_gossip.agent import embedding
 from pyxdp_gossip.agent.agent import Agent
 from pyxdp_gossip.api.event_log import EventLog
 from pyxdp_gossip.api.events import EventQueue, NodeEvent
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID
 from pyxdp_gossip.dataplane.identity import store_id, with_identity
-from pyxdp_gossip.errors import DuplicateHostError, HostError
+from pyxdp_gossip.errors import DuplicateHostError, HostError, RunningError
 from pyxdp_gossip.gossip.events import Synced
 from pyxdp_gossip.log.adapter import KeyValueLogger, log_of
 
@@ -59,6 +60,8 @@ class AgentThread:
         failure: the error that ended the agent or prevented its start.
         joined: completes when the join has ended, or when the agent has ended.
         ended: completes when the agent has ended and `failure` is final.
+        is_embedded: False under the daemon, which applies `[host] on_stop` and reports the agent's
+            end itself.
     """
 
     def __init__(
@@ -81,13 +84,27 @@ class AgentThread:
         self.thread: threading.Thread | None = None
         self.stopping = False
         self.calls: SimpleQueue[tuple[Callable[[Agent], Any], Future[Any]]] = SimpleQueue()
-        self._stop_requested = self._stay_attached = False
+        self.is_embedded = True
+        self._stop_requested = self._stay_attached = self._is_abandoned = False
         self._process = os.getpid()
 
     @property
     def synced(self) -> Synced | None:
         """The result of the join, or None if the join has not ended."""
         return self.agent.synced if self.agent else None
+
+    @property
+    def state(self) -> str:
+        """The agent's state in words. Reading it never waits for the agent."""
+        if self.is_forked:
+            return f"in process {self._process}"
+        if self.stopping:
+            return "failed" if self.failure else "stopped"
+        if self.agent is None:
+            return "starting" if self.thread else "not started"
+        if self.agent.serving.is_draining:
+            return "draining"
+        return "synced" if self.synced else "joining"
 
     @property
     def is_forked(self) -> bool:
@@ -106,9 +123,7 @@ class AgentThread:
             RuntimeError: the caller is a forked child.
         """
         if self.is_forked:
-            raise RuntimeError(
-                "a Node cannot be used in a forked process; create it after the fork"
-            )
+            raise RuntimeError("a Node cannot be used in a forked process; use RemoteNode there")
 
     def start(self) -> None:
         """Starts the thread; returns once everything is loaded and the join has begun."""
@@ -121,6 +136,7 @@ class AgentThread:
         """
         if self.thread:
             raise RuntimeError("the node has already been started")
+        embedding.require_native_threads()
         started: Future[None] = Future()
         self.thread = threading.Thread(
             target=self._run, args=(started,), name="pyxdp-gossip", daemon=True
@@ -135,7 +151,7 @@ class AgentThread:
             raise
         return started
 
-    def stop(self, stay_attached: bool = False) -> None:
+    def stop(self, stay_attached: bool | None = None) -> None:
         """Stops the agent, and waits for its thread to end."""
         self.request_stop(stay_attached)
         if self.thread:
@@ -155,11 +171,14 @@ class AgentThread:
         """Stops the agent of a garbage-collected Node if it still runs, without waiting."""
         if self.is_forked or self.thread is None or self.stopping:
             return
-        self.request_stop(False)
+        self._is_abandoned = True  # Logging takes locks, so it is left to the agent's thread.
+        self.request_stop()
         warnings.warn("a Node was never stopped; use `with` or stop()", ResourceWarning, 2)
 
-    def request_stop(self, stay_attached: bool) -> None:
-        """Makes the agent stop, and does not wait for it."""
+    def request_stop(self, stay_attached: bool | None = None) -> None:
+        """Makes the agent stop, and does not wait for it. None obeys `[host] on_stop`."""
+        if stay_attached is None:
+            stay_attached = self.is_embedded and self._config.host.on_stop == "stay"
         if self.thread and not self.stopping:
             self._stay_attached = stay_attached
             self._stop_requested = self.stopping = True
@@ -213,6 +232,8 @@ class AgentThread:
             self.failure = error
             if not started.done():
                 started.set_exception(error)
+            elif self.is_embedded:
+                embedding.log_end(self._log, f"{type(error).__name__}: {error}")
         finally:
             self.stopping = True
             self._forward_events()
@@ -245,6 +266,14 @@ class AgentThread:
                     self._on_end.enter_context(self._companion)
                     started.set_result(None)
                 self._run_loop(agent)
+        except RunningError:
+            if not self.is_embedded:
+                raise
+            raise RunningError(
+                f"another agent is running with the pins in {config.dataplane.pins}, and a host "
+                "has only one: for several workers or overlapping restarts, "
+                f"{embedding.USE_REMOTE_NODE}"
+            ) from None
         except DuplicateHostError:
             if not is_picked or self.stopping:
                 raise
@@ -257,8 +286,11 @@ class AgentThread:
         return False
 
     def _run_loop(self, agent: Agent) -> None:
+        starvation = embedding.StarvationDetector()
         try:
             while not self.stopping:
+                if self.is_embedded and starvation.check():
+                    agent.health.on_starved()
                 agent.run_once()
                 self._run_calls(agent)
                 self._forward_events()
@@ -268,6 +300,10 @@ class AgentThread:
             # Every error is final, except that the agent may start again after a duplicate host id.
             self.stopping |= not isinstance(error, DuplicateHostError)
             raise
+        if self._is_abandoned:
+            embedding.log_end(agent.log, "the program dropped its last reference to the Node")
+        if self.is_embedded and not self._stay_attached:
+            embedding.warn_before_detach(agent)
         agent.stop(self._stay_attached)
 
     def _end_join(self) -> None:
@@ -312,10 +348,10 @@ def _store_id(config: Config, log: Any) -> None:
 
 
 def _stop_all() -> None:
-    """Stops all agents of this process when the interpreter exits, so nothing stays attached."""
+    """Stops all agents of this process when the interpreter exits."""
     agents = tuple(_running)
     for agent in agents:
-        agent.request_stop(False)  # The agents stop in parallel, so the waits do not add up.
+        agent.request_stop()  # The agents stop in parallel, so the waits do not add up.
     with contextlib.ExitStack() as stack:
         for agent in agents:
             stack.callback(agent.stop)

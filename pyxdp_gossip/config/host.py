@@ -71,8 +71,8 @@ class HostConfig:
     )
     on_stop: str = key(
         choice("leave", "stay"),
-        'On SIGTERM: "leave" leaves the POP and detaches all programs; "stay" keeps them attached '
-        "for the next start.",
+        'On SIGTERM, or when a `Node` stops: "leave" leaves the POP and detaches all programs; '
+        '"stay" keeps them attached for the next start.',
         'With "stay" or the supplied systemd unit, forwarding continues after a stop, until '
         "`pyxdp-gossip detach`.",
         example='"stay"',

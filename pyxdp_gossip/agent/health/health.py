@@ -134,6 +134,10 @@ class Health:
         faults = problems.UNOWNED_STRAYS.faults(count=clients)
         self._monitor.raise_transient(faults, now, time.time())
 
+    def on_starved(self) -> None:
+        """Reports that the embedding program's threads keep this agent waiting for the GIL."""
+        self._monitor.raise_transient(problems.STARVED.faults(), time.monotonic_ns(), time.time())
+
     def on_segments_lost(self, now: int) -> None:
         """Handles a client whose segments do not reach their owner.
 

@@ -127,7 +127,9 @@ def _run(
     if ready_file and not ready_file.absolute().parent.is_dir():
         raise HostError(f"--ready-file {ready_file}: the directory does not exist; create it first")
     # The control socket is opened below, with the daemon as the handler of reloads and stops.
-    with Node(config, log=log, control=False) as node:
+    node = Node(config, log=log, control=False)
+    node._runner.is_embedded = False
+    with node:
         # An agent that is restarted, is killed or fails leaves its ready file, which is valid while
         # its programs forward. No other agent is running, because Node() would have raised.
         agent = node._runner.agent if ready_file and os.path.isfile(ready_file) else None

@@ -1,0 +1,200 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests servers that embed a Node: deployments, unexpected ends, workers, gevent and the GIL."""
+
+import signal
+import socket
+import sys
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from pyxdp_gossip.popbox import agents, names
+from tests.box.control import request
+from tests.box.sockets import inside
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+CLIENTS = 8
+# The server replies with its host's id. On SIGUSR1 it runs its second argument.
+SERVER = """
+import asyncio, ctypes, logging, os, signal, sys, threading
+import pyxdp_gossip as xg
+logging.basicConfig(level="INFO", format="%(levelname)s %(message)s")
+async def reply(reader, writer):
+    while await reader.read(1):
+        writer.write(name)
+async def serve():
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    loop.set_exception_handler(lambda *_: None)
+    loop.add_signal_handler(signal.SIGTERM, stop.set)
+    loop.add_signal_handler(signal.SIGUSR1, exec, sys.argv[2], globals())
+    await asyncio.start_server(reply, "0.0.0.0", 80)
+    node.wait_synced()
+    print("serving with", node)
+    await stop.wait()
+async def serve_with_node():
+    async with node:
+        await serve()
+node = xg.Node(sys.argv[1])
+name = bytes([node.host_id])
+print(node)
+"""
+WITH = "with node: asyncio.run(serve())"
+ASYNC_WITH = "asyncio.run(serve_with_node())"
+NO_STOP = "node.start(); asyncio.run(serve())"
+# These threads hold the GIL without using a core.
+BUSY = """
+def work(hold=ctypes.PyDLL(None).usleep):
+    while True:
+        hold(500)
+for _ in range(16):
+    threading.Thread(target=work, daemon=True).start()
+"""
+
+
+def launch(box, host, code, on_signal="", name="server", **host_keys):
+    """Starts a program with the file that `init` writes, and further keys in [host]."""
+    settings = agents.init_settings()
+    settings["service"] = [{"vip": names.VIP4, "port": 80, "protocol": "tcp"}]
+    settings["host"] = settings.get("host", {}) | host_keys
+    box.agent(host).configure(settings)
+    argv = [sys.executable, "-Buc", code, str(box.agent(host).config), on_signal]
+    return box.start_on_host(host, name, argv)
+
+
+def wait_logged(server, text):
+    server.wait_until(lambda: text in server.log.read_text(), text, WAIT_TIMEOUT_S)
+
+
+def serve(box, main=WITH, on_signal="", **host_keys):
+    servers = [launch(box, host, SERVER + main, on_signal, **host_keys) for host in box.host_ids]
+    for server in servers:
+        wait_logged(server, "serving with")
+    return servers
+
+
+def output_of(server):
+    server.popen.wait(WAIT_TIMEOUT_S)
+    return server.log.read_text()
+
+
+def reply_to(client):
+    try:
+        client.send(b"?")
+        return client.recv(1)[0]
+    except ConnectionResetError:
+        return "reset"
+
+
+@pytest.fixture
+def connect():
+    """Yields a function that connects clients to a host, and then routes them to host 1."""
+
+    def connect_to(box, host):
+        def is_known():
+            members = request(box, 1, "status")["members"]
+            return any(one["host"] == host and one["sessions"] >= CLIENTS for one in members)
+
+        box.set_next_hops([host])
+        with inside(box.client_namespace(1)):
+            clients = [stack.enter_context(socket.socket()) for _ in range(CLIENTS)]
+        for client in clients:
+            client.settimeout(WAIT_TIMEOUT_S)
+            client.connect((names.VIP4, 80))
+        wait_for(is_known, "the sessions", poll_s=0.2)
+        box.set_next_hops([1])
+        assert set(map(reply_to, clients)) == {host}
+        return clients
+
+    with ExitStack() as stack:
+        yield connect_to
+
+
+@pytest.mark.parametrize(
+    "main",
+    [WITH, *(pytest.param(one, marks=pytest.mark.slow) for one in (ASYNC_WITH, NO_STOP))],
+    ids=["with", "async with", "exit"],
+)
+def test_deployment_with_on_stop_stay_keeps_other_hosts_clients(make_box, connect, main):
+    box = make_box(hosts=2, proxy="none")
+    server, _ = serve(box, main, on_stop="stay")
+    clients = connect(box, 2)
+    server.send(signal.SIGTERM)
+    output = output_of(server)
+    assert set(map(reply_to, clients)) == {2}
+    assert "leaving with sessions" not in output
+    assert "ERROR ended" not in output
+    wait_logged(launch(box, 1, SERVER + main, name="next", on_stop="stay"), "serving with")
+    assert set(map(reply_to, clients)) == {2}
+
+
+def test_deployment_without_on_stop_detaches_and_warns(make_box, connect):
+    box = make_box(hosts=3, proxy="none")
+    forwarder, _, bystander = serve(box)
+    clients = connect(box, 2)
+    bystander.send(signal.SIGTERM)
+    assert "leaving with sessions" not in output_of(bystander)
+    forwarder.send(signal.SIGTERM)
+    assert "WARNING leaving with sessions" in output_of(forwarder)
+    assert set(map(reply_to, clients)) == {"reset"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("cause", "reason"),
+    [("del node", "last reference"), ("os.setuid(65534)", "Error: "), ("", "address")],
+    ids=["reference", "privileges", "address"],
+)
+def test_unexpected_end_is_logged_as_an_error(make_box, cause, reason):
+    box = make_box(hosts=2, proxy="none")
+    server, _ = serve(box, NO_STOP, cause)
+    server.send(signal.SIGUSR1)
+    if not cause:
+        renumber = (
+            "address flush dev eth0 to 10.8.0.11\naddress add 10.8.0.99/24 dev eth0\n"
+            "route replace default via 10.8.0.1\n"
+        )
+        box.run_in(box.host_namespace(1), ["ip", "-batch", "-"], renumber)
+    wait_logged(server, "ERROR ended")
+    assert reason in server.log.read_text().partition("ERROR ended")[2].splitlines()[0]
+
+
+def test_second_process_is_pointed_to_remote_node(make_box):
+    box = make_box(hosts=1, proxy="none")
+    [first] = serve(box, WITH + "\nprint(node)")
+    error = output_of(launch(box, 1, SERVER + WITH, name="second")).splitlines()[-1]
+    assert "RunningError" in error
+    assert "RemoteNode" in error
+    assert request(box, 1, "status")["host"] == 1
+    first.send(signal.SIGTERM)
+    for state in ("not started", "synced", "stopped"):
+        assert f"<Node host 1, {state}>" in output_of(first)
+
+
+@pytest.mark.parametrize("patched", ["", "select=False"])
+def test_gevent_is_pointed_to_remote_node(make_box, patched):
+    patch = f"from gevent import monkey; monkey.patch_all({patched})"
+    server = launch(make_box(hosts=1, proxy="none"), 1, patch + SERVER + WITH)
+    error = output_of(server).splitlines()[-1]
+    assert "HostError" in error
+    assert "RemoteNode" in error
+
+
+@pytest.mark.slow
+def test_starved_node_names_the_gil_and_finds_a_dead_host(make_box, connect):
+    box = make_box(hosts=3, proxy="none")
+    servers = serve(box, on_signal=BUSY)
+    moved, lost = connect(box, 2), connect(box, 3)
+    for _ in range(4):  # As the control, a node is late for another reason.
+        servers[0].send(signal.SIGSTOP)
+        time.sleep(0.6)
+        servers[0].send(signal.SIGCONT)
+        assert "starved" not in str(request(box, 1, "status")["problems"])
+    for server in servers:
+        server.send(signal.SIGUSR1)
+    for server in servers:
+        wait_logged(server, "GIL")
+    box.kill_host(3)
+    box.set_next_hops([1])
+    assert set(map(reply_to, lost)) == {"reset"}
+    assert set(map(reply_to, moved)) == {2}
