@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import wait
 from contextlib import suppress
 from dataclasses import replace
-from ipaddress import ip_network
 from pathlib import Path
 from time import monotonic_ns
 from typing import Any, Self, TypeVar
@@ -26,10 +25,11 @@ from pyxdp_gossip.announce.policy import Decision
 from pyxdp_gossip.api.events import EventStream
 from pyxdp_gossip.api.sessions import ClaimQueue, Found, claimable, require_session
 from pyxdp_gossip.api.status import Status
+from pyxdp_gossip.config import arguments
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.config import Config, config_of
 from pyxdp_gossip.config.host import AUTO_ID
-from pyxdp_gossip.config.key_file import Key, key_list
+from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.control.claims import RemoteClaims
 from pyxdp_gossip.control.server import ControlServer
 from pyxdp_gossip.errors import ConfigError
@@ -147,6 +147,7 @@ class Node:
             HostError: the agent did not stop within 10 s, or could not detach everything.
         """
         self._check()
+        arguments.check_flag("stay_attached", stay_attached)
         self._runner.stop(stay_attached)
 
     def _check(self) -> None:
@@ -305,7 +306,7 @@ class Node:
             RuntimeError: the node is not running.
         """
         address, port = parse_client(client, port)
-        since_ms = max(0, int(since * 1000))
+        since_ms = arguments.since_ms(since)
         history_store, query = self._call(
             lambda agent: agent.query_history(address, port or 0, since_ms)
         )
@@ -413,6 +414,7 @@ class Node:
             ConfigError: the host is active, or is not in the member list.
             RuntimeError: the node is not running.
         """
+        host = arguments.whole_number("host", host)
         self._call(lambda agent: agent.forget(host))
 
     def change_expect(self, expect: int | None) -> None:
@@ -422,8 +424,10 @@ class Node:
             expect: the number of hosts in the POP, including this one, or None for any number.
 
         Raises:
+            TypeError, ConfigError: `expect` is not an integer, or is out of range.
             RuntimeError: the node is not running.
         """
+        expect = arguments.expected_hosts(expect)
         self._call(lambda agent: agent.health.change_expect(expect))
 
     def stats(self) -> Statistics:
@@ -470,6 +474,7 @@ class Node:
         Raises:
             RuntimeError: the node is not running.
         """
+        arguments.check_flag("persist", persist)
         self._call(lambda agent: agent.drain(persist=persist))
 
     def _drain_if_replaced(self) -> dict[str, Any]:
@@ -553,11 +558,11 @@ class Node:
             keys: one or more keys, from `Config.load()` or from the program's own key store.
 
         Raises:
-            ConfigError: no key is given, or this POP does not encrypt its gossip.
+            ConfigError: a key is missing or invalid, or this POP does not encrypt its gossip.
             TypeError: a value is not a `Key`.
             RuntimeError: the node is not running.
         """
-        listed = key_list(keys)
+        listed = arguments.keys(keys)
         self._call(lambda agent: agent.change_keys(listed))
 
     def change_services(
@@ -581,11 +586,12 @@ class Node:
             The existing services that are missing from the list.
 
         Raises:
-            ConfigError: there are too many services.
+            ConfigError: there are too many services, or one has an invalid setting.
             HostError: the kernel refused.
             RuntimeError: the node is not running.
         """
-        wanted = [service_of(one) for one in service_list(services)]
+        arguments.check_flag("remove", remove)
+        wanted = arguments.services(services)
         return self._call(lambda agent: agent.change_services(wanted, remove=remove))
 
     def change_announce(
@@ -601,14 +607,13 @@ class Node:
                 withdrawn, but their sessions continue.
 
         Raises:
+            ConfigError: a setting is invalid.
             HostError: the kernel refused; nothing was changed.
             TypeError: `config` is neither an `AnnounceConfig` nor None.
             RuntimeError: the node is not running.
         """
-        if not isinstance(config, AnnounceConfig | None):
-            kind = type(config).__name__
-            raise TypeError(f"config is of type {kind}, expected `Config.announce` or None")
-        announced = [service_of(one) for one in service_list(services)]
+        arguments.check_announce(config)
+        announced = arguments.services(services)
         self._call(lambda agent: agent.change_announce(config, announced))
 
     def change_hand_off(self, is_on: bool, exempt: Iterable[Prefix | str] = ()) -> None:
@@ -623,8 +628,9 @@ class Node:
             ValueError: a text is not a prefix.
             RuntimeError: the node is not running.
         """
-        prefixes = [ip_network(one) for one in ([exempt] if isinstance(exempt, str) else exempt)]
-        self._call(lambda agent: agent.hand_off.change(is_on, prefixes))
+        arguments.check_flag("is_on", is_on)
+        prefixes = arguments.prefixes(exempt)
+        self._call(lambda agent: agent.hand_off.change(bool(is_on), prefixes))
 
     def set_backends(
         self, *, gone: Iterable[Address | str], unserved: Iterable[ServiceLike] | ServiceLike

@@ -19,7 +19,7 @@ from pyxdp_gossip.agent.runtime.dispatcher import Dispatcher
 from pyxdp_gossip.agent.runtime.housekeeping import Housekeeper
 from pyxdp_gossip.agent.runtime.parts import Parts
 from pyxdp_gossip.agent.sessions.history import HistoryRecorder, PendingHistoryQuery
-from pyxdp_gossip.config.announce import AnnounceConfig, validate_checks
+from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import ConfigError, DuplicateHostError
@@ -265,7 +265,6 @@ class Agent:
                 of this network namespace; nothing was changed.
             HostError: the kernel refused a request.
         """
-        validate_checks(services)
         unlisted = self.parts.reload.apply(services, remove=remove)
         self.parts.lookups.check()
         self._housekeeper.check_addresses(time.monotonic_ns())

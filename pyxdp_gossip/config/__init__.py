@@ -9,6 +9,7 @@ and `peer.py`. The small tables [table], [control] and [metrics] are declared in
     value_types.py    validates and converts single values
     table_reader.py   reads one TOML table, and formats its error messages
     validate.py       finds all errors of a file in one run
+    arguments.py      validates the arguments of a running node's methods
     salvage.py        finds the control socket and the pins in a file with errors
     text_file.py      decodes text and TOML files
     key_file.py       parses and generates gossip keys

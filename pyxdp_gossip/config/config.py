@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import base64
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -22,7 +21,7 @@ from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.dataplane import DataplaneConfig
 from pyxdp_gossip.config.gossip import GossipConfig
 from pyxdp_gossip.config.host import HostConfig
-from pyxdp_gossip.config.key_file import Key, key_list, parse_keys
+from pyxdp_gossip.config.key_file import Key, key_list, validate_keys
 from pyxdp_gossip.config.peer import PeerConfig, read_peers
 from pyxdp_gossip.config.schema import Setting, key, key_table, keys_of
 from pyxdp_gossip.config.service import SERVICES_MAX as SERVICES_MAX
@@ -354,11 +353,7 @@ class Config:
         if not keys and not gossip.get("key_file") and not gossip.get("insecure"):
             what = "key_file= (a file from `pyxdp-gossip keygen`), keys= or insecure=True"
             raise ConfigError(f"{label}: the gossip key is missing; pass {what}")
-        # The keys are formatted as the text of a key file and parsed again, so that they are
-        # validated like keys from a file.
-        lines = (f"{key.id} {base64.b64encode(key.secret).decode('ascii')}" for key in keys)
-        text = "\n".join(lines)
-        return cls._read(data, label, Path(), parse_keys(text, label) if text else ())
+        return cls._read(data, label, Path(), validate_keys(keys, label))
 
     @classmethod
     def _read(

@@ -51,6 +51,12 @@ def key_list(keys: Iterable[Key] | Key) -> list[Key]:
     return found
 
 
+def validate_keys(keys: Iterable[Key], label: str) -> tuple[Key, ...]:
+    """Validates a program's keys by parsing them as a key file, which may raise ConfigError."""
+    lines = (f"{key.id} {base64.b64encode(key.secret).decode('ascii')}" for key in keys)
+    return parse_keys("\n".join(lines), label, may_be_empty=True)
+
+
 def check_key_order(old: Sequence[Key], new: Sequence[Key]) -> None:
     """Raises ConfigError if hosts with these two key files would share gossip, but no tunnel."""
     for sender, receiver, remedy in (
