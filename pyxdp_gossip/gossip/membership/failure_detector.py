@@ -298,8 +298,11 @@ class FailureDetector:
 
         Short stalls restart a member's timeouts only once until it responds. Otherwise an agent
         that stalls all the time would never detect a failure. After a `pause` of a whole grace
-        period, all evidence is outdated.
+        period, all evidence is outdated. An agent that is always late has stretched its timeouts
+        already, and restarts them only after a pause of `dead_alone_ms`.
         """
+        if self._health.is_always_late and pause < self._dead_alone_ns:
+            return
         self._health.on_stall()
         for member in self._members:
             responded_at = max(member.last_received_at, member.answered_at)
@@ -384,6 +387,10 @@ class FailureDetector:
             if not member.state.active:
                 return
         self._probe(member, now)
+        # Each round of probes costs an iteration, which may take seconds. Half as many stretched
+        # rounds still span more time than all probes of a punctual agent.
+        if self._health.is_always_late and member.state is MemberState.SUSPECT:
+            self._probe(member, now)
 
     def _probe(self, member: Member, now: int) -> None:
         nonce = next(self._nonces)

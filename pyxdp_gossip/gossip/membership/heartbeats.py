@@ -40,6 +40,11 @@ class LocalHealth:
         """Raises the score after this agent was stalled."""
         self.score = min(self.score + 1, SCORE_MAX)
 
+    @property
+    def is_always_late(self) -> bool:
+        """Whether the score is at its limit, which takes a series of late iterations."""
+        return self.score == SCORE_MAX
+
     def stretch(self, interval: int) -> int:
         """Returns a timeout for another host, in ns, scaled by the score."""
         return interval * (1 + self.score)

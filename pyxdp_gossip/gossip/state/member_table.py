@@ -146,7 +146,9 @@ class MemberTable:
         """
         self._changed_at = max(self._changed_at, now - max(0, self._grace_ns - pause))
         for member in self:
-            member.last_reachable_at = now
+            # The failure detector runs first, and may have kept its evidence against the member.
+            if member.agent_is_running or member.timeouts_restarted_at == now:
+                member.last_reachable_at = now
 
     def add(self, member: Member) -> bool:
         """Adds a member. Returns False if the table is full of active members."""
