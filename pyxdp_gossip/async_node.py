@@ -36,7 +36,7 @@ class AsyncNode(AsyncWrapper[Node]):
     async def start(self) -> None:
         """Starts the node like `Node.start`, in the network namespace of the event loop's thread.
 
-        If `start` is cancelled, it stops the node and detaches everything before it ends.
+        If `start` is cancelled, it stops the node before it ends.
         """
         started = self._node._runner.begin()
         try:

@@ -12,6 +12,7 @@ import pyxdp_gossip as xg
 from pyxdp_gossip.api.events import EventStream
 from pyxdp_gossip.api.sessions import Found, require_session
 from pyxdp_gossip.api.status import Status
+from pyxdp_gossip.config.arguments import check_flag
 from pyxdp_gossip.control.claims import RemoteClaims
 from pyxdp_gossip.control.client import TIMEOUT_S, OldAgentError
 from pyxdp_gossip.control.event_feed import EventFeed
@@ -181,6 +182,7 @@ class RemoteNode(RemoteClaims):
             persist: the drain also outlasts a restart of the agent. With an agent before 0.4.0,
                 it always does.
         """
+        check_flag("persist", persist)
         self._request("drain", persist=bool(persist))
 
     def undrain(self) -> None:

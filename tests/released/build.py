@@ -20,10 +20,8 @@ BEFORE_HAND_OFF: Final = "b8376504316c"
 """The last release without the hand-off, and without XG_MARK_HANDED_OFF and XG_MARK_UNKNOWN_ID."""
 BEFORE_ENTRY: Final = "aef7e266417e"
 """The last release that attaches its XDP program directly, without an entry program."""
-BEFORE_PATH_MSS: Final = "e5e744a39fd2"
-"""The last release whose `mss = "auto"` ignores the paths from the other hosts."""
-BEFORE_RESTART_SIGNAL: Final = "e5e744a39fd2"
-"""The last release whose unit restarts the agent by SIGHUP, which removes the ready file."""
+VERSION_0_3: Final = "e5e744a39fd2"
+"""The last release without SERVING, `control` 3, the restart signal and `RemoteNode`."""
 NEWEST: Final = COMPATIBLE[-1]
 QUICK: Final = {"CFLAGS": "-O0 -fno-lto", "LDFLAGS": "-fno-lto"}
 

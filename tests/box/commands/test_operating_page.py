@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from signal import SIGHUP, SIGINT, SIGKILL, SIGTERM, SIGUSR1
+from signal import SIGHUP, SIGINT, SIGKILL, SIGRTMIN, SIGTERM, SIGUSR1
 
 import pytest
 
@@ -367,7 +367,7 @@ class Operator:
         """Sends each documented signal except SIGUSR2, which does the same as `reload`."""
         self.agents[1].send(SIGUSR1)
         wait_for(self.path(1, "run/pyxdp-gossip/ready.stats.json").exists, "counters")
-        for number in (SIGHUP, SIGKILL):
+        for number in (SIGHUP, SIGRTMIN, SIGKILL):
             self.agents[1].stop(number)
             self.start(1)
             self.status()

@@ -137,7 +137,7 @@ def test_uploads_survive_a_drain_while_the_mtu_is_raised_host_by_host(box, old_h
     pop = Pop(box)
     for host in box.host_ids:
         serve(box, host, 81)
-        with other_agents(build.BEFORE_PATH_MSS if host == old_host else None):
+        with other_agents(build.VERSION_0_3 if host == old_host else None):
             box.start_agent(host, settings(81))
     upload_through_host_2(box)
     raise_mtu_of_host_1(box)

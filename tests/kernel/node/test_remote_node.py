@@ -130,7 +130,7 @@ def test_256_workers_are_served_and_cheap_calls_need_no_turn_of_the_agent(host):
 
 @pytest.mark.slow
 def test_agent_of_version_0_3_answers_what_it_can(host):
-    host.start_synced(through=("env", "-C", str(build.released("e5e744a39fd2"))))
+    host.start_synced(through=("env", "-C", str(build.released(build.VERSION_0_3))))
     node = xg.RemoteNode(host.config)
     assert node.status()["release"] == "0.3.0"
     assert (node.host_id, node.is_ready, node.members(), node.owner(QUIC4)) == (1, True, {}, None)

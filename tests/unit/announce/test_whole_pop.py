@@ -15,6 +15,7 @@ import pytest
 
 from pyxdp_gossip.announce import policy
 from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, Report, ServiceFacts
+from tests.released import build
 from tests.unit.announce import pop_model as model
 from tests.unit.announce.pop_model import FAILS, SERVES, STATES, STOPPED, VIPS, State
 from tools.paths import ROOT
@@ -204,7 +205,7 @@ def test_drains_of_all_hosts_at_once_leave_each_vip_its_best_proxy(hosts):
 @pytest.mark.slow
 @pytest.mark.needs("history")
 def test_policy_of_version_0_3_breaks_the_rules(monkeypatch):
-    argv = ["git", "show", "e5e744a39fd2:pyxdp_gossip/announce/policy.py"]
+    argv = ["git", "show", f"{build.VERSION_0_3}:pyxdp_gossip/announce/policy.py"]
     monkeypatch.setitem(sys.modules, "old", old := ModuleType("old"))
     exec(subprocess.check_output(argv, cwd=ROOT), vars(old))
 

@@ -263,6 +263,28 @@ def test_agents_that_always_stall_find_the_dead_host_and_no_other(stall_ms: int)
     assert DEAD not in first.states(2) + second.states(1) + first.states(4) + second.states(4)
 
 
+def test_agent_that_is_always_late_outlasts_a_short_outage_but_finds_a_crash() -> None:
+    pop = ScriptedPop(timing=PRESETS["lan"])
+    first, second = pop.start_all(1, 2)
+
+    def run_late(seconds: int) -> None:
+        for _ in range(seconds):
+            first.runs = False
+            pop.run(995)
+            first.runs = True
+            pop.run(5)
+
+    run_late(20)
+    crash(second)
+    run_late(4)  # A punctual agent would have declared the host dead by now.
+    second.runs = second.up = True
+    run_late(10)
+    assert DEAD not in first.states(2)
+    crash(second)
+    run_late(8)
+    assert first.states(2)[-1] is DEAD
+
+
 # ---- replay protection ----
 
 
