@@ -5,6 +5,8 @@ import asyncio
 import os
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -41,17 +43,28 @@ registry = CollectorRegistry()
 registry.register(PopCollector())
 
 
-async def is_draining() -> bool:
-    """An agent that is down or slow does not fail the check, because all may restart at once."""
-    try:
-        return await asyncio.wait_for(asyncio.to_thread(lambda: node.is_draining), 0.5)
-    except (xg.HostError, TimeoutError):
-        return False
+class DrainState:
+    """While the agent is down or slow, the last value holds, because all may restart at once."""
+
+    def __init__(self) -> None:
+        self._last = False
+        self._thread = ThreadPoolExecutor(1)  # Scrapes may fill the default executor.
+
+    async def is_draining(self) -> bool:
+        with suppress(xg.HostError, TimeoutError):
+            await asyncio.wait_for(asyncio.wrap_future(self._thread.submit(self._query)), 0.5)
+        return self._last
+
+    def _query(self) -> None:
+        self._last = node.is_draining
+
+
+drain = DrainState()
 
 
 async def respond(path: str) -> tuple[int, bytes]:
     if path == "/health":
-        return (503, b"draining\n") if await is_draining() else (200, b"ok\n")
+        return (503, b"draining\n") if await drain.is_draining() else (200, b"ok\n")
     if path == "/metrics":
         return 200, await asyncio.to_thread(generate_latest, registry)
     return 200, f"hello from worker {os.getpid()}\n".encode()  # Clients never wait for the agent.

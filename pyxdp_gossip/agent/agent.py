@@ -190,6 +190,8 @@ class Agent:
         self.core.handle_event(Drain() if is_draining else Undrain(), now)
         self.health.update(now)
         self.hand_off.housekeeping(now)
+        # The connections that arrived before a drain must not count as arrivals during it.
+        self.hand_off.on_new_clients(self.parts.arrivals.poll(), now)
 
     def announce(self) -> None:
         """Stops waiting for other hosts, because the operator confirms that this host is alone."""

@@ -4,15 +4,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from functools import partial
 
 from pyxdp_gossip.api.awaited import AsyncWrapper, awaited
 from pyxdp_gossip.api.events import EventStream
-from pyxdp_gossip.control.remote_node import RemoteNode, sync_pauses
+from pyxdp_gossip.control.remote_node import SHORT_TIMEOUT_S, RemoteNode, sync_pauses
 from pyxdp_gossip.session import Session
-
-# A property blocks the event loop, so it gives up on a frozen agent sooner than a method does.
-PROPERTY_TIMEOUT_S: Final = 2.0
 
 
 class AsyncRemoteNode(AsyncWrapper[RemoteNode]):
@@ -29,22 +26,22 @@ class AsyncRemoteNode(AsyncWrapper[RemoteNode]):
     @property
     def host_id(self) -> int:
         """The same as `RemoteNode.host_id`."""
-        return int(self._node._part_of_status("state", PROPERTY_TIMEOUT_S)["host"])
+        return int(self._node._part_of_status("state", SHORT_TIMEOUT_S)["host"])
 
     @property
     def is_ready(self) -> bool:
         """The same as `RemoteNode.is_ready`."""
-        return bool(self._node._part_of_status("state", PROPERTY_TIMEOUT_S)["ready"])
+        return bool(self._node._part_of_status("state", SHORT_TIMEOUT_S)["ready"])
 
     @property
     def is_draining(self) -> bool:
         """The same as `RemoteNode.is_draining`."""
-        return bool(self._node._part_of_status("state", PROPERTY_TIMEOUT_S)["draining"])
+        return bool(self._node._part_of_status("state", SHORT_TIMEOUT_S)["draining"])
 
     async def wait_synced(self, timeout_s: float | None = None) -> bool:
         """Waits for at most `timeout_s` seconds for the join; see `RemoteNode.wait_synced`."""
-        pauses = sync_pauses(timeout_s)
-        while (is_complete := await self._in_thread(self._node._join_result)) is None:
+        pauses, poll = sync_pauses(timeout_s), partial(self._node._join_result, timeout_s)
+        while (is_complete := await self._in_thread(poll)) is None:
             await asyncio.sleep(next(pauses))
         return is_complete
 

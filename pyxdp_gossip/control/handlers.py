@@ -17,17 +17,6 @@ SESSIONS_MAX: Final = 10_000
 # still fits into a gossip message after it is converted to milliseconds.
 SECONDS_MAX: Final = 1 << 40
 SUPERVISED: Final = ("reload", "upgrade", "leave")
-QUEUED: Final = (
-    "status",
-    "stats",
-    "owner",
-    "session_owner",
-    "drain",
-    "undrain",
-    "claim",
-    "release",
-)
-"""The requests of workers that give the agent's thread work."""
 EVENTS_WAIT_S: Final = 10.0  # The longest wait for an event. The client's timeout is longer.
 
 

@@ -23,6 +23,7 @@ from pyxdp_gossip.session import Address, Endpoint, Service, Session, parse_clie
 
 SYNC_LIMIT_S: Final = 300.0  # The systemd unit gives the agent as long to start.
 SYNC_POLL_S: Final = 0.1
+SHORT_TIMEOUT_S: Final = 2.0  # A caller in a hurry gives up on a frozen agent after this time.
 
 
 class RemoteNode(RemoteClaims):
@@ -115,7 +116,8 @@ class RemoteNode(RemoteClaims):
         """Waits until this host has received every member's sessions, or has found no other host.
 
         Args:
-            timeout_s: the longest wait in seconds. None waits for five minutes.
+            timeout_s: the longest wait in seconds. None waits for five minutes. The agent always
+                has two seconds to reply.
 
         Returns:
             True if the join is complete, or False if it ended without some members' sessions.
@@ -124,12 +126,15 @@ class RemoteNode(RemoteClaims):
             TimeoutError: the join did not end in time.
         """
         pauses = sync_pauses(timeout_s)
-        while (is_complete := self._join_result()) is None:
+        while (is_complete := self._join_result(timeout_s)) is None:
             time.sleep(next(pauses))
         return is_complete
 
-    def _join_result(self) -> bool | None:
-        is_complete: bool | None = self._request("state")["synced"]
+    def _join_result(self, timeout_s: float | None) -> bool | None:
+        reply_s = (
+            TIMEOUT_S if timeout_s is None else min(TIMEOUT_S, max(SHORT_TIMEOUT_S, timeout_s))
+        )
+        is_complete: bool | None = self._request("state", reply_s)["synced"]
         return is_complete
 
     def owner(self, session: Session | str) -> int | None:

@@ -16,7 +16,7 @@ from typing import Any, Final, Self
 
 import pyxdp_gossip as xg
 from pyxdp_gossip.control.client import TOO_BUSY
-from pyxdp_gossip.control.handlers import QUEUED, RequestHandlers, Supervisor
+from pyxdp_gossip.control.handlers import RequestHandlers, Supervisor
 from pyxdp_gossip.control.turns import WORKERS_REQUESTS_MAX, Turns
 from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.errors import ConfigError, GossipError
@@ -59,7 +59,7 @@ class ControlServer:
         self._spare_fd: int | None = None
         self._ended = threading.Event()
         self._client_slots = threading.BoundedSemaphore(CLIENTS_MAX)
-        self._turns = Turns(QUEUED)
+        self._turns = Turns()
 
     def __enter__(self) -> Self:
         self._open()
@@ -190,8 +190,7 @@ class ControlServer:
             request = json.loads(line)
             if not isinstance(request, dict):
                 return {"error": 'expected an object like {"do": "status"}'}
-            name = str(request.get("do"))
-            with self._turns.turn(name) if request.get("worker") else contextlib.nullcontext():
+            with self._turns.turn(request) if request.get("worker") else contextlib.nullcontext():
                 return {} if _has_hung_up(client) else {"answer": self._handlers(request)}
         except (ValueError, RecursionError):
             return {"error": "the request is not valid JSON"}

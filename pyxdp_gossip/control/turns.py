@@ -11,11 +11,15 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Final
 
+# These requests give the agent work. Others, such as "state", run at once.
+QUEUED: Final = (
+    "status", "stats", "owner", "session_owner", "drain", "undrain", "claim", "release",
+)  # fmt: skip
 # The most requests of workers that may wait or run: a call and a reader of events for each of 256
 # workers, and half as many again.
 WORKERS_REQUESTS_MAX: Final = 768
@@ -43,22 +47,24 @@ class Queue:
 
 
 class Turns:
-    """Has a queue for each of the requests in `names`. Other requests run at once."""
+    """Holds the queues of one control socket."""
 
-    def __init__(self, names: Iterable[str]) -> None:
-        self._queues = {name: Queue() for name in names}
+    def __init__(self) -> None:
+        self._queues = {name: Queue() for name in QUEUED}
+        self._searches = Queue()  # A search of all ports takes far longer than that of one.
         self._places = threading.BoundedSemaphore(WORKERS_REQUESTS_MAX)
 
     @contextmanager
-    def turn(self, name: str) -> Iterator[None]:
+    def turn(self, request: Mapping[str, object]) -> Iterator[None]:
         """Waits until a worker's request may run, or raises RuntimeError if too many wait."""
+        name = str(request.get("do"))
+        queue = (
+            self._searches if name == "owner" and "port" not in request else self._queues.get(name)
+        )
         if not self._places.acquire(blocking=False):
             raise RuntimeError(f"the agent is already serving {WORKERS_REQUESTS_MAX} calls")
         try:
-            if queue := self._queues.get(name):
-                with queue.turn():
-                    yield
-            else:
+            with queue.turn() if queue else nullcontext():
                 yield
         finally:
             self._places.release()

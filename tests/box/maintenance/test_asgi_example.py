@@ -112,11 +112,18 @@ def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(make
         asked.unlink()
         wait_for(has_ended, "the deployment's end")
         assert deploy.popen.returncode == 0, deploy.log_tail()
+        assert "the proxy may stop" in deploy.log.read_text()
         assert not clients.finish().failures
-    assert get_on(box, 1, "/health")[0] == 200
+    wait_for(lambda: get_on(box, 1, "/health")[0] == 200, "the health endpoint")
     metrics = get_on(box, 1, "/metrics")[1]
     assert 'pop_members{state="alive"} 1.0' in metrics
     assert re.search(r"(?s)pop_strays_total [1-9].*pop_hand_offs_total [1-9]", metrics)
+
+    for host in box.host_ids:
+        pop.drain(host)
+    last = box.start_on_host(1, "deploy", ["bash", "-c", script]).popen
+    wait_for(lambda: asked.exists() or last.poll() is not None, "the script on the last host")
+    assert (last.returncode, pop.status(1)["draining"]) == (1, False)
 
 
 def test_deployment_without_agents_fails_both_kinds_of_connection(make_box):

@@ -64,10 +64,12 @@ def test_node_and_its_events_outlast_the_agent(host, monkeypatch):
     agent = host.start_synced()
     assert (next(events), node.is_ready) == (xg.Synced(partial=False), True)
 
-    monkeypatch.setattr(async_remote_node, "PROPERTY_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(async_remote_node, "SHORT_TIMEOUT_S", 0.1)
     agent.send_signal(signal.SIGSTOP)
     with pytest.raises(xg.HostError, match="did not answer"):
         wait_for(lambda: not xg.AsyncRemoteNode(node).is_ready, "the frozen agent")
+    with pytest.raises(xg.HostError, match="in 2 s"):
+        node.wait_synced(1)
     monkeypatch.setattr(event_feed, "RESTART_LIMIT_S", 0)
     agent.kill()
     with pytest.raises(xg.HostError):
