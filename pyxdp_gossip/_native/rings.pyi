@@ -292,8 +292,19 @@ class UdpEndpoint:
     grants_leases: bool
 
     def __init__(self, port: UdpPort, is_ipv6: bool, sources: Iterable[bytes]) -> None: ...
-    def deliver(self, most: int) -> int:
-        """Passes up to `most` waiting datagrams to `receiver`. Returns 0 or the socket's errno."""
+    @property
+    def waiting(self) -> int:
+        """The number of datagrams that have been collected, but not delivered."""
+
+    def collect(self) -> int:
+        """Gathers the next batch in each flow's order. Returns 0 or the socket's errno.
+
+        If a flow has a lease, its datagrams in the socket arrived before that began. Otherwise they
+        arrived after it ended, and so after those in the rings.
+        """
+
+    def deliver(self, most: int) -> None:
+        """Passes up to `most` datagrams of the batch to `receiver`, for about a millisecond."""
 
     def send(self, data: Buffer, address: object) -> int | None:
         """Sends a datagram, or writes it to the TX ring. Returns 0 or the errno.

@@ -1,10 +1,35 @@
 # SPDX-License-Identifier: BSD-2-Clause
 # Converts between a UdpPort's datagrams and the arguments of an asyncio protocol and transport.
 # rings.pyx includes this file. The rule at the top of frame_pool.pxi applies here too.
+#
+# An overloaded socket drops the excess, and its buffer limits the delay of the rest. The rings are
+# larger, and all ports share them. So an endpoint works in batches: it empties the rings, keeps as
+# much as SO_RCVBUF allows, and delivers that over several turns of the event loop. Meanwhile the
+# next batch gathers, which can double the delay. That matters only with a slow receiver, which
+# gains little from AF_XDP. If it falls behind, it grants no leases, and the socket has the queue.
 
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+
+cdef extern from "sys/socket.h" nogil:
+    enum:
+        SOL_SOCKET
+        SO_RCVBUF
+    int getsockopt(int fd, int level, int name, void *value, u32 *size)
+
+cdef enum:
+    TURN_NS = 1_000_000  # After this long, the loop's other sockets and timers get their turn.
+    SLOW_NS = 50_000  # A slow receiver needs this long for a datagram, many times the stack's cost.
+    # The kernel charges at least this for a datagram's headers, sk_buff and skb_shared_info.
+    SKB_OVERHEAD = 640
 
 cdef bytes MAPPED = bytes(10) + b"\xff\xff"  # The prefix of an IPv4 address in an IPv6 socket.
+
+
+cdef u64 monotonic_ns() noexcept:
+    cdef timespec now
+    clock_gettime(CLOCK_MONOTONIC, &now)
+    return now.tv_sec * 1_000_000_000ULL + now.tv_nsec
 
 
 @cython.final
@@ -23,6 +48,10 @@ cdef class UdpEndpoint:
     # The sender of the latest datagram, to which the next one to send usually goes.
     cdef tuple _address
     cdef xg_udp_ends _ends
+    # The size of the current batch, the rings' part of it, and the receiver's time for it so far.
+    cdef u64 _batch_len, _from_rings, _busy_ns
+    cdef readonly u32 waiting
+    """The number of datagrams that have been collected, but not delivered."""
     cdef public object receiver
     """Is called with each payload and its sender. Setting it to None ends `deliver`."""
     cdef public bint grants_leases
@@ -61,48 +90,74 @@ cdef class UdpEndpoint:
         self._ends = ends[0]
         return 0
 
-    cdef int _collect(self) except -1:
-        """Moves the waiting datagrams to the backlog in each flow's order. Returns 0 or an errno.
+    cdef int _keep_within_buffer(self, list datagrams) except -1:
+        """Keeps the first datagrams, as many as the socket would, and returns their number."""
+        cdef int room = 1, count = 0
+        cdef u32 size = sizeof(room)
+        cdef Datagram datagram
+        if len(datagrams) > 1:
+            getsockopt(self._port._senders[0], SOL_SOCKET, SO_RCVBUF, &room, &size)
+        for datagram in datagrams:
+            if room <= 0:
+                break
+            self._port._keep(datagram)
+            room -= len(datagram.payload) + SKB_OVERHEAD
+            count += 1
+        self._port.unread += len(datagrams) - count
+        return count
+
+    def collect(self):
+        """Gathers the next batch in each flow's order. Returns 0 or the socket's errno.
 
         If a flow has a lease, its datagrams in the socket arrived before that began. Otherwise they
         arrived after it ended, and so after those in the rings.
         """
         cdef UdpPort port = self._port
-        cdef list received = [], later = []
+        cdef list received = [], redirected = [], later = []
         cdef Datagram datagram
         port._check_open()
         cdef xg_flows *table = port._queues._flows
-        cdef int code = port._read_socket(port._senders[0], received, BACKLOG_MAX)
+        cdef bint is_slow = self._busy_ns > TURN_NS + self._batch_len * SLOW_NS
+        cdef Py_ssize_t most = XG_BATCH if is_slow else BACKLOG_MAX
+        # The socket's share grows with that of the rings, so that leased flows starve no others.
+        cdef int code = port._read_socket(port._senders[0], received, most + self._from_rings)
+        # With a new lease, a flow would overtake its datagrams that remain in the socket.
+        cdef bint may_grant = self.grants_leases and len(received) < most
         cdef u64 now = xg_coarse_ns()
+        while port._backlog_len:  # Other ports have taken these from the rings.
+            redirected.append(port._next())
         for datagram in received:
             if xg_is_redirected(table, &datagram._ends, now):
                 port._keep(datagram)
             else:
                 later.append(datagram)
-        for _ in range(BACKLOG_MAX):
-            datagram = port._queues._take(port)
-            if datagram is None:
-                break
-            port._keep(datagram)
+        port._queues._take_all(port, redirected)
+        self._from_rings = self._keep_within_buffer(redirected)
         port._queues._publish_room()
         for datagram in later:
-            if self.grants_leases and datagram._ends.ifindex == port._ifindex:
+            if may_grant and datagram._ends.ifindex == port._ifindex:
                 xg_admit(table, &datagram._ends, now)
             port._keep(datagram)
+        self.waiting = port._backlog_len
+        self._batch_len, self._busy_ns = self.waiting, 0
         return code
 
     def deliver(self, u32 most):
-        """Passes up to `most` waiting datagrams to `receiver`. Returns 0 or the socket's errno."""
+        """Passes up to `most` datagrams of the batch to `receiver`, for about a millisecond."""
         cdef Datagram datagram
-        cdef int code = self._collect() if self._port._backlog_len < most else 0
+        cdef u64 begin = monotonic_ns(), spent = 0
         try:
-            while most and self._port._backlog_len and self.receiver is not None:
-                datagram, most = self._port._next(), most - 1
+            for _ in range(min(most, self.waiting)):
+                if spent > TURN_NS or self.receiver is None or not self._port._backlog_len:
+                    break
+                datagram = self._port._next()
+                self.waiting -= 1
                 self._note_sender(&datagram._ends)
                 self.receiver(datagram.payload, self._address)
+                spent = monotonic_ns() - begin
         finally:
+            self._busy_ns += spent
             self._port._signal()
-        return code
 
     cdef bint _parse(self, tuple address, xg_udp_ends *ends) except -1:
         """Fills `ends`. Returns False for a name, a scope, a flow label or an invalid address."""

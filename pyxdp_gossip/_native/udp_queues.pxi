@@ -154,6 +154,27 @@ cdef class UdpQueues:
                 datagram._port._defer(datagram)
         return None
 
+    cdef int _take_all(self, UdpPort reader, list found) except -1:
+        """Consumes as many frames as the rings have now. `found` gets those for `reader`."""
+        cdef FramePool pool
+        cdef Datagram datagram
+        cdef u32 count = 0
+        for pool in self._pools:
+            pool._check_open()
+            count += xg_cons_fresh(pool._rx)
+        for _ in range(count):
+            pool = self._next_pool()
+            if pool is None:
+                break
+            datagram = self._consume(pool, reader)
+            if datagram is None:
+                continue
+            if datagram._port is reader:
+                found.append(datagram)
+            else:
+                datagram._port._defer(datagram)
+        return 0
+
     cdef Datagram _consume(self, FramePool pool, UdpPort reader):
         """Consumes the oldest frame, which must exist. Returns None if no port gets it."""
         cdef u32 index = 0

@@ -10,6 +10,7 @@ import socket
 import sys
 import time
 import warnings
+import weakref
 from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final
@@ -17,9 +18,9 @@ from typing import Any, Final
 from pyxdp_gossip._native.rings import UdpEndpoint
 from pyxdp_gossip.afxdp.frame_filter import IpAddress
 from pyxdp_gossip.afxdp.udp.port import Port
-from pyxdp_gossip.afxdp.udp_socket import DATAGRAMS_PER_BURST
 from pyxdp_gossip.netlink.ipsec import IpsecPolicies
 
+DATAGRAMS_PER_TURN: Final = 32  # uvloop reads as many from each of its own sockets.
 HIGH_WATER: Final = 64 << 10  # The default of asyncio and uvloop.
 # The bytes that may wait above the high-water mark. Few datagram protocols heed `pause_writing`.
 BUFFER_MARGIN: Final = 1 << 20
@@ -28,6 +29,8 @@ BUFFER_MARGIN: Final = 1 << 20
 RETRY_MIN_S, RETRY_MAX_S = 0.001, 0.064
 IPSEC_INTERVAL_S: Final = 1.0
 IPSEC: Final = "the host has an IPsec policy, and AF_XDP would accept unprotected datagrams"
+
+_by_descriptor: weakref.WeakValueDictionary[int, XskTransport] = weakref.WeakValueDictionary()
 
 
 class XskTransport(asyncio.DatagramTransport):
@@ -40,6 +43,7 @@ class XskTransport(asyncio.DatagramTransport):
         sock.setblocking(False)
         self._socket, self._port, self._protocol = sock, port, protocol
         self._loop = asyncio.get_running_loop()
+        self._selector: Any = getattr(self._loop, "_selector", None)  # Only asyncio's loop has one.
         is_ipv6 = sock.family == socket.AF_INET6
         self._endpoint = UdpEndpoint(port.native, is_ipv6, [one.packed for one in sources])
         self._buffer: deque[tuple[bytes, Any]] = deque()
@@ -54,13 +58,25 @@ class XskTransport(asyncio.DatagramTransport):
         if (now := time.monotonic()) >= self._ipsec_at:
             self._check_ipsec(now)
         was_due, self._is_flush_due = self._is_flush_due, True
-        self._endpoint.receiver = self._protocol.datagram_received
+        endpoint = self._endpoint
+        endpoint.receiver = self._protocol.datagram_received
         try:
-            if code := self._endpoint.deliver(DATAGRAMS_PER_BURST):
+            code = 0 if endpoint.waiting else endpoint.collect()
+            is_shared = self._selector and endpoint.waiting > 1 and self._do_others_wait()
+            endpoint.deliver(1 if is_shared else DATAGRAMS_PER_TURN)
+            if code:
                 self._report(code)
         finally:
             if not was_due:
                 self._flush()
+
+    def _do_others_wait(self) -> bool:
+        """Returns whether an ordinary socket of asyncio's loop is ready.
+
+        That loop reads one datagram from it in each iteration. A forwarder that took more requests
+        than that would do their work, and then lose the answers in its backend's socket.
+        """
+        return any(key.fd not in _by_descriptor for key, _ in self._selector.select(0))
 
     def _check_ipsec(self, now: float) -> None:
         self._ipsec_at, did_grant = now + IPSEC_INTERVAL_S, self._endpoint.grants_leases
@@ -180,11 +196,13 @@ class XskTransport(asyncio.DatagramTransport):
         if self._is_reading:
             self._is_reading, self._endpoint.receiver = False, None
             self._loop.remove_reader(self._port.fileno())
+            del _by_descriptor[self._port.fileno()]
 
     def resume_reading(self) -> None:
         """Undoes `pause_reading`."""
         if not self._is_closing:
             self._is_reading = True
+            _by_descriptor[self._port.fileno()] = self
             self._loop.add_reader(self._port.fileno(), self._on_readable)
 
     def is_reading(self) -> bool:

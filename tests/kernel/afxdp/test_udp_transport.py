@@ -5,6 +5,7 @@ import asyncio
 import errno
 import socket
 import threading
+import time
 from collections import namedtuple
 
 import pytest
@@ -19,6 +20,7 @@ from tests.kernel.xsk_link import FAR, make_pair
 from tests.waiting import WAIT_TIMEOUT_S
 
 PORT = 7
+SO_RCVBUFFORCE = 33
 LOCAL = net.SERVER[4], PORT
 
 
@@ -67,6 +69,26 @@ def link(netns):
 @pytest.fixture(params=[asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def run(link, request):
     return lambda main: link.server.run(request.param, main())
+
+
+@pytest.fixture(params=["control", "AF_XDP"])
+def create(request):
+    def control(*arguments, **options):
+        return asyncio.get_running_loop().create_datagram_endpoint(*arguments, **options)
+
+    return control if request.param == "control" else xg.create_datagram_endpoint
+
+
+def numbered(count):
+    return [bytes(net.request(net.REMOTE[4], PORT, n.to_bytes(2))) for n in range(count)]
+
+
+async def earn_lease(link, protocol):
+    for frame in numbered(3):
+        protocol.calls.clear()
+        link.send(frame)
+        await until(lambda: protocol.calls)
+    protocol.calls.clear()
 
 
 def is_attached(link):
@@ -328,6 +350,78 @@ def test_named_tuple_is_an_address_for_af_xdp(link, run):
 
     run(main)
     assert link.through_stack()[1] < len(link.sent_by_server()) == 100
+
+
+def test_forwarder_takes_no_more_requests_than_it_can_read_answers(link, run, create):
+    class Front(Recorder):
+        def datagram_received(self, data, addr):
+            backend.send(data)  # The backend answers at once.
+            self.calls.append(data)
+
+    async def main():
+        back, answers = await create(Recorder, ("127.0.0.1", 0))
+        backend.connect(back.get_extra_info("sockname"))
+        front, requests = await create(Front, LOCAL)
+        front.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 8 << 20)
+        link.send(*numbered(600))
+        await until(lambda: len(requests.calls) == 1 + 600)
+        for _ in range(600):
+            await asyncio.sleep(0)
+        front.close()
+        back.close()
+        return len(answers.calls) - 1
+
+    with link.server.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as backend:
+        assert run(main) == 600
+
+
+class Slow(Recorder):
+    def datagram_received(self, data, addr):
+        time.sleep(0.002)
+        super().datagram_received(data, addr)
+
+
+def test_slow_protocol_gives_the_loop_back_after_each_datagram(link, run):
+    async def main():
+        transport, protocol = await xg.create_datagram_endpoint(Slow, LOCAL)
+        await earn_lease(link, protocol)
+        link.send(*numbered(20))
+        counts = {0}
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
+            while 20 not in counts:
+                await asyncio.sleep(0)
+                counts.add(len(protocol.calls))
+        transport.close()
+        return counts
+
+    assert run(main) == set(range(21))
+
+
+@pytest.mark.filterwarnings("ignore:.*read this port too slowly")
+def test_queue_of_an_overloaded_server_stays_as_short_as_its_buffer(link, run, create):
+    """Two requests arrive for each that is served. The buffer holds 40 to 50."""
+    frames, waits = numbered(700), []
+
+    class Overloaded(Slow):
+        is_loaded = False
+
+        def datagram_received(self, data, addr):
+            super().datagram_received(data, addr)
+            if self.is_loaded:
+                waits.append(len(waits) - int.from_bytes(data) // 2)
+                link.send(*frames[2 * len(waits) :][:2])
+
+    async def main():
+        transport, protocol = await create(Overloaded, LOCAL)
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16_000)
+        await earn_lease(link, protocol)
+        protocol.is_loaded = True
+        link.send(*frames[:2])
+        await until(lambda: len(waits) >= 350)
+        transport.close()
+
+    run(main)
+    assert max(waits) <= 2 * 50
 
 
 def test_many_queues_share_their_memory_and_are_free_after_the_close(netns):
