@@ -13,6 +13,7 @@ import warnings
 import weakref
 from collections import deque
 from collections.abc import Iterable
+from threading import get_ident
 from typing import Any, Final
 
 from pyxdp_gossip._native.rings import UdpEndpoint
@@ -50,6 +51,7 @@ class XskTransport(asyncio.DatagramTransport):
         self._buffered, self._retry_s = 0, RETRY_MIN_S
         self._is_flush_due = self._is_paused = self._is_closing = self._is_closed = False
         self._is_reading = False
+        self._flushing_thread = 0  # The id of the loop's thread, until its next flush.
         self._ipsec, self._ipsec_at = IpsecPolicies(), 0.0
         self.set_write_buffer_limits()
         self.resume_reading()
@@ -58,7 +60,7 @@ class XskTransport(asyncio.DatagramTransport):
         if (now := time.monotonic()) >= self._ipsec_at:
             self._check_ipsec(now)
         was_due, self._is_flush_due = self._is_flush_due, True
-        endpoint = self._endpoint
+        endpoint, self._flushing_thread = self._endpoint, get_ident()
         endpoint.receiver = self._protocol.datagram_received
         try:
             code = 0 if endpoint.waiting else endpoint.collect()
@@ -92,11 +94,24 @@ class XskTransport(asyncio.DatagramTransport):
         # asyncio sends empty datagrams from Python 3.13 on.
         if self._is_closed or (not data and sys.version_info < (3, 13)):
             return
+        is_elsewhere = False
+        if get_ident() != self._flushing_thread:
+            is_elsewhere = asyncio._get_running_loop() is not self._loop
+            if not is_elsewhere:
+                self._flush_soon()
+        if self._buffer or not self._try_send(data, addr):
+            self._add_to_buffer(data, addr)
+        # A worker thread does not wait for the loop, which may be asleep or busy.
+        if is_elsewhere and (self._buffer or not self._port.native.flush()):
+            self._loop.call_soon_threadsafe(self._flush_soon)
+
+    def _flush_soon(self) -> None:
+        self._flushing_thread = get_ident()
         if not self._is_flush_due:
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
-        if not self._buffer and self._try_send(data, addr):
-            return
+
+    def _add_to_buffer(self, data: Any, addr: Any) -> None:
         if self._buffered > self._high + BUFFER_MARGIN:
             self._report(errno.ENOBUFS)
             return
@@ -125,6 +140,7 @@ class XskTransport(asyncio.DatagramTransport):
                 self._send_buffer()
             is_empty = self._is_closed or self._port.native.flush()
         finally:
+            self._flushing_thread = 0
             self._is_flush_due = bool(self._buffer) or not is_empty
             if self._is_flush_due:
                 self._loop.call_later(self._retry_s, self._flush)

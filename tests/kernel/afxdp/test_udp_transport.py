@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 from collections import namedtuple
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import uvloop
@@ -422,6 +423,21 @@ def test_queue_of_an_overloaded_server_stays_as_short_as_its_buffer(link, run, c
 
     run(main)
     assert max(waits) <= 2 * 50
+
+
+def test_reply_from_a_worker_thread_does_not_wait_for_the_loop(link, run, create):
+    async def main():
+        transport, protocol = await create(Echo, LOCAL)
+        await earn_lease(link, protocol)
+        link.sent_by_server()
+        with ThreadPoolExecutor() as pool:
+            for _ in range(10):
+                pool.submit(transport.sendto, b"!", (net.REMOTE[4], net.CLIENT_PORT)).result()
+        sent = link.sent_by_server()
+        transport.close()
+        return len(sent)
+
+    assert run(main) == 10
 
 
 def test_many_queues_share_their_memory_and_are_free_after_the_close(netns):
