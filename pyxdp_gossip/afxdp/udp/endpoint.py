@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import os
 import socket
 import threading
@@ -78,7 +79,9 @@ async def create_datagram_endpoint(
     create = partial(type(loop).create_datagram_endpoint, loop)
     sock = options.get("sock")
     is_mixed = sock and (local_addr or sum(map(bool, options.values())) > 1)  # The loop raises.
-    if is_mixed or not _is_server(local_addr, remote_addr, sock):
+    is_ordinary = is_mixed or not _is_server(local_addr, remote_addr, sock)
+    is_requested = (interface, queues, mode, frames) != (None, None, "auto", None)
+    if is_ordinary or (sock and not is_requested and not _has_fixed_port(sock)):
         return await create(protocol_factory, local_addr, remote_addr, **options)
     with ExitStack() as undo:
         if sock is None:
@@ -120,6 +123,31 @@ def _is_server(local_addr: Any, remote_addr: Any, sock: socket.socket | None) ->
     return remote_addr is None and is_ip and local_addr[1] not in (0, "0", None)
 
 
+def _has_fixed_port(sock: socket.socket) -> bool:
+    """Returns whether the program chose the port of a bound socket that is not connected.
+
+    The number does not show that, because servers use the ephemeral range too. The kernel reveals
+    it only in a disconnect, which keeps a chosen port and releases any other (__udp_disconnect() in
+    net/ipv4/udp.c). A disconnect would also take a socket from its device or its SO_REUSEPORT
+    group, so such a socket counts as a server's.
+    """
+    if sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT) or _device_of(sock):
+        return True
+    address, unspecified = sock.getsockname(), bytes(16)  # Python cannot express AF_UNSPEC.
+    ctypes.PyDLL(None).connect(sock.fileno(), unspecified, len(unspecified))
+    if sock.getsockname()[1]:
+        return True
+    try:
+        sock.bind(address)
+    except OSError:  # The kernel has given the port to another socket in this moment.
+        sock.bind((address[0], 0))
+    return False
+
+
+def _device_of(sock: socket.socket) -> str:
+    return sock.getsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, 16).rstrip(b"\0").decode()
+
+
 def _sources_of(sock: socket.socket) -> list[IpAddress]:
     """Returns a socket's local address for each IP version that it serves."""
     address = ip_address(sock.getsockname()[0].partition("%")[0])
@@ -141,8 +169,8 @@ def _open(
     """Opens the fast path of a bound socket. Returns None if no client could take that path."""
     if sources[0].is_loopback or sources[0].is_multicast or sources[0].is_link_local:
         return None
-    device = sock.getsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, 16).rstrip(b"\0").decode()
-    number, interface = sock.getsockname()[1], interface or device or _interface_of(sources)
+    number = sock.getsockname()[1]
+    interface = interface or _device_of(sock) or _interface_of(sources)
     if interface is None:
         obstacle = "no interface has its address or the default route; pass interface="
     else:

@@ -440,6 +440,35 @@ def test_reply_from_a_worker_thread_does_not_wait_for_the_loop(link, run, create
     assert run(main) == 10
 
 
+@pytest.mark.parametrize("host", ["0.0.0.0", net.SERVER[4], "::", net.SERVER[6]])
+def test_given_socket_is_a_servers_only_if_the_program_chose_its_port(link, run, host):
+    async def gets_af_xdp(port, option=(socket.SO_BROADCAST, b"\1\0\0\0"), **options):
+        bound = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM)
+        bound.setsockopt(socket.SOL_SOCKET, *option)
+        bound.bind((host, port))
+        address = bound.getsockname()
+        frame = net.request(net.REMOTE[6 if ":" in host else 4], address[1], b"?")
+        link.send(frame)
+        net.wait_for_softirqs()
+        transport, protocol = await xg.create_datagram_endpoint(Recorder, sock=bound, **options)
+        assert bound.getsockname() == address
+        assert bound.getsockopt(socket.SOL_SOCKET, option[0], 16) == option[1]
+        link.send(frame)
+        await until(lambda: len(protocol.calls) == 3)
+        was_attached = is_attached(link)
+        transport.close()
+        await until(lambda: "lost" in protocol.calls)
+        return was_attached
+
+    async def main():
+        assert await gets_af_xdp(51820)  # This port is in the ephemeral range.
+        assert await gets_af_xdp(51820, (socket.SO_BINDTODEVICE, FAR.encode() + b"\0"))
+        assert not await gets_af_xdp(0)
+        assert await gets_af_xdp(0, interface=FAR)
+
+    run(main)
+
+
 def test_many_queues_share_their_memory_and_are_free_after_the_close(netns):
     far = make_pair(netns, queues=64).far
     for _ in range(2):
