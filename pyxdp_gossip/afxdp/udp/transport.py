@@ -34,15 +34,18 @@ IPSEC: Final = "the host has an IPsec policy, and AF_XDP would accept unprotecte
 _by_descriptor: weakref.WeakValueDictionary[int, XskTransport] = weakref.WeakValueDictionary()
 
 
-class XskTransport(asyncio.DatagramTransport):
-    """Owns a bound socket and its port. `sources` are the socket's local addresses."""
+class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
+    """Owns a bound socket and its port. `sources` are the socket's local addresses.
+
+    Like asyncio's own datagram transport, it is a `Transport` and has `_sock`, which programs use.
+    """
 
     def __init__(
         self, sock: socket.socket, port: Port, sources: Iterable[IpAddress], protocol: Any
     ) -> None:
         super().__init__({"socket": sock, "sockname": sock.getsockname(), "peername": None})
         sock.setblocking(False)
-        self._socket, self._port, self._protocol = sock, port, protocol
+        self._sock, self._port, self._protocol = sock, port, protocol
         self._loop = asyncio.get_running_loop()
         self._selector: Any = getattr(self._loop, "_selector", None)  # Only asyncio's loop has one.
         is_ipv6 = sock.family == socket.AF_INET6
@@ -123,7 +126,7 @@ class XskTransport(asyncio.DatagramTransport):
         """Returns False if the datagram must wait. The protocol gets any other error."""
         try:
             if (code := self._endpoint.send(data, addr)) is None:
-                self._socket.sendto(data, addr)
+                self._sock.sendto(data, addr)
             elif code:
                 raise OSError(code, os.strerror(code))
         except BlockingIOError:
@@ -203,7 +206,7 @@ class XskTransport(asyncio.DatagramTransport):
         self._buffer.clear()
         self._buffered = 0
         self._port.native.flush()
-        for one in (self._ipsec, self._port, self._socket):
+        for one in (self._ipsec, self._port, self._sock):
             one.close()
         self._loop.call_soon(self._protocol.connection_lost, None)
 

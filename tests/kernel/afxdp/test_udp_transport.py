@@ -469,6 +469,16 @@ def test_given_socket_is_a_servers_only_if_the_program_chose_its_port(link, run,
     run(main)
 
 
+def test_transport_has_the_class_and_the_socket_of_asyncios_own(link, create):
+    async def main():
+        transport, _ = await create(Recorder, LOCAL)
+        facts = isinstance(transport, asyncio.Transport), transport._sock.getsockname()
+        transport.close()
+        return facts
+
+    assert link.server.run(asyncio.run, main()) == (True, LOCAL)
+
+
 def test_many_queues_share_their_memory_and_are_free_after_the_close(netns):
     far = make_pair(netns, queues=64).far
     for _ in range(2):
