@@ -2,11 +2,12 @@
 """Sends generated frames and replies to an ordinary socket and to AF_XDP, and compares the two."""
 
 import socket
+import time
 from contextlib import closing, suppress
 from itertools import count
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from scapy.layers.inet import IP, UDP, fragment
 from scapy.layers.inet6 import IPv6, IPv6ExtHdrDestOpt, IPv6ExtHdrFragment, fragment6
@@ -224,7 +225,7 @@ def test_generated_replies_leave_as_from_the_stack(servers, version, hop, is_for
 @pytest.mark.parametrize("mac", [net.ROUTER_MAC, net.FORWARDER_MAC])
 def test_most_of_a_busy_clients_traffic_bypasses_the_stack(servers, version, mac):
     link, _, server = servers
-    before = link.through_stack()
+    before, begin = link.through_stack(), time.monotonic()
     frame = bytes(net.request(net.REMOTE[version], PORT, b"?", mac))
     for _ in range(200):
         link.send(frame)
@@ -232,8 +233,8 @@ def test_most_of_a_busy_clients_traffic_bypasses_the_stack(servers, version, mac
         server.reply(bytes(1300))
     received, sent = (now - then for now, then in zip(link.through_stack(), before, strict=True))
     assert [one[:6].hex(":") for one in link.sent_by_server()] == [net.ROUTER_MAC] * 200
-    assert sent < 200
-    assert received < (1 if isinstance(server, WithSocket) else 200)
+    assert sent <= net.samples_max(begin)
+    assert received <= (0 if isinstance(server, WithSocket) else net.samples_max(begin))
 
 
 @pytest.mark.parametrize("servers", [WithSocket], indirect=True)
@@ -256,3 +257,136 @@ def test_replies_do_not_follow_those_to_a_load_balancer_that_is_a_client_too(ser
         server.receive()
         server.reply(b"!")
     assert link.sent_by_server()[-1][:6].hex(":") == net.ROUTER_MAC
+
+
+SO_RCVBUFFORCE = 33
+FLOWS = [net.REMOTE[4], net.REMOTE[6], net.NEIGHBOUR[4]]
+client_ports = count(5000)
+
+
+class Loaded(Endpoint):
+    """An echo server that is slow, and changes its own state while datagrams wait."""
+
+    def __init__(self, link, **options):
+        super().__init__(link, **options)
+        self.link, self.work_s, self.changes = link, 0, {}
+        self.is_paused = False
+
+    def datagram_received(self, data, addr):
+        assert not self.is_paused
+        super().datagram_received(data, addr)
+        if self.work_s:
+            time.sleep(self.work_s)
+        self.transport.sendto(data, addr)
+        if change := self.changes.get(len(self.received)):
+            getattr(self, change)()
+
+    def pause(self):
+        self.is_paused = True
+        self.transport.pause_reading()
+
+    def replace_protocol(self):
+        self.transport.set_protocol(self)
+
+    def grow_buffer(self):
+        self.socket.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 8 << 20)
+
+    def change_route(self):
+        self.link.server.ip(f"route replace {net.REMOTE[4]} via 10.9.0.1 mtu 1400")
+        self.link.server.ip(f"route del {net.REMOTE[4]}")
+
+    def end_leases(self):
+        time.sleep(1.3)
+
+    def send_more(self):
+        self.link.send(*self.unsent[:20])
+        del self.unsent[:20]
+
+    def drain(self):
+        net.wait_for_softirqs()
+        while len(self.received) < len(self.turn()) or self.is_paused:
+            if self.is_paused:
+                self.turn()
+                self.is_paused = False
+                self.transport.resume_reading()
+
+    def serve(self, frames, at_once, buffer, work_s, changes):
+        """Returns the numbers that each flow has delivered, which it must also have echoed."""
+        self.work_s, self.changes, self.unsent = 0, {}, frames[at_once:]
+        self.socket.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, buffer)
+        for frame in frames[: len(FLOWS)] * 2:  # The flows get their leases.
+            self.link.send(frame)
+            self.receive()
+        self.link.sent_by_server()
+        self.work_s, self.changes = work_s, changes
+        self.link.send(*frames[:at_once])
+        self.drain()
+        numbers = [int.from_bytes(data[-2:]) for data, _ in self.received]
+        self.received.clear()
+        assert [int.from_bytes(one[-2:]) for one in self.link.sent_by_server()] == numbers
+        return [[one for one in numbers if one % len(FLOWS) == at] for at in range(len(FLOWS))]
+
+
+@pytest.fixture
+def loaded(netns):
+    """The control has its own link, because a veth with XDP charges a page for each datagram."""
+    with (
+        net.linked(netns) as plain,
+        net.linked(netns) as link,
+        closing(Loaded(plain, is_control=True)) as control,
+        closing(Loaded(link)) as tested,
+    ):
+        yield control, tested
+
+
+def numbered(total, size):
+    """Returns the frames of new flows, which take turns. Each payload ends with its number."""
+    port = next(client_ports)
+    heads = [bytes(net.request(one, PORT, bytes(size), client_port=port))[:-4] for one in FLOWS]
+    # The complement before the number keeps the checksum right.
+    return [heads[n % len(FLOWS)] + (0xFFFF - n).to_bytes(2) + n.to_bytes(2) for n in range(total)]
+
+
+def changes_of(*names):
+    names = "pause", "replace_protocol", "grow_buffer", *names
+    return st.dictionaries(st.integers(1, 100), st.sampled_from(names), max_size=6)
+
+
+handler_times = st.sampled_from([0, 0.0001, 0.0012])
+
+
+@settings(with_one_link, max_examples=20)
+@given(
+    at_once=st.integers(1, 200),
+    work_s=handler_times,
+    changes=changes_of("send_more", "change_route"),
+)
+@example(
+    at_once=50,
+    work_s=0.0001,
+    changes={1: "send_more", 2: "end_leases", **dict.fromkeys((3, 4, 5, 6, 60), "send_more")},
+)
+def test_changes_under_traffic_keep_all_datagrams_in_order(loaded, at_once, work_s, changes):
+    frames = numbered(at_once + 120, 64)
+    expected, found = (one.serve(frames, at_once, 4 << 20, work_s, changes) for one in loaded)
+    assert found == expected
+
+
+@pytest.mark.filterwarnings("ignore:.*read this port too slowly")
+@settings(with_one_link, max_examples=20)
+@given(
+    total=st.integers(3, 500),
+    size=st.sampled_from([4, 64, 500, 1200]),
+    buffer=st.integers(4000, 150_000),
+    work_s=handler_times,
+    changes=changes_of(),
+)
+@example(total=500, size=64, buffer=20_000, work_s=0, changes={})
+def test_burst_is_queued_as_far_as_by_a_socket(loaded, total, size, buffer, work_s, changes):
+    frames = numbered(total, size)
+    expected, found = (one.serve(frames, total, buffer, work_s, changes) for one in loaded)
+    for theirs, ours in zip(expected, found, strict=True):
+        assert ours == sorted(set(ours))
+        assert ours[: len(theirs)] == theirs
+    # The kernel rounds each datagram's memory up, and the transport does not.
+    assert sum(map(len, found)) <= 1.6 * sum(map(len, expected)) + 2

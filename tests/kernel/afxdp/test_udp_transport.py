@@ -105,9 +105,12 @@ def test_protocol_gets_the_calls_and_addresses_of_the_loops_own_transport(link, 
         transport, protocol = await create(Echo, local_addr=(host, PORT))
         facts = [transport.get_extra_info(name) for name in ("sockname", "peername", "unknown")]
         facts += transport.get_extra_info("socket").family, transport.get_protocol() is protocol
+        begin = time.monotonic()
         for number in range(20):
             link.send(net.request(net.REMOTE[version], PORT, bytes([number])))
             await until(lambda due=number + 2: len(protocol.calls) == due)
+        # The control runs first, and all its 20 datagrams take the stack.
+        assert 20 <= link.through_stack()[0] <= 20 + net.samples_max(begin)
         transport.close()
         assert transport.is_closing()
         await until(lambda: "lost" in protocol.calls)
@@ -118,7 +121,6 @@ def test_protocol_gets_the_calls_and_addresses_of_the_loops_own_transport(link, 
         assert await serve(xg.create_datagram_endpoint) == expected
 
     run(main)
-    assert link.through_stack()[0] < 40, "some datagrams had a lease"
     assert not is_attached(link)
 
 
@@ -257,17 +259,19 @@ def test_two_endpoints_and_a_socket_share_an_interface(link, run):
         first, one = await xg.create_datagram_endpoint(Echo, LOCAL)
         second, two = await xg.create_datagram_endpoint(Echo, ("::", 853))
         async with xg.UdpSocket.open(FAR, 53) as third:
+            begin = time.monotonic()
             for count in range(2, 12):
                 link.send(*(net.request(net.REMOTE[4], port, b"?") for port in (PORT, 853, 53)))
                 (await anext(third.datagrams(WAIT_TIMEOUT_S))).reply(b"!")
                 await until(lambda due=count: len(one.calls) == len(two.calls) == due)
+            assert 2 * 2 <= link.through_stack()[0] <= 2 * net.samples_max(begin)
         first.close()
         second.close()
 
     run(main)
     ports = sorted(Ether(one).sport for one in link.sent_by_server())
     assert ports == [PORT] * 10 + [53] * 10 + [853] * 10
-    assert (link.through_stack()[0] < 20, is_attached(link)) == (True, False)
+    assert not is_attached(link)
 
 
 def test_datagrams_that_wait_on_a_given_socket_are_delivered(link, run):

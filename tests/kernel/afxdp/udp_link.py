@@ -4,6 +4,7 @@
 import errno
 import os
 import socket
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -45,6 +46,14 @@ def request(client, port, payload, mac=ROUTER_MAC, client_port=CLIENT_PORT):
     """Returns a client's plain datagram to the server."""
     ip = IPv6(src=client, dst=SERVER[6]) if ":" in client else IP(src=client, dst=SERVER[4])
     return Ether(src=mac, dst=SERVER_MAC) / ip / UDP(sport=client_port, dport=port) / payload
+
+
+def samples_max(since):
+    """Returns how many datagrams of a new flow may have taken the stack in one direction.
+
+    Two earn the first lease, and one renews it every 1.25 s.
+    """
+    return 2 + int((time.monotonic() - since + 0.02) / 1.25)  # The coarse clock lags by a tick.
 
 
 def wait_for_softirqs():
