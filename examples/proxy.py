@@ -18,6 +18,7 @@ except ImportError:
 IDLE_S = 60  # A client is forgotten after one to two such times without a datagram.
 FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 CLIENTS_MAX = min(20_000, FILES // 2)  # Each takes a descriptor, and one of 28,000 local ports.
+BUFFER = 1 << 20  # All clients share this receive buffer. net.core.rmem_max limits it.
 Client = tuple[str, int]
 
 
@@ -80,6 +81,7 @@ async def serve(config: str, service: xg.Service, backend: xg.Service) -> None:
         vip, interface = (str(service.vip), service.port), node.config.host.interface or None
         proxy = Proxy(backend)
         front, _ = await xg.create_datagram_endpoint(lambda: proxy, vip, interface=interface)
+        front.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER)
         with closing(front):
             print("ready", flush=True)
             while not await node.wait(IDLE_S):
