@@ -16,7 +16,7 @@ from rich.progress import Progress
 from bench.harness import programs
 from bench.harness.machine import interleaved_order, paired
 from bench.harness.world import World
-from bench.library import udp_echo, xsk_tasks
+from bench.library import udp_echo, udp_overload, xsk_tasks
 from bench.veth.link import HOST, HOST_DEVICE, SENDER, Link
 from bench.veth.sender import send_method
 from pyxdp_gossip.popbox.commands import in_namespace
@@ -65,7 +65,7 @@ def _run_measurement(command: list[str]) -> float:
 
 def run(seed: int) -> list[dict[str, Any]]:
     """Returns the rows of the frames' tasks, and those of the UDP servers."""
-    return frame_rows(seed, Effort()) + udp_echo.run()
+    return frame_rows(seed, Effort()) + udp_echo.run() + udp_overload.run()
 
 
 def frame_rows(

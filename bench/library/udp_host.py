@@ -29,6 +29,7 @@ from pyxdp_gossip.popbox.agents import Agent, init_settings, write_key_file
 from pyxdp_gossip.popbox.processes import Process, python_command
 
 CLIENT_PORT: Final = 4000
+CLIENT_FRAMES: Final = 16_384  # The client must not lose the answers to a server's whole queue.
 CLIENT_IFINDEX: Final = 100  # This must match bpf/wire.bpf.c.
 WIRE_IN, WIRE_OUT = "wire0", "wire1"
 UNDERLAY: Final = "10.8.1.11"
@@ -43,17 +44,20 @@ class Host:
         sockets: receive the replies. A frame that one of them sends arrives on its queue, in an
             skb that the host must copy for XDP.
         wire: sends frames that arrive as from a NIC, but all on one queue.
-        others: the ids of the host's NAPI threads, and of the server's child processes.
+        children: the ids of the server's child processes.
+        napi, client_napi: the ids of the NAPI threads at each end of the link.
     """
 
     server: Process
     sockets: XskSockets
     wire: XskSocket
-    others: Sequence[int]
+    children: Sequence[int]
+    napi: Sequence[int]
+    client_napi: Sequence[int]
 
     def cpu_ns(self) -> int:
         """Returns the CPU time that the host has used."""
-        threads = [*self.others, *_threads_of(self.server)]
+        threads = [*self.napi, *self.children, *_threads_of(self.server)]
         return sum(int(Path(f"/proc/{one}/schedstat").read_text().split()[0]) for one in threads)
 
     def sent_by_stack(self) -> int:
@@ -80,18 +84,21 @@ def serving(
         with inside(world.namespace(SENDER)):
             stack.enter_context(_attached("wire", "bench_wire", WIRE_OUT))
             wire = stack.enter_context(XskSocket.open(WIRE_IN, receive=False))
-            sockets = stack.enter_context(XskSockets.open(client_device, udp=CLIENT_PORT))
+            sockets = stack.enter_context(
+                XskSockets.open(client_device, udp=CLIENT_PORT, frames=CLIENT_FRAMES // queues)
+            )
         if name.startswith("socket") and not has_node:  # A veth needs XDP for NAPI.
             with inside(world.namespace(HOST)):
                 stack.enter_context(_attached("traffic", "bench_pass", host_device))
         server = world.start(HOST, f"server{number}", [*argv, str(ready)], cpu, world.cgroup)
         stack.callback(server.reap)
         server.wait_until(ready.exists, "its port")
-        own = _start_napi_threads(world.namespace(HOST), host_device) + _children_of(server)
+        own = _start_napi_threads(world.namespace(HOST), host_device)
+        children = _children_of(server)
         other = _start_napi_threads(world.namespace(SENDER), client_device)
-        for thread in (*own, *other, server.pid):
+        for thread in (*own, *other, *children, server.pid):
             _take_turns(thread, cpu)
-        yield Host(server, sockets, wire, own)
+        yield Host(server, sockets, wire, children, own, other)
 
 
 @contextmanager
@@ -103,6 +110,23 @@ def taking_turns() -> Iterator[None]:
         yield
     finally:
         os.sched_setscheduler(0, policy, priority)
+        os.sched_setaffinity(0, cpus)
+
+
+@contextmanager
+def on_separate_cores(host: Host) -> Iterator[None]:
+    """Moves the calling thread and the client's end of the link away from the server's core.
+
+    The server loses its priority for good, so that its NAPI threads preempt it, as interrupts do.
+    """
+    cpus = os.sched_getaffinity(0)
+    for process in (host.server.pid, *host.children):
+        os.sched_setscheduler(process, os.SCHED_OTHER, os.sched_param(0))
+    try:
+        for thread in (0, *host.client_napi):
+            os.sched_setaffinity(thread, {min(cpus)})
+        yield
+    finally:
         os.sched_setaffinity(0, cpus)
 
 

@@ -42,6 +42,7 @@ MEASURES: Final = {
     "frame_bytes": "{} bytes",
     "hosts": "{} hosts",
     "percent": "{} % lost",
+    "load_percent": "{} % load",
     "queues": "queues: {}",
 }
 """The terminal's format for each numeric key that distinguishes rows."""
@@ -105,5 +106,7 @@ def cells(name: str, row: Row) -> tuple[str, ...]:
     figures, unit = comparison(row), str(row.get("unit", ""))
     if budget := row.get("budget_ns"):
         unit += f" ({100 * figures[0] / budget:.0f} % of {budget:.0f} ns)"
+    if "late" in row:
+        unit += f" ({row['late']:,} late and {row['lost']:,} lost of {row['sent']:,})"
     ours, theirs, ratio, low, high = map(short, figures)
     return name, ours, unit, peer, theirs, ratio, low and f"{low} to {high}"

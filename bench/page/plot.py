@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Plots the time of a lookup by the table's size. The same rows always give the same SVG file."""
+"""Draws the plots of the benchmark page. The same rows always give the same SVG file."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def curve(rows: Sequence[Row], key: str, hit_percent: int) -> list[tuple[int, fl
 
 
 def save(rows: Sequence[Row], path: Path) -> None:
-    """Draws and writes the plot."""
+    """Plots the time of a lookup by the table's size."""
     with matplotlib.rc_context(STYLE):
         figure = Figure(figsize=SIZE_IN, layout="constrained")
         axes = figure.add_subplot(xscale="log", xlabel="IPv4 sessions", ylabel="ns per key")
@@ -56,4 +56,25 @@ def save(rows: Sequence[Row], path: Path) -> None:
         axes.xaxis.set_minor_formatter(NullFormatter())
         axes.set_ylim(bottom=0)
         axes.legend()
+        figure.savefig(path, format="svg", metadata={"Date": None, "Creator": None})
+
+
+def save_overload(rows: Sequence[Row], path: Path) -> None:
+    """Plots the answers in time and the losses by the offered load, for each pair of servers."""
+    pairs: dict[str, dict[str, list[Row]]] = {}
+    for row in rows:
+        pairs.setdefault(row["what"], {}).setdefault(row["case"], []).append(row)
+    with matplotlib.rc_context(STYLE):
+        figure = Figure(figsize=SIZE_IN, layout="constrained")
+        for number, (title, servers) in enumerate(pairs.items(), 1):
+            axes = figure.add_subplot(1, len(pairs), number, title=title)
+            for (name, some), (_, _, colour) in zip(servers.items(), SIDES, strict=True):
+                offered = [row["offered_pps"] / 1000 for row in some]
+                in_time = [row["value"] / 1000 for row in some]
+                lost = [row["offered_pps"] / 1000 * row["lost"] / row["sent"] for row in some]
+                axes.plot(offered, in_time, ".-", color=colour, label=f"{name}: in time")
+                axes.plot(offered, lost, ".--", color=colour, label=f"{name}: lost")
+            axes.set(xlabel="offered requests, kpps", ylabel="answers, kpps")
+            axes.set(xlim=(0, None), ylim=(0, None))
+            axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.2))
         figure.savefig(path, format="svg", metadata={"Date": None, "Creator": None})

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Writes docs/measurements/benchmarks.md and its plot, for `python -m bench report`."""
+"""Writes docs/measurements/benchmarks.md and its plots, for `python -m bench report`."""
 
 from __future__ import annotations
 
@@ -9,16 +9,28 @@ from typing import Any, Final
 
 from bench.harness import result_file
 from bench.harness.machine import ROOT
-from bench.harness.result_file import Result
+from bench.harness.result_file import Result, Row
 from bench.page import plot
-from bench.page.cells import COLUMNS, cells
-from bench.page.sections import LOOKUPS, SECTIONS, Section
+from bench.page.cells import COLUMNS, cells, short
+from bench.page.sections import LOOKUPS, OVERLOAD_METHOD, PYTHON, SECTIONS, Section
 from bench.scaling import page as scaling_page
 
 RESULTS: Final = ROOT / "bench" / "results"
 DOCS: Final = ROOT / "docs" / "measurements"
 PAGE: Final = "benchmarks.md"
 PLOT: Final = "lookup.svg"
+OVERLOAD_PLOT: Final = "overload.svg"
+OVERLOAD_COLUMNS: Final = {
+    "what": "what",
+    "server": "case",
+    "load, %": "load_percent",
+    "offered a second": "offered_pps",
+    "in time a second": "value",
+    "requests": "sent",
+    "late": "late",
+    "lost": "lost",
+    "median delay, ms": "median_ms",
+}
 INTRODUCTION: Final = """\
 # Benchmarks
 
@@ -129,12 +141,29 @@ def section_lines(
         yield f"\n![The time of a lookup, by the number of sessions]({PLOT})"
 
 
+def overload_rows(results: Results) -> list[Row]:
+    """Returns the rows of the UDP servers under a fixed load."""
+    result = results.get(PYTHON.benchmark)
+    return [row for row in result.rows if "offered_pps" in row] if result else []
+
+
+def overload_lines(rows: Sequence[Row]) -> Iterator[str]:
+    """Yields the subsection on those rows."""
+    yield "\n### UDP servers in overload\n"
+    yield f"![The answers in time and the losses, by the offered load]({OVERLOAD_PLOT})\n"
+    lines = [[short(row.get(key)) for key in OVERLOAD_COLUMNS.values()] for row in rows]
+    yield from table(list(OVERLOAD_COLUMNS), lines)
+    yield f"\n{OVERLOAD_METHOD}"
+
+
 def page(results: Results) -> str:
     """Returns the whole page."""
     known = machines([results[one.benchmark] for one in SECTIONS if one.benchmark in results])
     lines = [INTRODUCTION]
     for section in SECTIONS:
         lines += section_lines(section, results.get(section.benchmark), known)
+        if section is PYTHON and (rows := overload_rows(results)):
+            lines += overload_lines(rows)
     return "\n".join([*lines, *machine_lines(known)]) + "\n"
 
 
@@ -157,7 +186,7 @@ def read_all(folder: Path) -> dict[str, Result]:
 
 
 def write(results: Path, docs: Path) -> Path:
-    """Writes the benchmark page, its plot and the scaling page.
+    """Writes the benchmark page, its plots and the scaling page.
 
     Args:
         results: The folder of result files.
@@ -174,6 +203,8 @@ def write(results: Path, docs: Path) -> Path:
     docs.mkdir(parents=True, exist_ok=True)
     if lookups := found.get(LOOKUPS.benchmark):
         plot.save(lookups.rows, docs / PLOT)
+    if rows := overload_rows(found):
+        plot.save_overload(rows, docs / OVERLOAD_PLOT)
     target = docs / PAGE
     target.write_text(page(found))
     if scaling is not None:

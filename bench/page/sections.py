@@ -277,6 +277,14 @@ PYTHON: Final = Section(
     "except for the short ones of a `UdpSocket` without an agent. At 1,000 a second, "
     "both sides also pay for the veth's copy of each request, and for waking the NAPI thread.",
 )
+OVERLOAD_METHOD: Final = (
+    "500 clients send at a fixed rate from another core, which also plays the proxies' backend. An "
+    "answer is in time within one second. A load of 100 % is the capacity of the faster server "
+    "of a pair, and the offered rate is the one that the clients reached. Each line is a single "
+    "window of 1.25 s, after a warm-up of the same length. Both servers of a pair request the same "
+    "receive buffer, and both proxies run beside a node. Slightly above the capacity, that "
+    "buffer is still filling, which hides some losses."
+)
 SECTIONS: Final = (
     OWN_TRAFFIC,
     PACKETS,

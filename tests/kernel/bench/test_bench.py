@@ -17,7 +17,7 @@ from bench.gossip import suite as gossip
 from bench.harness import machine
 from bench.harness.world import World
 from bench.host import overhead
-from bench.library import python, udp_echo
+from bench.library import python, udp_echo, udp_overload
 from bench.page.sections import PYTHON
 from bench.table import instructions, lookup, sharing
 from bench.veth import formats, forward, rounds
@@ -191,6 +191,16 @@ def test_each_published_udp_server_is_measured_on_its_stated_path(name):
             assert row["sent_by_stack"] == 1
         elif load in (udp_echo.BUSY, udp_echo.ONE_TIME, udp_echo.THOUSAND):
             assert row["sent_by_stack"] < 0.5
+
+
+@pytest.mark.parametrize("pair", [udp_overload.PAIRS[0], full(udp_overload.PAIRS[1])])
+def test_overloaded_udp_servers_answer_and_no_request_is_counted_twice(pair):
+    cpus = os.sched_getaffinity(0)
+    rows = udp_overload.run(0.6, [200], [pair])
+    assert os.sched_getaffinity(0) == cpus
+    assert tuple(row["case"] for row in rows) == pair.servers
+    for row in rows:
+        assert 0 <= row["lost"] < row["sent"]
 
 
 @pytest.mark.parametrize("part", only(("apply", "encode"), gossip.PARTS))

@@ -93,6 +93,14 @@ def test_plot_has_the_same_bytes_each_time(tmp_path: Path) -> None:
     assert "rte_hash, 0 % hits" in paths[0].read_text()
 
 
+def test_overload_has_a_plot_and_a_table_with_the_losses(tmp_path: Path) -> None:
+    point = {"what": "proxy", "load_percent": 200, "offered_pps": 2000, "sent": 4000, "late": 0}
+    rows = [{**point, "case": name, "value": 900, "lost": 2200} for name in ("ours", "nginx")]
+    write(tmp_path / "results" / "python.json", "python", rows)
+    assert "| proxy | nginx | 200 | 2,000 | 900 | 4,000 | 0 | 2,200 |" in report_page(tmp_path)
+    assert "nginx: lost" in (tmp_path / "docs" / report.OVERLOAD_PLOT).read_text()
+
+
 def test_missing_and_unknown_results_are_marked_as_not_measured(tmp_path: Path) -> None:
     for name in ("forward", "bananas"):
         write(tmp_path / "results" / f"{name}.json", name, [{"colour": "green"}, {}])
