@@ -332,7 +332,7 @@ def test_failing_agent_leaves_its_programs_attached(
         failure = None
 
         def __init__(self, config: Any, **_: object) -> None:
-            self.config = config
+            self.config, self._runner = config, SimpleNamespace()
 
         def __enter__(self) -> Failing:
             return self
