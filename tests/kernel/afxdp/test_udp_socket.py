@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests `UdpSocket` against the kernel's own UDP sockets, scapy's frames and a real `dig`."""
 
+import asyncio
 import os
 import signal
 import socket
 import subprocess
 import sys
+import time
 from itertools import islice
 
 import pytest
@@ -98,6 +100,24 @@ def test_burst_of_all_queues_is_answered_and_datagrams_may_be_kept(pair):
         kept[0].reply(b"late")
     for client in clients:
         client.close()
+
+
+@pytest.mark.parametrize("in_bursts", [False, True])
+def test_other_tasks_run_after_each_slow_step_of_async_for(pair, server, in_bursts):
+    async def serve():
+        async for _ in server.bursts(0.1, size=2) if in_bursts else server.datagrams(0.1):
+            time.sleep(0.002)
+            steps.append("server")
+            asyncio.get_running_loop().call_soon(steps.append, "other")
+
+    steps = []
+    with client_of(pair) as client:
+        client.send(b"This one waits for ARP.")
+        receive(server)
+        for _ in range(40):
+            client.send(b"?")
+    asyncio.run(serve())
+    assert steps[:40] == ["server", "other"] * 20
 
 
 def test_datagrams_with_a_wrong_checksum_are_counted(pair, server):
