@@ -219,8 +219,11 @@ RINGS = Extension(
     sources=["pyxdp_gossip/_native/rings.pyx"],
     depends=[
         "pyxdp_gossip/_native/frame_pool.pxi",
-        *(f"pyxdp_gossip/_native/udp_{name}.pxi" for name in ("queues", "port", "endpoint")),
-        *(f"csrc/io/{name}.h" for name in ("udp_frame", "udp_stack", "flow_leases")),
+        *(
+            f"pyxdp_gossip/_native/udp_{name}.pxi"
+            for name in ("queues", "watch", "port", "endpoint")
+        ),
+        *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("csrc/io/*.h")),
         *(f"csrc/packet/{name}.h" for name in ("packet_parse", "udp_flows")),
     ],
     include_dirs=["csrc"],

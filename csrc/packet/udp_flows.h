@@ -17,8 +17,8 @@
 
 #include "packet/packet_parse.h"
 
-/* The longest time until a new rule, route or socket option applies. An agent confirms a session by
- * two replies that are more than a second apart (CONFIRM_AFTER_MS), so one lease is enough. */
+/* The longest time until a new firewall rule or socket option applies. An agent confirms a session
+ * by two replies that are more than a second apart (CONFIRM_AFTER_MS), so one lease is enough. */
 #define XG_LEASE_NS 1250000000ull
 #define XG_FLOW_BITS 16		/* The table takes 8 MiB. Further flows stay on the stack. */
 #define XG_FLOW_PROBES 4

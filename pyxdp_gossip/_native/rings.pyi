@@ -248,11 +248,15 @@ class UdpQueues:
     def end_leases(self, port: int) -> None: ...
     def close(self) -> None: ...
 
+@final
+class LeaseWatch:
+    def __init__(self, queues: UdpQueues, ifindex: int, changes_fd: int) -> None: ...
+
 @disjoint_base
 class UdpPort:
     def __init__(
         self,
-        queues: UdpQueues,
+        watch: LeaseWatch,
         number: int,
         prefixes: Iterable[IPv4Network | IPv6Network],
         *,

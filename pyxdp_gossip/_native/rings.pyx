@@ -427,5 +427,6 @@ cdef class CompletionRing(_Consumer):
 
 include "frame_pool.pxi"
 include "udp_queues.pxi"
+include "udp_watch.pxi"
 include "udp_port.pxi"
 include "udp_endpoint.pxi"

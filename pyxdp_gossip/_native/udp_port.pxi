@@ -121,6 +121,7 @@ cdef class UdpPort:
     The object closes none of the descriptors that it is given. Call `detach` before closing them.
 
     Args:
+        watch: guards the leases of the port's queues.
         number: the port number.
         prefixes: the served destinations, as `ipaddress` networks.
         epoll_fd: watches the AF_XDP sockets, `event_fd` and `receivers`.
@@ -135,6 +136,7 @@ cdef class UdpPort:
     """
 
     cdef UdpQueues _queues
+    cdef LeaseWatch _watch
     cdef unsigned short _number
     cdef bytes _prefixes
     cdef int _epoll_fd
@@ -160,10 +162,11 @@ cdef class UdpPort:
     cdef readonly u64 unsent
     """The number of datagrams that were dropped because the send buffer was full."""
 
-    def __cinit__(self, UdpQueues queues not None, unsigned short number, prefixes, *,
+    def __cinit__(self, LeaseWatch watch not None, unsigned short number, prefixes, *,
                   int epoll_fd, int event_fd, int ifindex, is_via_gateway, receivers, senders,
                   send_error):
-        self._queues, self._number, self._send_error = queues, number, send_error
+        self._watch, self._queues = watch, watch._queues
+        self._number, self._send_error = number, send_error
         self._prefixes = b"".join([
             bytes([one.max_prefixlen // 8, one.prefixlen]) + one[0].packed.ljust(16, b"\0")
             for one in prefixes
@@ -179,7 +182,7 @@ cdef class UdpPort:
         if self._batch == NULL:
             raise MemoryError()
         self._is_open = True
-        queues._add(self, not all([one.prefixlen for one in prefixes]))
+        self._queues._add(self, not all([one.prefixlen for one in prefixes]))
 
     def __dealloc__(self):
         free(self._batch)
@@ -321,11 +324,12 @@ cdef class UdpPort:
         cdef bint may_return = ends.neighbour and not self._is_endpoint
         cdef u64 now = xg_coarse_ns()
         self._check_open()
-        if has_room and queues._flows and (
-            may_return and queues._write(xg_send_lease(queues._flows, ends, 1, now), ends, payload)
-            or queues._write(xg_send_lease(queues._flows, ends, 0, now), ends, payload)
-        ):
-            return 0
+        if has_room and queues._flows:
+            self._watch._read_changes(now)
+            if may_return and queues._write(self._watch._send_lease(ends, 1, now), ends, payload):
+                return 0
+            if queues._write(self._watch._send_lease(ends, 0, now), ends, payload):
+                return 0
         queues._flush(not self._is_endpoint)  # The datagram must not overtake the earlier ones.
         if self._is_endpoint and queues._is_congested():
             return EAGAIN

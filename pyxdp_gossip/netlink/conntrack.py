@@ -8,7 +8,6 @@ import os
 import socket
 import struct
 import sys
-from array import array
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
@@ -27,6 +26,7 @@ from pyxdp_gossip.netlink.socket import (
     NetlinkSocket,
     NoFamilyError,
     NoModuleError,
+    attach_filter,
     attributes,
     host_error,
     no_module,
@@ -67,7 +67,6 @@ IPV4_TUPLE_HEADERS: Final = (
     bytes(3) + ATTRIBUTE.pack(6, SOURCE_PORT),
     bytes(2) + ATTRIBUTE.pack(6, DESTINATION_PORT),
 )
-SO_ATTACH_FILTER: Final = 26
 # The size of the socket's receive buffer in bytes, enough for 10,000 events between two reads.
 RECEIVE_BUFFER: Final = 16 << 20
 ENTRIES_PER_PART: Final = 512  # Parsing this many entries takes a few milliseconds.
@@ -299,9 +298,7 @@ def _pass_only_closes(events: socket.socket) -> None:
         message_type, (jump_if, 0, 1, UPDATED & 0xFF),
         (done, 0, 0, 0xFFFF), (done, 0, 0, 0),
     )  # fmt: skip
-    code = array("B", b"".join(struct.pack("=HBBI", *one) for one in program))
-    fprog = struct.pack("HP", len(program), code.buffer_info()[0])
-    events.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, fprog)
+    attach_filter(events, program)
 
 
 def _original_tuple(message: memoryview) -> Tuple:

@@ -12,7 +12,8 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Container, Iterator
+from array import array
+from collections.abc import Container, Iterator, Sequence
 
 from pyxdp_gossip._native import READ_BATCH, DatagramReader
 from pyxdp_gossip.descriptors.closing import Closing
@@ -39,6 +40,7 @@ NLMSGERR_ATTR_MSG = 1
 SOL_NETLINK = 270
 # With this socket option, the kernel limits a route dump to the requested table (Linux 4.20).
 NETLINK_GET_STRICT_CHK = 12
+SO_ATTACH_FILTER = 26
 NETLINK_ADD_MEMBERSHIP = 1  # From include/uapi/linux/netlink.h. Python's socket module lacks it.
 NETLINK_EXT_ACK = 11
 
@@ -119,6 +121,13 @@ def attributes(message: memoryview, offset: int) -> Iterator[tuple[int, memoryvi
             return
         yield kind, message[offset + ATTRIBUTE.size : offset + length]
         offset += (length + 3) & ~3
+
+
+def attach_filter(events: socket.socket, program: Sequence[tuple[int, int, int, int]]) -> None:
+    """Attaches a classic BPF program, which drops unwanted notifications in the kernel."""
+    code = array("B", b"".join(struct.pack("=HBBI", *one) for one in program))
+    fprog = struct.pack("HP", len(program), code.buffer_info()[0])
+    events.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, fprog)
 
 
 class NetlinkSocket(Closing):

@@ -15,11 +15,12 @@ from functools import cached_property, partial
 from typing import Final
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip._native.rings import UdpQueues
+from pyxdp_gossip._native.rings import LeaseWatch, UdpQueues
 from pyxdp_gossip.afxdp.frame_filter import IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.afxdp.udp.header_copier import attach_copier
+from pyxdp_gossip.afxdp.udp.notifications import subscribe_to_changes
 from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
 from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
 from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, MODES
@@ -27,6 +28,7 @@ from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, queue_numbers
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError, KernelError
+from pyxdp_gossip.netlink.socket import NetlinkSocket
 
 # The default size of all queues' frames together. With the rings and the flow table, they take
 # less than 64 MiB.
@@ -44,6 +46,7 @@ class FastPath:
     Attributes:
         sockets: one socket for each queue. It is empty if the interface has no fast path.
         queues: the native side of the sockets.
+        watch: ends the leases whose basis has changed.
     """
 
     def __init__(self, sockets: XskSockets) -> None:
@@ -51,6 +54,7 @@ class FastPath:
         self._path = sockets[0]._path if sockets else None
         memory = self._open_flows(self._path).memory() if self._path else None
         self.queues = UdpQueues({one.queue: one._rx_frame_pool() for one in sockets}, memory)
+        self.watch = self._open_watch() if self._path else LeaseWatch(self.queues, 0, -1)
         self._addresses: BpfMap | None = None
         self._keys: set[bytes] = set()
         self._ports = 0
@@ -65,6 +69,17 @@ class FastPath:
             warnings.warn(f"replies on {link.name} take the stack: {error}", RuntimeWarning, 1)
         self._flows = loaded.maps["flows"]
         return self._flows
+
+    def _open_watch(self) -> LeaseWatch:
+        link = self.sockets[0]._link
+        watch = LeaseWatch(self.queues, link.index, self._own(subscribe_to_changes(link.index)))
+        return watch
+
+    def _own(self, opened: NetlinkSocket) -> int:
+        """Returns a socket's descriptor, which stays open for as long as the AF_XDP sockets."""
+        assert self._path is not None
+        self._path.on_exit(opened.close, opened.close)
+        return opened.socket.fileno()
 
     @cached_property
     def _table_index(self) -> int:

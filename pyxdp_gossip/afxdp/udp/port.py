@@ -73,7 +73,7 @@ class Port:
             for fd in (event_fd, *receivers, *(one.fileno() for one in self.sockets)):
                 self._epoll.register(fd, select.EPOLLIN)
             self.native = UdpPort(
-                path.queues, number, prefixes,
+                path.watch, number, prefixes,
                 epoll_fd=self._epoll.fileno(), event_fd=event_fd, ifindex=link.index,
                 is_via_gateway=is_via_gateway, receivers=receivers, senders=senders,
                 send_error=partial(_send_error, link.name),

@@ -21,6 +21,7 @@ from tests.waiting import wait_for
 pytestmark = pytest.mark.needs("namespaces")
 
 LEASE_S = 1.25 + 0.02  # The coarse clock lags by a tick.
+TICK_S = 0.02  # A sender reads the kernel's notifications once in each tick.
 PORTS, REDIRECTED = "{ 7, 8 }", 1000
 CLIENTS = [one[version] for one in (net.REMOTE, net.NEIGHBOUR) for version in (4, 6)]
 IP, IPV6, ANY = socket.SOL_IP, socket.IPPROTO_IPV6, socket.SOL_SOCKET
@@ -130,6 +131,72 @@ def echo(link, endpoint, count=3, size=1):
         link.send(net.request(net.REMOTE[4], 7, b"?"))
         endpoint.receive()
         endpoint.reply(bytes(size))
+
+
+def batch(link, tmp_path, commands):
+    (tmp_path / "batch").write_text("\n".join(commands) + "\n")
+    link.server.ip(f"-batch {tmp_path / 'batch'}")
+    time.sleep(TICK_S)
+
+
+def next_hops(link, endpoint):
+    """Sends four datagrams to each remote client, and returns their destination MAC addresses."""
+    for client in [f"::ffff:{net.REMOTE[4]}", net.REMOTE[6]] * 4:
+        endpoint.transport.sendto(b"!", (client, 9))
+    endpoint.turn()
+    return [one[:6].hex(":") for one in link.sent_by_server()]
+
+
+NEW_MAC = f"lladdr {net.FORWARDER_MAC} dev {FAR}"
+OTHER_ROUTES = [f"route add 172.16.{n // 256}.{n % 256} via 10.9.0.2" for n in range(3000)]
+# A failover has the commands before the lease, and those during it.
+FAILOVERS = {
+    "ARP": ([], [f"neigh replace 10.9.0.1 {NEW_MAC}"]),
+    "NDP": ([], [f"neigh replace fd09::1 {NEW_MAC}"]),
+    "lost neighbour": ([], [f"neigh del 10.9.0.1 dev {FAR}"]),
+    "default route": ([], ["route replace default via 10.9.0.2"]),
+    "prefix": ([], [f"route add 203.0.113.{n}/29 via 10.9.0.2" for n in (8, 16, 24)]),
+    "withdrawal": (["route add 2001:db8::8/125 via fd09::2"], ["route del 2001:db8::8/125"]),
+    "rule": (["route add default via 10.9.0.2 table 7"], ["rule add to 203.0.0.0/9 table 7"]),
+    "nexthop": (
+        [f"nexthop add id 1 via 10.9.0.2 dev {FAR}", "route add 203.0.113.0/24 nhid 1"],
+        ["nexthop del id 1"],
+    ),
+    "overflow": ([], [*OTHER_ROUTES, f"neigh replace 10.9.0.1 {NEW_MAC}"]),
+}
+
+
+@pytest.mark.parametrize("name", FAILOVERS)
+def test_failover_applies_within_the_lease(name, tmp_path):
+    with served() as (link, tested, control):
+        results = []
+        for commands in FAILOVERS[name]:
+            batch(link, tmp_path, commands)
+            results.append(next_hops(link, tested))
+            assert results[-1] == next_hops(link, control)
+        assert results[0] != results[1]
+
+
+@pytest.mark.parametrize("is_own_link", [False, True])
+def test_changed_link_ends_the_leases_but_unrelated_changes_do_not(tmp_path, is_own_link):
+    unrelated = [
+        *OTHER_ROUTES[:100],
+        "route add 203.0.113.0/29 via 10.9.0.2",
+        "route add 2001:db8::/125 via fd09::2",
+        "link add pod up type veth peer inside",
+        f"neigh add 10.9.0.1 lladdr {net.FORWARDER_MAC} dev pod",
+        f"neigh replace 10.9.0.2 {NEW_MAC}",
+        f"neigh replace 10.9.0.1 lladdr {net.ROUTER_MAC} dev {FAR} nud reachable",
+    ]
+    with served() as (link, tested, _):
+        time.sleep(1.1)  # The kernel reports a new link's carrier up to a second late.
+        began = time.monotonic()
+        next_hops(link, tested)
+        before = link.through_stack()[1] + 1  # The link's marker takes the stack.
+        batch(link, tmp_path, [f"link set {FAR} mtu 1400"] if is_own_link else unrelated)
+        assert next_hops(link, tested) == [net.ROUTER_MAC] * 8
+        has_expired = time.monotonic() - began > 1.2
+        assert link.through_stack()[1] - before == 2 * is_own_link or has_expired
 
 
 def test_server_that_keeps_sending_does_not_hold_the_firewall_open():

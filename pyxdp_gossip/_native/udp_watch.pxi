@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: BSD-2-Clause
+# Ends the leases whose basis the kernel reports as changed. rings.pyx includes this file. The rule
+# at the top of frame_pool.pxi applies here too.
+
+cdef extern from "io/route_changes.h" nogil:
+    enum:
+        NLMSG_MIN_TYPE, NDA_DST, NDA_LLADDR
+        RTM_NEWROUTE, RTM_DELROUTE, RTM_NEWRULE, RTM_DELRULE, RTM_NEWNEIGH, RTM_DELNEIGH
+    struct nlmsghdr:
+        unsigned short nlmsg_type
+    struct rtattr:
+        pass
+    struct xg_changes:
+        pass
+    ssize_t recv(int fd, void *buffer, size_t size, int flags)
+    bint NLMSG_OK(nlmsghdr *message, ssize_t left)
+    nlmsghdr *NLMSG_NEXT(nlmsghdr *message, ssize_t left)  # This macro decreases `left`.
+    rtattr *xg_attribute(nlmsghdr *message, int kind)
+    bint xg_read_attribute(rtattr *attribute, void *value, size_t length)
+    u32 xg_address_len_of(nlmsghdr *message)
+    void xg_log_change(xg_changes *log, u64 mac)
+    void xg_log_route(xg_changes *log, nlmsghdr *message)
+    xg_flow *xg_revalidate(xg_changes *log, xg_flows *table, xg_flow *flow, const xg_udp_ends *ends)
+    void xg_request_neighbours(int fd, u32 ifindex)
+
+cdef enum:
+    NOTIFICATIONS_MAX = 2048  # This is more than a socket's buffer holds.
+
+
+@cython.final
+@cython.auto_pickle(False)
+cdef class LeaseWatch:
+    """Applies the kernel's notifications to the flow table of `queues`, while that is open.
+
+    A sender reads those of rtnetlink once in each tick of the coarse clock. So they wake no idle
+    server, and they also reach a server that only sends.
+
+    Args:
+        changes_fd: a socket of `subscribe_to_changes`.
+    """
+
+    cdef UdpQueues _queues
+    cdef u32 _ifindex
+    cdef int _changes_fd
+    cdef u64 _read_at
+    cdef dict _macs  # A notification lacks the neighbour's former MAC address.
+    cdef bint _has_macs
+    cdef xg_changes _log
+    cdef u32 _buffer[8192]  # The kernel sends at most 32 KiB at once.
+
+    def __cinit__(self, UdpQueues queues not None, u32 ifindex, int changes_fd):
+        self._queues, self._ifindex, self._changes_fd = queues, ifindex, changes_fd
+        self._macs = {}
+
+    cdef int _read_changes(self, u64 now) except -1:
+        cdef nlmsghdr *message
+        cdef ssize_t left
+        if now == self._read_at:
+            return 0
+        self._read_at = now
+        for _ in range(NOTIFICATIONS_MAX):
+            left = recv(self._changes_fd, self._buffer, sizeof(self._buffer), MSG_DONTWAIT)
+            if left < 0 and errno == ENOBUFS:
+                self._has_macs = False
+            elif left < 0 and self._has_macs:
+                break
+            elif left < 0:  # After an overflow, the kernel resumes once the socket is empty.
+                self._start_over()
+            message = <nlmsghdr *>self._buffer
+            while NLMSG_OK(message, left):
+                self._on_change(message)
+                message = NLMSG_NEXT(message, left)
+        return 0
+
+    cdef int _start_over(self) except -1:
+        xg_log_change(&self._log, 0)
+        self._macs.clear()
+        self._has_macs = True
+        xg_request_neighbours(self._changes_fd, self._ifindex)
+        return 0
+
+    cdef int _on_change(self, nlmsghdr *message) except -1:
+        cdef int kind = message.nlmsg_type
+        if kind in (RTM_NEWNEIGH, RTM_DELNEIGH):
+            self._on_neighbour(message)
+        elif kind in (RTM_NEWROUTE, RTM_DELROUTE, RTM_NEWRULE, RTM_DELRULE):
+            xg_log_route(&self._log, message)
+        elif kind >= NLMSG_MIN_TYPE:  # IPv4 routes vanish silently with a link, address or nexthop.
+            xg_log_change(&self._log, 0)
+        return 0
+
+    cdef int _on_neighbour(self, nlmsghdr *message) except -1:
+        cdef char address[16]
+        cdef u32 length = xg_address_len_of(message)
+        cdef u64 mac = 0
+        if not xg_read_attribute(xg_attribute(message, NDA_DST), address, length):
+            return 0
+        cdef u64 former = self._macs.pop(address[:length], 0)
+        # The kernel reports a MAC address only while the entry is valid.
+        if (message.nlmsg_type == RTM_NEWNEIGH
+                and xg_read_attribute(xg_attribute(message, NDA_LLADDR), &mac, 6)):
+            self._macs[address[:length]] = mac
+        if former and former != mac:
+            xg_log_change(&self._log, former)
+        return 0
+
+    cdef xg_flow *_send_lease(self, const xg_udp_ends *ends, bint is_neighbour, u64 now) noexcept:
+        """Returns what xg_send_lease() does, but without an outdated header."""
+        cdef xg_flows *table = self._queues._flows
+        return xg_revalidate(&self._log, table, xg_send_lease(table, ends, is_neighbour, now), ends)

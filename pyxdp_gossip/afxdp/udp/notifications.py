@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Subscribes to the kernel's notifications that end leases. `LeaseWatch` reads them."""
+
+from __future__ import annotations
+
+import socket
+from typing import Final
+
+from pyxdp_gossip.netlink.monitor import GROUPS, RTM_DELNEIGH, RTM_NEWNEIGH
+from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket, attach_filter, host_error
+
+# The buffer holds about 600 notifications. An overflow costs each flow one datagram on the stack.
+RECEIVE_BUFFER: Final = 256 << 10
+RTM_NEWLINK, RTM_DELLINK, RTM_NEWADDR, RTM_DELADDR = 16, 17, 20, 21
+# These are opcodes of classic BPF, whose loads are big-endian.
+LOAD_WORD, LOAD_HALF, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x15, 0x06
+ACCEPT, DROP = (RETURN, 0, 0, 0xFFFF), (RETURN, 0, 0, 0)
+TYPE_AT: Final = 4  # The offset of nlmsg_type.
+IFINDEX_AT: Final = 20  # Links, addresses and neighbours have their interface at the same offset.
+
+
+def subscribe_to_changes(ifindex: int) -> NetlinkSocket:
+    """Returns a socket for routes, rules and nexthops, and for the changes of one interface."""
+    own = RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR, RTM_NEWNEIGH, RTM_DELNEIGH
+    program = [
+        (LOAD_HALF, 0, 0, TYPE_AT),
+        (JUMP_IF_EQUAL, 0, 1, socket.htons(RTM_NEWADDR)), DROP,
+        *((JUMP_IF_EQUAL, len(own) - at, 0, socket.htons(kind)) for at, kind in enumerate(own)),
+        ACCEPT,
+        (LOAD_WORD, 0, 0, IFINDEX_AT), (JUMP_IF_EQUAL, 0, 1, socket.htonl(ifindex)), ACCEPT, DROP,
+    ]  # fmt: skip
+    return _subscribe(NETLINK_ROUTE, GROUPS, program)
+
+
+def _subscribe(
+    protocol: int, groups: int, program: list[tuple[int, int, int, int]]
+) -> NetlinkSocket:
+    opened = NetlinkSocket(protocol, groups, RECEIVE_BUFFER)
+    try:
+        attach_filter(opened.socket, program)
+    except OSError as error:
+        opened.close()
+        raise host_error(error, "filter a netlink socket") from error
+    return opened
