@@ -250,6 +250,7 @@ class UdpQueues:
 
 @final
 class LeaseWatch:
+    deletions_fd: int
     def __init__(self, queues: UdpQueues, ifindex: int, changes_fd: int) -> None: ...
 
 @disjoint_base

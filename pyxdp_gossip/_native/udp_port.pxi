@@ -264,6 +264,8 @@ cdef class UdpPort:
                 if self._is_endpoint or self._serves(&datagram._ends):
                     datagram.payload = PyBytes_FromStringAndSize(<const char *>payload, length)
                     found.append(datagram)
+        if self._is_endpoint:
+            self._watch._read_deletions(not found)
         return -count if count < 0 and count != -EAGAIN else 0
 
     cdef int _read_stack(self, list found, Py_ssize_t most) except -1:

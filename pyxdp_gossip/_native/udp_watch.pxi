@@ -23,6 +23,10 @@ cdef extern from "io/route_changes.h" nogil:
     xg_flow *xg_revalidate(xg_changes *log, xg_flows *table, xg_flow *flow, const xg_udp_ends *ends)
     void xg_request_neighbours(int fd, u32 ifindex)
 
+cdef extern from "io/deleted_flows.h" nogil:
+    void xg_revoke(xg_flows *table, void *message, int size)
+    void xg_revoke_all(xg_flows *table)
+
 cdef enum:
     NOTIFICATIONS_MAX = 2048  # This is more than a socket's buffer holds.
 
@@ -47,10 +51,13 @@ cdef class LeaseWatch:
     cdef bint _has_macs
     cdef xg_changes _log
     cdef u32 _buffer[8192]  # The kernel sends at most 32 KiB at once.
+    cdef u64 _deletions_read_at
+    cdef public int deletions_fd
+    """A socket of `subscribe_to_deletions`, or -1."""
 
     def __cinit__(self, UdpQueues queues not None, u32 ifindex, int changes_fd):
         self._queues, self._ifindex, self._changes_fd = queues, ifindex, changes_fd
-        self._macs = {}
+        self._macs, self.deletions_fd = {}, -1
 
     cdef int _read_changes(self, u64 now) except -1:
         cdef nlmsghdr *message
@@ -108,3 +115,21 @@ cdef class LeaseWatch:
         """Returns what xg_send_lease() does, but without an outdated header."""
         cdef xg_flows *table = self._queues._flows
         return xg_revalidate(&self._log, table, xg_send_lease(table, ends, is_neighbour, now), ends)
+
+    cdef void _read_deletions(self, bint is_socket_empty) noexcept:
+        """Reads conntrack's notifications once in a tick, or if no datagram has woken the port."""
+        cdef xg_flows *table = self._queues._flows
+        cdef u64 now = xg_coarse_ns()
+        cdef bint is_idle = is_socket_empty and not self._queues._has_frames()
+        cdef ssize_t size
+        if self.deletions_fd < 0 or not table or (now == self._deletions_read_at and not is_idle):
+            return
+        self._deletions_read_at = now
+        for _ in range(NOTIFICATIONS_MAX):
+            size = recv(self.deletions_fd, self._buffer, sizeof(self._buffer), MSG_DONTWAIT)
+            if size > 0:
+                xg_revoke(table, self._buffer, size)
+            elif errno == ENOBUFS:
+                xg_revoke_all(table)
+            else:
+                break

@@ -20,7 +20,7 @@ from pyxdp_gossip.afxdp.frame_filter import IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.afxdp.udp.header_copier import attach_copier
-from pyxdp_gossip.afxdp.udp.notifications import subscribe_to_changes
+from pyxdp_gossip.afxdp.udp.notifications import subscribe_to_changes, subscribe_to_deletions
 from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
 from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
 from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, MODES
@@ -49,8 +49,8 @@ class FastPath:
         watch: ends the leases whose basis has changed.
     """
 
-    def __init__(self, sockets: XskSockets) -> None:
-        self.sockets = sockets
+    def __init__(self, sockets: XskSockets, *, has_all_queues: bool = False) -> None:
+        self.sockets, self._has_all_queues = sockets, has_all_queues
         self._path = sockets[0]._path if sockets else None
         memory = self._open_flows(self._path).memory() if self._path else None
         self.queues = UdpQueues({one.queue: one._rx_frame_pool() for one in sockets}, memory)
@@ -74,6 +74,17 @@ class FastPath:
         link = self.sockets[0]._link
         watch = LeaseWatch(self.queues, link.index, self._own(subscribe_to_changes(link.index)))
         return watch
+
+    def watch_deletions(self) -> list[int]:
+        """Subscribes to deleted conntrack entries, and returns the descriptors to wait for.
+
+        Whenever any entry of the host ends, the kernel spends 1 µs on the first subscriber, and
+        0.2 µs on each further one. So workers with their own queues do not subscribe.
+        """
+        if self._has_all_queues and self.watch.deletions_fd < 0:
+            with suppress(HostError):  # Without nfnetlink, no program can delete an entry.
+                self.watch.deletions_fd = self._own(subscribe_to_deletions())
+        return [self.watch.deletions_fd] if self.watch.deletions_fd >= 0 else []
 
     def _own(self, opened: NetlinkSocket) -> int:
         """Returns a socket's descriptor, which stays open for as long as the AF_XDP sockets."""
@@ -218,7 +229,7 @@ def _open(
             obstacle = str(error) if error.code == errno.EOPNOTSUPP else TAKEN
         else:
             with ExitStack() as undo:
-                path = FastPath(undo.enter_context(sockets))
+                path = FastPath(undo.enter_context(sockets), has_all_queues=queues is None)
                 path._own_filter()
                 undo.pop_all()
             return path

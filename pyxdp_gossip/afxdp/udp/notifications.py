@@ -12,10 +12,12 @@ from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket, attach_fil
 # The buffer holds about 600 notifications. An overflow costs each flow one datagram on the stack.
 RECEIVE_BUFFER: Final = 256 << 10
 RTM_NEWLINK, RTM_DELLINK, RTM_NEWADDR, RTM_DELADDR = 16, 17, 20, 21
+NETLINK_NETFILTER: Final = 12
+CONNTRACK_DESTROY: Final = 1 << 2  # The bit of NFNLGRP_CONNTRACK_DESTROY.
 # These are opcodes of classic BPF, whose loads are big-endian.
 LOAD_WORD, LOAD_HALF, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x15, 0x06
 ACCEPT, DROP = (RETURN, 0, 0, 0xFFFF), (RETURN, 0, 0, 0)
-TYPE_AT: Final = 4  # The offset of nlmsg_type.
+TYPE_AT, SENDER_AT = 4, 12  # These are the offsets of nlmsg_type and nlmsg_pid.
 IFINDEX_AT: Final = 20  # Links, addresses and neighbours have their interface at the same offset.
 
 
@@ -30,6 +32,16 @@ def subscribe_to_changes(ifindex: int) -> NetlinkSocket:
         (LOAD_WORD, 0, 0, IFINDEX_AT), (JUMP_IF_EQUAL, 0, 1, socket.htonl(ifindex)), ACCEPT, DROP,
     ]  # fmt: skip
     return _subscribe(NETLINK_ROUTE, GROUPS, program)
+
+
+def subscribe_to_deletions() -> NetlinkSocket:
+    """Returns a socket for the conntrack entries that a program deletes, but not for expired ones.
+
+    Raises:
+        HostError: the kernel has no nfnetlink, or CAP_NET_ADMIN is missing.
+    """
+    program = [(LOAD_WORD, 0, 0, SENDER_AT), (JUMP_IF_EQUAL, 0, 1, 0), DROP, ACCEPT]
+    return _subscribe(NETLINK_NETFILTER, CONNTRACK_DESTROY, program)
 
 
 def _subscribe(

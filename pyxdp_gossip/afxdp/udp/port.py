@@ -70,7 +70,8 @@ class Port:
             event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
             undo.callback(os.close, event_fd)
             self._epoll = undo.enter_context(select.epoll())
-            for fd in (event_fd, *receivers, *(one.fileno() for one in self.sockets)):
+            deletions = [] if stack else path.watch_deletions()
+            for fd in (event_fd, *receivers, *deletions, *(one.fileno() for one in self.sockets)):
                 self._epoll.register(fd, select.EPOLLIN)
             self.native = UdpPort(
                 path.watch, number, prefixes,

@@ -2,6 +2,7 @@
 """Compares the transport with asyncio's own under generated firewalls, NAT, routes and options."""
 
 import socket
+import struct
 import time
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -219,6 +220,34 @@ def test_new_stateful_firewall_costs_a_leased_flow_at_most_one_reply():
         apply(link, "stateful output", ())
         echo(link, tested, 10, size=100)
         assert len(tested.errors) <= 1
+
+
+@pytest.mark.parametrize("other_entries", [0, 3000])  # So many notifications overflow the socket.
+def test_ban_behind_the_rule_for_established_flows_takes_effect(other_entries):
+    def answered(endpoint, sizes):
+        for size in sizes:
+            for client in CLIENTS:
+                link.send(net.request(client, endpoint.port, b"?"))
+                net.wait_for_softirqs()
+                while endpoint.turn():
+                    endpoint.receive()
+                    endpoint.reply(bytes(size))
+        return {Ether(one).payload.dst for one in link.sent_by_server()}
+
+    with served() as (link, tested, control):
+        chain = "chain c { type filter hook input priority 0; ct state established accept; };"
+        link.server.exec(f"nft table inet t {{ {chain} }}")
+        for port in range(other_entries):
+            control.transport.sendto(b"!", (net.NEIGHBOUR[6], 10_000 + port))
+        link.sent_by_server()
+        assert answered(control, [1] * 3) == answered(tested, [1] * 3) == set(CLIENTS)
+        bans = f"ip saddr {net.REMOTE[4]} drop; ip6 saddr {net.REMOTE[6]} drop;"
+        link.server.exec(f"nft table inet t {{ chain c {{ {bans} }}; }}")
+        with link.server.run(socket.socket, socket.AF_NETLINK, socket.SOCK_RAW, 12) as netfilter:
+            netfilter.send(struct.pack("=IHHII4x", 20, 0x102, 5, 0, 0))  # This is `conntrack -F`.
+            assert netfilter.recv(99)[16:20] == bytes(4)
+        tested.turn()
+        assert answered(tested, [2, 3]) == answered(control, [2, 3]) == set(net.NEIGHBOUR.values())
 
 
 def test_local_client_opens_no_flow_for_frames_with_its_address():
