@@ -146,14 +146,14 @@ static inline void xg_keep_header(struct xg_flows *table, struct xg_flow *flow)
 	}
 }
 
-/* Gives the requested header to a neighbour's entry, if the kernel has sent the reply back to that
- * neighbour without NAT. Returns the longest payload that fits into any path, or 0 otherwise. */
+/* Gives the requested header to a neighbour's entry, if the kernel has sent the reply without NAT.
+ * Returns the longest payload that fits into any path, or 0 otherwise. */
 static inline __u32 xg_keep_return_header(struct xg_flows *table, struct xg_flow *neighbour,
 					  const struct xg_udp_ends *ends)
 {
 	__u8 *header = table->request.header;
 
-	if (!table->request.is_copied || memcmp(header, &ends->neighbour, 6) ||
+	if (!table->request.is_copied ||
 	    memcmp(xg_addresses_in(header, ends), ends->local, ends->address_len))
 		return 0;
 	memcpy(neighbour->header, header, sizeof(neighbour->header));

@@ -250,8 +250,18 @@ class UdpQueues:
 
 @final
 class LeaseWatch:
+    """Applies the kernel's notifications to the flow table of `queues`, while that is open.
+
+    A sender reads those of rtnetlink once in each tick of the coarse clock. So they wake no idle
+    server, and they also reach a server that only sends.
+
+    Args:
+        changes_fd: a socket of `subscribe_to_changes`.
+        dumps_fd: a socket of `open_for_dumps`.
+    """
+
     deletions_fd: int
-    def __init__(self, queues: UdpQueues, ifindex: int, changes_fd: int) -> None: ...
+    def __init__(self, queues: UdpQueues, ifindex: int, changes_fd: int, dumps_fd: int) -> None: ...
 
 @disjoint_base
 class UdpPort:

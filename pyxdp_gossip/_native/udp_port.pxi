@@ -328,7 +328,7 @@ cdef class UdpPort:
         self._check_open()
         if has_room and queues._flows:
             self._watch._read_changes(now)
-            if may_return and queues._write(self._watch._send_lease(ends, 1, now), ends, payload):
+            if may_return and queues._write(self._watch._shared_lease(ends, now), ends, payload):
                 return 0
             if queues._write(self._watch._send_lease(ends, 0, now), ends, payload):
                 return 0
@@ -348,7 +348,8 @@ cdef class UdpPort:
         cdef xg_flow *flow = xg_leased_flow(table, ends, 0, now)
         cdef xg_flow *neighbour = xg_leased_flow(table, ends, 1, now) if may_return else NULL
         # A neighbour's receive lease only records that its gateway has been looked up.
-        if neighbour and neighbour.receive.until_ns == neighbour.send.until_ns:
+        if neighbour and (neighbour.payload_max > 0
+                          or neighbour.receive.until_ns == neighbour.send.until_ns):
             neighbour = NULL
         if not (flow or neighbour):
             return self._send_by_stack(ends, payload)
@@ -356,11 +357,11 @@ cdef class UdpPort:
         cdef int code = self._send_by_stack(ends, payload)
         xg_keep_header(table, flow)
         cdef u32 short_max = xg_keep_return_header(table, neighbour, ends) if neighbour else 0
-        if short_max:
+        if short_max and xg_may_share(&self._watch._routes, neighbour.header, ends):
             until = neighbour.receive.until_ns = neighbour.send.until_ns
             # Other threads run during this call, and may close the table or end the lease.
             if (self._is_via_gateway(ends.remote[:ends.address_len]) and self._queues._flows
-                    and neighbour.send.until_ns == until):
+                    and neighbour.receive.until_ns == neighbour.send.until_ns == until):
                 neighbour.payload_max = short_max
         return code
 

@@ -27,7 +27,15 @@ cdef extern from "io/deleted_flows.h" nogil:
     void xg_revoke(xg_flows *table, void *message, int size)
     void xg_revoke_all(xg_flows *table)
 
+cdef extern from "io/specific_routes.h" nogil:
+    struct xg_specific_routes:
+        bint is_complete, is_current, is_wanted
+    void xg_add_specific(xg_specific_routes *routes, nlmsghdr *message)
+    bint xg_may_share(xg_specific_routes *routes, const u8 *header, const xg_udp_ends *ends)
+    void xg_load_specific(xg_specific_routes *routes, int fd, void *buffer, size_t size)
+
 cdef enum:
+    DUMP_INTERVAL_NS = 1_000_000_000  # A dump of the routes takes up to a millisecond.
     NOTIFICATIONS_MAX = 2048  # This is more than a socket's buffer holds.
 
 
@@ -41,6 +49,7 @@ cdef class LeaseWatch:
 
     Args:
         changes_fd: a socket of `subscribe_to_changes`.
+        dumps_fd: a socket of `open_for_dumps`.
     """
 
     cdef UdpQueues _queues
@@ -51,11 +60,15 @@ cdef class LeaseWatch:
     cdef bint _has_macs
     cdef xg_changes _log
     cdef u32 _buffer[8192]  # The kernel sends at most 32 KiB at once.
+    cdef xg_specific_routes _routes
+    cdef u64 _dump_at
+    cdef int _dumps_fd
     cdef u64 _deletions_read_at
     cdef public int deletions_fd
     """A socket of `subscribe_to_deletions`, or -1."""
 
-    def __cinit__(self, UdpQueues queues not None, u32 ifindex, int changes_fd):
+    def __cinit__(self, UdpQueues queues not None, u32 ifindex, int changes_fd, int dumps_fd):
+        self._dumps_fd = dumps_fd
         self._queues, self._ifindex, self._changes_fd = queues, ifindex, changes_fd
         self._macs, self.deletions_fd = {}, -1
 
@@ -81,6 +94,7 @@ cdef class LeaseWatch:
 
     cdef int _start_over(self) except -1:
         xg_log_change(&self._log, 0)
+        self._routes.is_complete = self._routes.is_current = False
         self._macs.clear()
         self._has_macs = True
         xg_request_neighbours(self._changes_fd, self._ifindex)
@@ -92,6 +106,8 @@ cdef class LeaseWatch:
             self._on_neighbour(message)
         elif kind in (RTM_NEWROUTE, RTM_DELROUTE, RTM_NEWRULE, RTM_DELRULE):
             xg_log_route(&self._log, message)
+            xg_add_specific(&self._routes, message)
+            self._routes.is_current = False
         elif kind >= NLMSG_MIN_TYPE:  # IPv4 routes vanish silently with a link, address or nexthop.
             xg_log_change(&self._log, 0)
         return 0
@@ -115,6 +131,16 @@ cdef class LeaseWatch:
         """Returns what xg_send_lease() does, but without an outdated header."""
         cdef xg_flows *table = self._queues._flows
         return xg_revalidate(&self._log, table, xg_send_lease(table, ends, is_neighbour, now), ends)
+
+    cdef xg_flow *_shared_lease(self, const xg_udp_ends *ends, u64 now) noexcept:
+        """Returns the entry of the neighbour that has delivered a request, if its header fits."""
+        cdef xg_flow *entry = self._send_lease(ends, True, now)
+        if self._routes.is_wanted and not self._routes.is_current and now >= self._dump_at:
+            self._dump_at = now + DUMP_INTERVAL_NS
+            xg_load_specific(&self._routes, self._dumps_fd, self._buffer, sizeof(self._buffer))
+        if entry and entry.payload_max > 0 and xg_may_share(&self._routes, entry.header, ends):
+            return entry
+        return NULL
 
     cdef void _read_deletions(self, bint is_socket_empty) noexcept:
         """Reads conntrack's notifications once in a tick, or if no datagram has woken the port."""

@@ -20,7 +20,11 @@ from pyxdp_gossip.afxdp.frame_filter import IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.afxdp.udp.header_copier import attach_copier
-from pyxdp_gossip.afxdp.udp.notifications import subscribe_to_changes, subscribe_to_deletions
+from pyxdp_gossip.afxdp.udp.notifications import (
+    open_for_dumps,
+    subscribe_to_changes,
+    subscribe_to_deletions,
+)
 from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
 from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
 from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, MODES
@@ -54,7 +58,7 @@ class FastPath:
         self._path = sockets[0]._path if sockets else None
         memory = self._open_flows(self._path).memory() if self._path else None
         self.queues = UdpQueues({one.queue: one._rx_frame_pool() for one in sockets}, memory)
-        self.watch = self._open_watch() if self._path else LeaseWatch(self.queues, 0, -1)
+        self.watch = self._open_watch() if self._path else LeaseWatch(self.queues, 0, -1, -1)
         self._addresses: BpfMap | None = None
         self._keys: set[bytes] = set()
         self._ports = 0
@@ -72,8 +76,8 @@ class FastPath:
 
     def _open_watch(self) -> LeaseWatch:
         link = self.sockets[0]._link
-        watch = LeaseWatch(self.queues, link.index, self._own(subscribe_to_changes(link.index)))
-        return watch
+        changes_fd = self._own(subscribe_to_changes(link.index))
+        return LeaseWatch(self.queues, link.index, changes_fd, self._own(open_for_dumps()))
 
     def watch_deletions(self) -> list[int]:
         """Subscribes to deleted conntrack entries, and returns the descriptors to wait for.

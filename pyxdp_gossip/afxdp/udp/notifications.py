@@ -7,7 +7,14 @@ import socket
 from typing import Final
 
 from pyxdp_gossip.netlink.monitor import GROUPS, RTM_DELNEIGH, RTM_NEWNEIGH
-from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket, attach_filter, host_error
+from pyxdp_gossip.netlink.socket import (
+    NETLINK_GET_STRICT_CHK,
+    NETLINK_ROUTE,
+    SOL_NETLINK,
+    NetlinkSocket,
+    attach_filter,
+    host_error,
+)
 
 # The buffer holds about 600 notifications. An overflow costs each flow one datagram on the stack.
 RECEIVE_BUFFER: Final = 256 << 10
@@ -42,6 +49,13 @@ def subscribe_to_deletions() -> NetlinkSocket:
     """
     program = [(LOAD_WORD, 0, 0, SENDER_AT), (JUMP_IF_EQUAL, 0, 1, 0), DROP, ACCEPT]
     return _subscribe(NETLINK_NETFILTER, CONNTRACK_DESTROY, program)
+
+
+def open_for_dumps() -> NetlinkSocket:
+    """Returns the socket by which `LeaseWatch` reads the routes again after a change."""
+    opened = NetlinkSocket(NETLINK_ROUTE)
+    opened.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
+    return opened
 
 
 def _subscribe(

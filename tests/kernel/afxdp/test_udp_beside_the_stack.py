@@ -8,6 +8,7 @@ import signal
 import socket
 import struct
 import threading
+import time
 from contextlib import suppress
 from functools import partial
 
@@ -161,6 +162,44 @@ def test_replies_follow_a_new_route_and_its_source_rule(link):
         before = link.through_stack()[1]
         assert server.reply([datagram] * 100, [b"!"] * 100) == 100
         assert link.through_stack()[1] - before < 100
+
+
+def answer(link, server, clients, payload=b"!"):
+    """Answers requests from a MAC address that no gateway has, and returns the replies' ones."""
+    link.send(*(net.request(one, PORT, b"?", net.FORWARDER_MAC) for one in clients))
+    server.reply([one_of(server) for _ in clients], [payload] * len(clients))
+    return [one[:6].hex(":") for one in link.sent_by_server()]
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_behind_vrrp_only_the_clients_of_the_default_route_share_a_header(link, version):
+    clients = [f"{net.REMOTE[version][:-1]}{number}" for number in range(1, 200)]
+    others = [one[version] for one in (net.BEHIND_OTHER_ROUTER, net.NEIGHBOUR, net.UNROUTABLE)]
+    link.server.ip(f"-{version} rule add to {clients[-1]} prohibit")
+    with opened(link) as server:
+        assert answer(link, server, others * 3) == [net.OTHER_ROUTER_MAC, net.NEIGHBOUR_MAC] * 3
+        assert answer(link, server, clients) == [net.ROUTER_MAC] * 198
+        assert link.through_stack()[1] < 20
+        assert answer(link, server, others) == [net.OTHER_ROUTER_MAC, net.NEIGHBOUR_MAC]
+        link.server.ip(f"route add {clients[99]} via {net.NEIGHBOUR[version]}")
+        time.sleep(0.02)  # The server reads the notification in the clock's next tick.
+        assert answer(link, server, clients[98:100]) == [net.ROUTER_MAC, net.NEIGHBOUR_MAC]
+
+
+def test_replies_to_one_time_clients_use_all_paths_of_a_default_route(link):
+    link.server.ip("route replace default nexthop via 10.9.0.1 nexthop via 10.9.0.2")
+    with opened(link) as server:
+        macs = answer(link, server, [f"203.0.113.{number}" for number in range(200)])
+    assert set(macs[100:]) == {net.ROUTER_MAC, net.OTHER_ROUTER_MAC}
+
+
+def test_clients_keep_their_routes_if_there_are_too_many_to_list(link, tmp_path):
+    routes = [f"route add 172.16.{n // 250}.{n % 250} via 10.9.0.2\n" for n in range(2000)]
+    (tmp_path / "batch").write_text("".join(routes))
+    link.server.ip(f"-batch {tmp_path / 'batch'}")
+    with opened(link) as server:
+        macs = answer(link, server, [net.REMOTE[4]] * 8 + ["172.16.7.249"])
+    assert macs == [net.ROUTER_MAC] * 8 + [net.OTHER_ROUTER_MAC]
 
 
 def test_dead_neighbours_block_no_call(link):
