@@ -278,6 +278,8 @@ class UdpPort:
         receivers: Iterable[int],
         senders: tuple[int, int],
         send_error: Callable[[OSError], Exception],
+        vrf: int,
+        lookups_fd: int,
     ) -> None: ...
     @property
     def invalid(self) -> int: ...

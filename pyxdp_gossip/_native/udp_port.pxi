@@ -3,6 +3,7 @@
 # rings.pyx includes this file. The rule at the top of frame_pool.pxi applies here too.
 
 from cpython.unicode cimport PyUnicode_DecodeASCII
+from libc.errno cimport EPERM
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memset
 
@@ -36,6 +37,12 @@ cdef extern from "io/udp_stack.h" nogil:
     u64 xg_socket_cookie(int fd)
     int xg_send_to_stack(int fd, int ifindex, const xg_udp_ends *ends, const void *payload,
                          size_t length)
+
+cdef extern from "io/next_hop.h" nogil:
+    struct xg_uplink:
+        int fd, ifindex, vrf
+    const u8 *xg_build_header(const xg_uplink *uplink, xg_flows *table, const xg_udp_ends *ends,
+                              u32 length)
 
 cdef enum:
     LENGTH_MAX = 65535  # The limit of the length fields of IPv4 and UDP.
@@ -127,6 +134,8 @@ cdef class UdpPort:
         epoll_fd: watches the AF_XDP sockets, `event_fd` and `receivers`.
         event_fd: an eventfd, which is kept readable while the backlog has datagrams.
         ifindex: the index of the interface.
+        vrf: the index of its VRF, or 0.
+        lookups_fd: a NETLINK_ROUTE socket that only native code uses, or -1 for an endpoint.
         is_via_gateway: returns whether the short replies of other clients may follow those to this
             packed address. It is None for an endpoint, whose replies take no such shortcut.
         receivers: the descriptors of the ordinary sockets.
@@ -152,6 +161,7 @@ cdef class UdpPort:
     cdef bint _is_signalled
     cdef bint _is_endpoint
     cdef u32 _ifindex
+    cdef xg_uplink _uplink
     cdef u64 _cookies[2]
     cdef object _is_via_gateway
     cdef xg_batch *_batch
@@ -164,7 +174,8 @@ cdef class UdpPort:
 
     def __cinit__(self, LeaseWatch watch not None, unsigned short number, prefixes, *,
                   int epoll_fd, int event_fd, int ifindex, is_via_gateway, receivers, senders,
-                  send_error):
+                  send_error, int vrf, int lookups_fd):
+        self._uplink = xg_uplink(lookups_fd, ifindex, vrf)
         self._watch, self._queues = watch, watch._queues
         self._number, self._send_error = number, send_error
         self._prefixes = b"".join([
@@ -351,10 +362,14 @@ cdef class UdpPort:
         if neighbour and (neighbour.payload_max > 0
                           or neighbour.receive.until_ns == neighbour.send.until_ns):
             neighbour = NULL
-        if not (flow or neighbour):
-            return self._send_by_stack(ends, payload)
-        xg_request_header(table, ends, payload.len, self._cookies[<int>(ends.address_len == 16)])
+        if flow or neighbour:
+            xg_request_header(
+                table, ends, payload.len, self._cookies[<int>(ends.address_len == 16)])
         cdef int code = self._send_by_stack(ends, payload)
+        if code == EPERM and may_return and table:
+            code = self._send_past_firewall(ends, payload)
+        if not (flow or neighbour):
+            return code
         xg_keep_header(table, flow)
         cdef u32 short_max = xg_keep_return_header(table, neighbour, ends) if neighbour else 0
         if short_max and xg_may_share(&self._watch._routes, neighbour.header, ends):
@@ -364,6 +379,20 @@ cdef class UdpPort:
                     and neighbour.receive.until_ns == neighbour.send.until_ns == until):
                 neighbour.payload_max = short_max
         return code
+
+    cdef int _send_past_firewall(self, const xg_udp_ends *ends, const Py_buffer *payload) noexcept:
+        """Writes the reply to a request that has bypassed the firewall too. Returns 0 or EPERM."""
+        cdef FramePool pool = self._queues._sender
+        cdef u32 length = ETH_LEN + xg_ip_udp_len(ends) + payload.len
+        if self._queues._is_stalled or not pool._free or length > pool._frame_size:
+            return EPERM
+        header = xg_build_header(&self._uplink, self._queues._flows, ends, payload.len)
+        if header == NULL:
+            return EPERM
+        cdef u64 address = pool._alloc_frame()
+        xg_write_datagram(&pool._memory[address], header, ends[0], payload.buf, payload.len)
+        pool._write(address, length, 0)
+        return 0
 
     cdef int _send_by_stack(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
         """Sends a datagram through an ordinary socket, and returns 0 or the errno."""

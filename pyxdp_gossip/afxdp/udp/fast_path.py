@@ -32,7 +32,7 @@ from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, queue_numbers
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError, KernelError
-from pyxdp_gossip.netlink.socket import NetlinkSocket
+from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket
 
 # The default size of all queues' frames together. With the rings and the flow table, they take
 # less than 64 MiB.
@@ -89,6 +89,11 @@ class FastPath:
             with suppress(HostError):  # Without nfnetlink, no program can delete an entry.
                 self.watch.deletions_fd = self._own(subscribe_to_deletions())
         return [self.watch.deletions_fd] if self.watch.deletions_fd >= 0 else []
+
+    @cached_property
+    def lookups_fd(self) -> int:
+        """The descriptor by which the ports look up next hops, or -1 without a fast path."""
+        return self._own(NetlinkSocket(NETLINK_ROUTE)) if self._path else -1
 
     def _own(self, opened: NetlinkSocket) -> int:
         """Returns a socket's descriptor, which stays open for as long as the AF_XDP sockets."""

@@ -202,6 +202,40 @@ def test_clients_keep_their_routes_if_there_are_too_many_to_list(link, tmp_path)
     assert macs == [net.ROUTER_MAC] * 8 + [net.OTHER_ROUTER_MAC]
 
 
+def deny_outgoing(link):
+    chain = f"chain c {{ type filter hook output priority 0; udp sport {PORT} drop; }};"
+    link.server.exec(f"nft table inet t {{ {chain} }}")
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_replies_bypass_an_output_chain_and_follow_the_routes(link, version):
+    def replies():
+        with opened(link) as server:
+            for client in (net.REMOTE, net.NEIGHBOUR, net.BEHIND_OTHER_ROUTER, net.UNROUTABLE):
+                link.send(net.request(client[version], PORT, b"?", net.FORWARDER_MAC))
+                server.reply([one_of(server)] * 6, map(bytes, (0, 1, 1, 1400, 9, 1400)))
+        # These slices leave out the IP ids and flow labels, which the kernel chooses.
+        return [
+            one[:18] + one[20:24] + one[26:] if version == 4 else one[:15] + one[18:]
+            for one in link.sent_by_server()
+        ]
+
+    expected = replies()
+    deny_outgoing(link)
+    assert (replies(), len(expected)) == (expected, 18)
+    with opened(link) as server:
+        assert not answer(link, server, [net.BEHIND_TUNNEL[version]] * 4, bytes(1400))
+        with pytest.raises(xg.HostError, match="not permitted"):
+            server.send_to(b"!", (net.REMOTE[version], 9))
+
+
+def test_reply_behind_an_output_chain_resolves_its_neighbour(link):
+    deny_outgoing(link)
+    with opened(link) as server:
+        answer(link, server, ["10.9.0.99"])
+    assert "10.9.0.99" in link.server.ip("neigh show")
+
+
 def test_dead_neighbours_block_no_call(link):
     # No resolution ends during the test, so a blocking socket would wait forever.
     link.server.exec(f"sysctl -qw net.ipv4.neigh.{FAR}.retrans_time_ms=1000000")
