@@ -11,7 +11,16 @@
 
 #include "packet/udp_flows.h"
 
+/* This object only creates the process's flow table, for xsk_udp.bpf.c. */
 struct flows_map flows SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(key_size, sizeof(__u32));
+	__uint(value_size, sizeof(struct xg_copier));
+} copier SEC(".maps");
 
 /* Returns whether a frame's header may be repeated. An IPv4 identification may only be repeated
  * with DF (RFC 6864), and the stack also delivers a datagram to a group locally. */
@@ -32,13 +41,17 @@ static __always_inline int is_repeatable(struct __sk_buff *skb, struct xg_packet
 SEC("tc")
 int xg_copy_header(struct __sk_buff *skb)
 {
-	__u32 first = 0;
-	struct xg_flows *table = bpf_map_lookup_elem(&flows, &first);
+	__u32 first = 0, cpu = bpf_get_smp_processor_id(), slot;
+	struct xg_copier *shared = bpf_map_lookup_elem(&copier, &first);
+	struct xg_header_request *request;
 
-	if (!table || !table->request.socket || table->request.socket != bpf_get_socket_cookie(skb))
+	if (!shared || !(slot = shared->cpus[XG_MASKED(cpu, XG_COPIER_CPUS - 1)].slot))
+		return TC_ACT_UNSPEC;
+	slot--;
+	request = &shared->slots[XG_MASKED(slot, XG_FLOW_QUEUES - 1)].request;
+	if (!request->socket || request->socket != bpf_get_socket_cookie(skb))
 		return TC_ACT_UNSPEC;
 
-	struct xg_header_request *request = &table->request;
 	struct xg_packet packet = {};
 	struct xg_flow_key key;
 

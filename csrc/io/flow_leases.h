@@ -9,6 +9,7 @@
 #ifndef XG_IO_FLOW_LEASES_H
 #define XG_IO_FLOW_LEASES_H
 
+#include <sched.h>
 #include <time.h>
 
 #include "io/udp_frame.h"
@@ -136,10 +137,27 @@ static inline void xg_request_header(struct xg_flows *table, const struct xg_udp
 	memcpy(table->request.key.remote, ends->remote, sizeof(ends->remote));
 }
 
-/* Ends the request, and gives its header to `flow`, which may be NULL. */
+/* Shows the request to the tc program, and returns the CPU for xg_collect_request(). */
+static inline __u32 xg_post_request(struct xg_flows *table, struct xg_copier *copier, __u32 slot)
+{
+	__u32 cpu = (__u32)sched_getcpu() % XG_COPIER_CPUS;
+
+	copier->slots[slot].request = table->request;
+	copier->cpus[cpu].slot = slot + 1;
+	return cpu;
+}
+
+static inline void xg_collect_request(struct xg_flows *table, struct xg_copier *copier, __u32 slot,
+				      __u32 cpu)
+{
+	copier->cpus[cpu].slot = 0;
+	copier->slots[slot].request.socket = 0;
+	table->request = copier->slots[slot].request;
+}
+
+/* Gives the requested header to `flow`, which may be NULL. */
 static inline void xg_keep_header(struct xg_flows *table, struct xg_flow *flow)
 {
-	table->request.socket = 0;
 	if (flow && table->request.is_copied && table->request.payload_len > flow->payload_max) {
 		memcpy(flow->header, table->request.header, sizeof(flow->header));
 		flow->payload_max = table->request.payload_len;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * The table of the UDP flows that may bypass the stack, which one process shares with two programs.
+ * The table of the UDP flows that may bypass the stack, which one process shares with XDP.
  *
  * The kernel decides, and AF_XDP repeats, as in netfilter's flowtable. Every flow begins on an
  * ordinary socket, and so passes the firewall, the routes and the socket's options. It then gets a
@@ -23,6 +23,7 @@
 #define XG_FLOW_BITS 16		/* The table takes 8 MiB. Further flows stay on the stack. */
 #define XG_FLOW_PROBES 4
 #define XG_FLOW_QUEUES 1024
+#define XG_COPIER_CPUS 1024
 #define XG_FLOW_HEADER (XG_ETH_LEN + XG_IPV6_LEN)
 
 /* An IPv4 address is followed by zeros. The local address is in the leases, because a wildcard
@@ -62,6 +63,21 @@ struct xg_flows {
 	__u64 seed, unused[7];
 	struct xg_header_request request;
 };
+
+/* The workers of an interface share one tc program, which runs on the sender's CPU. Each worker has
+ * the slot of its first queue, and posts its request there. If it is preempted or migrated before
+ * it has sent, it may get no header, and tries again with the next datagram. */
+struct xg_copier {
+	__u8 is_used[XG_FLOW_QUEUES];	/* afxdp/udp/header_copier.py counts the workers here. */
+	struct {
+		_Alignas(64) __u32 slot;	/* One more than the slot's index, or 0. */
+	} cpus[XG_COPIER_CPUS];
+	struct {
+		_Alignas(64) struct xg_header_request request;
+	} slots[XG_FLOW_QUEUES];
+};
+
+_Static_assert(sizeof(struct xg_copier) == 197632, "workers recognize the layout by its size");
 
 XG_INLINE __u64 xg_flow_ports(__u16 local, __u16 remote, __u64 address_len)
 {

@@ -280,6 +280,7 @@ class UdpPort:
         send_error: Callable[[OSError], Exception],
         vrf: int,
         lookups_fd: int,
+        copier: Buffer | None,
     ) -> None: ...
     @property
     def invalid(self) -> int: ...

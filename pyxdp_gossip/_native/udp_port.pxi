@@ -38,6 +38,12 @@ cdef extern from "io/udp_stack.h" nogil:
     int xg_send_to_stack(int fd, int ifindex, const xg_udp_ends *ends, const void *payload,
                          size_t length)
 
+cdef extern from "io/flow_leases.h" nogil:
+    struct xg_copier:
+        pass
+    u32 xg_post_request(xg_flows *table, xg_copier *copier, u32 slot)
+    void xg_collect_request(xg_flows *table, xg_copier *copier, u32 slot, u32 cpu)
+
 cdef extern from "io/next_hop.h" nogil:
     struct xg_uplink:
         int fd, ifindex, vrf
@@ -134,6 +140,7 @@ cdef class UdpPort:
         epoll_fd: watches the AF_XDP sockets, `event_fd` and `receivers`.
         event_fd: an eventfd, which is kept readable while the backlog has datagrams.
         ifindex: the index of the interface.
+        copier: the memory of a struct xg_copier, or None if there are no queues.
         vrf: the index of its VRF, or 0.
         lookups_fd: a NETLINK_ROUTE socket that only native code uses, or -1 for an endpoint.
         is_via_gateway: returns whether the short replies of other clients may follow those to this
@@ -162,6 +169,8 @@ cdef class UdpPort:
     cdef bint _is_endpoint
     cdef u32 _ifindex
     cdef xg_uplink _uplink
+    cdef u8[::1] _copier
+    cdef u32 _slot
     cdef u64 _cookies[2]
     cdef object _is_via_gateway
     cdef xg_batch *_batch
@@ -174,7 +183,12 @@ cdef class UdpPort:
 
     def __cinit__(self, LeaseWatch watch not None, unsigned short number, prefixes, *,
                   int epoll_fd, int event_fd, int ifindex, is_via_gateway, receivers, senders,
-                  send_error, int vrf, int lookups_fd):
+                  send_error, int vrf, int lookups_fd, copier):
+        if watch._queues._flows:
+            self._copier = memoryview(copier)
+            self._slot = watch._queues._numbers[0] % XG_FLOW_QUEUES
+            if <size_t>self._copier.shape[0] < sizeof(xg_copier):
+                raise ValueError(f"copier has {len(copier)} bytes, expected {sizeof(xg_copier)}")
         self._uplink = xg_uplink(lookups_fd, ifindex, vrf)
         self._watch, self._queues = watch, watch._queues
         self._number, self._send_error = number, send_error
@@ -204,6 +218,7 @@ cdef class UdpPort:
             self._is_open, self._backlog_len = False, 0
             self._queues._ports.remove(self)
             self._backlog.clear()
+            self._copier = None
 
     cdef int _check_open(self) except -1:
         self._queues._check_open()
@@ -362,10 +377,8 @@ cdef class UdpPort:
         if neighbour and (neighbour.payload_max > 0
                           or neighbour.receive.until_ns == neighbour.send.until_ns):
             neighbour = NULL
-        if flow or neighbour:
-            xg_request_header(
-                table, ends, payload.len, self._cookies[<int>(ends.address_len == 16)])
-        cdef int code = self._send_by_stack(ends, payload)
+        cdef int code = (self._send_with_request(ends, payload) if flow or neighbour
+                         else self._send_by_stack(ends, payload))
         if code == EPERM and may_return and table:
             code = self._send_past_firewall(ends, payload)
         if not (flow or neighbour):
@@ -378,6 +391,16 @@ cdef class UdpPort:
             if (self._is_via_gateway(ends.remote[:ends.address_len]) and self._queues._flows
                     and neighbour.receive.until_ns == neighbour.send.until_ns == until):
                 neighbour.payload_max = short_max
+        return code
+
+    cdef int _send_with_request(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
+        """Sends through the stack, and lets the tc program complete the table's request."""
+        cdef xg_flows *table = self._queues._flows
+        cdef xg_copier *copier = <xg_copier *>&self._copier[0]
+        xg_request_header(table, ends, payload.len, self._cookies[<int>(ends.address_len == 16)])
+        cdef u32 cpu = xg_post_request(table, copier, self._slot)
+        cdef int code = self._send_by_stack(ends, payload)
+        xg_collect_request(table, copier, self._slot, cpu)
         return code
 
     cdef int _send_past_firewall(self, const xg_udp_ends *ends, const Py_buffer *payload) noexcept:

@@ -562,17 +562,23 @@ def related_links(
     """
     attached, _ = _attached(ifindex)
     wanted = maps(attached) if attached else frozenset()
+    if wanted:
+        yield from links_of(lambda program_id: bool(wanted & maps(program_id)))
+
+
+def links_of(is_wanted: Callable[[int], bool]) -> Iterator[tuple[int, PinnedLink]]:
+    """Yields the links whose program ids pass a test, as `related_links` does."""
     link_id = ffi.new("uint32_t *")
-    while wanted and (rc := lib.bpf_link_get_next_id(link_id[0], link_id)) != -errno.ENOENT:
+    while (rc := lib.bpf_link_get_next_id(link_id[0], link_id)) != -errno.ENOENT:
         checked("cannot list the BPF links", rc)
         fd = lib.bpf_link_get_fd_by_id(link_id[0])
-        if fd == -errno.ENOENT:  # The link was destroyed in the meantime.
+        if -fd in (errno.ENOENT, errno.EAGAIN):  # The link is being destroyed or created.
             continue
         link = PinnedLink(None, checked("cannot list the BPF links", fd))
         with ExitStack() as unless_related:
             unless_related.callback(link.close)
             info = _info(fd, "bpf_link_info", "list the BPF links")
-            if wanted & maps(info.prog_id):
+            if is_wanted(info.prog_id):
                 unless_related.pop_all()
                 yield info.type, link
 

@@ -11,12 +11,14 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.messages import (
     TCA_BPF_FD,
     TCA_BPF_FLAGS,
+    TCA_BPF_ID,
     TCA_BPF_NAME,
     TCA_KIND,
     TCA_OPTIONS,
     TRAFFIC_CONTROL,
     build_request,
     nested,
+    number,
     pack_attributes,
     read,
     string,
@@ -156,6 +158,12 @@ def earlier_egress_filters(interface_index: int) -> list[str]:
     return sorted({f"{one.name or one.kind} (priority {one.priority})" for one in earlier})
 
 
+def egress_programs(interface_index: int, name: str) -> dict[int, Filter]:
+    """Returns the egress filters with this name, by the ids of their programs."""
+    found = (one for one in _filters(interface_index, "egress") if one.name == name)
+    return {one.program_id: Filter(name, "egress", one.handle) for one in found}
+
+
 def _clsact(kind: int, flags: int, index: int) -> bytes:
     header = TRAFFIC_CONTROL.pack(0, index, CLSACT_HANDLE, TC_H_CLSACT, 0)
     return build_request(kind, flags | NLM_F_ACK, header, {TCA_KIND: text("clsact")})
@@ -176,6 +184,7 @@ class Entry(NamedTuple):
     priority: int
     kind: str
     name: str
+    program_id: int = 0
 
 
 def _dump(request_type: int, index: int, parent: int) -> list[Entry]:
@@ -192,7 +201,8 @@ def _dump(request_type: int, index: int, parent: int) -> list[Entry]:
         kind = string(values.get(TCA_KIND))
         options = nested(values.get(TCA_OPTIONS)) if kind == "bpf" else {}
         if interface == index:  # The kernel dumps the qdiscs of all interfaces.
-            found.append(Entry(handle, info >> 16, kind, string(options.get(TCA_BPF_NAME))))
+            name, program_id = string(options.get(TCA_BPF_NAME)), number(options.get(TCA_BPF_ID))
+            found.append(Entry(handle, info >> 16, kind, name, program_id))
     return found
 
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 import sys
 import threading
@@ -50,12 +51,14 @@ class FastPath:
     Attributes:
         sockets: one socket for each queue. It is empty if the interface has no fast path.
         queues: the native side of the sockets.
+        copier: the memory that the interface's workers share with their tc program.
         watch: ends the leases whose basis has changed.
     """
 
     def __init__(self, sockets: XskSockets, *, has_all_queues: bool = False) -> None:
         self.sockets, self._has_all_queues = sockets, has_all_queues
         self._path = sockets[0]._path if sockets else None
+        self.copier: mmap.mmap | None = None
         memory = self._open_flows(self._path).memory() if self._path else None
         self.queues = UdpQueues({one.queue: one._rx_frame_pool() for one in sockets}, memory)
         self.watch = self._open_watch() if self._path else LeaseWatch(self.queues, 0, -1, -1)
@@ -68,8 +71,9 @@ class FastPath:
         loaded, link = BpfObject("udp_header"), self.sockets[0]._link
         path.on_exit(loaded.close)
         try:
-            attach_copier(loaded, link.index, self.sockets[0].queue, path)
+            self.copier = attach_copier(loaded, link.index, self.sockets[0].queue, path)
         except HostError as error:
+            self.copier = loaded.maps["copier"].memory()
             warnings.warn(f"replies on {link.name} take the stack: {error}", RuntimeWarning, 1)
         self._flows = loaded.maps["flows"]
         return self._flows
@@ -169,6 +173,7 @@ class FastPath:
         """Closes the sockets. Copies of their descriptors make the kernel's waits overlap."""
         sockets, closer = self.sockets, Closer()
         self.queues.close()
+        self.copier = None
         path = self._path if self.is_open and len(sockets) > 1 else None
         # A driver releases zero-copy queues one at a time, and Python starts no thread at its end.
         if path is None or sockets.mode == "zero-copy" or sys.is_finalizing():

@@ -78,7 +78,7 @@ class Port:
                 epoll_fd=self._epoll.fileno(), event_fd=event_fd, ifindex=link.index,
                 is_via_gateway=is_via_gateway, receivers=receivers, senders=senders,
                 send_error=partial(_send_error, link.name), vrf=link.vrf,
-                lookups_fd=path.lookups_fd if stack else -1,
+                lookups_fd=path.lookups_fd if stack else -1, copier=path.copier,
             )  # fmt: skip
             undo.callback(self.native.detach)
             undo.enter_context(path.serving(number, prefixes, is_leased=not stack))

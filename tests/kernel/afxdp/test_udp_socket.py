@@ -16,7 +16,7 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import libbpf, tcx
 from tests.kernel.example_programs import EXAMPLES, running
 from tests.kernel.xsk_link import FAR, NEAR, make_pair
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
@@ -205,6 +205,29 @@ def test_workers_share_a_port_and_the_last_one_detaches_the_filter(pair):
             second.kill()
     index = pair.far.run(socket.if_nametoindex, FAR)
     wait_for(lambda: not pair.far.run(libbpf.attached_mode, index), "the detachment")
+
+
+@pytest.mark.parametrize("may_use_tcx", [True, False])
+def test_workers_share_one_tc_program_until_the_last_has_closed(pair, monkeypatch, may_use_tcx):
+    def programs():
+        chain = pair.far.run(lambda: tcx.programs(socket.if_nametoindex(FAR), "egress")) or []
+        return len(chain) + pair.far.exec(f"tc filter show dev {FAR} egress").count("handle")
+
+    if not may_use_tcx:
+        monkeypatch.setattr(tcx, "programs", lambda *_: None)
+    pair.far.ip(f"neigh replace {CLIENT[4]} lladdr {ETHER.src} dev {FAR}")
+    workers = pair.far.run(
+        lambda: [xg.UdpSocket.open(FAR, PORT, queues=[queue]) for queue in range(QUEUES)]
+    )
+    with pair.near.run(lambda: xg.XskSockets.open(NEAR, udp=4000)) as near:
+        for queue, worker in enumerate(workers):
+            assert programs() == 1
+            near[queue].send(bytes(ETHER / V4 / TO_SERVER / b"?"))
+            worker.reply(receive(worker) * 50, [b"!"] * 50)
+            assert sum(1 for _ in islice(near.packets(WAIT_TIMEOUT_S), 50)) == 50
+            pair.far.run(worker.close)
+    assert int(pair.far.exec("nstat -asz UdpOutDatagrams").split()[2]) < 8 * QUEUES
+    wait_for(lambda: programs() == 0, "the detachment")
 
 
 @pytest.mark.parametrize("version", [4, 6])
