@@ -71,7 +71,7 @@ static inline int xg_dump_specific(struct xg_specific_routes *routes, int fd, __
 	return 0;
 }
 
-/* Fills the list anew. `fd` has NETLINK_GET_STRICT_CHK, which leaves out the cached path MTUs. */
+/* Reloads the list. `fd` has NETLINK_GET_STRICT_CHK, which leaves out the cached path MTUs. */
 static inline void xg_load_specific(struct xg_specific_routes *routes, int fd, void *buffer,
 				    size_t size)
 {

@@ -22,7 +22,7 @@ def detach_command(config: Path) -> None:
     VIPs stay announced, and the proxy keeps serving. Run it as root, in the agent's network
     namespace. It fails if the agent is still running.
 
-    It also works if the configuration has errors, unless they leave the pin folder in doubt.
+    It also works if the configuration has errors, unless they make the pin folder ambiguous.
     """
     try:
         found = Config.load(config, with_keys=False)

@@ -72,7 +72,7 @@ def salvage(path: Path, needed: Place, error: ConfigError) -> Config:
         error: the reason why the file could not be loaded.
 
     Raises:
-        ConfigError: `error`, if the file leaves the needed value in doubt.
+        ConfigError: `error`, if the file leaves the needed value ambiguous.
     """
     statements = list(_statements(read_text(path)))
     for place in (needed, ID):

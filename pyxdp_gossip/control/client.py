@@ -45,7 +45,7 @@ def find_socket(path: Path | None, config: Path | None) -> Path:
         config: The path of the agent's configuration, or None. The key file is not read.
 
     Raises:
-        ConfigError: The configuration has an error that leaves the socket in doubt.
+        ConfigError: The configuration has an error that makes the socket ambiguous.
         HostError: Neither path is given, and FOLDER has no socket or several sockets.
     """
     if path is not None:

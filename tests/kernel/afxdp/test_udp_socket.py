@@ -120,6 +120,22 @@ def test_other_tasks_run_after_each_slow_step_of_async_for(pair, server, in_burs
     assert steps[:40] == ["server", "other"] * 20
 
 
+def test_bursts_of_a_slow_handler_shrink_under_async_for(pair, server):
+    async def serve():
+        async for burst in server.bursts(0.1):
+            time.sleep(0.001 * len(burst))
+            sizes.append(len(burst))
+
+    sizes = []
+    with client_of(pair) as client:
+        client.send(b"This one waits for ARP.")
+        receive(server)
+        for _ in range(500):
+            client.send(b"?")
+    asyncio.run(serve())
+    assert sizes[0] > max(sizes[1:]) == 16
+
+
 def test_datagrams_with_a_wrong_checksum_are_counted(pair, server):
     bad = [
         bytes(ETHER / V4 / TO_SERVER / b"changed")[:-1] + b"!",
