@@ -283,7 +283,8 @@ OVERLOAD_METHOD: Final = (
     "of a pair, and the offered rate is the one that the clients reached. Each line is a single "
     "window of 1.25 s, after a warm-up of the same length. Both servers of a pair request the same "
     "receive buffer, and both proxies run beside a node. Slightly above the capacity, that "
-    "buffer is still filling, which hides some losses."
+    "buffer is still filling, which hides some losses. On a shared machine, a server's capacity "
+    "varies by a factor of two between windows, so only a collapse would be significant."
 )
 SECTIONS: Final = (
     OWN_TRAFFIC,
