@@ -202,7 +202,10 @@ class RemoteNode(RemoteClaims):
         Returns:
             An iterator, also usable with `async for`. After a restart, it continues with all events
             of the new agent. It raises HostError if no agent has replied for a minute, and it ends
-            with this object's `with` block. A forked child gets RuntimeError from an inherited one.
+            with this object's `with` block.
+
+        Raises:
+            RuntimeError: a forked child reads a stream that it has inherited.
         """
         self._check_process()
         with self._lock:
