@@ -86,7 +86,7 @@ def connections_of_host_2(box, stack):
 def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(make_box, server):
     pop, old = start(make_box, server)
     box, hops = pop.box, cycle([[1], [1, 2], [2]])
-    box.start_agents(settings=init_settings() | SETTINGS)
+    pop.start_agents(**init_settings() | SETTINGS)
     pop.wait_all_offer()
     asked, config = box.folder / "restart", box.agent(1).config
     script = SYSTEMD.format(

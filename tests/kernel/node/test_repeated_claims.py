@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import pyxdp_gossip as xg
-from pyxdp_gossip.agent.sessions import claims as claims_module
+from pyxdp_gossip.api import sessions as claims_module
 from tests.kernel import nodes
 from tests.kernel.nodes import QUIC4
 from tests.waiting import wait_for
