@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -95,13 +95,18 @@ def _link(config: Config, name: str) -> netlink.Link:
 
 
 def make_core(
-    config: Config, plane: Dataplane, log: OwnershipLog, services: Mapping[int, Service]
+    config: Config,
+    plane: Dataplane,
+    log: OwnershipLog,
+    services: Mapping[int, Service],
+    make_room: Callable[[int], bool],
 ) -> GossipCore:
     """Creates the gossip core for a new incarnation, on top of the data path's tables.
 
     Args:
         log: the ownership log, which uses the same tables.
         services: maps each slot to its service.
+        make_room: the argument of `GossipCore`.
     """
     incarnation_file = config.control_socket.with_suffix(".incarnation")
     envelope = Envelope(
@@ -134,6 +139,7 @@ def make_core(
             MemberEntry(one.host, one.tunnel_port, 0, one.address) for one in plane.adopted_hosts
         ],
         has_group=config.gossip.group is not None,
+        make_room=make_room,
     )
 
 

@@ -95,6 +95,8 @@ class GossipCore:
             unknown, and are given as 0.
         has_group: whether multicast is available. Without it, hosts learn of each other from the
             member lists of their peers.
+        make_room: is called with the number of a member's sessions before they are requested. It
+            returns False while the tables grow for them, and is then called again later.
     """
 
     def __init__(
@@ -110,6 +112,7 @@ class GossipCore:
         now: int,
         adopted: Iterable[MemberEntry] = (),
         has_group: bool = True,
+        make_room: Callable[[int], bool] = lambda _sessions: True,
     ) -> None:
         self._host = local.host
         self._envelope = envelope
@@ -133,6 +136,7 @@ class GossipCore:
             counters=self._counters,
             emit=self._events.append,
             has_group=has_group,
+            make_room=make_room,
         )
         ownership = Ownership(owners, log)
         ownership.begin(local.host, envelope.salt)
@@ -251,6 +255,11 @@ class GossipCore:
     def members(self) -> list[MemberView]:
         """Returns the other hosts, each with its latest report."""
         return self._parts.reports.members()
+
+    @property
+    def announced_sessions(self) -> int:
+        """The number of sessions that the other active hosts have announced."""
+        return sum(member.sessions for member in self._parts.members if member.state.active)
 
     @property
     def counters(self) -> GossipCounters:

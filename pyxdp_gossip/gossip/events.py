@@ -176,7 +176,8 @@ class ProbeWanted:
 class Synced:
     """This host has received every member's sessions.
 
-    If `partial` is set, the sessions of some members did not arrive in time.
+    If `partial` is set, the sessions of some members did not arrive in time, or a full table has
+    refused them. Another `Synced` follows when they are all there.
     """
 
     partial: bool

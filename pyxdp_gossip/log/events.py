@@ -84,7 +84,7 @@ EVENTS: Final = {
     "small MTU": "the MTU between the hosts is too small for clients' largest packets",
     "started": "the agent's process has started",
     "synced": "the session table is complete",
-    "synced partly": "the session table is incomplete: some hosts' sessions did not arrive in time",
+    "synced partly": "the session table is incomplete: some hosts' sessions are late or do not fit",
     "sysctl": "a kernel setting may cause packet loss: `text` has the fix",
     "table grown": "a session table was enlarged",
     "tunnel differs": "another host has a different [dataplane] encapsulation",
@@ -115,6 +115,6 @@ def former_name(event: str, values: Mapping[str, object]) -> str | None:
     text = str(values.get("text"))
     return {
         "config warning": FORMER_INSECURE if "(insecure = true)" in text else text,
-        "synced partly": "synced partly: the sessions of some members did not arrive in time",
+        "synced partly": "synced partly: the sessions of some members are late or do not fit",
         "announce table changed": "withdrawn: [announce] has another table now",
     }.get(event)

@@ -57,7 +57,7 @@ class Parts:
         )
         self.network = network = enter(closing(Network(context, self._on_interface_changed)))
         ownership = OwnershipLog(plane.table4, plane.table6, config.host.id)
-        self.core = core = startup.make_core(config, plane, ownership, services)
+        self.core = core = startup.make_core(config, plane, ownership, services, self._make_room)
         now = time.monotonic_ns()
         self.resets = resets = enter(closing(Resets(context, network.gossip.vrf)))
         self.sessions = sessions = enter(
@@ -76,6 +76,9 @@ class Parts:
         self.serving = enter(closing(Serving(context, core, network, events.behind_nat, now)))
         self.health = Health(context, core, network, self.serving, events, checks, now)
         self.hand_off = HandOff(context, core, network, self.serving)
+
+    def _make_room(self, sessions: int) -> bool:
+        return self.sessions.sizes.make_room(sessions, time.monotonic_ns())
 
     def _on_interface_changed(self) -> None:
         # Socket events may have been missed while the interface was changing.

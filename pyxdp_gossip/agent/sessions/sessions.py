@@ -44,6 +44,7 @@ class Sessions:
 
     Attributes:
         events: reads the BPF programs' events.
+        sizes: grows the session tables.
         udp: the UDP sessions, which are learned from the replies of this host's servers.
         lookup: serves a `Node`'s look-ups, claims and releases.
         confirmer: queries an owner's kernel for `Node.find`.
@@ -66,7 +67,7 @@ class Sessions:
         self._core = core
         self._ownership = ownership
         self._tables = plane.maps.tables
-        self._sizes = TableSizes(context, self._announced)
+        self.sizes = TableSizes(context, self._announced)
         self._refused = 0
         self._conntrack = ConntrackMonitor(plane.program_config.set_tracked, now)
         self.udp = UdpSessions(lambda: plane.maps.by_name["answered_clients"], services, idle_s)
@@ -96,7 +97,7 @@ class Sessions:
         return self._ownership.digest(self._context.config.host.id)[1]
 
     def _announced(self) -> int:
-        return self.count + sum(one.sessions for one in self._core.members() if one.state.active)
+        return self.count + self._core.announced_sessions
 
     def attach(self, now: int) -> None:
         """Attaches the sockops program, and then reads the existing sockets.
@@ -116,7 +117,7 @@ class Sessions:
     def read(self, now: int) -> bool:
         """Passes the kernel's waiting events to the core. Returns whether more work is waiting."""
         self._report(self.events.read(now), now)
-        return self._sizes.advance(now) or self.events.has_backlog
+        return self.sizes.advance(now) or self.events.has_backlog
 
     def on_services_added(self, now: int) -> None:
         """Announces the current services to the POP, and begins to announce their sessions."""
@@ -151,7 +152,7 @@ class Sessions:
     def housekeeping(self, now: int) -> None:
         """Expires old entries and idle sessions, and finds the closes that nothing reported."""
         self._sweep(now)
-        self._sizes.check(now)
+        self.sizes.check(now)
         self._resync_refused()
         self._conntrack.check(now)
         self.lookup.release_idle(now)

@@ -21,6 +21,7 @@ It can take 45 % more sessions than that before it refuses any, which leaves tim
 HEADROOM: Final = 2  # The new table is sized for this multiple of the open sessions.
 STEP_MIN: Final = 1.25  # The smallest growth that `SessionTable.begin_growth` accepts.
 RETRY_NS: Final = 30 * NS_PER_S
+SAMPLE_MIN: Final = 100  # This many sessions show the share of each address family.
 
 
 def larger_size(family: int, sessions: int, buckets: Mapping[int, int], limit: int) -> int | None:
@@ -54,23 +55,58 @@ class TableSizes:
 
     def check(self, now: int) -> None:
         """Starts a growth if a table needs one, and none is in progress."""
+        if not self._plane.growth:
+            self._grow_for(self._demand, now)
+
+    def make_room(self, snapshot: int, now: int) -> bool:
+        """Returns False while a table must grow before a snapshot of that many sessions is loaded.
+
+        The table grows for the whole POP, so that it has to do so only once.
+        """
+        return not self._grow_for(lambda family: self._expected(family, snapshot), now)
+
+    def _grow_for(self, demand: Callable[[int], int], now: int) -> bool:
+        """Returns whether a table must and can grow. It starts to, unless another one is growing.
+
+        Args:
+            demand: returns the number of open sessions that an address family's table should hold.
+        """
         plane = self._plane
-        if plane.growth or now < self._paused_until:
-            return
+        if now < self._paused_until:
+            return False
         for family in filter(self._context.config.table.grows, plane.maps.tables):
-            sessions = self._demand(family)
+            sessions = demand(family)
             if sessions > GROW_AT * plane.settings.sessions_max[family] and (
                 size := larger_size(family, sessions, plane.settings.buckets, memory_limit())
             ):
-                self._family = family
-                plane.begin_growth(family, size)
-                return
+                if not plane.growth:
+                    self._family = family
+                    plane.begin_growth(family, size)
+                return True
+        return False
+
+    def _expected(self, family: int, snapshot: int) -> int:
+        """Estimates a table's open sessions, once it has what the other hosts have announced.
+
+        Heartbeats do not count sessions by address family. So the missing sessions are divided like
+        the known ones. While too few are known, each table must be able to take the next snapshot.
+        """
+        tables = self._plane.maps.tables
+        here = tables[family].open_sessions
+        known = sum(one.open_sessions for one in tables.values())
+        missing = max(0, self._announced() - known)
+        if known >= SAMPLE_MIN:
+            return here + missing * here // known
+        families = {one.vip.version for one in self._context.services.values()}
+        if family not in families:
+            return here
+        return here + (missing if len(families) == 1 else min(snapshot, missing))
 
     def _demand(self, family: int) -> int:
         """Returns a table's open sessions, including those that it has refused.
 
-        A host that joins a large POP fills its table faster than the table can grow. Heartbeats do
-        not count sessions by address family, so all missing ones are taken for this table's.
+        That happens if `_expected` was too low, or if sessions open faster than the table grows.
+        All missing ones are then taken for this table's.
         """
         tables = self._plane.maps.tables
         table = tables[family]

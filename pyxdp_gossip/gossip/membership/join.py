@@ -19,10 +19,12 @@ WELCOMES_ENOUGH = 2
 
 
 class Join:
-    """Reports *synced* once all members' snapshots have arrived, or *partial* after a timeout.
+    """Reports *synced* once the tables have all members' snapshots.
+
+    It first reports *partial* after a timeout, or if a full table has refused a member's sessions.
 
     Attributes:
-        synced: whether this host has received all members' sessions.
+        synced: whether all members' snapshots have arrived.
     """
 
     def __init__(
@@ -54,6 +56,7 @@ class Join:
         self._backoff_max_ns = timing.services_most_ms * NS_PER_MS
         self._members_at = None if context.has_group else now + self._backoff_ns
         self._member_index = 0
+        self._awaits_repair = False
         self.synced = False
 
     def on_welcome(self, _delivery: MemberDatagram, welcome: Welcome) -> None:
@@ -84,6 +87,9 @@ class Join:
         self._snapshot_client.handle_timer(now)
         if not self.synced:
             self._conclude(now)
+        elif self._awaits_repair and not self._lacks_refused_sessions():
+            self._awaits_repair = False
+            self._emit(Synced(partial=False))
 
     def _request_member_list(self, now: int) -> None:
         """Requests the member list from the next member, round robin and with exponential backoff.
@@ -107,8 +113,10 @@ class Join:
 
     def _conclude(self, now: int) -> None:
         if self._is_complete() and now >= self._concludes_at():
+            # Waiting would not help, because a table of a configured size may stay full.
+            self._awaits_repair = self._lacks_refused_sessions()
             self.end(synced=True)
-            self._emit(Synced(partial=False))
+            self._emit(Synced(partial=self._awaits_repair))
         elif not self._heartbeats.joined and now >= self._gives_up_at():
             self.end(synced=False)
             self._emit(Synced(partial=True))
@@ -123,6 +131,9 @@ class Join:
         if self._has_unreadable_peer and self._snapshot_client.first_at is None:
             return False
         return not any(_is_pending(member) for member in self._members)
+
+    def _lacks_refused_sessions(self) -> bool:
+        return any(member.was_refused and member.state.active for member in self._members)
 
     def _concludes_at(self) -> int:
         if not self._is_complete():

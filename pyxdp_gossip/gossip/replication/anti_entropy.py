@@ -86,7 +86,7 @@ class DigestComparer:
             return
         if self._log.digest(member.host) == (beat.digest, beat.sessions):
             self._mismatches.pop(member.host, None)
-            member.batches.behind = False
+            member.batches.behind = member.was_refused = False
             if not member.has_snapshot:
                 self._members.complete(member)
             return

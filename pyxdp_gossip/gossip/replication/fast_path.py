@@ -92,7 +92,7 @@ class FastPath:
             and member.all_services_known
             and member.generation is not None
             and not member.is_catching_up  # No batch is missing, and no snapshot is pending.
-            and not member.batches.behind
+            and not (member.batches.behind or member.was_refused)
             and not self._comparer.has_mismatch(member)
         )
 
@@ -127,6 +127,8 @@ class FastPath:
     def _handle_result(self, member: Member, result: FollowResult, now: int) -> None:
         if result.partial_result is not None:
             self._peer_logs.handle_unapplied(member, result.partial_result, now)
+        if member.was_refused:  # Only the slow path clears this flag.
+            self.forget(member.host)
         if not result.digest_matches:
             self.forget(member.host)
             self._comparer.on_mismatch(member, now)

@@ -146,6 +146,8 @@ class PeerLogs:
             return
         for name in ("stale", "lost", "refused", "unknown_service"):
             self._counters.add(f"records_{name}", getattr(result, name))
+        if result.refused:
+            member.was_refused = True
         if result.unknown_service:
             member.misses_services = True
             if self._warned.allow(member.host, now):

@@ -24,6 +24,7 @@ RETRY_STEPS_MAX = 10  # The retry delay grows linearly, up to this multiple of t
 IN_FLIGHT_MAX = 2048
 # After the SHARD_END has arrived, this is the time to wait for reordered datagrams of the snapshot.
 REORDER_WAIT_NS = 20 * NS_PER_MS
+ROOM_POLL_NS = 20 * NS_PER_MS  # While a table grows, the next request is tried this often.
 
 
 @dataclass(slots=True)
@@ -63,6 +64,7 @@ class SnapshotClient:
     """Requests snapshots, with at most one pending request per member.
 
     The requests are staggered, because datagrams are lost if they arrive faster than they are read.
+    They also wait until the tables have room, because a snapshot fills one faster than it can grow.
 
     Attributes:
         first_at: when the first snapshot request was queued, in ns, or None if there was none yet.
@@ -72,6 +74,8 @@ class SnapshotClient:
         self._log = context.log
         self._outbox = context.outbox
         self._counters = context.counters
+        self._make_room = context.make_room
+        self._held_until = 0
         self._members = members
         self._hellos = hellos
         self._retry_ns = context.timing.pull_retry_ms * NS_PER_MS
@@ -174,10 +178,10 @@ class SnapshotClient:
         """Returns when the next request or retry is due, in ns."""
         if not self._pulls and not self._waiting:
             return None
-        if self._waiting and self._next_waiting(self._in_flight()) is not None:
-            return 0
         is_running = self._members.agent_is_running
-        times = (self._due(pull) for host, pull in self._pulls.items() if is_running(host))
+        times = [self._due(pull) for host, pull in self._pulls.items() if is_running(host)]
+        if self._waiting and self._next_waiting(self._in_flight()) is not None:
+            times.append(self._held_until)
         return min(times, default=None)
 
     def _due(self, pull: SnapshotRequest) -> int:
@@ -204,6 +208,9 @@ class SnapshotClient:
             del self._waiting[host]
         in_flight = self._in_flight() if self._waiting else 0
         while (member := self._next_waiting(in_flight)) is not None:
+            if not self._make_room(member.sessions):
+                self._held_until = now + ROOM_POLL_NS
+                return
             del self._waiting[member.host]
             size = self._size(member)
             in_flight += size

@@ -53,6 +53,7 @@ class Context:
         emit: queues an event for the caller.
         has_group: whether multicast is available, so that a datagram to the group also reaches
             unknown hosts.
+        make_room: the argument of `GossipCore`.
     """
 
     local: LocalHost
@@ -64,6 +65,7 @@ class Context:
     counters: CounterSet
     emit: Callable[[OutgoingEvent], None]
     has_group: bool
+    make_room: Callable[[int], bool] = lambda _sessions: True
 
 
 @dataclass(slots=True)

@@ -93,6 +93,8 @@ class Member:
     control: int = 0  # The `control` of the peer's last heartbeat.
     pause_ms: int = 0  # The heartbeat interval that the peer expects, or 0 if not announced.
     has_snapshot: bool = False  # Whether all of the peer's sessions have been received once.
+    # Whether a full table has refused some of the peer's sessions since its digest last matched.
+    was_refused: bool = False
     has_previous: bool = False  # Whether the previous incarnation's table entries are still valid.
     was_dead: bool = False  # Whether the peer was declared dead and has not been resynced since.
     generation: int | None = None  # The generation of the peer's service list, or None if unknown.
@@ -162,7 +164,7 @@ class Member:
 
     def forget_log(self) -> None:
         """Resets the state of the peer's log, after the peer has restarted, died or left."""
-        self.has_snapshot = False
+        self.has_snapshot = self.was_refused = False
         self.batches = BatchWindow()
 
     def begin(self, incarnation: Incarnation) -> None:

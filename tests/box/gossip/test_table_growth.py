@@ -96,6 +96,23 @@ def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack
         wait_for(lambda host=host: are_forwarded_by_the_tables(host), f"host {host} floods nothing")
 
 
+@pytest.mark.usefixtures("growing_agents")
+@pytest.mark.parametrize("family", [4, 6])
+def test_joining_host_sizes_its_tables_before_it_loads_them(
+    make_box: MakeBox, opened: ExitStack, family: int
+) -> None:
+    box = make_box(hosts=2)
+    box.set_next_hops([1])
+    box.start_agent(1, {"table": {"sessions_v4": 4096, "sessions_v6": 4096}})
+    connect(box, opened, 5 * SESSIONS, family)
+    wait_for(lambda: request(box, 1, "status")["sessions"] >= 5 * SESSIONS, "host 1 has them all")
+    box.start_agent(2, SMALL)
+    wait_for(lambda: box.agent_stats(2)["gossip"]["shards_received"], "the snapshot has arrived")
+    counted = box.agent_stats(2)["gossip"]
+    assert counted["records_refused"] == 0
+    assert counted["records_applied"] >= 5 * SESSIONS
+
+
 def test_table_of_configured_size_stays_and_becomes_complete_again(
     make_box: MakeBox, opened: ExitStack
 ) -> None:

@@ -66,8 +66,8 @@ class ScriptedHost(Host):
     core: SimulatedCore
     envelope: Envelope  # The envelope that the core uses.
 
-    def __init__(self, host: int, address: str, services: dict[int, Service]) -> None:
-        super().__init__(host, address, services, LARGE)
+    def __init__(self, host: int, address: str, services: dict[int, Service], size: Size) -> None:
+        super().__init__(host, address, services, size)
         self.kernel: dict[int, KernelView] | None = None
         self.events: list[OutgoingEvent] = []
 
@@ -134,12 +134,13 @@ class ScriptedPop(VirtualAgents):
         timing: Timing | None = None,
         tunnel_format: int = 0,
         was_serving: bool = False,
+        size: Size = LARGE,
     ) -> ScriptedHost:
         """Starts a new incarnation of an agent, with empty tables or the tables of `adopted`."""
         name = name or name_of(host)
         if name in self.hosts:
             self.hosts[name].runs = False
-        made = self.hosts[name] = ScriptedHost(host, name, services or {0: HTTPS, 1: HTTP})
+        made = self.hosts[name] = ScriptedHost(host, name, services or {0: HTTPS, 1: HTTP}, size)
         if adopted:
             made.owners, made.memory = adopted.owners, adopted.memory
         made.wall_skew = wall - WALL_OFFSET_NS

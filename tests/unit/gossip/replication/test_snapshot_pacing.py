@@ -10,7 +10,7 @@ import pytest
 from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.replication import snapshot_client
-from tests.unit.gossip.scripted_pop import MS, ScriptedHost, ScriptedPop, event
+from tests.unit.gossip.scripted_pop import LARGE, MS, ScriptedHost, ScriptedPop, event
 
 SESSIONS = 1200  # eight datagrams, which is less than one burst
 NEWCOMER = "10.8.0.9"
@@ -157,3 +157,16 @@ def test_snapshot_of_a_frozen_agent_is_requested_when_it_resumes(
     frozen.runs = True
     pop.run(1000)
     assert has_all_sessions(newcomer, 3)
+
+
+def test_join_is_partial_until_the_table_has_the_sessions_that_it_refused() -> None:
+    pop, (host,) = filled(1)
+    newcomer = pop.start(9, size=LARGE._replace(buckets=64))
+    pop.run(1500)
+    assert newcomer.table.refused
+    assert newcomer.synced() == [True]
+    pop.run(5000)
+    assert newcomer.synced() == [True]
+    pop.happens(host, *(event(EventKind.CLOSE, client) for client in range(SESSIONS)))
+    pop.run(5000)
+    assert newcomer.synced() == [True, False]
