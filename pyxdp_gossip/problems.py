@@ -404,11 +404,20 @@ TOO_BIG: Final = _declare(
 MERGED_LOST: Final = _declare(
     "merged_lost",
     WARNING,
-    "uploads are slow after next hops change, because TCP packets that were merged before generic "
-    "XDP cannot be forwarded",
+    "uploads are slow and datagrams are lost after next hops change, because packets that were "
+    "merged before generic XDP cannot be forwarded",
     "run `{commands}`",
     "Stays listed for a minute. See [the causes](limits.md#merged-packets).",
 )
+FILTER_MISSED: Final = _declare(
+    "filter_missed",
+    WARNING,
+    "forwarded packets do not reach the agent's tc ingress filter, so full-size datagrams get an "
+    "ICMP error instead of being fragmented, and a firewall on a bridge may drop strays",
+    "find the XDP or tc program that takes them, with `bpftool net show`",
+    "Stays listed for a minute. See [other tc filters](network.md#other-tc-filters).",
+)
+FILTER_MISSED_BEHIND_FILTER: Final = FILTER_MISSED.variant(remedy="on {interface}, {remedy}")
 STARVED: Final = _declare(
     "starved",
     WARNING,

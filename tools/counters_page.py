@@ -90,6 +90,8 @@ COUNTER_ADVICE: Final = {
     f"Elsewhere, it should be rare. {LOOPS}",
     "loop_lost": "Nothing after an agent was killed: clients retransmit. Otherwise report a bug.",
     "loop_stale": "Find out why the agent was frozen: a stopped process, or a suspended machine.",
+    "filter_missed": "`pyxdp-gossip status` names the filter that is in the way "
+    "([network.md](network.md#other-tc-filters)).",
     "merged_lost": "If it keeps rising, `pyxdp-gossip status` has the command that turns merging "
     "off ([limits.md](limits.md#merged-packets)).",
     "misdirected_dropped": "Nothing, if it is rare: clients retransmit. If it keeps rising, look "

@@ -56,7 +56,7 @@
 	X(fragment_no_frames, DROP, "An oversized packet. AF_XDP had no buffers to fragment it.") \
 	X(too_big_answered, TX, "A packet over the tunnel's MTU. Its sender got an ICMP error.") \
 	X(too_big, DROP, "A packet over the tunnel's MTU. No ICMP error could be sent.") \
-	X(merged_lost, DROP, "A merged TCP packet that could not be segmented for the tunnel.") \
+	X(merged_lost, DROP, "A merged packet that could not be segmented for the tunnel.") \
 	X(no_checksum, DROP, "A packet without a checksum, which the IPv6 tunnel needs.") \
 	X(no_headroom, DROP, "A packet for which the driver left no room for tunnel headers.") \
 	X(overtaken, DROP, "A frame whose table entry changed while it was queued for AF_XDP.") \
@@ -94,7 +94,8 @@
 	X(handed_over, "Frames that the XDP program redirected to an AF_XDP loop.") \
 	X(loop_behind, "Frames that XDP sent itself because the AF_XDP loop was stopped or busy.") \
 	X(flood_copies, "Unicast packets sent to hosts that multicast does not reach.") \
-	X(segmented, "Merged TCP packets that the kernel segmented for the tunnel.") \
+	X(segmented, "Merged packets that were segmented for the tunnel.") \
+	X(filter_missed, "Packets that showed that the tc ingress filter is not reached.") \
 	X(fragments_sent, "Fragments that the AF_XDP loops sent.") \
 	X(fragments_lost, "Fragments that an AF_XDP loop could not send.") \
 	X(flood_copies_lost, "Unicast copies of a packet for all hosts that could not be sent.") \

@@ -129,7 +129,7 @@ class CounterAttributes:
     too_big: Final[int]
     """A packet over the tunnel's MTU. No ICMP error could be sent. The frame is dropped."""
     merged_lost: Final[int]
-    """A merged TCP packet that could not be segmented for the tunnel. The frame is dropped."""
+    """A merged packet that could not be segmented for the tunnel. The frame is dropped."""
     no_checksum: Final[int]
     """A packet without a checksum, which the IPv6 tunnel needs. The frame is dropped."""
     no_headroom: Final[int]
@@ -228,7 +228,9 @@ class CounterAttributes:
     This counter is not a verdict.
     """
     segmented: Final[int]
-    """Merged TCP packets that the kernel segmented for the tunnel.
+    """Merged packets that were segmented for the tunnel. This counter is not a verdict."""
+    filter_missed: Final[int]
+    """Packets that showed that the tc ingress filter is not reached.
 
     This counter is not a verdict.
     """

@@ -50,6 +50,7 @@ CLSACT_INGRESS = 0xFFFFFFF2  # This parent also addresses the older "ingress" qd
 CLSACT_EGRESS = 0xFFFFFFF3
 PARENTS = {"ingress": CLSACT_INGRESS, "egress": CLSACT_EGRESS}
 ETH_P_ALL = 0x0003
+NLM_F_ECHO = 0x8
 TCA_BPF_FLAG_ACT_DIRECT = 1
 
 # The priority and the handle of this program's filters. Filters with a lower priority number run
@@ -136,8 +137,8 @@ class Filter(NamedTuple):
 
     def _installed_name(self, index: int) -> str | None:
         """Returns the name of the filter with our priority and handle, or None if there is none."""
-        names = {(one.priority, one.handle): one.name for one in _filters(index, self.direction)}
-        return names.get((FILTER_PRIORITY, self.handle))
+        filters = _filters(index, self.direction, FILTER_PRIORITY)
+        return next((one.name for one in filters if one.handle == self.handle), None)
 
 
 def has_ingress_qdisc(interface_index: int) -> bool:
@@ -146,21 +147,35 @@ def has_ingress_qdisc(interface_index: int) -> bool:
     With that qdisc, the kernel silently attaches an egress filter to the ingress hook
     (ingress_tcf_block() in net/sched/sch_ingress.c).
     """
-    return any(one.kind == "ingress" for one in _dump(RTM_GETQDISC, interface_index, 0))
+    # A dump would have the qdiscs of all interfaces. The kernel replies only with NLM_F_ECHO, and
+    # only acknowledges the request if the qdisc has been removed again (tc_get_qdisc()).
+    header = TRAFFIC_CONTROL.pack(0, interface_index, 0, TC_H_CLSACT, 0)
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        try:
+            reply = netlink.request(build_request(RTM_GETQDISC, NLM_F_ACK | NLM_F_ECHO, header))
+        except NetlinkError as error:
+            if error.errno in NOT_FOUND_ERRNOS:
+                return False
+            raise host_error(error, f"read the qdisc of interface {interface_index}") from error
+        return reply is not None and _entry(reply).kind == "ingress"
 
 
-def earlier_egress_filters(interface_index: int) -> list[str]:
-    """Describes the egress filters that run before this program's filter."""
-    filters = _filters(interface_index, "egress")
-    # For each priority, the dump has one header entry with handle 0 and then the actual filters.
-    # The header entries are skipped.
-    earlier = (one for one in filters if one.priority < FILTER_PRIORITY and one.handle)
+def earlier_filters(interface_index: int, direction: Direction) -> list[str]:
+    """Describes the filters that run before this program's filter."""
+    earlier = (
+        one
+        for priority in range(1, FILTER_PRIORITY)
+        for one in _filters(interface_index, direction, priority)
+        if one.handle  # Each priority begins with a header entry, whose handle is 0.
+    )
     return sorted({f"{one.name or one.kind} (priority {one.priority})" for one in earlier})
 
 
 def egress_programs(interface_index: int, name: str) -> dict[int, Filter]:
     """Returns the egress filters with this name, by the ids of their programs."""
-    found = (one for one in _filters(interface_index, "egress") if one.name == name)
+    found = (
+        one for one in _filters(interface_index, "egress", FILTER_PRIORITY) if one.name == name
+    )
     return {one.program_id: Filter(name, "egress", one.handle) for one in found}
 
 
@@ -187,24 +202,23 @@ class Entry(NamedTuple):
     program_id: int = 0
 
 
-def _dump(request_type: int, index: int, parent: int) -> list[Entry]:
-    """Returns an interface's qdiscs or filters, or [] if it or the parent does not exist."""
-    request = build_request(request_type, NLM_F_DUMP, TRAFFIC_CONTROL.pack(0, index, 0, parent, 0))
+def _entry(message: memoryview) -> Entry:
+    (_, _, handle, _, info), values = read(message, TRAFFIC_CONTROL)
+    kind = string(values.get(TCA_KIND))
+    options = nested(values.get(TCA_OPTIONS)) if kind == "bpf" else {}
+    name, program_id = string(options.get(TCA_BPF_NAME)), number(options.get(TCA_BPF_ID))
+    return Entry(handle, info >> 16, kind, name, program_id)
+
+
+def _filters(index: int, direction: str, priority: int = 0) -> list[Entry]:
+    """Returns an interface's filters, or [] if it or its qdisc does not exist.
+
+    With a `priority`, the kernel leaves out the others (tcf_chain_dump() in net/sched/cls_api.c).
+    """
+    header = TRAFFIC_CONTROL.pack(0, index, 0, PARENTS[direction], priority << 16)
     try:
-        messages = [read(one, TRAFFIC_CONTROL) for one in query_all(request)]
+        return [_entry(one) for one in query_all(build_request(RTM_GETTFILTER, NLM_F_DUMP, header))]
     except NetlinkError as error:
         if error.errno in NOT_FOUND_ERRNOS:
             return []
         raise host_error(error, f"read the filters of interface {index}") from error
-    found = []
-    for (_, interface, handle, _, info), values in messages:
-        kind = string(values.get(TCA_KIND))
-        options = nested(values.get(TCA_OPTIONS)) if kind == "bpf" else {}
-        if interface == index:  # The kernel dumps the qdiscs of all interfaces.
-            name, program_id = string(options.get(TCA_BPF_NAME)), number(options.get(TCA_BPF_ID))
-            found.append(Entry(handle, info >> 16, kind, name, program_id))
-    return found
-
-
-def _filters(index: int, direction: str) -> list[Entry]:
-    return _dump(RTM_GETTFILTER, index, PARENTS[direction])

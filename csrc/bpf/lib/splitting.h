@@ -26,6 +26,7 @@ struct split_datagram {
 	__u8 tail[XG_SPLIT_TAIL_MAX];
 	__u32 template_index;
 	__u32 mark;
+	__u32 udp_len;	/* The length of the whole datagram, with its UDP header. */
 };
 
 struct {
@@ -35,37 +36,57 @@ struct {
 	__type(value, struct split_datagram);
 } split_datagrams SEC(".maps");
 
+static __always_inline struct split_datagram *the_split_datagram(void)
+{
+	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&split_datagrams, &zero);
+}
+
 /* Returns the one's-complement sum of `len` bytes, a multiple of 4, in host order. */
 static __always_inline __u32 sum_of(void *data, __u32 len)
 {
 	return XG_BE16(xg_fold(bpf_csum_diff(NULL, 0, data, len, 0)));
 }
 
-/* Writes the outer headers and the IP header in front of a fragment's `len` bytes, whose sum is
- * `sum`, and cuts the frame behind them. `at` is their offset in the datagram. Returns 0 on
- * success. The function is global so that the verifier checks it once. */
-__noinline int finish_fragment(struct __sk_buff *skb, struct xg_packet *packet, __u32 at, __u32 len,
-			       __u32 sum)
+/* The prefix of a v4-mapped address adds 0xffff, which is zero in one's complement. */
+static __always_inline __u32 pseudo_header_sum(const struct xg_packet *packet, __u32 udp_len)
 {
-	__u32 first = 0;
-	struct split_datagram *split = bpf_map_lookup_elem(&split_datagrams, &first);
+	return sum_of((void *)packet->source_be, 32) + udp_len + XG_PROTO_UDP;
+}
+
+/* Writes the outer headers and the IP header in front of `len` bytes of the datagram, whose sum is
+ * `sum`, and cuts the frame behind them. `at` is their offset in the datagram. They are a fragment
+ * unless they are all of it. Returns 0 on success. The function is global so that the verifier
+ * checks it once. */
+__noinline int write_headers(struct __sk_buff *skb, struct xg_packet *packet, __u32 at, __u32 len,
+			     __u32 sum)
+{
+	struct split_datagram *split = the_split_datagram();
 	struct merged_frame *frame = the_merged_frame();
 	struct xg_template *tmpl;
 	__u64 outer_len, ip_len = IPV6_HEADERS_LEN;
+	int has_more;
 
 	if (!split || !packet || !frame ||
 	    !(tmpl = bpf_map_lookup_elem(&templates, &split->template_index)))
 		return -1;
+	has_more = at + len < split->udp_len;
 	if (packet->family == 4) {
 		ip_len = XG_IPV4_LEN;
 		split->four.total_len_be = XG_BE16(XG_IPV4_LEN + len);
-		split->four.fragment_be = XG_BE16(at ? at / 8 : XG_IPV4_MF);
+		if (at || has_more)
+			split->four.fragment_be = XG_BE16(at / 8 | (has_more ? XG_IPV4_MF : 0));
 		split->four.check_be = 0;
 		split->four.check_be = ~XG_BE16(sum_of(split, XG_IPV4_LEN));
-	} else {
+	} else if (at || has_more) {
 		split->six.payload_len_be = XG_BE16(XG_FRAGMENT_HEADER + len);
-		split->fragment_be[1] = XG_BE16(at ?: 1);
+		split->fragment_be[1] = XG_BE16(at | has_more);
 		sum += sum_of(split, IPV6_HEADERS_LEN);
+	} else {
+		ip_len = XG_IPV6_LEN;
+		split->six.payload_len_be = XG_BE16(len);
+		sum += sum_of(split, XG_IPV6_LEN);
 	}
 	packet->ip_len = ip_len + len;
 	frame->mark = split->mark;
@@ -79,35 +100,39 @@ __noinline int finish_fragment(struct __sk_buff *skb, struct xg_packet *packet, 
 	       bpf_skb_store_bytes(skb, outer_len, split, ip_len, 0);
 }
 
-/* Reads the IP header, and gives it the fragment id of xg_write_fragment(). Returns the sum of the
- * UDP header and payload, which is the complement of the pseudo-header's, or -1 on failure. */
-static __always_inline int begin_split(struct __sk_buff *skb, struct split_datagram *split,
-				       const struct xg_packet *packet, __u16 id_be)
+/* Gives the IP header the fragment id of xg_write_fragment(). */
+static __always_inline void set_fragment_id(struct split_datagram *split,
+					    const struct xg_packet *packet, __u16 id_be)
 {
-	const __u32 udp_len = packet->ip_len - (packet->l4_offset - XG_ETH_LEN);
-
-	if (bpf_skb_load_bytes(skb, XG_ETH_LEN, split, XG_IPV6_LEN))
-		return -1;
 	if (packet->family == 6) {
 		split->six.next_header = XG_IPV6_FRAGMENT;
 		split->fragment_be[0] = XG_BE16(XG_PROTO_UDP << 8);
 		split->fragment_be[2] = packet->source_port_be;
 		split->fragment_be[3] = id_be;
-	} else if (sum_of(split, XG_IPV4_LEN) != 0xffff) {
-		return -1;
 	} else if (split->four.fragment_be) {
 		split->four.id_be = id_be;
 	}
-	/* The prefix of a v4-mapped address adds 0xffff, which is zero in one's complement. */
-	return (__u16)~xg_fold(sum_of((void *)packet->source_be, 32) + udp_len + XG_PROTO_UDP);
+}
+
+/* Reads the IP header. Returns the sum of the UDP header and payload, which is the complement of
+ * the pseudo-header's, or -1 on failure. */
+static __always_inline int begin_split(struct __sk_buff *skb, struct split_datagram *split,
+				       const struct xg_packet *packet, __u16 id_be)
+{
+	if (bpf_skb_load_bytes(skb, XG_ETH_LEN, split, XG_IPV6_LEN) ||
+	    (packet->family == 4 && sum_of(split, XG_IPV4_LEN) != 0xffff))
+		return -1;
+	set_fragment_id(split, packet, id_be);
+	split->udp_len = packet->ip_len - (packet->l4_offset - XG_ETH_LEN);
+	return (__u16)~xg_fold(pseudo_header_sum(packet, split->udp_len));
 }
 
 /* Sends the datagram behind a valid note, and returns the verdict. The function is global so that
  * the verifier checks it once. */
 __noinline int send_split(struct __sk_buff *skb, struct xg_packet *packet, __u32 index, __u32 mark)
 {
-	__u32 first = 0, head_len, head_sum, tail_sum, payload_at;
-	struct split_datagram *split = bpf_map_lookup_elem(&split_datagrams, &first);
+	__u32 head_len, head_sum, tail_sum, payload_at;
+	struct split_datagram *split = the_split_datagram();
 	struct xg_template *tmpl = bpf_map_lookup_elem(&templates, &index);
 	__u16 check_be;
 	__u64 tail_len;
@@ -133,9 +158,9 @@ __noinline int send_split(struct __sk_buff *skb, struct xg_packet *packet, __u32
 	index = tmpl->ifindex ?: skb->ifindex;
 	/* A tag that the NIC has stripped is removed, because the template has its own. */
 	if (bpf_skb_vlan_pop(skb) || bpf_skb_change_head(skb, payload_at - packet->l4_offset, 0) ||
-	    finish_fragment(skb, packet, 0, head_len, head_sum) ||
+	    write_headers(skb, packet, 0, head_len, head_sum) ||
 	    bpf_clone_redirect(skb, index, 0) < 0 ||
-	    finish_fragment(skb, packet, head_len, tail_len, tail_sum) ||
+	    write_headers(skb, packet, head_len, tail_len, tail_sum) ||
 	    bpf_skb_store_bytes(skb, payload_at, split->tail, tail_len, 0))
 		return XG_COUNT_too_big;
 	bpf_redirect(index, 0);
@@ -154,6 +179,7 @@ static __always_inline int split_if_noted(struct __sk_buff *skb)
 				XG_ETHERTYPE_IPV4 : XG_ETHERTYPE_IPV6) }, sizeof(__u16), 0) ||
 	    parse_skb(skb, &packet) != XG_PARSE_OK)
 		return -1;
+	confirm_note(note.device);
 	return send_split(skb, &packet, note.template_index, note.mark);
 }
 

@@ -19,6 +19,7 @@ from pyxdp_gossip.agent.health.host_checks import (
     UdpReplyCheck,
     bound_elsewhere,
     descriptors_exhausted,
+    filter_missed,
     merged_lost,
 )
 from pyxdp_gossip.agent.health.load import Load, LoadSampler
@@ -208,8 +209,9 @@ class Health:
             self._load = self._sampler.sample(
                 self._context.plane.reports.statistics().as_dict(), now
             )
-            lost = merged_lost(self._context.plane, self._load.increases)
-            self._monitor.raise_transient(lost, now, time.time())
+            for check in (merged_lost, filter_missed):
+                faults = check(self._context.plane, self._load.increases)
+                self._monitor.raise_transient(faults, now, time.time())
             report = host_report(
                 *self.run_checks(now), is_ready=self._serving.decision.is_confirmed
             )

@@ -69,13 +69,18 @@ class UdpReplyCheck:
 
     def _describe(self, services: list[Service]) -> Faults:
         named = abbreviate_list(services)
-        for uplink in self._plane.uplinks:
-            with suppress(HostError):  # the interface is gone
-                if remedy := tc.egress_obstacle(uplink.device.index):
-                    return problems.ANSWERS_UNSEEN_BEHIND_FILTER.faults(
-                        services=named, interface=uplink.name, remedy=remedy
-                    )
+        if obstacle := _obstacle_to(tc.EGRESS, self._plane):
+            return problems.ANSWERS_UNSEEN_BEHIND_FILTER.faults(services=named, **obstacle)
         return problems.ANSWERS_UNSEEN.faults(services=named)
+
+
+def _obstacle_to(hook: tc.Hook, plane: Dataplane) -> dict[str, str]:
+    """Returns the `interface` on which something is in a tc program's way, and the `remedy`."""
+    for uplink in plane.uplinks:
+        with suppress(HostError):  # the interface is gone
+            if remedy := hook.obstacle(uplink.device.index):
+                return {"interface": uplink.name, "remedy": remedy}
+    return {}
 
 
 def _is_unseen(before: udp_maps.UdpService, now: udp_maps.UdpService) -> bool:
@@ -188,6 +193,19 @@ def merged_lost(plane: Dataplane, increases: Mapping[str, int]) -> Faults:
     names = [name for one in generic for name in merging_devices(one.device)]
     commands = (f"ethtool -K {quote(name)} gro off lro off rx-gro-hw off" for name in names)
     return problems.MERGED_LOST.faults(commands="; ".join(commands))
+
+
+# Unless an earlier filter explains it, `filter_missed` is reported only if its counter rises this
+# much between two reports. An overloaded CPU may delay a single packet beyond its timeout.
+FILTER_MISSED_MIN: Final = 3
+
+
+def filter_missed(plane: Dataplane, increases: Mapping[str, int]) -> Faults:
+    """Describes packets that missed the tc ingress filter, if the counters' increases show any."""
+    missed = increases.get("filter_missed", 0)
+    if missed and (obstacle := _obstacle_to(tc.INGRESS, plane)):
+        return problems.FILTER_MISSED_BEHIND_FILTER.faults(**obstacle)
+    return problems.FILTER_MISSED.faults() if missed >= FILTER_MISSED_MIN else {}
 
 
 def merging_devices(device: netlink.Link) -> list[str]:

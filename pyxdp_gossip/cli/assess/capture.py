@@ -54,7 +54,7 @@ class ResetCapture:
             for link in map(netlink.link, self._interfaces):
                 for hook in {HOOKS[service.protocol] for service in self._services}:
                     if hook.is_blocked(link.index):
-                        raise HostError(f"{link.name}: {tc.egress_obstacle(link.index)}")
+                        raise HostError(f"{link.name}: {tc.EGRESS.obstacle(link.index)}")
                     program = self._object.program_fd(hook.filter.name)
                     if made := hook.attach(None, link.index, program):
                         stack.callback(made.detach)

@@ -115,9 +115,19 @@ def egress_hook(setup: Setup) -> Iterator[SettingFault]:
     """Checks for a qdisc or a filter that is in the way of the egress program, before Linux 6.6."""
     has_mss = setup.config is not None and setup.config.dataplane.mss is not None
     is_needed = has_mss or any(one.sessions in REPLY_TRACKED_SESSIONS for one in setup.services)
-    if is_needed and (remedy := tc.egress_obstacle(setup.uplink.device.index)):
+    if is_needed and (remedy := tc.EGRESS.obstacle(setup.uplink.device.index)):
         what = "[dataplane] mss" if has_mss else "the tracking of UDP sessions"
         yield SettingFault(f"{what} may not work on {setup.uplink.device.name}", remedy)
+
+
+def ingress_hook(setup: Setup) -> Iterator[SettingFault]:
+    """Checks for a filter that runs before the ingress program, before Linux 6.6."""
+    device = setup.uplink.device
+    if tc.INGRESS.filter.is_attached(device.index) and (
+        remedy := tc.INGRESS.obstacle(device.index)
+    ):
+        text = f"a filter on {device.name} may keep forwarded packets from the agent's own"
+        yield SettingFault(text, remedy)
 
 
 def offloads(setup: Setup) -> Iterator[SettingFault]:
@@ -280,6 +290,7 @@ CHECKS: Final = (
     ),
     Check("offloads", offloads, "packets lost", ok_text="no offload setting causes packet loss"),
     Check("tc", egress_hook, "packets lost"),
+    Check("tc ingress", ingress_hook, "packets lost"),
     Check("far end", veth_peer, "packets lost"),
     Check("driver", driver, "link resets"),
     Check("mode", kept_mode, "mode not applied"),

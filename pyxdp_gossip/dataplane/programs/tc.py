@@ -14,7 +14,7 @@ from typing import Final
 
 from pyxdp_gossip.bpf import tcx
 from pyxdp_gossip.bpf.libbpf import PinnedLink
-from pyxdp_gossip.netlink.tc_filter import Filter, earlier_egress_filters, has_ingress_qdisc
+from pyxdp_gossip.netlink.tc_filter import Filter, earlier_filters, has_ingress_qdisc
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +71,16 @@ class Hook:
         needs_clsact = self.filter.direction == "egress" and tcx.programs(index, "egress") is None
         return needs_clsact and has_ingress_qdisc(index)
 
+    def obstacle(self, index: int) -> str:
+        """Returns the remedy if a qdisc or a filter may keep packets from the program, or ""."""
+        direction = self.filter.direction
+        if self.is_blocked(index):
+            return "replace the `ingress` qdisc, which has no egress hook, with `clsact`"
+        has_tcx = tcx.programs(index, direction) is not None
+        if not has_tcx and (earlier := earlier_filters(index, direction)):
+            return f"move {', '.join(earlier)} after the agent's {direction} filter"
+        return ""
+
     def detach(self, pins: Path, index: int) -> bool:
         """Detaches the program, whichever agent attached it. Returns whether it was attached."""
         if link := PinnedLink.find(self._pin(pins, index)):
@@ -96,12 +106,3 @@ def pinned_interfaces(pins: Path) -> set[int]:
     """Returns the indexes of the interfaces on which an agent has a tcx link."""
     found = (pin for hook in HOOKS for pin in pins.glob(f"{hook.pin_prefix}*"))
     return {int(pin.name.partition("-")[2]) for pin in found}
-
-
-def egress_obstacle(index: int) -> str:
-    """Returns the remedy if a qdisc or filter is in the way of an egress program, or ""."""
-    if EGRESS.is_blocked(index):
-        return "replace the `ingress` qdisc, which has no egress hook, with `clsact`"
-    if tcx.programs(index, "egress") is None and (earlier := earlier_egress_filters(index)):
-        return f"move {', '.join(earlier)} after the agent's egress filter"
-    return ""

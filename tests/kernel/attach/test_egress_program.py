@@ -59,7 +59,7 @@ class Egress:
         return self.run(tc.EGRESS.position, self.pins, self.index) != 0
 
     def obstacle(self) -> str:
-        return str(self.run(tc.egress_obstacle, self.index))
+        return str(self.run(tc.EGRESS.obstacle, self.index))
 
     def tc(self, words: str) -> str:
         return str(self.host.namespace.exec(f"tc {words}"))
