@@ -51,11 +51,10 @@
 #include "bpf/lib/from_peer.h"
 #include "bpf/lib/hand_off.h"
 #include "bpf/lib/header_prediction.h"
+#include "bpf/lib/merged_datagrams.h"
 #include "bpf/lib/multi_buffer.h"
 #include "bpf/lib/portless.h"
 #include "bpf/lib/quic.h"
-#include "bpf/lib/segmentation.h"
-#include "bpf/lib/splitting.h"
 #include "bpf/lib/vlan.h"
 
 /* Sends the packet to its owner. Returns XG_DECIDE_MISS if the owner has no header template yet. */

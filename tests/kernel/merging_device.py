@@ -13,6 +13,7 @@ import select
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
+from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Any, Final
 
 from tests.golden.world import OWN_MAC, VIPS
@@ -26,19 +27,32 @@ TAP_WITH_HEADER: Final = 0x0002 | 0x1000 | 0x4000  # IFF_TAP, IFF_NO_PI and IFF_
 # struct virtio_net_hdr: flags, gso_type, hdr_len, gso_size, csum_start and csum_offset.
 HEADER: Final = struct.Struct("=BBHHHH")
 NEEDS_CSUM: Final = 1
-GSO_TYPES: Final = {4: 1, 6: 4}
-CHECKSUM_AT: Final = 16
+GSO_TCP: Final = {4: 1, 6: 4}
+GSO_UDP_L4: Final = 5  # A tap accepts this type from Linux 6.2.
+CHECKSUM_AT: Final = {IPPROTO_TCP: 16, IPPROTO_UDP: 6}
 DEVICE_MTU: Final = 1600
 
 
 def with_partial_checksum(frame: bytes) -> bytes:
-    """Returns the frame with only the sum of the pseudo-header in its TCP checksum field."""
+    """Returns the frame with only the sum of the pseudo-header in its checksum field."""
     packet = parse(frame)
     first, end = (12, 20) if packet.family == 4 else (8, 40)
     addresses = frame[packet.l3 + first : packet.l3 + end]
-    partial = checksum(addresses + struct.pack("!HH", 6, len(frame) - packet.l4)) ^ 0xFFFF
-    at = packet.l4 + CHECKSUM_AT
+    length = len(frame) - packet.l4
+    partial = checksum(addresses + struct.pack("!HH", packet.protocol, length)) ^ 0xFFFF
+    at = packet.l4 + CHECKSUM_AT[packet.protocol]
     return frame[:at] + partial.to_bytes(2) + frame[at + 2 :]
+
+
+def _gso_type(frame: bytes) -> int:
+    packet = parse(frame)
+    return GSO_UDP_L4 if packet.protocol == IPPROTO_UDP else GSO_TCP[packet.family]
+
+
+def _offload_header(frame: bytes, segment_bytes: int) -> bytes:
+    packet = parse(frame)
+    checksum_at = CHECKSUM_AT[packet.protocol]
+    return HEADER.pack(NEEDS_CSUM, _gso_type(frame), 0, segment_bytes, packet.l4, checksum_at)
 
 
 class MergingDevice:
@@ -55,15 +69,16 @@ class MergingDevice:
 
     def send(self, frame: bytes, segment_bytes: int = 0) -> list[bytes]:
         """Sends a frame unchanged. With `segment_bytes` it is merged, as a hypervisor does it."""
-        gso_type = GSO_TYPES[parse(frame).family] if segment_bytes else 0
+        gso_type = _gso_type(frame) if segment_bytes else 0
         return self._exchange(HEADER.pack(0, gso_type, 0, segment_bytes, 0, 0) + frame)
 
     def send_merged(self, frame: bytes, segment_bytes: int) -> list[bytes]:
         """Sends a frame as GRO would have merged it from segments with this much data."""
-        packet = parse(frame)
-        gso_type = GSO_TYPES[packet.family]
-        header = HEADER.pack(NEEDS_CSUM, gso_type, 0, segment_bytes, packet.l4, CHECKSUM_AT)
-        return self._exchange(header + with_partial_checksum(frame))
+        return self._exchange(_offload_header(frame, segment_bytes) + with_partial_checksum(frame))
+
+    def send_listed(self, frame: bytes, segment_bytes: int) -> list[bytes]:
+        """Sends a merged frame whose checksum field is left as it is, as with `rx-gro-list`."""
+        return self._exchange(_offload_header(frame, segment_bytes) + frame)
 
     def _exchange(self, data: bytes) -> list[bytes]:
         self.host.forget_segments()

@@ -1,20 +1,22 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Recognizes merged TCP packets in generic XDP mode, and leaves their encapsulation to a tc filter.
+ * Recognizes merged packets in generic XDP mode, and leaves their encapsulation to a tc filter.
  *
  * A generic XDP program disables GRO only on its own device (netif_elide_gro()). The ports of a
  * bond, the virtual function below hv_netvsc, or a hypervisor still merge a client's segments into
- * packets of up to 64 KiB, which have no valid TCP checksum. Neither XDP nor an AF_XDP loop can
- * send such a packet:
+ * packets of up to 64 KiB, which have no valid checksum. They also merge datagrams, for any port
+ * whose local socket has UDP_GRO (udp_gro_receive()). Neither XDP nor an AF_XDP loop can send such
+ * a packet:
  *
- *   - generic_xdp_tx() gives it to the driver as a TCP packet to be segmented, whatever headers the
+ *   - generic_xdp_tx() gives it to the driver as a packet to be segmented, whatever headers the
  *     program has written.
  *   - Before Linux 6.6, an AF_XDP socket receives no frame above a page (__xsk_rcv()).
  *   - Neither sees the size of the segments, or whether the kernel has verified their checksums.
  *
  * So the XDP program only chooses the outer headers, records its choice for this CPU, and passes
  * the frame. The tc ingress filter runs next, in the same call of __netif_receive_skb_core(). It
- * encapsulates the packet, and the kernel segments it on the way out (segmentation.h).
+ * encapsulates the packet, and the kernel segments it on the way out (segmentation.h), or the
+ * filter does so itself (merged_datagrams.h).
  *
  * If the filter does not run, the local stack must not reset the client. So the frame gets MAC
  * addresses for which IP (ip_rcv_core()) and bridges (br_handle_frame()) drop it.
@@ -95,20 +97,23 @@ static __always_inline struct merged_frame *the_merged_frame(void)
 	return bpf_map_lookup_elem(&merged_frames, &zero);
 }
 
-/* Returns whether the TCP checksum field holds only the sum of the pseudo-header, as GRO leaves it
- * (tcp4_gro_complete()). That is also true of one valid segment in 65,535. */
-static __always_inline int has_partial_checksum(struct xdp_md *ctx, const struct xg_packet *packet)
+/* Returns whether the checksum field holds only the sum of the pseudo-header, as GRO leaves it
+ * (tcp4_gro_complete(), udp4_gro_complete()). That is also true of one valid packet in 65,535. */
+static __always_inline int has_partial_checksum(const void *data, const void *end,
+						const struct xg_packet *packet)
 {
-	const struct xg_tcp *tcp = (void *)(long)ctx->data + XG_MASKED(packet->l4_offset, 0x7ff);
-	__u32 tcp_len = packet->ip_len - (packet->l4_offset - packet->l3_offset);
-	__u64 sum = XG_BE16(tcp_len) + XG_BE16(XG_PROTO_TCP);
+	const __u32 at = packet->protocol == XG_PROTO_TCP ? offsetof(struct xg_tcp, check_be) :
+							    offsetof(struct xg_udp, check_be);
+	const __u16 *check_be = data + XG_MASKED(packet->l4_offset + at, 0x7ff);
+	__u32 l4_len = packet->ip_len - (packet->l4_offset - packet->l3_offset);
+	__u64 sum = XG_BE16(l4_len) + XG_BE16(packet->protocol);
 
-	if ((const void *)(tcp + 1) > (void *)(long)ctx->data_end)
+	if ((const void *)(check_be + 1) > end)
 		return 0;
 	/* The prefix of a v4-mapped address adds 0xffff, which is zero in one's complement. */
 	for (int i = 0; i < 4; i++)
 		sum += (__u64)packet->source_be[i] + packet->destination_be[i];
-	return (tcp->check_be ^ xg_checksum(sum)) == 0xffff;
+	return (*check_be ^ xg_checksum(sum)) == 0xffff;
 }
 
 static __always_inline int exceeds_device_mtu(void *ctx, __u32 ip_len)
@@ -121,10 +126,10 @@ static __always_inline int exceeds_device_mtu(void *ctx, __u32 ip_len)
 __noinline int looks_merged(struct xdp_md *ctx, const struct xg_packet *packet,
 			    const struct generic_devices *devices)
 {
-	if (!packet || !devices || packet->protocol != XG_PROTO_TCP || packet->is_error ||
-	    packet->fragment || packet->l3_offset > XG_L2_MAX)
+	if (!packet || !devices || packet->is_error || packet->fragment ||
+	    packet->l3_offset > XG_L2_MAX)
 		return 0;
-	if (!has_partial_checksum(ctx, packet) &&
+	if (!has_partial_checksum((void *)(long)ctx->data, (void *)(long)ctx->data_end, packet) &&
 	    (packet->ip_len <= CLIENT_MTU || !exceeds_device_mtu(ctx, packet->ip_len)))
 		return 0;
 	return is_listed(devices->indexes, ctx->ingress_ifindex);

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Encapsulates a merged TCP packet at tc ingress, so that the kernel segments it when it is sent.
+ * Encapsulates a merged packet at tc ingress, so that the kernel segments it when it is sent.
  *
  * merged.h explains how the packet gets here. bpf_skb_adjust_room() marks it as a tunnel packet
- * (bpf_skb_net_grow() in net/core/filter.c). On egress, tcp_gso_segment() or the NIC then writes
- * each segment's sequence number, flags and checksum, behind a copy of the outer headers.
+ * (bpf_skb_net_grow() in net/core/filter.c). On egress, tcp_gso_segment(), __udp_gso_segment() or
+ * the NIC then writes each segment's own headers, behind a copy of the outer ones.
  *
  * The kernel merges only segments whose checksums it has verified (tcp4_gro_receive()). A packet
  * that only looked merged keeps its checksum, so a corrupted segment stays invalid.
@@ -35,6 +35,8 @@ static __always_inline __u32 segment_len(struct __sk_buff *skb, const struct xg_
 {
 	const struct xg_tcp *tcp = (void *)(long)skb->data + XG_MASKED(packet->l4_offset, 0x7ff);
 
+	if (skb->gso_size && packet->protocol == XG_PROTO_UDP)
+		return packet->l4_offset - packet->l3_offset + XG_UDP_LEN + skb->gso_size;
 	if (!skb->gso_size || (const void *)(tcp + 1) > (void *)(long)skb->data_end)
 		return packet->ip_len;
 	return packet->l4_offset - packet->l3_offset + (tcp->data_offset >> 4) * 4 + skb->gso_size;
@@ -83,10 +85,18 @@ __noinline int build_headers(struct merged_frame *frame, const struct xg_templat
 				 frame->mark, inner_sum);
 }
 
+/* Removes the client's VLAN tags. Returns 0, or nonzero if the kernel refuses. At tc, the outermost
+ * tag is not in the frame but in the packet's metadata. As with XDP_TX, a tag that the XDP program
+ * did not see stays there, unless the template has its own. */
+static __always_inline long remove_tags(struct __sk_buff *skb, const struct merged_frame *frame,
+					const struct xg_template *tmpl)
+{
+	return (tmpl->l2_len > XG_ETH_LEN || frame->is_tagged) &&
+	       (bpf_skb_vlan_pop(skb) || bpf_skb_vlan_pop(skb));
+}
+
 /* Replaces the packet's Ethernet header with the `len` bytes of frame->headers. Returns 0, or
- * nonzero if the kernel refuses. At tc, the outermost VLAN tag is not in the frame but in the
- * packet's metadata. As with XDP_TX, a tag that the XDP program did not see stays there, unless the
- * template has its own. */
+ * nonzero if the kernel refuses. */
 static __always_inline long push_headers(struct __sk_buff *skb, const struct merged_frame *frame,
 					 __u64 len, int has_tag, __u64 flags)
 {
@@ -103,8 +113,6 @@ static __always_inline long push_headers(struct __sk_buff *skb, const struct mer
 	if (rest < XG_IPV4_LEN)
 		return -1;
 	XG_BARRIER_VAR(rest);
-	if ((has_tag || frame->is_tagged) && (bpf_skb_vlan_pop(skb) || bpf_skb_vlan_pop(skb)))
-		return -1;
 	return bpf_skb_adjust_room(skb, rest - sizeof(__u16), BPF_ADJ_ROOM_MAC, flags) ||
 	       bpf_skb_store_bytes(skb, 0, frame->headers, MACS_LEN, 0) ||
 	       bpf_skb_store_bytes(skb, MACS_LEN, frame->headers + ethertype_at, rest, 0) ||
@@ -112,18 +120,12 @@ static __always_inline long push_headers(struct __sk_buff *skb, const struct mer
 }
 
 /* Encapsulates and redirects the packet as the XDP program has decided. Returns the verdict. */
-static __always_inline int send_merged(struct __sk_buff *skb, struct merged_frame *frame)
+static __always_inline int send_segments(struct __sk_buff *skb, const struct xg_packet *packet,
+					 struct merged_frame *frame, const struct xg_template *tmpl)
 {
-	struct xg_template *tmpl = bpf_map_lookup_elem(&templates, &frame->template_index);
-	__u32 len, inner_sum = XG_NO_SUM;
-	struct xg_packet packet = {};
-	__u64 flags;
+	__u32 len = segment_len(skb, packet), inner_sum = XG_NO_SUM;
+	__u64 flags = tunnel_flags(tmpl);
 
-	if (!tmpl || parse_skb(skb, &packet) != XG_PARSE_OK)
-		return XG_COUNT_merged_lost;
-	packet.path = frame->path;
-	len = segment_len(skb, &packet);
-	flags = tunnel_flags(tmpl);
 	if (skb->gso_size) {
 		/* Without FIXED_GSO, the kernel shrinks the segments by the outer headers. If that
 		 * is not enough, the retransmission arrives alone, and gets the ICMP error. The
@@ -137,13 +139,14 @@ static __always_inline int send_merged(struct __sk_buff *skb, struct merged_fram
 		/* Some drivers' LRO records no segment size, so the kernel cannot undo it. */
 		return XG_COUNT_merged_lost;
 	} else if (len > xg_inner_mtu(tmpl)) {
-		return reply_from_filter(skb, &packet, frame, xg_inner_mtu(tmpl));
-	} else if (xg_sum_for(tmpl, (void *)(long)skb->data + XG_MASKED(packet.l3_offset, 0x1f),
-			      (void *)(long)skb->data_end, &packet, &inner_sum)) {
+		return reply_from_filter(skb, packet, frame, xg_inner_mtu(tmpl));
+	} else if (xg_sum_for(tmpl, (void *)(long)skb->data + XG_MASKED(packet->l3_offset, 0x1f),
+			      (void *)(long)skb->data_end, packet, &inner_sum)) {
 		return XG_COUNT_no_checksum;
 	}
-	len = build_headers(frame, tmpl, &packet, inner_sum);
-	if (push_headers(skb, frame, len, tmpl->l2_len > XG_ETH_LEN, flags))
+	len = build_headers(frame, tmpl, packet, inner_sum);
+	if (remove_tags(skb, frame, tmpl) ||
+	    push_headers(skb, frame, len, tmpl->l2_len > XG_ETH_LEN, flags))
 		return XG_COUNT_merged_lost;
 	bpf_redirect(tmpl->ifindex ?: skb->ifindex, 0);
 	return frame->verdict;

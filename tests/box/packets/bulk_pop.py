@@ -21,6 +21,19 @@ from tests.waiting import wait_for
 
 OWNER, OTHER = 1, 2
 MTU: Final = 1500
+# Replaces eth0 with a macvlan above it. The timer lets the veth merge segments, as a NIC's
+# interrupt moderation does.
+STACK_DEVICES: Final = """
+ip link set eth0 down
+ip addr flush dev eth0
+ip addr flush dev lo scope global
+ip link set eth0 name low0 up
+ip link add eth0 link low0 type macvlan mode passthru
+ethtool -K low0 gro on
+unshare -m sh -ec 'mount -t sysfs sysfs /sys; echo 50000 > /sys/class/net/low0/gro_flush_timeout'
+"""
+# A classic BPF filter that matches every packet, and so ends the chain before the agent's filter.
+EARLIER_FILTER: Final = "tc filter add dev eth0 ingress prio 1 bpf bytecode '1,6 0 0 4294967295'"
 
 
 def start_server(box: Box, host: int) -> Process:

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
 from socket import SHUT_RDWR
-from typing import Final
 
 import pytest
 
@@ -23,26 +22,20 @@ from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.other_agents import other_agents
 from tests.box.packets.bulk import content, receive
-from tests.box.packets.bulk_pop import MTU, OTHER, OWNER, start_server, stray_connection
+from tests.box.packets.bulk_pop import (
+    EARLIER_FILTER,
+    MTU,
+    OTHER,
+    OWNER,
+    STACK_DEVICES,
+    start_server,
+    stray_connection,
+)
 from tests.box.pop import AGENTS, RunningPop, nothing_misdelivered
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
-
-# Replaces eth0 with a macvlan above it. The timer lets the veth merge segments, as a NIC's
-# interrupt moderation does.
-STACK_DEVICES: Final = """
-ip link set eth0 down
-ip addr flush dev eth0
-ip addr flush dev lo scope global
-ip link set eth0 name low0 up
-ip link add eth0 link low0 type macvlan mode passthru
-ethtool -K low0 gro on
-unshare -m sh -ec 'mount -t sysfs sysfs /sys; echo 50000 > /sys/class/net/low0/gro_flush_timeout'
-"""
-# A classic BPF filter that matches every packet, and so ends the chain before the agent's filter.
-EARLIER_FILTER: Final = "tc filter add dev eth0 ingress prio 1 bpf bytecode '1,6 0 0 4294967295'"
 
 
 @pytest.fixture

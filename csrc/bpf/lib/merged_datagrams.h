@@ -1,0 +1,274 @@
+/* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
+/*
+ * Sends the datagrams of a merged UDP packet one by one, where the kernel cannot segment it.
+ *
+ * The kernel can cut TCP into smaller segments, but it must keep the boundaries of datagrams
+ * (bpf_skb_net_grow() in net/core/filter.c). So segmentation.h cannot send datagrams that exceed
+ * the tunnel's MTU, as those of a QUIC client do if the POP has an MTU of 1500. Nor can it send a
+ * packet that has kept its first datagram's checksum, as with `rx-gro-list`, because
+ * __udp_gso_segment() expects the sum of the pseudo-header there.
+ *
+ * This code copies such a packet into a buffer, and then rewrites the skb into each datagram or
+ * fragment in turn, and sends a clone of it. It computes new checksums, which hides no damage,
+ * because only datagrams with a verified checksum are merged (udp4_gro_receive()).
+ *
+ * A single datagram that only looked merged, such as one that br_netfilter has reassembled, is
+ * fragmented in the same way. It keeps its checksum, unless that is still to be computed.
+ */
+#ifndef XG_BPF_MERGED_DATAGRAMS_H
+#define XG_BPF_MERGED_DATAGRAMS_H
+
+#include "bpf/lib/splitting.h"
+
+/* The CPUs share these buffers, because one for each CPU would take 40 MiB on a large server. */
+#define DATAGRAM_BUFFERS 16
+#define MERGED_DATAGRAMS_MAX 128	/* UDP_MAX_SEGMENTS of linux/udp.h */
+#define DATAGRAM_MASK 0x3fff		/* This is more than a jumbo frame holds. */
+#define SUM_STEP 512			/* bpf_csum_diff() takes no more before Linux 6.13. */
+#define PAST_UDP_HEADER 64		/* Each frame's UDP header begins before this offset. */
+
+struct datagram_buffer {
+	__u64 is_taken;
+	__u8 ip[XG_IPV6_LEN];
+	struct xg_udp udp;
+	__u8 has_unsent;	/* The skb holds a frame that is complete, but not sent yet. */
+	__u8 keeps_checksum;
+	/* The UDP header and all payloads. The verifier requires room for the longest datagram at
+	 * the highest offset. */
+	__u8 bytes[0x10000 + DATAGRAM_MASK + 1] __attribute__((aligned(8)));
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, DATAGRAM_BUFFERS);
+	__type(key, __u32);
+	__type(value, struct datagram_buffer);
+} datagram_buffers SEC(".maps");
+
+/* Returns a buffer that no other CPU uses, or NULL if all are in use. */
+static __always_inline struct datagram_buffer *take_buffer(void)
+{
+	const __u32 cpu = bpf_get_smp_processor_id();
+
+	for (__u32 i = 0; i < DATAGRAM_BUFFERS; i++) {
+		__u32 index = (cpu + i) % DATAGRAM_BUFFERS;
+		struct datagram_buffer *buffer = bpf_map_lookup_elem(&datagram_buffers, &index);
+
+		if (buffer && !__sync_lock_test_and_set(&buffer->is_taken, 1))
+			return buffer;
+	}
+	return NULL;
+}
+
+/* An exchange is a full barrier, so the next CPU cannot write before this one has read. */
+static __always_inline void release_buffer(struct datagram_buffer *buffer)
+{
+	__sync_lock_test_and_set(&buffer->is_taken, 0);
+}
+
+/* Returns the sum of up to SUM_STEP bytes of the buffer. The body of each loop in this file is a
+ * global function, so that the verifier checks it only once. */
+__noinline int sum_step(struct datagram_buffer *buffer, __u32 at, __u32 len)
+{
+	__u64 whole = len >= SUM_STEP ? SUM_STEP : len & ~3u;
+	__u8 *start, last[4] = {};
+
+	XG_BARRIER_VAR(whole);
+	if (!buffer || whole > SUM_STEP)
+		return 0;
+	start = buffer->bytes + XG_MASKED(at, 0xffff);
+	for (__u32 i = 0; i < 3; i++)
+		if (len < SUM_STEP && whole + i < len)
+			last[i] = start[whole + i];
+	return sum_of(start, whole) + (last[0] << 8) + last[1] + (last[2] << 8);
+}
+
+/* Returns the one's-complement sum of `len` bytes of the buffer, in host order. */
+__noinline int sum_bytes(struct datagram_buffer *buffer, __u32 at, __u32 len)
+{
+	__u32 sum = 0;
+
+	for (__u32 done = 0; done <= DATAGRAM_MASK && done < len; done += SUM_STEP)
+		sum += sum_step(buffer, at + done, len - done);
+	return xg_fold(sum);
+}
+
+/* Sends the previous frame, and rewrites the skb into one that has the `len` bytes of the buffer at
+ * `start + at`. They are a whole datagram, or a fragment of the one at `start`. Returns 0 on
+ * success. `span` holds `at` in its upper half, and `len` in its lower half. */
+__noinline int write_piece(struct __sk_buff *skb, struct xg_packet *packet,
+			   struct datagram_buffer *buffer, __u32 start, __u32 span)
+{
+	struct split_datagram *split = the_split_datagram();
+	__u64 len = XG_MASKED(span, DATAGRAM_MASK);
+	__u32 at = span >> 16, sum = UNSUMMED;
+	struct xg_template *tmpl;
+
+	if (!packet || !buffer || !split ||
+	    !(tmpl = bpf_map_lookup_elem(&templates, &split->template_index)))
+		return -1;
+	if (buffer->has_unsent && bpf_clone_redirect(skb, tmpl->ifindex ?: skb->ifindex, 0) < 0)
+		return -1;
+	buffer->has_unsent = 1;
+	if (tmpl->flags & XG_TEMPLATE_SUM)
+		sum = sum_bytes(buffer, start + at, len);
+	if (write_headers(skb, packet, at, len, sum))
+		return -1;
+	XG_BARRIER_VAR(len);
+	return len < 1 || len > DATAGRAM_MASK ||
+	       bpf_skb_store_bytes(skb, skb->len - len,
+				   buffer->bytes + XG_MASKED(start + at, 0xffff), len, 0);
+}
+
+/* Writes a UDP header at `start`, over the end of the previous payload, which the skb already has.
+ * Returns the id for the datagram's fragments, which is its checksum. */
+static __always_inline __u16 write_udp_header(struct datagram_buffer *buffer,
+					      const struct xg_packet *packet, __u32 start,
+					      __u32 len)
+{
+	struct xg_udp *udp = (void *)buffer->bytes + XG_MASKED(start, 0xffff);
+	__u32 sum;
+
+	if (buffer->keeps_checksum)
+		return buffer->udp.check_be ?: bpf_get_prandom_u32();
+	*udp = buffer->udp;
+	udp->len_be = XG_BE16(len);
+	udp->check_be = 0;
+	sum = pseudo_header_sum(packet, len) + sum_bytes(buffer, start, len);
+	return udp->check_be = XG_BE16((__u16)~xg_fold(sum)) ?: 0xffff;
+}
+
+/* Sends the datagram of `len` bytes whose UDP header belongs at `start`, in fragments if it exceeds
+ * the MTU. Returns the number of frames, or -1 on failure. */
+__noinline int send_datagram(struct __sk_buff *skb, struct xg_packet *packet,
+			     struct datagram_buffer *buffer, __u32 start, __u32 len)
+{
+	struct split_datagram *split = the_split_datagram();
+	__u32 piece_len = len, frames = 0;
+	struct xg_template *tmpl;
+	__u16 id_be;
+
+	if (!packet || !buffer || !split ||
+	    !(tmpl = bpf_map_lookup_elem(&templates, &split->template_index)))
+		return -1;
+	id_be = write_udp_header(buffer, packet, start, len);
+	__builtin_memcpy(&split->six, buffer->ip, XG_IPV6_LEN);
+	split->udp_len = len;
+	if (packet->l4_offset - XG_ETH_LEN + len > xg_inner_mtu(tmpl)) {
+		piece_len = xg_split_head_len(packet, xg_inner_mtu(tmpl));
+		set_fragment_id(split, packet, id_be);
+	}
+	for (__u32 at = 0; at < len; at += piece_len) {
+		__u32 rest = len - at;
+
+		if (++frames > XG_FRAGMENTS_MAX ||
+		    write_piece(skb, packet, buffer, start,
+				at << 16 | (rest < piece_len ? rest : piece_len)))
+			return -1;
+	}
+	if (packet->family == 4) {	/* GRO merges only consecutive or equal ids. */
+		struct xg_ipv4 *ip = (void *)buffer->ip;
+
+		ip->id_be = XG_BE16(XG_BE16(ip->id_be) + 1);
+	}
+	return frames;
+}
+
+/* Turns a merged skb into one that the kernel sends as it is. Returns 0 on success.
+ *
+ * bpf_skb_change_tail() ends the segmentation offload. The checksum offload has no helper, but it
+ * ends when the skb's start is pulled past the UDP header (skb_postpull_rcsum()). Before Linux
+ * 6.1.4, that is noticed only by the next pull. Older kernels then refuse any change of the length,
+ * because the transport header is in front of the skb's start (__bpf_skb_min_len()). There, the
+ * bytes are put back. */
+static __always_inline long end_offloads(struct __sk_buff *skb)
+{
+	return bpf_skb_change_tail(skb, 4 * PAST_UDP_HEADER, 0) ||
+	       bpf_skb_adjust_room(skb, -PAST_UDP_HEADER, BPF_ADJ_ROOM_NET, 0) ||
+	       bpf_skb_adjust_room(skb, -PAST_UDP_HEADER, BPF_ADJ_ROOM_NET, 0) ||
+	       (bpf_skb_change_tail(skb, PAST_UDP_HEADER, 0) &&
+		bpf_skb_adjust_room(skb, 2 * PAST_UDP_HEADER, BPF_ADJ_ROOM_NET, 0));
+}
+
+static __always_inline int is_checksum_partial(struct __sk_buff *skb,
+					       const struct xg_packet *packet)
+{
+	return has_partial_checksum((void *)(long)skb->data, (void *)(long)skb->data_end, packet);
+}
+
+/* Sends all datagrams except the last frame, which stays in the skb. Returns whether any of them
+ * was fragmented, or -1 on failure. */
+static __always_inline int send_from_buffer(struct __sk_buff *skb, struct xg_packet *packet,
+					    struct datagram_buffer *buffer)
+{
+	const __u32 size = skb->gso_size ?: DATAGRAM_MASK - XG_UDP_LEN;
+	int is_fragmented = 0;
+	__u32 start = 0;
+	__u64 len;
+
+	if (segment_len(skb, packet) > DATAGRAM_MASK)
+		return -1;
+	buffer->keeps_checksum = !skb->gso_size && !is_checksum_partial(skb, packet);
+	len = XG_MASKED(XG_ETH_LEN + packet->ip_len - packet->l4_offset - 1, 0xffff) + 1ull;
+	if (bpf_skb_load_bytes(skb, packet->l4_offset, buffer->bytes, len) ||
+	    bpf_skb_load_bytes(skb, packet->l4_offset, &buffer->udp, XG_UDP_LEN) ||
+	    end_offloads(skb) || bpf_skb_load_bytes(skb, XG_ETH_LEN, buffer->ip, XG_IPV6_LEN))
+		return -1;
+	buffer->has_unsent = 0;
+	for (int i = 0; i < MERGED_DATAGRAMS_MAX && start + XG_UDP_LEN < len; i++, start += size) {
+		__u32 rest = len - start;
+		int frames = send_datagram(skb, packet, buffer, start,
+					   rest < XG_UDP_LEN + size ? rest : XG_UDP_LEN + size);
+
+		if (frames < 0)
+			return -1;
+		is_fragmented |= frames >> 1;
+	}
+	return start + XG_UDP_LEN < len ? -1 : is_fragmented != 0;
+}
+
+/* Sends a merged UDP packet as the XDP program has decided. Returns the verdict. */
+__noinline int send_datagrams(struct __sk_buff *skb, struct xg_packet *packet)
+{
+	struct split_datagram *split = the_split_datagram();
+	struct merged_frame *frame = the_merged_frame();
+	const int has_several = skb->gso_size;
+	struct datagram_buffer *buffer;
+	struct xg_template *tmpl;
+	int is_fragmented;
+
+	if (!packet || !split || !frame ||
+	    !(tmpl = bpf_map_lookup_elem(&templates, &frame->template_index)) ||
+	    remove_tags(skb, frame, tmpl) || parse_skb(skb, packet) != XG_PARSE_OK ||
+	    packet->l4_offset != XG_ETH_LEN + (packet->family == 4 ? XG_IPV4_LEN : XG_IPV6_LEN) ||
+	    !(buffer = take_buffer()))
+		return XG_COUNT_merged_lost;
+	packet->path = frame->path;
+	split->template_index = frame->template_index;
+	split->mark = frame->mark;
+	is_fragmented = send_from_buffer(skb, packet, buffer);
+	release_buffer(buffer);
+	if (is_fragmented < 0)
+		return XG_COUNT_merged_lost;
+	if (has_several)
+		count(XG_COUNT_segmented);
+	bpf_redirect(tmpl->ifindex ?: skb->ifindex, 0);
+	return is_fragmented ? XG_COUNT_fragmented : frame->verdict;
+}
+
+/* Sends a frame that the XDP program has left to the tc program as merged. Returns the verdict. */
+static __always_inline int send_merged(struct __sk_buff *skb, struct merged_frame *frame)
+{
+	struct xg_template *tmpl = bpf_map_lookup_elem(&templates, &frame->template_index);
+	struct xg_packet packet = {};
+
+	if (!tmpl || parse_skb(skb, &packet) != XG_PARSE_OK)
+		return XG_COUNT_merged_lost;
+	packet.path = frame->path;
+	if (packet.protocol == XG_PROTO_UDP &&
+	    (segment_len(skb, &packet) > xg_inner_mtu(tmpl) || !is_checksum_partial(skb, &packet)))
+		return send_datagrams(skb, &packet);
+	return send_segments(skb, &packet, frame, tmpl);
+}
+
+#endif
