@@ -46,11 +46,12 @@ class SharedChecks:
         plan = {target: target for target in self._targets}
         if len(plan) <= SEPARATE_MAX:
             return plan
-        if (ruleset := ruleset_version()) != self._ruleset:
-            if has_dnat_rules():
-                self._wildcard_ports.clear()
-            self._ruleset = ruleset
-        listeners = Listeners()
+        # In a large ruleset, a new DNAT rule may be found some time after the change.
+        ruleset = ruleset_version(), (has_rules := has_dnat_rules())
+        if has_rules and ruleset != self._ruleset:
+            self._wildcard_ports.clear()
+        self._ruleset = ruleset
+        listeners = Listeners(target.port for target in plan)
         local = local_addresses({target.address for target in plan}, self._vrf)
         groups: defaultdict[object, list[Target]] = defaultdict(list)
         for one in plan:

@@ -111,7 +111,7 @@ def has_btf() -> ProbeResult:
 def has_socket_lists() -> ProbeResult:
     """Probes whether sock_diag can list TCP sockets."""
     try:
-        listening_sockets("tcp")
+        listening_sockets("tcp", ports=())
     except HostError:
         return False
     return True

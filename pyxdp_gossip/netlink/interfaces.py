@@ -10,7 +10,6 @@ import os
 import socket
 import struct
 import sys
-from collections import defaultdict
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -56,11 +55,14 @@ from pyxdp_gossip.netlink.messages import (
 )
 from pyxdp_gossip.netlink.route_messages import family_of
 from pyxdp_gossip.netlink.socket import (
+    HEADER,
+    NETLINK_GET_STRICT_CHK,
     NETLINK_ROUTE,
     NLM_F_ACK,
     NLM_F_CREATE,
     NLM_F_DUMP,
     NLM_F_EXCL,
+    SOL_NETLINK,
     NetlinkError,
     NetlinkSocket,
     host_error,
@@ -163,15 +165,38 @@ def link(interface: str) -> Link:
     Raises:
         HostError: The interface does not exist. The message lists the existing interfaces.
     """
+    if message := _link_named(interface):
+        return _as_link(message)
+    existing = ", ".join(name for _index, name in socket.if_nameindex())
+    raise HostError(f"no interface {interface!r}; there are: {existing}")
+
+
+def index_of(interface: str) -> int:
+    """Returns the index of the interface with this name or alternative name, or 0.
+
+    Unlike `link`, it does not list all interfaces if there is no such interface.
+
+    Raises:
+        HostError: The kernel refused the query.
+    """
+    message = _link_named(interface)
+    return int(LINK.unpack_from(message, HEADER.size)[2]) if message else 0
+
+
+def _link_named(interface: str) -> memoryview | None:
+    if not 0 < len(interface.encode()) < ALTIFNAMSIZ or "\0" in interface:
+        return None
+    return _query_link(0, interface)
+
+
+def _query_link(index: int, name: str | None = None) -> memoryview | None:
+    """Returns the kernel's message about an interface, or None if it does not exist."""
     try:
-        if not 0 < len(interface.encode()) < ALTIFNAMSIZ or "\0" in interface:
-            raise NetlinkError(errno.ENODEV, os.strerror(errno.ENODEV))
-        return _as_link(query(_link_request(0, interface)))
+        return query(_link_request(index, name))
     except NetlinkError as error:
         if error.errno != errno.ENODEV:
-            raise host_error(error, f"read interface {interface!r}") from error
-        existing = ", ".join(name for _index, name in socket.if_nameindex())
-        raise HostError(f"no interface {interface!r}; there are: {existing}") from None
+            raise host_error(error, f"read interface {name or index!r}") from error
+        return None
 
 
 def _link_request(index: int, name: str | None = None) -> bytes:
@@ -352,13 +377,20 @@ def has_rx_vlan_offload(name: str) -> bool:
     return reply is not None and bool(int.from_bytes(reply[4:8], sys.byteorder) & ETH_FLAG_RXVLAN)
 
 
-def _all_links() -> dict[int, dict[int, bytes]]:
-    all_links = build_request(RTM_GETLINK, NLM_F_DUMP, LINK.pack(0, 0, 0, 0, 0), WITHOUT_STATS)
+def _links(master: int = 0, limit: int | None = None) -> dict[int, dict[int, bytes]]:
+    """Returns the attributes of a master's ports, or with 0 those of all interfaces, by index."""
+    wanted = {**WITHOUT_STATS, IFLA_MASTER: u32(master)} if master else WITHOUT_STATS
+    request = build_request(RTM_GETLINK, NLM_F_DUMP, LINK.pack(0, 0, 0, 0, 0), wanted)
     try:
-        links = [read(message, LINK) for message in query_all(all_links)]
+        links = [read(message, LINK) for message in query_all(request, limit=limit)]
     except NetlinkError as error:
         raise host_error(error, "list the interfaces") from error
     return {index: values for (_, _, index, _, _), values in links}
+
+
+def link_indexes(limit: int | None) -> list[int]:
+    """Returns the indexes of the first `limit` interfaces, or with None those of all."""
+    return sorted(_links(limit=limit))
 
 
 def has_vlans(interface_index: int) -> bool:
@@ -366,7 +398,7 @@ def has_vlans(interface_index: int) -> bool:
     return any(
         number(one.get(IFLA_LINK)) == interface_index
         and string(nested(one.get(IFLA_LINKINFO)).get(IFLA_INFO_KIND)) == "vlan"
-        for one in _all_links().values()
+        for one in _links().values()
     )
 
 
@@ -378,17 +410,15 @@ def lowest_devices(interface_index: int) -> list[str]:
     Raises:
         HostError: The kernel refused the query.
     """
-    by_index = _all_links()
-    names = {index: string(values.get(IFLA_IFNAME)) for index, values in by_index.items()}
-    below = _lower_devices(by_index)
-    found, seen, pending = [], {interface_index}, sorted(below[interface_index])
+    found, seen, pending = [], {interface_index}, _lower_devices(interface_index)[1]
     while pending:
         index = pending.pop(0)
-        if index not in seen and index in names:
+        if index not in seen:
             seen.add(index)
-            pending += sorted(below[index])
-            if not below[index]:
-                found.append(names[index])
+            name, below = _lower_devices(index)
+            pending += below
+            if name and not below:
+                found.append(name)
     return found
 
 
@@ -405,18 +435,18 @@ def xdp_ports(device: Link) -> list[Link]:
     return [link(name) for name in lowest_devices(device.index)]
 
 
-def _lower_devices(links: dict[int, dict[int, bytes]]) -> defaultdict[int, set[int]]:
-    """Maps each device to its ports and its parent. A veth's peer does not count as a parent."""
-    found: defaultdict[int, set[int]] = defaultdict(set)
-    for index, values in links.items():
-        master, parent = number(values.get(IFLA_MASTER)), number(values.get(IFLA_LINK))
-        if master:
-            found[master].add(index)
-        is_veth = string(nested(values.get(IFLA_LINKINFO)).get(IFLA_INFO_KIND)) == "veth"
-        is_elsewhere = IFLA_LINK_NETNSID in values
-        if parent and parent != index and not is_veth and not is_elsewhere:
-            found[index].add(parent)
-    return found
+def _lower_devices(index: int) -> tuple[str, list[int]]:
+    """Returns a device's name, and its ports and its parent. The name is "" if it is gone."""
+    if not (message := _query_link(index)):
+        return "", []
+    _, values = read(message, LINK)
+    name, parent = string(values[IFLA_IFNAME]), number(values.get(IFLA_LINK))
+    if string(nested(values.get(IFLA_LINKINFO)).get(IFLA_INFO_KIND)) == "veth":
+        return name, []  # It has no ports, and its peer does not count as a parent.
+    below = set(_links(master=index))
+    if parent and parent != index and IFLA_LINK_NETNSID not in values:
+        below.add(parent)
+    return name, sorted(below)
 
 
 def link_exists(interface_index: int) -> bool:
@@ -443,11 +473,11 @@ def first_address(interface: str, version: int = 4, vips: Collection[Address] = 
     """
     index = link(interface).index
     family = socket.AF_INET if version == 4 else socket.AF_INET6
-    for row in _addresses(family):
+    for row in _addresses(family, index):
         is_global = row.scope == RT_SCOPE_UNIVERSE and not row.address.is_multicast
         is_temporary = version == 6 and row.flags & IFA_F_TEMPORARY
         is_own = is_global and not is_temporary and row.address not in vips
-        if row.interface == index and is_own:
+        if is_own:
             return row.address
     raise HostError(
         f"interface {interface!r} has no global IPv{version} address: add one, or set [host] "
@@ -461,8 +491,8 @@ def addresses_of(interface: str) -> list[Address]:
     return [
         row.address
         for family in (socket.AF_INET, socket.AF_INET6)
-        for row in _addresses(family)
-        if row.interface == index and not row.address.is_multicast
+        for row in _addresses(family, index)
+        if not row.address.is_multicast
     ]
 
 
@@ -470,8 +500,8 @@ def primary_addresses(interface_index: int) -> list[Address]:
     """Returns an interface's primary IPv4 addresses, including groups, in the kernel's order."""
     return [
         row.address
-        for row in _addresses(socket.AF_INET)
-        if row.interface == interface_index and not row.flags & IFA_F_SECONDARY
+        for row in _addresses(socket.AF_INET, interface_index)
+        if not row.flags & IFA_F_SECONDARY
     ]
 
 
@@ -488,10 +518,19 @@ def duplicates(addresses: Collection[Address]) -> set[Address]:
 
     Such an address is configured, but the kernel does not use it, because another host has it.
     """
-    if all(address.version == 4 for address in addresses):
-        return set()
-    rows = _addresses(socket.AF_INET6)
-    return {row.address for row in rows if row.flags & IFA_F_DADFAILED} & set(addresses)
+    return {one for one in addresses if one.version == 6 and _ipv6_flags(one) & IFA_F_DADFAILED}
+
+
+def _ipv6_flags(address: Address) -> int:
+    """Returns an address's IFA_F_* bits, or 0 if no interface has it (inet6_rtm_getaddr())."""
+    fixed = ADDRESS.pack(socket.AF_INET6, 0, 0, 0, 0)
+    try:
+        reply = query(build_request(RTM_GETADDR, 0, fixed, {IFA_ADDRESS: address.packed}))
+    except NetlinkError as error:
+        if error.errno not in (errno.EADDRNOTAVAIL, errno.EOPNOTSUPP):  # IPv6 may be disabled.
+            raise
+        return 0
+    return number(read(reply, ADDRESS)[1].get(IFA_FLAGS))
 
 
 class AddressRow(NamedTuple):
@@ -503,10 +542,21 @@ class AddressRow(NamedTuple):
     flags: int
 
 
-def _addresses(family: int) -> Iterator[AddressRow]:
-    """Yields the addresses of all interfaces. For a point-to-point link, yields the local end."""
-    request = build_request(RTM_GETADDR, NLM_F_DUMP, ADDRESS.pack(family, 0, 0, 0, 0))
-    for message in query_all(request):
+def _addresses(family: int, interface_index: int = 0) -> Iterator[AddressRow]:
+    """Yields the addresses of an interface, or with 0 those of all interfaces.
+
+    For a point-to-point link, it yields the local end.
+    """
+    request = build_request(RTM_GETADDR, NLM_F_DUMP, ADDRESS.pack(family, 0, 0, 0, interface_index))
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
+        try:
+            messages = netlink.dump_all(request)
+        except NetlinkError as error:
+            if error.errno != errno.ENODEV:
+                raise
+            return
+    for message in messages:
         (_, _, _, scope, index), values = read(message, ADDRESS)
         address = values.get(IFA_LOCAL) or values[IFA_ADDRESS]
         yield AddressRow(index, ip_address(address), scope, number(values.get(IFA_FLAGS)))
@@ -514,8 +564,7 @@ def _addresses(family: int) -> Iterator[AddressRow]:
 
 def _rows_of(index: int, address: Address) -> list[AddressRow]:
     """Returns a list with the kernel's entry for an interface's address, or an empty list."""
-    rows = _addresses(family_of(address))
-    return [row for row in rows if row.interface == index and row.address == address]
+    return [row for row in _addresses(family_of(address), index) if row.address == address]
 
 
 def join_group_address(interface_index: int, group: Address) -> None:

@@ -6,12 +6,12 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import cache
 from ipaddress import ip_address
 from typing import Final
 
-from pyxdp_gossip.netlink.interfaces import Link
+from pyxdp_gossip.netlink.interfaces import Link, index_of
 from pyxdp_gossip.netlink.messages import values_of
 from pyxdp_gossip.netlink.nat_rules import has_dnat_rules
 from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, V4_MAPPED, dump_request, slots_of
@@ -38,9 +38,13 @@ class Listeners:
     """A snapshot of the listening sockets in this network namespace.
 
     The sockets of each protocol are read once, at the first query for that protocol.
+
+    Args:
+        ports: The ports of the services that will be queried. The kernel omits other sockets.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, ports: Iterable[int]) -> None:
+        self._ports = set(ports)
         self._by_protocol: dict[str, dict[Endpoint, set[int]]] = {}
         self._has_dnat_rules = cache(has_dnat_rules)
 
@@ -67,40 +71,39 @@ class Listeners:
         if not devices.isdisjoint((0, link.vrf)):
             return 0
         if link.index in devices:
-            siblings = {index for index, name in socket.if_nameindex() if name in uplinks}
-            devices &= siblings - {link.index}
+            devices &= set(map(index_of, uplinks)) - {link.index}
         is_ours = devices and (self.are_bound_to_vip(service) or not self._has_dnat_rules())
         return max(devices) if is_ours else 0  # The lowest index may be that of `lo`.
 
     def _devices(self, service: Service, *addresses: bytes) -> set[int]:
         """Returns the devices of the listeners on the VIP or on `addresses`; 0 means any device."""
         if service.protocol not in self._by_protocol:
-            self._by_protocol[service.protocol] = listening_sockets(service.protocol)
+            self._by_protocol[service.protocol] = listening_sockets(service.protocol, self._ports)
         sockets, port = self._by_protocol[service.protocol], service.port.to_bytes(2)
         ends = [*slots_of({(service.vip, service.port): 0}), *((port, one) for one in addresses)]
         return {device for end in ends for device in sockets.get(end, ())}
 
 
-def listening_sockets(protocol: str) -> dict[Endpoint, set[int]]:
+def listening_sockets(protocol: str, ports: Collection[int]) -> dict[Endpoint, set[int]]:
     """Maps each endpoint on which sockets listen to the indexes of their devices."""
     found: dict[Endpoint, set[int]] = {}
-    for family, device, port, address, _ in _dump(protocol):
+    for family, device, port, address, _ in _dump(protocol, ports):
         is_any4 = family == socket.AF_INET and address == NO_ADDRESS
         found.setdefault((port, WILDCARDS[4] if is_any4 else address), set()).add(device)
     return found
 
 
-def listener_devices(protocol: str) -> dict[tuple[Address, int], int]:
+def listener_devices(protocol: str, ports: Collection[int]) -> dict[tuple[Address, int], int]:
     """Maps each listener's address and port to the index of the device it is bound to, or 0."""
     return {
         (_address(family, raw), int.from_bytes(port)): device
-        for family, device, port, raw, _ in _dump(protocol)
+        for family, device, port, raw, _ in _dump(protocol, ports)
     }
 
 
 def listener_inodes(protocol: str) -> Iterator[tuple[Address, int, int]]:
     """Yields each listener's address, port and inode number."""
-    for family, _, port, raw, inode in _dump(protocol):
+    for family, _, port, raw, inode in _dump(protocol, None):
         yield _address(family, raw), int.from_bytes(port), inode
 
 
@@ -108,13 +111,15 @@ def _address(family: int, raw: bytes) -> Address:
     return ip_address(raw[:4]) if family == socket.AF_INET else unpacked16(raw)
 
 
-def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes, int]]:
+def _dump(
+    protocol: str, ports: Collection[int] | None
+) -> Iterator[tuple[int, int, bytes, bytes, int]]:
     """Yields each listener's family, device, port, address and inode, twice if it is dual-stack."""
     number = socket.IPPROTO_TCP if protocol == "tcp" else socket.IPPROTO_UDP
     states = 1 << (TCP_LISTEN if protocol == "tcp" else TCP_CLOSE)
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
-            messages = query_all(dump_request(family, number, states), NETLINK_SOCK_DIAG)
+            messages = query_all(dump_request(family, number, states, ports), NETLINK_SOCK_DIAG)
         except NetlinkError as error:
             what = f"read the {protocol} sockets (inet_diag)"
             if error.errno == errno.ENOENT:  # See inet_diag_lock_handler() in the kernel.
@@ -122,6 +127,8 @@ def _dump(protocol: str) -> Iterator[tuple[int, int, bytes, bytes, int]]:
             raise host_error(error, what) from error
         for message in messages:
             port, address = RECORD.unpack_from(message)
+            if ports is not None and int.from_bytes(port) not in ports:
+                continue
             (bound_to,) = BOUND_TO.unpack_from(message, RECORD.size)
             (inode,) = INODE.unpack_from(message)
             yield family, bound_to, port, address, inode

@@ -1,30 +1,129 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Detects DNAT rules for incoming traffic, such as the rule for a container's published port."""
+"""Detects DNAT rules for incoming traffic, such as the rule for a container's published port.
+
+Such rules are in a chain of the type "nat" at the prerouting hook, called a DNAT chain here. The
+kernel cannot filter a dump of chains by type, and counts from the first chain again for each
+datagram (nf_tables_dump_chains() in net/netfilter/nf_tables_api.c). kube-proxy has a chain for each
+endpoint, and changes them every few seconds. So a caller reads at most CHAINS_MAX chains, and only
+after a change. In a larger ruleset, it looks up the known DNAT chains by name. If there is none,
+another thread searches the rest, and the last result stays until that search ends.
+"""
 
 from __future__ import annotations
 
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.conntrack import COUNT_PATH, FAMILY, HEADERS, NETLINK_NETFILTER
-from pyxdp_gossip.netlink.messages import build_request, nested, string, values_of
+from pyxdp_gossip.netlink.messages import (
+    build_request,
+    nested,
+    pack_attributes,
+    string,
+    text,
+    values_of,
+)
+from pyxdp_gossip.netlink.sock_diag import netns_cookie
 from pyxdp_gossip.netlink.socket import (
+    HEADER,
     NLM_F_DUMP,
+    InterruptedDumpError,
     NetlinkError,
+    NetlinkSocket,
     NoFamilyError,
     host_error,
     query,
     query_all,
 )
 
+GETTABLE: Final = 10 << 8 | 1  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETTABLE
 GETCHAIN: Final = 10 << 8 | 4  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETCHAIN
 GETGEN: Final = 10 << 8 | 16  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN
 # linux/netfilter/nf_tables.h
-GEN_ID: Final = 1
+GEN_ID, TABLE_NAME = 1, 1
 CHAIN_TABLE, CHAIN_NAME, CHAIN_HOOK, CHAIN_USE, CHAIN_TYPE = 1, 3, 4, 6, 7
 HOOK_NUMBER: Final = 1
 PREROUTING: Final = bytes(4)  # NF_INET_PRE_ROUTING, in network order
+IP_FAMILIES: Final = (2, 10)  # NFPROTO_IPV4 and NFPROTO_IPV6
 LEGACY_TABLES: Final = ("ip_tables_names", "ip6_tables_names")
+
+ALL_CHAINS: Final = build_request(GETCHAIN, NLM_F_DUMP, FAMILY.pack(0))
+NAT_TYPE: Final = pack_attributes({CHAIN_TYPE: text("nat")})
+CHAINS_MAX: Final = 1024  # Reading and parsing this many chains takes about 10 ms.
+# After a search, the next one waits this many times the CPU time that it took.
+SEARCH_SHARE: Final = 50
+
+Chain = tuple[int, bytes, bytes]
+"""A chain's family, and the NUL-terminated names of its table and of itself."""
+IPTABLES_CHAINS: Final = [(family, text("nat"), text("PREROUTING")) for family in IP_FAMILIES]
+
+
+class Ruleset:
+    """Follows the DNAT chains of the calling thread's network namespace.
+
+    Only the constructor waits for a search. Threads need no lock to share an instance: at worst,
+    two of them do the same work.
+    """
+
+    def __init__(self) -> None:
+        # The generation at the last read, the summary unless the ruleset was too large, and the
+        # DNAT chains among those that were read.
+        self._head: tuple[bytes, frozenset[object] | None, list[Chain]] = b"", frozenset(), []
+        self._found: list[Chain] = []  # This is the result of the last search.
+        self._has_dnat = False
+        self._searched = b""  # The last search began in this generation.
+        self._search_at = 0
+        self._thread: threading.Thread | None = None
+        self.summary(may_wait=True)
+
+    def summary(self, *, may_wait: bool = False) -> frozenset[object]:
+        """Returns the nftables part of `dnat_rules`."""
+        if (generation := _generation()) != self._head[0]:
+            with suppress(NoFamilyError, NetlinkError):  # The next call tries again.
+                self._read_head(generation)
+        _, summary, first = self._head
+        if summary is not None:
+            self._has_dnat = bool(summary)
+            return summary
+        if any(_is_dnat_chain(_look_up(*one)) for one in (*first, *self._found, *IPTABLES_CHAINS)):
+            self._has_dnat = True
+            return frozenset([generation])
+        if may_wait:
+            self._search(generation)
+        elif generation != self._searched:
+            self._start_search(generation)
+        return frozenset([generation] if self._has_dnat else ())
+
+    def _read_head(self, generation: bytes) -> None:
+        chains = query_all(ALL_CHAINS, NETLINK_NETFILTER, CHAINS_MAX + 1) if generation else []
+        first = list(_dnat_chains(chains))
+        summary = None if len(chains) > CHAINS_MAX else _rule_counts(chains, first)
+        self._head = generation, summary, first
+
+    def _start_search(self, generation: bytes) -> None:
+        if time.monotonic_ns() < self._search_at or (self._thread and self._thread.is_alive()):
+            return
+        self._thread = threading.Thread(
+            target=self._search, args=(generation,), name="xg-chains", daemon=True
+        )
+        with suppress(RuntimeError):  # The process is out of threads, and the next call retries.
+            self._thread.start()
+
+    def _search(self, generation: bytes) -> None:
+        began = time.thread_time_ns()
+        with suppress(HostError, OSError):  # The next search tries again.
+            self._found = _first_dnat_chain()
+            self._has_dnat, self._searched = bool(self._found), generation
+        self._search_at = time.monotonic_ns() + SEARCH_SHARE * (time.thread_time_ns() - began)
+
+
+_rulesets: dict[int, Ruleset] = {}  # The key is the network namespace's cookie.
 
 
 def has_dnat_rules() -> bool:
@@ -37,20 +136,26 @@ def has_dnat_rules() -> bool:
 
 
 def dnat_rules() -> frozenset[object]:
-    """Returns a summary of such rules, which a set's element or a filter's rule does not change.
+    """Returns a summary of such rules, which is empty if there are none.
 
-    It has the number of rules in each chain that a NAT chain for incoming packets may reach.
+    It has the number of rules in each chain that a DNAT chain may reach, so a set's element or a
+    filter's rule does not change it. With more than CHAINS_MAX chains, every change does.
+
+    The first call in a network namespace may read all chains. Later calls take a bounded time.
     """
-    # NAT needs conntrack. Without this test, the query would make the kernel load nf_tables.
-    if not Path(COUNT_PATH).exists():
-        return frozenset()
-    chains = [values_of(one, HEADERS) for one in _chains()]
-    tables = {one[CHAIN_TABLE] for one in chains if _is_dnat_chain(one)}
-    return frozenset(
-        (one[CHAIN_TABLE], one[CHAIN_NAME], one[CHAIN_USE])
-        for one in chains
-        if one[CHAIN_TABLE] in tables and (CHAIN_HOOK not in one or _is_dnat_chain(one))
-    ).union(LEGACY_TABLES if _has_legacy_table() else ())
+    summary = _ruleset().summary()
+    has_legacy_table = Path(COUNT_PATH).exists() and _has_legacy_table()
+    return summary.union(LEGACY_TABLES) if has_legacy_table else summary
+
+
+def _ruleset() -> Ruleset:
+    try:
+        cookie = netns_cookie()
+    except (HostError, OSError):  # `doctor` also runs on kernels without these cookies.
+        return Ruleset()
+    if cookie not in _rulesets:
+        _rulesets[cookie] = Ruleset()
+    return _rulesets[cookie]
 
 
 def bridges_translate() -> bool:
@@ -70,11 +175,10 @@ def may_have_kube_proxy() -> bool:
     """Returns whether kube-proxy has rules here. Those of iptables-legacy are assumed to be its."""
     if not Path(COUNT_PATH).exists():
         return False
-    chains = (values_of(one, HEADERS) for one in _chains())
     return _has_legacy_table() or any(
-        string(one.get(CHAIN_TABLE)) == "kube-proxy"
-        or string(one.get(CHAIN_NAME)) == "KUBE-SERVICES"
-        for one in chains
+        _get(GETTABLE, family, {TABLE_NAME: text("kube-proxy")})
+        or _look_up(family, text("nat"), text("KUBE-SERVICES"))
+        for family in IP_FAMILIES
     )
 
 
@@ -83,14 +187,13 @@ def ruleset_version() -> object:
 
     For iptables-legacy, it changes only when the nat table is first used.
     """
-    if not Path(COUNT_PATH).exists():
-        return None
-    try:
-        reply = query(build_request(GETGEN, 0, FAMILY.pack(0)), NETLINK_NETFILTER)
-        generation = bytes(values_of(reply, HEADERS)[GEN_ID])
-    except (NoFamilyError, NetlinkError):
-        generation = b""
-    return generation, _has_legacy_table()
+    return (_generation(), _has_legacy_table()) if Path(COUNT_PATH).exists() else None
+
+
+def _generation() -> bytes:
+    """Returns the ruleset's generation, or b"" if there is no ruleset to read."""
+    # NAT needs conntrack. Without this test, the query would make the kernel load nf_tables.
+    return _get(GETGEN, 0, {}).get(GEN_ID, b"") if Path(COUNT_PATH).exists() else b""
 
 
 def _has_legacy_table() -> bool:
@@ -104,11 +207,42 @@ def _has_legacy_table() -> bool:
     return False
 
 
-def _chains() -> list[memoryview]:
+def _get(kind: int, family: int, names: dict[int, bytes]) -> dict[int, bytes]:
+    """Returns an object's attributes, or {} if it is missing or this process may not read it."""
     try:
-        return query_all(build_request(GETCHAIN, NLM_F_DUMP, FAMILY.pack(0)), NETLINK_NETFILTER)
-    except (NoFamilyError, NetlinkError):  # The kernel lacks nf_tables, or we lack CAP_NET_ADMIN.
-        return []
+        reply = query(build_request(kind, 0, FAMILY.pack(family), names), NETLINK_NETFILTER)
+    except (NoFamilyError, NetlinkError):
+        return {}
+    return values_of(reply, HEADERS)
+
+
+def _look_up(family: int, table: bytes, name: bytes) -> dict[int, bytes]:
+    return _get(GETCHAIN, family, {CHAIN_TABLE: table, CHAIN_NAME: name})
+
+
+def _first_dnat_chain() -> list[Chain]:
+    """Returns a list with the first DNAT chain, or an empty list."""
+    # A change may make the dump skip a chain, but it also causes another search.
+    with NetlinkSocket(NETLINK_NETFILTER) as netlink, suppress(InterruptedDumpError):
+        return list(islice(_dnat_chains(message for _, message in netlink.dump(ALL_CHAINS)), 1))
+    return []
+
+
+def _dnat_chains(messages: Iterable[memoryview]) -> Iterator[Chain]:
+    for message in messages:
+        # Searching the bytes first is several times faster than parsing every chain.
+        if NAT_TYPE in bytes(message) and _is_dnat_chain(values := values_of(message, HEADERS)):
+            yield message[HEADER.size], values[CHAIN_TABLE], values[CHAIN_NAME]
+
+
+def _rule_counts(messages: list[memoryview], dnat_chains: list[Chain]) -> frozenset[object]:
+    tables = {table for _, table, _ in dnat_chains}
+    chains = (values_of(one, HEADERS) for one in messages if tables)
+    return frozenset(
+        (one[CHAIN_TABLE], one[CHAIN_NAME], one[CHAIN_USE])
+        for one in chains
+        if one[CHAIN_TABLE] in tables and (CHAIN_HOOK not in one or _is_dnat_chain(one))
+    )
 
 
 def _is_dnat_chain(values: dict[int, bytes]) -> bool:

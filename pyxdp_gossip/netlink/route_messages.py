@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import ip_address
+from struct import Struct
 from typing import Final
 
 from pyxdp_gossip.netlink.messages import (
@@ -37,6 +39,7 @@ from pyxdp_gossip.session import Address
 
 RTM_GETROUTE, RTM_GETNEIGH = 26, 30
 RTAX_MTU: Final = 2
+NEXT_HOP: Final = Struct("=Hxxi")  # The length and the interface index of struct rtnexthop.
 VIA_FAMILY: Final = 2  # The size of the family field that precedes the address in RTA_VIA.
 
 
@@ -52,6 +55,7 @@ class RouteReply:
         table: The route's table, if the request had RTM_F_LOOKUP_TABLE.
         source: The route's `src`, if the request had RTM_F_FIB_MATCH.
         next_hops: The unparsed next hops or their group's id, which distinguish multipath routes.
+        hop_indexes: The interfaces of a multipath route's next hops.
     """
 
     kind: int
@@ -63,6 +67,7 @@ class RouteReply:
     metric: int
     source: Address | None
     next_hops: bytes
+    hop_indexes: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +140,16 @@ def parse_route(message: memoryview) -> RouteReply:
         metric=number(values.get(RTA_PRIORITY)),
         source=ip_address(values[RTA_PREFSRC]) if RTA_PREFSRC in values else None,
         next_hops=values.get(RTA_NH_ID) or values.get(RTA_MULTIPATH, b""),
+        hop_indexes=tuple(_hop_indexes(values.get(RTA_MULTIPATH, b""))),
     )
+
+
+def _hop_indexes(next_hops: bytes) -> Iterator[int]:
+    offset = 0
+    while offset + NEXT_HOP.size <= len(next_hops):
+        length, index = NEXT_HOP.unpack_from(next_hops, offset)
+        yield index
+        offset += max(NEXT_HOP.size, (length + 3) & ~3)
 
 
 def neighbour_request(index: int, address: Address) -> bytes:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from itertools import islice
@@ -18,6 +19,7 @@ from operator import attrgetter
 
 from pyxdp_gossip.netlink.interfaces import (
     MAC_BYTES,
+    link_indexes,
     mac_and_mtu,
 )
 from pyxdp_gossip.netlink.messages import (
@@ -392,13 +394,16 @@ def default_interface(version: int) -> str | None:
     return next(iter(default_route(version).interfaces), None)
 
 
-def default_route(version: int, vrf: int = 0) -> DefaultRoute:
+def default_route(version: int, vrf: int = 0, links_max: int | None = None) -> DefaultRoute:
     """Returns the default route, which has no interfaces if there is none.
 
     The lookup is repeated for each interface of the host. The kernel then skips the next hops on
     other interfaces (fib_lookup_good_nhc() in net/ipv4/fib_trie.c, RT6_LOOKUP_F_IFACE in
     net/ipv6/route.c). That treats multipath routes and next-hop groups alike. IPv6 also balances
     between separate routes of equal metric, but IPv4 uses only the first of them.
+
+    Args:
+        links_max: The most interfaces to try, besides those that the matching route names.
 
     Raises:
         HostError: The kernel rejected the query.
@@ -408,13 +413,19 @@ def default_route(version: int, vrf: int = 0) -> DefaultRoute:
         if found is None:
             return DefaultRoute()
         address, best, first = found
-        links = sorted(socket.if_nameindex(), key=lambda one: one[0] != first)
-        matches = {name: _match(netlink, address, index) for index, name in links if index != vrf}
-        routes = {name: one for name, one in matches.items() if one and RANK(one) == RANK(best)}
+        links = dict.fromkeys([first, *sorted({*best.hop_indexes, *link_indexes(links_max)})])
+        matches = {index: _match(netlink, address, index) for index in links if index != vrf}
+        routes = {index: one for index, one in matches.items() if one and RANK(one) == RANK(best)}
         if version == 4 and len(equal := set(routes.values())) > 1:
             best = _first_in_table(netlink, equal, best)
-            routes = {name: one for name, one in routes.items() if one == best}
-    return DefaultRoute(tuple(routes), best.source)
+            routes = {index: one for index, one in routes.items() if one == best}
+    return DefaultRoute(tuple(_names(routes)), best.source)
+
+
+def _names(indexes: Iterable[int]) -> Iterator[str]:
+    for index in indexes:
+        with suppress(OSError):  # The interface has just been deleted.
+            yield socket.if_indextoname(index)
 
 
 def _first_in_table(netlink: NetlinkSocket, equal: set[RouteReply], best: RouteReply) -> RouteReply:

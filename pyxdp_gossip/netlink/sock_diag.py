@@ -6,7 +6,8 @@ from __future__ import annotations
 import socket
 import struct
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from itertools import pairwise
 
 from pyxdp_gossip.netlink.messages import build_request
 from pyxdp_gossip.netlink.socket import NLM_F_DUMP, host_error
@@ -21,6 +22,13 @@ SO_NETNS_COOKIE = 71
 REQUEST = struct.Struct("=BBBxI48x")
 # Skips the nlmsghdr, and reads the source port and source address from struct inet_diag_msg.
 RECORD = struct.Struct("=20x2s2x16s16x")
+
+REQ_BYTECODE = 1
+# struct inet_diag_bc_op: the code, and the bytes to advance if the condition is true or false.
+OPERATION = struct.Struct("=BBH")
+BC_JMP, BC_S_GE, BC_S_LE = 1, 2, 3
+# The kernel tries the ranges in turn for each socket, so further ports are merged into wider ones.
+PORT_RANGES_MAX = 16
 
 V4_MAPPED = bytes(10) + b"\xff\xff"
 NO_ADDRESS = bytes(16)
@@ -37,9 +45,38 @@ def slots_of(services: Services) -> dict[tuple[bytes, bytes], int]:
     return slots
 
 
-def dump_request(family: int, protocol: int, states: int) -> bytes:
-    """Builds a request for all sockets of a protocol whose state is in the bit mask `states`."""
-    return build_request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, REQUEST.pack(family, protocol, 0, states))
+def dump_request(family: int, protocol: int, states: int, ports: Collection[int] | None) -> bytes:
+    """Builds a request for the sockets of a protocol whose state is in the bit mask `states`.
+
+    Args:
+        ports: The local ports, or None for all. The reply may also have ports between these.
+    """
+    values = {} if ports is None else {REQ_BYTECODE: _port_filter(_ranges(ports))}
+    fixed = REQUEST.pack(family, protocol, 0, states)
+    return build_request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, fixed, values)
+
+
+def _ranges(ports: Collection[int]) -> list[tuple[int, int]]:
+    """Covers the ports with ascending, inclusive ranges that leave out the widest gaps."""
+    ordered = sorted(ports)
+    gaps = sorted(pairwise(ordered), key=lambda gap: gap[0] - gap[1])[: PORT_RANGES_MAX - 1]
+    ends = sorted([*ordered[:1], *(port for gap in gaps for port in gap), *ordered[-1:]])
+    return list(zip(ends[::2], ends[1::2], strict=True))
+
+
+def _port_filter(ranges: list[tuple[int, int]]) -> bytes:
+    """Builds a program that accepts the sockets whose local port is in one of the ranges.
+
+    A jump to the end accepts a socket, and a jump to 4 bytes past the end rejects it. A
+    comparison's operand is in the next operation (inet_diag_bc_run() in net/ipv4/inet_diag.c).
+    """
+    program = OPERATION.pack(BC_JMP, 4, 8)  # The port is above all ranges.
+    for first, last in reversed(ranges):
+        program = OPERATION.pack(BC_JMP, 4, 4 + len(program)) + program
+        program = OPERATION.pack(BC_S_LE, 8, 12) + OPERATION.pack(0, 0, last) + program
+        reject = 8 + len(program) + 4
+        program = OPERATION.pack(BC_S_GE, 8, reject) + OPERATION.pack(0, 0, first) + program
+    return program
 
 
 def netns_cookie() -> int:

@@ -14,6 +14,7 @@ import socket
 import struct
 from array import array
 from collections.abc import Container, Iterator, Sequence
+from itertools import islice
 
 from pyxdp_gossip._native import READ_BATCH, DatagramReader
 from pyxdp_gossip.descriptors.closing import Closing
@@ -38,7 +39,7 @@ NLMSG_DONE = 3
 NLMSGERR_ATTR_MSG = 1
 
 SOL_NETLINK = 270
-# With this socket option, the kernel limits a route dump to the requested table (Linux 4.20).
+# With this option, the kernel limits a dump to the requested table or interface (Linux 4.20).
 NETLINK_GET_STRICT_CHK = 12
 SO_ATTACH_FILTER = 26
 NETLINK_ADD_MEMBERSHIP = 1  # From include/uapi/linux/netlink.h. Python's socket module lacks it.
@@ -252,12 +253,16 @@ class NetlinkSocket(Closing):
                 else:
                     yield kind, data
 
-    def dump_all(self, message: bytes) -> list[memoryview]:
-        """Returns all entries of a dump, and retries if the kernel marks it as interrupted."""
+    def dump_all(self, message: bytes, limit: int | None = None) -> list[memoryview]:
+        """Returns all entries of a dump, and retries if the kernel marks it as interrupted.
+
+        Args:
+            limit: The most entries to read. The socket is unusable once that many were returned.
+        """
         for _attempt in range(DUMP_ATTEMPTS):
             found = []
             try:
-                for _kind, data in self.dump(message):
+                for _kind, data in islice(self.dump(message), limit):
                     found.append(memoryview(bytes(data)))
             except InterruptedDumpError:
                 continue
@@ -271,10 +276,12 @@ def query(request: bytes, protocol: int = NETLINK_ROUTE) -> memoryview:
         return netlink.reply(request)
 
 
-def query_all(request: bytes, protocol: int = NETLINK_ROUTE) -> list[memoryview]:
+def query_all(
+    request: bytes, protocol: int = NETLINK_ROUTE, limit: int | None = None
+) -> list[memoryview]:
     """Requests one dump on a new socket, and returns its messages. See `NetlinkSocket.dump_all`."""
     with NetlinkSocket(protocol) as netlink:
-        return netlink.dump_all(request)
+        return netlink.dump_all(request, limit)
 
 
 class InterruptedDumpError(Exception):

@@ -305,7 +305,7 @@ class ListenerCheck:
         Args:
             is_reported: selects the services whose missing listener is a problem.
         """
-        listeners = Listeners()
+        listeners = Listeners(one.port for one in services)
         try:
             served = {one for one in services if listeners.serve(one)}
         except HostError:
@@ -335,7 +335,8 @@ class ListenerCheck:
 
     def translated_vips(self, services: Mapping[Service, int]) -> Callable[[Address], bool]:
         """Returns a function that checks whether all services of a VIP are behind NAT rules."""
-        listeners, has_rules = Listeners(), cache(netlink.has_dnat_rules)
+        listeners = Listeners(one.port for one in services)
+        has_rules = cache(netlink.has_dnat_rules)
 
         def is_translated(vip: Address) -> bool:
             try:
@@ -361,7 +362,8 @@ class ListenerCheck:
 
 def bound_elsewhere(plane: Dataplane) -> frozenset[Service]:
     """Returns the services whose listeners do not get the packets that other hosts forward here."""
-    listeners, names = Listeners(), plane.settings.config.host.uplinks
+    listeners = Listeners(one.port for one in plane.settings.services)
+    names = plane.settings.config.host.uplinks
     try:
         return frozenset(
             one

@@ -21,7 +21,7 @@ from pyxdp_gossip.session import Address
 def _index_of(name: str) -> int:
     """Returns the index of the interface with this name or alternative name, or 0."""
     try:
-        return netlink.link(name).index
+        return netlink.index_of(name)
     except HostError:
         return 0
 

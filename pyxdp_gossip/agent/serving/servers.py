@@ -8,7 +8,6 @@ from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
-from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.serving.evidence import Server
 from pyxdp_gossip.errors import HostError
@@ -48,8 +47,7 @@ class Servers:
         self._listeners: dict[str, Listeners] = {}
         self._polled: dict[str, tuple[int, int]] = {}  # By protocol: when, and at what cost.
         self._had_listener: set[Service] = set()  # These had one under the current NAT rules.
-        self._ruleset: object = None
-        self._nat_rules: frozenset[object] = frozenset()
+        self._nat_rules = dnat_rules()  # The first call may be slow, so it precedes the event loop.
 
     def poll(self, now: int, *, is_urgent: bool) -> object:
         """Reads what is due, and returns a value that stays equal while `server_of` does."""
@@ -74,12 +72,10 @@ class Servers:
             self._ports.setdefault(service.protocol, set()).add(service.port)
 
     def _read(self, protocol: str) -> None:
-        if (ruleset := netlink.ruleset_version()) != self._ruleset:
-            if (rules := dnat_rules()) != self._nat_rules:
-                self._had_listener.clear()  # A new rule may lead to the proxy's successor.
-            self._ruleset, self._nat_rules = ruleset, rules
-        ports, found = self._ports[protocol], listener_devices(protocol)
-        self._listeners[protocol] = {end: found[end] for end in found if end[1] in ports}
+        if (rules := dnat_rules()) != self._nat_rules:
+            self._had_listener.clear()  # A new rule may lead to the proxy's successor.
+        self._nat_rules = rules
+        self._listeners[protocol] = listener_devices(protocol, self._ports[protocol])
 
     def server_of(self, slot: int, service: Service, has_vip: bool | None) -> Server:
         """Returns the service's server, as of the last poll."""

@@ -219,7 +219,8 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
     elsewhere = served_elsewhere(config.services, config.host.uplinks, link.vrf if link else 0)
     for one, reason in elsewhere.items():
         yield Finding("listener", "problem", *host_faults.served_elsewhere(one, reason))
-    listeners, has_nat = Listeners(), cache(netlink.has_dnat_rules)
+    listeners = Listeners(one.port for one in config.services)
+    has_nat = cache(netlink.has_dnat_rules)
     served: list[Service] = []
     behind_nat: list[Service] = []
     unserved: list[Service] = []

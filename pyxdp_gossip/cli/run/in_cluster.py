@@ -48,7 +48,8 @@ class NodeKernel:
 
     def has_unknown_data_plane(self, services: Collection[Service]) -> bool:
         """Returns whether neither kube-proxy nor a listener serves one of the services."""
-        return not all(map(Listeners().serve, services)) and not may_have_kube_proxy()
+        listeners = Listeners(one.port for one in services)
+        return not all(map(listeners.serve, services)) and not may_have_kube_proxy()
 
 
 @contextmanager

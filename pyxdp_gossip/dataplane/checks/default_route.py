@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import Final
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.config.config import Config
@@ -12,6 +13,10 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.routes import default_route
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Service
+
+# A check tries this many interfaces besides the route's own next hops. A host with containers may
+# have thousands, and each takes a route lookup.
+LINKS_MAX: Final = 256
 
 
 class DefaultRouteCheck:
@@ -39,7 +44,7 @@ class DefaultRouteCheck:
         Args:
             uplinks: The kernel's current names of the agent's interfaces.
             generation: A number that changes with the routes. The result is cached until then,
-                because it takes one route lookup for each interface of the host.
+                because it takes a route lookup for each of up to LINKS_MAX interfaces.
         """
         versions = sorted({service.vip.version for service in services})
         if (generation, versions) != self._inputs:
@@ -53,7 +58,7 @@ class DefaultRouteCheck:
     def _unserved(self, uplinks: Collection[str], versions: Iterable[int]) -> list[str]:
         found: list[str] = []
         for version in versions:
-            names = default_route(version, self._vrf).interfaces
+            names = default_route(version, self._vrf, LINKS_MAX).interfaces
             if not set(names).isdisjoint(uplinks):
                 self._versions_of_uplinks.add(version)
             if version in self._versions_of_uplinks:

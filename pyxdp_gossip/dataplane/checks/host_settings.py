@@ -230,7 +230,7 @@ def zero_copy(setup: Setup) -> Iterator[SettingFault]:
 
 def bound_listeners(setup: Setup) -> Iterator[SettingFault]:
     """Checks for listeners that are bound to a device on which not all strays arrive."""
-    listeners, name = Listeners(), setup.uplink.name
+    listeners, name = Listeners(one.port for one in setup.services), setup.uplink.name
     uplinks = setup.config.host.uplinks if setup.config else ()
     for service in setup.services:
         if index := listeners.bound_elsewhere(service, setup.uplink.link, uplinks):
