@@ -3,10 +3,13 @@
 
 from __future__ import annotations
 
+import shlex
+import sys
 import time
 from typing import Final
 
 from pyxdp_gossip.popbox import names
+from tests import crowding
 from tests.box.combinations.pop import SPECIAL, Pop, Value
 from tests.box.control import request
 from tests.box.situations.events.agents import agents_killed, host_drained
@@ -16,6 +19,7 @@ from tests.released import build
 ANNOUNCE_TABLE: Final = 7946
 LEARN_S: Final = 3.0  # The time in which the agents learn the UDP sessions and their takers.
 FIRST_SESSIONS: Final = 16  # The initial size of a table that grows.
+CHAINS, LINKS, SOCKET_PROCESSES = 50_000, 400, 6  # These are the sizes of a crowded host.
 
 
 def _members(pop: Pop) -> None:
@@ -80,6 +84,17 @@ def _observes(pop: Pop) -> None:
     pop.stage.excuse(*(host for host in pop.box.host_ids if host != SPECIAL))
 
 
+def _crowds(pop: Pop) -> None:
+    """Fills the special host's other tables, and keeps changing its ruleset as kube-proxy does."""
+    pop.box.run_in(pop.box.host_namespace(SPECIAL), ["nft", "-f", "-"], crowding.chains(CHAINS))
+    pop.ip(SPECIAL, crowding.links(LINKS))
+    for number in range(SOCKET_PROCESSES):
+        argv = [sys.executable, "-c", crowding.RELAY, f"127.0.1.{number}"]
+        pop.box.start_on_host(SPECIAL, f"relay{number}", argv)
+    changes = f"while sleep 2; do {shlex.join(crowding.CHANGE.split())}; done"
+    pop.box.start_on_host(SPECIAL, "ruleset", ["sh", "-c", changes])
+
+
 FILES: Final = {
     "init": Value(),
     "members": Value(_members),
@@ -97,4 +112,5 @@ STATES: Final = {
     "last-release": Value(_runs_last_release),
     "growing": Value(_starts_small, verify=_has_grown),
     "observing": Value(_observes),
+    "crowded": Value(_crowds),
 }

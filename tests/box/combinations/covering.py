@@ -41,6 +41,7 @@ IMPOSSIBLE: Final = (
     {"server": list(servers.WITH_NODE), "file": ["added-by-reload"]},
     {"state": ["agent-down"], "first": ["agent-reloads"]},
     {"uplink": ["two"], "file": ["ipip", "xdp-plane"]},  # The agent refuses these with `members`.
+    {"uplink": list(links.STACKED), "state": ["crowded"]},  # This is too much for a guest.
 )
 """Each entry lists values of several dimensions that cannot occur together."""
 
