@@ -3,7 +3,14 @@
 
 from __future__ import annotations
 
+import socket
+import time
 from typing import Final
+
+from pyxdp_gossip.netlink.conntrack import FAMILY, NETLINK_NETFILTER
+from pyxdp_gossip.netlink.messages import build_request, text
+from pyxdp_gossip.netlink.nat_rules import TABLE_NAME
+from pyxdp_gossip.netlink.socket import NLM_F_ACK, NetlinkSocket
 
 RELAY: Final = """
 import resource, signal, socket, sys
@@ -14,8 +21,28 @@ for port, one in enumerate(sockets, 10_000):
 signal.pause()
 """
 """A program that binds UDP sockets to the address in its argument, as a media relay does."""
-# Unlike a command for a chain, this one does not make `nft` read all chains.
-CHANGE: Final = "nft add table ip changing ; delete table ip changing"
+NFTABLES, BATCH_BEGIN, BATCH_END = 10, 16, 17  # These are from linux/netfilter/nfnetlink.h.
+NEWTABLE, DELTABLE = NFTABLES << 8 | 0, NFTABLES << 8 | 2
+CHANGE_INTERVAL_S: Final = 2
+
+
+def change_ruleset() -> None:
+    """Adds and deletes a table. `nft` would first read all chains, which takes seconds."""
+    batch, name = bytes(2) + NFTABLES.to_bytes(2), {TABLE_NAME: text("changing")}
+    with NetlinkSocket(NETLINK_NETFILTER) as netlink:
+        netlink.request(
+            build_request(BATCH_BEGIN, 0, batch)
+            + build_request(NEWTABLE, 0, FAMILY.pack(socket.AF_INET), name)
+            + build_request(DELTABLE, NLM_F_ACK, FAMILY.pack(socket.AF_INET), name)
+            + build_request(BATCH_END, 0, batch)
+        )
+
+
+def keep_changing_ruleset() -> None:
+    """Changes the ruleset as often as kube-proxy does in a busy cluster, and never returns."""
+    while True:
+        time.sleep(CHANGE_INTERVAL_S)
+        change_ruleset()
 
 
 def chains(count: int) -> str:
@@ -31,3 +58,7 @@ def links(count: int) -> str:
         f"addr add 2001:2::{n + 1:x}/128 dev crowd{n} noprefixroute\n"
         for n in range(count)
     )
+
+
+if __name__ == "__main__":
+    keep_changing_ruleset()

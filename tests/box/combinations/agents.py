@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 import time
 from typing import Final
@@ -91,8 +90,7 @@ def _crowds(pop: Pop) -> None:
     for number in range(SOCKET_PROCESSES):
         argv = [sys.executable, "-c", crowding.RELAY, f"127.0.1.{number}"]
         pop.box.start_on_host(SPECIAL, f"relay{number}", argv)
-    changes = f"while sleep 2; do {shlex.join(crowding.CHANGE.split())}; done"
-    pop.box.start_on_host(SPECIAL, "ruleset", ["sh", "-c", changes])
+    pop.box.start_on_host(SPECIAL, "ruleset", [sys.executable, "-P", crowding.__file__])
 
 
 FILES: Final = {

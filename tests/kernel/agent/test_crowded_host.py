@@ -97,7 +97,7 @@ def test_agent_reads_a_bounded_part_of_each_table(
         monkeypatch.setattr(Health, "run_checks", counted)
         longest.clear()
         for change in range(2):
-            space.exec(crowding.CHANGE)
+            space.run(crowding.change_ruleset)
             space.ip(f"link set crowd{change} mtu 1400")
             wait_for(lambda: rounds.acquire(blocking=False), "the health checks")
         wait_for(lambda: longest[GETCHAIN] and longest[RTM_GETLINK], "both changes to be read")
@@ -125,7 +125,7 @@ def test_search_follows_a_dnat_chain_in_a_ruleset_that_keeps_changing(
     space: Namespace, longest: Counter[int]
 ) -> None:
     def after_a_change() -> bool:
-        space.exec(crowding.CHANGE)
+        space.run(crowding.change_ruleset)
         return space.run(has_dnat_rules)
 
     assert not space.run(has_dnat_rules)
