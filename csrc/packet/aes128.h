@@ -124,8 +124,33 @@ XG_INLINE __u32 xg_aes_gather(const __u8 *box, __u32 a, __u32 b, __u32 c, __u32 
 	       (__u32)box[c >> 8 & 0xff] << 8 | box[d & 0xff];
 }
 
+/* Runs one round of the cipher. The last round omits MixColumns. */
+XG_INLINE void xg_aes_round(const __u32 *keys, __u32 block[4], int is_last)
+{
+	__u32 a = block[0], b = block[1], c = block[2], d = block[3];
+
+#pragma GCC unroll 4
+	for (int i = 0; i < 4; i++) {
+		__u32 first = a, column = xg_aes_gather(xg_aes_sbox, a, b, c, d);
+
+#ifdef __bpf__
+		/* Without this barrier, clang spills more, and uses twice the stack. */
+		__asm__ volatile("" : "+r"(column));
+#endif
+		block[i] = (is_last ? column : xg_aes_mix(column)) ^ keys[i];
+		a = b;
+		b = c;
+		c = d;
+		d = first;
+	}
+}
+
 /* Encrypts `text` in place and returns 0. `schedule` comes from xg_aes128_expand(). The state stays
- * in `text`, because BPF has few registers and little stack. */
+ * in `text`, because BPF has few registers and little stack.
+ *
+ * The last round is outside the loop. If a branch inside the loop handled that round, clang would
+ * jump into the middle of the loop. Linux 6.1 rejects that as a back-edge, because only a jump may
+ * close a loop there, and not a fall-through (push_insn() in kernel/bpf/verifier.c). */
 XG_AES_FUNCTION int xg_aes128_encrypt(const struct xg_aes_keys *schedule, struct xg_aes_block *text)
 {
 	const __u32 *keys;
@@ -137,22 +162,9 @@ XG_AES_FUNCTION int xg_aes128_encrypt(const struct xg_aes_keys *schedule, struct
 	block = text->columns;
 	for (int i = 0; i < 4; i++)
 		block[i] ^= keys[i];
-	for (int round = 1; round <= XG_AES_ROUNDS; round++) {
-		__u32 a = block[0], b = block[1], c = block[2], d = block[3];
-
-#pragma GCC unroll 4
-		for (int i = 0; i < 4; i++) {
-			__u32 first = a, column = xg_aes_gather(xg_aes_sbox, a, b, c, d);
-
-			if (round != XG_AES_ROUNDS)
-				column = xg_aes_mix(column);
-			block[i] = column ^ keys[4 * round + i];
-			a = b;
-			b = c;
-			c = d;
-			d = first;
-		}
-	}
+	for (int round = 1; round < XG_AES_ROUNDS; round++)
+		xg_aes_round(keys + 4 * round, block, 0);
+	xg_aes_round(keys + 4 * XG_AES_ROUNDS, block, 1);
 	return 0;
 }
 
@@ -175,8 +187,7 @@ XG_INLINE void xg_aes_unround(const __u32 *keys, __u32 block[4], int is_last)
 }
 
 /* Decrypts `text` in place, with the same key schedule as for encryption. The last round is outside
- * the loop. If a branch inside the loop handled that round, clang would jump into the middle of the
- * loop, and the verifier of Linux 6.1 would reject the jump as a back-edge. */
+ * the loop for the same reason. */
 XG_AES_FUNCTION int xg_aes128_decrypt(const struct xg_aes_keys *schedule, struct xg_aes_block *text)
 {
 	const __u32 *keys;
