@@ -32,14 +32,17 @@ SUITES = (
     "history/test_history",
     "gossip/test_sealing",
     "cli/test_top_page",
+    "kubernetes/test_controller",
 )
-"""The test modules that use click, prometheus-client and cryptography the most."""
+"""The test modules that use click, prometheus-client, cryptography and lightkube the most."""
 
 
 def lowest() -> list[str]:
-    """Returns each dependency, pinned to its lowest allowed version."""
+    """Returns each dependency, also of the extra `kubernetes`, pinned to its lowest version."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    return [one.replace(">=", "==") for one in project["dependencies"]]
+    required = [*project["dependencies"], *project["optional-dependencies"]["kubernetes"]]
+    assert all(">=" in one for one in required), required
+    return [one.replace(">=", "==") for one in required]
 
 
 @pytest.fixture(scope="module")
