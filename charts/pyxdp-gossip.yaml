@@ -245,7 +245,7 @@ spec:
             initialDelaySeconds: 60
             periodSeconds: 30
             timeoutSeconds: 20
-          resources: {"requests":{"cpu":"100m","memory":"256Mi"}}
+          resources: {"requests":{"cpu":"100m","memory":"512Mi"}}
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

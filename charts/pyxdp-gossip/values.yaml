@@ -35,11 +35,13 @@ updateStrategy:
 config: ""
 
 # Set no CPU limit: a throttled agent delays the packets that it forwards.
+# The agent needs about 220 MiB with two CPUs and one RX queue, and 375 MiB with 512 CPUs and many
+# queues, before its session tables grow; see docs/measurements/resources.md.
 # The session tables grow to at most a quarter of a memory limit.
 resources:
   requests:
     cpu: 100m
-    memory: 256Mi
+    memory: 512Mi
 
 exporter:
   # Serves Prometheus metrics on port 9469 of each node's address.

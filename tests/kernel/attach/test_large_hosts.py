@@ -9,16 +9,21 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import yaml
 
+from bench.host.memory import map_bytes
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.waiting import wait_for
+from tools.paths import ROOT
 
 pytestmark = pytest.mark.slow
 
 RINGBUF = 27  # BPF_MAP_TYPE_RINGBUF
 LARGEST_PAGE = 1 << 16
+# These figures are in docs/measurements/resources.md.
+SMALL_HOST_MIB, MORE_QUEUES_MIB, MORE_FOR_512_CPUS_MIB = 220, 56, 100
 
 
 def resident_mib(host: AgentHost, queues: int) -> int:
@@ -36,6 +41,31 @@ def resident_mib(host: AgentHost, queues: int) -> int:
 
 def test_memory_does_not_grow_with_each_queue(lone_agent: AgentHost) -> None:
     assert resident_mib(lone_agent, 128) - resident_mib(lone_agent, 1) < 128
+
+
+def maps_mib(cpus: int) -> float:
+    """Returns the memory of the XDP program's maps on a host with so many possible CPUs.
+
+    The kernel allocates the per-CPU values for this machine's CPUs, so the others are calculated.
+    """
+    sizes = {"sessions4": 2, "sessions6": 2, "answered_clients": 1 << 18, "answered_ids": 1 << 18}
+    more_cpus, before = cpus - libbpf.possible_cpus(), map_bytes(os.getpid())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(libbpf, "possible_cpus", lambda: cpus)
+        with closing(BpfObject("redirect", max_entries=sizes)) as loaded:
+            shapes = [libbpf.map_shape(one.fd) for one in loaded.maps.values()]
+            allocated = map_bytes(os.getpid()) - before
+    per_cpu = [one for one in shapes if one.kind in libbpf.PER_CPU_KINDS]
+    return (
+        allocated + more_cpus * sum(one.value_size * one.max_entries for one in per_cpu)
+    ) / 2**20
+
+
+def test_chart_requests_enough_memory_for_512_cpus() -> None:
+    assert 0 < maps_mib(512) - maps_mib(2) <= MORE_FOR_512_CPUS_MIB
+    values = yaml.safe_load((ROOT / "charts" / "pyxdp-gossip" / "values.yaml").read_text())
+    requested_mib = int(values["resources"]["requests"]["memory"].removesuffix("Mi"))
+    assert requested_mib > SMALL_HOST_MIB + MORE_QUEUES_MIB + MORE_FOR_512_CPUS_MIB
 
 
 @pytest.mark.parametrize("name", ["redirect", "gossip_wakeup"])
