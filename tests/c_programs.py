@@ -45,7 +45,8 @@ _FOLDER = TemporaryDirectory(prefix="xg-c-")
 
 
 @cache
-def _version(compiler: str) -> bytes:
+def version(compiler: str) -> bytes:
+    """Returns a compiler's description of itself."""
     return subprocess.run([compiler, "--version"], check=True, capture_output=True).stdout
 
 
@@ -90,7 +91,7 @@ def compiled(source: Path, compiler: str, flags: tuple[str, ...]) -> Path:
     defines = tuple(flag for flag in flags if flag.startswith(("-D", "-I")))
     return made_once(
         CACHE / kind / f"{source.parent.name}-{source.stem}.o",
-        _version(compiler) + _source_with_headers(source, defines),
+        version(compiler) + _source_with_headers(source, defines),
         lambda target: compile_to(target, source, compiler, flags),
     )
 

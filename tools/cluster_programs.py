@@ -3,11 +3,11 @@
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 import sys
 from typing import Final
 
+from tools import conda_forge
+from tools.needs import MissingError
 from tools.paths import ROOT
 
 PREFIX: Final = ROOT / "build" / "cluster"
@@ -22,11 +22,10 @@ def fetch() -> None:
     """Fetches the programs, unless they are there already."""
     if (BIN / "helm").exists() and (BIN / "traefik").exists():
         return
-    tool = next(filter(None, map(shutil.which, ("micromamba", "mamba", "conda"))), None)
-    if tool is None:
-        sys.exit("Kubernetes comes from conda-forge: install micromamba, mamba or conda")
-    channel = ["--override-channels", "-c", "conda-forge"]
-    subprocess.run([tool, "create", "-q", "-y", "-p", PREFIX, *channel, *PACKAGES], check=True)
+    try:
+        conda_forge.install(PREFIX, *PACKAGES)
+    except MissingError as error:
+        sys.exit(str(error))
 
 
 if __name__ == "__main__":

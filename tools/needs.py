@@ -46,6 +46,17 @@ def _without_apt() -> str | None:
     return None if shutil.which("apt-get") else "there is no apt; use Debian or Ubuntu"
 
 
+def conda_client() -> str | None:
+    """Returns the path of a program that installs conda packages."""
+    return next(filter(None, map(shutil.which, ("micromamba", "mamba", "conda"))), None)
+
+
+def _without_conda() -> str | None:
+    if conda_client():
+        return None
+    return "Kubernetes and the newer compilers come from conda-forge; install micromamba or conda"
+
+
 def _without_file(path: str, remedy: str = requirements.PRIVILEGED) -> str | None:
     return None if os.path.exists(path) else f"there is no {path}; {remedy}"
 
@@ -86,6 +97,7 @@ PROBES: Final[Mapping[str, Callable[[], str | None]]] = {
     "btf": requirements.without_btf,
     "history": _without_history,
     "apt": _without_apt,
+    "conda": _without_conda,
     "lwip": lambda: _without_file("/usr/include/lwip", "install lwIP, as liblwip-dev does"),
     "tun": lambda: _without_file("/dev/net/tun"),
     "kmsg": lambda: _without_file("/dev/kmsg"),

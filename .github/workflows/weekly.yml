@@ -1,5 +1,6 @@
 # This runs the tests that are marked `full`, and the guests. They boot the newest kernels of their
-# Debian suites, which can break an unchanged tree.
+# Debian suites, which can break an unchanged tree. `full-variants` also tests the lowest versions of
+# the dependencies, and the BPF objects as the newest clang compiles them.
 name: Weekly
 
 on:
@@ -36,6 +37,6 @@ jobs:
         with:
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
-        if: matrix.target == 'test-cluster'
+        if: ${{ !startsWith(matrix.target, 'test-servers') }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make ${{ matrix.target }}

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from tests.conftest import IN_GUEST, SUMMARY_KEY
+from tests.not_run import needs_of
 from tools import needs
 from tools.debian_packages import NICS, OLDEST, SUITE
 
@@ -119,7 +120,8 @@ def _run_of(folder: Path, item: pytest.Item) -> GuestRun:
 
         for other in runs.values():
             other.close()  # Only one guest runs at a time.
-        chosen = [one.nodeid for one in item.session.items if _guest_of(one) == folder]
+        items = [one for one in item.session.items if _guest_of(one) == folder]
+        chosen = [one.nodeid for one in items if not needs.missing(*needs_of(one))]
         runs[folder] = GuestRun(chosen, GUEST_SUITES[folder])
         item.config.add_cleanup(runs[folder].close)
     return runs[folder]
@@ -129,7 +131,7 @@ def _run_of(folder: Path, item: pytest.Item) -> GuestRun:
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
     """Waits for the guest's reports of a test, and logs them as if the test had run here."""
     folder = _guest_of(item)
-    if IN_GUEST or folder is None or needs.missing("debian"):
+    if IN_GUEST or folder is None or needs.missing(*needs_of(item)):
         return None
     run = _run_of(folder, item)
     hook = item.ihook

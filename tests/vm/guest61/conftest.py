@@ -6,14 +6,21 @@ from __future__ import annotations
 import pytest
 
 from tests import bpf_builds
+from tests.not_run import needs_of
 from tests.vm.conftest import IN_GUEST
 from tests.vm.guest.conftest import host_link, no_kernel_errors
+from tools import needs
 
 __all__ = ["host_link", "no_kernel_errors"]
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Compiles the objects for weakly ordered CPUs before the boot: a guest has no compiler."""
-    needs = (getattr(item, "fixturenames", ()) for item in session.items)
-    if not IN_GUEST and any("weakly_ordered_objects" in names for names in needs):
-        bpf_builds.weakly_ordered()
+    """Compiles the variants of the objects before the boot, because a guest has no compiler."""
+    if IN_GUEST or session.config.option.collectonly:
+        return
+    for item in session.items:
+        fixtures = getattr(item, "fixturenames", ())
+        if "weakly_ordered_objects" in fixtures:
+            bpf_builds.weakly_ordered()
+        if "newer_build" in fixtures and not needs.missing(*needs_of(item)):
+            item.callspec.params["newer_build"].compile()

@@ -23,7 +23,7 @@ from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.event_records import unpack_records
 from pyxdp_gossip.session import Service
-from tests.bpf_builds import ORDERED, WEAK_FOLDER, substituted
+from tests.bpf_builds import NEWER_BUILDS, ORDERED, WEAK_FOLDER, NewerBuild, substituted
 from tests.golden.formats_world import flavoured_world
 from tests.golden.world import CLIENTS, PORT, VIPS
 from tests.kernel.dataplane_fixture import (
@@ -93,6 +93,16 @@ def weakly_ordered_objects() -> Iterator[None]:
 @pytest.mark.parametrize("name", ORDERED)
 def test_verifier_accepts_the_programs_for_weakly_ordered_cpus(name: str) -> None:
     test_verifier_accepts_every_program(name)
+
+
+@pytest.mark.core
+@pytest.mark.full
+@pytest.mark.needs("debian", "conda")
+@pytest.mark.parametrize("newer_build", NEWER_BUILDS, ids=str)
+def test_verifier_accepts_the_programs_of_a_newer_clang(newer_build: NewerBuild) -> None:
+    with substituted(newer_build.objects):
+        for name in newer_build.objects:
+            test_verifier_accepts_every_program(name)
 
 
 def test_golden_packets_get_their_verdicts(host_link: Ends) -> None:
