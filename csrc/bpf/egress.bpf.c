@@ -20,6 +20,10 @@
  * belong to separate exchanges, such as those of an NTP client, which sends one request per
  * minute. */
 #define REPLY_GAP_MAX_MS 60000
+/* A datagram that begins with an Initial packet and is shorter than this has no room for both a
+ * ServerHello and a Handshake packet. RFC 9000 section 14.1 even requires 1200 bytes for a
+ * ServerHello, but the lower limit does not rely on that padding. */
+#define SERVER_FLIGHT_MIN 100
 
 /* Parses a reply and swaps its endpoints, so that the client is the source and the service is the
  * destination. Returns 0 unless the frame is a UDP datagram or a SYN-ACK. */
@@ -112,18 +116,38 @@ static __always_inline __u64 read_server_id(struct __sk_buff *skb, __u32 offset,
 	return xg_quic_id_key(words);
 }
 
-/* Records the server's reply to a QUIC handshake. The client's address may be forged, so the client
- * stays unconfirmed until it uses the connection id. */
+/* Returns whether the payload at `offset`, which has a long header, is a short Initial packet, such
+ * as the acknowledgement of a part of the ClientHello. */
+static __always_inline int is_short_initial(struct __sk_buff *skb, __u32 offset)
+{
+	__u8 head[XG_QUIC_HEAD];
+
+	return skb->len < offset + SERVER_FLIGHT_MIN &&
+	       !bpf_skb_load_bytes(skb, offset, head, sizeof(head)) &&
+	       xg_quic_type(head[0], xg_quic_version(head)) == XG_QUIC_INITIAL;
+}
+
+/*
+ * Records the server's reply to a QUIC handshake. The client's address may be forged, so the client
+ * stays unconfirmed until it uses the connection id.
+ *
+ * After a short Initial, the id does not show that the connection is here. If the next hops change
+ * during a ClientHello of several datagrams, two servers each acknowledge a part. Two Envoys do so
+ * with the same id, which they derive from the client's (DeterministicConnectionIdGenerator in
+ * QUICHE). The one that never gets the rest would reset the other's connection. So the reply is
+ * recorded with the id's complement, which matches no packet and is as hard to guess as the id.
+ */
 static __always_inline void record_handshake(const struct xg_client_key *key, __u64 id,
-					     int is_known, __u64 now)
+					     int is_known, int is_short, __u64 now)
 {
 	struct xg_first_answer *first = bpf_map_lookup_elem(&first_answers, key);
-	struct xg_first_answer reply = { .id = id };
+	struct xg_first_answer reply = { .id = is_short ? ~id : id };
 
-	if (is_known)	/* A confirmed client opens another connection from the same port. */
-		bpf_map_update_elem(&answered_ids, &id, &now, BPF_ANY);
-	else if (!first || first->id != id)
+	if (!is_known && (!first || first->id != id))
 		bpf_map_update_elem(&first_answers, key, &reply, BPF_ANY);
+	/* A confirmed client opens another connection from the same port. */
+	if (is_known && !is_short)
+		bpf_map_update_elem(&answered_ids, &id, &now, BPF_ANY);
 }
 
 /* Returns the `destination` of an xg_first_answer for the payload at `offset`. Three octets are
@@ -189,7 +213,7 @@ static __always_inline void record_datagram(struct __sk_buff *skb, struct xg_pac
 	if ((service->flags & XG_SERVICE_MAY_BE_QUIC) && has_long_header(skb, payload))
 		id = read_server_id(skb, payload, state);
 	if (id) {
-		record_handshake(&key, id, at != NULL, now);
+		record_handshake(&key, id, at != NULL, is_short_initial(skb, payload), now);
 	} else if (!at && record_reply(&key, state->id_len ? destination_of(skb, payload) : 0)) {
 		confirm_client(&key, 0, now);
 		notify_agent(packet, XG_EVENT_CLAIM, service->slot, 0, 0);

@@ -33,7 +33,8 @@ struct xg_first_answer {
 	__u32 has_request : 1;
 	__u32 reserved : 6;
 	/* The map key (xg_quic_id_key()) of the connection id that the server chose in its reply,
-	 * or 0 if there is none. The client is confirmed once it uses that id. */
+	 * or 0 if there is none. The client is confirmed once it uses that id. Until the server
+	 * has sent its ServerHello, this is the key's complement (egress.bpf.c). */
 	__u64 id;
 };
 

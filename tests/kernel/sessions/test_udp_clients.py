@@ -96,6 +96,39 @@ def test_connection_id_selects_one_of_two_hosts_that_replied(answering: Answerin
     assert answering.arrives(long(V1, HANDSHAKE, b"this hosts id"), port) == "passed_known"
 
 
+def acknowledgement(cid: bytes) -> bytes:
+    """Returns a server's Initial packet that has room only for an ACK frame, as Envoy sends it."""
+    return from_server(cid)[: 7 + len(CLIENT_ID) + len(cid) + 25]
+
+
+def test_acknowledged_part_of_a_client_hello_is_no_session(answering: Answering) -> None:
+    """Another host's server may have the whole ClientHello, and may have chosen the same id."""
+    port = answering.new_client()
+    answering.answer(acknowledgement(SERVER_ID), port)
+    assert answering.arrives(long(V1, INITIAL, SERVER_ID), port) == "passed_udp_new"
+    for payload in (long(V1, HANDSHAKE, SERVER_ID), short(SERVER_ID)):
+        assert answering.arrives(payload, port) == "miss_flooded"
+        flood = tunnelled(answering.frame(payload, port).payload, mark=FLOOD_MARK)
+        assert answering.run(flood).ending == "flood_unknown"
+    assert answering.claims() == []
+
+
+def test_acknowledgements_around_the_server_hello_leave_its_id_valid(answering: Answering) -> None:
+    port = answering.new_client()
+    for reply in (acknowledgement, from_server, acknowledgement):
+        answering.answer(reply(SERVER_ID), port)
+    assert answering.arrives(long(V1, HANDSHAKE, SERVER_ID), port) == "passed_known"
+    assert answering.claims() == [port]
+
+
+def test_known_clients_next_id_is_recorded_only_with_the_server_hello(answering: Answering) -> None:
+    port, cid = answering.connect(SERVER_ID), SERVER_ID[::-1]
+    answering.answer(acknowledgement(cid), port)
+    assert not answering.has_id(cid)
+    answering.answer(from_server(cid), port)
+    assert answering.has_id(cid)
+
+
 def test_two_clients_with_one_id_keep_their_own_sessions(answering: Answering) -> None:
     cid, ports = b"the same", [answering.new_client(), answering.new_client()]
     answering.claims()
