@@ -25,12 +25,13 @@ from tests.kernel.dataplane_fixture import (
     own_namespaces,
 )
 from tests.kernel.namespaces import Namespace, connect
-from tests.kernel.plain_sockets import bound
 from tests.model.formats import GUE_IPV4, checksum
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.core
 
+FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+SO_RCVBUFFORCE: Final = 33
 UDP_SEGMENT: Final = 103
 ETH_P_IP: Final = 0x0800
 FULL_SIZE: Final = 1452
@@ -53,12 +54,14 @@ def client_and_capture(outside: Namespace, family: int) -> Iterator[tuple[socket
     """Yields a client whose owner is behind a path of 1500 bytes, and a capture of the tunnel."""
     outside.ip(f"neigh replace {VIPS[family]} lladdr {OWN_MAC.hex(':')} dev {OUTSIDE}")
     with (
-        bound(outside, CLIENTS[family], State.SMALL_PATH.client_port) as client,
+        outside.run(socket.socket, FAMILIES[family], socket.SOCK_DGRAM) as client,
         outside.run(socket.socket, socket.AF_PACKET, socket.SOCK_DGRAM) as capture,
     ):
         outside.run(capture.bind, (OUTSIDE, ETH_P_IP))
-        capture.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
+        # Each frame is charged with the buffer of the whole merged packet.
+        capture.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 32 << 20)
         capture.settimeout(WAIT_TIMEOUT_S)
+        client.bind((str(CLIENTS[family]), State.SMALL_PATH.client_port))
         client.connect((str(VIPS[family]), PORT))
         yield client, capture
 
