@@ -100,7 +100,8 @@ __noinline int write_piece(struct __sk_buff *skb, struct xg_packet *packet,
 			   struct datagram_buffer *buffer, __u32 start, __u32 span)
 {
 	struct split_datagram *split = the_split_datagram();
-	__u64 len = XG_MASKED(span, DATAGRAM_MASK);
+	/* Linux 6.1 learns only from such an addition that a length is not 0. */
+	const __u64 len = XG_MASKED(span - 1, DATAGRAM_MASK) + 1ull;
 	__u32 at = span >> 16, sum = UNSUMMED;
 	struct xg_template *tmpl;
 
@@ -114,9 +115,7 @@ __noinline int write_piece(struct __sk_buff *skb, struct xg_packet *packet,
 		sum = sum_bytes(buffer, start + at, len);
 	if (write_headers(skb, packet, at, len, sum))
 		return -1;
-	XG_BARRIER_VAR(len);
-	return len < 1 || len > DATAGRAM_MASK ||
-	       bpf_skb_store_bytes(skb, skb->len - len,
+	return bpf_skb_store_bytes(skb, skb->len - len,
 				   buffer->bytes + XG_MASKED(start + at, 0xffff), len, 0);
 }
 
