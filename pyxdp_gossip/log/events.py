@@ -115,6 +115,6 @@ def former_name(event: str, values: Mapping[str, object]) -> str | None:
     text = str(values.get("text"))
     return {
         "config warning": FORMER_INSECURE if "(insecure = true)" in text else text,
-        "synced partly": "synced partly: the sessions of some members are late or do not fit",
+        "synced partly": "synced partly: the sessions of some members did not arrive in time",
         "announce table changed": "withdrawn: [announce] has another table now",
     }.get(event)
