@@ -409,15 +409,18 @@ MERGED_LOST: Final = _declare(
     "run `{commands}`",
     "Stays listed for a minute. See [the causes](limits.md#merged-packets).",
 )
+MERGED_LOST_BEHIND_FILTER: Final = MERGED_LOST.variant(
+    remedy="{remedy}; until then, run `{commands}`"
+)
 FILTER_MISSED: Final = _declare(
     "filter_missed",
     WARNING,
     "forwarded packets do not reach the agent's tc ingress filter, so full-size datagrams get an "
-    "ICMP error instead of being fragmented, and a firewall on a bridge may drop strays",
+    "ICMP error instead of being fragmented, and on a bridge or veth some strays may be dropped",
     "find the XDP or tc program that takes them, with `bpftool net show`",
     "Stays listed for a minute. See [other tc filters](network.md#other-tc-filters).",
 )
-FILTER_MISSED_BEHIND_FILTER: Final = FILTER_MISSED.variant(remedy="on {interface}, {remedy}")
+FILTER_MISSED_BEHIND_FILTER: Final = FILTER_MISSED.variant(remedy="{remedy}")
 STARVED: Final = _declare(
     "starved",
     WARNING,
@@ -442,7 +445,7 @@ ANSWERS_UNSEEN: Final = _declare(
     'service never replies, set `sessions = "none"`',
     "Another [tc filter](quic.md#the-egress-program) can also cause this.",
 )
-ANSWERS_UNSEEN_BEHIND_FILTER: Final = ANSWERS_UNSEEN.variant(remedy="on {interface}, {remedy}")
+ANSWERS_UNSEEN_BEHIND_FILTER: Final = ANSWERS_UNSEEN.variant(remedy="{remedy}")
 TABLE_FULL: Final = {
     family: _declare(
         f"table_full_{family}",

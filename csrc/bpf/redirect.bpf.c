@@ -427,6 +427,8 @@ int xg_redirect(struct xdp_md *ctx)
 		return XDP_REDIRECT;
 	if (verdict == LEFT_TO_FILTER)
 		return XDP_PASS;
+	if (verdict == XG_COUNT_delivered_flood)
+		expect_flood();
 	count(verdict);
 	action = action_of(verdict);
 	if (action == XDP_PASS)
@@ -497,10 +499,14 @@ static __always_inline void restore_host_type(struct __sk_buff *skb)
 SEC("tc")
 int xg_ingress(struct __sk_buff *skb)
 {
+	struct generic_devices *devices = the_generic_devices();
 	struct merged_frame *frame;
 	int verdict;
 
-	if (!skb->pkt_type && skb->protocol != XG_BE16(XG_NOTE_ETHERTYPE) && !has_generic_devices())
+	if (!devices)
+		return TC_ACT_UNSPEC;
+	confirm_flood(devices);
+	if (!skb->pkt_type && skb->protocol != XG_BE16(XG_NOTE_ETHERTYPE) && !devices->indexes[0])
 		return TC_ACT_UNSPEC;
 	frame = take_merged_frame(skb);
 	if (frame) {

@@ -41,6 +41,7 @@ class Attached:
         mode: The XDP attach mode, "native" or "skb". It is "" until the program is attached.
         refused_native: The reason why the program fell back from native to generic mode, or "".
         tc_links: The tc programs that are wanted, each with its link, or with None without tcx.
+        kind: The device's driver or link type, such as "bridge".
         flood_group: The interface's membership, or None if there is no flood group.
         replaced_pins: If this process replaced the program of an agent with a different [host] id,
             that agent's pin folder. Otherwise None.
@@ -51,7 +52,7 @@ class Attached:
     mode: str = ""
     refused_native: str = ""
     tc_links: dict[tc.Hook, PinnedLink | None] = field(default_factory=dict)
-    is_bridge: bool = False
+    kind: str = ""
     flood_group: FloodGroup | None = None
     replaced_pins: Path | None = None
     missing_modules: str = ""
@@ -127,7 +128,7 @@ class Attachments:
         if group := self._config.gossip.flood_group:
             attached.flood_group = attached.flood_group or FloodGroup(uplink.link.index, group)
             attached.flood_group.join()
-        attached.missing_modules, attached.is_bridge = "", device.kind == "bridge"
+        attached.missing_modules, attached.kind = "", device.kind
         try:
             self._attach_tc(device.index, tc.EGRESS)
             # A veth classifies a flood as not addressed to this host before XDP rewrites the frame,
@@ -165,12 +166,17 @@ class Attachments:
                 self._attach_tc(index, tc.INGRESS)
         devices = self._maps.by_name["generic_devices"]
         generic = [key for key, one in self._attached.items() if one.mode == "skb"]
-        bridges = [key for key in generic if self._attached[key].is_bridge]
+        bridges = [key for key in generic if self._attached[key].kind == "bridge"]
         lists = (array("I", one).tobytes() for one in (generic, bridges))
         may_split = all(tc.INGRESS in one.tc_links for one in self._attached.values())
         secret = self._split_secret if may_split else bytes(8)
-        size = (devices.value_size - len(secret)) // 2
-        devices.update(bytes(4), b"".join(one.ljust(size, b"\0") for one in lists) + secret)
+        has_flooded_veth = any(
+            one.kind == "veth" and one.mode == "native" and one.flood_group
+            for one in self._attached.values()
+        )
+        rest = secret + array("Q", (has_flooded_veth, 0)).tobytes()
+        size = (devices.value_size - len(rest)) // 2
+        devices.update(bytes(4), b"".join(one.ljust(size, b"\0") for one in lists) + rest)
 
     def _attach_tc(self, index: int, hook: tc.Hook) -> None:
         """Attaches a tc program. If no setting needs the egress program, detaches it instead."""

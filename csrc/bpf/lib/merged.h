@@ -39,6 +39,8 @@ struct generic_devices {
 	__u32 indexes[XG_UPLINKS];
 	__u32 bridges[XG_UPLINKS];	/* The indexes of the bridges among them (bridge.h). */
 	__u64 split_secret;	/* This is 0 unless all uplinks have the filter (oversized.h). */
+	__u64 has_flooded_veth;	/* A veth in native mode receives the flood group's packets. */
+	__u64 flood_ns;		/* The time of the first unconfirmed flood (filter_watch.h), or 0. */
 };
 
 struct {
@@ -68,7 +70,7 @@ struct {
 	__type(value, struct merged_frame);
 } merged_frames SEC(".maps");
 
-static __always_inline const struct generic_devices *the_generic_devices(void)
+static __always_inline struct generic_devices *the_generic_devices(void)
 {
 	__u32 zero = 0;
 

@@ -5,15 +5,13 @@
  * An XDP program cannot split one frame into two, so the AF_XDP loop does the fragmenting. If no
  * loop can, a UDP datagram is passed to the tc ingress program (splitting.h), because many QUIC
  * clients ignore the ICMP error. A note replaces its Ethernet header, so that neither GRO nor the
- * stack takes it. The note has a secret, because frames from the wire reach that program too.
- *
- * An attached program need not run: before Linux 6.6, any earlier filter can end the chain
- * (tcf_classify()), and a later program in libxdp's dispatcher may drop the frame. So the tc program
- * confirms each note. While it does not, the clients get the ICMP error instead.
+ * stack takes it. The note has a secret, because frames from the wire reach that program too. While
+ * notes do not reach it, the clients get the ICMP error instead (filter_watch.h).
  */
 #ifndef XG_BPF_OVERSIZED_H
 #define XG_BPF_OVERSIZED_H
 
+#include "bpf/lib/filter_watch.h"
 #include "bpf/lib/icmp_too_big.h"
 #include "bpf/lib/merged.h"
 #include "packet/fragmenting.h"
@@ -48,21 +46,6 @@ static __noinline int redirect_with_note(struct xdp_md *ctx, const struct xg_pac
 	return 1;
 }
 
-#define NOTE_DEVICES 32u
-/* A note that the tc program has not received by then is taken for lost. It may first wait in a
- * batch of the driver, or in another CPU's backlog with RPS. */
-#define NOTE_TIMEOUT_NS 10000000ull
-#define NOTE_RETRY_NS 1000000000ull	/* After a loss, a note is tried again this often. */
-
-/* The time of the first note since the tc program last received one, or 0. The key is the receiving
- * device's index modulo NOTE_DEVICES, because each uplink has its own filters. */
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, NOTE_DEVICES);
-	__type(key, __u32);
-	__type(value, __u64);
-} unconfirmed_notes SEC(".maps");
-
 struct split_note {
 	__u8 family : 3;	/* As the start of a MAC address, 4 and 6 are no group. */
 	__u8 device : 5;	/* The index into `unconfirmed_notes`. */
@@ -77,38 +60,6 @@ static __always_inline __u64 split_secret(void)
 	const struct generic_devices *devices = the_generic_devices();
 
 	return devices ? devices->split_secret : 0;
-}
-
-/* Records that a note is on its way, and returns true, unless the previous ones were lost. CPUs race
- * here without harm, because the next confirmation or retry corrects the time. */
-static __always_inline int expect_note(__u32 device)
-{
-	__u64 *first_ns = bpf_map_lookup_elem(&unconfirmed_notes, &device);
-	__u64 since_ns, age_ns;
-
-	if (!first_ns)
-		return 0;
-	since_ns = *(volatile __u64 *)first_ns;
-	if (!since_ns) {
-		*first_ns = bpf_ktime_get_ns();
-		return 1;
-	}
-	age_ns = bpf_ktime_get_ns() - since_ns;
-	if (age_ns < NOTE_TIMEOUT_NS)
-		return 1;
-	/* The retry is left to the next datagram, so that a slow client also gets an error. */
-	if (age_ns >= NOTE_RETRY_NS)
-		*first_ns = 0;
-	count(XG_COUNT_filter_missed);
-	return 0;
-}
-
-static __always_inline void confirm_note(__u32 device)
-{
-	__u64 *first_ns = bpf_map_lookup_elem(&unconfirmed_notes, &device);
-
-	if (first_ns)
-		*first_ns = 0;
 }
 
 /* Prepares a datagram for the tc program. Returns true on success, and the program must then return

@@ -69,18 +69,18 @@ class UdpReplyCheck:
 
     def _describe(self, services: list[Service]) -> Faults:
         named = abbreviate_list(services)
-        if obstacle := _obstacle_to(tc.EGRESS, self._plane):
-            return problems.ANSWERS_UNSEEN_BEHIND_FILTER.faults(services=named, **obstacle)
+        if remedy := _clear_way_to(tc.EGRESS, self._plane):
+            return problems.ANSWERS_UNSEEN_BEHIND_FILTER.faults(services=named, remedy=remedy)
         return problems.ANSWERS_UNSEEN.faults(services=named)
 
 
-def _obstacle_to(hook: tc.Hook, plane: Dataplane) -> dict[str, str]:
-    """Returns the `interface` on which something is in a tc program's way, and the `remedy`."""
+def _clear_way_to(hook: tc.Hook, plane: Dataplane) -> str:
+    """Returns the remedy if a qdisc or filter is in a tc program's way on any uplink, or ""."""
     for uplink in plane.uplinks:
         with suppress(HostError):  # the interface is gone
             if remedy := hook.obstacle(uplink.device.index):
-                return {"interface": uplink.name, "remedy": remedy}
-    return {}
+                return f"on {uplink.name}, {remedy}"
+    return ""
 
 
 def _is_unseen(before: udp_maps.UdpService, now: udp_maps.UdpService) -> bool:
@@ -191,8 +191,10 @@ def merged_lost(plane: Dataplane, increases: Mapping[str, int]) -> Faults:
         return {}
     generic = [one for one in plane.uplinks if plane.attachments.for_uplink(one).mode == "skb"]
     names = [name for one in generic for name in merging_devices(one.device)]
-    commands = (f"ethtool -K {quote(name)} gro off lro off rx-gro-hw off" for name in names)
-    return problems.MERGED_LOST.faults(commands="; ".join(commands))
+    commands = "; ".join(f"ethtool -K {quote(one)} gro off lro off rx-gro-hw off" for one in names)
+    if remedy := _clear_way_to(tc.INGRESS, plane):
+        return problems.MERGED_LOST_BEHIND_FILTER.faults(remedy=remedy, commands=commands)
+    return problems.MERGED_LOST.faults(commands=commands)
 
 
 # Unless an earlier filter explains it, `filter_missed` is reported only if its counter rises this
@@ -203,8 +205,8 @@ FILTER_MISSED_MIN: Final = 3
 def filter_missed(plane: Dataplane, increases: Mapping[str, int]) -> Faults:
     """Describes packets that missed the tc ingress filter, if the counters' increases show any."""
     missed = increases.get("filter_missed", 0)
-    if missed and (obstacle := _obstacle_to(tc.INGRESS, plane)):
-        return problems.FILTER_MISSED_BEHIND_FILTER.faults(**obstacle)
+    if missed and (remedy := _clear_way_to(tc.INGRESS, plane)):
+        return problems.FILTER_MISSED_BEHIND_FILTER.faults(remedy=remedy)
     return problems.FILTER_MISSED.faults() if missed >= FILTER_MISSED_MIN else {}
 
 

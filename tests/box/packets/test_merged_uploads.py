@@ -91,6 +91,7 @@ def test_lost_merged_packets_are_reported_and_the_remedy_works(pop: RunningPop) 
         sender.start()
         try:
             wait_for(remedy, "the problem")
+            assert "move bpf (priority 1) after" in remedy()
             command = remedy().split("`")[1]
             assert command == "ethtool -K low0 gro off lro off rx-gro-hw off"
             pop.box.run_in(host, ["sh", "-ec", command])

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 import socket
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Any, Final
@@ -24,12 +25,13 @@ from tests.box.packets.bulk_pop import EARLIER_FILTER, MTU, OTHER, OWNER, STACK_
 from tests.box.packets.udp_sockets import udp_socket
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.sockets import VIPS
-from tests.waiting import wait_for
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.slow
 
 UDP_SEGMENT, UDP_GRO = 103, 104
 FULL_SIZE: Final = 1452
+RETRY_S: Final = 1  # NOTE_RETRY_NS of csrc/bpf/lib/filter_watch.h
 DATA: Final = random.Random(1).randbytes(20 * FULL_SIZE + 1)
 
 
@@ -118,10 +120,6 @@ def test_filter_that_is_added_later_is_noticed_and_so_is_its_removal(make_box: M
         problems = request(box, OTHER, "status")["problems"]
         return next((one["remedy"] for one in problems if one["code"] == "filter_missed"), "")
 
-    def is_fragmented_again() -> bool:
-        box.run_in(box.client_namespace(1), ["ip", "route", "flush", "cache"])
-        return has_arrived() and pop.count(OTHER, "fragmented") > before
-
     with closing(pop), session(box, 4) as (client, server):
         move(box, client, server)
         assert has_arrived()
@@ -134,6 +132,10 @@ def test_filter_that_is_added_later_is_noticed_and_so_is_its_removal(make_box: M
         assert remedy() == "on eth0, move bpf (priority 1) after the agent's ingress filter"
         warnings = request(box, OTHER, "status")["warnings"]
         assert "tc ingress" in [one["check"] for one in warnings]
-        before = pop.count(OTHER, "fragmented")
         box.run_in(box.host_namespace(OTHER), ["sh", "-c", "tc filter del dev eth0 ingress prio 1"])
-        wait_for(is_fragmented_again, "the agent's filter is used again")
+        box.run_in(box.client_namespace(1), ["ip", "route", "flush", "cache"])
+        time.sleep(RETRY_S)
+        server.settimeout(WAIT_TIMEOUT_S)
+        client.send(DATA[-FULL_SIZE:])
+        wait_for(lambda: server.recv(2000) == DATA[-FULL_SIZE:], "the first datagram arrives")
+        assert pop.count(OTHER, "fragmented") == 2

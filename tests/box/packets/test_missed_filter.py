@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that a host reports an earlier tc filter that keeps floods from the agent's own."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+
+import pytest
+
+from pyxdp_gossip.popbox.agents import init_settings
+from tests.box.control import request
+from tests.box.kept import MakeBox
+from tests.box.other_agents import other_agents
+from tests.box.packets.bulk_pop import EARLIER_FILTER, OTHER, OWNER
+from tests.box.pop import AGENTS, RunningPop
+from tests.box.traffic import Connection, request_bytes
+from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
+
+# A classic BPF filter that matches no packet.
+HARMLESS_FILTER = "tc filter add dev eth0 ingress prio 2 bpf bytecode '1,6 0 0 0'"
+
+
+def test_floods_that_miss_the_filter_of_a_veth_are_reported(make_box: MakeBox) -> None:
+    box = make_box(hosts=2)
+    with other_agents(has_tcx=False):  # No filter runs before a tcx program.
+        pop = RunningPop(box, AGENTS, init_settings())
+    box.set_next_hops([OWNER])
+    box.kill_agent(OTHER)  # Its table lacks new sessions from now on, so it floods their packets.
+
+    def is_reported() -> bool:
+        with suppress(BlockingIOError):
+            connection.socket.send(request_bytes(close=False))
+        return "filter_missed" in [one["code"] for one in request(box, OWNER, "status")["problems"]]
+
+    with closing(pop), closing(Connection(box, 4).connect()) as connection:
+        assert connection.ask() == OWNER
+        box.run_in(box.host_namespace(OWNER), ["sh", "-ec", HARMLESS_FILTER])
+        box.set_next_hops([OTHER])
+        assert [connection.ask() for _ in range(5)] == [OWNER] * 5
+        assert pop.count(OWNER, "delivered_flood") >= 5
+        assert pop.count(OWNER, "filter_missed") == 0
+        box.run_in(box.host_namespace(OWNER), ["sh", "-ec", EARLIER_FILTER])
+        wait_for(is_reported, "the problem", poll_s=0.2)
