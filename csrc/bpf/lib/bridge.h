@@ -28,8 +28,8 @@ static __always_inline void note_decapsulation(struct xdp_md *ctx)
 	const struct generic_devices *devices = the_generic_devices();
 	struct merged_frame *frame;
 
-	if (!devices || !devices->bridges[0] || !is_listed(devices->bridges, ctx->ingress_ifindex) ||
-	    !(frame = the_merged_frame()))
+	if (!devices || !devices->bridges[0] ||
+	    !is_listed(devices->bridges, ctx->ingress_ifindex) || !(frame = the_merged_frame()))
 		return;
 	/* The previous packet then went to the stack with the tunnel packet's conntrack entry. */
 	if (frame->is_decapsulated)

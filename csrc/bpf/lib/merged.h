@@ -40,7 +40,7 @@ struct generic_devices {
 	__u32 bridges[XG_UPLINKS];	/* The indexes of the bridges among them (bridge.h). */
 	__u64 split_secret;	/* This is 0 unless all uplinks have the filter (oversized.h). */
 	__u64 has_flooded_veth;	/* A veth in native mode receives the flood group's packets. */
-	__u64 flood_ns;		/* The time of the first unconfirmed flood (filter_watch.h), or 0. */
+	__u64 flood_ns;		/* When the first unconfirmed flood came (filter_watch.h), or 0. */
 };
 
 struct {
