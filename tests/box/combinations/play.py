@@ -180,6 +180,9 @@ class Script:
             if not stage.has_agents or time.monotonic() > deadline:
                 break
             time.sleep(PAUSE_S)
+        if lost and lost == pop.misplaced:  # A dead host cannot repeat what it has reported.
+            dead = pop.hand_off_problems.keys() - set(pop.box.live_hosts())
+            problems |= {code for host in dead for code in pop.hand_off_problems[host]}
         if lost and problems:
             stage.reported = f"reported: {', '.join(sorted(problems))}"
         elif lost:

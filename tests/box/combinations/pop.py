@@ -46,6 +46,7 @@ class Pop:
         rewrites_ports: Whether conntrack gives some sockets a random client port. A visitor from
             such a port opens on that socket's host.
         misplaced: Counts the visitors of each group that a hand-off should have served elsewhere.
+        hand_off_problems: The codes of each host's hand-off problems while visitors arrived.
         visitors: The groups of clients that have connected after the agents started.
     """
 
@@ -69,6 +70,7 @@ class Pop:
     has_unchecked_port: bool = False
     rewrites_ports: bool = False
     misplaced: Counter[str] = field(default_factory=Counter)
+    hand_off_problems: dict[int, set[str]] = field(default_factory=dict)
     visitors: list[Visitors] = field(default_factory=list)
 
     @property

@@ -30,10 +30,14 @@ def _web_service(status: dict[str, Any]) -> dict[str, Any]:
     return next(one for one in status["services"] if re.fullmatch("tcp .*:80", one["service"]))
 
 
+def _hand_off_problems(status: dict[str, Any]) -> set[str]:
+    return {one["code"] for one in status["problems"] if one["code"].startswith("hand_off")}
+
+
 def _has_settled(status: dict[str, Any]) -> bool:
     """Returns whether the web service has a taker, or the agent reports why it has none."""
     service = _web_service(status)
-    is_reported = any(one["code"].startswith("hand_off") for one in status["problems"])
+    is_reported = bool(_hand_off_problems(status))
     return bool(service.get("takers")) or service["forward"] == "observe" or is_reported
 
 
@@ -65,6 +69,7 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
         settings = {_web_service(request(pop.box, one, "status"))["forward"] for one in others}
         if settings != {"observe"}:
             expect_status(stage, host, _has_settled, "taker")
+            pop.hand_off_problems[host] = _hand_off_problems(request(pop.box, host, "status"))
     ports = [port + shift for port in FIRST_PORTS]
     with paused_proxies(stage, paused):
         group = Visitors(name, stage.box.client_namespace(1), ports, family=pop.family)
