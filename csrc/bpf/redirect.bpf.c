@@ -427,13 +427,15 @@ int xg_redirect(struct xdp_md *ctx)
 		return XDP_REDIRECT;
 	if (verdict == LEFT_TO_FILTER)
 		return XDP_PASS;
-	if (verdict == XG_COUNT_delivered_flood)
-		expect_flood();
 	count(verdict);
 	action = action_of(verdict);
-	if (action == XDP_PASS)
-		bpf_tail_call(ctx, &next_program, 0);
-	return action;
+	if (action != XDP_PASS)
+		return action;
+	bpf_tail_call(ctx, &next_program, 0);
+	/* A next program does not return here. It may rightly take the frame, as for AF_XDP. */
+	if (xg_is_delivery(verdict))
+		expect_delivery(verdict);
+	return XDP_PASS;
 }
 
 /*

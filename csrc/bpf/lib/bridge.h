@@ -28,13 +28,9 @@ static __always_inline void note_decapsulation(struct xdp_md *ctx)
 	const struct generic_devices *devices = the_generic_devices();
 	struct merged_frame *frame;
 
-	if (!devices || !devices->bridges[0] ||
-	    !is_listed(devices->bridges, ctx->ingress_ifindex) || !(frame = the_merged_frame()))
-		return;
-	/* The previous packet then went to the stack with the tunnel packet's conntrack entry. */
-	if (frame->is_decapsulated)
-		count(XG_COUNT_filter_missed);
-	frame->is_decapsulated = 1;
+	if (devices && devices->bridges[0] && is_listed(devices->bridges, ctx->ingress_ifindex) &&
+	    (frame = the_merged_frame()))
+		frame->is_decapsulated = 1;
 }
 
 /* Returns whether the filter has a packet that note_decapsulation() was called for. */
@@ -44,7 +40,7 @@ static __always_inline int take_decapsulation(void)
 
 	if (!frame || !frame->is_decapsulated)
 		return 0;
-	frame->is_decapsulated = 0;
+	frame->is_decapsulated = frame->is_awaited = 0;
 	return 1;
 }
 

@@ -7,8 +7,8 @@
  * frame. So the XDP program records since when it has waited, and the tc program clears that time.
  * This needs no agent, and does not mistake a filter that lets these frames continue.
  *
- * In generic mode, the tc program runs directly after the XDP program. merged.h and bridge.h
- * therefore use a flag for each CPU instead of a time.
+ * In generic mode, the tc program runs directly after the XDP program. A flag for each CPU then
+ * serves instead of a time, here and in merged.h.
  */
 #ifndef XG_BPF_FILTER_WATCH_H
 #define XG_BPF_FILTER_WATCH_H
@@ -63,20 +63,33 @@ static __always_inline void confirm_note(__u32 device)
 		*first_ns = 0;
 }
 
-/* Records that a flood is on its way to the stack of a veth, where TCP drops it unless the tc
- * program has corrected its packet type. XDP cannot do that, so it only counts the fault. */
-static __always_inline void expect_flood(void)
+static __always_inline void expect_flood(struct generic_devices *devices)
 {
-	struct generic_devices *devices = the_generic_devices();
-	__u64 since_ns;
+	const __u64 since_ns = *(volatile __u64 *)&devices->flood_ns;
 
-	if (!devices || !devices->has_flooded_veth)
-		return;
-	since_ns = *(volatile __u64 *)&devices->flood_ns;
 	if (!since_ns)
 		devices->flood_ns = bpf_ktime_get_ns();
 	else if (bpf_ktime_get_ns() >= since_ns + FILTER_TIMEOUT_NS)
 		count(XG_COUNT_filter_missed);
+}
+
+/* Records that a decapsulated packet is on its way to the stack. It needs the tc program on a
+ * bridge (bridge.h), and as a flood on a veth, where TCP drops it unless its packet type is
+ * corrected. XDP can do neither, so it only counts the fault. */
+static __always_inline void expect_delivery(int verdict)
+{
+	struct generic_devices *devices = the_generic_devices();
+	struct merged_frame *frame;
+
+	if (!devices)
+		return;
+	if (verdict == XG_COUNT_delivered_flood && devices->has_flooded_veth)
+		expect_flood(devices);
+	if (devices->bridges[0] && (frame = the_merged_frame()) && frame->is_decapsulated) {
+		if (frame->is_awaited)
+			count(XG_COUNT_filter_missed);
+		frame->is_awaited = 1;
+	}
 }
 
 /* Any frame confirms a flood, because other filters cannot tell the two apart. */

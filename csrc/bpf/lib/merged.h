@@ -60,7 +60,8 @@ struct merged_frame {
 	__u8 path;
 	__u8 is_tagged;		/* The XDP program saw a VLAN tag in the frame. */
 	__u8 is_pending;	/* The filter has not received the frame yet. */
-	__u32 is_decapsulated;	/* The frame is not a merged one, but needs bridge.h. */
+	__u16 is_decapsulated;	/* The frame is not a merged one, but needs bridge.h. */
+	__u16 is_awaited;	/* Such a frame has left XDP (filter_watch.h). */
 };
 
 struct {

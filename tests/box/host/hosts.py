@@ -9,8 +9,15 @@ from typing import Any
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.processes import Process, python_command
+from tests.box.combinations.links import addresses
 from tests.box.sockets import VIPS, inside
 from tests.waiting import WAIT_TIMEOUT_S
+
+BRIDGE = """ip -batch - <<END
+address flush dev eth0 scope global
+link add br0 address {mac} mtu 1600 up type bridge mcast_snooping 0
+link set eth0 master br0
+{addresses}END"""
 
 
 def shell(box: Box, host: int, script: str) -> str:
@@ -43,3 +50,9 @@ def segment_bytes(box: Box, family: int, port: int) -> int:
     """Returns the payload of a new client's full segments."""
     with connect(box, family, port) as client:
         return client.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
+
+
+def add_bridge(box, host):
+    """Makes the host's link the port of a bridge, which gets its addresses."""
+    mac = names.host_address(host).mac
+    shell(box, host, BRIDGE.format(mac=mac, addresses=addresses(host, "br0")))

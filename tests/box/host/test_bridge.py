@@ -7,19 +7,12 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from tests.box.circling import TRIPS_MAX, circling, sent_on
-from tests.box.combinations.links import addresses
 from tests.box.control import request
-from tests.box.host.hosts import connect, serve, settings, shell
+from tests.box.host.hosts import add_bridge, connect, serve, settings
 from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.slow
-
-BRIDGE = """ip -batch - <<END
-address flush dev eth0 scope global
-link add br0 address {mac} mtu 1600 up type bridge mcast_snooping 0
-link set eth0 master br0
-{addresses}END"""
 
 
 def trips_after_the_server_ends(box):
@@ -53,8 +46,7 @@ def trips_after_the_server_ends(box):
 def test_returned_packets_go_to_the_stack(make_box, has_bridge):
     box = make_box(hosts=2, proxy="none")
     for host in box.host_ids if has_bridge else ():
-        mac = names.host_address(host).mac
-        shell(box, host, BRIDGE.format(mac=mac, addresses=addresses(host, "br0")))
+        add_bridge(box, host)
     box.start_agents(settings=settings(80, protocol="tcp, udp", mode="skb"))
     trips = wait_for(lambda: trips_after_the_server_ends(box), "a returned packet")
     assert circling(box) == []

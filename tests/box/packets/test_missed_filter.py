@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that a host reports an earlier tc filter that keeps floods from the agent's own."""
+"""Tests that a host reports an earlier tc filter that keeps TCP packets from the agent's own."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 from pyxdp_gossip.popbox.agents import init_settings
 from tests.box.control import request
+from tests.box.host.hosts import add_bridge, shell
 from tests.box.kept import MakeBox
 from tests.box.other_agents import other_agents
 from tests.box.packets.bulk_pop import EARLIER_FILTER, OTHER, OWNER
@@ -22,8 +23,11 @@ pytestmark = pytest.mark.slow
 HARMLESS_FILTER = "tc filter add dev eth0 ingress prio 2 bpf bytecode '1,6 0 0 0'"
 
 
-def test_floods_that_miss_the_filter_of_a_veth_are_reported(make_box: MakeBox) -> None:
+@pytest.mark.parametrize("uplink", ["eth0", "br0"], ids=["veth", "bridge"])
+def test_floods_that_miss_the_filter_are_reported(make_box: MakeBox, uplink: str) -> None:
     box = make_box(hosts=2)
+    if uplink == "br0":
+        add_bridge(box, OWNER)
     with other_agents(has_tcx=False):  # No filter runs before a tcx program.
         pop = RunningPop(box, AGENTS, init_settings())
     box.set_next_hops([OWNER])
@@ -36,10 +40,10 @@ def test_floods_that_miss_the_filter_of_a_veth_are_reported(make_box: MakeBox) -
 
     with closing(pop), closing(Connection(box, 4).connect()) as connection:
         assert connection.ask() == OWNER
-        box.run_in(box.host_namespace(OWNER), ["sh", "-ec", HARMLESS_FILTER])
+        shell(box, OWNER, HARMLESS_FILTER.replace("eth0", uplink))
         box.set_next_hops([OTHER])
         assert [connection.ask() for _ in range(5)] == [OWNER] * 5
         assert pop.count(OWNER, "delivered_flood") >= 5
         assert pop.count(OWNER, "filter_missed") == 0
-        box.run_in(box.host_namespace(OWNER), ["sh", "-ec", EARLIER_FILTER])
+        shell(box, OWNER, EARLIER_FILTER.replace("eth0", uplink))
         wait_for(is_reported, "the problem", poll_s=0.2)
