@@ -151,6 +151,18 @@ def agents_upgraded(*hosts: int) -> Iterator[Event]:
 
 HOSTS: Final = (1, 2, 3, 4)
 WITHDRAWN: Final = next_hops(1, 2, 3)
+REBOOT: Final = (
+    Event(36, power_fails(*HOSTS)),  # The first pauses are ending, so requests are flowing.
+    Event(36, all_withdrawn("unreachable")),
+    Event(37, power_returns(*HOSTS)),
+    Event(37, links_have_queues),  # The reboot has recreated the links.
+    # The agents are started right away, because four of them on one machine are slow to start.
+    Event(37, agents_started(*HOSTS)),
+    Event(42.5, next_hops(*HOSTS)),
+)
+# All clients reconnect after a reboot. With a pause below 45 s, a machine with two slow CPUs cannot
+# keep up with them in the play with agents.
+RARELY_ASKING: Final = replace(ALL, pause_s=45)
 SITUATIONS: Final = (
     of_size(
         "next hops changed",
@@ -231,6 +243,15 @@ SITUATIONS: Final = (
         baseline="real size: host killed; one agent was dead already",
     ),
     of_size(
+        "host killed; its clients arrive where no agent runs; no other work",
+        "The same without the busy loop that each CPU otherwise runs.",
+        Event(1, agents_killed(3)),
+        Event(5, power_fails(4)),
+        Event(5.3, WITHDRAWN),
+        before=(),
+        may_wait=(PAUSED,),
+    ),
+    of_size(
         "two of four hosts killed",
         "Half of the POP loses its power; the router withdraws both 0.3 s later.",
         Event(1, power_fails(3, 4)),
@@ -272,16 +293,15 @@ SITUATIONS: Final = (
         "whole POP rebooted",
         "All hosts lose their power, and are announced again after 6.5 s. Clients ask every 45 to "
         "90 s.",
-        Event(36, power_fails(*HOSTS)),  # The first pauses are ending, so requests are flowing.
-        Event(36, all_withdrawn("unreachable")),
-        Event(37, power_returns(*HOSTS)),
-        Event(37, links_have_queues),  # The reboot has recreated the links.
-        # The agents are started right away, because four of them on one machine are slow to start.
-        Event(37, agents_started(*HOSTS)),
-        Event(42.5, next_hops(*HOSTS)),
+        *REBOOT,
         Event(42.5, hosts_are_busy),
-        # All clients reconnect after the reboot. With a pause below 45 s, a machine with two slow
-        # CPUs cannot keep up with them in the play with agents.
-        clients=replace(ALL, pause_s=45),
+        clients=RARELY_ASKING,
+    ),
+    of_size(
+        "whole POP rebooted; no other work",
+        "The same without the busy loops.",
+        *REBOOT,
+        clients=RARELY_ASKING,
+        before=(),
     ),
 )
