@@ -77,9 +77,9 @@ class QuicClient(Connection):
         self.quic.change_connection_id()
         assert self.quic._peer_cid.cid != before, "the server has issued no spare id"
 
-    def connect(self) -> None:
+    def connect(self, timeout_s: float = WAIT_TIMEOUT_S) -> None:
         """Completes the handshake."""
-        self._wait(lambda: self.is_connected, WAIT_TIMEOUT_S)
+        self._wait(lambda: self.is_connected, timeout_s)
 
     def send_request(self, body: bytes = b"") -> None:
         self.response = self.request(b"/", body)

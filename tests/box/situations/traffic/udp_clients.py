@@ -76,7 +76,7 @@ class QuicRequester(Client):
         self._socket = QuicClient(dialer(self.space, vip, port, self._next_port))
         self._socket.is_greased = self._group.is_greased
         self._owner = None
-        self._with_socket_errors(self._socket.connect)
+        self._with_socket_errors(lambda: self._socket.connect(self._left_s()))
         return self._socket
 
     def _with_socket_errors(self, act: Callable[[], Any]) -> Any:
