@@ -146,7 +146,8 @@ def test_uploads_survive_a_drain_while_the_mtu_is_raised_host_by_host(box, old_h
         wait_for(lambda: "hand_off_mtu" in pop.problems(2), "the problem", poll_s=0.2)
     else:
         upload_through_host_2(box)
-        wait_for(lambda: sizes(box) and pop.service(2)["takers"] == [1], "the taker", poll_s=0.2)
+        # Host 1 is preferred only while this client opens more than four connections a second.
+        wait_for(lambda: sizes(box) and pop.service(2)["takers"] == [1], "the taker", poll_s=0.01)
     box.set_next_hops([2])
     with connect(box, 4, 81) as client:
         echo(client, UPLOAD)
