@@ -52,7 +52,7 @@ class Attached:
     mode: str = ""
     refused_native: str = ""
     tc_links: dict[tc.Hook, PinnedLink | None] = field(default_factory=dict)
-    kind: str = ""
+    kind: str | None = None
     flood_group: FloodGroup | None = None
     replaced_pins: Path | None = None
     missing_modules: str = ""
