@@ -151,6 +151,11 @@ def agents_upgraded(*hosts: int) -> Iterator[Event]:
 
 HOSTS: Final = (1, 2, 3, 4)
 WITHDRAWN: Final = next_hops(1, 2, 3)
+MOVED_TO_NO_AGENT: Final = (
+    Event(1, agents_killed(3)),
+    Event(5, power_fails(4)),
+    Event(5.3, WITHDRAWN),
+)
 REBOOT: Final = (
     Event(36, power_fails(*HOSTS)),  # The first pauses are ending, so requests are flowing.
     Event(36, all_withdrawn("unreachable")),
@@ -236,18 +241,14 @@ SITUATIONS: Final = (
     of_size(
         "host killed; its clients arrive where no agent runs",
         "The same, but the router sends the dead host's clients to the host without an agent.",
-        Event(1, agents_killed(3)),
-        Event(5, power_fails(4)),
-        Event(5.3, WITHDRAWN),
+        *MOVED_TO_NO_AGENT,
         may_wait=(PAUSED,),
         baseline="real size: host killed; one agent was dead already",
     ),
     of_size(
         "host killed; its clients arrive where no agent runs; no other work",
         "The same without the busy loop that each CPU otherwise runs.",
-        Event(1, agents_killed(3)),
-        Event(5, power_fails(4)),
-        Event(5.3, WITHDRAWN),
+        *MOVED_TO_NO_AGENT,
         before=(),
         may_wait=(PAUSED,),
     ),
