@@ -92,7 +92,7 @@ static __always_inline void expect_delivery(int verdict)
 	}
 }
 
-/* Any frame confirms a flood, because other filters cannot tell the two apart. */
+/* Any frame confirms a flood, because a decapsulated flood looks like any client's packet. */
 static __always_inline void confirm_flood(struct generic_devices *devices)
 {
 	if (devices->flood_ns)
