@@ -120,6 +120,9 @@ def test_filter_that_is_added_later_is_noticed_and_so_is_its_removal(make_box: M
         problems = request(box, OTHER, "status")["problems"]
         return next((one["remedy"] for one in problems if one["code"] == "filter_missed"), "")
 
+    def has_warning() -> bool:
+        return "tc ingress" in [one["check"] for one in request(box, OTHER, "status")["warnings"]]
+
     with closing(pop), session(box, 4) as (client, server):
         move(box, client, server)
         assert has_arrived()
@@ -130,8 +133,7 @@ def test_filter_that_is_added_later_is_noticed_and_so_is_its_removal(make_box: M
         assert pop.count(OTHER, "too_big_answered") == pop.count(OTHER, "filter_missed") > 0
         wait_for(remedy, "the problem", poll_s=0.2)
         assert remedy() == "on eth0, move bpf (priority 1) after the agent's ingress filter"
-        warnings = request(box, OTHER, "status")["warnings"]
-        assert "tc ingress" in [one["check"] for one in warnings]
+        wait_for(has_warning, "the warning, because the agent caches them", poll_s=0.2)
         box.run_in(box.host_namespace(OTHER), ["sh", "-c", "tc filter del dev eth0 ingress prio 1"])
         box.run_in(box.client_namespace(1), ["ip", "route", "flush", "cache"])
         time.sleep(RETRY_S)
