@@ -38,11 +38,13 @@ OTHERS: Final = {
     PIPELINE: ("pipeline_1500", "pipeline_floors"),
 }
 # Maps (what is measured, address family, entries, hit percentage) to the highest acceptable ratio
-# of our time to the time of an rte_hash lookup.
+# of our time to the time of an rte_hash lookup. The target for PIPELINE means that all work on a
+# stray should cost no more than one rte_hash lookup.
 TARGETS: Final = {
     (OURS, 4, 1_000_000, 50): 0.5,
     (OURS, 4, 10_000_000, 50): 0.5,
     (OURS, 6, 1_000_000, 50): 0.6,
+    (PIPELINE, 4, 1_000_000, 100): 1.0,
 }
 BOUND_BY: Final = "cache misses served at once; instructions while the table fits the cache"
 NO_PEER: Final = "no libdpdk-dev: `make bench-setup` installs it"

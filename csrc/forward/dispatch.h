@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /*
- * Parses a frame, looks up its session, and passes it to its handler.
+ * Parses a burst of frames, looks up their sessions, and passes each frame to its handler.
  *
  * Only forward.c and explain.c include this file.
  */
@@ -11,18 +11,48 @@
 #include "packet/portless.h"
 #include "table/session_growth.h"
 
-/* Returns the meta word of a packet's session, or 0. A table may have been replaced by growing. */
+/* The lookups of one address family. They are done together, so that their cache misses overlap. */
+struct lookups {
+	uint32_t count;
+	__u64 keys[XG_BURST * XG_KEY_WORDS_MAX];
+	__u64 metas[XG_BURST];
+};
+
+struct parsed_frame {
+	struct xg_packet packet;
+	int reason;
+	const struct xg_service *service;
+	const __u64 *meta;	/* If there is a service, this points to the result of the lookup. */
+};
+
+/* Adds a packet's session, and returns the place where find_sessions() stores its meta word. */
+static const __u64 *add_lookup(struct lookups *lookups, const struct xg_packet *packet,
+			       const struct xg_service *service)
+{
+	const uint32_t at = lookups->count++, words = packet->family == 4 ? 1 : XG_KEY_WORDS_MAX;
+
+	xg_forward_key(packet, service->slot, &lookups->keys[at * words]);
+	lookups->metas[at] = 0;
+	return &lookups->metas[at];
+}
+
+/* The table may have been replaced by a larger one, so this function updates `*table`. */
+static void find_sessions(const struct xg_session_table **table, struct lookups *lookups)
+{
+	if (lookups->count && (*table = xg_session_table_latest(*table)))
+		xg_session_table_find_burst(*table, lookups->keys, lookups->count, lookups->metas);
+}
+
+/* Returns the meta word of one packet's session, or 0. */
 static __u64 find_session(struct xg_forwarder *forwarder, const struct xg_packet *packet,
 			  const struct xg_service *service)
 {
-	const struct xg_session_table **table =
-		packet->family == 4 ? &forwarder->table4 : &forwarder->table6;
-	__u64 key[XG_KEY_WORDS_MAX], meta = 0;
+	struct lookups one;
 
-	xg_forward_key(packet, service->slot, key);
-	if ((*table = xg_session_table_latest(*table)))
-		xg_session_table_find_burst(*table, key, 1, &meta);
-	return meta;
+	one.count = 0;
+	add_lookup(&one, packet, service);
+	find_sessions(packet->family == 4 ? &forwarder->table4 : &forwarder->table6, &one);
+	return one.metas[0];
 }
 
 static uint32_t dispatch_icmp(struct xg_forwarder *forwarder, struct xg_frame *frame,
@@ -72,30 +102,45 @@ static uint32_t dispatch_portless(struct xg_forwarder *forwarder, struct xg_fram
 							 XG_COUNT_dropped_tiny_fragment;
 }
 
-static uint32_t dispatch(struct xg_forwarder *forwarder, struct xg_frame *frame)
+static int is_noted(const struct xg_forwarder *forwarder, const struct xg_frame *frame)
 {
 	const struct xg_note *note = (const void *)frame->data;
-	struct xg_packet packet = { .beyond = frame->beyond };
-	const struct xg_service *service;
-	uint32_t verdict;
-	int reason;
 
-	if (forwarder->reads_notes && frame->len >= sizeof(*note) &&
-	    note->ethertype_be == XG_BE16(XG_NOTE_ETHERTYPE))
-		return handle_noted(forwarder, frame, &packet);
-	reason = xg_parse_first_buffer(frame->data, frame->data + frame->len, &packet);
-	if (xg_forward_is_tunnel(forwarder, reason, &packet))
-		return handle_tunnel(forwarder, frame, &packet);
-	if (reason != XG_PARSE_OK)
-		return dispatch_portless(forwarder, frame, &packet, reason);
-	service = xg_forward_service_of(forwarder, &packet);
-	xg_trace_packet(forwarder, XG_STEP_parsed, &packet);
-	xg_trace_service(forwarder, service);
-	if (!service)
+	return forwarder->reads_notes && frame->len >= sizeof(*note) &&
+	       note->ethertype_be == XG_BE16(XG_NOTE_ETHERTYPE);
+}
+
+static void parse_frame(const struct xg_forwarder *forwarder, const struct xg_frame *frame,
+			struct parsed_frame *parsed)
+{
+	const uint8_t *end = frame->data + frame->len;
+
+	*parsed = (struct parsed_frame){ .packet.beyond = frame->beyond };
+	if (is_noted(forwarder, frame))
+		return;
+	parsed->reason = xg_parse_first_buffer(frame->data, end, &parsed->packet);
+	if (parsed->reason == XG_PARSE_OK)
+		parsed->service = xg_forward_service_of(forwarder, &parsed->packet);
+}
+
+static uint32_t dispatch(struct xg_forwarder *forwarder, struct xg_frame *frame,
+			 struct parsed_frame *parsed)
+{
+	struct xg_packet *packet = &parsed->packet;
+	uint32_t verdict;
+
+	if (is_noted(forwarder, frame))
+		return handle_noted(forwarder, frame, packet);
+	if (xg_forward_is_tunnel(forwarder, parsed->reason, packet))
+		return handle_tunnel(forwarder, frame, packet);
+	if (parsed->reason != XG_PARSE_OK)
+		return dispatch_portless(forwarder, frame, packet, parsed->reason);
+	xg_trace_packet(forwarder, XG_STEP_parsed, packet);
+	xg_trace_service(forwarder, parsed->service);
+	if (!parsed->service)
 		return XG_COUNT_passed_no_service;
-	verdict = handle_service_packet(forwarder, frame, &packet, service,
-					find_session(forwarder, &packet, service));
-	return verdict == XG_COUNT_too_big ? reply_too_big(forwarder, frame, &packet) : verdict;
+	verdict = handle_service_packet(forwarder, frame, packet, parsed->service, *parsed->meta);
+	return verdict == XG_COUNT_too_big ? reply_too_big(forwarder, frame, packet) : verdict;
 }
 
 #define PASSES(name, action, sentence) PASSES_##action(name)
@@ -114,16 +159,40 @@ static uint32_t verdict_without_stack(uint32_t verdict)
 	}
 }
 
-static void forward_frame(struct xg_forwarder *forwarder, struct xg_frame *frame)
+static void forward_frame(struct xg_forwarder *forwarder, struct xg_frame *frame,
+			  struct parsed_frame *parsed)
 {
 	uint32_t verdict;
 
 	frame->result.fragments = frame->result.copies = 0;
 	frame->state.outer_len = frame->state.inner_mtu = 0;
-	verdict = dispatch(forwarder, frame);
+	verdict = dispatch(forwarder, frame, parsed);
 	forwarder->spare_frames -= frame->result.fragments;
 	frame->result.verdict = forwarder->cannot_pass ? verdict_without_stack(verdict) : verdict;
 	forwarder->counters[frame->result.verdict]++;
+}
+
+/* Processes at most XG_BURST frames. */
+static void forward_frames(struct xg_forwarder *forwarder, struct xg_frame *frames, uint32_t count)
+{
+	struct parsed_frame parsed[XG_BURST];
+	struct lookups ipv4, ipv6;
+
+	ipv4.count = ipv6.count = 0;
+	for (uint32_t i = 0; i < count; i++) {
+		struct parsed_frame *one = &parsed[i];
+
+		/* The outer headers will be written in front of the frame. */
+		__builtin_prefetch(frames[i].data - (frames[i].headroom > 0), 1);
+		parse_frame(forwarder, &frames[i], one);
+		if (one->service)
+			one->meta = add_lookup(one->packet.family == 4 ? &ipv4 : &ipv6,
+					       &one->packet, one->service);
+	}
+	find_sessions(&forwarder->table4, &ipv4);
+	find_sessions(&forwarder->table6, &ipv6);
+	for (uint32_t i = 0; i < count; i++)
+		forward_frame(forwarder, &frames[i], &parsed[i]);
 }
 
 #endif

@@ -27,7 +27,7 @@ void xg_explain(const struct xg_forwarder *forwarder, struct xg_frame *frame,
 	traced.counters = counters;
 	if (kernel != XG_KERNEL_NOT_QUERIED)
 		traced.kernel = kernel;
-	forward_frame(&traced, frame);
+	forward_frames(&traced, frame, 1);
 	if (is_observed(frame->result.verdict))
 		xg_trace(&traced, XG_STEP_observes, 0, 0);
 }

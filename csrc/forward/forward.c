@@ -13,8 +13,7 @@ int xg_forward_burst(struct xg_forwarder *forwarder, struct xg_frame *frames, ui
 {
 	if (count > XG_BURST)
 		return -E2BIG;
-	for (uint32_t i = 0; i < count; i++)
-		forward_frame(forwarder, &frames[i]);
+	forward_frames(forwarder, frames, count);
 	return 0;
 }
 

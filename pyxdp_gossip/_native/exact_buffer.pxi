@@ -3,24 +3,16 @@
 # core.pyx includes this file.
 
 
+@cython.final
+@cython.freelist(64)
 cdef class _ExactBuffer:
-    """One allocation with zeroed headroom followed by a copy of `content`, and no tailroom."""
+    """One allocation with zeroed headroom followed by a copy of some content, and no tailroom."""
 
     cdef u8 *start
     cdef u8 *content
     # The length of `content` in bytes. `len()` of the caller's buffer can differ, because it counts
     # items.
     cdef u32 length
-
-    def __cinit__(self, size_t headroom, const u8[::1] content):
-        self.start = <u8 *>malloc(headroom + content.shape[0])
-        if self.start == NULL:
-            raise MemoryError
-        memset(self.start, 0, headroom)
-        self.content = self.start + headroom
-        self.length = content.shape[0]
-        if content.shape[0]:
-            memcpy(self.content, &content[0], content.shape[0])
 
     def __dealloc__(self):
         free(self.start)
@@ -29,3 +21,16 @@ cdef class _ExactBuffer:
         """Points a frame at the content and its headroom."""
         frame.data, frame.len = self.content, self.length
         frame.headroom, frame.beyond = self.content - self.start, 0
+
+
+cdef _ExactBuffer exact_copy(object data, size_t headroom):
+    """Copies any contiguous buffer."""
+    cdef bytes given = content(data)
+    cdef _ExactBuffer made = _ExactBuffer.__new__(_ExactBuffer)
+    made.start = <u8 *>malloc(headroom + len(given))
+    if made.start == NULL:
+        raise MemoryError
+    made.content, made.length = made.start + headroom, len(given)
+    memset(made.start, 0, headroom)
+    memcpy(made.content, <const char *>given, len(given))
+    return made

@@ -147,7 +147,7 @@ def explain_steps(Forwarder forwarder not None, frame not None, kernel_knows=Non
     cdef xg_explanation found
     cdef xg_frame one
     cdef bytes given = bytes(frame)
-    cdef _ExactBuffer block = _ExactBuffer(128, given)
+    cdef _ExactBuffer block = exact_copy(given, 128)
     if kernel_knows is not None:
         answer = XG_KERNEL_HAS_SESSION if kernel_knows else XG_KERNEL_NO_SESSION
     block.describe(&one)
@@ -227,7 +227,7 @@ def explain_miss(Forwarder forwarder not None, frame not None, read_client, *, c
         ValueError: the frame is not a service's packet, or a struct has the wrong length.
     """
     cdef bytes given = bytes(frame)
-    cdef _ExactBuffer block = _ExactBuffer(0, given)
+    cdef _ExactBuffer block = exact_copy(given, 0)
     cdef const xg_service *service = NULL
     cdef const xg_session_table *table
     cdef u64 words[XG_KEY_WORDS_MAX]
@@ -270,17 +270,13 @@ def apply_template(template not None, frame not None, u8 mark=0):
     Raises:
         ValueError: the frame cannot be parsed, or would exceed the template's MTU.
     """
-    cdef const u8[::1] packed = octets(template)
-    cdef const u8[::1] view = octets(frame)
-    cdef const xg_template *tmpl
+    cdef bytes packed = content(template)
+    cdef const xg_template *tmpl = <const xg_template *><const char *>packed
+    cdef _ExactBuffer given = exact_copy(frame, 0), out
+    cdef const u8 *end = given.content + given.length
     cdef xg_packet packet
-    cdef _ExactBuffer given, out
-    cdef const u8 *end
     cdef u32 length, written, inner_sum = 0
-    need("template", packed.shape[0], sizeof(xg_template))
-    tmpl = <const xg_template *>&packed[0]
-    given = _ExactBuffer(0, view)
-    end = given.content + view.shape[0]
+    need("template", len(packed), sizeof(xg_template))
     if xg_parse_frame(given.content, end, &packet) != XG_PARSE_OK:
         raise ValueError("the frame does not contain a valid TCP or UDP packet")
     length = xg_outer_ip_len(tmpl, &packet)
@@ -288,8 +284,12 @@ def apply_template(template not None, frame not None, u8 mark=0):
         raise ValueError(f"the outer packet has {length} bytes, but the path MTU is {tmpl.mtu}")
     if xg_sum_for(tmpl, given.content + packet.l3_offset, end, &packet, &inner_sum):
         raise ValueError("the packet has no checksum from which to derive the outer checksum")
-    out = _ExactBuffer(tmpl.len, b"")
+    out = exact_copy(b"", tmpl.len)
     written = xg_template_apply(out.start, out.start + tmpl.len, tmpl, &packet, mark, inner_sum)
     if not written:
         raise ValueError(f"the template is invalid: its headers cannot have {tmpl.len} bytes")
-    return <bytes>out.start[:tmpl.len] + bytes(view[packet.l3_offset:])
+    cdef size_t inner_len = given.length - packet.l3_offset
+    cdef bytes whole = PyBytes_FromStringAndSize(NULL, tmpl.len + inner_len)
+    memcpy(PyBytes_AsString(whole), out.start, tmpl.len)
+    memcpy(PyBytes_AsString(whole) + tmpl.len, given.content + packet.l3_offset, inner_len)
+    return whole

@@ -44,6 +44,9 @@ def counter_list():
     )
 
 
+cdef tuple COUNTER_NAMES = tuple([name for name, _, _ in counter_list()])
+
+
 # ---- EventRing: a BPF ring buffer of struct xg_event ----
 
 cdef class EventRing:
@@ -259,7 +262,7 @@ cdef class Forwarder:
             ValueError: there are more than 64 frames.
         """
         cdef xg_frame burst[64]
-        cdef list blocks = [_ExactBuffer(128, octets(frame)) for frame in frames]
+        cdef list blocks = [exact_copy(frame, 128) for frame in frames]
         cdef Py_ssize_t count = len(blocks), index
         if count > 64:
             raise ValueError(f"{count} frames, expected at most 64 per burst")
@@ -269,7 +272,7 @@ cdef class Forwarder:
         check(xg_forward_burst(&self._forwarder, burst, count))
         return [
             (
-                xg_counter_names[burst[index].result.verdict].name.decode(),
+                COUNTER_NAMES[burst[index].result.verdict],
                 bytes(frames[index]) if burst[index].result.fragments
                 else <bytes>burst[index].data[:burst[index].len],
             )
@@ -285,8 +288,8 @@ cdef class Forwarder:
             frame: the bytes starting at the Ethernet header.
         """
         cdef xg_frame whole, fragment
-        cdef _ExactBuffer given = _ExactBuffer(128, octets(frame))
-        cdef _ExactBuffer out = _ExactBuffer(128 + given.length, b"")
+        cdef _ExactBuffer given = exact_copy(frame, 128)
+        cdef _ExactBuffer out = exact_copy(b"", 128 + given.length)
         cdef list found = []
         given.describe(&whole)
         self._forwarder.spare_frames = FRAMES_UNLIMITED
@@ -300,7 +303,4 @@ cdef class Forwarder:
 
     def counters(self):
         """Returns each counter's total since the forwarder was created, by name."""
-        return {
-            xg_counter_names[index].name.decode(): self._counters[index]
-            for index in range(XG_COUNTERS)
-        }
+        return dict(zip(COUNTER_NAMES, self._counters))

@@ -35,9 +35,8 @@ def quic_owner(layouts not None, datagram not None):
         ValueError: `layouts` has the wrong length.
     """
     cdef const u8[::1] packed = octets(layouts)
-    cdef const u8[::1] view = octets(datagram)
-    cdef _ExactBuffer given = _ExactBuffer(0, view)
+    cdef _ExactBuffer given = exact_copy(datagram, 0)
     cdef int owner
     need("layouts", packed.shape[0], XG_QUIC_LAYOUTS * sizeof(xg_quic_lb))
-    owner = xg_quic_owner(<const xg_quic_lb *>&packed[0], given.content, <u32>view.shape[0], 0)
+    owner = xg_quic_owner(<const xg_quic_lb *>&packed[0], given.content, given.length, 0)
     return owner if owner >= 0 else None

@@ -121,9 +121,16 @@ class TemplateOffsets:
     cookie: int | None
 
 
+class _PackedOnce:
+    """Gives a template a place for the result of `pack()`, which is not one of its fields."""
+
+    __slots__ = ("_packed",)
+    _packed: bytes
+
+
 @pickle_by_name()
 @dataclass(frozen=True, slots=True)
-class HeaderTemplate:
+class HeaderTemplate(_PackedOnce):
     """The precomputed outer headers for one destination.
 
     `build()` creates a template, without netlink or privileges. `apply()` prepends the headers to a
@@ -279,8 +286,13 @@ class HeaderTemplate:
 
         Source: RFC 6040 section 4.1 (TOS); RFC 1071 (checksum).
         """
-        _check_mark(mark)
-        return _native.apply_template(self.pack(), frame, mark)
+        if mark:
+            _check_mark(mark)
+        try:
+            packed = self._packed
+        except AttributeError:
+            object.__setattr__(self, "_packed", packed := self.pack())  # The dataclass is frozen.
+        return _native.apply_template(packed, frame, mark)
 
     def strip(self, frame: bytes) -> bytes:
         """Decapsulates one packet, which is the inverse of `apply`.
