@@ -19,7 +19,7 @@ from cpython.bytes cimport PyBytes_AsString, PyBytes_FromStringAndSize
 from libc.errno cimport EBADMSG, EINVAL, errno
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.stdlib cimport free, malloc
-from libc.string cimport memcpy, memset, strncmp
+from libc.string cimport memchr, memcmp, memcpy, memset, strncmp
 from posix.mman cimport (MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, MAP_SHARED, PROT_READ,
                          PROT_WRITE, mmap)
 
@@ -110,76 +110,6 @@ cdef u16 u16_of(object name, object number) except? 0:
     return number
 
 
-def pack_key4(address not None, port, slot):
-    """Returns the table key of an IPv4 session.
-
-    Args:
-        address: (4,) bytes, the client's address in network order.
-        port: the client's port, 0..65535.
-        slot: the service's slot on this host, 0..65535.
-
-    Returns:
-        (8,) bytes, `struct xg_key4`.
-
-    Raises:
-        ValueError: the address has the wrong length, or a number is out of range.
-    """
-    cdef const u8[::1] view = octets(address)
-    need("IPv4 address", view.shape[0], 4)
-    return (bytes(view) + u16_of("port", port).to_bytes(2, "big")
-            + u16_of("slot", slot).to_bytes(2, "little"))
-
-
-def pack_key6(address not None, port, slot):
-    """Returns the (24,) byte `struct xg_key6` of an IPv6 session with a (16,) byte address.
-
-    Raises:
-        ValueError: the address has the wrong length, or a number is out of range.
-    """
-    cdef const u8[::1] view = octets(address)
-    need("IPv6 address", view.shape[0], 16)
-    return (bytes(view) + u16_of("port", port).to_bytes(2, "big")
-            + u16_of("slot", slot).to_bytes(2, "little") + bytes(4))
-
-
-cdef int read_number(const char **at, char end, int limit) noexcept:
-    """Parses a decimal number without leading zeros, followed by `end`. Returns -1 on failure."""
-    cdef int number = 0
-    cdef const char *begin = at[0]
-    while c'0' <= at[0][0] <= c'9' and number <= limit:
-        number = 10 * number + at[0][0] - c'0'
-        at[0] += 1
-    if at[0] == begin or at[0][0] != end or number > limit:
-        return -1
-    if begin[0] == c'0' and at[0] - begin > 1:
-        return -1
-    at[0] += 1
-    return number
-
-
-def parse_ipv4_session(text not None):
-    """Parses the most common session notation, `A.B.C.D:PORT -> SERVICE`.
-
-    Returns:
-        The client's address and port as the first (6,) bytes of `pack_key4`, and the unparsed
-        SERVICE text. Returns None if the text has any other form.
-    """
-    cdef Py_ssize_t length
-    cdef const char *begin = PyUnicode_AsUTF8AndSize(text, &length)
-    cdef const char *at = begin
-    cdef unsigned char client[6]
-    cdef int i, number
-    for i in range(5):
-        number = read_number(&at, b"...: "[i], 65535 if i == 4 else 255)
-        if number < 0:
-            return None
-        client[i] = number >> 8 if i == 4 else number
-    client[5] = number & 0xff
-    if strncmp(at, "-> ", 3):
-        return None
-    return client[:6], text[at + 3 - begin:]
-
-
 cdef tuple client_of(const u64 *key, int family):
     """Returns the client address, client port and service slot of a key."""
     cdef const xg_key4 *key4 = <const xg_key4 *>key
@@ -218,6 +148,7 @@ def session_hash(hash_key not None, key not None):
 
 
 include "constants.pxi"
+include "session_keys.pxi"
 include "owners.pxi"
 include "table.pxi"
 

@@ -63,23 +63,27 @@ def session_key(session: Session | str, services: Services) -> bytes:
     Raises:
         KeyError: the session's service has no slot.
     """
-    session = session_of(session)
-    slot = _slot_of(session.service, services_of(services))
-    pack = _native.pack_key4 if session.family == 4 else _native.pack_key6
+    return _key_of(session_of(session), _slots_of(services))
+
+
+def _slots_of(services: Services) -> dict[tuple[bytes, int, str], int]:
+    """Maps each service's packed VIP, port and protocol to its first slot."""
+    by_slot = reversed(services_of(services).items())
+    return {(one.vip.packed, one.port, one.protocol): slot for slot, one in by_slot}
+
+
+def _key_of(session: Session, slots: Mapping[tuple[bytes, int, str], int]) -> bytes:
+    vip = session.vip.packed
+    if (slot := slots.get((vip, session.port, session.protocol))) is None:
+        raise KeyError(f"{session.service} is not among the given services")
+    pack = _native.pack_key4 if len(vip) == 4 else _native.pack_key6
     return pack(session.client.packed, session.client_port, slot)
-
-
-def _slot_of(service: Service, services: Mapping[int, Service]) -> int:
-    for slot, candidate in services.items():
-        if candidate == service:
-            return slot
-    raise KeyError(f"{service} is not among the given services")
 
 
 def session_keys(sessions: Iterable[Session | str], services: Services) -> bytes:
     """Returns the concatenated keys of sessions, for `SessionTable.put_burst` and `find_burst`.
 
-    IPv4 sessions given as text are the fastest input: a million take about a second.
+    Texts are the fastest input, in the form that `str(session)` returns or without its protocol.
 
     Args:
         sessions: the sessions or their texts, all of one address family.
@@ -92,19 +96,22 @@ def session_keys(sessions: Iterable[Session | str], services: Services) -> bytes
         KeyError: a session's service has no slot.
         ValueError: a text cannot be parsed, or the address families differ.
     """
-    by_slot = services_of(services)
-    slots: dict[str, bytes] = {}  # Caches the packed slot for the text of each service.
+    slots = _slots_of(services)
+    # Maps a session's text without the client to its key without the client, so that only the first
+    # text of each service is parsed in Python.
+    endings: dict[str, bytes] = {}
     keys: list[bytes] = []
     for session in [sessions] if isinstance(sessions, Session | str) else sessions:
-        plain = _native.parse_ipv4_session(session) if isinstance(session, str) else None
-        slot = slots.get(plain[1]) if plain else None
-        if plain and slot:
-            keys.append(plain[0] + slot)
-            continue
-        keys.append(session_key(session, by_slot))
-        if plain:
-            slots[plain[1]] = keys[-1][6:]
-    if len({len(key) for key in keys}) > 1:
+        if isinstance(session, Session):
+            keys.append(_key_of(session, slots))
+        elif isinstance(session, str) and (parts := _native.split_session(session)):
+            client, rest = parts
+            if rest not in endings:
+                endings[rest] = _key_of(Session.parse(session), slots)[len(client) :]
+            keys.append(client + endings[rest])
+        else:
+            keys.append(_key_of(session_of(session), slots))
+    if len(set(map(len, keys))) > 1:
         raise ValueError("the sessions mix IPv4 and IPv6, but a table holds only one family")
     return b"".join(keys)
 

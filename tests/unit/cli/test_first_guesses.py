@@ -124,21 +124,50 @@ def test_wrong_call_gives_an_error_that_names_what_was_expected(
 NUMBER = st.sampled_from(["0", "00", "1", "01", "9", "99", "255", "256", "65535", "65536", "", "a"])
 
 
-@settings(max_examples=examples(1000))
-@given(st.lists(NUMBER, min_size=5, max_size=5), st.sampled_from(["", "tcp ", "udp ", " "]))
-def test_session_keys_parses_each_text_as_session_key_does(numbers: list[str], before: str) -> None:
-    """This holds for any text, including text that is not a valid session."""
-    services = [WEB, "udp 198.51.100.1:443"]
-    text = "{}{}.{}.{}.{}:{} -> 198.51.100.1:443".format(before, *numbers)
-    # A first session of the same service enables the fast path.
-    known = "10.0.0.1:1 -> 198.51.100.1:443"
+def assert_parsed_as_by_session_key(text: str) -> None:
+    services = [
+        f"{protocol} {vip}:443"
+        for protocol in ("tcp", "udp")
+        for vip in ("198.51.100.1", "[2001:db8::1]")
+    ]
+    # Only the first text of a service is parsed in Python.
+    known = {
+        length: [f"{before}{endpoints}:443" for before in ("", "tcp ", "udp ")]
+        for length, endpoints in (
+            (8, "10.0.0.1:1 -> 198.51.100.1"),
+            (24, "[::9]:1 -> [2001:db8::1]"),
+        )
+    }
     try:
         alone = xg.session_key(text, services)
     except ValueError as error:
         with pytest.raises(ValueError, match=re.escape(str(error))):
-            xg.session_keys([known, text], services)
+            xg.session_keys([*known[8], *known[24], text], services)
     else:
-        assert xg.session_keys([known, text], services)[8:] == alone
+        assert xg.session_keys([*known[len(alone)], text], services)[-len(alone) :] == alone
+
+
+@settings(max_examples=examples(1000))
+@given(st.lists(NUMBER, min_size=5, max_size=5), st.sampled_from(["", "tcp ", "udp ", " "]))
+def test_session_keys_parses_each_text_as_session_key_does(numbers: list[str], before: str) -> None:
+    """This holds for any text, including text that is not a valid session."""
+    assert_parsed_as_by_session_key("{}{}.{}.{}.{}:{} -> 198.51.100.1:443".format(before, *numbers))
+
+
+@pytest.mark.parametrize(
+    "client",
+    [
+        "[2001:db8::9]:1", "[2001:DB8:0:0:0:0:0:9]:65535", "[::]:0", "[1:2:3:4:5:6:7::]:1",
+        "[::ffff:10.0.0.9]:1", "[::ffff:a00:9]:1", "[::10.0.0.9]:1", "[::10.0.0.09]:1",
+        "[fe80::9%eth0]:1", "[::9\0]:1", "[::9]", "[::9]1", "[::9:1", "::9:1", "[]:1",
+        "[1:2:3:4:5:6:7:8:9]:1", f"[{'0:' * 40}9]:1", "[10.0.0.9]:1", "[::9]:65536", "[::é]:1",
+        "[::00009]:1", "10.0.0.9:1", "10.0.0.9:1 tcp", "10.0.0.9:1 [",
+    ],
+)  # fmt: skip
+def test_session_keys_parses_ipv6_as_session_key_does(client: str) -> None:
+    for before in ("", "udp "):
+        for vip in ("198.51.100.1", "[2001:db8::1]"):
+            assert_parsed_as_by_session_key(f"{before}{client} -> {vip}:443")
 
 
 def test_session_keys_concatenates_the_individual_keys() -> None:

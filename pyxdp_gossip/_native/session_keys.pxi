@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: BSD-2-Clause
+# Builds the table keys of sessions, from their parts or their text. core.pyx includes this file.
+
+cdef extern from "arpa/inet.h" nogil:
+    enum:
+        C_AF_INET6 "AF_INET6"
+        INET6_ADDRSTRLEN
+    int inet_pton(int family, const char *text, void *address)
+
+
+def pack_key4(address not None, port, slot):
+    """Returns the table key of an IPv4 session.
+
+    Args:
+        address: (4,) bytes, the client's address in network order.
+        port: the client's port, 0..65535.
+        slot: the service's slot on this host, 0..65535.
+
+    Returns:
+        (8,) bytes, `struct xg_key4`.
+
+    Raises:
+        ValueError: the address has the wrong length, or a number is out of range.
+    """
+    cdef xg_key4 key
+    cdef bytes packed = content(address)
+    need("IPv4 address", len(packed), 4)
+    memcpy(&key.address_be, <const char *>packed, 4)
+    key.port_be, key.slot = network16(u16_of("port", port)), u16_of("slot", slot)
+    return copy_out(&key, sizeof(key))
+
+
+def pack_key6(address not None, port, slot):
+    """Returns the (24,) byte `struct xg_key6` of an IPv6 session with a (16,) byte address.
+
+    Raises:
+        ValueError: the address has the wrong length, or a number is out of range.
+    """
+    cdef xg_key6 key
+    cdef bytes packed = content(address)
+    need("IPv6 address", len(packed), 16)
+    memset(&key, 0, sizeof(key))
+    memcpy(key.address, <const char *>packed, 16)
+    key.port_be, key.slot = network16(u16_of("port", port)), u16_of("slot", slot)
+    return copy_out(&key, sizeof(key))
+
+
+cdef int read_number(const char **at, char end, int limit) noexcept:
+    """Parses a decimal number without leading zeros, followed by `end`. Returns -1 on failure."""
+    cdef int number = 0
+    cdef const char *begin = at[0]
+    while c'0' <= at[0][0] <= c'9' and number <= limit:
+        number = 10 * number + at[0][0] - c'0'
+        at[0] += 1
+    if at[0] == begin or at[0][0] != end or number > limit:
+        return -1
+    if begin[0] == c'0' and at[0] - begin > 1:
+        return -1
+    at[0] += 1
+    return number
+
+
+cdef bint read_ipv4(const char **at, u8 *address) noexcept:
+    """Parses `A.B.C.D:`."""
+    cdef int i, number
+    for i in range(4):
+        number = read_number(at, b"...:"[i], 255)
+        if number < 0:
+            return False
+        address[i] = number
+    return True
+
+
+cdef bint read_ipv6(const char **at, const char *end, u8 *address) noexcept:
+    """Parses `ADDRESS]:`, unless the address is IPv4-mapped."""
+    cdef char text[INET6_ADDRSTRLEN]
+    cdef const char *bracket = <const char *>memchr(at[0], c']', end - at[0])
+    if bracket == NULL or bracket[1] != c':' or bracket - at[0] >= INET6_ADDRSTRLEN:
+        return False
+    if memchr(at[0], 0, bracket - at[0]):
+        return False
+    memcpy(text, at[0], bracket - at[0])
+    text[bracket - at[0]] = 0
+    at[0] = bracket + 2
+    return (inet_pton(C_AF_INET6, text, address) == 1
+            and memcmp(address, b"\0\0\0\0\0\0\0\0\0\0\xff\xff", 12) != 0)
+
+
+def split_session(text not None):
+    """Parses the client in a session's usual notation, `[PROTOCOL] ADDRESS:PORT -> SERVICE`.
+
+    Returns:
+        The client's address and port as the first (6,) or (18,) bytes of a key, and the text
+        without them. That rest is the same for all clients of one address family and service.
+        Returns None if the text has any other form.
+    """
+    cdef Py_ssize_t length
+    cdef const char *begin = PyUnicode_AsUTF8AndSize(text, &length)
+    cdef const char *at = begin
+    cdef u8 client[18]
+    if not strncmp(at, "tcp ", 4) or not strncmp(at, "udp ", 4):
+        at += 4
+    cdef bint is_ipv6 = at[0] == c'['
+    at += is_ipv6
+    cdef Py_ssize_t before = at - begin, address_len = 16 if is_ipv6 else 4
+    if not (read_ipv6(&at, begin + length, client) if is_ipv6 else read_ipv4(&at, client)):
+        return None
+    cdef int port = read_number(&at, c' ', 65535)
+    if port < 0 or strncmp(at, "-> ", 3):
+        return None
+    client[address_len], client[address_len + 1] = port >> 8, port & 0xff
+    rest = text[at - begin:]
+    return client[:address_len + 2], text[:before] + rest if before else rest
