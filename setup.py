@@ -219,6 +219,7 @@ RINGS = Extension(
     sources=["pyxdp_gossip/_native/rings.pyx"],
     depends=[
         "pyxdp_gossip/_native/frame_pool.pxi",
+        "pyxdp_gossip/_native/packet_reader.pxi",
         *(
             f"pyxdp_gossip/_native/udp_{name}.pxi"
             for name in ("queues", "watch", "port", "endpoint")

@@ -12,6 +12,7 @@ three extension modules:
   * `table.pxi`: the session table.
   * `ownership_log.pxi`: the ownership record codec and the digests.
   * `fast_path.pxi`: the fast path for in-order gossip datagrams.
+  * `session_keys.pxi`: the keys of sessions.
   * `replay_window.pxi`: the anti-replay window.
   * `datagrams.pxi`: the batched datagram reader and the raw senders.
   * `packets.pxi`: the forwarder, the event ring reader and the counter list.
@@ -22,7 +23,7 @@ three extension modules:
   * `exact_buffer.pxi`: frame buffers in which sanitizers detect overruns.
 
 * `rings`: `rings.pyx` wraps the four AF_XDP rings, and `frame_pool.pxi` moves packets between them
-  and Python.
+  and Python. `packet_reader.pxi` iterates over the packets of several sockets.
 * `libxdp`: `libxdp_build.py` builds this cffi binding of libxdp and libbpf.
 """
 

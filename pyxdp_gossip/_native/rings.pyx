@@ -426,6 +426,7 @@ cdef class CompletionRing(_Consumer):
 
 
 include "frame_pool.pxi"
+include "packet_reader.pxi"
 include "udp_queues.pxi"
 include "udp_watch.pxi"
 include "udp_port.pxi"

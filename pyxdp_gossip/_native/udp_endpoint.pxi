@@ -9,7 +9,6 @@
 # gains little from AF_XDP. If it falls behind, it grants no leases, and the socket has the queue.
 
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
-from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 cdef extern from "sys/socket.h" nogil:
     enum:
@@ -24,12 +23,6 @@ cdef enum:
     SKB_OVERHEAD = 640
 
 cdef bytes MAPPED = bytes(10) + b"\xff\xff"  # The prefix of an IPv4 address in an IPv6 socket.
-
-
-cdef u64 monotonic_ns() noexcept:
-    cdef timespec now
-    clock_gettime(CLOCK_MONOTONIC, &now)
-    return now.tv_sec * 1_000_000_000ULL + now.tv_nsec
 
 
 @cython.final

@@ -6,6 +6,7 @@ from cpython.unicode cimport PyUnicode_DecodeASCII
 from libc.errno cimport EPERM
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memset
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from collections import deque
 
@@ -60,6 +61,12 @@ cdef enum:
     PREFIX_SIZE = 18  # The length of the address, the length of the prefix, and the address.
 
 
+cdef u64 monotonic_ns() noexcept:
+    cdef timespec now
+    clock_gettime(CLOCK_MONOTONIC, &now)
+    return now.tv_sec * 1_000_000_000ULL + now.tv_nsec
+
+
 cdef str text_of(const u8 *address, u32 length):
     """Formats an address. IPv4 has its own loop, because inet_ntop() calls the slow sprintf()."""
     cdef char text[INET6_ADDRSTRLEN]
@@ -108,6 +115,9 @@ cdef class Datagram:
     def reply(self, payload):
         """Sends a datagram to the sender. It is dropped if the sender cannot be reached.
 
+        Under `async for`, the replies of a fast handler leave together, when the task awaits or
+        has run for a millisecond.
+
         Args:
             payload: a bytes-like object.
 
@@ -119,7 +129,8 @@ cdef class Datagram:
             raise ValueError("this object has no datagram")
         try:
             self._port._reply(self, payload)
-            self._port._queues._flush(True)
+            if not self._port._held_until_ns or monotonic_ns() >= self._port._held_until_ns:
+                self._port._queues._flush(True)
         except OSError as error:
             raise self._port._send_error(error) from None
 
@@ -167,6 +178,7 @@ cdef class UdpPort:
     cdef bint _is_open
     cdef bint _is_signalled
     cdef bint _is_endpoint
+    cdef u64 _held_until_ns  # The end of `hold_replies`, or 0.
     cdef u32 _ifindex
     cdef xg_uplink _uplink
     cdef u8[::1] _copier
@@ -306,7 +318,7 @@ cdef class UdpPort:
         self._until_poll = 1 if found else POLL_AFTER
         return 0
 
-    def receive(self, Py_ssize_t most):
+    cpdef list receive(self, Py_ssize_t most):
         """Returns up to `most` waiting datagrams."""
         cdef list found = []
         cdef Datagram datagram
@@ -323,6 +335,11 @@ cdef class UdpPort:
         if not found:
             self._read_stack(found, most)
         return found
+
+    def receive_one(self):
+        """Returns the next waiting datagram, or None."""
+        cdef list found = self.receive(1)
+        return found[0] if found else None
 
     cpdef bint has_packets(self) noexcept:
         """Returns whether a ring, the backlog or an ordinary socket has input."""
@@ -482,6 +499,7 @@ cdef class UdpPort:
         memmove(ends.remote, <const char *>to, len(to))
         PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)
         try:
+            self.release_replies()  # The datagram must not overtake them.
             self._check_open()
             check_length(&ends, view.len)
             code = self._send_by_stack(&ends, &view)
@@ -489,6 +507,26 @@ cdef class UdpPort:
             PyBuffer_Release(&view)
         if code not in (0, EAGAIN):
             raise OSError(code, os.strerror(code))
+
+    def hold_replies(self, double until_s):
+        """Lets `Datagram.reply` leave its frames on the TX ring, so that they share a system call.
+
+        The caller must call `release_replies` before it sleeps.
+
+        Args:
+            until_s: a reply after this time of `time.monotonic` sends all frames at once.
+        """
+        self._held_until_ns = <u64>(until_s * 1e9)
+
+    cpdef release_replies(self):
+        """Ends `hold_replies`, and sends the held frames. The port may be closed."""
+        if not self._held_until_ns:
+            return
+        self._held_until_ns = 0
+        try:
+            self._queues._flush(True)
+        except (OSError, ValueError):  # The next reply raises it, and a closing socket has flushed.
+            pass
 
     def flush(self):
         """Sends the queued replies. Returns False if the kernel has left some on the TX ring."""

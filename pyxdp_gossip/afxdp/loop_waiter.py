@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import select
 import time
 from collections.abc import Sequence
@@ -47,14 +48,20 @@ class LoopWaiter:
     descriptor may be used again at once. The waiter holds no reference to the sockets.
 
     Args:
+        sockets: the sockets, or an epoll instance that already has them.
         reader: the sockets' rings.
     """
 
-    def __init__(self, sockets: Sequence[HasFileno], reader: PacketReader | UdpPort) -> None:
+    def __init__(
+        self, sockets: Sequence[HasFileno] | select.epoll, reader: PacketReader | UdpPort
+    ) -> None:
         self._reader = reader
-        self._epoll = select.epoll()
-        for socket in sockets:
-            self._epoll.register(socket.fileno(), select.EPOLLIN)
+        if isinstance(sockets, select.epoll):  # Each nested instance would slow a wake-up down.
+            self._epoll = select.epoll.fromfd(os.dup(sockets.fileno()))
+        else:
+            self._epoll = select.epoll()
+            for socket in sockets:
+                self._epoll.register(socket.fileno(), select.EPOLLIN)
         self._loop: asyncio.AbstractEventLoop | None = None  # The loop that has the descriptor.
         self._timer: asyncio.TimerHandle | None = None
         self._futures: list[asyncio.Future[None]] = []

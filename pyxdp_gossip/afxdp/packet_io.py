@@ -25,6 +25,7 @@ class PacketIo(WaitableSocket):
 
     interface: str
     queue: int
+    fd: int
     _umem: Umem
     _frames: FramePool | None = None
     _path: ReceivePath | None = None
@@ -32,7 +33,8 @@ class PacketIo(WaitableSocket):
     _waiters: tuple[LoopWaiter, ...] = ()  # All waiters that have this socket.
 
     def _frame_pool(self) -> FramePool:
-        self.fileno()  # This raises if the socket is closed.
+        if self.fd < 0:
+            self.fileno()  # This raises the error for a closed or an inherited socket.
         if self._frames is None:
             raise ValueError(
                 "this method needs a socket from XskSocket.open(); a socket from XskSocket() "
@@ -81,10 +83,10 @@ class PacketIo(WaitableSocket):
         return await self._waiter().wait([self], deadline_of(timeout_s))
 
     def _rx_frame_pool(self) -> FramePool:
-        frames = self._frame_pool()
-        if self._path is None:
+        if self.fd < 0 or self._frames is None or self._path is None:
+            self._frame_pool()  # This raises in the first two cases.
             raise ValueError("cannot receive: the socket was opened with receive=False")
-        return frames
+        return self._frames
 
     def receive_into(self, places: Words, timeout_s: float | None = None) -> int:
         """Receives a burst of packets without creating an object for each packet.

@@ -85,7 +85,7 @@ class Port:
             if refusal:
                 text = f"{refusal}; AF_XDP takes its datagrams on {link.name}, except fragments"
                 warnings.warn(text, RuntimeWarning, 3)
-            self._own_waiter = LoopWaiter([self._epoll], self.native)
+            self._own_waiter = LoopWaiter(self._epoll, self.native)
             undo.callback(self._own_waiter.close)
             self._undo, self._is_open = undo.pop_all(), True
         _ports.add(self)

@@ -3,12 +3,14 @@
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import subprocess
 import sys
 import time
 from itertools import islice
+from pathlib import Path
 
 import pytest
 from scapy.layers.inet import IP, UDP
@@ -16,6 +18,7 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
+from pyxdp_gossip.afxdp import udp_socket
 from pyxdp_gossip.bpf import libbpf, tcx
 from tests.kernel.example_programs import EXAMPLES, running
 from tests.kernel.xsk_link import FAR, NEAR, make_pair
@@ -118,6 +121,72 @@ def test_other_tasks_run_after_each_slow_step_of_async_for(pair, server, in_burs
             client.send(b"?")
     asyncio.run(serve())
     assert steps[:40] == ["server", "other"] * 20
+
+
+@pytest.fixture
+def backlog(pair, server):
+    """Yields a client with a lease, whose 40 requests wait for the server."""
+    with client_of(pair) as client:
+        for _ in range(3):
+            client.send(b"?")
+            receive(server)[0].reply(b"!")
+            client.recv(9)
+        for number in range(40):
+            client.send(bytes([number]))
+        yield client
+
+
+def sent_frames(pair):
+    """Returns the number of frames that have left the server's end of the link."""
+    counters = pair.far.run(Path("/proc/thread-self/net/dev").read_text)
+    return int(re.search(f"{FAR}:(.*)", counters)[1].split()[9])
+
+
+@pytest.fixture
+def long_turns(monkeypatch):
+    """With this, a handler counts as fast on any machine."""
+    monkeypatch.setattr(udp_socket, "TURN_S", WAIT_TIMEOUT_S)
+
+
+@pytest.mark.usefixtures("long_turns")
+@pytest.mark.parametrize("end", ["await", "close", "send_to"])
+def test_replies_of_a_fast_handler_leave_together_and_in_order(pair, server, backlog, end):
+    async def serve():
+        before = sent_frames(pair)
+        async for datagram in server.datagrams():
+            datagram.reply(datagram.payload)
+            if datagram.payload == bytes([19]):
+                break
+        # The first reply is never held, and the stack sends one more if the lease has just ended.
+        assert 1 <= sent_frames(pair) - before < 20
+        if end == "await":
+            await asyncio.sleep(0)
+        elif end == "close":
+            server.close()
+        else:
+            server.send_to(b"last", backlog.getsockname())
+        assert [backlog.recv(9) for _ in range(20)] == [bytes([number]) for number in range(20)]
+
+    asyncio.run(serve())
+
+
+@pytest.mark.parametrize("is_slow_before_reply", [True, False])
+def test_replies_of_a_slow_handler_leave_at_once(server, backlog, is_slow_before_reply):
+    """A handler that works before it replies may also become slow in the middle of a turn."""
+
+    async def serve():
+        async for datagram in server.datagrams(0.1):
+            if is_slow_before_reply and datagram.payload[0] % 4 < 3:
+                continue
+            time.sleep(0.002 if is_slow_before_reply else 0)
+            datagram.reply(datagram.payload)
+            assert backlog.recv(9) == datagram.payload
+            time.sleep(0 if is_slow_before_reply else 0.002)
+            answered.append(datagram)
+
+    answered = []
+    asyncio.run(serve())
+    assert len(answered) == (10 if is_slow_before_reply else 40)
 
 
 def test_bursts_of_a_slow_handler_shrink_under_async_for(pair, server):
