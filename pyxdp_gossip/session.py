@@ -171,9 +171,17 @@ def _protocol(name: str) -> Protocol:
     return cast(Protocol, name)
 
 
+# The results are cached because `status` and `stats` list up to thousands of VIPs.
+@lru_cache(maxsize=4096)
+def format_address(address: Address) -> str:
+    """Returns `str(address)`."""
+    return str(address)
+
+
 def format_endpoint(address: Address, port: int) -> str:
     """Formats an endpoint in the form that `parse_endpoint` parses."""
-    return f"[{address}]:{port}" if address.version == 6 else f"{address}:{port}"
+    text = format_address(address)
+    return f"[{text}]:{port}" if address.version == 6 else f"{text}:{port}"
 
 
 @lru_cache(maxsize=4096)

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 import pyxdp_gossip as xg
 from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.errors import ConfigError
-from pyxdp_gossip.session import Address, Service, Session, parse_client
+from pyxdp_gossip.session import Address, Service, Session, format_address, parse_client
 
 SESSIONS_MAX: Final = 10_000
 """The most sessions that one reply lists. The reply's count still includes all sessions."""
@@ -104,7 +104,7 @@ class RequestHandlers:
         services = [
             {
                 "service": [
-                    str(one.vip),
+                    format_address(one.vip),
                     one.port,
                     one.protocol,
                     one.quic,

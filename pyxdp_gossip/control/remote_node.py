@@ -6,6 +6,7 @@ from __future__ import annotations
 import time
 import weakref
 from collections.abc import Iterator
+from functools import cache, lru_cache
 from typing import Any, Final, Self
 
 import pyxdp_gossip as xg
@@ -24,6 +25,9 @@ from pyxdp_gossip.session import Address, Endpoint, Service, Session, parse_clie
 SYNC_LIMIT_S: Final = 300.0  # The systemd unit gives the agent as long to start.
 SYNC_POLL_S: Final = 0.1
 SHORT_TIMEOUT_S: Final = 2.0  # A caller in a hurry gives up on a frozen agent after this time.
+
+# Each reply to `stats` lists all services, and parsing their addresses would take most of its time.
+_service_of: Final = lru_cache(maxsize=4096)(Service)
 
 
 class RemoteNode(RemoteClaims):
@@ -106,8 +110,9 @@ class RemoteNode(RemoteClaims):
         reply = self._request("stats")
         # An agent of a later release may have more counters.
         counters = {name: count for name, count in reply["counters"].items() if name in SENTENCES}
+        counts_of = cache(ServiceCounts)
         services = {
-            Service(*one["service"]): ServiceCounts(one["strays"], one["misses"])
+            _service_of(*one["service"]): counts_of(one["strays"], one["misses"])
             for one in reply["services"]
         }
         return Statistics(counters, services)

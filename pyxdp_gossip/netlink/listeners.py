@@ -7,14 +7,14 @@ import errno
 import socket
 import struct
 from collections.abc import Collection, Iterable, Iterator
-from functools import cache
+from functools import cache, partial
 from ipaddress import ip_address
 from typing import Final
 
 from pyxdp_gossip.netlink.interfaces import Link, index_of
 from pyxdp_gossip.netlink.messages import values_of
 from pyxdp_gossip.netlink.nat_rules import has_dnat_rules
-from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, V4_MAPPED, dump_request, slots_of
+from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, V4_MAPPED, dump_request
 from pyxdp_gossip.netlink.socket import (
     NETLINK_SOCK_DIAG,
     NetlinkError,
@@ -44,8 +44,8 @@ class Listeners:
     """
 
     def __init__(self, ports: Iterable[int]) -> None:
-        self._ports = set(ports)
-        self._by_protocol: dict[str, dict[Endpoint, set[int]]] = {}
+        self._sockets = cache(partial(listening_sockets, ports=set(ports)))
+        self._bound: dict[str, bool] = {}
         self._has_dnat_rules = cache(has_dnat_rules)
 
     def serve(self, service: Service) -> bool:
@@ -59,6 +59,12 @@ class Listeners:
     def are_bound_to_vip(self, service: Service) -> bool:
         """Like `serve`, but a socket on the wildcard address does not count."""
         return bool(self._devices(service))
+
+    def has_bound(self, protocol: str) -> bool:
+        """Returns whether any listener of a protocol is bound to a device."""
+        if protocol not in self._bound:
+            self._bound[protocol] = any(map(any, self._sockets(protocol).values()))
+        return self._bound[protocol]
 
     def bound_elsewhere(self, service: Service, link: Link, uplinks: Collection[str]) -> int:
         """Returns the index of a device whose sockets miss the strays that arrive on `link`, or 0.
@@ -77,11 +83,10 @@ class Listeners:
 
     def _devices(self, service: Service, *addresses: bytes) -> set[int]:
         """Returns the devices of the listeners on the VIP or on `addresses`; 0 means any device."""
-        if service.protocol not in self._by_protocol:
-            self._by_protocol[service.protocol] = listening_sockets(service.protocol, self._ports)
-        sockets, port = self._by_protocol[service.protocol], service.port.to_bytes(2)
-        ends = [*slots_of({(service.vip, service.port): 0}), *((port, one) for one in addresses)]
-        return {device for end in ends for device in sockets.get(end, ())}
+        sockets = self._sockets(service.protocol)
+        port, vip = service.port.to_bytes(2), service.vip.packed
+        forms = (vip + bytes(12), V4_MAPPED + vip) if len(vip) == 4 else (vip,)
+        return {device for one in (*forms, *addresses) for device in sockets.get((port, one), ())}
 
 
 def listening_sockets(protocol: str, ports: Collection[int]) -> dict[Endpoint, set[int]]:

@@ -140,7 +140,10 @@ __noinline int count_unanswered(struct xdp_md *ctx, const struct xg_packet *pack
 
 	if (!service || coarse_seconds(bpf_ktime_get_coarse_ns()) - service->answered_s <= 1)
 		return 0;
-	service->unanswered++;
+	/* All CPUs share this cache line, so a flood to a closed port must not keep writing it. The
+	 * agent needs higher counts only for a server that does not speak QUIC. */
+	if (service->unanswered < UNANSWERED_MAX || (service->server && !service->id_len))
+		service->unanswered++;
 	if (service->initials < 255 && opens_quic(ctx, packet) && find_server(ctx, packet))
 		service->initials++;
 	return 0;

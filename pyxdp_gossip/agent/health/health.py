@@ -79,7 +79,7 @@ class Health:
         self._unusable_inputs: object = None
         self._lost_replies = LostRepliesCheck(plane.maps.outcomes, context.services)
         self._monitor = HealthMonitor(config.host.id, [*self._checks(events), *checks], context.log)
-        self._sampler = LoadSampler(plane.reports.statistics().as_dict(), now)
+        self._sampler = LoadSampler(plane.reports.totals(), now)
         self._load = Load(0, 0, {})
         self._keys = config.gossip.keys
         self._synced_at: int | None = None
@@ -146,7 +146,7 @@ class Health:
         probably do not reach the client. This is reported as the problem "too_big".
         """
         plane, tunnel = self._context.plane, self._context.config.dataplane.tunnel
-        if self._sampler.has_risen("too_big_answered", plane.reports.statistics().too_big_answered):
+        if self._sampler.has_risen("too_big_answered", plane.reports.total(["too_big_answered"])):
             mtu = CLIENT_MTU + tunnel.overhead(plane.settings.address.version)
             self._monitor.raise_transient(problems.TOO_BIG.faults(size=mtu), now, time.time())
 
@@ -206,9 +206,7 @@ class Health:
         if state != self._reported or now - self._reported_at >= CHECK_INTERVAL_NS:
             self._reported_at, self._reported = now, state
             self.bound_elsewhere = bound_elsewhere(self._context.plane)
-            self._load = self._sampler.sample(
-                self._context.plane.reports.statistics().as_dict(), now
-            )
+            self._load = self._sampler.sample(self._context.plane.reports.totals(), now)
             for check in (merged_lost, filter_missed):
                 faults = check(self._context.plane, self._load.increases)
                 self._monitor.raise_transient(faults, now, time.time())

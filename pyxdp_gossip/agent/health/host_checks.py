@@ -53,10 +53,11 @@ class UdpReplyCheck:
         if now < self._due_at:
             return self._found
         self._due_at = now + INTERVAL_NS
-        before, maps = self._counts, self._plane.maps.by_name
+        before, slots = self._counts, self._plane.settings.services
+        rows = udp_maps.udp_services(self._plane.maps.by_name, slots.values())
         self._counts = {
-            service: udp_maps.udp_service(maps, slot)
-            for service, slot in self._plane.settings.services.items()
+            service: rows[slot]
+            for service, slot in slots.items()
             if service.sessions in REPLY_TRACKED_SESSIONS
         }
         unseen = [
@@ -128,8 +129,7 @@ class IngressCheck:
         self._found: Faults = {}
 
     def _packets_seen(self) -> int:
-        counted = self._plane.reports.statistics().as_dict()
-        return sum(counted[name] for name in CLIENT_PACKET_COUNTERS)
+        return self._plane.reports.total(CLIENT_PACKET_COUNTERS)
 
     def problems(self, attached_at: int) -> Faults:
         """Returns the current faults, by problem code.
@@ -370,7 +370,8 @@ def bound_elsewhere(plane: Dataplane) -> frozenset[Service]:
         return frozenset(
             one
             for one in plane.settings.services
-            if any(listeners.bound_elsewhere(one, uplink.link, names) for uplink in plane.uplinks)
+            if listeners.has_bound(one.protocol)
+            and any(listeners.bound_elsewhere(one, uplink.link, names) for uplink in plane.uplinks)
         )
     except HostError:  # The next check retries the query.
         return frozenset()

@@ -90,6 +90,6 @@ class Parts:
         sent = sum(map(outcomes.agent_resets, slots)), sum(map(outcomes.kernel_resets, slots))
         return MissTotals(
             self.core.counters.misses_dropped,
-            plane.reports.statistics().passed_lost,
+            plane.reports.total(["passed_lost"]),
             None if plane.attachments.uncounted_resets else sent,
         )

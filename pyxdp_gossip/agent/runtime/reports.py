@@ -20,7 +20,7 @@ def collect_counters(parts: Parts, synced: Synced | None) -> dict[str, Any]:
         **parts.network.underlay.report(),
         "synced": synced is not None and not synced.partial,
         "members": {str(host): state.value for host, state in states.items()},
-        "dataplane": plane.reports.statistics().as_dict(),
+        "dataplane": plane.reports.totals(),
         "gossip": asdict(parts.core.counters),
         "socket": asdict(parts.network.gossip.counters),
         "table": {"v4": len(plane.table4), "v6": len(plane.table6)},

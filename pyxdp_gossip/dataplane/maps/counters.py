@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from functools import cache
 from itertools import groupby
 
 from pyxdp_gossip._native import SERVICE_ROW_BYTES, SERVICES_PER_ROW, sum_counters, sum_service_row
@@ -39,8 +40,9 @@ def read_service_counts(
         row: sum_service_row(_read_row(counts, row))
         for row in {slot // SERVICES_PER_ROW for slot in services}
     }
+    counts_of = cache(ServiceCounts)  # Most services of a prefix have the same counts: none.
     return {
-        service: ServiceCounts(*rows[slot // SERVICES_PER_ROW][slot % SERVICES_PER_ROW])
+        service: counts_of(*rows[slot // SERVICES_PER_ROW][slot % SERVICES_PER_ROW])
         for slot, service in services.items()
     }
 

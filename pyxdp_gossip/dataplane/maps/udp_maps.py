@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import struct
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -25,6 +25,7 @@ CLIENT_BYTES: Final = 24  # struct xg_client_key
 ID_BYTES: Final = 8
 NAMES: Final = ("answered_clients", "answered_ids", "first_answers")
 UDP_SERVICE: Final = struct.Struct("=BxBB4xI")
+ROW_BYTES: Final = (UDP_SERVICE.size + 7) & ~7  # The kernel aligns the elements of an array.
 INITIALS_MIN: Final = 8  # A server may ignore a few invalid ones.
 CAPACITY_MIN: Final = 1024
 """The capacity of each map if no service tracks UDP sessions."""
@@ -94,6 +95,15 @@ def resolve_auto(maps: Mapping[str, BpfMap], slot: int, service: Service) -> Ser
 def clear_service(maps: Mapping[str, BpfMap], slot: int) -> None:
     """Resets what the programs have learned about the server of a slot."""
     maps["udp_services"].update(slot.to_bytes(4, sys.byteorder), bytes(UDP_SERVICE.size))
+
+
+def udp_services(maps: Mapping[str, BpfMap], slots: Iterable[int]) -> dict[int, UdpService]:
+    """Works like `udp_service` for many slots, without a system call for each."""
+    with maps["udp_services"].memory() as memory:
+        rows = {slot: memory[slot * ROW_BYTES : (slot + 1) * ROW_BYTES] for slot in slots}
+    # The services of a prefix are mostly unused, so their rows are equal.
+    parsed = {row: UdpService(*UDP_SERVICE.unpack_from(row)) for row in set(rows.values())}
+    return {slot: parsed[row] for slot, row in rows.items()}
 
 
 def udp_service(maps: Mapping[str, BpfMap], slot: int) -> UdpService:

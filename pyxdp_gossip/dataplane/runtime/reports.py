@@ -52,6 +52,10 @@ class Reports:
         counters = self._counters()
         return sum(counters[NAMES.index(name)] for name in names)
 
+    def totals(self) -> dict[str, int]:
+        """Returns all counters by name. It reads no service's counts either."""
+        return dict(zip(NAMES, self._counters(), strict=True))
+
     def statistics(self) -> Statistics:
         """Returns a snapshot of the counters of the XDP program and of all loops."""
         services = read_service_counts(
