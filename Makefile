@@ -206,6 +206,7 @@ bench: bench-setup
 	for name in overhead xdp backlog loop forward planes formats gossip lookup python; do \
 		$(RUN) -m bench $$name --json bench/results/$$name.json || exit 1; \
 	done
+	$(RUN) -m pytest -q bench/micro --benchmark-json=bench/results/micro.json
 
 SIMULATE ?= 20,50,100,200
 ## Measure a host's costs by POP size for docs/measurements/scaling.md (20 minutes).

@@ -7,7 +7,7 @@ import statistics
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
 from typing import Any, Final
@@ -25,6 +25,7 @@ LONG_ROUNDS, LONG_FACTOR = 5, 25  # With a node, a round lasts two leases, to in
 WARM_UP_SHARE: Final = 0.2  # Each window follows a warm-up of this share of its length.
 SHORT, LONG = bytes(64), bytes(1200)
 LARGE_BURST: Final = 224  # A veth's ring holds 256 frames.
+NODE_BURST: Final = 128  # This leaves room on that ring for a node's gossip.
 SMALL_BURST: Final = 64  # A socket's default send buffer holds this many long replies.
 
 ORDINARY: Final = "socket, uvloop"
@@ -65,16 +66,16 @@ DNS: Final = Load(
     "dnslib", partial(one_time, payload=QUERY, burst=SMALL_BURST), (TRANSPORTS[1],), "dns"
 )
 HTTP3: Final = Load("aioquic", partial(http3, connections=16), (TRANSPORTS[1],), "http3")
+# A mostly idle server spends its time in the event loop, so both sides must have the same one.
 SPARSE: Final = Load(
-    "UDP echo at 1,000 a second",
-    partial(paced, payload=SHORT, interval_s=0.001),
-    (*DATAGRAMS, "socket, asyncio"),
+    "UDP echo at 1,000 a second", partial(paced, payload=SHORT, interval_s=0.001), DATAGRAMS[1:]
 )
-SPARSE_QUEUES: Final = Load(f"{SPARSE.name}, 16 queues", SPARSE.client, DATAGRAMS, queues=16)
+SPARSE_ASYNCIO: Final = replace(SPARSE, servers=DATAGRAMS[:1], peer="socket, asyncio")
+SPARSE_QUEUES: Final = replace(SPARSE, name=f"{SPARSE.name}, 16 queues", queues=16)
 THOUSAND, MANY = (
     Load(
         f"UDP echo with a node, {clients:,} clients",
-        partial(many, payload=SHORT, burst=LARGE_BURST, clients=clients, rate_pps=100_000),
+        partial(many, payload=SHORT, burst=NODE_BURST, clients=clients, rate_pps=100_000),
         servers,
         has_node=True,
     )
@@ -101,6 +102,7 @@ LOADS: Final = (
     DNS,
     HTTP3,
     SPARSE,
+    SPARSE_ASYNCIO,
     SPARSE_QUEUES,
 )
 
@@ -142,7 +144,12 @@ def measure(host: Host, client: Client, window_s: float) -> Round:
 
 
 def rounds_of(load: Load, rounds: int, window_s: float) -> dict[str, list[Round]]:
-    """Starts all servers of a load, and measures them in turn. The first round is discarded."""
+    """Starts all servers of a load, and measures them in turn.
+
+    The first round is discarded. With a node the second is too, because the first claims and leases
+    of all clients take longer than one round.
+    """
+    warm_ups = 2 if load.has_node else 1
     found: dict[str, list[Round]] = {name: [] for name in (load.peer, *load.servers)}
     with World(SENDER, HOST) as world, ExitStack() as stack:
         hosts = {
@@ -152,9 +159,9 @@ def rounds_of(load: Load, rounds: int, window_s: float) -> dict[str, list[Round]
             for number, name in enumerate(found)
         }
         clients = {name: load.client(host) for name, host in hosts.items()}
-        for name in chain(hosts, interleaved_order(list(hosts), rounds)):
+        for name in chain([*hosts] * warm_ups, interleaved_order(list(hosts), rounds)):
             found[name].append(measure(hosts[name], clients[name], window_s))
-    return {name: some[1:] for name, some in found.items()}
+    return {name: some[warm_ups:] for name, some in found.items()}
 
 
 def row_of(load: Load, server: str, peer: str, found: dict[str, list[Round]]) -> dict[str, Any]:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from timeit import Timer
 from typing import Any, Final
 
 import pytest
@@ -18,6 +19,7 @@ SEED: Final = 1
 YARDSTICK_RUNS: Final = 10
 NS_PER_S: Final = 1e9
 DESCRIBED: Final = pytest.StashKey[dict[str, Any]]()
+PAIRED_ROUNDS, ROUND_S = 41, 0.005
 
 Timed = Callable[..., None]
 
@@ -54,6 +56,47 @@ def timed(benchmark: BenchmarkFixture) -> Timed:
     return run
 
 
+@pytest.fixture
+def paired(benchmark: BenchmarkFixture) -> Timed:
+    """Returns `paired(what, ours, peer, theirs)`, which measures two calls in alternating rounds.
+
+    The options `items` and `unit` are the number and the name of the things that each call handles.
+    """
+
+    def run(
+        what: str,
+        ours: Callable[[], Any],
+        peer: str,
+        theirs: Callable[[], Any],
+        *,
+        items: int = 1,
+        unit: str = "call",
+    ) -> None:
+        our_calls, their_calls = _calls_per_round(ours), _calls_per_round(theirs)
+        their_ns: list[float] = []
+
+        def time_theirs() -> None:
+            their_ns.append(Timer(theirs).timeit(their_calls) * NS_PER_S / their_calls / items)
+
+        benchmark.group = what
+        benchmark.extra_info.update(items=our_calls * items, unit=unit, peer=peer, theirs=their_ns)
+        timer = Timer(ours)
+        benchmark.pedantic(  # type: ignore[no-untyped-call]
+            lambda: timer.timeit(our_calls), setup=time_theirs, rounds=PAIRED_ROUNDS
+        )
+
+    return run
+
+
+def _calls_per_round(call: Callable[[], Any]) -> int:
+    """Warms a call up, and returns how often it must be repeated to last ROUND_S."""
+    calls = 1
+    call()
+    while Timer(call).timeit(calls) < ROUND_S:
+        calls *= 2
+    return calls
+
+
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Describes the machine before the benchmarks raise its load."""
     session.config.stash[DESCRIBED] = machine.describe()
@@ -63,14 +106,15 @@ def row(measured: dict[str, Any]) -> Row:
     """Converts one benchmark in the output of pytest-benchmark to a row."""
     info = measured["extra_info"]
     scale = NS_PER_S / info["items"]
-    samples = result_file.block_medians([one * scale for one in measured["stats"]["data"]])
+    samples = [one * scale for one in measured["stats"]["data"]]
+    named = {"what": measured["group"], "unit": f"ns per {info['unit']}", "rounds": len(samples)}
+    if "peer" in info:
+        return named | machine.paired(samples, info["peer"], info["theirs"])
     return {
-        "what": measured["group"],
+        **named,
         "case": info["case"],
-        "unit": f"ns per {info['unit']}",
-        **machine.summary(samples),
+        **machine.summary(result_file.block_medians(samples)),
         "yardstick": machine.rounded(info["yardstick"]),
-        "rounds": measured["stats"]["rounds"],
     }
 
 

@@ -3,14 +3,17 @@
 
 from __future__ import annotations
 
+import json
 import multiprocessing
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import pyxdp_gossip as xg
+from bench.host.memory import readme_settings
 from bench.micro.conftest import Timed
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.agents import init_settings
@@ -27,8 +30,15 @@ def test_is_ready(timed: Timed, node: xg.RemoteNode) -> None:
     timed("RemoteNode.is_ready", lambda: node.is_ready, 1, "call")
 
 
-def test_stats(timed: Timed, node: xg.RemoteNode) -> None:
-    timed("RemoteNode.stats()", node.stats, 1, "call")
+@pytest.mark.parametrize("settings", [init_settings, readme_settings], ids=["few", "many"])
+def test_stats(paired: Timed, settings: Callable[[], dict[str, Any]]) -> None:
+    """The floor encodes and decodes the agent's reply, in one process."""
+    with Box(hosts=1, clients=0) as box:
+        box.start_agents(settings=settings())
+        remote = xg.RemoteNode(box.agent(1).config)
+        what = f"RemoteNode.stats(), {len(remote.stats().services):,} services"
+        reply = remote._request("stats")
+        paired(what, remote.stats, "its reply as JSON", lambda: json.loads(json.dumps(reply)))
 
 
 def test_status(timed: Timed, node: xg.RemoteNode) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Measures applying a header template to one frame, and forwarding a burst of strays."""
+"""Measures building and applying a header template, and forwarding a burst of strays."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from ipaddress import IPv4Address
 from typing import Final
 
 import pytest
+from scapy.layers.inet import IP, UDP
+from scapy.layers.l2 import Ether
+from scapy.packet import Packet
 
 from bench.micro.conftest import Timed
 from pyxdp_gossip import Forwarder, HeaderTemplate, OwnerStates, Service, Session, SessionTable
 from pyxdp_gossip import session_key as key_of
-from pyxdp_gossip._native import apply_template
 
 OWN, PEER = 3, 7
 BURST: Final = 64
@@ -21,6 +23,8 @@ SERVICES: Final = {0: Service(IPv4Address("198.51.100.1"), 443, "tcp")}
 CLIENT: Final = IPv4Address("203.0.113.9")
 ETH_LEN, OUTER_LEN = 14, 58  # GUE over IPv4 adds 44 bytes to the Ethernet header.
 FRAME_LENS: Final = (60, 1514)
+GUE: Final = bytes.fromhex("03040000") + bytes(12)
+COPY: Final = "joining the bytes"
 
 
 def frame(port: int, frame_len: int) -> bytes:
@@ -59,44 +63,43 @@ def forwarder() -> Forwarder:
     return Forwarder.build(OWN, SERVICES, *tables, owners, {PEER: template()})
 
 
-def name(what: str, frame_len: int) -> str:
-    return f"{what}, frames of {frame_len} bytes"
+def scapy_headers() -> Packet:
+    """Builds the same headers as `template()`."""
+    outer: Packet = (
+        Ether(src="02:00:00:00:00:03", dst="02:00:00:00:00:07")
+        / IP(src="10.8.0.13", dst="10.8.0.17", id=0, flags="DF")
+        / UDP(sport=50_000, dport=6080)
+    )
+    return outer / GUE
+
+
+def test_build(paired: Timed) -> None:
+    assert len(bytes(scapy_headers())) == len(bytes(template())) == OUTER_LEN
+    paired("HeaderTemplate.build", template, "scapy", lambda: bytes(scapy_headers()))
+
+
+@pytest.mark.parametrize("peer", ["scapy", COPY])
+@pytest.mark.parametrize("frame_len", FRAME_LENS)
+def test_apply(paired: Timed, frame_len: int, peer: str) -> None:
+    """Encapsulates one frame. scapy gets its headers ready-made too, and parses nothing."""
+    ours, headers, one = template(), scapy_headers(), frame(FIRST_PORT, frame_len)
+    outer = bytes(ours)
+    theirs = {
+        "scapy": lambda: bytes(headers / one[ETH_LEN:]),
+        COPY: lambda: outer + one[ETH_LEN:],
+    }[peer]
+    assert len(ours.apply(one)) == len(theirs())
+    paired(f"HeaderTemplate.apply, {frame_len} bytes", lambda: ours.apply(one), peer, theirs)
 
 
 @pytest.mark.parametrize("frame_len", FRAME_LENS)
-def test_template(timed: Timed, frame_len: int) -> None:
-    """Encapsulates one frame with the C code of the data path."""
-    packed, one = template().pack(), frame(FIRST_PORT, frame_len)
-    assert len(apply_template(packed, one, 0)) == len(one) + OUTER_LEN - ETH_LEN
-    timed(name("template applied", frame_len), lambda: apply_template(packed, one, 0), 1, "frame")
-
-
-@pytest.mark.parametrize("frame_len", FRAME_LENS)
-def test_template_floor(timed: Timed, frame_len: int) -> None:
-    """Prepends header-sized bytes to a frame, as the lower bound for `test_template`."""
-    outer, one = bytes(OUTER_LEN - ETH_LEN), frame(FIRST_PORT, frame_len)
-    group = name("template applied", frame_len)
-    timed(group, lambda: outer + one, 1, "frame", case="floor: header and frame copied")
-
-
-@pytest.mark.parametrize("frame_len", FRAME_LENS)
-def test_forward(timed: Timed, frame_len: int) -> None:
+def test_forward(paired: Timed, frame_len: int) -> None:
     """Parses, looks up, encapsulates and counts a burst of frames."""
-    ours = forwarder()
+    ours, outer = forwarder(), bytes(template())
     frames = [frame(FIRST_PORT + number, frame_len) for number in range(BURST)]
     assert {verdict for verdict, _ in ours.forward(frames)} == {"stray_forwarded"}
-    group = name(f"strays forwarded, {BURST} at once", frame_len)
-    timed(group, lambda: ours.forward(frames), BURST, "frame")
-
-
-@pytest.mark.parametrize("frame_len", FRAME_LENS)
-def test_forward_floor(timed: Timed, frame_len: int) -> None:
-    """Prepends header-sized bytes to each frame, as the lower bound for `test_forward`."""
-    outer = bytes(OUTER_LEN - ETH_LEN)
-    frames = [frame(FIRST_PORT + number, frame_len) for number in range(BURST)]
-    group = name(f"strays forwarded, {BURST} at once", frame_len)
-
-    def copy() -> list[bytes]:
-        return [outer + one for one in frames]
-
-    timed(group, copy, BURST, "frame", case="floor: headers and frames copied")
+    paired(
+        f"Forwarder.forward, {frame_len} bytes", lambda: ours.forward(frames),
+        COPY, lambda: [outer + one[ETH_LEN:] for one in frames],
+        items=BURST, unit="frame",
+    )  # fmt: skip

@@ -10,6 +10,7 @@ from typing import Any, Final
 from bench.harness.result_file import Row
 
 MILLION: Final = 1_000_000
+JOINING, AS_JSON = "joining the bytes", "its reply as JSON"
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,13 +213,45 @@ LOOKUPS: Final = Section(
     "Lookups in the session table",
     "lookup",
     {
-        f"IPv{family}, {entries:,} sessions, {percent} % hits": _lookup(family, entries, percent)
-        for family, entries in ((4, MILLION), (6, MILLION), (4, 100 * MILLION))
-        for percent in (100, 0)
+        **{
+            f"IPv{family}, {size:,} sessions, {percent} % hits": _lookup(family, size, percent)
+            for family, size in ((4, MILLION), (6, MILLION), (4, 100 * MILLION))
+            for percent in (100, 0)
+        },
+        "the forwarder in C, 1,000,000 sessions": _lookup(4, MILLION, 100) | {"what": "forward"},
     },
     "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is "
     "the BPF array that an agent has, with small pages, whereas rte_hash has huge ones. Memory "
-    "limits them: each lookup reads a cache line at a random place.",
+    "limits them: each lookup reads a cache line at a random place. The forwarder, which "
+    "`Forwarder` and `replay` use, also parses and encapsulates each frame. Its target is a ratio "
+    "of 1: all of that in the time of one lookup in rte_hash.",
+)
+CALLS: Final = Section(
+    "Single calls from Python",
+    "micro",
+    {
+        name: {"what": what, "peer": peer}
+        for name, what, peer in (
+            ("`HeaderTemplate.build`", "HeaderTemplate.build", "scapy"),
+            ("`HeaderTemplate.apply`", "HeaderTemplate.apply, 60 bytes", "scapy"),
+            ("the same, compared with its floor", "HeaderTemplate.apply, 60 bytes", JOINING),
+            ("the same with 1,514 bytes", "HeaderTemplate.apply, 1514 bytes", JOINING),
+            ("`Forwarder.forward`, 64 frames", "Forwarder.forward, 60 bytes", JOINING),
+            ("`session_keys`, IPv4 texts", "session_keys, IPv4 texts", "inet_pton"),
+            ("`session_keys`, IPv6 texts", "session_keys, IPv6 texts", "inet_pton"),
+            ("`session_keys`, `Session` objects", "session_keys, IPv4 objects", "inet_pton"),
+            ("`XskSocket.send`, one frame", "XskSocket.send, one frame", "AF_PACKET socket"),
+            ("`XskSocket.send`, 64 frames", "XskSocket.send, 64 frames", "AF_PACKET socket"),
+            ("`RemoteNode.stats()`, 2 services", "RemoteNode.stats(), 2 services", AS_JSON),
+            ("the same with 2,049 services", "RemoteNode.stats(), 2,049 services", AS_JSON),
+        )
+    },
+    "A lower ratio is better. The frames have 60 bytes, and the headers are GUE over IPv4. scapy "
+    "gets ready-made layers, and computes the lengths and checksums. The other comparisons are "
+    "floors: joining a header and a packet, packing an address and a port, and encoding and "
+    "decoding the agent's reply. The forwarder's table fits into the cache here. `send` uses a "
+    "veth in copy mode, where the kernel takes nearly all the time. `stats()` also waits for one "
+    "iteration of the agent.",
 )
 BUSY, SPARSE = "UDP echo in bursts of 224", "UDP echo at 1,000 a second"
 ONE_TIME, LONG = "UDP echo, one-time clients", "UDP echo, one-time clients, 1,200 bytes"
@@ -255,8 +288,9 @@ PYTHON: Final = Section(
         "the same with 1,200 bytes, `DatagramProtocol`": _udp(LONG, "transport, uvloop"),
         "dnslib server, one-time clients, uvloop": _udp("dnslib", "transport, uvloop"),
         "aioquic HTTP/3 server, 16 connections, uvloop": _udp("aioquic", "transport, uvloop"),
-        "1,000 datagrams a second, `datagrams()`, asyncio": _udp(SPARSE, "datagrams(), asyncio"),
-        "the same on asyncio's ordinary socket": _udp(SPARSE, "socket, asyncio"),
+        "1,000 datagrams a second, `datagrams()`, asyncio": _udp(
+            SPARSE, "datagrams(), asyncio", "socket, asyncio"
+        ),
         "1,000 datagrams a second, `datagrams()`, uvloop": _udp(SPARSE, "datagrams(), uvloop"),
         "the same with 16 queues": _udp(f"{SPARSE}, 16 queues", "datagrams(), uvloop"),
     },
@@ -270,7 +304,8 @@ PYTHON: Final = Section(
     "`xg.create_datagram_endpoint`.\n\n"
     "In the rows with a node, both sides run one with the file that `init` writes, and its time is "
     "included. Their 1,000 or 20,000 clients take turns, at up to 100,000 datagrams a second in "
-    "all. A client that sends less often gains less, down to the rows of one-time clients.\n\n"
+    "all, after two rounds of warm-up. A client that sends less often gains less, down to the "
+    "rows of one-time clients.\n\n"
     "A busy server gets bursts of 224 datagrams of 64 bytes from one client. One-time clients are "
     "behind a gateway, and send one datagram each, in bursts of 64. Their replies "
     "[take the stack](../python-udp.md#differences-from-an-ordinary-socket), "
@@ -296,5 +331,6 @@ SECTIONS: Final = (
     FORMATS,
     GOSSIP,
     LOOKUPS,
+    CALLS,
     PYTHON,
 )
