@@ -11,6 +11,8 @@
 #include "packet/portless.h"
 #include "table/session_growth.h"
 
+#define PREFETCH_AHEAD 4	/* Parsing this many frames takes about as long as a cache miss. */
+
 /* The lookups of one address family. They are done together, so that their cache misses overlap. */
 struct lookups {
 	uint32_t count;
@@ -115,7 +117,8 @@ static void parse_frame(const struct xg_forwarder *forwarder, const struct xg_fr
 {
 	const uint8_t *end = frame->data + frame->len;
 
-	*parsed = (struct parsed_frame){ .packet.beyond = frame->beyond };
+	parsed->packet = (struct xg_packet){ .beyond = frame->beyond };
+	parsed->service = NULL;
 	if (is_noted(forwarder, frame))
 		return;
 	parsed->reason = xg_parse_first_buffer(frame->data, end, &parsed->packet);
@@ -172,6 +175,14 @@ static void forward_frame(struct xg_forwarder *forwarder, struct xg_frame *frame
 	forwarder->counters[frame->result.verdict]++;
 }
 
+/* Fetches a frame's headers, and the place in front of them where the outer headers will be. */
+static void prefetch_frame(const struct xg_frame *frame)
+{
+	__builtin_prefetch(frame->data, 1);
+	if (frame->headroom)
+		__builtin_prefetch(frame->data - 1, 1);
+}
+
 /* Processes at most XG_BURST frames. */
 static void forward_frames(struct xg_forwarder *forwarder, struct xg_frame *frames, uint32_t count)
 {
@@ -182,8 +193,8 @@ static void forward_frames(struct xg_forwarder *forwarder, struct xg_frame *fram
 	for (uint32_t i = 0; i < count; i++) {
 		struct parsed_frame *one = &parsed[i];
 
-		/* The outer headers will be written in front of the frame. */
-		__builtin_prefetch(frames[i].data - (frames[i].headroom > 0), 1);
+		if (i + PREFETCH_AHEAD < count)
+			prefetch_frame(&frames[i + PREFETCH_AHEAD]);
 		parse_frame(forwarder, &frames[i], one);
 		if (one->service)
 			one->meta = add_lookup(one->packet.family == 4 ? &ipv4 : &ipv6,

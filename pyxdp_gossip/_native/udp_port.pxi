@@ -338,8 +338,14 @@ cdef class UdpPort:
 
     def receive_one(self):
         """Returns the next waiting datagram, or None."""
-        cdef list found = self.receive(1)
-        return found[0] if found else None
+        self._check_open()
+        cdef Datagram datagram = self._next() if self._until_poll > 0 else None
+        if datagram is None:  # It is the turn of the ordinary sockets.
+            found = self.receive(1)
+            return found[0] if found else None
+        self._until_poll -= 1
+        self._signal()
+        return datagram
 
     cpdef bint has_packets(self) noexcept:
         """Returns whether a ring, the backlog or an ordinary socket has input."""
