@@ -77,8 +77,7 @@ def _clear_interfaces(config: Config, indexes: set[int]) -> list[str]:
     found = []
     for index in indexes:
         found += tc.detach(pins, index)
-        if group and netlink.has_joined(index, group):
-            netlink.leave_group_address(index, group)
+        if group and netlink.leave_group_address(index, group):
             found.append(f"the group {group}")
         for neighbour in netlink.kept_neighbours(index):
             netlink.release_neighbour(neighbour)

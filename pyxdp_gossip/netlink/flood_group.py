@@ -1,15 +1,22 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Keeps an interface in the flood group, without changing the host's source addresses or routes.
 
-The membership must outlive the agent, so the interface gets the group as an address with the flag
-`autojoin`. For IPv4, that address must come after the host's own:
+The membership must outlive the agent. The kernel holds one for an address with the flag `autojoin`,
+but such an IPv4 address must not stay. It becomes the interface's first one when the host's own is
+removed and added again. Linux uses the first address as the source if none covers the gateway
+(inet_select_addr()), also for MASQUERADE, and as the target of a REDIRECT rule
+(nf_nat_redirect_ipv4()). A narrower scope would not help, because that is sorted to the front.
 
-* Linux uses an interface's first address as the source if none covers the gateway
-  (inet_select_addr()), and as the target of a REDIRECT rule (nf_nat_redirect_ipv4()). The scope
-  `host` would not help, because such an address is sorted to the front.
-* Linux deletes an interface's routes together with its last address (fib_inetaddr_event()).
+So the IPv4 address expires after a second. Linux leaves the group when a request deletes the
+address (inet_rtm_deladdr()), but not when it expires (check_lifetime()). That is not documented, so
+`join` counts the members instead of assuming it. On a kernel that did leave, the agent would join
+again each time, and the membership would end with the agent.
 
-So a socket holds the IPv4 membership too. On an unnumbered interface, only the socket does.
+An IPv6 address stays, because nothing could end the membership without it. Linux never uses it as a
+source, and sorts it behind the addresses of a wider scope.
+
+A socket holds the membership too, so that switches see no gap while the kernel's is replaced. On an
+interface without an IPv4 address, only the socket holds an IPv4 group.
 """
 
 from __future__ import annotations
@@ -19,10 +26,11 @@ import struct
 
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.interfaces import (
-    has_joined,
+    can_add_group_address,
+    group_members,
+    has_permanent_group_address,
     join_group_address,
     leave_group_address,
-    primary_addresses,
 )
 from pyxdp_gossip.session import Address
 
@@ -38,19 +46,16 @@ class FloodGroup:
     def join(self) -> None:
         """Joins the group. Call it again whenever the interface's addresses have changed.
 
-        A network manager removes every address that it did not configure, as in `netplan apply`.
-        It also adds its own addresses again when the carrier returns.
+        The interface may have got its first address. Or a network manager may have deleted the
+        group's address before it expired, because it removes all that it did not configure.
         """
         index, group = self._index, self._group
-        if group.version == 4:
-            self._socket = self._socket or _joined_socket(index, group)
-            addresses = primary_addresses(index)
-            own = [one for one in addresses if not one.is_multicast]
-            if not own:
-                return
-            if group in addresses[: addresses.index(own[-1])] and has_joined(index, group):
-                leave_group_address(index, group)
-        if not has_joined(index, group):
+        self._socket = self._socket or _joined_socket(index, group)
+        if not can_add_group_address(index, group):
+            return
+        if group.version == 4 and has_permanent_group_address(index, group):
+            leave_group_address(index, group)  # An earlier version has added it.
+        if group_members(index, group) <= 1:  # The socket is one member.
             join_group_address(index, group)
 
     def leave(self) -> None:
@@ -59,7 +64,7 @@ class FloodGroup:
         leave_group_address(self._index, self._group)
 
     def close(self) -> None:
-        """Closes the socket. The address stays."""
+        """Closes the socket. The kernel's membership stays."""
         if self._socket:
             self._socket.close()
         self._socket = None
@@ -67,10 +72,15 @@ class FloodGroup:
 
 def _joined_socket(index: int, group: Address) -> socket.socket:
     """Returns a member of the group that has no port, and therefore receives nothing."""
-    opened = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    try:
+    if group.version == 4:
+        family, option = socket.AF_INET, (socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP)
         request = struct.pack("=4s4si", group.packed, bytes(4), index)
-        opened.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
+    else:
+        family, option = socket.AF_INET6, (socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP)
+        request = struct.pack("=16si", group.packed, index)
+    opened = socket.socket(family, socket.SOCK_DGRAM)
+    try:
+        opened.setsockopt(*option, request)
     except OSError as error:
         opened.close()
         what = f"join group {group} on interface {index}"

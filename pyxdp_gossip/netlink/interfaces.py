@@ -7,6 +7,7 @@ import array
 import errno
 import fcntl
 import os
+import re
 import socket
 import struct
 import sys
@@ -20,10 +21,11 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.messages import (
     ADDRESS,
     IFA_ADDRESS,
+    IFA_CACHEINFO,
     IFA_F_DADFAILED,
     IFA_F_MCAUTOJOIN,
     IFA_F_NODAD,
-    IFA_F_SECONDARY,
+    IFA_F_PERMANENT,
     IFA_F_TEMPORARY,
     IFA_FLAGS,
     IFA_LOCAL,
@@ -62,6 +64,7 @@ from pyxdp_gossip.netlink.socket import (
     NLM_F_CREATE,
     NLM_F_DUMP,
     NLM_F_EXCL,
+    NLM_F_REPLACE,
     SOL_NETLINK,
     NetlinkError,
     NetlinkSocket,
@@ -82,6 +85,8 @@ ETH_P_8021AD = b"\x88\xa8"
 # The error text for ENOBUFS when joining a group. By default the kernel allows only 20 group
 # memberships, and the memberships of deleted interfaces still count.
 TOO_MANY_GROUPS = "too many multicast groups are joined; raise sysctl net.ipv4.igmp_max_memberships"
+# A struct ifa_cacheinfo with the shortest preferred and valid lifetime, which is one second.
+SHORTEST_LIFETIME = struct.pack("=4I", 1, 1, 0, 0)
 # This flag omits a link's counters from a reply. They make up half of the message, and are not
 # needed.
 RTEXT_FILTER_SKIP_STATS = 8
@@ -496,15 +501,6 @@ def addresses_of(interface: str) -> list[Address]:
     ]
 
 
-def primary_addresses(interface_index: int) -> list[Address]:
-    """Returns an interface's primary IPv4 addresses, including groups, in the kernel's order."""
-    return [
-        row.address
-        for row in _addresses(socket.AF_INET, interface_index)
-        if not row.flags & IFA_F_SECONDARY
-    ]
-
-
 def interface_with(address: Address) -> str | None:
     """Returns the name of the interface that has this address, or None."""
     for row in _addresses(family_of(address)):
@@ -571,10 +567,7 @@ def join_group_address(interface_index: int, group: Address) -> None:
     """Joins an interface to a multicast group, like `ip addr add GROUP dev IF autojoin`.
 
     Joining is idempotent. The kernel holds the membership, which therefore outlives this process.
-
-    The group address also becomes a local address, so packets that local sockets send to the group
-    go to `lo` and never leave the host. The flood group must therefore differ from the gossip
-    group.
+    An IPv4 address expires after a second, and leaves only the membership (`flood_group.py`).
 
     Raises:
         ValueError: `group` is not a multicast address.
@@ -602,52 +595,98 @@ def join_group_address(interface_index: int, group: Address) -> None:
         )
 
 
-def has_joined(interface_index: int, group: Address) -> bool:
-    """Returns whether the interface has joined a group by `join_group_address` or `autojoin`."""
-    return any(row.flags & IFA_F_MCAUTOJOIN for row in _rows_of(interface_index, group))
+def group_members(interface_index: int, group: Address) -> int:
+    """Counts the sockets that have joined a group on an interface, including the kernel's own.
+
+    The formats are those of igmp_mc_seq_show() and igmp6_mc_seq_show().
+    """
+    if group.version == 4:
+        name, number_in_file = "igmp", int.from_bytes(group.packed, sys.byteorder)
+        pattern = rf"^{interface_index}\t.*\n(?:\t.*\n)*?\t+{number_in_file:08X} +(\d+)"
+    else:
+        name, pattern = "igmp6", rf"^{interface_index} +\S+ +{group.packed.hex()} +(\d+)"
+    try:
+        groups = Path("/proc/thread-self/net", name).read_text("latin-1")
+    except FileNotFoundError:  # IPv6 may be disabled.
+        return 0
+    found = re.search(pattern, groups, re.MULTILINE)
+    return int(found[1]) if found else 0
 
 
-def leave_group_address(interface_index: int, group: Address) -> None:
-    """Undoes `join_group_address`. Does nothing if the address or the interface no longer exists.
+def has_permanent_group_address(interface_index: int, group: Address) -> bool:
+    """Returns whether the group is an `autojoin` address that never expires."""
+    flags = IFA_F_MCAUTOJOIN | IFA_F_PERMANENT
+    return any(row.flags & flags == flags for row in _rows_of(interface_index, group))
+
+
+def can_add_group_address(interface_index: int, group: Address) -> bool:
+    """Returns whether an interface keeps its routes if it gains and loses the group's address.
+
+    Linux deletes them together with the interface's last IPv4 address (fib_inetaddr_event()).
+    """
+    rows = _addresses(socket.AF_INET, interface_index)
+    return group.version == 6 or any(row.address != group for row in rows)
+
+
+def leave_group_address(interface_index: int, group: Address) -> bool:
+    """Undoes `join_group_address`, and returns whether the interface has lost a membership.
+
+    The kernel leaves a group only when its address is deleted, so an expired IPv4 address is first
+    added again. If that would cost the interface its routes, the membership stays.
 
     Raises:
         HostError: CAP_NET_ADMIN is missing, or the kernel rejected the request.
     """
+    index = interface_index
+    members = group_members(index, group)
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
         try:
-            netlink.request(_group_message(interface_index, group, RTM_DELADDR))
+            if members and group.version == 4 and can_add_group_address(index, group):
+                _clear_group(netlink, index, group)
+            else:
+                netlink.request(_group_message(index, group, RTM_DELADDR))
         except NetlinkError as error:
             if error.errno not in (errno.EADDRNOTAVAIL, errno.ENODEV):
-                what = f"leave group {group} on interface {interface_index}"
-                raise host_error(error, what) from error
+                raise host_error(error, f"leave group {group} on interface {index}") from error
+    return group_members(index, group) < members
+
+
+def _clear_group(netlink: NetlinkSocket, index: int, group: Address) -> None:
+    """Ends the kernel's IPv4 membership, whether or not the interface has the group's address."""
+    netlink.request(_group_message(index, group, RTM_NEWADDR, address_flags=0))
+    netlink.request(_group_message(index, group, RTM_DELADDR))
 
 
 def _add_group(netlink: NetlinkSocket, index: int, group: Address) -> None:
     """Adds the group address, after clearing a stale membership if necessary.
 
     The kernel keeps the membership of a deleted device, which blocks a new device with the same
-    index (EADDRINUSE). Adding the address without `autojoin` and removing it again clears the
-    stale membership.
+    index (EADDRINUSE). It also keeps an IPv6 membership when a link that is set down loses the
+    address. That one still works. No IPv6 membership can be cleared without its address, because
+    ipv6_add_addr() refuses a group without `autojoin`.
     """
     try:
         netlink.request(_group_message(index, group, RTM_NEWADDR))
     except NetlinkError as error:
         if error.errno != errno.EADDRINUSE:
             raise
-        netlink.request(_group_message(index, group, RTM_NEWADDR, address_flags=0))
-        netlink.request(_group_message(index, group, RTM_DELADDR))
-        netlink.request(_group_message(index, group, RTM_NEWADDR))
+        if group.version == 4:
+            _clear_group(netlink, index, group)
+            netlink.request(_group_message(index, group, RTM_NEWADDR))
 
 
 def _group_message(
     index: int, group: Address, kind: int, address_flags: int = IFA_F_MCAUTOJOIN
 ) -> bytes:
     fixed = ADDRESS.pack(family_of(group), group.max_prefixlen, 0, 0, index)
-    if group.version == 6 and address_flags:
+    if group.version == 6:
         address_flags |= IFA_F_NODAD  # Duplicate address detection does not apply to a group.
     values = {IFA_LOCAL: group.packed, IFA_ADDRESS: group.packed}
     flags = NLM_F_ACK
     if kind == RTM_NEWADDR:
         values[IFA_FLAGS] = u32(address_flags)
-        flags |= NLM_F_CREATE | NLM_F_EXCL
+        if group.version == 4:
+            values[IFA_CACHEINFO] = SHORTEST_LIFETIME
+        # Without `autojoin`, an existing address is renewed, so that it lasts until its deletion.
+        flags |= NLM_F_CREATE | (NLM_F_EXCL if address_flags else NLM_F_REPLACE)
     return build_request(kind, flags, fixed, values)

@@ -187,7 +187,7 @@ class AgentHost:
             programs = (self.namespace.run(tc_programs, device, way) for way in tcx.ATTACH_TYPES)
             if any(programs) or "clsact" in self.namespace.exec(f"tc qdisc show dev {device}"):
                 found.append(f"filter on {device}")
-        if "autojoin" in self.namespace.ip("addr show"):
+        if {"239.192.7.2", "ff05::7:2"} & set(self.namespace.ip("maddr show").split()):
             found.append("flood group")
         if self.pins.exists():
             found.append("pins")

@@ -214,7 +214,7 @@ def attached(box: Box, host: int) -> dict[str, bool]:
     return {
         "xdp": "xdp" in links[0],
         "tc": has_tc or "clsact" in box.run_in(space, ["tc", "qdisc", "show", "dev", "eth0"]),
-        "group": "239.192.7.2" in box.run_in(space, ["ip", "addr", "show"]),
+        "group": "239.192.7.2" in box.run_in(space, ["ip", "maddr", "show"]),
         "membership": "239.192.7." in box.run_in(space, ["ip", "maddr", "show", "dev", "eth0"]),
         "sockops": bool(cgroup.strip()) and bool(json.loads(cgroup)),
         "pins": pins.exists(),

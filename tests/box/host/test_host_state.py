@@ -35,9 +35,7 @@ COMMANDS = {
     "offloads": "ethtool -k eth0",
     "firewall": "nft list ruleset",
 }
-CHANGED = {
-    "links", "addresses", "multicast groups", "routes", "neighbours", "tc programs", "segments",
-}  # fmt: skip
+CHANGED = {"links", "multicast groups", "neighbours", "tc programs", "segments"}
 
 
 def listener_options(box):
@@ -90,6 +88,7 @@ def test_host_is_as_before_after_detach(make_box, mode):
     before = state_after_reload()
     box.start_agents(settings=settings(names.VIP_PORT, protocol="tcp, udp", mode=mode))
     wait_for(lambda: shell(box, 1, COMMANDS["neighbours"]), "the peer's neighbour entry")
+    wait_for(lambda: "autojoin" not in shell(box, 1, "ip address"), "the group's address to expire")
     for during in (state_of(box), state_after_reload()):
         assert during["listeners"] == before["listeners"]
         assert {name for name in before if during[name] != before[name]} == CHANGED

@@ -117,9 +117,9 @@ def test_documented_manual_removal_leaves_nothing_attached(host: AgentHost) -> N
     block = text.partition("by hand")[2].partition("```sh\n")[2].partition("```")[0]
     typed = [line.partition("#")[0].split() for line in block.splitlines()]
     names = {"/sys/fs/bpf/pyxdp-gossip/host-auto": str(host.pins), "eth0": DEVICE}
-    assert len(typed) == 4
+    assert len(typed) == 5
     host.namespace.ip(f"neigh add 10.8.0.12 dev {DEVICE} managed proto 88")
-    for words in typed[:3] if HAS_TCX else typed:
+    for words in typed[:-1] if HAS_TCX else typed:
         here = ["nsenter", f"--net=/run/netns/{host.namespace.name}"]
         command(*here, *[names.get(word, word) for word in words])
     wait_for(lambda: host.attached() == [], "the programs' end")

@@ -7,8 +7,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip.netlink import flood_group
 from pyxdp_gossip.netlink.flood_group import FloodGroup
+from pyxdp_gossip.netlink.interfaces import group_members
 from tests.kernel.agent_host import DEVICE, agent_host
 from tests.kernel.nodes import running
 from tests.waiting import wait_for
@@ -50,8 +50,23 @@ def network_state(host):
     ]
 
 
-def addresses(host):
-    return host.namespace.ip(f"-4 -br addr show dev {DEVICE}").split()[2:]
+def wait_expired(host):
+    wait_for(lambda: GROUP not in host.namespace.ip("addr show"), "the group's address to expire")
+
+
+def index_of(host):
+    return host.namespace.run(socket.if_nametoindex, DEVICE)
+
+
+def join_and_exit(host, group=GROUP):
+    """Leaves behind what a killed agent does."""
+    with closing(FloodGroup(index_of(host), ip_address(group))) as membership:
+        host.namespace.run(membership.join)
+    wait_expired(host)
+
+
+def join_as_released(host):
+    host.namespace.ip(f"addr add {GROUP}/32 dev {DEVICE} autojoin")
 
 
 @pytest.mark.parametrize("device", ["lo", DEVICE])
@@ -65,22 +80,73 @@ def test_source_address_and_routes_stay_as_without_an_agent(host, device):
     assert network_state(host) == before
 
 
-def test_group_moves_behind_an_address_that_is_added_again(host):
+@pytest.mark.parametrize(
+    ("joins", "source"),
+    [
+        ([join_and_exit], OWN),
+        ([join_as_released, join_and_exit], OWN),
+        ([join_as_released], None),  # The source would be the group, so connect() fails.
+    ],
+    ids=["new", "upgraded", "control"],
+)
+def test_address_that_returns_while_no_agent_runs_is_the_source(host, joins, source):
+    add_address(host, DEVICE)
+    for join in joins:
+        join(host)
+    host.namespace.ip(f"addr del {OWN}/32 dev {DEVICE}")
+    add_address(host, DEVICE)
+    assert source_address(host) == source
+    assert is_member(host)
+
+
+def test_membership_needs_no_address_and_ends_on_leaving(host):
+    """The kernel does not document that a membership outlives an expired address."""
+    add_address(host, DEVICE)
+    before = network_state(host)
+    join_and_exit(host)
+    for change in (f"link set {DEVICE} down", f"addr flush {DEVICE}", f"link set {DEVICE} up"):
+        host.namespace.ip(change)
+    add_address(host, DEVICE)
+    assert is_member(host)
+    host.namespace.run(FloodGroup(index_of(host), ip_address(GROUP)).leave)
+    assert network_state(host) == before
+
+
+def test_ipv6_group_is_joined_after_its_link_was_set_down(host):
+    """The link loses the address, and the kernel refuses it from then on."""
+    group = "ff05::7:2"
+    join_and_exit(host, group)
+    for state in ("down", "up"):
+        host.namespace.ip(f"link set {DEVICE} {state}")
+    assert group not in host.namespace.ip("addr show")
+    join_and_exit(host, group)
+    assert group in host.namespace.ip(f"maddr show dev {DEVICE}")
+
+
+def test_restart_adds_no_address(host):
+    add_address(host, DEVICE)
+    join_and_exit(host)
+    with closing(FloodGroup(index_of(host), ip_address(GROUP))) as membership:
+        host.namespace.run(membership.join)
+        assert GROUP not in host.namespace.ip("addr show")
+
+
+def test_leaving_keeps_the_routes_of_an_interface_that_lost_its_address(host):
+    add_address(host, DEVICE)
+    join_and_exit(host)
+    host.namespace.ip(f"addr del {OWN}/32 dev {DEVICE}")
+    add_address(host, "lo")
+    host.namespace.run(FloodGroup(index_of(host), ip_address(GROUP)).leave)
+    assert source_address(host) == OWN
+
+
+def test_group_that_a_network_manager_removed_is_joined_again(host):
+    def members():
+        return host.namespace.run(group_members, index_of(host), ip_address(GROUP))
+
     add_address(host, DEVICE)
     with running(host):
-        host.namespace.ip(f"addr del {OWN}/32 dev {DEVICE}")
-        add_address(host, DEVICE)
-        wait_for(lambda: addresses(host) == [f"{OWN}/32", f"{GROUP}/32"], "the group to move")
-        assert source_address(host) == OWN
-
-
-def test_secondary_address_does_not_move_the_group(host, monkeypatch):
-    """The kernel lists it behind the group whatever the agent does, so moves would never end."""
-    for address in (OWN, "10.99.0.2"):
-        host.namespace.ip(f"addr add {address}/24 dev {DEVICE}")
-    group = FloodGroup(host.namespace.run(socket.if_nametoindex, DEVICE), ip_address(GROUP))
-    with closing(group):
-        host.namespace.run(group.join)
-        assert addresses(host) == [f"{OWN}/24", f"{GROUP}/32", "10.99.0.2/24"]
-        monkeypatch.setattr(flood_group, "leave_group_address", lambda *_: pytest.fail("it moved"))
-        host.namespace.run(group.join)
+        wait_expired(host)
+        for verb in ("add", "del"):  # This has the effect of a deletion before the expiry.
+            host.namespace.ip(f"addr {verb} {GROUP}/32 dev {DEVICE}")
+        wait_for(lambda: members() == 2, "the kernel's membership beside the agent's")

@@ -31,7 +31,6 @@ def test_stale_membership_with_the_same_index_does_not_block_the_join(
     space = netns("a")
     for _ in range(25):
         space.run(netlink.join_group_address, recreate_interface(space, "index 90"), GROUP)
-        assert "autojoin" in space.ip("addr show dev d0")
         assert str(GROUP) in space.ip("maddr show dev d0")
 
 

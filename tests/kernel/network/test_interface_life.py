@@ -59,14 +59,6 @@ def test_link_flap_is_reported_and_changes_nothing(host: AgentHost) -> None:
     assert host.attached() == []
 
 
-def test_group_that_a_network_manager_removed_is_joined_again(host: AgentHost) -> None:
-    agent = host.start_synced()
-    host.namespace.ip(f"addr del 239.192.7.2/32 dev {DEVICE}")
-    wait_for(lambda: host.attached() == EVERYTHING, "the flood group")
-    host.stop(agent)
-    assert host.attached() == []
-
-
 def test_recreated_interface_is_used_again_once_it_has_its_address(
     host: AgentHost, netns: MakeNamespace
 ) -> None:

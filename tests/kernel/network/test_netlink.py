@@ -438,7 +438,6 @@ def test_group_address_is_joined_by_the_interface_itself(pair: Pair) -> None:
     for _again in range(2):
         pair.a.run(netlink.join_group_address, index, GROUP)
     assert f"inet  {GROUP}" in pair.a.ip("maddr show dev a0")
-    assert "autojoin" in pair.a.ip("addr show dev a0")
     for _again in range(2):
         pair.a.run(netlink.leave_group_address, index, GROUP)
     assert str(GROUP) not in pair.a.ip("maddr show dev a0")
