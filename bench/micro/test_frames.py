@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from ipaddress import IPv4Address
 from typing import Final
 
@@ -84,10 +85,11 @@ def test_apply(paired: Timed, frame_len: int, peer: str) -> None:
     """Encapsulates one frame. scapy gets its headers ready-made too, and parses nothing."""
     ours, headers, one = template(), scapy_headers(), frame(FIRST_PORT, frame_len)
     outer = bytes(ours)
-    theirs = {
+    peers: dict[str, Callable[[], bytes]] = {
         "scapy": lambda: bytes(headers / one[ETH_LEN:]),
         COPY: lambda: outer + one[ETH_LEN:],
-    }[peer]
+    }
+    theirs = peers[peer]
     assert len(ours.apply(one)) == len(theirs())
     paired(f"HeaderTemplate.apply, {frame_len} bytes", lambda: ours.apply(one), peer, theirs)
 
