@@ -11,6 +11,7 @@ names that system; it does not mean another host. A "floor" is the cost of the l
 | `host/` | overhead, busy | the cost for a host's own traffic |
 | `packet/` | xdp | one packet in the BPF programs |
 | `veth/` | backlog, forward, formats, planes, sweep | forwarding over a veth pair |
+| `nic/` | nic | forwarding between two ports that are cabled together, also in zero-copy mode |
 | `table/` | lookup, loop, sharing, instructions | the session table, and the loop without a NIC |
 | `gossip/` | gossip | the protocol, and conntrackd |
 | `scaling/` | scaling | the cost per host by the size of the POP |

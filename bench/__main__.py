@@ -23,6 +23,7 @@ from bench.harness import compare, machine, result_file
 from bench.harness.result_file import Result, ResultError, Row, distinguishing_keys
 from bench.host import busy, overhead
 from bench.library import python
+from bench.nic import command as nic
 from bench.packet import xdp
 from bench.page.cells import COLUMNS, PARTS, cells, name_of
 from bench.scaling import suite as scaling
@@ -165,6 +166,7 @@ def run_gossip(
 
 for one in BENCHMARKS:
     main.add_command(benchmark(one))
+main.add_command(nic.command)
 
 
 def exit_with_status(work: Callable[[], bool]) -> None:

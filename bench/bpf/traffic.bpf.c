@@ -34,6 +34,8 @@ struct {
 	__type(value, struct expected);
 } expected SEC(".maps");
 
+#define LOAD_TTL 64 /* This must match make_frame() of veth/link.py. */
+
 #define SUNK_GOOD 0
 #define SUNK_OTHER 1
 
@@ -129,6 +131,28 @@ int bench_sink_tunnel(struct xdp_md *ctx)
 	if (ip4->version_ihl >> 4 == 6)
 		return sink(ip6->destination_be[3] == want->vip_be);
 	return sink(ip4->version_ihl == 0x45 && ip4->destination_be == want->vip_be);
+}
+
+/* The sink of bench/nic. It counts the load, with or without outer headers, and passes all else to
+ * the stack: the host's own traffic, and the samples, which have another TTL. */
+SEC("xdp")
+int bench_sink_load(struct xdp_md *ctx)
+{
+	void *data = (void *)(long)ctx->data;
+	void *end = (void *)(long)ctx->data_end;
+	struct xg_eth *eth = data;
+	__u32 zero = 0;
+	struct expected *want = bpf_map_lookup_elem(&expected, &zero);
+	struct xg_ipv4 *ip;
+
+	if (!want || (void *)(eth + 1) > end)
+		return XDP_PASS;
+	ip = data + (want->inner_offset & 0x7f);
+	if ((void *)(ip + 1) > end || ip->version_ihl != 0x45 || ip->ttl != LOAD_TTL ||
+	    ip->destination_be != want->vip_be ||
+	    *(__u32 *)(eth->destination + 2) != *(__u32 *)(want->destination + 2))
+		return XDP_PASS;
+	return sink(1);
 }
 
 /* The baseline for forwarding in XDP. It reads one cache line of the frame and nothing else. */

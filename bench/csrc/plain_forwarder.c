@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: BSD-2-Clause
 /*
- * Runs the baseline AF_XDP loop (plain_loop.h) on one queue, in copy mode.
+ * Runs the baseline AF_XDP loop (plain_loop.h) on one queue.
  *
  * `plain_forwarder INTERFACE` prints "ready" once the socket is bound, and runs until SIGTERM or
- * SIGINT.
+ * SIGINT. The kernel selects zero-copy mode if the driver has it, as it does for testpmd.
  */
 #include <errno.h>
 #include <signal.h>
 #include <stdio.h>
+#include <unistd.h>
 #include <sys/mman.h>
 #include <linux/if_link.h>
 #include <linux/if_xdp.h>
@@ -18,6 +19,8 @@
  * of the RX ring. */
 #define FRAMES 4096u
 #define FRAME_BYTES XSK_UMEM__DEFAULT_FRAME_SIZE
+#define BIND_TRIES 100
+#define BIND_RETRY_US 100000
 
 static volatile sig_atomic_t stopping;
 
@@ -33,7 +36,7 @@ static int open_socket(struct forwarder *f, const char *interface)
 		.rx_size = XSK_RING_CONS__DEFAULT_NUM_DESCS,
 		.tx_size = XSK_RING_PROD__DEFAULT_NUM_DESCS,
 		.xdp_flags = XDP_FLAGS_DRV_MODE,
-		.bind_flags = XDP_COPY | XDP_USE_NEED_WAKEUP,
+		.bind_flags = XDP_USE_NEED_WAKEUP,
 	};
 	const struct xsk_umem_config umem_config = {
 		.fill_size = FRAMES,
@@ -74,6 +77,14 @@ int main(int argc, char **argv)
 	signal(SIGTERM, stop);
 	signal(SIGINT, stop);
 	rc = open_socket(&forwarder, argv[1]);
+	/* The kernel releases the previous socket's queue later, in a work item (xp_put_pool()). */
+	for (int tries = 1; rc == -EBUSY && tries < BIND_TRIES && !stopping; tries++) {
+		xsk_umem__delete(forwarder.umem);
+		munmap(forwarder.memory, (size_t)FRAMES * FRAME_BYTES);
+		forwarder = (struct forwarder){};
+		usleep(BIND_RETRY_US);
+		rc = open_socket(&forwarder, argv[1]);
+	}
 	if (rc) {
 		fprintf(stderr, "%s: %s\n", argv[1], strerror(-rc));
 	} else {

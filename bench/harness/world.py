@@ -37,7 +37,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def enter(namespace: str) -> None:
-    """Moves the calling thread into a network namespace. `os.setns` would need Python 3.12."""
+    """Moves the calling thread into a network namespace, given by its name or absolute path.
+
+    `os.setns` would need Python 3.12.
+    """
     descriptor = os.open(NETNS_ROOT / namespace, os.O_RDONLY | os.O_CLOEXEC)
     try:
         _set_namespace(descriptor)

@@ -25,15 +25,13 @@ from bench.veth.link import (
     FIRST_CLIENT,
     HOST,
     HOST_ADDRESS,
-    HOST_DEVICE,
-    HOST_MAC,
-    LINK_MTU,
     MIXED,
     PEER_ADDRESS,
     PORTS_PER_CLIENT,
-    SENDER_MAC,
     TUNNEL_PORT,
+    VETH,
     VIPS,
+    Ends,
     client_keys,
     service_of,
 )
@@ -65,6 +63,7 @@ class Running:
         looped: returns the number of frames handed to its AF_XDP loop, or 0 if it has no loop.
         check: raises an exception if the forwarder has exited.
         suspend, resume: stop and continue a forwarder that polls even while no frames arrive.
+        pid: the forwarder's process, or None if it runs in this one.
     """
 
     drops: Callable[[], int] = lambda: 0
@@ -72,6 +71,7 @@ class Running:
     check: Callable[[], None] = lambda: None
     suspend: Callable[[], None] = lambda: None
     resume: Callable[[], None] = lambda: None
+    pid: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +90,7 @@ class Setting:
     cpu: int
     sessions: int
     cpus: tuple[int, ...] = ()
+    ends: Ends = VETH
 
     @property
     def queues(self) -> int:
@@ -123,7 +124,7 @@ class Forwarder:
 def _trivial(program: str, setting: Setting) -> Iterator[Running]:
     """Runs an XDP program of bpf/traffic.bpf.c."""
     world = setting.world
-    index = world.call(HOST, socket.if_nametoindex, HOST_DEVICE)
+    index = world.call(HOST, socket.if_nametoindex, setting.ends.host_device)
     attach = programs.attached(setting.traffic.program_fd(program), index)
     world.call(HOST, attach.__enter__)
     try:
@@ -137,7 +138,7 @@ dropping: Final[Start] = partial(_trivial, "bench_drop")
 
 
 @contextmanager
-def _process(setting: Setting, name: str, argv: list[str]) -> Iterator[Running]:
+def in_process(setting: Setting, name: str, argv: list[str]) -> Iterator[Running]:
     """Runs a forwarder that is a separate process.
 
     `ip netns exec` hides the BPF file system, so libxdp pins nothing that would outlive the
@@ -155,7 +156,7 @@ def _process(setting: Setting, name: str, argv: list[str]) -> Iterator[Running]:
     suspend = partial(process.popen.send_signal, signal.SIGSTOP)
     resume = partial(process.popen.send_signal, signal.SIGCONT)
     try:
-        yield Running(check=check, suspend=suspend, resume=resume)
+        yield Running(check=check, suspend=suspend, resume=resume, pid=process.pid)
     finally:
         resume()
         process.stop(signal.SIGTERM, STOP_TIMEOUT_S)
@@ -168,16 +169,17 @@ def testpmd(setting: Setting) -> AbstractContextManager[Running]:
         "env", f"RUNTIME_DIRECTORY={setting.world.folder}",  # Leave no files in /run/dpdk.
         "dpdk-testpmd", f"--lcores={lcores}", "--no-pci", "--no-huge", "-m", "512",
         "--iova-mode=va", "--no-shconf", "--no-telemetry",
-        f"--vdev=net_af_xdp0,iface={HOST_DEVICE},start_queue=0,queue_count=1",
+        f"--vdev=net_af_xdp0,iface={setting.ends.host_device},start_queue=0,queue_count=1",
         "--", "--forward-mode=macswap", "--auto-start", "--nb-cores=1", "--stats-period=3600",
         "--total-num-mbufs=16384",  # Four times the rings' capacity. The default needs 340 MB.
     ]  # fmt: skip
-    return _process(setting, "testpmd", argv)
+    return in_process(setting, "testpmd", argv)
 
 
 def xdpsock_like(setting: Setting) -> AbstractContextManager[Running]:
     """Runs a plain AF_XDP loop that is written in C."""
-    return _process(setting, "xdpsock-like", [str(programs.forwarder()), HOST_DEVICE])
+    argv = [str(programs.forwarder()), setting.ends.host_device]
+    return in_process(setting, "xdpsock-like", argv)
 
 
 def no_testpmd() -> str | None:
@@ -199,7 +201,12 @@ ADDRESSES: Final[dict[int, tuple[IPv4Address | IPv6Address, ...]]] = {
 
 
 def settings(
-    world: World, sessions: int, extra: dict[str, Any], version: int = 4, family: int = 4
+    world: World,
+    sessions: int,
+    extra: dict[str, Any],
+    version: int = 4,
+    family: int = 4,
+    ends: Ends = VETH,
 ) -> DataplaneSettings:
     """Returns the settings of our data path on the forwarder's interface, without flood limits.
 
@@ -211,7 +218,7 @@ def settings(
     sizes = {f"sessions_v{one}": sessions if family in (one, MIXED) else 1000 for one in VIPS}
     config = Config.lan(
         host_id=OWN_HOST,
-        interface=HOST_DEVICE,
+        interface=ends.host_device,
         services=services,
         group="239.192.7.1:7946",
         insecure=True,
@@ -239,7 +246,7 @@ def _service(version: int, port: int, protocol: str) -> Service:
     return (Service.tcp if protocol == "tcp" else Service.udp)(VIPS[version], port)
 
 
-def fill(plane: Dataplane, sessions: int, family: int = 4) -> None:
+def fill(plane: Dataplane, sessions: int, family: int = 4, ends: Ends = VETH) -> None:
     """Inserts all of the sender's sessions as if the other host had claimed them by gossip."""
     plane.owners.activate(OWN_HOST)
     plane.owners.activate(PEER)
@@ -263,12 +270,36 @@ def fill(plane: Dataplane, sessions: int, family: int = 4) -> None:
     template = plane.settings.config.dataplane.tunnel.headers(
         address,
         ADDRESSES[address.version][1],
-        source_mac=HOST_MAC,
-        destination_mac=SENDER_MAC,
+        source_mac=ends.host_mac,
+        destination_mac=ends.sender_mac,
         cookie=COOKIE,
-        mtu=LINK_MTU,
+        mtu=ends.mtu,
     )
     plane.peers.set_template(PEER, template)
+
+
+@contextmanager
+def loaded_plane(
+    setting: Setting, extra: dict[str, Any], version: int = 4, family: int = 4
+) -> Iterator[Dataplane]:
+    """Loads our data path with all sessions, but does not attach it.
+
+    A socket listens on the service's port, as on a real host. The kernel socket lookup for each
+    stray therefore finds that listener.
+    """
+    world = setting.world
+    with contextlib.ExitStack() as stack:
+        plane_settings = settings(world, setting.sessions, extra, version, family, setting.ends)
+        for service in plane_settings.services:
+            stack.enter_context(world.call(HOST, _listen, service))
+        plane = world.call(HOST, Dataplane, plane_settings)
+        stack.callback(plane.close)
+        stack.callback(world.call, HOST, plane.detach)
+        fill(plane, setting.sessions, family, setting.ends)
+        plane.maps.heartbeat(time.monotonic_ns() + HEARTBEAT_AHEAD_NS)
+        plane.maps.hand_off.switch(True)  # As with the file that `init` writes.
+        plane.program_config.set_tracked(world.call(HOST, netlink.tracked_connections) > 0)
+        yield plane
 
 
 def ours(
@@ -276,29 +307,15 @@ def ours(
 ) -> Start:
     """Returns a function that starts our data path with `extra` settings, over IPv4 or IPv6.
 
-    A socket listens on the service's port, as on a real host. The kernel socket lookup for each
-    stray therefore finds that listener.
-
     Args:
         is_loop_alone: whether bpf/to_loop.bpf.c replaces our XDP program.
     """
 
     @contextmanager
     def start(setting: Setting) -> Iterator[Running]:
-        world = setting.world
-        with contextlib.ExitStack() as stack:
-            chosen = {"cpus": setting.cpus, **extra} if extra.get("plane") == "xsk" else extra
-            plane_settings = settings(world, setting.sessions, chosen, version, family)
-            for service in plane_settings.services:
-                stack.enter_context(world.call(HOST, _listen, service))
-            plane = world.call(HOST, Dataplane, plane_settings)
-            stack.callback(plane.close)
-            stack.callback(world.call, HOST, plane.detach)
-            fill(plane, setting.sessions, family)
-            plane.maps.heartbeat(time.monotonic_ns() + HEARTBEAT_AHEAD_NS)
-            plane.maps.hand_off.switch(True)  # As with the file that `init` writes.
-            plane.program_config.set_tracked(world.call(HOST, netlink.tracked_connections) > 0)
-            world.call(HOST, _attach, plane, setting.cpus or (setting.cpu,))
+        chosen = {"cpus": setting.cpus, **extra} if extra.get("plane") == "xsk" else extra
+        with loaded_plane(setting, chosen, version, family) as plane:
+            setting.world.call(HOST, _attach, plane, setting.cpus or (setting.cpu,))
             dropped = [name for name, action in VERDICTS.items() if action == "drop"]
             if is_loop_alone:
                 _redirect_everything(plane)

@@ -42,22 +42,37 @@ BACKLOG: Final = struct.Struct("<QQ")  # struct backlog
 PER_CPU: Final = struct.Struct("<Q")
 
 
+@dataclass(frozen=True, slots=True)
+class Ends:
+    """The two ports of a link: that of the senders, and that of the forwarder."""
+
+    sender_device: str
+    host_device: str
+    sender_mac: bytes
+    host_mac: bytes
+    mtu: int
+
+
+VETH: Final = Ends(SENDER_DEVICE, HOST_DEVICE, SENDER_MAC, HOST_MAC, LINK_MTU)
+
+
 def client_keys() -> list[bytes]:
     """Returns each client port as the 2 bytes that follow the client's address in a session key."""
     return [struct.pack("!H", FIRST_PORT + number) for number in range(PORTS_PER_CLIENT)]
 
 
-def make_frame(family: int = 4) -> tuple[bytes, int]:
+def make_frame(family: int = 4, ends: Ends = VETH) -> tuple[bytes, int]:
     """Returns a minimal TCP ACK to the VIP, and the sum of its IPv4 header's 16-bit words.
 
     The sender fills in the client's address and port, and computes the IP checksum from the sum.
     """
     tcp = struct.pack("!HHIIBBHHH", 0, PORT, 1, 1, 0x50, 0x10, 0xFFFF, 0, 0)
+    macs = ends.host_mac + ends.sender_mac
     if family == 6:
         ip = struct.pack("!IHBB16s16s", 6 << 28, 20, 6, 64, CLIENT_PREFIXES[6], VIPS[6].packed)
-        return HOST_MAC + SENDER_MAC + b"\x86\xdd" + ip + tcp, 0
+        return macs + b"\x86\xdd" + ip + tcp, 0
     ip = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 40, 0, 0, 64, 6, 0, bytes(4), VIP.packed)
-    frame = HOST_MAC + SENDER_MAC + b"\x08\x00" + ip + tcp
+    frame = macs + b"\x08\x00" + ip + tcp
     return frame.ljust(programs.FRAME_BYTES, b"\0"), sum(struct.unpack("!10H", ip))
 
 
@@ -109,7 +124,7 @@ class Counts:
 
 
 class Link:
-    """A veth pair between the senders and a forwarder.
+    """A pair of ports between the senders and a forwarder.
 
     At the senders' end, a sink program counts the frames that the forwarder sends back.
 
@@ -117,10 +132,14 @@ class Link:
         traffic: a BPF object for each sender. The sink comes from the first object.
         cpus: the CPU of each sender. The link has one queue per sender, and a frame's RX queue is
             its sender's CPU number modulo the number of queues.
+        ends: the ports. By default, they are those of the veth pair that `up` creates.
     """
 
-    def __init__(self, world: World, traffic: Sequence[BpfObject], cpus: Sequence[int]) -> None:
+    def __init__(
+        self, world: World, traffic: Sequence[BpfObject], cpus: Sequence[int], ends: Ends = VETH
+    ) -> None:
         self.world = world
+        self.ends = ends
         self._traffic = traffic[0]
         self.queues = len(cpus)
         self._senders = [
@@ -148,23 +167,33 @@ class Link:
             for short, device in ((SENDER, SENDER_DEVICE), (HOST, HOST_DEVICE)):
                 world.ip(short, f"link set {device} up")
             world.ip(HOST, f"addr add {HOST_ADDRESS}/24 dev {HOST_DEVICE}")
-            index = world.call(SENDER, socket.if_nametoindex, SENDER_DEVICE)
-            self._prepare(index, sessions, seed, outer_len, family)
-            attach = programs.attached(self._traffic.program_fd(sink), index)
-            world.call(SENDER, attach.__enter__)
-            try:
+            self.prepare(sessions, seed, outer_len, family)
+            with self.sinking(sink):
                 yield
-            finally:
-                attach.__exit__(None, None, None)
         finally:
             world.ip(SENDER, f"link del {SENDER_DEVICE}")
 
-    def _prepare(self, ifindex: int, sessions: int, seed: int, outer_len: int, family: int) -> None:
-        frame, ip_sum = make_frame(family)
+    def _sender_index(self) -> int:
+        return self.world.call(SENDER, socket.if_nametoindex, self.ends.sender_device)
+
+    @contextmanager
+    def sinking(self, sink: str) -> Iterator[None]:
+        """Attaches a sink program of bpf/traffic.bpf.c to the senders' port."""
+        attach = programs.attached(self._traffic.program_fd(sink), self._sender_index())
+        self.world.call(SENDER, attach.__enter__)
+        try:
+            yield
+        finally:
+            attach.__exit__(None, None, None)
+
+    def prepare(self, sessions: int, seed: int, outer_len: int, family: int = 4) -> None:
+        """Sets the frames that are sent and expected, and resets the counters."""
+        ifindex = self._sender_index()
+        frame, ip_sum = make_frame(family, self.ends)
         state = seed * 2654435761
         for number, sender in enumerate(self._senders):
             sender.prepare(ifindex, sessions, state + number, int(FIRST_CLIENT), frame, ip_sum)
-        want = EXPECTED.pack(SENDER_MAC, outer_len, VIP.packed)
+        want = EXPECTED.pack(self.ends.sender_mac, outer_len, VIP.packed)
         self._traffic.maps["expected"].update(bytes(4), want)
         empty = bytes(PER_CPU.size * possible_cpus())
         for which in (0, 1):

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Finds the threads that work for a forwarder, their CPU time, and the mode of its socket."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import socket
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from bench.harness.world import inside
+from bench.nic.ports import threaded_switch
+from pyxdp_gossip.errors import HostError
+
+AF_XDP, SOL_XDP, XDP_OPTIONS, XDP_OPTIONS_ZEROCOPY = 44, 283, 8, 1
+PIDFD_GETFD: Final = 438
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+@contextmanager
+def napi_threads(namespace: str, device: str, cpu: int) -> Iterator[list[int]]:
+    """Runs a port's driver and XDP program in kernel threads on one CPU, and yields their ids.
+
+    In a softirq, that time would be charged to whichever thread it interrupts. Call this after the
+    program is attached and the socket is bound, because many drivers then replace their threads.
+    """
+    with ExitStack() as stack:
+        with inside(namespace):
+            switch = stack.enter_context(threaded_switch(device))
+        stack.callback(switch.write_text, switch.read_text())
+        switch.write_text("1")
+        found = []
+        for name in filter(str.isdigit, os.listdir("/proc")):
+            with suppress(FileNotFoundError, ProcessLookupError):  # The process has exited.
+                if Path("/proc", name, "comm").read_bytes().rpartition(b"-")[0] == (
+                    f"napi/{device}".encode()
+                ):
+                    os.sched_setaffinity(int(name), {cpu})
+                    found.append(int(name))
+        if not found:
+            raise HostError(f"/proc has no NAPI thread of {device}: is this a PID namespace?")
+        yield found
+
+
+def forwarder_threads(pid: int | None, device: str) -> list[int]:
+    """Returns the threads of a process, or with None those of our AF_XDP loops."""
+    if pid:
+        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
+    loops = (one for one in threading.enumerate() if one.name.startswith(f"xg-{device}-"))
+    return [one.native_id for one in loops if one.native_id]
+
+
+def cpu_ns(threads: Iterable[int]) -> int:
+    """Returns the CPU time that these threads have used together."""
+    return sum(int(Path(f"/proc/{one}/schedstat").read_text().split()[0]) for one in threads)
+
+
+def socket_mode(pid: int) -> str | None:
+    """Returns the mode that the kernel reports for a process's AF_XDP socket, or None."""
+    with ExitStack() as stack:
+        process = os.pidfd_open(pid)
+        stack.callback(os.close, process)
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(OSError):  # The descriptor was closed, or is another kind of socket.
+                if not os.readlink(f"/proc/{pid}/fd/{name}").startswith("socket:"):
+                    continue
+                copy = _libc.syscall(PIDFD_GETFD, process, int(name), 0)
+                if copy < 0:
+                    continue
+                # Python cannot detect the family, because AF_XDP has no getsockname().
+                with socket.socket(AF_XDP, socket.SOCK_RAW, 0, copy) as found:
+                    options = found.getsockopt(SOL_XDP, XDP_OPTIONS)
+                return "zero-copy" if options & XDP_OPTIONS_ZEROCOPY else "copy"
+    return None
