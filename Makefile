@@ -25,7 +25,7 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 
 .PHONY: help setup compilers bpftool demo test test-slow test-full test-unit test-kernel \
 	test-first-day quick-setup test-setup test-zerocopy guest udp-servers released sim lint \
-	stubs pictures docs bench bench-setup report scaling situations combinations chaos wheel \
+	stubs pictures docs bench bench-nic bench-setup report scaling situations combinations chaos wheel \
 	deb image test-systems test-servers test-cluster cluster-programs manifest fuzz release \
 	clean first-day-package first-day-disk full-variants
 
@@ -207,6 +207,11 @@ bench: bench-setup
 		$(RUN) -m bench $$name --json bench/results/$$name.json || exit 1; \
 	done
 	$(RUN) -m pytest -q bench/micro --benchmark-json=bench/results/micro.json
+
+## Measure zero-copy on the guest's emulated NICs, into bench/results/nic.json (8 minutes).
+bench-nic: setup
+	@$(REQUIRE) dpdk-dev
+	$(RUN) -m tests.vm.nic_bench
 
 SIMULATE ?= 20,50,100,200
 ## Measure a host's costs by POP size for docs/measurements/scaling.md (20 minutes).

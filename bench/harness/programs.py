@@ -63,12 +63,8 @@ def _compile(target: Path, source: Path, argv: list[str], *libraries: str | Path
     new.replace(target)
 
 
-def load(
-    name: str,
-    max_entries: Mapping[str, int] | None = None,
-    shared: Mapping[str, BpfMap] | None = None,
-) -> BpfObject:
-    """Compiles bench/bpf/NAME.bpf.c if needed, and loads it as `BpfObject` does."""
+def compiled(name: str) -> None:
+    """Compiles bench/bpf/NAME.bpf.c if needed."""
     argv = [
         "clang", "-target", "bpf", "-mcpu=v3", "-std=gnu11", "-O2", "-g",
         "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter",
@@ -76,6 +72,15 @@ def load(
         "-idirafter", f"/usr/include/{platform.machine()}-linux-gnu", "-c",
     ]  # fmt: skip
     _compile(BUILD / f"{name}.bpf.o", HERE / "bpf" / f"{name}.bpf.c", argv)
+
+
+def load(
+    name: str,
+    max_entries: Mapping[str, int] | None = None,
+    shared: Mapping[str, BpfMap] | None = None,
+) -> BpfObject:
+    """Compiles bench/bpf/NAME.bpf.c if needed, and loads it as `BpfObject` does."""
+    compiled(name)
     # With an absolute path, BpfObject does not search the package's folder.
     return BpfObject(str(BUILD / name), max_entries=max_entries, shared=shared)
 

@@ -21,13 +21,14 @@ from bench.harness.result_file import Result, Row
 from bench.nic import interrupts, refusals, rounds
 from bench.nic.ports import NotRestoredError
 from bench.nic.rounds import Effort, Measured
-from bench.page.nic import COLUMNS, cells, display_name
+from bench.page.nic import BENCHMARK, COLUMNS, cells, display_name
 from bench.veth.sender import send_method
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox.commands import require_programs
 
-NAME: Final = "nic"
+NAME: Final = BENCHMARK
+INTERRUPTED: Final = "interrupted; the ports are as they were"
 DEFAULT: Final = Effort()
 TABLE_COLUMNS_MIN: Final = 120
 # The sender is the limit if this share of its frames returns.
@@ -132,7 +133,7 @@ def command(first: str, second: str, path: Path | None, seed: int, count: int) -
     except NotRestoredError as error:
         _exit(1, error)
     except KeyboardInterrupt:
-        _exit(1, "interrupted; the ports are as they were")
+        _exit(1, INTERRUPTED)
     show(rows)
     if path:
         line = f"python -m bench {NAME} {first} {second} --seed {seed} --rounds {count}"

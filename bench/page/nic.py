@@ -3,11 +3,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from bench.harness.result_file import Row
+from bench.harness.result_file import Result, Row
 from bench.page.cells import DISPLAY_NAMES, comparison, short
 
+BENCHMARK: Final = "nic"
 NAMES: Final = {
     **DISPLAY_NAMES,
     "ours-zero-copy": "AF_XDP loop, zero-copy",
@@ -18,6 +20,22 @@ COLUMNS: Final = (
     "driver", "forwarder", "kernel's mode", "kpps", "rate ratio", "CPU, ns per frame", "CPU ratio",
     "by the loop, %", "lost, %", "own TCP",
 )  # fmt: skip
+METHOD: Final = """\
+**These NICs and CPUs are emulated,** so the ratios show a direction, and no figure predicts a real
+NIC. Both are to {peer} in the same round, with quartiles. A higher rate ratio is better, and a
+lower CPU ratio. {peer} and the reflector only swap MAC addresses, while the other forwarders look
+up one of {entries:,} sessions and encapsulate.
+
+A virtio NIC sends frames of 60 bytes at full speed, which overloads each forwarder. The forwarder
+and its port's NAPI thread share one CPU, and the CPU time is that of both, divided by the frames
+that return. It includes the work on frames that are dropped, and the polling of {peer}. The XDP
+program sends what the loop does not take, except on [virtio-net in zero-copy
+mode](../../tests/vm/README.md#virtio-net-drops-xdp_tx-in-zero-copy-mode). The losses are those of a
+second load, at 70 % of the rate just measured. Each turn also compares returned packets byte for
+byte, and uploads to a TCP server on the host, which {peer} cuts off.
+
+Measured by `{command}`, with Linux {guest_kernel} under QEMU on {cpu}. `python -m bench nic PORT
+PORT` runs [the same on your own NIC](../../bench/nic/README.md)."""
 
 
 def display_name(forwarder: str) -> str:
@@ -44,3 +62,18 @@ def cells(row: Row) -> tuple[str, ...]:
         str(looped) if row["looped"] else "", short(lost),
         "arrives" if row["own_tcp_arrives"] else "",
     )  # fmt: skip
+
+
+def section_lines(result: Result | None, table: Callable[..., Sequence[str]]) -> Iterator[str]:
+    """Yields the section on the emulated NICs, if they were measured.
+
+    Args:
+        table: Turns the columns and rows into lines of Markdown.
+    """
+    rows = [row for row in result.rows if row.get("emulated")] if result else []
+    if result is None or not rows:
+        return
+    yield "\n## Zero-copy, on emulated NICs\n"
+    yield from table(COLUMNS, [cells(row) for row in rows])
+    facts = {**rows[0], "peer": display_name(rows[0]["peer"]), "cpu": result.machine["cpu"]}
+    yield "\n" + METHOD.format(command=result.command, **facts)

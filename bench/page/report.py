@@ -10,9 +10,9 @@ from typing import Any, Final
 from bench.harness import result_file
 from bench.harness.machine import ROOT
 from bench.harness.result_file import Result, Row
-from bench.page import plot
+from bench.page import nic, plot
 from bench.page.cells import COLUMNS, cells, short
-from bench.page.sections import LOOKUPS, OVERLOAD_METHOD, PYTHON, SECTIONS, Section
+from bench.page.sections import LOOKUPS, OVERLOAD_METHOD, PLANES, PYTHON, SECTIONS, Section
 from bench.scaling import page as scaling_page
 
 RESULTS: Final = ROOT / "bench" / "results"
@@ -164,6 +164,8 @@ def page(results: Results) -> str:
         lines += section_lines(section, results.get(section.benchmark), known)
         if section is PYTHON and (rows := overload_rows(results)):
             lines += overload_lines(rows)
+        if section is PLANES:
+            lines += nic.section_lines(results.get(nic.BENCHMARK), table)
     return "\n".join([*lines, *machine_lines(known)]) + "\n"
 
 

@@ -34,8 +34,8 @@ GUEST_SUITES: Final = {  # Maps each test folder to the kernel of its guest.
     HERE / "guest61": OLDEST,
     HERE / "nics": NICS,
 }
-# The tests in this folder run on this machine and control two guests.
-PAIR: Final = HERE / "pair"
+# The tests in these folders run on this machine, and boot their own guests.
+OWN_GUESTS: Final = frozenset((HERE / "pair", HERE / "nic_bench"))
 # This environment variable selects the guest tests: "all", only the "core" tests, only the core
 # tests on the "oldest" kernel, or none ("off").
 SWITCH: Final = "ZEROCOPY"
@@ -62,7 +62,7 @@ def _choice() -> str:
 
 def _is_selected(item: pytest.Item, choice: str) -> bool:
     guest = _guest_of(item)
-    if choice == "all" or (guest is None and PAIR not in item.path.parents):
+    if choice == "all" or (guest is None and item.path.parent not in OWN_GUESTS):
         return True
     if choice == "off" or not item.get_closest_marker("core"):
         return False

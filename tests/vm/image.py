@@ -80,10 +80,23 @@ def build(
     ]
 
 
-def build_product(parts: Parts, module_names: Sequence[str], programs: Sequence[str]) -> list[Path]:
-    """Returns the archives of a guest that has the product and these programs, but no tests."""
-    system = [*_python_files(["pyxdp-gossip"]), *map(_tool, programs)]
-    return _archives(parts, module_names, system, [ROOT / "pyxdp_gossip"])
+def build_product(
+    parts: Parts,
+    module_names: Sequence[str],
+    programs: Sequence[str],
+    files: Sequence[Path] = (),
+    trees: Sequence[Path] = (),
+    distributions: Sequence[str] = (),
+) -> list[Path]:
+    """Returns the archives of a guest that has the product and these programs, but no pytest.
+
+    Args:
+        files: Further files. The libraries that they load are added too.
+        trees: The folders of further Python packages.
+        distributions: Further Python distributions.
+    """
+    system = [*_python_files(["pyxdp-gossip", *distributions]), *map(_tool, programs), *files]
+    return _archives(parts, module_names, system, [ROOT / "pyxdp_gossip", *trees])
 
 
 def _archives(

@@ -64,6 +64,13 @@ def real_nics() -> list[str]:
     return words
 
 
+def bench_nics() -> list[str]:
+    """Returns the QEMU arguments for two hubs. A virtio NIC faces another one, and then an igb."""
+    devices = (NIC, NIC, NIC, "igb,romfile=,bus=p0")
+    nics = [word for number, device in enumerate(devices) for word in _on_hub(number, device)]
+    return ["-device", "pcie-root-port,id=p0,chassis=1", *nics]
+
+
 def _on_hub(number: int, device: str) -> list[str]:
     """Returns the QEMU arguments for one NIC. An even `number` and the next share a hub."""
     return [
