@@ -123,6 +123,17 @@ def _reflector(setting: Setting) -> AbstractContextManager[Running]:
     return forwarders.in_process(setting, REFLECTOR, argv)
 
 
+def _testpmd(setting: Setting) -> AbstractContextManager[Running]:
+    """Runs testpmd without busy polling, like the other forwarders.
+
+    A busy-polling socket runs only the RX queue's NAPI instance, and does not wake the driver
+    (xsk_no_wakeup() in net/xdp/xsk.c). If TX has its own, as in virtio-net, nothing is sent.
+
+    The buffers are larger than the default, which igb would round down to 1024 bytes.
+    """
+    return forwarders.testpmd(setting, ",busy_budget=0", "--mbuf-size=2560")
+
+
 def candidates(plane: Dataplane) -> list[Forwarder]:
     """Returns the forwarders. The plain C loop replaces testpmd where that is not installed."""
     ours = [
@@ -132,7 +143,7 @@ def candidates(plane: Dataplane) -> list[Forwarder]:
     peer = (
         Forwarder(PLAIN_LOOP, SINK, forwarders.xdpsock_like, outer_len=ETH_LEN)
         if forwarders.no_testpmd()
-        else Forwarder(TESTPMD, SINK, forwarders.testpmd, outer_len=ETH_LEN)
+        else Forwarder(TESTPMD, SINK, _testpmd, outer_len=ETH_LEN)
     )
     return [*ours, Forwarder(REFLECTOR, SINK, _reflector, outer_len=ETH_LEN), peer]
 
@@ -187,26 +198,26 @@ class Bench:
         return threads.socket_mode(running.pid or os.getpid()) or program
 
     def _flat_out(self, running: Running, working: Sequence[int], result: Measured) -> None:
-        link, effort = self._link, self._effort
+        link, effort, looped = self._link, self._effort, running.looped()
         with link.sending(None):
             if not wait_until(lambda: link.counts().good, effort.timeout_s):
                 raise checks.CheckError("no frame of the load has returned")
             pause(effort.window_s / 4)
-            looped, cpu_ns, before = running.looped(), threads.cpu_ns(working), link.counts()
+            cpu_ns, before = threads.cpu_ns(working), link.counts()
             pause(effort.window_s)
             # On a busy machine, the forwarder may not have run at all yet.
             if not wait_until(lambda: link.counts().good > before.good, effort.timeout_s):
                 raise checks.CheckError("the forwarder has stalled under load")
             after, cpu_ns = link.counts(), threads.cpu_ns(working) - cpu_ns
-            result.looped += running.looped() - looped
+        result.frames += self._drained().good
+        result.looped += running.looped() - looped
         frames, took_ms = after.good - before.good, (after.at_s - before.at_s) * 1e3
-        result.frames += frames
         result.returned.append(frames / took_ms)
         result.offered.append((after.sent - before.sent) / took_ms)
         result.cpu_ns.append(cpu_ns / frames)
 
     def _paced(self, forwarder: Forwarder, result: Measured) -> None:
-        link, before = self._link, self._drained()
+        link, before = self._link, self._link.counts()
         with link.sending(result.returned[-1] * 1e3 * PACED_SHARE):
             pause(self._effort.window_s)
         after = self._drained()

@@ -162,16 +162,24 @@ def in_process(setting: Setting, name: str, argv: list[str]) -> Iterator[Running
         process.stop(signal.SIGTERM, STOP_TIMEOUT_S)
 
 
-def testpmd(setting: Setting) -> AbstractContextManager[Running]:
-    """Runs DPDK's testpmd over net_af_xdp with one queue. Its main thread only sleeps."""
-    lcores = f"0@{setting.cpu},1@{setting.cpu}"
+def testpmd(
+    setting: Setting, driver_options: str = "", *options: str
+) -> AbstractContextManager[Running]:
+    """Runs DPDK's testpmd over net_af_xdp with one queue. Its main thread only sleeps.
+
+    Args:
+        driver_options: further options of net_af_xdp, each with a leading comma.
+        options: further options of testpmd.
+    """
+    lcores, device = f"0@{setting.cpu},1@{setting.cpu}", setting.ends.host_device
     argv = [
         "env", f"RUNTIME_DIRECTORY={setting.world.folder}",  # Leave no files in /run/dpdk.
         "dpdk-testpmd", f"--lcores={lcores}", "--no-pci", "--no-huge", "-m", "512",
         "--iova-mode=va", "--no-shconf", "--no-telemetry",
-        f"--vdev=net_af_xdp0,iface={setting.ends.host_device},start_queue=0,queue_count=1",
+        f"--vdev=net_af_xdp0,iface={device},start_queue=0,queue_count=1{driver_options}",
         "--", "--forward-mode=macswap", "--auto-start", "--nb-cores=1", "--stats-period=3600",
         "--total-num-mbufs=16384",  # Four times the rings' capacity. The default needs 340 MB.
+        *options,
     ]  # fmt: skip
     return in_process(setting, "testpmd", argv)
 

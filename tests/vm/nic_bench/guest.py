@@ -17,15 +17,14 @@ from bench.nic.rounds import Effort
 from tests.vm.kernel_log import KernelLog
 
 SEED: Final = 1
-SESSIONS: Final = (
-    1 << 16
-)  # An emulated CPU has no caches, so a larger table would only load slower.
+SESSIONS: Final = 1 << 16  # A larger table would take long to fill.
 WINDOW_S: Final = 1.0
 
 
 def main(rounds: int) -> None:
     """Measures on both hubs of `bench_nics`, whose MAC addresses ascend."""
-    Path("/").chmod(0o755)  # An initramfs is world-writable, and DPDK loads no driver from there.
+    # An initramfs is world-writable, and DPDK loads no driver from such a path.
+    Path("/").chmod(0o755)
     paths = sorted(Path("/sys/class/net").glob("eth*/address"), key=Path.read_text)
     names = [path.parent.name for path in paths]
     for pair in (names[:2], names[2:]):
