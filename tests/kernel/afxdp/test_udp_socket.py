@@ -149,11 +149,11 @@ def long_turns(monkeypatch):
 
 
 @pytest.mark.usefixtures("long_turns")
-@pytest.mark.parametrize("end", ["await", "close", "send_to"])
+@pytest.mark.parametrize("end", ["await", "break", "close", "send_to"])
 def test_replies_of_a_fast_handler_leave_together_and_in_order(pair, server, backlog, end):
     async def serve():
-        before = sent_frames(pair)
-        async for datagram in server.datagrams():
+        before, stream = sent_frames(pair), server.datagrams()
+        async for datagram in stream:
             datagram.reply(datagram.payload)
             if datagram.payload == bytes([19]):
                 break
@@ -161,6 +161,8 @@ def test_replies_of_a_fast_handler_leave_together_and_in_order(pair, server, bac
         assert 1 <= sent_frames(pair) - before < 20
         if end == "await":
             await asyncio.sleep(0)
+        elif end == "break":
+            del stream  # A loop over `server.datagrams()` has the only reference.
         elif end == "close":
             server.close()
         else:
