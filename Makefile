@@ -25,9 +25,9 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 
 .PHONY: help setup compilers bpftool demo test test-slow test-full test-unit test-kernel \
 	test-first-day quick-setup test-setup test-zerocopy guest udp-servers released sim lint \
-	stubs pictures docs bench bench-nic bench-setup report scaling situations combinations chaos wheel \
+	stubs pictures docs bench bench-setup report scaling situations combinations chaos wheel \
 	deb image test-systems test-servers test-cluster cluster-programs manifest fuzz release \
-	clean first-day-package first-day-disk full-variants
+	clean bench-nic first-day-package first-day-disk full-variants
 
 ## List the targets.
 help:

@@ -128,7 +128,7 @@ def command(first: str, second: str, path: Path | None, seed: int, count: int) -
     described = machine.describe()
     try:
         rows = run(first, second, seed, replace(DEFAULT, rounds=count))
-    except HostError as error:
+    except (HostError, OSError) as error:
         _exit(2, error)
     except NotRestoredError as error:
         _exit(1, error)

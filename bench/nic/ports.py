@@ -33,6 +33,7 @@ from bench.harness.world import NETNS_ROOT, World, clear, inside
 from bench.nic.interrupts import SIGNALS
 from bench.nic.refusals import OWN_NAMESPACE, shown
 from pyxdp_gossip import netlink
+from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox.commands import run
 
@@ -40,6 +41,8 @@ MTU: Final = 1500  # Every driver supports native XDP at this MTU.
 SYSCTLS: Final = tuple(
     Path("/proc/sys/net", family, kind) for family in ("ipv4", "ipv6") for kind in ("conf", "neigh")
 )
+# These repeat others in coarser units, and the kernel logs a warning about each access.
+DEPRECATED_SYSCTLS: Final = ("base_reachable_time", "retrans_time")
 FSOPEN, FSCONFIG, FSMOUNT = 430, 431, 432  # These system calls have one number on all machines.
 FSCONFIG_CMD_CREATE: Final = 6
 # The kernel releases the sockets and programs of a killed process in the background, and refuses
@@ -104,6 +107,8 @@ def _set_channels(name: str, channels: Mapping[str, int]) -> None:
 def _sysctls(name: str) -> dict[str, str]:
     found = {}
     for path in (path for folder in SYSCTLS for path in sorted((folder / name).glob("*"))):
+        if path.name in DEPRECATED_SYSCTLS:
+            continue
         with suppress(OSError):  # `stable_secret` cannot be read until it is set.
             found[str(path)] = path.read_text().strip()
     return found
@@ -136,6 +141,12 @@ def threaded_switch(name: str) -> Iterator[Path]:
 def _ip(*words: object) -> None:
     argv = ["ip", *map(str, words)]
     run(" ".join(argv), argv)
+
+
+def detach_program(name: str) -> None:
+    """Detaches any program of testpmd or the plain loop, which has no link and outlives them."""
+    if mode := libbpf.attached_mode(netlink.index_of(name)):
+        _ip("link", "set", "dev", name, "xdpdrv" if mode == "native" else "xdpgeneric", "off")
 
 
 @contextmanager
@@ -184,9 +195,7 @@ def _restore_in_namespace(port: Port, namespace: str) -> None:
         with threaded_switch(port.name) as switch, suppress(OSError):
             if switch.read_text().strip() != port.threaded:
                 switch.write_text(port.threaded)
-        # testpmd and the plain loop attach their programs without a link, so these outlive them.
-        if "xdp" in shown("ip", "link", "show", "dev", port.name)[0]:
-            _ip("link", "set", "dev", port.name, "xdp", "off")
+        detach_program(port.name)
         _ip("link", "set", "dev", port.name, "down")
         _ip("link", "set", "dev", port.name, "mtu", port.mtu)
         _set_channels(port.name, port.channels)

@@ -131,7 +131,7 @@ def _testpmd(setting: Setting) -> AbstractContextManager[Running]:
 
     The buffers are larger than the default, which igb would round down to 1024 bytes.
     """
-    return forwarders.testpmd(setting, ",busy_budget=0", "--mbuf-size=2560")
+    return forwarders.run_testpmd(setting, ",busy_budget=0", "--mbuf-size=2560")
 
 
 def candidates(plane: Dataplane) -> list[Forwarder]:
@@ -177,7 +177,7 @@ class Bench:
                 samples.check(effort.timeout_s, running.check)
             except checks.CheckError as error:
                 result.failure = str(error)
-            except (HostError, RuntimeError) as error:
+            except (HostError, OSError, RuntimeError) as error:
                 if result.mode:  # The forwarder has worked before.
                     result.failure = str(error)
                 else:
@@ -187,7 +187,7 @@ class Bench:
         """Detaches a program that another process has left behind, as libxdp does."""
         with inside(self._namespace):
             if not wait_until(lambda: not self._attached_mode(), DRAIN_S):
-                self._link.world.ip(HOST, f"link set dev {self._device} xdp off")
+                ports.detach_program(self._device)
 
     def _attached_mode(self) -> str | None:
         return libbpf.attached_mode(netlink.index_of(self._device))

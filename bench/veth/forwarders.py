@@ -162,7 +162,7 @@ def in_process(setting: Setting, name: str, argv: list[str]) -> Iterator[Running
         process.stop(signal.SIGTERM, STOP_TIMEOUT_S)
 
 
-def testpmd(
+def run_testpmd(
     setting: Setting, driver_options: str = "", *options: str
 ) -> AbstractContextManager[Running]:
     """Runs DPDK's testpmd over net_af_xdp with one queue. Its main thread only sleeps.
@@ -381,7 +381,7 @@ FORWARDERS: Final = (
     Forwarder("xdp-macswap", "bench_sink_plain", macswap),
     tunnelling("ours-xdp", plane="xdp"),
     replace(tunnelling("ours-xsk-alone"), start=ours({"plane": "xsk"}, is_loop_alone=True)),
-    Forwarder("testpmd", "bench_sink_plain", testpmd, no_testpmd),
+    Forwarder("testpmd", "bench_sink_plain", run_testpmd, no_testpmd),
     Forwarder("xdpsock-like", "bench_sink_plain", xdpsock_like),
     tunnelling("ours-xsk", plane="xsk"),
 )
