@@ -210,7 +210,6 @@ bench: bench-setup
 
 ## Measure zero-copy on the guest's emulated NICs, into bench/results/nic.json (8 minutes).
 bench-nic: setup
-	@$(REQUIRE) dpdk-dev
 	$(RUN) -m tests.vm.nic_bench
 
 SIMULATE ?= 20,50,100,200

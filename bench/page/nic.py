@@ -22,18 +22,18 @@ COLUMNS: Final = (
 )  # fmt: skip
 METHOD: Final = """\
 **These NICs and CPUs are emulated,** so the ratios show a direction, and no figure predicts a real
-NIC. Both are to {peer} in the same round, with quartiles. A higher rate ratio is better, and a
-lower CPU ratio. {peer} and the reflector only swap MAC addresses, while the other forwarders look
-up one of {entries:,} sessions and encapsulate.
+NIC. Both ratios are to the baseline ({peer}) in the same round, with quartiles. A higher rate ratio
+is better, and a lower CPU ratio. The baseline and the reflector only swap MAC addresses, while the
+other forwarders look up one of {entries:,} sessions and encapsulate.
 
 A virtio NIC sends frames of 60 bytes at full speed, which overloads each forwarder. The forwarder
 and its port's NAPI thread share one CPU, and the CPU time is that of both, divided by the frames
-that return. It includes the work on frames that are dropped, and the polling of {peer}. The XDP
+that return. It includes the work on frames that are dropped, and the baseline's polling. The XDP
 program sends what the loop does not take, except on [virtio-net in zero-copy
 mode](../../tests/vm/README.md#virtio-net-drops-xdp_tx-in-zero-copy-mode). The losses are those of a
 second load, at 70 % of the rate just measured, and include the sender's own. Each turn also
-compares returned packets byte for byte, and uploads to a TCP server on the host, which {peer} cuts
-off. The reflector uses copy mode on `igb`, which [repeats
+compares returned packets byte for byte, and uploads to a TCP server on the host, which the baseline
+cuts off. The reflector uses copy mode on `igb`, which [repeats
 buffers](../../pyxdp_gossip/drivers/README.md#buffers-and-af_xdp) for a slow reader.
 
 Measured by `{command}`, with Linux {guest_kernel} under QEMU on {cpu}. The command

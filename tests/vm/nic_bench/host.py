@@ -6,11 +6,10 @@ from __future__ import annotations
 import compileall
 import json
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from bench.harness import programs
 from bench.harness.result_file import Row
-from bench.veth.forwarders import no_testpmd
 from tests.vm import image
 from tests.vm.machine import GuestError, Machine, bench_nics
 from tools import debian_packages
@@ -23,7 +22,7 @@ DPDK_DRIVERS: Final = ("bus_vdev", "mempool_ring", "net_af_xdp")
 TIMEOUT_S: Final = 7200
 
 
-def images(parts: debian_packages.Parts) -> list[Path]:
+def images(parts: debian_packages.Parts, has_testpmd: bool) -> list[Path]:
     """Compiles what the benchmark needs, because a guest has no compiler, and builds the image."""
     programs.compiled("traffic")
     programs.xsk_sender()
@@ -34,11 +33,11 @@ def images(parts: debian_packages.Parts) -> list[Path]:
     files = [programs.forwarder(), *libraries.glob("*/bpf/*.o")]
     for name in DPDK_DRIVERS:
         files += libraries.glob(f"*/dpdk/pmds-*/librte_{name}.so*")
-    tools = PROGRAMS if no_testpmd() else (*PROGRAMS, "dpdk-testpmd")
+    tools = (*PROGRAMS, "dpdk-testpmd") if has_testpmd else PROGRAMS
     return image.build_product(parts, MODULES, tools, files, trees, ["rich"])
 
 
-def measure(rounds: int) -> tuple[str, list[Row]]:
+def measure(rounds: int, *, has_testpmd: bool = False) -> tuple[str, list[Row]]:
     """Returns the guest's kernel release, and the rows of both drivers.
 
     Raises:
@@ -46,16 +45,27 @@ def measure(rounds: int) -> tuple[str, list[Row]]:
         GuestError: The benchmark has failed, has not restored a port, or has upset the kernel.
     """
     parts = debian_packages.parts(debian_packages.NICS)
-    arguments = ["-m", "tests.vm.nic_bench.guest", str(rounds)]
+    arguments = ["-u", "-m", "tests.vm.nic_bench.guest", str(rounds)]
     job = {"arguments": arguments, "folder": str(ROOT), "environment": {}, "sends_output": True}
-    with Machine(parts, images(parts), job, bench_nics(), name="nic-bench") as machine:
-        booted, *output, ended = machine.messages(TIMEOUT_S)
-    lines = [message["line"] for message in output]
-    if ended["code"]:
-        raise GuestError("".join(lines))
-    rows = []
-    for found in (json.loads(line) for line in lines if line.startswith("{")):
-        if found["kernel_errors"] or not found["is_restored"]:
-            raise GuestError(f"a port was not restored, or the kernel logged an error: {found}")
-        rows += found["rows"]
-    return booted["kernel"], rows
+    with Machine(parts, images(parts, has_testpmd), job, bench_nics(), name="nic-bench") as machine:
+        kernel, rows, output = "", [], ""
+        for message in machine.messages(TIMEOUT_S):
+            kernel, line = message.get("kernel", kernel), message.get("line", "")
+            if line.startswith("{"):
+                rows += _rows_of(json.loads(line))
+            else:
+                output += line
+            if message.get("code"):
+                raise GuestError(output)
+    return kernel, rows
+
+
+def _rows_of(found: dict[str, Any]) -> list[Row]:
+    rows: list[Row] = found["rows"]
+    faults = [f"{row['forwarder']}: {row['note']}" for row in rows if "note" in row]
+    faults += found["kernel_errors"][:1]
+    if not found["is_restored"]:
+        faults.append("a port was not restored")
+    if faults:
+        raise GuestError(f"{rows[0]['driver']}: {'; '.join(faults)}")
+    return rows
