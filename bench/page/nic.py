@@ -33,8 +33,7 @@ program sends what the loop does not take, except on [virtio-net in zero-copy
 mode](../../tests/vm/README.md#virtio-net-drops-xdp_tx-in-zero-copy-mode). The losses are those of a
 second load, at 70 % of the rate just measured, and include the sender's own. Each turn also
 compares returned packets byte for byte, and uploads to a TCP server on the host, which the baseline
-cuts off. The reflector uses copy mode on `igb`, which [repeats
-buffers](../../pyxdp_gossip/drivers/README.md#buffers-and-af_xdp) for a slow reader.
+cuts off.
 
 Measured by `{command}`, with Linux {guest_kernel} under QEMU on {cpu}. The command
 `python -m bench nic PORT PORT` runs [the same on your own NIC](../../bench/nic/README.md)."""

@@ -37,15 +37,15 @@ def images(parts: debian_packages.Parts, has_testpmd: bool) -> list[Path]:
     return image.build_product(parts, MODULES, tools, files, trees, ["rich"])
 
 
-def measure(rounds: int, *, has_testpmd: bool = False) -> tuple[str, list[Row]]:
-    """Returns the guest's kernel release, and the rows of both drivers.
+def measure(rounds: int, *, has_testpmd: bool, has_igb: bool) -> tuple[str, list[Row]]:
+    """Returns the guest's kernel release, and the rows of each driver.
 
     Raises:
         CannotRunError: This machine cannot run the guest.
         GuestError: The benchmark has failed, has not restored a port, or has upset the kernel.
     """
     parts = debian_packages.parts(debian_packages.NICS)
-    arguments = ["-u", "-m", "tests.vm.nic_bench.guest", str(rounds)]
+    arguments = ["-u", "-m", "tests.vm.nic_bench.guest", str(rounds), str(1 + has_igb)]
     job = {"arguments": arguments, "folder": str(ROOT), "environment": {}, "sends_output": True}
     with Machine(parts, images(parts, has_testpmd), job, bench_nics(), name="nic-bench") as machine:
         kernel, rows, output = "", [], ""
