@@ -5,10 +5,10 @@ A guardian process does the restoring, as soon as its standard input is closed. 
 normal end, and also if the benchmark crashes or is killed. The guardian has its own session and
 ignores signals, so a second Ctrl-C cannot interrupt it.
 
-A port keeps its names, MAC address, offloads, ring sizes and promiscuous mode, because neither the
-benchmark nor the move changes them. The move takes it down, and discards its addresses and sysctls
+A port keeps its names, MAC address, offloads and ring sizes, because neither the benchmark nor the
+move changes them. The move takes it down, and discards its addresses and sysctls
 (__dev_change_net_namespace() in net/core/dev.c). The benchmark changes its MTU, its channels and
-its threaded NAPI. `Port` records all of these.
+its threaded NAPI, and testpmd makes it promiscuous. `Port` records all of these.
 """
 
 from __future__ import annotations
@@ -70,6 +70,7 @@ class Port:
     name: str
     index: int
     is_up: bool
+    is_promiscuous: bool
     mtu: int
     channels: dict[str, int]
     threaded: str
@@ -84,8 +85,8 @@ class Port:
         with threaded_switch(name) as switch:
             threaded = switch.read_text().strip()
         return cls(
-            name, link["ifindex"], "UP" in link["flags"], link["mtu"], _channels(name), threaded,
-            sorted(addresses), _sysctls(name),
+            name, link["ifindex"], "UP" in link["flags"], "PROMISC" in link["flags"], link["mtu"],
+            _channels(name), threaded, sorted(addresses), _sysctls(name),
         )  # fmt: skip
 
 
@@ -197,6 +198,7 @@ def _restore_in_namespace(port: Port, namespace: str) -> None:
                 switch.write_text(port.threaded)
         detach_program(port.name)
         _ip("link", "set", "dev", port.name, "down")
+        _ip("link", "set", "dev", port.name, "promisc", "on" if port.is_promiscuous else "off")
         _ip("link", "set", "dev", port.name, "mtu", port.mtu)
         _set_channels(port.name, port.channels)
 

@@ -50,7 +50,7 @@ def _ratio(row: Row, key: str) -> str:
         return ""
     paired = {"samples": row[key], "theirs_samples": row[f"theirs_{key}"]}
     ratio, low, high = map(short, comparison(paired)[2:])
-    return f"{ratio} ({low} to {high})"
+    return ratio if low == high else f"{ratio} ({low} to {high})"
 
 
 def cells(row: Row) -> tuple[str, ...]:

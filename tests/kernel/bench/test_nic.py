@@ -24,7 +24,7 @@ from bench.harness.world import inside
 from bench.nic import checks, command, refusals, rounds
 from bench.veth import forwarders
 from bench.veth.forwarders import Forwarder, Running, Setting
-from bench.veth.link import HOST, Link
+from bench.veth.link import HOST, SENDER, Link
 from pyxdp_gossip.forward.encapsulation import ETH_LEN
 from tests.kernel.bench.leftovers import stale_resources
 from tests.kernel.dataplane_fixture import own_namespaces
@@ -192,6 +192,9 @@ def test_ports_are_restored_after_a_signal_under_load(server: Namespace, how: in
         return any(one["stats64"]["rx"]["packets"] > 1000 for one in links)
 
     wait_for(is_loaded, "the load", poll_s=0.1)
+    # testpmd does this, but it may not be installed.
+    promiscuous = ["ip", "-n", f"xgbench{process.pid}-{SENDER}", "link", "set", A, "promisc", "on"]
+    subprocess.run(promiscuous, check=True)
     os.killpg(process.pid, how)
     # The guardian has the same standard error, so this also waits for it.
     _, error = process.communicate(timeout=WAIT_TIMEOUT_S)
