@@ -54,15 +54,14 @@ static int open_socket(struct forwarder *f, const char *interface)
 			      &umem_config);
 	if (rc)
 		return rc;
-	rc = xsk_socket__create(&f->socket, interface, 0, f->umem, &f->rx, &f->tx, &config);
-	if (rc)
-		return rc;
+	/* The ring is filled before the bind. igb takes its buffers then, and otherwise has none
+	 * with which a frame could wake it. */
 	if (xsk_ring_prod__reserve(&f->fill, FRAMES, &index) != FRAMES)
 		return -ENOSPC;
 	for (uint32_t i = 0; i < FRAMES; i++)
 		*xsk_ring_prod__fill_addr(&f->fill, index + i) = (uint64_t)i * FRAME_BYTES;
 	xsk_ring_prod__submit(&f->fill, FRAMES);
-	return 0;
+	return xsk_socket__create(&f->socket, interface, 0, f->umem, &f->rx, &f->tx, &config);
 }
 
 int main(int argc, char **argv)

@@ -33,7 +33,8 @@ program sends what the loop does not take, except on [virtio-net in zero-copy
 mode](../../tests/vm/README.md#virtio-net-drops-xdp_tx-in-zero-copy-mode). The losses are those of a
 second load, at 70 % of the rate just measured, and include the sender's own. Each turn also
 compares returned packets byte for byte, and uploads to a TCP server on the host, which the baseline
-cuts off.
+cuts off. The reflector uses copy mode on igb, because of
+[a fault of that driver](../../pyxdp_gossip/drivers/README.md).
 
 Measured by `{command}`, with Linux {guest_kernel} under QEMU on {cpu}. The command
 `python -m bench nic PORT PORT` runs [the same on your own NIC](../../bench/nic/README.md)."""

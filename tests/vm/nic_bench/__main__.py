@@ -24,22 +24,17 @@ def main() -> str | None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--json", type=Path, default=ROOT / "bench" / "results" / "nic.json")
-    parser.add_argument("--testpmd", action="store_true", help="instead of the plain C loop")
-    parser.add_argument("--igb", action="store_true", help="after virtio-net")
     arguments = parser.parse_args()
     if arguments.rounds < 1:
         parser.error("--rounds must be 1 or more")
     described = machine.describe()
     try:
-        kernel, rows = host.measure(
-            arguments.rounds, has_testpmd=arguments.testpmd, has_igb=arguments.igb
-        )
+        kernel, rows = host.measure(arguments.rounds)
     except (CannotRunError, GuestError) as error:
         return f"the benchmark did not finish in the guest: {error}"
     command.show(rows)
     rows = [{**row, "emulated": True, "guest_kernel": kernel} for row in rows]
     line = f"python -m tests.vm.nic_bench --rounds {arguments.rounds}"
-    line += " --testpmd" * arguments.testpmd + " --igb" * arguments.igb
     result_file.write(arguments.json, Result(command.NAME, described, line, guest.SEED, rows))
     return None
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Runs `bench nic` inside the guest, and prints one line of JSON for each driver.
 
-Usage: `python -m tests.vm.nic_bench.guest ROUNDS HUBS`
+Usage: `python -m tests.vm.nic_bench.guest ROUNDS`
 """
 
 from __future__ import annotations
@@ -21,13 +21,11 @@ SESSIONS: Final = 1 << 16  # A larger table would take long to fill.
 WINDOW_S: Final = 1.0
 
 
-def main(rounds: int, hubs: int) -> None:
-    """Measures on the first hubs of `bench_nics`, whose MAC addresses ascend."""
-    # An initramfs is world-writable, and DPDK loads no driver from such a path.
-    Path("/").chmod(0o755)
+def main(rounds: int) -> None:
+    """Measures on both hubs of `bench_nics`, whose MAC addresses ascend."""
     paths = sorted(Path("/sys/class/net").glob("eth*/address"), key=Path.read_text)
     names = [path.parent.name for path in paths]
-    for pair in (names[:2], names[2:])[:hubs]:
+    for pair in (names[:2], names[2:]):
         log, before = KernelLog(), [Port.read(name) for name in pair]
         rows = command.run(pair[0], pair[1], SEED, Effort(rounds, WINDOW_S, SESSIONS))
         is_restored = [Port.read(name) for name in pair] == before
@@ -36,4 +34,4 @@ def main(rounds: int, hubs: int) -> None:
 
 
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    main(int(sys.argv[1]))

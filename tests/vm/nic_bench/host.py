@@ -17,27 +17,21 @@ from tools.paths import ROOT
 
 MODULES: Final = ("virtio_pci", "virtio_net", "igb", "sch_ingress", "cls_bpf")
 PROGRAMS: Final = ("sh", "env", "taskset", "ip", "tc", "ethtool", "sysctl", "nsenter")
-# testpmd loads every driver in its folder, so the guest gets only these.
-DPDK_DRIVERS: Final = ("bus_vdev", "mempool_ring", "net_af_xdp")
 TIMEOUT_S: Final = 7200
 
 
-def images(parts: debian_packages.Parts, has_testpmd: bool) -> list[Path]:
+def images(parts: debian_packages.Parts) -> list[Path]:
     """Compiles what the benchmark needs, because a guest has no compiler, and builds the image."""
     programs.compiled("traffic")
     programs.xsk_sender()
     trees = [ROOT / "bench", ROOT / "tests" / "vm"]
     for tree in trees:
         compileall.compile_dir(tree, quiet=1)
-    libraries = Path("/usr/lib")
-    files = [programs.forwarder(), *libraries.glob("*/bpf/*.o")]
-    for name in DPDK_DRIVERS:
-        files += libraries.glob(f"*/dpdk/pmds-*/librte_{name}.so*")
-    tools = (*PROGRAMS, "dpdk-testpmd") if has_testpmd else PROGRAMS
-    return image.build_product(parts, MODULES, tools, files, trees, ["rich"])
+    files = [programs.forwarder(), *Path("/usr/lib").glob("*/bpf/*.o")]
+    return image.build_product(parts, MODULES, PROGRAMS, files, trees, ["rich"])
 
 
-def measure(rounds: int, *, has_testpmd: bool, has_igb: bool) -> tuple[str, list[Row]]:
+def measure(rounds: int) -> tuple[str, list[Row]]:
     """Returns the guest's kernel release, and the rows of each driver.
 
     Raises:
@@ -45,9 +39,9 @@ def measure(rounds: int, *, has_testpmd: bool, has_igb: bool) -> tuple[str, list
         GuestError: The benchmark has failed, has not restored a port, or has upset the kernel.
     """
     parts = debian_packages.parts(debian_packages.NICS)
-    arguments = ["-u", "-m", "tests.vm.nic_bench.guest", str(rounds), str(1 + has_igb)]
+    arguments = ["-u", "-m", "tests.vm.nic_bench.guest", str(rounds)]
     job = {"arguments": arguments, "folder": str(ROOT), "environment": {}, "sends_output": True}
-    with Machine(parts, images(parts, has_testpmd), job, bench_nics(), name="nic-bench") as machine:
+    with Machine(parts, images(parts), job, bench_nics(), name="nic-bench") as machine:
         kernel, rows, output = "", [], ""
         for message in machine.messages(TIMEOUT_S):
             kernel, line = message.get("kernel", kernel), message.get("line", "")
