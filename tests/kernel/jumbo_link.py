@@ -54,11 +54,14 @@ class JumboLink:
                     return frame
 
     def receive(self, protocol: int) -> bytes:
-        """Returns the next frame that the host sends with this IP protocol."""
+        """Returns the next frame that the host sends with ICMP, or with an ICMPv6 error."""
         at = {1: 23, 58: 20}[protocol]
         while True:
             frame = self.far.recv(2 * MTU)
-            if frame[6:12] == OWN_MAC and frame[at] == protocol:
+            if frame[6:12] != OWN_MAC or frame[at] != protocol:
+                continue
+            # The host's kernel may send a router solicitation at any time.
+            if protocol == 1 or frame[54] < 128:
                 return frame
 
     def count(self, verdict: str) -> int:
