@@ -42,6 +42,7 @@ REPEAT_FACTOR_MAX: Final = 4
 """An unsteady figure gets at most this many times the requested number of samples."""
 SPREAD: Final = ("min", "max", "spread_percent", "is_steady", "samples", "yardstick")
 """The keys that `repeat` returns in addition to "value"."""
+SMALL_RATIO: Final = 0.1  # A ratio below this is stored with more decimals.
 DIGITS: Final = 3
 # The input of `yardstick`. It is small enough to share the CPU cache with the benchmark's data.
 YARDSTICK_DATA: Final = bytes(1 << 18)
@@ -214,6 +215,7 @@ def alone(ours: Sequence[float]) -> dict[str, Any]:
 def paired(ours: Sequence[float], peer: str, theirs: Sequence[float]) -> dict[str, Any]:
     """Summarizes our rounds, the interleaved rounds of the system `peer`, and their ratios."""
     pairs = [mine / other for mine, other in zip(ours, theirs, strict=True)]
+    digits = 3 if min(pairs) >= SMALL_RATIO else 6
     return {
         **alone(ours),
         "peer": peer,
@@ -221,9 +223,9 @@ def paired(ours: Sequence[float], peer: str, theirs: Sequence[float]) -> dict[st
         "theirs_min": round(min(theirs), 2),
         "theirs_max": round(max(theirs), 2),
         "theirs_samples": rounded(theirs),
-        "ratio": round(statistics.median(pairs), 3),
-        "ratio_min": round(min(pairs), 3),
-        "ratio_max": round(max(pairs), 3),
+        "ratio": round(statistics.median(pairs), digits),
+        "ratio_min": round(min(pairs), digits),
+        "ratio_max": round(max(pairs), digits),
     }
 
 

@@ -13,7 +13,7 @@
 
 #define PREFETCH_AHEAD 4	/* Parsing this many frames takes about as long as a cache miss. */
 
-/* The lookups of one address family. They are done together, so that their cache misses overlap. */
+/* The lookups of one address family are done together, so that their cache misses overlap. */
 struct lookups {
 	uint32_t count;
 	__u64 keys[XG_BURST * XG_KEY_WORDS_MAX];
@@ -24,7 +24,7 @@ struct parsed_frame {
 	struct xg_packet packet;
 	int reason;
 	const struct xg_service *service;
-	const __u64 *meta;	/* If there is a service, this points to the result of the lookup. */
+	const __u64 *meta;	/* With a service, this points to the lookup's result. */
 };
 
 /* Adds a packet's session, and returns the place where find_sessions() stores its meta word. */
