@@ -19,7 +19,7 @@ from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.agents import init_settings
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def node() -> Iterator[xg.RemoteNode]:
     with Box(hosts=1, clients=0) as box:
         box.start_agents(settings=init_settings())
