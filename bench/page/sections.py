@@ -223,8 +223,8 @@ LOOKUPS: Final = Section(
     "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is "
     "the BPF array that an agent has, with small pages, whereas rte_hash has huge ones. Memory "
     "limits them: each lookup reads a cache line at a random place. The forwarder, which "
-    "`Forwarder` and `replay` use, also parses and encapsulates each frame. Its target is a ratio "
-    "of 1: all of that in the time of one lookup in rte_hash.",
+    "`Forwarder` and `replay` use, also parses and encapsulates each frame. It misses its target, "
+    "which is a ratio of 1: all of that in the time of one lookup in rte_hash.",
 )
 CALLS: Final = Section(
     "Single calls from Python",
@@ -304,8 +304,8 @@ PYTHON: Final = Section(
     "`xg.create_datagram_endpoint`.\n\n"
     "In the rows with a node, both sides run one with the file that `init` writes, and its time is "
     "included. Their 1,000 or 20,000 clients take turns, at up to 100,000 datagrams a second in "
-    "all, after two rounds of warm-up. A client that sends less often gains less, down to the "
-    "rows of one-time clients.\n\n"
+    "all and in bursts of 128, after two rounds of warm-up. A client that sends less often gains "
+    "less, down to the rows of one-time clients.\n\n"
     "A busy server gets bursts of 224 datagrams of 64 bytes from one client. One-time clients are "
     "behind a gateway, and send one datagram each, in bursts of 64. Their replies "
     "[take the stack](../python-udp.md#differences-from-an-ordinary-socket), "
