@@ -21,7 +21,7 @@ from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.api.status import ServiceStatus
 from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.dataplane.maps.udp_maps import udp_services
-from pyxdp_gossip.errors import HostError, abbreviate_list
+from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.forward.hand_off import Refusal
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.problems import Faults
@@ -151,12 +151,9 @@ class HandOff:
         if now < self._poll_at:
             return
         began = time.thread_time_ns()
-        # After an error, the last result stays, and XDP still checks each connection.
-        with self._context.errors.catch(HostError):
-            maps = self._context.plane.maps.by_name
-            quic = (slot for slot, one in self._services.items() if one.protocol == "udp")
-            found = udp_services(maps, quic)
-            self._unseen = {slot for slot, one in found.items() if not one.answers_quic}
+        quic = (slot for slot, one in self._services.items() if one.protocol == "udp")
+        found = udp_services(self._context.plane.maps.udp_services, quic)
+        self._unseen = {slot for slot, one in found.items() if not one.answers_quic}
         self._poll_at = now + POLL_SHARE * (time.thread_time_ns() - began)
 
     def _write_rules(self) -> None:

@@ -13,6 +13,7 @@ import struct
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from mmap import mmap
 from typing import Final, NamedTuple
 
 from pyxdp_gossip._native import FIRST_ANSWERS
@@ -97,10 +98,9 @@ def clear_service(maps: Mapping[str, BpfMap], slot: int) -> None:
     maps["udp_services"].update(slot.to_bytes(4, sys.byteorder), bytes(UDP_SERVICE.size))
 
 
-def udp_services(maps: Mapping[str, BpfMap], slots: Iterable[int]) -> dict[int, UdpService]:
-    """Works like `udp_service` for many slots, without a system call for each."""
-    with maps["udp_services"].memory() as memory:
-        rows = {slot: memory[slot * ROW_BYTES : (slot + 1) * ROW_BYTES] for slot in slots}
+def udp_services(memory: mmap, slots: Iterable[int]) -> dict[int, UdpService]:
+    """Works like `udp_service` for many slots of `HostMaps.udp_services`, with no system call."""
+    rows = {slot: memory[slot * ROW_BYTES : (slot + 1) * ROW_BYTES] for slot in slots}
     # The services of a prefix are mostly unused, so their rows are equal.
     parsed = {row: UdpService(*UDP_SERVICE.unpack_from(row)) for row in set(rows.values())}
     return {slot: parsed[row] for slot, row in rows.items()}

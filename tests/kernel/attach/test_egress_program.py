@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import resource
 import signal
 import socket
 import struct
@@ -240,6 +241,17 @@ def test_answers_unseen_names_only_the_service_that_has_the_problem(egress: Egre
     send_unanswered(host, 6, UNANSWERED_MIN)
     host.answer(b"an answer", host.new_client(), 6)
     assert egress.run(reply_check.problems, 2 * INTERVAL_NS) == {}
+
+
+def test_replies_are_checked_while_the_process_has_no_descriptor_left(egress: Egress) -> None:
+    reply_check = UdpReplyCheck(egress.host.plane)
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        found = reply_check.problems(0)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert found == {}
 
 
 def test_answers_unseen_has_the_obstacle_as_its_remedy(without_tcx: Egress) -> None:

@@ -199,7 +199,7 @@ def test_no_datagram_is_a_miss_while_the_replies_are_not_seen(answering: Answeri
     # The count stops at its threshold, so that a flood does not keep all CPUs writing to it.
     found = udp_maps.udp_service(answering.plane.maps.by_name, SLOT)
     assert found.unanswered == 100
-    assert udp_maps.udp_services(answering.plane.maps.by_name, [SLOT + 1, SLOT])[SLOT] == found
+    assert udp_maps.udp_services(answering.plane.maps.udp_services, [SLOT + 1, SLOT])[SLOT] == found
     assert answering.arrives(short(SERVER_ID), answering.new_client()) == "passed_udp_new"
     answering.answer(b"an answer", answering.new_client())
     assert udp_maps.udp_service(answering.plane.maps.by_name, SLOT).unanswered == 0
