@@ -14,7 +14,7 @@ from typing import Final
 from pyxdp_gossip.netlink.interfaces import Link, index_of
 from pyxdp_gossip.netlink.messages import values_of
 from pyxdp_gossip.netlink.nat_rules import has_dnat_rules
-from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, V4_MAPPED, dump_request
+from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, V4_MAPPED, dump_request, forms_of
 from pyxdp_gossip.netlink.socket import (
     NETLINK_SOCK_DIAG,
     NetlinkError,
@@ -83,10 +83,9 @@ class Listeners:
 
     def _devices(self, service: Service, *addresses: bytes) -> set[int]:
         """Returns the devices of the listeners on the VIP or on `addresses`; 0 means any device."""
-        sockets = self._sockets(service.protocol)
-        port, vip = service.port.to_bytes(2), service.vip.packed
-        forms = (vip + bytes(12), V4_MAPPED + vip) if len(vip) == 4 else (vip,)
-        return {device for one in (*forms, *addresses) for device in sockets.get((port, one), ())}
+        sockets, port = self._sockets(service.protocol), service.port.to_bytes(2)
+        forms = *forms_of(service.vip), *addresses
+        return {device for one in forms for device in sockets.get((port, one), ())}
 
 
 def listening_sockets(protocol: str, ports: Collection[int]) -> dict[Endpoint, set[int]]:

@@ -36,13 +36,17 @@ NO_ADDRESS = bytes(16)
 
 def slots_of(services: Services) -> dict[tuple[bytes, bytes], int]:
     """Maps each service's (source port, source address) in inet_diag_msg format to its slot."""
-    slots = {}
-    for (address, port), slot in services.items():
-        local = port.to_bytes(2, "big")
-        slots[local, address.packed.ljust(16, b"\0")] = slot
-        if address.version == 4:
-            slots[local, V4_MAPPED + address.packed] = slot
-    return slots
+    return {
+        (port.to_bytes(2, "big"), form): slot
+        for (address, port), slot in services.items()
+        for form in forms_of(address)
+    }
+
+
+def forms_of(address: Address) -> tuple[bytes, ...]:
+    """Returns how inet_diag_msg may hold an address. A dual-stack socket has the mapped form."""
+    packed = address.packed
+    return (packed.ljust(16, b"\0"), V4_MAPPED + packed) if address.version == 4 else (packed,)
 
 
 def dump_request(family: int, protocol: int, states: int, ports: Collection[int] | None) -> bytes:
