@@ -23,9 +23,7 @@ def pack_key4(address not None, port, slot):
         ValueError: the address has the wrong length, or a number is out of range.
     """
     cdef xg_key4 key
-    cdef bytes packed = content(address)
-    need("IPv4 address", len(packed), 4)
-    memcpy(&key.address_be, <const char *>packed, 4)
+    copy_in(&key.address_be, 4, "IPv4 address", address)
     key.port_be, key.slot = network16(u16_of("port", port)), u16_of("slot", slot)
     return copy_out(&key, sizeof(key))
 
@@ -37,10 +35,8 @@ def pack_key6(address not None, port, slot):
         ValueError: the address has the wrong length, or a number is out of range.
     """
     cdef xg_key6 key
-    cdef bytes packed = content(address)
-    need("IPv6 address", len(packed), 16)
     memset(&key, 0, sizeof(key))
-    memcpy(key.address, <const char *>packed, 16)
+    copy_in(key.address, 16, "IPv6 address", address)
     key.port_be, key.slot = network16(u16_of("port", port)), u16_of("slot", slot)
     return copy_out(&key, sizeof(key))
 
