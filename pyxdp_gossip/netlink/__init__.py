@@ -5,8 +5,8 @@ Every function operates on the calling thread's network namespace. The commonly 
 such as `link()` and `resolve()`, are exported here.
 
 * `socket.py` sends a request and reads its reply. `messages.py` packs and parses the messages.
-* `interfaces.py` queries interfaces, addresses and offloads, and joins multicast groups.
-* `flood_group.py` keeps an interface in the flood group.
+* `interfaces.py` queries interfaces, addresses and offloads.
+* `flood_group.py` keeps an interface in the flood group, using `group_address.py`.
 * `device.py` queries a device's XDP features. `veth_peer.py` finds the peer of a veth.
 * `routes.py` resolves next hops and manages neighbours, using `route_messages.py`.
 * `table_routes.py` adds and removes the routes that a routing daemon announces.
@@ -20,6 +20,7 @@ such as `link()` and `resolve()`, are exported here.
 """
 
 from pyxdp_gossip.netlink.conntrack import ConntrackListener, tracked_connections
+from pyxdp_gossip.netlink.group_address import join_group_address, leave_group_address
 from pyxdp_gossip.netlink.interfaces import (
     Link,
     addresses_of,
@@ -31,8 +32,6 @@ from pyxdp_gossip.netlink.interfaces import (
     has_tx_checksum_offload,
     index_of,
     interface_with,
-    join_group_address,
-    leave_group_address,
     link,
     link_exists,
     lowest_devices,

@@ -25,7 +25,7 @@ import socket
 import struct
 
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.netlink.interfaces import (
+from pyxdp_gossip.netlink.group_address import (
     can_add_group_address,
     group_members,
     has_permanent_group_address,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Queries network interfaces, their addresses and offloads, and joins them to multicast groups."""
+"""Queries network interfaces, their addresses and offloads."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import array
 import errno
 import fcntl
 import os
-import re
 import socket
 import struct
 import sys
@@ -21,11 +20,7 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.messages import (
     ADDRESS,
     IFA_ADDRESS,
-    IFA_CACHEINFO,
     IFA_F_DADFAILED,
-    IFA_F_MCAUTOJOIN,
-    IFA_F_NODAD,
-    IFA_F_PERMANENT,
     IFA_F_TEMPORARY,
     IFA_FLAGS,
     IFA_LOCAL,
@@ -60,11 +55,7 @@ from pyxdp_gossip.netlink.socket import (
     HEADER,
     NETLINK_GET_STRICT_CHK,
     NETLINK_ROUTE,
-    NLM_F_ACK,
-    NLM_F_CREATE,
     NLM_F_DUMP,
-    NLM_F_EXCL,
-    NLM_F_REPLACE,
     SOL_NETLINK,
     NetlinkError,
     NetlinkSocket,
@@ -74,19 +65,13 @@ from pyxdp_gossip.netlink.socket import (
 )
 from pyxdp_gossip.session import Address
 
-RTM_GETLINK = 18
-RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 20, 21, 22
+RTM_GETLINK, RTM_GETADDR = 18, 22
 
 IFF_UP = 0x1
 IFF_LOWER_UP = 0x10000  # The interface has carrier. Python's socket module lacks this constant.
 ALTIFNAMSIZ = 128
 MAC_BYTES = 6
 ETH_P_8021AD = b"\x88\xa8"
-# The error text for ENOBUFS when joining a group. By default the kernel allows only 20 group
-# memberships, and the memberships of deleted interfaces still count.
-TOO_MANY_GROUPS = "too many multicast groups are joined; raise sysctl net.ipv4.igmp_max_memberships"
-# A struct ifa_cacheinfo with the shortest preferred and valid lifetime, which is one second.
-SHORTEST_LIFETIME = struct.pack("=4I", 1, 1, 0, 0)
 # This flag omits a link's counters from a reply. They make up half of the message, and are not
 # needed.
 RTEXT_FILTER_SKIP_STATS = 8
@@ -478,7 +463,7 @@ def first_address(interface: str, version: int = 4, vips: Collection[Address] = 
     """
     index = link(interface).index
     family = socket.AF_INET if version == 4 else socket.AF_INET6
-    for row in _addresses(family, index):
+    for row in address_rows(family, index):
         is_global = row.scope == RT_SCOPE_UNIVERSE and not row.address.is_multicast
         is_temporary = version == 6 and row.flags & IFA_F_TEMPORARY
         is_own = is_global and not is_temporary and row.address not in vips
@@ -496,14 +481,14 @@ def addresses_of(interface: str) -> list[Address]:
     return [
         row.address
         for family in (socket.AF_INET, socket.AF_INET6)
-        for row in _addresses(family, index)
+        for row in address_rows(family, index)
         if not row.address.is_multicast
     ]
 
 
 def interface_with(address: Address) -> str | None:
     """Returns the name of the interface that has this address, or None."""
-    for row in _addresses(family_of(address)):
+    for row in address_rows(family_of(address)):
         if row.address == address:
             return socket.if_indextoname(row.interface)
     return None
@@ -538,7 +523,7 @@ class AddressRow(NamedTuple):
     flags: int
 
 
-def _addresses(family: int, interface_index: int = 0) -> Iterator[AddressRow]:
+def address_rows(family: int, interface_index: int = 0) -> Iterator[AddressRow]:
     """Yields the addresses of an interface, or with 0 those of all interfaces.
 
     For a point-to-point link, it yields the local end.
@@ -556,137 +541,3 @@ def _addresses(family: int, interface_index: int = 0) -> Iterator[AddressRow]:
         (_, _, _, scope, index), values = read(message, ADDRESS)
         address = values.get(IFA_LOCAL) or values[IFA_ADDRESS]
         yield AddressRow(index, ip_address(address), scope, number(values.get(IFA_FLAGS)))
-
-
-def _rows_of(index: int, address: Address) -> list[AddressRow]:
-    """Returns a list with the kernel's entry for an interface's address, or an empty list."""
-    return [row for row in _addresses(family_of(address), index) if row.address == address]
-
-
-def join_group_address(interface_index: int, group: Address) -> None:
-    """Joins an interface to a multicast group, like `ip addr add GROUP dev IF autojoin`.
-
-    Joining is idempotent. The kernel holds the membership, which therefore outlives this process.
-    An IPv4 address expires after a second, and leaves only the membership (`flood_group.py`).
-
-    Raises:
-        ValueError: `group` is not a multicast address.
-        HostError: CAP_NET_ADMIN is missing, the interface does not exist, or it already has the
-            address without `autojoin`.
-    """
-    if not group.is_multicast:
-        raise ValueError(f"{group} is not a multicast address")
-    what = f"join group {group} on interface {interface_index}"
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        try:
-            _add_group(netlink, interface_index, group)
-            return
-        except NetlinkError as error:
-            if error.errno == errno.ENOBUFS:
-                raise HostError(f"cannot {what}: {TOO_MANY_GROUPS}") from error
-            if error.errno != errno.EEXIST:
-                raise host_error(error, what) from error
-    for row in _rows_of(interface_index, group):
-        if row.flags & IFA_F_MCAUTOJOIN:
-            return
-        raise HostError(
-            f"cannot {what}: the interface already has this address, but without the "
-            "`autojoin` flag; remove the address from the interface"
-        )
-
-
-def group_members(interface_index: int, group: Address) -> int:
-    """Counts the sockets that have joined a group on an interface, including the kernel's own.
-
-    The formats are those of igmp_mc_seq_show() and igmp6_mc_seq_show().
-    """
-    if group.version == 4:
-        name, number_in_file = "igmp", int.from_bytes(group.packed, sys.byteorder)
-        pattern = rf"^{interface_index}\t.*\n(?:\t.*\n)*?\t+{number_in_file:08X} +(\d+)"
-    else:
-        name, pattern = "igmp6", rf"^{interface_index} +\S+ +{group.packed.hex()} +(\d+)"
-    try:
-        groups = Path("/proc/thread-self/net", name).read_text("latin-1")
-    except FileNotFoundError:  # IPv6 may be disabled.
-        return 0
-    found = re.search(pattern, groups, re.MULTILINE)
-    return int(found[1]) if found else 0
-
-
-def has_permanent_group_address(interface_index: int, group: Address) -> bool:
-    """Returns whether the group is an `autojoin` address that never expires."""
-    flags = IFA_F_MCAUTOJOIN | IFA_F_PERMANENT
-    return any(row.flags & flags == flags for row in _rows_of(interface_index, group))
-
-
-def can_add_group_address(interface_index: int, group: Address) -> bool:
-    """Returns whether an interface keeps its routes if it gains and loses the group's address.
-
-    Linux deletes them together with the interface's last IPv4 address (fib_inetaddr_event()).
-    """
-    rows = _addresses(socket.AF_INET, interface_index)
-    return group.version == 6 or any(row.address != group for row in rows)
-
-
-def leave_group_address(interface_index: int, group: Address) -> bool:
-    """Undoes `join_group_address`, and returns whether the interface has lost a membership.
-
-    The kernel leaves a group only when its address is deleted, so an expired IPv4 address is first
-    added again. If that would cost the interface its routes, the membership stays.
-
-    Raises:
-        HostError: CAP_NET_ADMIN is missing, or the kernel rejected the request.
-    """
-    index = interface_index
-    members = group_members(index, group)
-    with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        try:
-            if members and group.version == 4 and can_add_group_address(index, group):
-                _clear_group(netlink, index, group)
-            else:
-                netlink.request(_group_message(index, group, RTM_DELADDR))
-        except NetlinkError as error:
-            if error.errno not in (errno.EADDRNOTAVAIL, errno.ENODEV):
-                raise host_error(error, f"leave group {group} on interface {index}") from error
-    return group_members(index, group) < members
-
-
-def _clear_group(netlink: NetlinkSocket, index: int, group: Address) -> None:
-    """Ends the kernel's IPv4 membership, whether or not the interface has the group's address."""
-    netlink.request(_group_message(index, group, RTM_NEWADDR, address_flags=0))
-    netlink.request(_group_message(index, group, RTM_DELADDR))
-
-
-def _add_group(netlink: NetlinkSocket, index: int, group: Address) -> None:
-    """Adds the group address, after clearing a stale membership if necessary.
-
-    The kernel keeps the membership of a deleted device, which blocks a new device with the same
-    index (EADDRINUSE). It also keeps an IPv6 membership when a link that is set down loses the
-    address. That one still works. No IPv6 membership can be cleared without its address, because
-    ipv6_add_addr() refuses a group without `autojoin`.
-    """
-    try:
-        netlink.request(_group_message(index, group, RTM_NEWADDR))
-    except NetlinkError as error:
-        if error.errno != errno.EADDRINUSE:
-            raise
-        if group.version == 4:
-            _clear_group(netlink, index, group)
-            netlink.request(_group_message(index, group, RTM_NEWADDR))
-
-
-def _group_message(
-    index: int, group: Address, kind: int, address_flags: int = IFA_F_MCAUTOJOIN
-) -> bytes:
-    fixed = ADDRESS.pack(family_of(group), group.max_prefixlen, 0, 0, index)
-    if group.version == 6:
-        address_flags |= IFA_F_NODAD  # Duplicate address detection does not apply to a group.
-    values = {IFA_LOCAL: group.packed, IFA_ADDRESS: group.packed}
-    flags = NLM_F_ACK
-    if kind == RTM_NEWADDR:
-        values[IFA_FLAGS] = u32(address_flags)
-        if group.version == 4:
-            values[IFA_CACHEINFO] = SHORTEST_LIFETIME
-        # Without `autojoin`, an existing address is renewed, so that it lasts until its deletion.
-        flags |= NLM_F_CREATE | (NLM_F_EXCL if address_flags else NLM_F_REPLACE)
-    return build_request(kind, flags, fixed, values)
