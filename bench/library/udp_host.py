@@ -15,12 +15,13 @@ import os
 import socket
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from bench.harness import programs
+from bench.harness.threads import cpu_ns_of, napi_threads_of, threads_of
 from bench.harness.world import World, inside
 from bench.library.udp_echo_server import ADDRESS, PORT
 from bench.veth.link import HOST, HOST_ADDRESS, HOST_MAC, PEER_ADDRESS, SENDER, SENDER_MAC
@@ -57,8 +58,7 @@ class Host:
 
     def cpu_ns(self) -> int:
         """Returns the CPU time that the host has used."""
-        threads = [*self.napi, *self.children, *_threads_of(self.server)]
-        return sum(int(Path(f"/proc/{one}/schedstat").read_text().split()[0]) for one in threads)
+        return cpu_ns_of([*self.napi, *self.children, *threads_of(self.server.pid)])
 
     def sent_by_stack(self) -> int:
         """Returns the number of datagrams that the host's ordinary sockets have sent."""
@@ -173,20 +173,9 @@ def _start_napi_threads(namespace: str, device: str) -> list[int]:
     """Moves a device's receive path into kernel threads, and returns their ids."""
     enable = f"echo 1 > /sys/class/net/{device}/threaded"
     subprocess.run(["ip", "netns", "exec", namespace, "sh", "-c", enable], check=True)
-    threads = []
-    for path in Path("/proc").glob("[0-9]*/comm"):
-        with suppress(FileNotFoundError, ProcessLookupError):  # The process has exited.
-            if path.read_bytes().startswith(f"napi/{device}-".encode()):
-                threads.append(int(path.parent.name))
-    if not threads:
-        raise RuntimeError(f"/proc has no NAPI thread of {device}: is this a PID namespace?")
-    return threads
+    return napi_threads_of(device)
 
 
 def _children_of(process: Process) -> list[int]:
     found = subprocess.run(["pgrep", "-P", str(process.pid)], capture_output=True, check=False)
     return list(map(int, found.stdout.split()))
-
-
-def _threads_of(process: Process) -> list[int]:
-    return [int(name) for name in os.listdir(f"/proc/{process.pid}/task")]

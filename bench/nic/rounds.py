@@ -18,6 +18,7 @@ from rich.progress import track
 
 from bench.harness import programs
 from bench.harness.machine import interleaved_order
+from bench.harness.threads import cpu_ns_of
 from bench.harness.world import World, inside
 from bench.nic import checks, ports, threads
 from bench.nic.interrupts import pause, wait_until
@@ -203,12 +204,12 @@ class Bench:
             if not wait_until(lambda: link.counts().good, effort.timeout_s):
                 raise checks.CheckError("no frame of the load has returned")
             pause(effort.window_s / 4)
-            cpu_ns, before = threads.cpu_ns(working), link.counts()
+            cpu_ns, before = cpu_ns_of(working), link.counts()
             pause(effort.window_s)
             # On a busy machine, the forwarder may not have run at all yet.
             if not wait_until(lambda: link.counts().good > before.good, effort.timeout_s):
                 raise checks.CheckError("the forwarder has stalled under load")
-            after, cpu_ns = link.counts(), threads.cpu_ns(working) - cpu_ns
+            after, cpu_ns = link.counts(), cpu_ns_of(working) - cpu_ns
         result.frames += self._drained().good
         result.looped += running.looped() - looped
         frames, took_ms = after.good - before.good, (after.at_s - before.at_s) * 1e3

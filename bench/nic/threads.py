@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Finds the threads that work for a forwarder, their CPU time, and the mode of its socket."""
+"""Finds the threads that work for a forwarder, and the mode of its socket."""
 
 from __future__ import annotations
 
@@ -7,14 +7,13 @@ import ctypes
 import os
 import socket
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
 from typing import Final
 
+from bench.harness.threads import napi_threads_of, threads_of
 from bench.harness.world import inside
 from bench.nic.ports import threaded_switch
-from pyxdp_gossip.errors import HostError
 
 AF_XDP, SOL_XDP, XDP_OPTIONS, XDP_OPTIONS_ZEROCOPY = 44, 283, 8, 1
 PIDFD_GETFD: Final = 438
@@ -34,30 +33,18 @@ def napi_threads(namespace: str, device: str, cpu: int) -> Iterator[list[int]]:
             switch = stack.enter_context(threaded_switch(device))
         stack.callback(switch.write_text, switch.read_text())
         switch.write_text("1")
-        found = []
-        for name in filter(str.isdigit, os.listdir("/proc")):
-            with suppress(FileNotFoundError, ProcessLookupError):  # The process has exited.
-                if Path("/proc", name, "comm").read_bytes().rpartition(b"-")[0] == (
-                    f"napi/{device}".encode()
-                ):
-                    os.sched_setaffinity(int(name), {cpu})
-                    found.append(int(name))
-        if not found:
-            raise HostError(f"/proc has no NAPI thread of {device}: is this a PID namespace?")
+        found = napi_threads_of(device)
+        for thread in found:
+            os.sched_setaffinity(thread, {cpu})
         yield found
 
 
 def forwarder_threads(pid: int | None, device: str) -> list[int]:
     """Returns the threads of a process, or with None those of our AF_XDP loops."""
     if pid:
-        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
+        return threads_of(pid)
     loops = (one for one in threading.enumerate() if one.name.startswith(f"xg-{device}-"))
     return [one.native_id for one in loops if one.native_id]
-
-
-def cpu_ns(threads: Iterable[int]) -> int:
-    """Returns the CPU time that these threads have used together."""
-    return sum(int(Path(f"/proc/{one}/schedstat").read_text().split()[0]) for one in threads)
 
 
 def socket_mode(pid: int) -> str | None:
