@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from typing import Final
 
@@ -14,6 +15,8 @@ from tests.box.kept import MakeBox
 
 HOSTS = 3
 DNS: Final = {"vip": names.VIP4, "port": 53, "protocol": "udp"}
+# An agent can be ready before it has met each peer, and logs `ready` after it has made the file.
+JOINING = re.compile(r"event='(member|synced|ready)'")
 ANSWER = """
 import socket, sys
 sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -49,17 +52,23 @@ def batches_sent(box: Box) -> int:
     return sum(box.agent_stats(host)["gossip"]["batches_sent"] for host in box.host_ids)
 
 
+def logged(box: Box) -> list[str]:
+    """Returns the agents' log lines, except those of the join, which may still be under way."""
+    lines = [line for host in box.host_ids for line in box.agent(host).log.read_text().splitlines()]
+    return [line for line in lines if not JOINING.search(line)]
+
+
 @pytest.mark.parametrize("per_s", [10_000])
 def test_dns_queries_cause_no_table_entry_and_no_gossip(make_box: MakeBox, per_s: int) -> None:
     box = make_box(hosts=HOSTS, proxy="none")
     box.start_agents(settings={"service": [DNS]})
     for host in box.host_ids:
         box.start_on_host(host, "dns", [sys.executable, "-c", ANSWER, names.VIP4])
-    before = batches_sent(box), [box.agent(host).log.read_text() for host in box.host_ids]
+    before = batches_sent(box), logged(box)
     argv = [sys.executable, "-c", ASK, names.VIP4, str(per_s), "4"]
     asked, answers = json.loads(box.run_in(box.client_namespace(1), argv))
     assert answers > asked // 20  # Replies that overflow a socket's buffer are lost.
     stats = [box.agent_stats(host) for host in box.host_ids]
     assert sum(one["dataplane"]["passed_udp_new"] for one in stats) > asked // 2
     assert [one["table"]["v4"] for one in stats] == [0] * HOSTS
-    assert (batches_sent(box), [box.agent(host).log.read_text() for host in box.host_ids]) == before
+    assert (batches_sent(box), logged(box)) == before
