@@ -207,13 +207,15 @@ def _wait(
             break
         if not is_json and not is_done and now - printed_at >= PROGRESS_INTERVAL_S:
             printed_at = now
-            click.echo(f"{sessions} sessions" if sessions else f"waiting for the router{advice}")
+            awaited = format_count(sessions, "session") if sessions else f"the router{advice}"
+            click.echo(f"waiting for {awaited}")
         time.sleep(POLL_S)
         status = read_status(path)
     proxy, machine = (verdict or (None, None)) if not sessions else (False, False)
     text = f"no session is left; {VERDICTS[verdict]}{advice}"
     if sessions:
-        text = f"{sessions} sessions are left{advice * for_router}"
+        left = "1 session is" if sessions == 1 else f"{sessions:,} sessions are"
+        text = f"{left} left{advice * for_router}"
     elif unique := served_only_here(status):
         proxy = machine = False
         text = f"no session is left, but only this host serves {abbreviate_list(unique)}"

@@ -31,7 +31,7 @@ EVENTS: Final = {
     "drain not stored": "the start or end of a drain cannot be stored, so a restart of the agent "
     "undoes it",
     "duplicate host id": "another host has this host's id: give each host its own [host] id",
-    "ended": "the agent has exited; as an error, a `Node` has stopped unexpectedly",
+    "ended": "the agent has stopped",
     "foreign routes": "other programs have routes in [announce] table, and these may be announced "
     "too",
     "forwarding changed": "the `forward` setting of these services has changed",

@@ -16,7 +16,7 @@ import click
 from pyxdp_gossip.cli.assess.bursts import Assessment, ResetBurst
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.identity import with_interface
-from pyxdp_gossip.errors import ConfigError
+from pyxdp_gossip.errors import ConfigError, format_count
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 
@@ -145,7 +145,7 @@ def wall_time(at_ns: int) -> datetime:
 def print_change(burst: ResetBurst) -> None:
     """Prints one line about an ECMP change."""
     seconds = (burst.ended_at - burst.began_at) / NS_PER_S
-    killed = f"{burst.connections} connections killed in {seconds:.1f} s"
+    killed = f"{format_count(burst.connections, 'connection')} killed in {seconds:.1f} s"
     click.echo(f"{wall_time(burst.began_at):%F %T}  the next hops changed: {killed}")
 
 
@@ -154,10 +154,12 @@ def summary(assessment: Assessment, elapsed_s: float) -> str:
     size, unit = next(
         (size, unit) for unit, size in reversed(UNITS.items()) if elapsed_s >= size or unit == "s"
     )
+    killed = format_count(assessment.at_changes, "connection")
+    changes = format_count(len(assessment.changes), "change")
+    others = format_count(assessment.others, "connection")
     return (
-        f"{elapsed_s / size:.3g} {unit}: {assessment.at_changes} connections killed by "
-        f"{len(assessment.changes)} changes of the next hops; at other times, packets arrived for "
-        f"{assessment.others} connections that this host did not have"
+        f"{elapsed_s / size:.3g} {unit}: {killed} killed by {changes} of the next hops; "
+        f"at other times, packets arrived for {others} that this host did not have"
     )
 
 
