@@ -37,6 +37,7 @@ UNIT = ROOT / "examples/systemd/pyxdp-gossip.service"
 PROGRAMS = "pyxdp-gossip|systemctl|journalctl|apt|touch|kill"
 CODE = re.compile(rf"^```\w*\n(.*?)^```$|`((?:validate: )?(?:{PROGRAMS})\s[^`]+)`", re.M | re.S)
 """Matches each code block, and each command that is quoted within a sentence."""
+OUTPUT = re.compile(r"^ *```text\n.*?```$", re.M | re.S)
 REPLACED = {
     "VIP:PORT": f"{names.VIP4}:{names.VIP_PORT}",
     "port = 443": f"port = {names.VIP_PORT}",
@@ -429,7 +430,7 @@ def pages() -> str:
 
 @pytest.mark.full
 def test_operating_page_commands_work_from_first_to_last(make_box: MakeBox) -> None:
-    codes = [found[1] or found[2] for found in CODE.finditer(pages())]
+    codes = [found[1] or found[2] for found in CODE.finditer(OUTPUT.sub("", pages()))]
     for code, (begin, _) in zip(codes, PLAYED, strict=False):
         assert code.startswith(begin), "the page has code that is not played"
     assert len(codes) == len(PLAYED), "the page has code that is not played, or less than before"
