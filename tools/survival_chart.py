@@ -1,15 +1,15 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Records and draws how many of the demo's connections stay alive while the next hops change."""
+"""Records and draws how many connections stay alive while each host is taken out and put back."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from pyxdp_gossip.popbox import Box
-from pyxdp_gossip.popbox.changes import ChangeSource
+from pyxdp_gossip.popbox.changes import Change
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.popbox.phase import CHANGE_INTERVAL_S, DemoOptions
 
@@ -23,21 +23,27 @@ BACKGROUND, GRID, TEXT, WITHOUT, WITH = "#1f242d", "#4c566a", "#d8dee9", "#f5a35
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One run of the demo's changes.
+    """One run of the changes.
 
     Attributes:
         alive: Pairs of seconds since the start and connections alive, ending with the final count.
-        changes: The kind of each change. Change n, from 1, is made after n * CHANGE_INTERVAL_S.
+        changes: The label of each change. Change n, from 1, is made after n * CHANGE_INTERVAL_S.
     """
 
     alive: list[tuple[float, int]]
     changes: list[str]
 
 
+def maintenance(hosts: Sequence[int]) -> Iterator[Change]:
+    """Yields the changes that take one host after the other out of the route, and put it back."""
+    for host in hosts:
+        yield Change(f"{host} out", tuple(other for other in hosts if other != host), "plain")
+        yield Change(f"{host} back", tuple(hosts), "plain")
+
+
 def record(box: Box, options: DemoOptions) -> Run:
-    """Opens the demo's connections, and makes its changes on the same schedule in every run."""
-    source = ChangeSource(box.host_ids, options.seed)
-    changes = [source.draw() for _ in range(options.changes)]
+    """Opens the demo's connections, and makes the changes on the same schedule in every run."""
+    changes = list(maintenance(box.host_ids))
     end_s = (len(changes) + 1) * CHANGE_INTERVAL_S
     with Crowd(box, options.connections, options.seed) as crowd:
         crowd.wait_ready()
@@ -105,7 +111,9 @@ def curve(scale: Scale, run: Run, name: str, colour: str) -> Iterator[str]:
 def svg(without: Run, with_agents: Run, options: DemoOptions) -> str:
     """Returns the chart of both runs."""
     scale = Scale(without.alive[-1][0], options.connections)
-    title = f"Connections alive on {options.hosts} hosts, while the router changes its next hops"
+    title = (
+        f"Connections alive while each of {options.hosts} hosts is taken out of the route in turn"
+    )
     return "\n".join([
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH_PX} {HEIGHT_PX}" '
         f'width="{WIDTH_PX}" font-family="sans-serif" font-size="13">',
