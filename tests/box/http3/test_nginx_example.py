@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs the example of docs/quic.md: its nginx server, its services, and curl as the client."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.agents import init_settings
+from tests.box.host_commands import command
+from tests.box.http3 import servers
+from tests.box.http3.pop import start_servers
+from tests.box.kept import MakeBox
+from tests.pages import code_blocks
+from tests.waiting import wait_for
+from tools import udp_programs
+
+pytestmark = pytest.mark.slow
+
+PAGE: Final = "docs/quic.md"
+CLIENT: Final = "203.0.113.11"
+
+
+def nginx(folder: Path, host: int) -> list[str]:
+    """Configures nginx with the page's `server` block, and returns its command line."""
+    argv, file = servers.nginx(folder, host), folder / "nginx3.conf"
+    [server] = code_blocks(PAGE, "nginx")
+    server = server.replace("/etc/nginx", str(folder.parent)).replace("host 1", f"host {host}")
+    file.write_text(file.read_text().partition("  server {")[0] + server + "}\n")
+    return argv
+
+
+def test_nginx_example_keeps_its_client_on_the_first_host(make_box: MakeBox) -> None:
+    box = make_box(hosts=2, proxy="none")
+    start_servers(box, nginx)
+    box.start_agents(settings=init_settings() | tomllib.loads(code_blocks(PAGE, "toml")[0]))
+    box.set_next_hops([1])
+    # Unlike the page's client, this one has no time limit, and sends until the test has ended.
+    answers = box.folder / "answers"
+    answers.touch()
+    curl = [*udp_programs.debian_command("bin/curl"), "-sSkN", "--http3-only", "--rate", "5/s"]
+    url = f"https://{names.VIP4}/host?[1-10000]"
+    box.start_on_client(1, "curl", ["sh", "-c", 'exec "$@" > "$0"', str(answers), *curl, url])
+
+    def hosts() -> list[str]:
+        return answers.read_text().split("\n")[:-1]
+
+    def prints(text: str, *words: str) -> bool:
+        assert text in "".join(code_blocks(PAGE, "console"))
+        return text in command(box, 2, *words, CLIENT).stdout
+
+    wait_for(lambda: prints("443: host 1, confirmed by its kernel", "owner"), "the session")
+    box.set_next_hops([2])
+    forwarding = "host 2 began forwarding the client's packets to the owner, host 1"
+    wait_for(lambda: prints(forwarding, "history"), "a forwarded packet")
+    before = len(hosts())
+    wait_for(lambda: len(hosts()) >= before + 2, "two further answers")
+    assert set(hosts()) == {"host 1"}
