@@ -20,6 +20,7 @@ from pyxdp_gossip.errors import ConfigError
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.tunnel import decapsulated, tunnelled
 from tests.golden.world import PEER, State
+from tests.pages import code_blocks
 from tests.unit.cli.golden_files import (
     MISS6,
     STRAY,
@@ -231,6 +232,17 @@ def test_the_state_file_of_the_documentation_can_be_read(tmp_path: Path) -> None
     pop, sessions = load_state(path)
     assert (pop.host, [peer.id for peer in pop.peers]) == (3, [4])
     assert sessions == list(read_sessions(table))
+
+
+def test_documented_output_has_the_steps_of_a_stray(commands: Commands, state: Path) -> None:
+    """The page shows another packet and live tables, so only the answers to the steps differ."""
+
+    def steps(lines: list[str]) -> list[str]:
+        return [line.partition("?")[0] for line in lines]
+
+    _, example = code_blocks("docs/diagnostics.md", "console")
+    output = commands.done("explain", STRAY.hex(), "--state", state)
+    assert steps(example.splitlines()[3:]) == steps(output.splitlines()[2:])
 
 
 def toml(row: dict[str, object]) -> list[str]:
