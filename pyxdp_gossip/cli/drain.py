@@ -68,7 +68,9 @@ def drain_command(
     agent_decides = is_guarded and "takers" in status
     if agent_decides:
         reply = send_request(path, "drain", if_replaced=True)
-        others, unique = reply["takers"], reply["only_here"]
+        # The agent replies as soon as enough peers have confirmed, so it may not name them all.
+        others = sorted({*others, *reply["takers"]}) if reply["takers"] else []
+        unique = reply["only_here"]
     message = f"this host has {format_count(status['sessions'], 'session')}; "
     if others and unique:
         message += f"only this host serves {abbreviate_list(unique)}"
