@@ -14,6 +14,7 @@ from typing import Final
 
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.dataplane.checks.faults import foreign_routes
+from pyxdp_gossip.errors import format_count
 from pyxdp_gossip.netlink.table_routes import ROUTE_PROTOCOL, TableRoute, routes_of
 
 NAMES: Final = {"bird": "BIRD", "zebra": "FRR"}
@@ -59,7 +60,7 @@ def announced(context: CheckContext) -> Iterator[Finding]:
         )
         yield Finding("announce", "ok", text)
     elif any(_has_route(one, routes[0]) for one in daemons):
-        text = f"{names} imports routing table {table}: {len(routes)} VIPs"
+        text = f"{names} imports routing table {table}: {format_count(len(routes), 'VIP')}"
         yield Finding("announce", "ok", text)
     else:
         text = f"{names} is running, but has not imported the VIPs in routing table {table}"
