@@ -1,33 +1,41 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Echoes a queue's packets with their addresses swapped: `echo.py INTERFACE [QUEUE]`.
+"""Sends the frames of one queue back, with their addresses swapped, until Ctrl-C.
 
 Unlike tcpdump, it takes the packets away from the host, and so needs a spare interface.
 """
 
-import sys
-from contextlib import suppress
+import argparse
 
 from spare_interface import require_spare
 
 import pyxdp_gossip as xg
 
+IPV4 = b"\x08\x00"
 
-def swap_addresses(packet: memoryview) -> memoryview:
+
+def swap_addresses(packet: memoryview) -> None:
+    """Swaps the MAC addresses and any IPv4 addresses, which does not change the checksums."""
     packet[0:12] = bytes(packet[6:12]) + bytes(packet[0:6])
-    if bytes(packet[12:14]) == b"\x08\x00":  # IPv4. The swap does not change the checksums.
+    if bytes(packet[12:14]) == IPV4:
         packet[26:34] = bytes(packet[30:34]) + bytes(packet[26:30])
-    return packet
 
 
-def echo(interface: str, queue: str = "0") -> None:
+def echo(interface: str, queue: int) -> None:
     require_spare(interface)
-    with xg.XskSocket.open(interface, int(queue)) as socket:
+    with xg.XskSocket.open(interface, queue) as socket:
         print(f"{interface}, queue {queue}: {socket.mode}", flush=True)
-        socket.send(map(swap_addresses, socket.packets()))
+        for packet in socket.packets():
+            swap_addresses(packet)
+            socket.send(packet)
 
 
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("interface")
+parser.add_argument("queue", type=int, nargs="?", default=0)
+arguments = parser.parse_args()
 try:
-    with suppress(KeyboardInterrupt):
-        echo(*sys.argv[1:])
-except (xg.HostError, TypeError, ValueError) as error:
-    sys.exit(print(f"{error}\nusage: echo.py INTERFACE [QUEUE]", file=sys.stderr) or 2)
+    echo(arguments.interface, arguments.queue)
+except KeyboardInterrupt:
+    pass
+except (xg.HostError, ValueError) as error:
+    parser.error(str(error))

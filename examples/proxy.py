@@ -27,9 +27,11 @@ class Proxy(asyncio.DatagramProtocol):
 
     def __init__(self, backend: xg.Service) -> None:
         self.family = socket.AF_INET if backend.vip.version == 4 else socket.AF_INET6
-        self.backend, self.loop = (str(backend.vip), backend.port), asyncio.get_running_loop()
+        self.backend = str(backend.vip), backend.port
+        self.loop = asyncio.get_running_loop()
         self.upstreams: dict[Client, socket.socket] = {}
-        self.one_time: dict[Client, None] = {}  # These have sent one datagram, and may be forged.
+        # These clients have sent only one datagram, and may be forged. A dict keeps their order.
+        self.one_time: dict[Client, None] = {}
         self.active: set[Client] = set()
 
     def connection_made(self, transport: Any) -> None:
@@ -38,7 +40,8 @@ class Proxy(asyncio.DatagramProtocol):
     def datagram_received(self, data: bytes, client: Client) -> None:
         self.one_time.pop(client, None)
         try:
-            (self.upstreams.get(client) or self.admit(client)).send(data)
+            upstream = self.upstreams.get(client) or self.admit(client)
+            upstream.send(data)
             self.active.add(client)
         except BlockingIOError:  # The datagram is lost, as in any full queue.
             pass
@@ -56,9 +59,12 @@ class Proxy(asyncio.DatagramProtocol):
 
     def admit(self, client: Client) -> socket.socket:
         if len(self.upstreams) >= CLIENTS_MAX:
-            self.forget(next(iter(self.one_time or self.upstreams)))
+            candidates = self.one_time or self.upstreams
+            oldest = next(iter(candidates))
+            self.forget(oldest)
         upstream = socket.socket(self.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        self.upstreams[client], self.one_time[client] = upstream, None
+        self.upstreams[client] = upstream
+        self.one_time[client] = None
         upstream.connect(self.backend)
         self.loop.add_reader(upstream, self.relay, upstream, client)
         return upstream
@@ -78,7 +84,8 @@ class Proxy(asyncio.DatagramProtocol):
 
 async def serve(config: str, service: xg.Service, backend: xg.Service) -> None:
     async with xg.Node(config) as node:  # It learns the sessions from the replies.
-        vip, interface = (str(service.vip), service.port), node.config.host.interface or None
+        vip = str(service.vip), service.port
+        interface = node.config.host.interface or None
         proxy = Proxy(backend)
         front, _ = await xg.create_datagram_endpoint(lambda: proxy, vip, interface=interface)
         front.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER)
@@ -95,5 +102,6 @@ if __name__ == "__main__":
     if FILES < 1024:
         sys.exit("the hard limit of open files must be at least 1024: see `ulimit -Hn`")
     resource.setrlimit(resource.RLIMIT_NOFILE, (FILES, FILES))
+    config, service, backend = sys.argv[1:]
     with suppress(KeyboardInterrupt):
-        run(serve(sys.argv[1], *map(xg.Service.udp, sys.argv[2:])))
+        run(serve(config, xg.Service.udp(service), xg.Service.udp(backend)))

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Counts the IPv4 packets of each source, on all queues: `sources.py INTERFACE`, until Ctrl-C.
+"""Counts the IPv4 packets of each source, on all queues, until Ctrl-C.
 
 Unlike tcpdump, it takes the packets away from the host, and so needs a spare interface.
 """
 
-import sys
+import argparse
 from collections import Counter
 from contextlib import suppress
 from ipaddress import IPv4Address
@@ -13,14 +13,25 @@ from spare_interface import require_spare
 
 import pyxdp_gossip as xg
 
-if len(sys.argv) != 2:
-    sys.exit("usage: sources.py INTERFACE")
-require_spare(sys.argv[1])
-counts: Counter[bytes] = Counter()
-with xg.XskSockets.open(sys.argv[1]) as sockets, suppress(KeyboardInterrupt):
-    print("counting", flush=True)
-    for packet in sockets.packets():
-        if bytes(packet[12:14]) == b"\x08\x00":  # IPv4
-            counts[bytes(packet[26:30])] += 1
-for source, count in counts.most_common(10):
-    print(f"{IPv4Address(source)} {count}")
+IPV4 = b"\x08\x00"
+
+
+def count_sources(interface: str) -> None:
+    require_spare(interface)
+    counts: Counter[bytes] = Counter()
+    with xg.XskSockets.open(interface) as sockets, suppress(KeyboardInterrupt):
+        print("counting", flush=True)
+        for packet in sockets.packets():
+            ether_type, source = bytes(packet[12:14]), bytes(packet[26:30])
+            if ether_type == IPV4 and len(source) == 4:
+                counts[source] += 1
+    for source, count in counts.most_common(10):
+        print(f"{IPv4Address(source)} {count}")
+
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("interface")
+try:
+    count_sources(parser.parse_args().interface)
+except xg.HostError as error:
+    parser.error(str(error))

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Property tests of the outer headers, which need no privileges: `pytest test_headers.py`."""
 
+import struct
 from ipaddress import IPv4Address
+from socket import IPPROTO_UDP
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,13 +16,15 @@ TO_HOST = xg.HeaderTemplate.build(
     tunnel_port=6080, cookie=bytes(8), mtu=1544,
 )  # fmt: skip
 ETHERNET = bytes(12) + b"\x08\x00"
+VIP = IPv4Address("198.51.100.1")
 
 
 def udp(client: IPv4Address, port: int, payload: bytes) -> bytes:
     """Builds an IPv4 UDP packet to a service, without checksums."""
-    datagram = port.to_bytes(2) + b"\x01\xbb" + (8 + len(payload)).to_bytes(2) + bytes(2) + payload
-    head = b"\x45\0" + (20 + len(datagram)).to_bytes(2) + bytes(4) + b"\x40\x11\0\0"
-    return head + client.packed + IPv4Address("198.51.100.1").packed + datagram
+    datagram = struct.pack("!4H", port, 443, 8 + len(payload), 0) + payload
+    version_and_length, ttl = 0x45, 64
+    head = struct.pack("!BxH4xBB2x", version_and_length, 20 + len(datagram), ttl, IPPROTO_UDP)
+    return head + client.packed + VIP.packed + datagram
 
 
 PACKETS = st.builds(udp, st.ip_addresses(v=4), st.integers(1, 65535), st.binary(max_size=1500 - 28))
@@ -28,7 +32,10 @@ PACKETS = st.builds(udp, st.ip_addresses(v=4), st.integers(1, 65535), st.binary(
 
 @given(PACKETS)
 def test_inner_packet_is_unchanged(packet: bytes) -> None:
-    assert TO_HOST.apply(ETHERNET + packet).endswith(packet)
+    outer = TO_HOST.apply(ETHERNET + packet)
+    assert outer.endswith(packet)
+    assert len(outer) == len(ETHERNET + packet) + 44  # GUE over IPv4 adds this many bytes.
+    assert TO_HOST.strip(outer) == packet
 
 
 @given(PACKETS)

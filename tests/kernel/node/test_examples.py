@@ -22,6 +22,7 @@ from tests.kernel.example_programs import (
     run_unprivileged,
     running,
     serve_through_proxy,
+    socket_in,
     start,
 )
 from tests.kernel.namespaces import Namespace
@@ -42,6 +43,14 @@ def pair(netns: Callable[[str], Namespace]) -> Pair:
     return make_pair(netns, queues=1)
 
 
+def refusal(namespace: Namespace, *words: str) -> str:
+    """Returns the errors of an example that should not start, and kills it if it does."""
+    with start(namespace, *words) as process:
+        if process.stdout.readline():
+            process.kill()
+        return process.stderr.read()
+
+
 @pytest.mark.full
 def test_examples_pass_strict_type_checking() -> None:
     files = sorted(map(str, EXAMPLES.rglob("*.py")))
@@ -60,21 +69,33 @@ def test_example_works_and_detaches_its_program(
 
 
 @pytest.mark.parametrize(
-    ("name", "use"),
+    ("command", "use"),
     [
         ("sources.py", f"addr add 10.9.0.2/24 dev {FAR}"),
         ("protocols.py", f"route add default via 10.9.0.1 dev {FAR} onlink"),
         ("echo.py", f"link add upper link {FAR} type macvlan"),
         ("echo.py", f"link add br0 type bridge; link set {FAR} master br0"),
+        ("generate.py 1", f"route add default dev {FAR}"),
+        ("sources.py", f"addr add 169.254.0.2/16 dev {FAR} scope link"),
+        ("sources.py", f"neigh add 169.254.0.1 lladdr 02:00:00:00:00:01 dev {FAR}"),
     ],
 )
-def test_example_without_a_filter_refuses_an_interface_in_use(pair, name, use):
+def test_example_without_a_filter_refuses_an_interface_in_use(pair, command, use):
     for words in use.split("; "):
         pair.far.ip(words)
-    with start(pair.far, name, FAR) as process:
-        if process.stdout.readline():
-            process.kill()
-        assert f"the host uses {FAR}" in process.stderr.read()
+    name, *others = command.split()
+    assert f"the host uses {FAR}" in refusal(pair.far, name, FAR, *others)
+
+
+def test_example_without_a_filter_refuses_the_loopback_interface(pair):
+    assert "the host uses lo" in refusal(pair.far, "sources.py", "lo")
+
+
+@pytest.mark.parametrize("words", [("respond.py", FAR, "53"), ("whoami.py", FAR)])
+def test_udp_example_refuses_a_port_in_use(pair, words):
+    pair.far.ip(f"addr add 10.9.0.2/24 dev {FAR}")
+    with socket_in(pair.far, "10.9.0.2", 53):
+        assert "the host uses UDP port 53" in refusal(pair.far, *words)
 
 
 @pytest.mark.parametrize("words", [("echo.py", "nosuch0"), full(("generate.py", "nosuch0", "1"))])
@@ -84,7 +105,8 @@ def test_example_lists_the_interfaces_if_the_given_one_is_missing(
     process = start(pair.near, *words)
     _, errors = process.communicate()
     assert process.returncode == 2
-    assert errors.startswith("no interface 'nosuch0'; there are: lo, near0\nusage: ")
+    assert errors.startswith("usage: ")
+    assert errors.endswith("no interface 'nosuch0'; there are: lo, near0\n")
 
 
 @pytest.mark.parametrize("name", [full("echo.py"), "generate.py"])
@@ -92,7 +114,7 @@ def test_example_without_arguments_prints_its_usage(pair: Pair, name: str) -> No
     process = start(pair.near, name)
     _, errors = process.communicate()
     assert process.returncode == 2
-    assert f"usage: {name} INTERFACE" in errors
+    assert f"usage: {name} [-h] interface" in errors
     assert "Traceback" not in errors
 
 
