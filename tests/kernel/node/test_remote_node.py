@@ -16,7 +16,6 @@ import pyxdp_gossip as xg
 from pyxdp_gossip.control import async_remote_node, client, event_feed
 from tests.kernel import nodes
 from tests.kernel.nodes import QUIC4, QUIC6
-from tests.pages import code_blocks
 from tests.released import build
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
@@ -56,7 +55,6 @@ def test_node_and_its_events_outlast_the_agent(host, monkeypatch):
     agent = host.start_synced()
     wait_for_a_turn(node)
     events = node.events()
-    exec(code_blocks("docs/python-node.md")[0], {})
     agent.kill()
     agent.wait()
     with pytest.raises(xg.HostError, match="is the agent running"):

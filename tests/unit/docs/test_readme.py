@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Runs the Python examples of the documentation and of the last release.
 
-Each example that needs no privileges must give the results that its comments state.
+Each example that needs no privileges must give the results that its page states.
 """
 
 from __future__ import annotations
@@ -15,14 +15,12 @@ import pytest
 
 import pyxdp_gossip as xg
 from tests.pages import code_blocks
+from tests.python_pages import follow
 from tools.paths import ROOT
 
-# test_af_xdp_page.py, test_manual_programs.py and test_remote_node.py run those that need root.
-PAGES = {
-    "manual": code_blocks("docs/python-node.md")[1:] + code_blocks("docs/python.md"),
-    "released": code_blocks("tests/released/snippets.md"),
-}
-NAMING = ["README.md", "tests/released/snippets.md"]
+# test_python_pages.py and test_manual_programs.py run those that need root.
+RELEASED = "tests/released/snippets.md"
+NAMING = ["README.md", RELEASED]
 NAMING += [f"docs/python{topic}.md" for topic in ("", "-node", "-udp", "-frames")]
 RESULT = re.compile(r"^(?P<expression>\S.*?)\s+# → (?P<result>.+)$")
 
@@ -33,16 +31,15 @@ def results(snippet: str) -> list[tuple[str, str]]:
     return [(match["expression"], match["result"]) for match in found if match]
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_snippets_run_and_give_their_documented_results(
-    page: str, capsys: pytest.CaptureFixture[str]
+def test_released_snippets_give_their_documented_results(
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
-    attaches, *others = PAGES[page]
+    attaches, *others = code_blocks(RELEASED)
     assert "xg.Node(" in attaches
-    compile(attaches, page, "exec")
+    compile(attaches, RELEASED, "exec")
     scope: dict[str, object] = {"xg": xg}
     for snippet in others:
-        exec(compile(snippet, page, "exec"), scope)
+        exec(compile(snippet, RELEASED, "exec"), scope)
         for expression, result in results(snippet):
             assert repr(eval(expression, scope)) == result, expression
     assert sum(len(results(snippet)) for snippet in others) >= 5
@@ -60,9 +57,13 @@ def test_readme_table_example_prints_what_its_comment_states(tmp_path: Path) -> 
     assert output_of(program, tmp_path) == program.partition("# prints ")[2]
 
 
-def test_property_test_of_the_manual_passes_in_its_own_file(tmp_path: Path) -> None:
-    program = code_blocks("docs/python.md")[0]
-    assert output_of(f"{program}test_round_trip()", tmp_path) == ""
+def test_first_python_page_shows_the_output_of_its_programs(tmp_path: Path) -> None:
+    assert follow("docs/python.md", tmp_path) > 0
+
+
+def test_frames_page_uses_only_methods_that_exist() -> None:
+    called = set(re.findall(r"\bsocket\.(\w+)\(", (ROOT / "docs/python-frames.md").read_text()))
+    assert {name for name in called if not hasattr(xg.XskSocket, name)} == set()
 
 
 @pytest.mark.parametrize("page", NAMING)
