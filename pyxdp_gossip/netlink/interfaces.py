@@ -470,8 +470,8 @@ def first_address(interface: str, version: int = 4, vips: Collection[Address] = 
         if is_own:
             return row.address
     raise HostError(
-        f"interface {interface!r} has no global IPv{version} address: add one, or set [host] "
-        "address"
+        f"interface {interface!r} has no global IPv{version} address (VIPs do not count): add one, "
+        "or set [host] address"
     )
 
 
