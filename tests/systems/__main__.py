@@ -13,16 +13,18 @@ import os
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from typing import Final
 
+from pyxdp_gossip.release import RELEASE
 from tests.systems import page
 from tests.systems.tree import FailedError, Tree
 from tools.paths import ROOT
 
 WORK: Final = ROOT / "build" / "systems"
 APT: Final = "apt-get install -y --no-install-recommends"
+# A build takes a few minutes. This limit only ends one that hangs, also on a busy machine.
+BUILD_TIMEOUT_S: Final = 3600
 WITH_FRR: Final = ("trixie", "testing")
 DEMO: Final = "demo --hosts 3 --connections 60 --changes 4"
 SOURCE: Final = "/srv/pyxdp-gossip.git"
@@ -48,16 +50,18 @@ dpkg-query -W -f '${source:Upstream-Version}\\n' libbpf-dev libxdp-dev
 """
 
 
-def build(tree: Tree, facts: dict[str, str]) -> None:
-    """Runs the README's setup with warnings as errors, then FIRST_STEPS and the demo."""
+def set_up(tree: Tree, facts: dict[str, str]) -> None:
+    """Runs the README's setup with warnings as errors, and records the versions of the tools."""
     tree.run(f"{APT} make git")
     subprocess.run(["git", "clone", "-q", "--bare", str(ROOT), f"{tree.place}{SOURCE}"], check=True)
     tree.run("git config --global safe.directory '*'; cd /root; git clone " + SOURCE)
-    start = time.monotonic()
-    tree.run("cd /root/pyxdp-gossip; XG_CFLAGS=-Werror make setup", 1800)
-    facts["set-up"] = f"{time.monotonic() - start:.0f} s"
+    tree.run("cd /root/pyxdp-gossip; XG_CFLAGS=-Werror make setup", BUILD_TIMEOUT_S)
     names = ("gcc", "clang", "python", "libbpf", "libxdp")
     facts |= zip(names, tree.run(VERSIONS).split(), strict=True)
+
+
+def demo(tree: Tree, _: dict[str, str]) -> None:
+    """Runs FIRST_STEPS and the demo from the checkout."""
     tree.run(
         f"cd /root/pyxdp-gossip; program=.venv/bin/pyxdp-gossip; {FIRST_STEPS} $program {DEMO}"
     )
@@ -68,8 +72,9 @@ def clang(tree: Tree, _: dict[str, str]) -> None:
     tree.run(
         "cd /root/pyxdp-gossip; CC=clang XG_CFLAGS=-Werror .venv/bin/pip -q install --no-deps "
         "--no-build-isolation --target /root/by-clang .; cd /root/by-clang;"
-        "PYTHONPATH=. /root/pyxdp-gossip/.venv/bin/python -m pyxdp_gossip sim --hosts 3", 1800
-    )  # fmt: skip
+        "PYTHONPATH=. /root/pyxdp-gossip/.venv/bin/python -m pyxdp_gossip sim --hosts 3",
+        BUILD_TIMEOUT_S,
+    )
 
 
 def examples(tree: Tree, _: dict[str, str]) -> None:
@@ -77,8 +82,9 @@ def examples(tree: Tree, _: dict[str, str]) -> None:
     tree.run(
         f"{APT} procps; cd /root/pyxdp-gossip; ip link set lo up;"
         ".venv/bin/python -m pytest tests/kernel/packaging/test_pythons.py -k examples |"
-        "tee -a /dev/stderr | grep '1 passed'", 1800
-    )  # fmt: skip
+        "tee -a /dev/stderr | grep '1 passed'",
+        BUILD_TIMEOUT_S,
+    )
 
 
 def frr(tree: Tree) -> None:
@@ -95,13 +101,13 @@ def from_git(tree: Tree, _: dict[str, str]) -> None:
     tree.run(
         f"cd /; python3 -m venv /root/by-git; /root/by-git/bin/pip -q install git+file://{SOURCE};"
         f"program=/root/by-git/bin/pyxdp-gossip; {COMMANDS} ip link set lo up; $program {DEMO}",
-        1800,
+        BUILD_TIMEOUT_S,
     )
 
 
 def packages(tree: Tree, other: Tree) -> None:
     """Builds the packages, and copies them to a system without a compiler, libxdp or the source."""
-    tree.run("cd /root/pyxdp-gossip; make deb PYTHONS=python3", 1800)
+    tree.run("cd /root/pyxdp-gossip; make deb PYTHONS=python3", BUILD_TIMEOUT_S)
     shutil.copytree(tree.place / "root/pyxdp-gossip/dist", other.place / "packages")
     other.run(f"{APT} python3-venv iproute2 procps util-linux nginx-light ethtool")
 
@@ -119,7 +125,7 @@ def examine(suite: str) -> dict[str, str]:
     """Tests one Debian release, and returns its table row: the versions and each step's result."""
     place = WORK / suite
     shutil.rmtree(place, ignore_errors=True)
-    facts = {"system": suite}
+    facts = {"system": suite, "version": RELEASE}
     log = WORK / f"{suite}.log"
     WORK.mkdir(parents=True, exist_ok=True)
     log.write_text("")
@@ -137,7 +143,8 @@ def examine(suite: str) -> dict[str, str]:
         print(f"{suite}: {name}: {facts[name]}", flush=True)
         return facts[name] == "good"
 
-    if part("demo", lambda: build(builder, facts)):
+    if part("set-up", lambda: set_up(builder, facts)):
+        part("demo", lambda: demo(builder, facts))
         part("by clang", lambda: clang(builder, facts))
         part("examples", lambda: examples(builder, facts))
         if suite in WITH_FRR:
@@ -155,9 +162,12 @@ def main() -> int:
     suites = parser.parse_args().only.split(",")
     if os.geteuid():
         sys.exit("make test-systems needs root")
-    rows = [examine(suite) for suite in suites]
-    page.write(rows)
-    return int(any("**failed**" in row.values() for row in rows))
+    failed = False
+    for suite in suites:
+        row = examine(suite)
+        page.write([row])  # An interrupted run keeps the rows of the systems that it finished.
+        failed |= "**failed**" in row.values()
+    return int(failed)
 
 
 if __name__ == "__main__":

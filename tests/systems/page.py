@@ -12,6 +12,7 @@ PAGE: Final = ROOT / "docs" / "measurements" / "builds.md"
 COLUMNS: Final = {
     "Debian": "system",
     "release": "release",
+    "pyxdp-gossip": "version",
     "gcc": "gcc",
     "clang": "clang",
     "Python": "python",
