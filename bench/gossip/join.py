@@ -24,11 +24,12 @@ from pyxdp_gossip.popbox import leftovers, names
 from pyxdp_gossip.popbox.agents import default_settings, to_toml
 from pyxdp_gossip.popbox.processes import Process, python_command
 
-# The tables hold this multiple of the initial sessions, so that sessions opened later also fit.
+# The tables hold this multiple of the initial sessions, and the sessions that are opened later.
 CAPACITY_FACTOR: Final = 1.1
 UDP_PORT: Final = 443
 SESSIONS_V6: Final = 1024  # The benchmark opens no IPv6 sessions.
 LIVE_OPENS_PER_S: Final = 500  # The rate of new connections at one host while another host joins.
+LIVE_SESSIONS: Final = 10 * LIVE_OPENS_PER_S  # That host keeps this many of them open.
 POLL_PAUSE_S: Final = 0.0002
 WARM_UP_NS: Final = 500_000_000
 SHARE_BEFORE_JOIN: Final = 0.2  # The join starts after this share of `Effort.live_s`.
@@ -142,6 +143,7 @@ def result(effort: Effort, seen: Propagation, newcomer: Newcomer, started_at: in
         target="<= 0.4 s",
         sessions=effort.joined,
         hosts=effort.hosts + 1,
+        cpu_s=round(joined["cpu_s"], 3),
         partial=joined["partial"],
         known=newcomer.size,
         bytes_a_session=round(newcomer.bytes / effort.joined, 2),
@@ -157,7 +159,7 @@ def result(effort: Effort, seen: Propagation, newcomer: Newcomer, started_at: in
 
 def join(effort: Effort, _seed: int) -> list[Row]:
     """Fills a POP with sessions, then adds a host while host 1 keeps accepting connections."""
-    size = int(effort.joined * CAPACITY_FACTOR)
+    size = int(effort.joined * CAPACITY_FACTOR) + LIVE_SESSIONS
     newest = effort.hosts + 1
     with pop_of(newest, running=0) as pop:
         members = [Member(pop, host, size) for host in range(1, newest)]
@@ -168,7 +170,7 @@ def join(effort: Effort, _seed: int) -> list[Row]:
         fill(members, effort.joined)
         full = [member.request("parts") for member in members]
         opener = pop.opener(
-            1, int(LIVE_OPENS_PER_S * effort.live_s), LIVE_OPENS_PER_S, LIVE_OPENS_PER_S * 10
+            1, int(LIVE_OPENS_PER_S * effort.live_s), LIVE_OPENS_PER_S, LIVE_SESSIONS
         )
         views = [pop.view(host) for host in range(2, newest)]
         monitor = TableMonitor(views, [opener], 1, POLL_PAUSE_S)

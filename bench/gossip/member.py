@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Runs an agent that claims sessions on command: `python -m bench.gossip.member CONFIG`.
 
-Once synced, the process prints a JSON line with the start and end times of the join, and whether
-the join was partial. It then replies to each line on its standard input. A line is a JSON list of
-a command name and its numeric arguments.
+Once synced, the process prints a JSON line with the start and end times of the join, its CPU time,
+and whether the join was partial. It then replies to each line on its standard input. A line is a
+JSON list of a command name and its numeric arguments.
 """
 
 from __future__ import annotations
@@ -105,14 +105,19 @@ COMMANDS: Final[dict[str, Callable[..., Any]]] = {
 def join(runner: AgentThread) -> dict[str, Any]:
     """Starts the agent, and waits until it is synced."""
     runner.start()
-    begun = time.monotonic_ns()
+    begun, cpu_s = time.monotonic_ns(), time.process_time()
     assert runner.agent is not None
     while runner.agent.synced is None:
         if runner.failure:
             raise runner.failure
         time.sleep(POLL_S)
     synced = runner.agent.synced
-    return {"begun": begun, "synced": time.monotonic_ns(), "partial": synced.partial}
+    return {
+        "begun": begun,
+        "synced": time.monotonic_ns(),
+        "cpu_s": time.process_time() - cpu_s,
+        "partial": synced.partial,
+    }
 
 
 def write_reply(reply: object) -> None:

@@ -58,7 +58,7 @@ BUSY_SHARE: Final = 0.5
 # The sending method (see sender.py) that is assumed for a row without a "sender" key.
 DEFAULT_SENDER: Final = "live frames"
 # Two machine descriptions may differ in these keys without a warning.
-IGNORED_MACHINE_KEYS: Final = ("load_at_start", "source")
+IGNORED_MACHINE_KEYS: Final = ("load_at_start", "release", "source")
 
 TIMES: Final = ("ns", "us", "µs", "ms", "s")
 COSTS: Final = ("bytes", "%", "deaths", "missing", "datagrams")

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from pyxdp_gossip._native import SessionTable
+from pyxdp_gossip.release import RELEASE
 
 Name = TypeVar("Name")
 
@@ -64,6 +65,7 @@ def describe() -> dict[str, Any]:
         "kernel": platform.release(),
         "python": platform.python_version(),
         "compiler": built_by(Path(inspect.getfile(SessionTable)).read_bytes()),
+        "release": RELEASE,
         "source": _source(),
         "load_at_start": round(os.getloadavg()[0], 2),
     }

@@ -58,7 +58,7 @@ MACHINE_LABELS: Final = {
 Results = Mapping[str, Result]
 """The results of one machine, by benchmark name."""
 # These keys of `Result.machine` describe a single run, not the machine.
-PER_RUN_KEYS: Final = ("source", "load_at_start")
+PER_RUN_KEYS: Final = ("release", "source", "load_at_start")
 
 
 def format_value(value: Any) -> str:

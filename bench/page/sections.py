@@ -207,7 +207,8 @@ GOSSIP: Final = Section(
     "A lower figure is better. All agents share the machine's processors with the programs that "
     "measure them. Until a new connection is in the tables, its strays reach the owner by a flood. "
     "The senders are not compared, because conntrackd reads its states from the kernel, while ours "
-    "gets prepared records here; [scaling.md](scaling.md) has the cost with real connections.",
+    "gets prepared records here; [scaling.md](scaling.md) has the cost with real connections, "
+    "and joins of other sizes.",
 )
 LOOKUPS: Final = Section(
     "Lookups in the session table",

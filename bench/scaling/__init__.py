@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Computes and simulates the cost per host by the size of the POP. `suite` runs it."""
+"""Measures joins, and computes the gossip traffic by the size of the POP. `suite` runs it."""

@@ -1,16 +1,15 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Computes each host's gossip cost in a POP of any size from unit costs, without any I/O.
+"""Computes the gossip traffic that each host of a POP receives, and the size of its table.
 
-Units are in the names: `_per_s` is a rate, `_us` and `_s` are times, and the rest are counts and
-bytes. The size of a datagram is its UDP payload; on the link it takes `FRAME_BYTES` more. In each
-iteration of its loop, a host announces the sessions that opened or closed since the previous
-iteration. These records share a datagram with a heartbeat.
+There are no formulas for times, because the simulator can check only counts. A name that ends in
+`_per_s` is a rate. The size of a datagram is its UDP payload; on the link it takes `FRAME_BYTES`
+more. In each iteration of its loop, a host announces the sessions that opened or closed since the
+previous iteration. These records share a datagram with a heartbeat.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Final
@@ -37,11 +36,7 @@ PENDING_MAX: Final = 256  # The most records that can wait to be sent (XG_BATCH_
 ENTRY_BYTES: Final = 16  # The size of one IPv4 table entry: its key and its 64-bit metadata.
 # The size of the data per entry that only the writer needs (struct xg_session_cold).
 COLD_BYTES: Final = 16
-# The number of datagrams that may wait in the gossip sockets before the agent is woken to read them
-# (csrc/bpf/gossip_wakeup.bpf.c).
-UNREAD_MAX: Final = 512
 MS_PER_S: Final = 1000.0
-US_PER_S: Final = 1e6
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,13 +114,6 @@ def heartbeats_per_s(pop: PopSize, timing: Timing) -> float:
     return idle + (iterations - idle) * chance_of_any(2 * pop.records_per_s / iterations)
 
 
-def batches_per_s(pop: PopSize, timing: Timing) -> float:
-    """Returns the rate at which one host sends batches."""
-    iterations = iterations_per_s(pop, timing)
-    records = pop.records_per_s / iterations
-    return iterations * batches_per_iteration(records) * chance_of_any(records)
-
-
 def log_flow(pop: PopSize, timing: Timing) -> Flow:
     """Returns the flow of one host's heartbeats and batches.
 
@@ -147,45 +135,6 @@ def received_flow(pop: PopSize, timing: Timing) -> Flow:
     return Flow(log.datagrams_per_s, log.bytes_per_s + services).times(pop.others)
 
 
-@dataclass(frozen=True, slots=True)
-class Costs:
-    """The unit costs, in microseconds of CPU time unless the name gives another unit.
-
-    Attributes:
-        receive: Reading one datagram from the socket, when each system call reads a full burst.
-        beat: Handling a datagram that has only a heartbeat.
-        log: Handling a datagram that has a heartbeat and a batch, excluding the batch's records.
-        record: Decrypting one record from a peer, and inserting it into the table.
-        other: Handling any other datagram. The sample measured is an unchanged list of services.
-        turn: One iteration of the agent's loop that finds no work.
-        member_bytes: The memory that a host needs for each peer.
-    """
-
-    receive: float
-    beat: float
-    log: float
-    record: float
-    other: float
-    turn: float
-    member_bytes: float
-
-
-def cpu_share(pop: PopSize, timing: Timing, costs: Costs) -> float:
-    """Returns the fraction of one core that a host spends on its peers' gossip.
-
-    The agent has one thread, so it cannot keep up if the result is above 1.
-    """
-    one = log_flow(pop, timing).datagrams_per_s * (costs.receive + costs.beat)
-    one += batches_per_s(pop, timing) * (costs.log - costs.beat)
-    one += service_lists_per_s(timing) * costs.other
-    us = pop.others * (one + pop.records_per_s * costs.record)
-    # The agent runs extra iterations when too many datagrams are waiting in its socket.
-    iterations = (
-        iterations_per_s(pop, timing) + received_flow(pop, timing).datagrams_per_s / UNREAD_MAX
-    )
-    return (us + iterations * costs.turn) / US_PER_S
-
-
 def iterations_per_s(pop: PopSize, timing: Timing) -> float:
     """Returns the agent's iteration rate: one per heartbeat, or more while sessions change."""
     return MS_PER_S / (timing.turn_ms if pop.opens_per_s else timing.heartbeat_ms)
@@ -194,39 +143,3 @@ def iterations_per_s(pop: PopSize, timing: Timing) -> float:
 def table_bytes(sessions: int) -> int:
     """Returns the bytes of a table for `sessions`: the BPF map plus the writer's private data."""
     return buckets_for(sessions) * ENTRIES_PER_BUCKET * (ENTRY_BYTES + COLD_BYTES)
-
-
-def snapshot_datagrams(sessions: float) -> int:
-    """Returns the number of datagrams in a snapshot of `sessions`, including its end marker."""
-    return math.ceil(sessions / ((CAPACITY_MAX.snapshot - SECTION.size) // RECORD)) + 1
-
-
-def join_s(pop: PopSize, timing: Timing, costs: Costs) -> float:
-    """Returns the time that a joining host needs to receive all sessions.
-
-    The slower of two limits applies: the senders' pacing, and the joining host's CPU. That host
-    can use only the CPU time that remains after the ongoing gossip. If none remains, the result is
-    infinite.
-    """
-    datagrams = snapshot_datagrams(pop.sessions / max(1, pop.others))
-    work_us = datagrams * pop.others * (costs.receive + costs.other)
-    work_us += pop.sessions * costs.record
-    left = 1 - cpu_share(pop, timing, costs)
-    pace = timing.shard_burst * MS_PER_S / timing.shard_tick_ms
-    return max(datagrams / pace, work_us / US_PER_S / left if left > 0 else math.inf)
-
-
-def largest(fits: Callable[[int], bool], low: int, high: int) -> int:
-    """Returns the largest number in low..high for which `fits` is true, or low - 1 if none.
-
-    This is a binary search: if `fits` is true for a number, it must be true for all smaller ones.
-    """
-    if not fits(low):
-        return low - 1
-    while low < high:
-        middle = (low + high + 1) // 2
-        if fits(middle):
-            low = middle
-        else:
-            high = middle - 1
-    return low

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Writes docs/measurements/scaling.md, from the results in bench/results/scaling.json."""
+"""Writes docs/measurements/scaling.md, from scaling.json and busy.json in bench/results/."""
 
 from __future__ import annotations
 
@@ -11,24 +11,64 @@ from bench.harness.result_file import Result, Row
 
 NAME: Final = "scaling"
 PAGE: Final = "scaling.md"
-PROMISED_HOSTS: Final = 200
 Columns = Mapping[str, str]
 
 INTRODUCTION: Final = """\
 # How far it scales
 
-Every host learns about every session in the POP. While connections open and end, a host sends its
-changes ten times a second, up to 166 in a datagram. So the gossip that a host reads grows with the
-number of hosts and with their connections. Reading one datagram costs as much CPU as {records}
-session records.
+Every host learns about every session in the POP. So three costs of a host grow with the POP: the
+time that it needs to join, the gossip that it reads, and its session table.
 
-{summary}
+The design aims at POPs of up to 200 hosts that each open 1,000 connections a second. The data
+path's [limit](../limits.md#sizes) is 767 hosts. No POP of separate machines was measured. The
+times on this page come from a few real agents on one machine. Larger POPs ran only in the
+simulator, which counts datagrams but no CPU time. `make scaling` measures and writes this page."""
+JOIN_TEXT: Final = """\
+## A host joins
 
-The figures are computed: unit costs that were measured, times what the formulas of
-`bench/scaling/formulas.py` count. `make scaling` measures, computes and writes this page.
-The formulas count open sessions only, because closed ones linger only in spare slots of the table.
-{simulated}
-"""
+A new host loads all sessions of the POP from the other hosts. If that takes more than 10 s, its
+join is reported as *partial*, and floods find the sessions that are still missing.
+
+Here a real agent joins other real agents, while one of those accepts 500 connections a second. The
+time runs from the new agent's first greeting until it has all sessions. It excludes the start of
+the process and the loading of the BPF programs. Each row is one run."""
+JOIN_NOTE: Final = """\
+All agents share the machine's processors with the programs that measure them. Each sender scans
+its whole table for its own sessions, and that work delays the new agent here, but not on separate
+hosts. The new agent works on one core, so its CPU time shows about how short the join could be
+there. [benchmarks.md](benchmarks.md#gossip) has the same join with a million sessions."""
+NO_JOINS: Final = """\
+The last run measured no join. [benchmarks.md](benchmarks.md#gossip) has one with a million
+sessions."""
+COST_TEXT: Final = """\
+## What the others cost a host
+
+While connections open and end, a host sends its changes ten times a second, up to 166 in a
+datagram. In this table, each host opens and closes {opens:,} connections a second, and has
+{sessions:,} open sessions over IPv4. The figures are what one host receives and stores. Without
+multicast, a host also sends as many datagrams as it receives."""
+COST_NOTE: Final = """\
+These figures are computed by `bench/scaling/formulas.py`. The table's size is the smallest that
+holds the open sessions; closed ones linger only in its spare slots. A table that grows by itself
+can be [twice as large](resources.md#memory).
+
+The agent reads the gossip on one core, and datagrams are lost if that core cannot keep up.
+[benchmarks.md](benchmarks.md#gossip) has the measured CPU time for a received session, and that of
+an idle agent among 100 hosts."""
+SIMULATED_TEXT: Final = """\
+The simulator checks the formulas by running the real gossip code. The deviation is the larger of
+those in datagrams and in bytes. The last column is the longest time until a new session had reached
+every host, among a sample of the sessions."""
+BUSY_TEXT: Final = """\
+## A busy POP, measured
+
+Real agents with the default `[table]` run for five minutes. Half of the connections use IPv6, and
+the server closes first. One core opens real sockets as fast as it can. For a larger POP, the events
+are written into the agents' rings. The open sessions first rise by up to 8 % a second, at 40 % of
+the rate, so that the tables grow. The baseline is 15 s at the same rate with almost empty tables.
+Time and memory are those of one agent, whose time includes the work for its own connections. The
+counts are those of all agents, from their start. This is one run of `{command}`
+with version {release}, on two cores ({processor})."""
 LARGE_TESTS: Final = """\
 ## Tests at real size
 
@@ -46,118 +86,70 @@ TCP connections on four busy hosts | `make situations ONLY="real size"` |
 `pytest tests/box/http3/test_datagrams.py` |
 | look-ups in a full table | 100,000,000 sessions | `python -m bench lookup` |
 | gossip of a large POP, in the simulator | 200 hosts | `make scaling` |"""
-SUMMARY: Final = """\
-* It is made for POPs of up to {hosts} hosts that open {opens:,} connections a second each. There
-  the others' gossip takes {percent:.2g} % of a core on every host.
-* A host that joins gets all sessions of about {joined:,.0f} hosts in time, if each has
-  {sessions:,}. In a larger POP, sessions that arrive too late are found by flooding.
-* The agent reads the gossip on one core. In a POP of {largest:,} hosts, that is enough for
-  {most_opens:,.0f} opens a second on all hosts together. Beyond that, datagrams are lost.
-  That size is the data path's [limit](../limits.md#sizes)."""
-SIMULATED: Final = """\
-In simulated POPs of {sizes} hosts that run the real gossip code, the datagrams and bytes
-differed from the formulas by at most {percent:g} %. A new session reached every host within
-{window:g} ms."""
-BUSY_TEXT: Final = """\
-## A busy POP, measured
+MACHINE_TEXT: Final = """\
+## Machine
 
-Real agents with the default `[table]` run for five minutes. Half of the connections use IPv6, and
-the server closes first. One core opens real sockets as fast as it can. For a larger POP, the events
-are written into the agents' rings. The open sessions first rise by up to 8 % a second, at 40 % of
-the rate, so that the tables grow. The baseline is 15 s at the same rate with almost empty tables.
-Time and memory are those of one agent; the counts are those of all, from their start. This is one
-run of `{command}` on two cores ({processor})."""
-BUSY: Final[Columns] = {
-    "load": "what", "hosts": "hosts", "opens a second": "opens_a_s", "open": "open_sessions",
-    "us for each": "ours", "baseline": "theirs", "ratio": "ratio", "events lost": "events_lost",
-    "entries refused": "records_refused", "stalls": "stalls", "MiB": "resident_mib",
-    "MiB at rest": "base_mib", "MiB of open sessions": "needed_mib",
+Except for the busy POP, the figures are from version {release}. {date}
+The command was `{command}`."""
+JOIN: Final[Columns] = {
+    "hosts, with the new one": "hosts", "sessions": "sessions", "join, s": "value",
+    "CPU time of the new agent, s": "cpu_s", "bytes received for each session": "bytes_a_session",
+    "partial": "partial",
 }  # fmt: skip
 COST: Final[Columns] = {
     "hosts": "hosts", "datagrams in a second": "datagrams_a_s", "Mbit/s in": "mbit",
-    "% of a core": "value",
+    "sessions": "sessions", "table, GB": "table_gb",
 }  # fmt: skip
-JOIN: Final[Columns] = {
-    "hosts": "hosts", "sessions": "sessions", "table, GB": "table_gb", "join, s": "value",
+SIMULATED: Final[Columns] = {
+    "hosts": "hosts", "opens a second on each": "opens", "datagrams in a second": "value",
+    "computed": "computed", "deviation, %": "deviation_percent", "delay, ms": "window_most_ms",
 }  # fmt: skip
-COSTS: Final[Columns] = {
-    "what": "case", "median": "value", "unit": "unit", "min": "min", "max": "max",
+BUSY: Final[Columns] = {
+    "load": "what", "hosts": "hosts", "opens a second": "opens_a_s", "open": "open_sessions",
+    "% of a core": "core_percent", "us for each": "ours", "baseline": "theirs", "ratio": "ratio",
+    "events lost": "events_lost", "entries refused": "records_refused", "stalls": "stalls",
+    "MiB": "resident_mib", "MiB at rest": "base_mib", "MiB of open sessions": "needed_mib",
 }  # fmt: skip
-
-SECTIONS: Final[tuple[tuple[str, str, str, Columns], ...]] = (
-    ("cost", "What the others cost a host",
-     "Each host opens and closes {opens:,} connections per second. CPU is the share of one core "
-     "that the agent needs to read the other hosts' gossip. The cost of an idle agent, and of each "
-     "peer that it probes, is measured with real agents (`bench gossip`, in "
-     "[benchmarks.md](benchmarks.md)). "
-     "Without multicast a host sends as many datagrams as it gets.", COST),
-    ("join", "One more host",
-     "At {sessions:,} sessions of each host. The join ends when all of them are known; where it "
-     "would take more than 10 s it ends *partial*, and floods find what is missing.", JOIN),
-    ("unit cost", "Unit costs", "The tables above are computed from these measurements.", COSTS),
-)  # fmt: skip
-COST_NAMES: Final = {
-    "receive": "read a datagram from the socket, in a full burst",
-    "beat": "handle a datagram with only a heartbeat",
-    "log": "handle a datagram with session records, not counting the records",
-    "record": "decrypt a session record and insert it",
-    "other": "handle another datagram, such as a list of services",
-    "turn": "run an idle iteration of the event loop",
-    "member_bytes": "memory for each other host",
-}
-
-
-def estimate(value: float) -> float:
-    """Rounds a computed figure to two significant digits, which is as exact as its inputs are."""
-    return float(f"{value:.2g}")
 
 
 def format_value(value: Any) -> str:
-    """Formats a value for a table of the page."""
+    """Formats a value for a table of the page. A float gets two significant digits."""
     if value is None:
         return ""
-    if isinstance(value, bool) or not isinstance(value, int | float):
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if not isinstance(value, int | float):
         return str(value)
     if isinstance(value, float):
-        value = estimate(value)
+        value = float(f"{value:.2g}")
     return f"{value:g}" if abs(value) < 1000 else f"{round(value):,}"
 
 
-def table(rows: Sequence[Row], columns: Columns) -> Iterator[str]:
-    """Yields the lines of a Markdown table with these columns. Identical lines appear once."""
-    yield "| " + " | ".join(name.strip() for name in columns) + " |"
-    yield "|" + "|".join("--:" for _ in columns) + "|"
-    lines = (
-        "| " + " | ".join(format_value(row.get(key)) for key in columns.values()) + " |"
-        for row in rows
+def table(rows: Sequence[Row], columns: Columns) -> str:
+    """Returns a Markdown table with these columns."""
+    lines = [
+        "| " + " | ".join(columns) + " |",
+        "|" + "|".join("--:" for _ in columns) + "|",
+        *(
+            "| " + " | ".join(format_value(row.get(key)) for key in columns.values()) + " |"
+            for row in rows
+        ),
+    ]
+    return "\n".join(lines)
+
+
+def release_of(result: Result) -> str:
+    """Returns the version that a result was measured with. Older files do not name it."""
+    return str(result.machine.get("release", "0.3.0 or earlier"))
+
+
+def busy_paragraphs(busy: Result) -> Iterator[str]:
+    """Yields the section on the benchmark `busy`."""
+    yield BUSY_TEXT.format(
+        command=busy.command, release=release_of(busy), processor=busy.machine["cpu"]
     )
-    yield from dict.fromkeys(lines)
-
-
-def summary(rows: Mapping[str, Sequence[Row]], opens: int, sessions: int) -> str:
-    """Returns the summary of the limits that opens the page."""
-    usual = next(row for row in rows["cost"] if row["hosts"] == PROMISED_HOSTS)
-    _, joined, total = rows["limit"]
-    return SUMMARY.format(
-        hosts=PROMISED_HOSTS,
-        opens=opens,
-        sessions=sessions,
-        percent=usual["value"],
-        joined=estimate(joined["value"]),
-        most_opens=estimate(total["value"]),
-        largest=rows["cost"][-1]["hosts"],
-    )
-
-
-def simulated(rows: Sequence[Row]) -> str:
-    """Returns the sentence that compares simulator and formulas, or "" if nothing was simulated."""
-    if not rows:
-        return ""
-    return SIMULATED.format(
-        sizes=", ".join(str(row["hosts"]) for row in rows),
-        percent=max(row["deviation_percent"] for row in rows),
-        window=max(row["window_most_ms"] for row in rows),
-    )
+    rows = [{**row, "core_percent": row["ours"] * row["opens_a_s"] / 1e4} for row in busy.rows]
+    yield table(rows, BUSY)
 
 
 def page(result: Result, machine: Iterable[str], busy: Result | None = None) -> str:
@@ -170,22 +162,22 @@ def page(result: Result, machine: Iterable[str], busy: Result | None = None) -> 
     rows: dict[str, list[Row]] = defaultdict(list)
     for row in result.rows:
         rows[row["what"]].append(row)
-    first = rows["cost"][0], rows["join"][0]
-    load = {"opens": first[0]["opens"], "sessions": first[1]["sessions"] // first[1]["hosts"]}
-    costs = {row["case"]: row["value"] for row in rows["unit cost"]}
-    rows["unit cost"] = [{**row, "case": COST_NAMES[row["case"]]} for row in rows["unit cost"]]
-    introduction = INTRODUCTION.format(
-        records=round(costs["log"] / costs["record"]),
-        summary=summary(rows, **load),
-        simulated=simulated(rows["simulated"]),
-    )
-    lines = [introduction.rstrip("\n"), "", f"The command: `{result.command}`.", ""]
-    lines += [row["note"] for row in rows["measured"]]
-    if busy:
-        text = BUSY_TEXT.format(command=busy.command, processor=busy.machine["cpu"])
-        lines += ["", text, "", *table(busy.rows, BUSY)]
-    lines += ["", LARGE_TESTS]
-    for what, title, text, columns in SECTIONS:
-        lines += ["", f"## {title}", "", text.format(**load), "", *table(rows[what], columns)]
-    lines += ["", "## Machine", "", *machine]
-    return "\n".join(lines).rstrip("\n") + "\n"
+    first, date = rows["cost"][0], rows["measured"][0]["note"]
+    counts = [
+        {**row, "value": round(row["value"]), "computed": round(row["computed"])}
+        for row in rows["simulated"]
+    ]
+    paragraphs = [
+        INTRODUCTION,
+        JOIN_TEXT,
+        *((table(rows["join"], JOIN), JOIN_NOTE) if rows["join"] else (NO_JOINS,)),
+        COST_TEXT.format(opens=first["opens"], sessions=first["sessions"] // first["hosts"]),
+        table(rows["cost"], COST),
+        COST_NOTE,
+        *((SIMULATED_TEXT, table(counts, SIMULATED)) if counts else ()),
+        *(busy_paragraphs(busy) if busy else ()),
+        LARGE_TESTS,
+        MACHINE_TEXT.format(command=result.command, release=release_of(result), date=date),
+        "\n".join(machine),
+    ]
+    return "\n\n".join(paragraphs) + "\n"

@@ -22,10 +22,10 @@ from pyxdp_gossip.sim.network import MS
 from pyxdp_gossip.sim.pop import Pop
 
 NS_PER_S: Final = 1_000_000_000
-CLIENTS_PER_HOST: Final = 100
-# The minimum and maximum number of open sessions on one host. They are small because every
-# simulated host keeps a table of all hosts' sessions.
-OPEN_MIN, OPEN_MAX = 2, 30
+# A host has up to this many open sessions above its case's minimum. The number is small because
+# every simulated host keeps a table of all hosts' sessions.
+OPEN_RANGE: Final = 28
+CLIENTS_PER_OPEN: Final = 50  # A host has this many clients for each session of that minimum.
 # The virtual time before counting starts. It skips the first heartbeats, so that the traffic has
 # its steady rate during the three seconds that are counted.
 WARM_UP_MS: Final = 650
@@ -36,12 +36,23 @@ TIMING: Final = Timing(services_most_ms=1500)
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One simulation. Each host has `events_per_s` opens and closes per second in total."""
+    """One simulation. Each host has `events_per_s` opens and closes per second in total.
+
+    Attributes:
+        open_min: The fewest open sessions on one host. The oldest one closes first, so at a high
+            rate this must be large, or the sessions close before they are announced.
+    """
 
     hosts: int
     events_per_s: float
     seconds: int = 3
     seed: int = 1
+    open_min: int = 2
+
+    @property
+    def clients(self) -> int:
+        """The number of clients of each host."""
+        return self.open_min * CLIENTS_PER_OPEN
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,26 +70,25 @@ class Load:
 
     pop: Pop
     host: Host
-    events_per_s: float
+    case: Case
     random: Random
     open: list[int] = field(default_factory=list)
     free: list[int] = field(default_factory=list)
 
     def begin(self) -> None:
         """Schedules the first event, after the same random delay as any later event."""
-        first = self.host.id * CLIENTS_PER_HOST
-        self.free = list(range(first, first + CLIENTS_PER_HOST))
+        first = self.host.id * self.case.clients
+        self.free = list(range(first, first + self.case.clients))
         self._schedule_next()
 
     def _schedule_next(self) -> None:
-        pause = int(self.random.expovariate(self.events_per_s) * NS_PER_S)
+        pause = int(self.random.expovariate(self.case.events_per_s) * NS_PER_S)
         self.pop.at(self.pop.now + pause, self._open_or_close)
 
     def _open_or_close(self) -> None:
         opens = self.random.random() < 0.5
-        if len(self.open) in (OPEN_MIN, OPEN_MAX):
-            opens = len(self.open) == OPEN_MIN
-        if opens or len(self.open) < OPEN_MIN:
+        above_min = len(self.open) - self.case.open_min
+        if above_min <= 0 or (opens and above_min < OPEN_RANGE):
             client = self.free.pop(0)
             self.open.append(client)
             self.pop.live[client] = self.host.id
@@ -97,13 +107,13 @@ def simulated(case: Case) -> Counted:
     random = Random(case.seed)
     pop = Pop(random, (Key(1, bytes(32)),), TIMING)
     # Full tables would cause repairs, whose traffic the formulas do not include.
-    size = SMALL._replace(buckets=buckets_for(case.hosts * CLIENTS_PER_HOST))
+    size = SMALL._replace(buckets=buckets_for(case.hosts * case.clients))
     for number in range(1, case.hosts + 1):
         pop.hosts[number] = Host(number, size=size)
         pop.start_agent(pop.hosts[number])
     pop.introduce_all()
     for host in pop.hosts.values() if case.events_per_s else ():
-        Load(pop, host, case.events_per_s, random).begin()
+        Load(pop, host, case, random).begin()
     # The simulation leaves no reference cycles to collect, and the garbage collector's search for
     # them would take half of the run time.
     gc.disable()

@@ -14,11 +14,13 @@ import pytest
 from bench.gossip import figures as gossip_figures
 from bench.gossip import latency as gossip_latency
 from bench.gossip import suite as gossip
-from bench.harness import machine
+from bench.harness import machine, result_file
 from bench.harness.world import World
 from bench.host import overhead
 from bench.library import python, udp_echo, udp_overload
+from bench.page import report
 from bench.page.sections import PYTHON
+from bench.scaling import page as scaling_page
 from bench.table import instructions, lookup, sharing
 from bench.veth import formats, forward, rounds
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
@@ -221,6 +223,19 @@ def test_each_part_of_the_gossip_benchmark_has_its_rows(part: str) -> None:
         assert rows[0]["value"] > 0
     if part == "wire_bytes":
         assert 8 < rows[0]["value"] < 10, "eight bytes of each session, and the headers' share"
+
+
+@pytest.mark.full
+def test_scaling_page_has_the_joins_of_real_agents_at_two_sizes(tmp_path: Path) -> None:
+    path = tmp_path / "scaling.json"
+    argv = [sys.executable, "-m", "bench", "scaling", "--quick", "--json", str(path)]
+    subprocess.run(argv, cwd=ROOT, check=True)
+    small, large = joins = [row for row in result_file.read(path).rows if row["what"] == "join"]
+    assert small["sessions"] < large["sessions"]
+    assert all(row["partial"] or row["known"] >= row["sessions"] for row in joins)
+    report.write(tmp_path, tmp_path)
+    page = (tmp_path / scaling_page.PAGE).read_text()
+    assert scaling_page.table(joins, scaling_page.JOIN) in page
 
 
 @pytest.mark.needs

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
-from math import inf
 from pathlib import Path
 
 import pytest
@@ -18,27 +18,22 @@ from bench.scaling.formulas import (
     COLD_BYTES,
     FULL,
     PENDING_MAX,
-    Costs,
     PopSize,
     batches_per_iteration,
-    cpu_share,
-    join_s,
-    largest,
     received_flow,
-    snapshot_datagrams,
     table_bytes,
 )
 from bench.scaling.sim import Case, computed, deviation_percent, simulated
-from bench.scaling.suite import DEVIATION_MAX, HOSTS, Options, cost
+from bench.scaling.suite import DEVIATION_MAX, HOSTS, Options, busy_case, cost
 from pyxdp_gossip._native import SessionTable, buckets_for
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind
+from pyxdp_gossip.release import RELEASE
 from pyxdp_gossip.sim.run import simulate
 from tests.unit.gossip.scripted_pop import ScriptedPop, event
 
 pytestmark = pytest.mark.slow
 
-COSTS = Costs(receive=1, beat=10, log=20, record=0.2, other=30, turn=10, member_bytes=12_000)
 TIMING = Timing()
 
 
@@ -57,6 +52,14 @@ def test_idle_pop_traffic_matches_the_formulas_exactly(hosts: int) -> None:
 def test_loaded_pop_traffic_matches_the_formulas(case: Case) -> None:
     counted = simulated(case)
     assert counted.cores["records_applied"] > 0
+    assert deviation_percent(counted.received, computed(case, counted)) < DEVIATION_MAX
+
+
+def test_traffic_at_the_load_of_the_page_matches_the_formulas() -> None:
+    opens = Options().opens
+    case = replace(busy_case(opens, seed=1), hosts=2)
+    counted = simulated(case)
+    assert counted.cores["records_applied"] == pytest.approx(2 * opens, rel=0.05)
     assert deviation_percent(counted.received, computed(case, counted)) < DEVIATION_MAX
 
 
@@ -103,29 +106,17 @@ def test_busy_host_sends_three_times_the_datagrams_of_an_idle_host() -> None:
     rest, busy = PopSize(100, 0, 0.0), PopSize(100, 0, 50_000)
     at_rest = received_flow(rest, TIMING).datagrams_per_s
     assert received_flow(busy, TIMING).datagrams_per_s == pytest.approx(3 * at_rest)
-    assert cpu_share(rest, TIMING, COSTS) < cpu_share(busy, TIMING, COSTS)
     twice = received_flow(PopSize(199, 0, 0.0), TIMING)
     assert twice == received_flow(rest, TIMING).times(2)
-
-
-def test_overloaded_host_never_finishes_its_join() -> None:
-    target = PopSize(1000, 100_000_000, 10_000_000)
-    assert cpu_share(target, TIMING, COSTS) > 1
-    assert join_s(target, TIMING, COSTS) == inf
-    assert join_s(replace(target, opens_per_s=0), TIMING, COSTS) < 100
-    assert (snapshot_datagrams(0), snapshot_datagrams(FULL + 1)) == (1, 3)
-
-
-def test_largest_finds_the_last_value_that_fits() -> None:
-    assert largest(lambda number: number * number <= 50, 0, 100) == 7
-    assert largest(lambda number: number < 0, 5, 9) == 4
-    assert largest(lambda number: True, 5, 9) == 9
 
 
 # ---- the command and the page ----
 
 
-def test_scaling_page_has_the_figures_that_the_command_measured(tmp_path: Path) -> None:
+def test_scaling_without_root_computes_the_traffic_and_claims_no_join(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
     results = tmp_path / "results"
     argv = ["scaling", "--quick", "--json", str(results / "scaling.json")]
     done = CliRunner().invoke(main, argv)
@@ -135,8 +126,9 @@ def test_scaling_page_has_the_figures_that_the_command_measured(tmp_path: Path) 
     result = result_file.read(results / "scaling.json")
     assert result.command in page
     for row in result.rows:
-        value = scaling_page.estimate(row["value"]) if row["what"] == "limit" else row.get("value")
-        assert scaling_page.format_value(value) in page
+        assert scaling_page.format_value(row["value"]) in page
+    assert f"from version {RELEASE}." in page
+    assert scaling_page.NO_JOINS in page
     assert "scaling" not in (tmp_path / report.PAGE).read_text()
 
 
@@ -148,14 +140,9 @@ def test_invalid_list_of_sizes_is_refused() -> None:
 
 def test_scaling_page_matches_the_current_formulas() -> None:
     """The traffic does not depend on the machine, so a stale page is detected without results."""
-    text = (
-        (report.DOCS / scaling_page.PAGE).read_text().split("## What the others cost a host\n")[1]
-    )
-    lines = [line for line in text.split("\n## ")[0].splitlines() if line.startswith("| ")][1:]
-    made = [cost(Options(), hosts, COSTS) for hosts in HOSTS]
-    keys = ("hosts", "datagrams_a_s", "mbit")
-    expected = [[scaling_page.format_value(row[key]) for key in keys] for row in made]
-    assert [line.strip("| ").split(" | ")[:3] for line in lines] == expected, "run `make scaling`"
+    made = [cost(Options(), hosts) for hosts in HOSTS]
+    page = (report.DOCS / scaling_page.PAGE).read_text()
+    assert scaling_page.table(made, scaling_page.COST) in page, "run `make scaling`"
 
 
 def test_committed_scaling_page_matches_the_committed_results(tmp_path: Path) -> None:
