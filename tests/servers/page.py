@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Mapping
 from typing import Final
 
+from pyxdp_gossip.release import RELEASE
 from tests.servers.systems import ALL_STEPS, SYSTEMS, Step, System
 from tools.paths import ROOT
 
@@ -26,10 +27,10 @@ def write(system: System, kernel: str, results: Mapping[Step, bool]) -> None:
     rows = {line.split("|")[1].strip(): line for line in old.splitlines() if line.startswith("|")}
     words = {True: "passed", False: "**failed**", None: "-"}
     cells = [words[results.get(step)] for step in ALL_STEPS]
-    rows[system.title] = _row(system.title, kernel, *cells)
+    rows[system.title] = _row(system.title, RELEASE, kernel, *cells)
     lines = [
-        _row("system", "kernel", *map(name_of, ALL_STEPS)),
-        "|---" * (2 + len(ALL_STEPS)) + "|",
+        _row("system", "pyxdp-gossip", "kernel", *map(name_of, ALL_STEPS)),
+        "|---" * (3 + len(ALL_STEPS)) + "|",
         *(rows[one.title] for one in SYSTEMS.values() if one.title in rows),
         "",
         _row("step", "what is tested"),

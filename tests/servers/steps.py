@@ -133,7 +133,7 @@ def proxy_restart(pop: Pop, _package: Path) -> None:
 
     for server in servers:
         for _ in range(RESTARTS_MAX):
-            server.wait_until(f"test $({STATUS} --json | grep -c '\"takers\": \\[$') -ge 2")
+            _wait_for_takers(server)
             before, refused = stalls(), refused_in_restart(server)
             # The proxy may close its listener just after the lookup for one more SYN.
             if refused <= 1 or stalls() == before:
@@ -181,7 +181,7 @@ def reboot(pop: Pop, _package: Path) -> None:
 
 
 def released_unit(pop: Pop, _package: Path) -> None:
-    """With a copy of the unit file of commit b837650, which lacks CAP_SYS_ADMIN, the hosts without
+    """With a copy of a unit file from before 0.2.0, which lacks CAP_SYS_ADMIN, the hosts without
     NAT keep their connections. The host with DNAT only observes, reports why, and resets none.
     """
     needs.require("history")
@@ -370,6 +370,16 @@ def _wait_healthy(server: Server, command: str = STATUS) -> None:
     except AssertionError as error:
         shown = server.attempt(command)
         raise AssertionError(f"{error}\n{shown.stdout}{shown.stderr}") from None
+
+
+def _wait_for_takers(server: Server) -> None:
+    """Waits until a server can hand off the connections of nginx, over IPv4 and over IPv6."""
+
+    def has_takers() -> bool:
+        services = server.query(f"{STATUS} --json")["services"]
+        return sum(bool(one.get("takers")) for one in services) >= 2
+
+    wait_for(has_takers, f"{server}: takers", timeout_s=TIMEOUT_S, poll_s=POLL_S)
 
 
 def _invocation(server: Server) -> str:
