@@ -136,7 +136,8 @@ def broken(results: dict[tuple[str, str], Broken], vips: tuple[str, ...]) -> dic
 def assert_only_twins_broke(traffic: Traffic) -> None:
     results = traffic.finish()
     totals = [sum(one.total() for one in broken(results, vips).values()) for vips in (KEPT, TWINS)]
-    print(f"broken of {len(results) // 2 * CLIENTS}: {totals[0]} kept, {totals[1]} control")
+    clients = len(results) // 2 * CLIENTS
+    print(f"broken of {clients}: {totals[1]} in the control, {totals[0]} with agents")
     assert not broken(results, KEPT), (results, os.getloadavg())
     assert broken(results, TWINS)
 

@@ -109,7 +109,7 @@ def test_rolling_update(cluster: Cluster) -> None:
             time.sleep(DRAIN_S / 3)
             totals.update({key: one.total() for key, one in traffic.finish().items()})
         rollout.result()
-    print(f"broken: {totals[LOCAL, 'tcp']} kept, {totals[LOCAL_TWIN, 'tcp']} control")
+    print(f"broken: {totals[LOCAL_TWIN, 'tcp']} in the control, {totals[LOCAL, 'tcp']} with agents")
     assert totals[LOCAL, "tcp"] == totals[CLUSTER, "tcp"] == 0
     assert totals[LOCAL_TWIN, "tcp"] > 0
     wait_for_hops(cluster, [1, 2, 3])
