@@ -213,9 +213,9 @@ bench-nic: setup
 	$(RUN) -m tests.vm.nic_bench
 
 SIMULATE ?= 20,50,100,200
-## Measure a host's costs by POP size for docs/measurements/scaling.md (20 minutes).
+## Measure a host's costs by POP size for docs/measurements/scaling.md (30 minutes).
 scaling: bpftool
-	$(BIN)/python -m bench scaling --simulate $(SIMULATE) --json bench/results/scaling.json
+	@$(RUN) -m bench scaling --simulate $(SIMULATE) --json bench/results/scaling.json
 	@$(RUN) -m bench busy --json bench/results/busy.json
 	$(BIN)/python -m bench report
 

@@ -1,10 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Applies the common datagrams in native code: a member's next batch, a heartbeat, or both.
 
-The fast path handles such a datagram in a sixth of the slow path's time (`bench/scaling/costs.py`).
-In a POP of 200 hosts that each open 1000 sessions per second, the fast path saves a tenth of a core
-on every host. All other datagrams take the slow path through `GossipCore`. Both paths give the same
-result.
+A host receives thousands of these each second in a large POP, so Python must not handle them. All
+other datagrams take the slow path through `GossipCore`. Both paths give the same result.
 """
 
 from __future__ import annotations
