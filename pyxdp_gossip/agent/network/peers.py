@@ -118,6 +118,11 @@ class Peers:
         else:
             self._routing.remove(event.host)
 
+    def has_failed(self, host: int) -> bool:
+        """Returns whether a host has died or left, or is unreachable."""
+        state = self.states.get(host)
+        return host in self._unreachable or (state is not None and not state.active)
+
     def on_reachability_changed(self, event: ReachabilityChanged) -> None:
         """Stops forwarding to a host that is unreachable, or resumes when it is reachable again."""
         self._routing.set_reachable(event.host, event.closed is None)

@@ -64,6 +64,9 @@ def _count_sessions(parts: Parts) -> int:
 
 def _member(parts: Parts, member: MemberView) -> MemberStatus:
     report = member.report
+    # A live host has lost sessions too: those that ended while its agent restarted. Their clients'
+    # last packets are counted, but those clients do not wait for anything.
+    has_failed = parts.network.peers.has_failed(member.host)
     return {
         "host": member.host,
         "address": str(member.address),
@@ -78,7 +81,7 @@ def _member(parts: Parts, member: MemberView) -> MemberStatus:
         "key": member.key,
         "clock_ms": member.clock_ms,
         "problems": report.problems if report else None,
-        "waiting": parts.dataplane.owners.waiting(member.host),
+        "waiting": parts.dataplane.owners.waiting(member.host) if has_failed else 0,
     }
 
 

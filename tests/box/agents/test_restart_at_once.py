@@ -4,15 +4,17 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
 from signal import SIGTERM, Signals
 
 import pytest
 
-from pyxdp_gossip.popbox import Box
+from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.processes import Process, python_command
 from tests.box.control import request
 from tests.box.host_commands import command, done
+from tests.box.traffic import Connection
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
@@ -84,3 +86,23 @@ def test_restart_with_a_typo_keeps_the_pop_and_its_commands(make_box, fetch, typ
     assert ["xdp" in shown for shown in links] == [False, True]
     assert announced(box) == [1, 2]
     assert set(fetch(box, 4, 40)) == {1, 2}
+
+
+def test_connection_that_ends_during_a_restart_leaves_no_waiting_client(make_box):
+    def is_in_table():
+        return request(box, 2, "owner", client=names.client_address(1).ipv4)
+
+    box = make_box(hosts=2)
+    box.start_agents(settings=init_settings())
+    box.set_next_hops([1])
+    with closing(Connection(box).connect()) as connection:
+        connection.ask()
+        wait_for(is_in_table, "the announcement")
+        box.agent(1).stop(RESTART)
+        connection.ask(close=True)
+        assert connection.socket.recv(1) == b""
+        spawn(box, 1)
+        wait_for(lambda: not is_in_table(), "the new agent's snapshot")
+        box.set_next_hops([2])
+    wait_for(lambda: box.agent_stats(2)["dataplane"]["miss_flooded"], "the client's FIN")
+    assert request(box, 2, "status")["members"][0]["waiting"] == 0
