@@ -9,7 +9,8 @@ import struct
 from typing import Any, Final
 
 from bench.harness import programs
-from pyxdp_gossip.bpf.libbpf import BpfMap, PinnedLink, run_program
+from pyxdp_gossip.bpf.libbpf import BpfMap, run_program
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.popbox import commands, leftovers
 

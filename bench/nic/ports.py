@@ -33,7 +33,7 @@ from bench.harness.world import NETNS_ROOT, World, clear, inside
 from bench.nic.interrupts import SIGNALS
 from bench.nic.refusals import OWN_NAMESPACE, shown
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox.commands import run
 
@@ -146,7 +146,7 @@ def _ip(*words: object) -> None:
 
 def detach_program(name: str) -> None:
     """Detaches any program of testpmd or the plain loop, which has no link and outlives them."""
-    if mode := libbpf.attached_mode(netlink.index_of(name)):
+    if mode := links.attached_mode(netlink.index_of(name)):
         _ip("link", "set", "dev", name, "xdpdrv" if mode == "native" else "xdpgeneric", "off")
 
 

@@ -37,7 +37,7 @@ from bench.veth.link import (
 )
 from bench.veth.rounds import PACED_SHARE
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import libbpf, links
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.runtime.xsk_control import XskControl
 from pyxdp_gossip.drivers.native_xdp import would_crash
@@ -191,7 +191,7 @@ class Bench:
                 ports.detach_program(self._device)
 
     def _attached_mode(self) -> str | None:
-        return libbpf.attached_mode(netlink.index_of(self._device))
+        return links.attached_mode(netlink.index_of(self._device))
 
     def _mode(self, running: Running) -> str:
         with inside(self._namespace):

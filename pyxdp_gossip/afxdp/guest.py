@@ -32,7 +32,7 @@ import threading
 import warnings
 from typing import Final, Protocol
 
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.errors import HostError, KernelError
 
@@ -174,7 +174,7 @@ class Guest:
             with contextlib.suppress(OSError, HostError):
                 if self._connection:
                     self._connection.recv(1)
-                    if not self._hook and not libbpf.attached_mode(self._ifindex):
+                    if not self._hook and not links.attached_mode(self._ifindex):
                         self._warn("the agent has detached its program")
             try:
                 self._accept_next()
@@ -188,7 +188,7 @@ class Guest:
             self._accept(RESTORE_S if self._hook else None)
         except TimeoutError:
             with contextlib.suppress(HostError):  # The interface is gone, or an agent was faster.
-                if self._hook and not libbpf.attached_mode(self._ifindex):
+                if self._hook and not links.attached_mode(self._ifindex):
                     self._hook.restore()
 
     def _warn(self, reason: str) -> None:

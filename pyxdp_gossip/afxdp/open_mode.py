@@ -7,7 +7,7 @@ import warnings
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.drivers import zero_copy
 from pyxdp_gossip.errors import HostError
@@ -40,7 +40,7 @@ def choose_mode(link: netlink.Link, path: ReceivePath | None, mode: str) -> str:
 
 def _zero_copy_fault(link: netlink.Link, *, is_receiving: bool) -> str:
     needs_program = not is_receiving and link.kind in zero_copy.NEEDS_PROGRAM_TO_SEND
-    if needs_program and libbpf.attached_mode(link.index) != "native":
+    if needs_program and links.attached_mode(link.index) != "native":
         return (
             f"the {link.kind} driver sends in zero-copy mode only while a native XDP program is "
             "attached"

@@ -20,8 +20,9 @@ from pyxdp_gossip.afxdp.frame_filter import Filter
 from pyxdp_gossip.afxdp.guest import Guest
 from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
-from pyxdp_gossip.bpf import failures, libbpf
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
+from pyxdp_gossip.bpf import failures, libbpf, links
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.drivers.quirks import resets_link, sockets_get_native_frames
 from pyxdp_gossip.errors import HostError, KernelError
@@ -54,7 +55,7 @@ class Hook:
 
     def restore(self) -> None:
         """Attaches the program again. The link keeps its descriptor, which other threads read."""
-        with closing(libbpf.attach_xdp(None, self.program_fd, self.ifindex, self.mode)[0]) as new:
+        with closing(links.attach_xdp(None, self.program_fd, self.ifindex, self.mode)[0]) as new:
             os.dup2(new.fd, self.link.fd, inheritable=False)
 
 
@@ -107,7 +108,7 @@ class ReceivePath:
                 self._attach(wanted, mode)
             if promiscuous:
                 self._set_promiscuous()
-            self.is_generic = libbpf.attached_mode(link.index) == "skb"
+            self.is_generic = links.attached_mode(link.index) == "skb"
             if wanted and not (self.is_generic or sockets_get_native_frames(link)):
                 text = f'AF_XDP on {link.name} needs mode "skb", also for an agent there'
                 raise KernelError(text, errno.EOPNOTSUPP)
@@ -128,7 +129,7 @@ class ReceivePath:
 
     def _has_agent(self) -> bool:
         index = self._link.index
-        return bool(libbpf.attached_mode(index)) and libbpf.attached_names(index) in AGENTS_PROGRAM
+        return bool(links.attached_mode(index)) and links.attached_names(index) in AGENTS_PROGRAM
 
     def _open_map(self, given: SocketMap) -> BpfMap:
         if isinstance(given, BpfMap | int):
@@ -160,10 +161,10 @@ class ReceivePath:
         device, fd = self._link, self._load(wanted)
         mode = XDP_MODES.get(socket_mode, "auto" if sockets_get_native_frames(device) else "skb")
         try:
-            link, mode = libbpf.attach_xdp(None, fd, device.index, mode, PROGRAM_HINTS)
+            link, mode = links.attach_xdp(None, fd, device.index, mode, PROGRAM_HINTS)
         except HostError:
-            attached = libbpf.attached_mode(device.index) or ""
-            is_like = libbpf.attached_names(device.index) == PROGRAM and mode in ("auto", attached)
+            attached = links.attached_mode(device.index) or ""
+            is_like = links.attached_names(device.index) == PROGRAM and mode in ("auto", attached)
             joined = wanted and is_like and shared_filter.join(device.index, wanted, self._undo)
             if not joined:
                 raise

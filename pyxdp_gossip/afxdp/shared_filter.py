@@ -12,10 +12,11 @@ from contextlib import ExitStack
 from typing import Final
 
 from pyxdp_gossip.afxdp.frame_filter import Filter
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import libbpf, links
 from pyxdp_gossip.bpf.failures import checked
-from pyxdp_gossip.bpf.libbpf import BpfMap, PinnedLink
+from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.bpf.links import PinnedLink
 
 XSKMAP: Final = 17
 NAMES: Final = {2: "filter", 11: "addresses", 12: "tables", XSKMAP: "xsks"}  # By enum bpf_map_type.
@@ -34,10 +35,10 @@ def join(
     """
     maps: dict[str, BpfMap] = {}
     with ExitStack() as opened:
-        links = [link for kind, link in libbpf.related_links(ifindex)]
-        for link in links:
+        related = [link for kind, link in links.related_links(ifindex)]
+        for link in related:
             opened.callback(link.close)
-        attached = next((link for link in links if link.is_on(ifindex)), None)
+        attached = next((link for link in related if link.is_on(ifindex)), None)
         for map_id in libbpf.maps_of(attached.program_id) if attached else ():
             if (fd := lib.bpf_map_get_fd_by_id(map_id)) >= 0:
                 opened.callback(os.close, fd)

@@ -8,8 +8,9 @@ from typing import Protocol
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.umem import PROGRAM_HINTS
-from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
+from pyxdp_gossip.bpf import links
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.descriptors.closing import Closing, closed_at_fork
 from pyxdp_gossip.drivers.quirks import sockets_get_native_frames
 
@@ -62,7 +63,7 @@ class XskProgram(Closing):
         self._object = BpfObject("xsk_all")
         try:
             fd = self._object.program_fd("xg_to_socket")
-            self._link, self.mode = libbpf.attach_xdp(None, fd, self._index, mode, PROGRAM_HINTS)
+            self._link, self.mode = links.attach_xdp(None, fd, self._index, mode, PROGRAM_HINTS)
         except BaseException:
             self.close()
             raise

@@ -13,7 +13,7 @@ from typing import Any
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf.links import attached_names
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks import faults, interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -182,7 +182,7 @@ def log_attachment(plane: Dataplane, uplink: Uplink, log: Any) -> None:
         )
         log.info("program replaced", text=text, interface=name)
     if attached.is_dispatched:
-        programs = libbpf.attached_names(device.index)
+        programs = attached_names(device.index)
         log.info("in libxdp's dispatcher", interface=name, programs=programs)
     if missing := plane.xsk.loops.missing if plane.xsk.loops else None:
         text = (

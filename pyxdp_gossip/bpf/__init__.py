@@ -3,7 +3,8 @@
 
 The entry point is `libbpf.BpfObject`. The compiled programs (`*.bpf.o`) are in this folder too.
 
-* `libbpf.py` wraps libbpf's objects, maps and links.
+* `libbpf.py` loads objects, and reads, writes and pins their maps.
+* `links.py` attaches programs through BPF links, and finds the attached ones.
 * `libxdp.py` imports the cffi module over libxdp and libbpf.
 * `failures.py` turns their failures into one-line errors.
 * `privileges.py` reads the calling thread's capabilities.

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.bpf.failures import checked
-from pyxdp_gossip.bpf.libbpf import PinnedLink
 from pyxdp_gossip.bpf.libxdp import ffi, lib
+from pyxdp_gossip.bpf.links import PinnedLink
 
 LINK_TYPE: Final = 11  # BPF_LINK_TYPE_TCX
 ATTACH_TYPES: Final = {"ingress": 46, "egress": 47}  # BPF_TCX_INGRESS and BPF_TCX_EGRESS

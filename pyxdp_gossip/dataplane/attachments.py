@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import libbpf, mounts
-from pyxdp_gossip.bpf.libbpf import PinnedLink
+from pyxdp_gossip.bpf import links, mounts
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.dataplane import detach
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.programs import link_pins, sent_resets, tc
@@ -93,8 +93,8 @@ class Attachments:
         return self._attached.get(uplink.device.index, Attached())
 
     def _links(self) -> list[XdpAttachment | PinnedLink]:
-        links = [link for attached in self._attached.values() for link in attached.links]
-        return [self._sockops, *links] if self._sockops else links
+        held = [link for attached in self._attached.values() for link in attached.links]
+        return [self._sockops, *held] if self._sockops else held
 
     # ---- Attaching ----
 
@@ -104,7 +104,7 @@ class Attachments:
         fd = self._maps.sessions.program_fd("xg_sessions")
         cgroup = plane.cgroup or mounts.cgroup2_mount()
         old = PinnedLink.find(pin)
-        self._sockops = libbpf.attach_sockops(pin, fd, cgroup)
+        self._sockops = links.attach_sockops(pin, fd, cgroup)
         # The new program gets its own link, because it may be on a different cgroup than the old
         # program. The old program is detached last, so that no socket event is missed in between.
         if old:
@@ -137,13 +137,13 @@ class Attachments:
                 self._attach_tc(device.index, tc.INGRESS)
         except NoModuleError as error:
             attached.missing_modules = error.modules
-        self._set_vlan(uplink, libbpf.attached_mode(device.index) or "native")
+        self._set_vlan(uplink, links.attached_mode(device.index) or "native")
         # The old program is usually the previous agent's. This process may also have attached it,
         # in an earlier attempt in which the AF_XDP loops failed to start.
         old = attached.xdp or link_pins.link_on(self._pins, device.index)
         if old and self._program.replace(old):
             attached.xdp = old
-            attached.mode = libbpf.attached_mode(device.index) or "native"
+            attached.mode = links.attached_mode(device.index) or "native"
             # Queues may have been added while no agent ran. In older kernels, a veth runs no
             # program on them until it gets a new one (veth_enable_range_safe()).
             if isinstance(old, EntryLink) and device.kind == "veth" and device.rx_queues > 1:
@@ -180,12 +180,12 @@ class Attachments:
 
     def _attach_tc(self, index: int, hook: tc.Hook) -> None:
         """Attaches a tc program. If no setting needs the egress program, detaches it instead."""
-        maps, links = self._maps, self._attached[index].tc_links
-        old = links.get(hook)
+        maps, tc_links = self._maps, self._attached[index].tc_links
+        old = tc_links.get(hook)
         if hook is tc.INGRESS:
-            links[hook] = hook.attach(self._pins, index, maps.program_fd("xg_ingress"))
+            tc_links[hook] = hook.attach(self._pins, index, maps.program_fd("xg_ingress"))
         elif maps.egress:
-            links[hook] = hook.attach(self._pins, index, maps.egress.program_fd("xg_answers"))
+            tc_links[hook] = hook.attach(self._pins, index, maps.egress.program_fd("xg_answers"))
         else:
             hook.detach(self._pins, index)
         if old:
@@ -247,9 +247,9 @@ class Attachments:
             HostError: The kernel rejected a program or pin, or the cgroup does not exist yet.
         """
         found = []
-        links = self._links()
-        arrays = [one.array for one in links if isinstance(one, EntryLink)]
-        pinned = [(one, one.pin) for one in (*arrays, *links) if one and one.pin]
+        held = self._links()
+        arrays = [one.array for one in held if isinstance(one, EntryLink)]
+        pinned = [(one, one.pin) for one in (*arrays, *held) if one and one.pin]
         missing = [(one, pin) for one, pin in pinned if not pin.exists()]
         for link, pin in missing:
             link.pin_at(pin)

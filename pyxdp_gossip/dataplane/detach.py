@@ -8,7 +8,8 @@ from pathlib import Path
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import LAYOUT_DIGEST, ConfigStruct
-from pyxdp_gossip.bpf.libbpf import AdoptionError, PinnedLink
+from pyxdp_gossip.bpf.libbpf import AdoptionError
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.identity import with_interface
 from pyxdp_gossip.dataplane.maps.pins import FolderLock, pinned_map, read_stamp, remove_maps

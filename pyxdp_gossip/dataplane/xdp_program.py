@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from pyxdp_gossip.bpf import dispatcher, libbpf
+from pyxdp_gossip.bpf import dispatcher, libbpf, links
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.dataplane.maps.host_maps import PROGRAM, HostMaps
 from pyxdp_gossip.dataplane.programs import entry, link_pins
@@ -136,7 +136,7 @@ class XdpProgram:
 
     def _join_dispatcher(self, device: Link, mode: str) -> AttachResult:
         """Adds the program to an existing dispatcher, which determines the mode."""
-        names, wanted = libbpf.attached_names(device.index), ATTACH_MODES[self._config.mode]
+        names, wanted = links.attached_names(device.index), ATTACH_MODES[self._config.mode]
         if wanted not in ("auto", mode):
             raise HostError(
                 f"libxdp's dispatcher on {device.name} already runs {names} in mode {mode}: set "

@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink, attach_xdp
+from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.bpf.links import PinnedLink, attach_xdp
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from tests.golden.templates_of_routes import template
 from tests.golden.world import OWN_MAC, PEER, ROUTES, TUNNEL_PORT

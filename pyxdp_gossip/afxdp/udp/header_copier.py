@@ -17,7 +17,7 @@ from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
-from pyxdp_gossip.bpf import libbpf, tcx
+from pyxdp_gossip.bpf import libbpf, links, tcx
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, Pinned
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.errors import HostError
@@ -49,7 +49,7 @@ def _share_link(loaded: BpfObject, ifindex: int, chain: list[int], path: Receive
     """
     if found := _find_copier(loaded, chain):
         program_id, memory = found
-        for _, link in libbpf.links_of(lambda one: one == program_id):
+        for _, link in links.links_of(lambda one: one == program_id):
             path.on_exit(link.close, link.close)
             return memory
     link = tcx.attach(None, loaded.program_fd(PROGRAM), ifindex, "egress", tcx.AT_TAIL)

@@ -13,7 +13,7 @@ from shlex import quote
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.drain_file import drain_path
 from pyxdp_gossip.agent.network.sockets import bind_local
-from pyxdp_gossip.bpf import dispatcher, kfuncs, libbpf
+from pyxdp_gossip.bpf import dispatcher, kfuncs, links
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding, State
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.summary import LISTED_MAX, prefixes_of, summarize
@@ -315,7 +315,7 @@ def program(context: CheckContext) -> Iterator[Finding]:
         why = dispatcher.obstacle() if is_dispatched and context.capabilities else ""
         yield Finding("XDP program", "problem" if why else "ok", "none is attached", why)
         return
-    names = libbpf.attached_names(link.index)
+    names = links.attached_names(link.index)
     text = f"{names} (id {found.program}, {found.mode})"
     if config is None:
         yield Finding("XDP program", "ok", text)

@@ -19,9 +19,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Self
 
-from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
+from pyxdp_gossip.bpf import libbpf, links
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.errors import KernelError
 
 PROGRAM: Final = "xg_redirect"
@@ -141,7 +142,7 @@ class EntryLink(PinnedLink):
             array = EntryArray(array_pin, os.dup(entry.maps[ARRAY].fd))
             undo.callback(array.unpin)
             array.pin_at(array_pin)
-            link, _ = libbpf.attach_xdp(pin, entry.program_fd(PROGRAM), ifindex, mode)
+            link, _ = links.attach_xdp(pin, entry.program_fd(PROGRAM), ifindex, mode)
             undo.pop_all()
         return cls(link, array)
 

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterable
 from typing import Final
 
-from pyxdp_gossip.bpf import libbpf, mounts, tcx
+from pyxdp_gossip.bpf import links, mounts, tcx
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.programs import entry, link_pins
@@ -32,7 +32,7 @@ def repin(config: Config, indexes: Iterable[int]) -> None:
     if not mounts.is_covered(pins) or link_pins.pin_paths(pins):
         return
     for index in indexes:
-        if libbpf.attached_mode(index) and libbpf.attached_names(index) in OWN_PROGRAM:
+        if links.attached_mode(index) and links.attached_names(index) in OWN_PROGRAM:
             _fail_if_running(config)
             _pin_links(config, index)
             return
@@ -41,7 +41,7 @@ def repin(config: Config, indexes: Iterable[int]) -> None:
 def _pin_links(config: Config, index: int) -> None:
     pins = mounts.ensure_bpffs(config.dataplane.pins)
     try:
-        for kind, link in libbpf.related_links(index, entry.maps_behind):
+        for kind, link in links.related_links(index, entry.maps_behind):
             if kind == lib.BPF_LINK_TYPE_XDP:
                 link.pin_at(link_pins.new_pin_path(pins))
             elif kind == lib.BPF_LINK_TYPE_CGROUP and not (pins / "sockops").exists():

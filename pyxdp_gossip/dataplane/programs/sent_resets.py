@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.bpf.kfuncs import kernel_has_struct
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, PinnedLink
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.bpf.links import PinnedLink
 
 PROGRAMS: Final = {"resets": "xg_sent_reset", "resets_before_6_10": "xg_answered_by_reset"}
 """Maps each pin name to its program.

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.bpf import tcx
-from pyxdp_gossip.bpf.libbpf import PinnedLink
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.netlink.tc_filter import Filter, earlier_filters, has_ingress_qdisc
 
 

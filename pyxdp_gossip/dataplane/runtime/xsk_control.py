@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyxdp_gossip.afxdp.guest import AGENT_WAIT_S, SLOT, GuestConnection
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
@@ -144,7 +144,7 @@ class XskControl:
         index, deadline = uplink.device.index, time.monotonic() + AGENT_WAIT_S
         if self._lend(uplink, PROOF_WAIT_S) is None or self._attachments.has_predecessor([uplink]):
             return
-        while libbpf.attached_mode(index) and time.monotonic() < deadline:
+        while links.attached_mode(index) and time.monotonic() < deadline:
             self._grant_when_free()
             time.sleep(0.01)
 

@@ -16,7 +16,7 @@ from scapy.layers.l2 import ARP, Dot1AD, Dot1Q, Ether
 
 import pyxdp_gossip as xg
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import libbpf, mounts
+from pyxdp_gossip.bpf import libbpf, links, mounts
 from tests.kernel.example_programs import running, socket_in
 from tests.kernel.namespaces import Namespace, ping
 from tests.kernel.xsk_link import FAR, NEAR, Pair, make_pair, payload
@@ -118,7 +118,7 @@ def test_socket_joins_the_map_of_the_users_program(pair: Pair, near, form: str) 
     with closing(libbpf.BpfObject("xsk_all")) as own:
         xsks = own.maps["xsks"]
         link, _ = pair.far.run(
-            libbpf.attach_xdp, None, own.program_fd("xg_to_socket"), index, "native"
+            links.attach_xdp, None, own.program_fd("xg_to_socket"), index, "native"
         )
         xsks.pin(pin)
         given = {"map": xsks, "descriptor": xsks.fd, "pin": pin}[form]

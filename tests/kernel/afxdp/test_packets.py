@@ -16,7 +16,7 @@ import pytest
 
 import pyxdp_gossip as xg
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from tests.kernel.cases import full
 from tests.kernel.namespaces import Namespace
 from tests.kernel.xsk_link import FAR, NEAR, Pair, end, make_pair, number_of, payload, until
@@ -279,7 +279,7 @@ def test_each_queue_has_a_socket_and_one_loop_reads_them_all(
 
 
 def attached(pair: Pair) -> str | None:
-    return pair.far.run(lambda: libbpf.attached_mode(netlink.link(FAR).index))
+    return pair.far.run(lambda: links.attached_mode(netlink.link(FAR).index))
 
 
 def test_socket_for_one_of_several_queues_warns(netns: Callable[[str], Namespace]) -> None:

@@ -19,7 +19,7 @@ from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
 from pyxdp_gossip.afxdp import udp_socket
-from pyxdp_gossip.bpf import libbpf, tcx
+from pyxdp_gossip.bpf import links, tcx
 from tests.kernel.example_programs import EXAMPLES, running
 from tests.kernel.xsk_link import FAR, NEAR, make_pair
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
@@ -291,7 +291,7 @@ def test_workers_share_a_port_and_the_last_one_detaches_the_filter(pair):
             first.kill()
             second.kill()
     index = pair.far.run(socket.if_nametoindex, FAR)
-    wait_for(lambda: not pair.far.run(libbpf.attached_mode, index), "the detachment")
+    wait_for(lambda: not pair.far.run(links.attached_mode, index), "the detachment")
 
 
 @pytest.mark.parametrize("may_use_tcx", [True, False])

@@ -11,7 +11,7 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.errors import HostError
 from tests.descriptors import descriptors
@@ -255,8 +255,8 @@ def test_fifty_starts_leave_nothing_behind(pair: Pair) -> None:
         with XskProgram(NEAR) as program, Umem(64) as umem, XskSocket(umem, NEAR) as socket:
             program.add(socket)
             give(socket, [number % 64 * 2048])
-            assert libbpf.attached_mode(index) == "native"
-        assert libbpf.attached_mode(index) is None
+            assert links.attached_mode(index) == "native"
+        assert links.attached_mode(index) is None
 
     for number in range(STARTS):
         pair.near.run(once, number)
@@ -380,7 +380,7 @@ def test_dropped_program_is_detached_with_a_warning(pair: Pair) -> None:
         dropped[0].add(pair.near.run(XskSocket, umem, NEAR))
         with pytest.warns(ResourceWarning, match="unclosed XDP program on near0"):
             dropped.clear()
-        assert pair.near.run(libbpf.attached_mode, index) is None
+        assert pair.near.run(links.attached_mode, index) is None
         assert not umem.shared
 
 

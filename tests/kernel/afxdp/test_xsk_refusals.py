@@ -13,7 +13,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import umem as umem_module
 from pyxdp_gossip.afxdp import xsk as xsk_module
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.errors import HostError
 from tests.kernel.namespaces import Namespace
 from tests.kernel.unprivileged import run_without
@@ -203,7 +203,7 @@ def test_forked_child_that_lives_on_keeps_neither_queue_nor_program(pair: Pair) 
             os._exit(0)
         os.read(ready, 1)
     try:
-        assert pair.near.run(libbpf.attached_mode, index) is None
+        assert pair.near.run(links.attached_mode, index) is None
         with end(pair.near, NEAR, mode="copy") as again:
             assert again.socket.mode == "copy"
         assert os.waitpid(pid, os.WNOHANG) == (0, 0), "the child lives"

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip.bpf import libbpf, mounts
-from pyxdp_gossip.bpf.libbpf import BpfObject, PinnedLink
+from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.bpf.libxdp import lib
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.dataplane.detach import detach_all
 from pyxdp_gossip.dataplane.programs.entry import array_pins
 from pyxdp_gossip.errors import KernelError

@@ -17,7 +17,7 @@ import pytest
 
 from pyxdp_gossip.afxdp import busy_poll
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.errors import HostError
 from tests.golden.world import OWN_MAC
 from tests.kernel.cases import full
@@ -183,7 +183,7 @@ def test_twenty_kills_under_traffic_cause_no_kernel_warning(mode: str) -> None:
                     until(lambda: site.counters()["handed_over"] > before)  # noqa: B023
                     loops.kill()
                 index = host.plane.uplinks[0].link.index
-                assert host.namespace.run(libbpf.attached_mode, index), "the program stays"
+                assert host.namespace.run(links.attached_mode, index), "the program stays"
         finally:
             stop.set()
             sender.join()

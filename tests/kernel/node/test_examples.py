@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from tests.kernel import nodes
 from tests.kernel.cases import full
 from tests.kernel.example_programs import (
@@ -65,7 +65,7 @@ def test_example_works_and_detaches_its_program(
 ) -> None:
     run(pair, sys.executable)
     index = pair.far.run(lambda: netlink.link(FAR).index)
-    assert pair.far.run(libbpf.attached_mode, index) is None, "the program went with it"
+    assert pair.far.run(links.attached_mode, index) is None, "the program went with it"
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import open_mode
 from pyxdp_gossip.afxdp.open_mode import choose_mode, frames_for_host
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan
 from pyxdp_gossip.dataplane.loops.xsk_loops import NoLoop, plan_for
@@ -33,7 +33,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     facts = SimpleNamespace(kernel=(6, 12), ring=1024, below=[], attached=None)
     monkeypatch.setattr(netlink, "rx_ring_size", lambda _: facts.ring)
     monkeypatch.setattr(quirks, "lowest_devices", lambda _: facts.below)
-    monkeypatch.setattr(libbpf, "attached_mode", lambda _: facts.attached)
+    monkeypatch.setattr(links, "attached_mode", lambda _: facts.attached)
     for module in (xsk_loops, open_mode):
         monkeypatch.setattr(module, "running_release", lambda: facts.kernel)
     return facts

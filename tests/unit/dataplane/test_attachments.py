@@ -11,8 +11,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from pyxdp_gossip.bpf import libbpf
-from pyxdp_gossip.bpf.libbpf import PinnedLink
+from pyxdp_gossip.bpf import links
+from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.programs.entry import EntryLink
 
@@ -43,7 +43,7 @@ def test_repeated_attach_leaks_no_link_descriptor(
         return found[-1]
 
     monkeypatch.setattr(EntryLink, "open", find)
-    monkeypatch.setattr(libbpf, "attached_mode", lambda index: "native")
+    monkeypatch.setattr(links, "attached_mode", lambda index: "native")
     gossip, dataplane = (
         SimpleNamespace(flood_group=None),
         SimpleNamespace(mode="auto", run_priority=None),

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Final
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.kernel.namespaces import Namespace, command
 from tests.vm import xdp_tools
@@ -23,4 +23,4 @@ def xdp_filter(host: Namespace, *words: str) -> str:
 def names(host: Namespace) -> str:
     """Returns the programs on the host's interface, in the order in which they run."""
     index = host.run(netlink.link, DEVICE).index
-    return str(host.run(libbpf.attached_names, index))
+    return str(host.run(links.attached_names, index))

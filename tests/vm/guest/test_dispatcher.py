@@ -18,7 +18,7 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.bpf import dispatcher, libbpf, mounts
+from pyxdp_gossip.bpf import dispatcher, links, mounts
 from pyxdp_gossip.bpf.libbpf import BpfObject
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.cli.doctor.checks import build_context
@@ -82,7 +82,7 @@ def filtered(host_link: Ends) -> Iterator[Ends]:
     xdp_filter(inside, "load", "--policy", "allow", DEVICE)
     yield host_link
     xdp_filter(inside, "unload", DEVICE)
-    assert libbpf.attached_mode(inside.run(netlink.link, DEVICE).index) is None
+    assert links.attached_mode(inside.run(netlink.link, DEVICE).index) is None
 
 
 def program_on(host: Namespace) -> int:
@@ -175,7 +175,7 @@ def test_run_priority_moves_the_program_into_a_dispatcher(host_link: Ends) -> No
         inside.run(after.plane.attach_packets)
         assert names(inside) == "xg_entry"
         Link(after, link.far).check(first("stray_forwarded"))
-    assert libbpf.attached_mode(inside.run(netlink.link, DEVICE).index) is None
+    assert links.attached_mode(inside.run(netlink.link, DEVICE).index) is None
 
 
 def test_dispatcher_detached_by_another_tool_is_detected(filtered: Ends) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from tests.kernel.dataplane_fixture import DEVICE
 from tests.kernel.xsk_link import NEAR, Pair, give
 from tests.vm.guest.host_link import Ends, first, linked
@@ -27,7 +27,7 @@ def test_zero_copy_socket_opens_a_hundred_times_without_kernel_messages(
         ):
             program.add(socket)
             give(socket, [number % 64 * 2048])
-        assert libbpf.attached_mode(index) is None
+        assert links.attached_mode(index) is None
 
     pair.near.run(lambda: once(0))
     # Discard the warning about too few queues for XDP, which virtio-net logs once per boot.

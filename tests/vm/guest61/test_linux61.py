@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip import create_datagram_endpoint, netlink
-from pyxdp_gossip.bpf import libbpf
+from pyxdp_gossip.bpf import links
 from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.event_records import unpack_records
@@ -207,9 +207,9 @@ def test_dispatcher_of_this_machines_libxdp_forwards_strays(host_link: Ends) -> 
     inside, _ = host_link
     with linked(host_link, "xdp", run_priority=50) as link:
         index = inside.run(netlink.link, DEVICE).index
-        assert inside.run(libbpf.attached_names, index) == "xg_entry"
+        assert inside.run(links.attached_names, index) == "xg_entry"
         link.check(first("stray_forwarded"))
-    assert inside.run(libbpf.attached_mode, index) is None
+    assert inside.run(links.attached_mode, index) is None
 
 
 @pytest.fixture(scope="module", params=["xdp", "copy"])
