@@ -21,7 +21,8 @@ kernels. After `kill -9` the kernel releases everything in a safe order: the pin
 program, the program holds the map, and the map drops a socket when that socket is closed
 (`tests/kernel/loop/test_loop_settings.py`).
 
-    xsk.py            binds a socket
+    xsk.py            opens and closes a socket
+    xsk_binding.py    binds it to a queue, in zero-copy or copy mode
     packet_io.py      receives and sends whole packets on it
     receive_path.py   brings an interface's frames to the sockets of `open()`
     frame_filter.py   packs the ports, addresses and EtherTypes that such a socket receives

@@ -351,7 +351,7 @@ class Umem(Closing):
             time.sleep(MEMORY_POLL_S)
         if rc:
             what = f"cannot register a UMEM of {self.size // 1024} KiB"
-            # Some versions of libxdp return a positive errno; see XskSocket._bind().
+            # Some versions of libxdp return a positive errno; see XskBinding._bind().
             raise failures.system_error(what, abs(rc), HINTS)
         return Registration(handle[0], (fill_size, completion_size), (fill, completion))
 

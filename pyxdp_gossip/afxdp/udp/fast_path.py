@@ -28,7 +28,8 @@ from pyxdp_gossip.afxdp.udp.notifications import (
 )
 from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
 from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
-from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, MODES
+from pyxdp_gossip.afxdp.xsk import FRAMES_MIN
+from pyxdp_gossip.afxdp.xsk_binding import MODES
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, queue_numbers
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.descriptors.closer import Closer

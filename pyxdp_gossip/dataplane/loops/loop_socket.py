@@ -8,7 +8,8 @@ from typing import Final
 
 from pyxdp_gossip._native.rings import FillRing
 from pyxdp_gossip.afxdp.umem import Registration, Umem
-from pyxdp_gossip.afxdp.xsk import XskSocket, address_of
+from pyxdp_gossip.afxdp.xsk import XskSocket
+from pyxdp_gossip.afxdp.xsk_binding import address_of
 
 # The maximum number of frames of one loop, enough to fill both the RX and the TX ring.
 FRAMES_PER_QUEUE: Final = 4096

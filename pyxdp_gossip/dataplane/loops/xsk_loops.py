@@ -12,7 +12,8 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip._native import QUEUE_BYTES, FloodList, XskLoop
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for, needs_multi_buffer
 from pyxdp_gossip.afxdp.umem import WHOLE_KIB_DRIVERS
-from pyxdp_gossip.afxdp.xsk import QUEUE_RELEASE_S, Umem, XskSocket
+from pyxdp_gossip.afxdp.xsk import Umem, XskSocket
+from pyxdp_gossip.afxdp.xsk_binding import QUEUE_RELEASE_S
 from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan

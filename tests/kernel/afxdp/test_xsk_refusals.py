@@ -11,7 +11,7 @@ import pytest
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import umem as umem_module
-from pyxdp_gossip.afxdp import xsk as xsk_module
+from pyxdp_gossip.afxdp import xsk_binding
 from pyxdp_gossip.afxdp.xsk import Umem, XskProgram, XskSocket
 from pyxdp_gossip.bpf import links
 from pyxdp_gossip.errors import HostError
@@ -233,7 +233,7 @@ class Libxdp152:
 def test_libxdp_that_gives_errors_as_positive_numbers_is_understood(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (umem_module, xsk_module):
+    for module in (umem_module, xsk_binding):
         monkeypatch.setattr(module, "lib", Libxdp152(module.lib))
     with Umem(64) as umem, pair.near.run(lambda: XskSocket(umem, NEAR)) as socket:
         assert socket.mode == "copy"  # Zero-copy was refused first.

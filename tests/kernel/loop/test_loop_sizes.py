@@ -17,7 +17,8 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.afxdp.xsk import XskSocket, address_of
+from pyxdp_gossip.afxdp.xsk import XskSocket
+from pyxdp_gossip.afxdp.xsk_binding import address_of
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import SocketPlan, frames_per_queue

@@ -17,7 +17,7 @@ import pytest
 
 from pyxdp_gossip._native.rings import CompletionRing, FillRing, RxRing, TxRing
 from pyxdp_gossip.afxdp import umem as umem_module
-from pyxdp_gossip.afxdp import xsk
+from pyxdp_gossip.afxdp import xsk_binding
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.xsk import RingAddresses, Umem, XskProgram, XskSocket, XskStatistics
 from pyxdp_gossip.errors import HostError
@@ -162,17 +162,17 @@ class FailingLibxdp:
         return 0
 
     def xg_socket_create(self, *arguments: Any) -> int:
-        self.flags.append(arguments[-1] & ~xsk.lib.XDP_USE_NEED_WAKEUP)
+        self.flags.append(arguments[-1] & ~xsk_binding.lib.XDP_USE_NEED_WAKEUP)
         return -self._binds.pop(0)
 
 
 @pytest.fixture
 def refuses(monkeypatch: pytest.MonkeyPatch) -> Callable[..., FailingLibxdp]:
     def make(register: int, *binds: int) -> FailingLibxdp:
-        library = FailingLibxdp(xsk.lib, register, *binds)
-        monkeypatch.setattr(xsk, "lib", library)
+        library = FailingLibxdp(xsk_binding.lib, register, *binds)
+        monkeypatch.setattr(xsk_binding, "lib", library)
         monkeypatch.setattr(umem_module, "lib", library)
-        monkeypatch.setattr(xsk, "QUEUE_RELEASE_S", 0.0)
+        monkeypatch.setattr(xsk_binding, "QUEUE_RELEASE_S", 0.0)
         monkeypatch.setattr(umem_module, "MEMORY_RELEASE_S", 0.0)
         return library
 
@@ -263,8 +263,8 @@ def test_zero_copy_requests_multi_buffer_only_if_the_mtu_needs_it(
     frame_size: int,
     in_zero_copy: bool,
 ) -> None:
-    device = dataclasses.replace(xsk.netlink.link("lo"), mtu=mtu)
-    monkeypatch.setattr(xsk.netlink, "link", lambda _: device)
+    device = dataclasses.replace(xsk_binding.netlink.link("lo"), mtu=mtu)
+    monkeypatch.setattr(xsk_binding.netlink, "link", lambda _: device)
     library = refuses(0, *[errno.EOPNOTSUPP] * 4)
     with Umem(1, frame_size=frame_size) as umem, pytest.raises(HostError):
         XskSocket(umem, "lo", any_mtu=True, several_buffers="long")
