@@ -7,7 +7,6 @@ import errno
 import os
 import runpy
 import shutil
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -68,8 +67,6 @@ def test_invalid_arguments_give_one_line_that_points_to_the_help(
 def test_default_configuration_is_that_of_the_systemd_unit(
     command: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    # `export` blocks the stop signals, and the child processes of later tests would inherit that.
-    monkeypatch.setattr(signal, "pthread_sigmask", lambda *_: None)
     line = refusal(monkeypatch, capsys, command)
     assert line.startswith("pyxdp-gossip: /etc/pyxdp-gossip/pop.toml: cannot be read")
 
@@ -81,7 +78,6 @@ def test_unexpected_exception_gives_one_line_with_its_location(
         raise ZeroDivisionError("two\nlines")
 
     monkeypatch.setattr(Config, "load", broken)
-    monkeypatch.setattr(signal, "pthread_sigmask", lambda *_: None)
     line = refusal(monkeypatch, capsys, "run", "--config", "pop.toml")
     assert "please report it: ZeroDivisionError: two lines at test_cli_units.py:" in line
 

@@ -7,7 +7,6 @@ import errno
 import io
 import json
 import os
-import signal
 import socket
 import sys
 from collections.abc import Callable
@@ -353,7 +352,6 @@ def test_failing_agent_leaves_its_programs_attached(
     )
     monkeypatch.setattr(run_command, "Node", Failing)
     monkeypatch.setattr(Daemon, "run", broken)
-    monkeypatch.setattr(signal, "pthread_sigmask", lambda *_: None)
     with pytest.raises(MemoryError):
         run_command.run_command.callback(config, None, None, "info", False)  # type: ignore[misc]
     assert stops == [True]
