@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Implements the `demo` command, which compares a POP without and with pyxdp-gossip."""
 
-import signal
 import sys
 from pathlib import Path
 from typing import Any
@@ -19,6 +18,7 @@ from pyxdp_gossip.popbox.comparison import (
     run_demo,
 )
 from pyxdp_gossip.popbox.failures import BoxError
+from pyxdp_gossip.popbox.interrupts import interruptible
 
 GIVEN = ParameterSource.COMMANDLINE
 STATUS_BAD = 1
@@ -162,14 +162,13 @@ def demo_command(json_path: Path | None, **values: Any) -> None:
     Exit status 2: the demo could not run.
     """
     options = DemoOptions(**values)
-    # SIGTERM acts like Ctrl-C, so that the network namespaces are removed.
-    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         if options.bgp and click.get_current_context().get_parameter_source("changes") == GIVEN:
             raise BoxError("--changes cannot be combined with --bgp, which reboots each host once")
         if json_path is not None and not json_path.absolute().parent.is_dir():
             raise BoxError(f"--json {json_path}: the directory does not exist; create it first")
-        result = _run(options)
+        with interruptible():
+            result = _run(options)
         if json_path is not None:
             write_json(json_path, result.as_json())
     except (GossipError, OSError) as error:
@@ -178,8 +177,6 @@ def demo_command(json_path: Path | None, **values: Any) -> None:
     except KeyboardInterrupt:
         click.echo("pyxdp-gossip demo: interrupted; the test POP has been removed", err=True)
         sys.exit(0)
-    finally:
-        signal.signal(signal.SIGTERM, before)
     if json_path != STDOUT:
         lines = [*result_table(result), "", verdict(result)]
         click.echo("\n".join(lines if options.bgp else [*lines, http3_verdict(result)]))

@@ -15,7 +15,7 @@ The entry point is the context manager `Box`, in `box.py`.
 * Demo: `comparison.py` runs one phase without agents and one with agents. `phase.py` applies the
   ECMP changes from `changes.py`. With `--bgp`, `reboots.py` reboots the hosts instead.
 * Failures: `failures.py` defines the exception, and `leftovers.py` removes a box, even after a
-  crash.
+  crash. With `interrupts.py`, a program removes its box after SIGTERM or SIGHUP.
 """
 
 from pyxdp_gossip.popbox.box import Box

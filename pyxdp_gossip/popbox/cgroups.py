@@ -65,7 +65,7 @@ def _kill_once(cgroup: Path, pids: list[int]) -> None:
 
 
 def remove(cgroup: Path) -> None:
-    """Removes a cgroup and its direct children. Their processes must have exited."""
+    """Removes a cgroup and its direct children, and kills the processes that are still in them."""
     if not cgroup.is_dir():
         return
     deadline = time.monotonic() + PATIENCE_S
@@ -77,4 +77,5 @@ def remove(cgroup: Path) -> None:
             except OSError as error:  # The cgroup is busy until its last process has been reaped.
                 if time.monotonic() > deadline:
                     raise BoxError(f"cannot remove {folder}: {error.strerror}") from error
+                kill(cgroup)  # A process that was just starting may have entered it late.
                 time.sleep(POLL_S)

@@ -9,7 +9,6 @@ hosts' SYN-ACKs and resets. `verdict.py` then decides which incidents the agents
 from __future__ import annotations
 
 import shutil
-import signal
 import subprocess
 import sys
 import traceback
@@ -20,8 +19,8 @@ from typing import Final
 
 import click
 
-from pyxdp_gossip.popbox import leftovers
 from pyxdp_gossip.popbox.failures import BoxError
+from pyxdp_gossip.popbox.interrupts import interruptible, terminate
 from tests.box.chaos import answers, verdict, witness
 from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, situation
 from tests.box.situations.runner.judge import delays, harm
@@ -38,8 +37,6 @@ OVERHEAD_S: Final = 300.0
 The timeout is this time plus twice the nominal duration of the seed's two plays (one with agents,
 one without).
 """
-SHUTDOWN_TIMEOUT_S: Final = 60.0
-"""The time that a run has after SIGTERM to remove its box."""
 
 
 def play_and_evaluate(seed: int, faults: list[Fault], hand_off: bool) -> tuple[list[str], bool]:
@@ -103,13 +100,7 @@ def run_in_subprocess(seed: int, options: list[str], timeout_s: float) -> int:
         click.echo(f"seed {seed}: no end after {timeout_s:g} s")
         return NOT_PLAYED
     finally:
-        child.terminate()
-        try:
-            child.wait(SHUTDOWN_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            child.kill()
-            child.wait()
-            leftovers.clear_dead()
+        terminate(child)
 
 
 def parse_numbers(text: str) -> list[int]:
@@ -167,13 +158,6 @@ def run_one(
     return BROKEN if is_broken else GOOD
 
 
-def exit_on_signal(*_: object) -> None:
-    """Exits, which removes the box. Further signals are ignored so that the cleanup completes."""
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.SIG_IGN)
-    sys.exit(NOT_PLAYED)
-
-
 @click.command()
 @click.argument("seeds", nargs=-1, required=True)
 @click.option(
@@ -197,17 +181,21 @@ def main(
     The exit status is 0 if all guarantees held, 1 if one was violated, and 2 if a seed could not be
     played. The last line of the output is the command that replays the failed seeds.
     """
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, exit_on_signal)
     chosen = parse_numbers(" ".join(seeds))
-    if len(chosen) == 1:
-        results = {chosen[0]: run_one(chosen[0], seconds, at_once, faults, without, hand_off)}
-    else:
-        options = ["--seconds", str(seconds), "--at-once", str(at_once)]
-        options += ["--faults", faults, "--without", without]
-        options += [] if hand_off else ["--no-hand-off"]
-        timeout_s = 4 * seconds + OVERHEAD_S
-        results = {seed: run_in_subprocess(seed, options, timeout_s) for seed in chosen}
+    try:
+        with interruptible():
+            if len(chosen) == 1:
+                results = {
+                    chosen[0]: run_one(chosen[0], seconds, at_once, faults, without, hand_off)
+                }
+            else:
+                options = ["--seconds", str(seconds), "--at-once", str(at_once)]
+                options += ["--faults", faults, "--without", without]
+                options += [] if hand_off else ["--no-hand-off"]
+                timeout_s = 4 * seconds + OVERHEAD_S
+                results = {seed: run_in_subprocess(seed, options, timeout_s) for seed in chosen}
+    except KeyboardInterrupt:
+        sys.exit(NOT_PLAYED)
     bad = [seed for seed, result in results.items() if result != GOOD]
     if len(chosen) > 1:
         click.echo(f"{len(chosen)} seeds played, {len(bad)} bad")

@@ -20,6 +20,7 @@ from typing import Final
 import click
 
 from bench.harness import machine
+from pyxdp_gossip.popbox.interrupts import interruptible
 from tests.box.combinations import links, play
 from tests.box.combinations.covering import DIMENSIONS, PLAIN, changed, name_of, of_seed, parse
 from tests.box.situations.runner.page import COMBINATIONS, PAGE
@@ -105,6 +106,7 @@ def section(seed: int, results: Mapping[str, Result]) -> str:
 @click.option("--jobs", default=2, show_default=True, help="Combinations to play in parallel.")
 @click.option("--released", is_flag=True, help="Run the last release on all hosts.")
 @click.option("--reduce/--no-reduce", default=True, help="Find the values that make a row red.")
+@interruptible()
 def main(
     names: Sequence[str], seed: int, is_list: bool, jobs: int, released: bool, reduce: bool
 ) -> None:

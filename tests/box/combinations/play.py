@@ -25,6 +25,7 @@ from pyxdp_gossip.dataplane.checks.host_settings import CHECKS
 from pyxdp_gossip.forward.encapsulation import overhead
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.failures import BoxError
+from pyxdp_gossip.popbox.interrupts import interruptible
 from tests.box.combinations import agents, events, guest, links, own_network, servers, visits
 from tests.box.combinations.covering import Combination, parse
 from tests.box.combinations.pop import HOSTS, SPECIAL, Pop
@@ -210,6 +211,7 @@ def situation_of(name: str) -> Situation:
     return _script_of(name).situation(name)
 
 
+@interruptible()
 def main(name: str, how: str) -> None:
     if _script_of(name).needs_guest:
         print(guest.last_line_of(["-m", "tests.box.combinations.play", name, how]))

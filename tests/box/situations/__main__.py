@@ -24,6 +24,7 @@ from typing import Any, Final
 import click
 
 from bench.harness import machine
+from pyxdp_gossip.popbox.interrupts import interruptible
 from tests.box.situations.catalogue.index import GROUPS, NOT_PLAYED, SITUATIONS
 from tests.box.situations.runner.page import COMBINATIONS, PAGE, lines_of, page
 from tests.box.situations.runner.plays import PlayError, run
@@ -101,6 +102,7 @@ class Results:
 @click.option("--update", is_flag=True, help="Update the page's rows for --only.")
 @click.option("--resume", is_flag=True, help="Play and update the page's missing and red rows.")
 @click.option("--hand-off/--no-hand-off", default=True, help="Whether the agents have `hand_off`.")
+@interruptible()
 def main(
     only: str,
     is_list: bool,

@@ -56,12 +56,12 @@ def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
     busy = [name for name, one in SITUATIONS.items() if one.is_busy]
     red, last, played = busy[0], busy[-1], []
 
-    def play_with_faults(_module: str, name: str, how: str, _timeout_s: float) -> Play:
+    def play_with_faults(_module: str, name: str, how: str, *_: object) -> Play:
         if name == last:
             raise KeyboardInterrupt
         return play_of(LIMIT_S if (name, how) == (red, "with") else 0.1)
 
-    def play_well(_module: str, name: str, how: str, _timeout_s: float) -> Play:
+    def play_well(_module: str, name: str, how: str, *_: object) -> Play:
         played.append(name)
         return play_of(0.1)
 

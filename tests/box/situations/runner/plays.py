@@ -4,18 +4,23 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
+import time
 from collections.abc import Generator, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor, as_completed
+from contextlib import suppress
+from subprocess import PIPE, Popen, TimeoutExpired
+from threading import Event
 from typing import Final
 
+from pyxdp_gossip.popbox.interrupts import terminate
 from tests.box.situations.runner.measured import Play
 from tests.box.situations.runner.row import Row
 from tests.box.situations.runner.situation import Situation
 from tools.paths import ROOT
 
 STAGE: Final = "tests.box.situations.runner.stage"
+POLL_S: Final = 0.5
 
 
 class PlayError(Exception):
@@ -25,24 +30,33 @@ class PlayError(Exception):
 Result = tuple[str, Row | PlayError]
 
 
-def play(module: str, name: str, how: str, timeout_s: float) -> Play:
-    """Runs one play in its own process, because a process can have only one box."""
-    argv = [sys.executable, "-m", module, name, how]
-    try:
-        done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=timeout_s)
-    except subprocess.TimeoutExpired:
-        raise PlayError(f"{how}: no end after {timeout_s} s") from None
-    if done.returncode != 0:
-        lines = done.stderr.splitlines() or ["no message"]
+def play(module: str, name: str, how: str, timeout_s: float, stop: Event) -> Play:
+    """Runs one play in its own process, because a process can have only one box.
+
+    After the timeout, or once `stop` is set, the play is terminated and its box is removed.
+    """
+    argv, deadline = [sys.executable, "-m", module, name, how], time.monotonic() + timeout_s
+    with Popen(argv, cwd=ROOT, stdout=PIPE, stderr=PIPE, text=True) as child:
+        while not stop.is_set() and time.monotonic() < deadline:
+            with suppress(TimeoutExpired):
+                output, errors = child.communicate(timeout=POLL_S)
+                break
+        else:
+            terminate(child)
+            raise PlayError(f"{how}: no end after {timeout_s} s")
+    if child.returncode != 0:
+        lines = errors.splitlines() or ["no message"]
         place = next((one.strip() for one in reversed(lines) if one.startswith("  File ")), "")
         raise PlayError(f"{how}: {lines[-1]} {place}")
-    return Play.from_json(json.loads(done.stdout))
+    return Play.from_json(json.loads(output))
 
 
 def run(
     chosen: Sequence[Situation], jobs: int, how: str, module: str = STAGE
 ) -> Generator[Result, None, None]:
     """Yields each situation's name with its row or its error, as soon as it has finished.
+
+    Closing the generator terminates the plays that still run, and waits for their clean-up.
 
     Args:
         jobs: The number of plays with agents to run in parallel. Most spend their time waiting, so
@@ -64,11 +78,12 @@ def compare(
     """Plays situations without agents in `baselines`, and with agents in `others`."""
     without: dict[str, Future[Play]] = {}
     with_agents: dict[Future[Play], Situation] = {}
+    stop = Event()
     try:
         for one in chosen:
             if (name := one.baseline or one.name) not in without:
-                without[name] = baselines.submit(play, module, name, "without", one.timeout_s)
-            with_agents[others.submit(play, module, one.name, how, one.timeout_s)] = one
+                without[name] = baselines.submit(play, module, name, "without", one.timeout_s, stop)
+            with_agents[others.submit(play, module, one.name, how, one.timeout_s, stop)] = one
         for job in as_completed(with_agents):
             one = with_agents.pop(job)
             try:
@@ -79,3 +94,4 @@ def compare(
     finally:
         for job in (*without.values(), *with_agents):
             job.cancel()
+        stop.set()

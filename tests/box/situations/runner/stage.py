@@ -25,6 +25,7 @@ from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.agents import Agent, init_settings
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
+from pyxdp_gossip.popbox.interrupts import interruptible
 from pyxdp_gossip.popbox.processes import is_listening, python_command
 from tests.box.circling import circling
 from tests.box.other_agents import other_agents
@@ -238,6 +239,7 @@ def row_of(situation: Situation) -> Row:
     return Row.of(situation, play(situation, has_agents=False), play(situation, has_agents=True))
 
 
+@interruptible()
 def main() -> None:
     """Plays the situation named on the command line, and prints the result."""
     from tests.box.situations.catalogue.index import SITUATIONS
