@@ -129,3 +129,9 @@ def test_a_problem_that_no_event_explains_is_red() -> None:
     for action, reasons in ((next_hops(1), ["false alarm: host_dead"]), (power_fails(1), [])):
         situation = Situation("name", "sentence", (Event(0, action),))
         assert Row.of(situation, play_of(QUICK), alarmed).reasons == reasons
+
+
+def test_missing_listener_is_a_false_alarm_also_without_the_slow_proxy() -> None:
+    alarmed = replace(play_of(QUICK), problems=["no_listener"])
+    situation = Situation("name", "sentence", (), mix=())
+    assert Row.of(situation, play_of(QUICK), alarmed).reasons == ["false alarm: no_listener"]

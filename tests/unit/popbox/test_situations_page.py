@@ -13,8 +13,9 @@ from tests.box.situations.catalogue import guesses, new_clients, udp_servers
 from tests.box.situations.catalogue.index import GROUPS, NOT_PLAYED, SITUATIONS
 from tests.box.situations.runner.measured import LIMIT_S, Outcome, Play
 from tests.box.situations.runner.page import lines_of, page
-from tests.box.situations.runner.row import Row
+from tests.box.situations.runner.row import Column, Row
 from tests.box.situations.runner.situation import MIX
+from tests.box.situations.runner.stage import settings_of
 
 MACHINE = {"cpu": "a processor", "cores": 2, "memory_gib": 8.0, "kernel": "6.1", "source": "abc"}
 
@@ -99,3 +100,37 @@ def test_page_has_each_row_and_the_reason_for_a_red_one() -> None:
     updated = page(again, GROUPS, {}, NOT_PLAYED, MACHINE, lines_of(text))
     assert "2 situations, 0 red." in updated
     assert row_of[good] in updated.splitlines()
+
+
+@pytest.mark.parametrize(
+    ("name", "addition"),
+    [
+        ("next hops changed once", ""),
+        ("questions in single datagrams", ""),
+        ("host killed, idle clients reset", ""),  # Its sentence names the setting.
+        ("dnsdist hangs", ' The agents have `check = "http://127.0.0.1:8083/health"`.'),
+        ("small MTU between the hosts, MSS not lowered", " The agents have no `mss`."),
+        (
+            "AF_XDP: aioquic with a node",
+            ' The agents have `sessions = "quic"` and `check = "tcp://198.51.100.1:80"`.',
+        ),
+    ],
+)
+def test_row_names_the_settings_that_init_does_not_write(name: str, addition: str) -> None:
+    one = SITUATIONS[name]
+    text = page({name: Row.of(one, play_of(0.1), play_of(0.1))}, GROUPS, {}, {}, MACHINE)
+    assert f"| **{name}**: {one.sentence}{addition} | 0 |" in text
+
+
+def test_only_clients_that_are_not_timed_get_a_dash() -> None:
+    counted = Play([Outcome("failed", broken=3)], {}, 0, 20.0)
+    assert Column.of(counted).cells() == ("3", "-", "-")
+    assert Column.of(play_of(0.001)).cells() == ("0", "0.0 s", "0.0 s")
+
+
+def test_slow_proxy_is_a_service_only_where_it_has_clients() -> None:
+    def ports(name: str) -> list[int]:
+        return [one["port"] for one in settings_of(SITUATIONS[name], True)["service"]]
+
+    assert ports("next hops changed once") == [80, 80, 81]
+    assert ports("new clients while a proxy hangs") == [80, 80]

@@ -36,10 +36,16 @@ from tests.box.situations.events.regulars import (
     stale_pool,
 )
 from tests.box.situations.events.servers import UNMODIFIED_QUIC_SETTINGS, quic_servers
+from tests.box.situations.runner.problems import NO_PROXY, causes
 from tests.box.situations.runner.situation import Action, Event, Situation
 from tests.box.situations.runner.stage import Stage
 from tests.box.situations.traffic.udp_clients import QUIC_PORT
 from tests.box.situations.traffic.visitors import Visitors
+
+CHECKED_QUIC: Final = {
+    **UNMODIFIED_QUIC_SETTINGS["service"][0],
+    "check": f"tcp://{names.VIP4}:{names.VIP_PORT}",
+}
 
 
 def proxies_hold_30(stage: Stage) -> None:
@@ -62,6 +68,7 @@ def crowd_stays(stage: Stage) -> None:
 
 
 def proxy_stops(host: int) -> Action:
+    @causes(*NO_PROXY)
     def act(stage: Stage) -> None:
         stage.excuse(host)
         stage.box.stop_proxy(host)
@@ -105,8 +112,9 @@ def quic_server_hangs(stage: Stage) -> None:
     next(one for one in stage.box.processes_on(1) if "quic" in one.name).send(signal.SIGSTOP)
 
 
+@causes("answers_unseen")
 def replies_leave_unseen(stage: Stage) -> None:
-    """Routes host 2's replies through a second interface, and gives the QUIC service a check."""
+    """Routes host 2's replies through a second interface."""
     box, router, host = stage.box, stage.box.router_namespace(), stage.box.host_namespace(2)
     for space, command in (
         (router, f"link add out up type veth peer name eth1 netns {host}"),
@@ -116,8 +124,6 @@ def replies_leave_unseen(stage: Stage) -> None:
         (host, f"route add {names.client_address(1).ipv4} via 172.30.2.1"),
     ):
         box.run_in(space, ["ip", *command.split()])
-    for settings in stage.settings.values():
-        settings["service"][-1]["check"] = f"tcp://{names.VIP4}:{names.VIP_PORT}"
 
 
 def unseen_replies_are_reported(stage: Stage) -> None:
@@ -203,7 +209,7 @@ SITUATIONS: Final = tuple(
             ),
             hosts=2,
             before=(next_hops(2), quic_servers, replies_leave_unseen),
-            settings=UNMODIFIED_QUIC_SETTINGS,
+            settings={**UNMODIFIED_QUIC_SETTINGS, "service": [CHECKED_QUIC]},
         ),
         Situation(
             "stale connection pools",

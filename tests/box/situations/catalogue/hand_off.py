@@ -155,7 +155,8 @@ SITUATIONS: Final = (
     Situation(
         "QUIC client's previous host cannot help",
         "Clients of two draining hosts connect to a third from the same ports, and change their "
-        "connection ids. One previous host runs b8376504; the other no longer has the service.",
+        "connection ids. One previous host runs version 0.1.0; the other no longer has the "
+        "service.",
         (
             Event(0, quic_clients_connect(QUIC_PORTS, {2, 3})),
             Event(4, host_drained(2)),

@@ -16,7 +16,7 @@ from pyxdp_gossip.popbox.http3 import crowd as http3
 from tests.box.hand_off.pop import Pop
 from tests.box.situations.runner.problems import NO_PROXY
 from tests.box.situations.runner.situation import Event, Situation
-from tests.box.situations.runner.stage import Stage
+from tests.box.situations.runner.stage import SERVICES, Stage
 
 CONNECTIONS: Final = 1000
 RESTARTS: Final = 5
@@ -24,6 +24,7 @@ HTTP3_CONNECTIONS: Final = 60
 # A hung proxy gets its quarter of at most 200 connections a second for two seconds. That is 100,
 # with a standard deviation of 9.
 SWALLOWED_MAX: Final = 160
+CHECKED_BY_HTTP: Final = {**SERVICES[0], "check": f"http://{names.VIP4}:{names.VIP_PORT}/small"}
 
 Scene = Callable[[Stage, Pop], None]
 
@@ -80,11 +81,6 @@ def _serve_http3(stage: Stage) -> None:
         settings["service"] = [{"vip": names.VIP4, "port": http3.PORT, "protocol": "udp"}]
 
 
-def _check_by_http(stage: Stage) -> None:
-    for settings in stage.settings.values():
-        settings["service"][0]["check"] = f"http://{names.VIP4}:{names.VIP_PORT}/small"
-
-
 def _situation(name: str, sentence: str, scene: Scene, **more: Any) -> Situation:
     def act(stage: Stage) -> None:
         pop = Pop(stage.box, fast_open=scene is stopped_with_fast_open)
@@ -116,7 +112,7 @@ SITUATIONS: Final = (
         "new clients while a proxy hangs",
         "Those that wait in its accept queue count as broken. It gets them until its check fails.",
         hangs,
-        before=(_check_by_http,),
+        settings={"service": [CHECKED_BY_HTTP]},
     ),
     _situation(
         "new clients of a stopped proxy, SYN cookies",

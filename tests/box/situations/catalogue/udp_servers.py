@@ -31,12 +31,14 @@ SITUATIONS: Final = (
         "dnsdist fails its check",
         "It answers with errors, and the router withdraws its host.",
         partial(datagrams.server_fails, fault="errors"),
+        settings={"service": [datagrams.CHECKED_DNS]},
         problems=NO_PROXY,
     ),
     situation(
         "dnsdist hangs",
         "The same, but it stands still.",
         partial(datagrams.server_fails, fault="hangs"),
+        settings={"service": [datagrams.CHECKED_DNS]},
         problems=NO_PROXY,
     ),
     situation(

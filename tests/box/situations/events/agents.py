@@ -16,6 +16,7 @@ from pyxdp_gossip.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import write_key_file
 from tests.box.control import request
+from tests.box.situations.runner.problems import NO_AGENT, SPLIT, causes
 from tests.box.situations.runner.situation import Action
 from tests.box.situations.runner.stage import Stage
 
@@ -34,6 +35,7 @@ ROTATION_PAUSE_S: Final = 0.3
 def agents_killed(*hosts: int) -> Action:
     """Kills the hosts' agents with SIGKILL. Nothing restarts them."""
 
+    @causes(*NO_AGENT)
     def act(stage: Stage) -> None:
         for host in hosts if stage.has_agents else ():
             stage.box.kill_agent(host)
@@ -44,6 +46,7 @@ def agents_killed(*hosts: int) -> Action:
 def agents_signalled(number: Signals, *hosts: int) -> Action:
     """Sends the hosts' agents a signal that does not terminate them."""
 
+    @causes(*NO_AGENT)
     def act(stage: Stage) -> None:
         for host in hosts if stage.has_agents else ():
             stage.box.agent(host).signal(number)
@@ -58,6 +61,7 @@ def agents_ended(number: Signals, *hosts: int) -> Action:
     they exit for an upgrade.
     """
 
+    @causes(*NO_AGENT)
     def act(stage: Stage) -> None:
         if number == Signals.SIGTERM:
             stage.excuse(*hosts)
@@ -115,6 +119,7 @@ def host_drained(host: int) -> Action:
     return act
 
 
+@causes("table_full")
 def udp_maps_filled(stage: Stage) -> None:
     """Fills the hosts' LRU maps with random keys, to evict every UDP client and connection id."""
     for host in stage.box.host_ids if stage.has_agents else ():
@@ -128,6 +133,7 @@ def udp_maps_filled(stage: Stage) -> None:
 def agent_out_of_memory(host: int) -> Action:
     """Denies the agent further memory, and then makes it load thousands of new services."""
 
+    @causes(*NO_AGENT)
     def act(stage: Stage) -> None:
         agent = stage.box.agent(host)
         if agent.process is None:
@@ -145,6 +151,7 @@ def agent_out_of_memory(host: int) -> Action:
 def agent_crashes_again_and_again(host: int) -> Action:
     """Repeatedly restarts an agent, as a service manager would, and kills it while it joins."""
 
+    @causes(*NO_AGENT)
     def act(stage: Stage) -> None:
         for _ in range(CRASHES if stage.has_agents else 0):
             stage.box.kill_agent(host)
@@ -169,12 +176,18 @@ def setting(table: str, values: dict[str, Any], *hosts: int) -> Action:
 
 def unrecognized_host(host: int) -> Action:
     """Allows resets of a host's sessions, because its settings hide it from the other agents."""
-    return lambda stage: stage.excuse(host)
+
+    @causes(*SPLIT)
+    def act(stage: Stage) -> None:
+        stage.excuse(host)
+
+    return act
 
 
 def service_missing(host: int) -> Action:
     """Removes the IPv4 service from the configuration of the host's agent."""
 
+    @causes("service_missing", "unowned_strays")
     def act(stage: Stage) -> None:
         stage.excuse(host)
         only = {"vip": names.VIP6, "port": names.VIP_PORT, "protocol": "tcp"}
@@ -186,6 +199,7 @@ def service_missing(host: int) -> Action:
 def another_key(host: int) -> Action:
     """Gives the host a different key from the other hosts."""
 
+    @causes("bad_seal", "unowned_strays")
     def act(stage: Stage) -> None:
         unrecognized_host(host)(stage)
         path = stage.box.folder / "another.key"
@@ -199,6 +213,7 @@ def another_key(host: int) -> Action:
 # ---- Keys ----
 
 
+@causes("keys_differ")
 def key_rotated(stage: Stage) -> None:
     """Rotates the key as the README describes: adds a key, puts it first, drops the old key."""
     if not stage.has_agents:

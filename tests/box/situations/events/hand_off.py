@@ -17,6 +17,7 @@ from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.processes import is_listening, python_command
 from tests.box.control import request
 from tests.box.situations.events.hosts import paused_proxies, proxy_drained, signal_nginx
+from tests.box.situations.runner.problems import NO_PROXY, causes
 from tests.box.situations.runner.situation import Action
 from tests.box.situations.runner.stage import SERVICES, Stage
 from tests.box.situations.traffic.visitors import PATH, SERVED, Visitors
@@ -113,6 +114,7 @@ def proxy_fails_visitors(host: int) -> Action:
 def proxy_stops(host: int) -> Action:
     """Shuts nginx down gracefully, and waits until its listeners are closed."""
 
+    @causes(*NO_PROXY)
     def act(stage: Stage) -> None:
         proxy_drained(host)(stage)
         slow_proxy = next(one for one in stage.box.processes_on(host) if "slow" in one.name)
@@ -129,7 +131,12 @@ def firewall_rejects(host: int) -> Action:
     """Makes a host's firewall answer the service's packets with a reset."""
     rule = f"tcp dport {names.VIP_PORT} reject with tcp reset"
     table = f"table ip closed {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
-    return lambda stage: nft(stage, host, table)
+
+    @causes("taker_failing")
+    def act(stage: Stage) -> None:
+        nft(stage, host, table)
+
+    return act
 
 
 def _translate(stage: Stage, match: str, port: int) -> None:
@@ -211,6 +218,7 @@ def release_runs(host: int, release: str) -> Action:
 def udp_service_removed(host: int) -> Action:
     """Reloads a host's agent with only the TCP services."""
 
+    @causes("service_missing")
     def act(stage: Stage) -> None:
         if stage.has_agents:
             stage.box.agent(host).configure({**stage.settings[host], "service": SERVICES})

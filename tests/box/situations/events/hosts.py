@@ -15,6 +15,7 @@ from typing import Final, Literal
 from pyxdp_gossip.popbox import cgroups, names
 from pyxdp_gossip.popbox.changes import ChangeSource
 from pyxdp_gossip.popbox.routes import Kind
+from tests.box.situations.runner.problems import LINK_DOWN, NO_PROXY, UNREACHABLE, causes
 from tests.box.situations.runner.situation import Action
 from tests.box.situations.runner.stage import Stage
 
@@ -115,6 +116,7 @@ def announced_when_ready(*hosts: int) -> Action:
 def power_fails(*hosts: int) -> Action:
     """Powers the hosts off abruptly, so that they send nothing more."""
 
+    @causes(*UNREACHABLE)
     def act(stage: Stage) -> None:
         stage.excuse(*hosts)
         for host in hosts:
@@ -126,6 +128,8 @@ def power_fails(*hosts: int) -> Action:
 def power_returns(*hosts: int) -> Action:
     """Boots hosts that were powered off, and starts their proxies."""
 
+    # An agent ignores resets for a while after a boot, but a box cannot restart the kernel's clock.
+    @causes("unowned_strays")
     def act(stage: Stage) -> None:
         for host in hosts:
             stage.box.boot_host(host)
@@ -142,6 +146,7 @@ def unreachable_for_long(host: int) -> Action:
 def port_forwards(host: int, forwards: bool) -> Action:
     """Stops or resumes forwarding on a host's switch port. The link keeps its carrier."""
 
+    @causes(*UNREACHABLE)
     def act(stage: Stage) -> None:
         words = f"bridge link set dev {names.host_port(host)} state {3 if forwards else 0}"
         stage.box.run_in(stage.box.router_namespace(), words.split())
@@ -152,6 +157,7 @@ def port_forwards(host: int, forwards: bool) -> Action:
 def host_is_frozen(host: int, is_frozen: bool) -> Action:
     """Pauses or resumes a host, like a virtual machine in a migration. It keeps its sockets."""
 
+    @causes(*UNREACHABLE)
     def act(stage: Stage) -> None:
         port_forwards(host, not is_frozen)(stage)
         (stage.box.host_cgroup(host) / "cgroup.freeze").write_text(str(int(is_frozen)))
@@ -162,6 +168,7 @@ def host_is_frozen(host: int, is_frozen: bool) -> Action:
 def link_is(state: Literal["up", "down"], host: int) -> Action:
     """Takes a host's link down or brings it up, as if its cable were pulled or plugged in."""
 
+    @causes(*LINK_DOWN)
     def act(stage: Stage) -> None:
         port = ["ip", "link", "set", names.host_port(host), state]
         stage.box.run_in(stage.box.router_namespace(), port)
@@ -172,6 +179,7 @@ def link_is(state: Literal["up", "down"], host: int) -> Action:
 def link_flaps(host: int, times: int, pause_s: float) -> Action:
     """Takes a host's link down and up repeatedly."""
 
+    @causes(*LINK_DOWN)
     def act(stage: Stage) -> None:
         for _ in range(times):
             link_is("down", host)(stage)
@@ -188,6 +196,7 @@ def vips_are(verb: Literal["add", "del"], host: int) -> Action:
     This is how a host is withdrawn where the routing daemon announces the configured addresses.
     """
 
+    @causes("vip_gone", "unowned_strays")
     def act(stage: Stage) -> None:
         stage.excuse(host)
         lines = f"addr {verb} {names.VIP4}/32 dev lo\naddr {verb} {names.VIP6}/128 dev lo\n"
@@ -203,6 +212,7 @@ addr add {NEXT_LEASE}/24 dev eth0
 route replace default via {names.ROUTER4}
 """
 
+    @causes("address_gone", *UNREACHABLE)
     def act(stage: Stage) -> None:
         stage.box.run_in(stage.box.host_namespace(host), ["ip", "-batch", "-"], lines)
 
@@ -216,6 +226,7 @@ def proxy_signalled(number: Signals, host: int) -> Action:
     clients' data, but no process responds.
     """
 
+    @causes(*NO_PROXY)
     def act(stage: Stage) -> None:
         if number == Signals.SIGKILL:
             stage.excuse(host)
@@ -261,6 +272,7 @@ def proxy_pauses(host: int) -> Action:
 def proxy_crashes(host: int) -> Action:
     """Kills nginx's workers. The kernel closes their connections, and nginx starts new workers."""
 
+    @causes(*NO_PROXY)
     def act(stage: Stage) -> None:
         stage.excuse(host)
         master = int((stage.box.host_folder(host) / "nginx.pid").read_text())
@@ -277,6 +289,7 @@ def proxy_drained(host: int) -> Action:
     any server.
     """
 
+    @causes(*NO_PROXY)
     def act(stage: Stage) -> None:
         stage.excuse(host)
         signal_nginx(stage, host, signal.SIGQUIT)

@@ -7,6 +7,7 @@ from typing import Final
 
 from pyxdp_gossip.config.gossip import DEFAULT_PORT
 from pyxdp_gossip.popbox import names
+from tests.box.situations.runner.problems import SPLIT, causes
 from tests.box.situations.runner.situation import SLOW_PROXY_PORT, Action
 from tests.box.situations.runner.stage import Stage
 
@@ -48,6 +49,7 @@ ip route add default via {router}
 """
 
 
+@causes("answers_lost")
 def hypervisors_track_connections(stage: Stage) -> None:
     """Puts each host behind a hypervisor that filters packets with its own connection tracking.
 
@@ -86,6 +88,7 @@ def switch_drops(
         name: The name to pass to `switch_recovers`.
     """
 
+    @causes(*SPLIT)
     def act(stage: Stage) -> None:
         if is_excuse:
             stage.excuse(*to, *by)
@@ -108,6 +111,7 @@ def switch_recovers(name: str) -> Action:
     return act
 
 
+@causes(*SPLIT)
 def hosts_isolated(stage: Stage) -> None:
     """Isolates the hosts as a private VLAN does: each reaches the router, but no other host."""
     stage.excuse(*stage.box.host_ids)

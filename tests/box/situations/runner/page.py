@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -25,7 +26,7 @@ INTRODUCTION: Final = f"""\
 `make situations` plays each situation below twice, on identical POPs in network namespaces
 ([the box](../../tests/box/README.md)): once without agents, and once with them. Then it writes this
 page. It ends with status 1 if a row is red. The agents have the file that `init` writes, with
-`hand_off`.
+`hand_off`. If a situation needs other settings, its row names them.
 
 The play without agents is the oracle. Both plays give each connection the same owner, and the
 clients measure what happens to it. Each situation has this mix of clients, and some have more:
@@ -56,8 +57,8 @@ A client that migrates to another host is never answered, in both plays.
 The situations of *Hand-offs and drains* add clients that connect during the play. A refusal or an
 HTTP error counts as broken, and with agents each of them must be served.
 
-The *new clients* and the *UDP servers with their own clients* run without the mix, and are counted
-but not timed.
+The *new clients*, the *traffic that could fool a guess* and the *UDP servers with their own
+clients* run without the mix. A dash means that a row's clients are counted, but not timed.
 
 The waits of each group of clients are compared in order: the longest without agents with the
 longest with agents, the second with the second, and so on. Waits on the slow link and for the slow
@@ -136,7 +137,30 @@ def _table(title: str, group: Sequence[Situation], lines: Mapping[str, str]) -> 
 def _line(row: Row, situation: Situation) -> str:
     mark = RED if row.is_red else "[limit](../limits.md#clients-that-wait)" if row.limits else ""
     cells = [*row.without.cells(), *row.with_agents.cells(), mark]
-    return f"| **{row.name}**: {situation.sentence} | " + " | ".join(cells) + " |"
+    return f"| **{row.name}**: {description(situation)} | " + " | ".join(cells) + " |"
+
+
+def description(situation: Situation) -> str:
+    """Returns a situation's sentence, followed by the settings that the sentence does not name."""
+    more = [one for one in dict.fromkeys(_settings(situation)) if one not in situation.sentence]
+    if len(more) > 2:
+        more = [", ".join(more[:-1]), more[-1]]
+    return situation.sentence + (f" The agents have {' and '.join(more)}." if more else "")
+
+
+def _settings(situation: Situation) -> Iterator[str]:
+    """Describes each key in which a situation's file differs from the one that `init` writes."""
+    if not situation.box.get("multicast", True):
+        yield "`members`"
+    for name, own in situation.settings.items():
+        if name == "quic":  # The agents use this table only for a service with `quic = true`.
+            continue
+        for table in own if isinstance(own, list) else [own]:
+            for key, value in table.items():
+                if value is None:
+                    yield f"no `{key}`"
+                elif name != "service" or key not in ("vip", "port", "protocol"):
+                    yield f"`{key} = {json.dumps(value)}`"
 
 
 def _reasons(title: str, reasons: Mapping[str, str]) -> Iterator[str]:

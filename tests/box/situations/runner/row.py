@@ -5,16 +5,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from tests.box.situations.runner import judge, problems
 from tests.box.situations.runner.measured import LIMIT_S, Play
 from tests.box.situations.runner.situation import Situation
 
+NOT_TIMED: Final = "-"
+
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """The summary of one play. `served_s` and `notified_s` leave out the waits that timed out."""
+    """The summary of one play. `served_s` and `notified_s` leave out the waits that timed out.
+
+    `is_timed` is False if the play has only counted its clients.
+    """
 
     clients: int
     never_served: int
@@ -25,6 +30,7 @@ class Column:
     resets_of_live_owners: int
     misdelivered: int
     seconds: float
+    is_timed: bool
 
     @classmethod
     def of(cls, play: Play) -> Self:
@@ -39,10 +45,13 @@ class Column:
             resets_of_live_owners=len(list(judge.resets_of_live_owners(play))),
             misdelivered=play.misdelivered,
             seconds=round(play.seconds, 1),
+            is_timed=any(outcome.served_s for outcome in outcomes),
         )
 
     def cells(self) -> tuple[str, str, str]:
         """Formats the cells "broken", "served" and "notified"."""
+        if not self.is_timed:
+            return f"{self.broken:,}", NOT_TIMED, NOT_TIMED
         served = format_wait(self.served_s, self.never_served)
         return f"{self.broken:,}", served, format_wait(self.notified_s, self.never_notified)
 

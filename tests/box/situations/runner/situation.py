@@ -133,14 +133,15 @@ class Situation:
         before: The actions that run before the agents start.
         after: The actions that run at the end, to inspect the box before it is removed.
         box: Additional arguments of `Box`.
-        settings: The settings of all agents, in addition to the file that `init` writes.
+        settings: The settings of all agents, in addition to the file that `init` writes. The
+            results page names them. A service replaces a default one with the same address.
         settle_s: How long the clients keep running after the last event.
         late: The hosts that have no agent until an event starts one.
         is_busy: Whether the situation needs both CPUs, so that no other runs in parallel.
         crowd: The module that runs the clients.
         may_wait: The groups of clients that may wait too long, for a reason in docs/limits.md.
-        problems: The problem codes that are expected, besides those in `problems.EXPLAINED`.
-            It is None if an action judges the problems.
+        problems: The problem codes that are expected, besides those that its actions cause
+            (`problems.causes`). It is None if an action judges the problems.
         needs_hand_off: Whether the situation is left out of a run without `hand_off`.
         baseline: The name of a situation whose play without agents is identical. A run of both
             makes that play only once.

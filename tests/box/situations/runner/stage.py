@@ -66,10 +66,13 @@ def settings_of(situation: Situation, hand_off: bool) -> dict[str, Any]:
     tunnel = Config.from_dict({"gossip": {"insecure": True}}).dataplane.tunnel
     lowers_mss = situation.box.get("mtu", names.POP_MTU) < names.CLIENT_MTU + tunnel.overhead(4)
     tables: dict[str, Any] = init_settings(hand_off=hand_off, lowers_mss=lowers_mss)
-    tables["service"] = SERVICES
     for name, own in situation.settings.items():
-        is_array = isinstance(own, list)
-        tables[name] = tables.get(name, []) + own if is_array else tables.get(name, {}) | own
+        tables[name] = own if isinstance(own, list) else tables.get(name, {}) | own
+    # The slow proxy runs only for its clients. Without it, its service would lack a listener.
+    ports = {names.VIP_PORT, *(one.vip_port for one in (*situation.clients, *situation.mix))}
+    services = [*(one for one in SERVICES if one["port"] in ports), *tables.get("service", ())]
+    by_address = {(one["vip"], one["port"], one["protocol"]): one for one in services}
+    tables["service"] = list(by_address.values())
     return copy.deepcopy(tables)
 
 

@@ -22,6 +22,7 @@ from tests.box.situations.events.udp.pop import (
     Count,
     Counts,
     Pop,
+    service_on,
 )
 from tests.waiting import wait_for
 from tools import udp_programs
@@ -31,6 +32,7 @@ ECHO_PORT: Final = 7000  # This port has no default of its own for `sessions`.
 DNS_PORT: Final = 5353
 BACKEND: Final = ("127.0.0.1", 5300)
 WEB_SERVER: Final = "127.0.0.1:8083"
+CHECKED_DNS: Final = {**service_on(DNS_PORT), "check": f"http://{WEB_SERVER}/health"}
 # This DNS query asks for the TXT record of host.test (RFC 1035, section 4.1).
 QUERY: Final = b"\x12\x34\x01\0\0\1\0\0\0\0\0\0\4host\4test\0\0\x10\0\1"
 MARK: Final = b"host-"  # A good reply ends with this mark and the digit of its host.
@@ -146,17 +148,15 @@ def server_fails(pop: Pop, fault: Fault) -> Counts:
     """dnsdist fails on host 3, and the router withdraws that host.
 
     Args:
-        fault: With "errors" its backend ends, and with "hangs" it gets SIGSTOP. The service has a
-            health check in both cases. With "stopped" it has none: the backend ends, and the
-            operator then stops dnsdist.
+        fault: With "errors" its backend ends, and with "hangs" it gets SIGSTOP. With "stopped" the
+            backend ends, and the operator then stops dnsdist.
     """
     backends, servers = {}, {}
     for host in pop.box.host_ids:
         backends[host] = pop.stack.enter_context(ExitStack())
         backends[host].enter_context(pop.responder(host, BACKEND, partial(txt_reply, host)))
         servers[host] = start_dnsdist(pop, host)
-    check = {} if fault == "stopped" else {"check": f"http://{WEB_SERVER}/health"}
-    pop.start_agents(DNS_PORT, **check)
+    pop.start_agents(DNS_PORT)
     clients = [client for client, host in open_sessions(pop, DNS_PORT).items() if host == 3]
     if fault == "hangs":
         servers[3].send(signal.SIGSTOP)

@@ -6,10 +6,10 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from itertools import count
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.processes import Process
@@ -45,20 +45,32 @@ Counts = dict[str, Count]
 """Maps the description of each kind of harm to its count."""
 
 
-class Pop:
-    """A box during one play of a scene. Closing `stack` releases all that the play has opened."""
+def service_on(port: int) -> dict[str, Any]:
+    return {"vip": VIP, "port": port, "protocol": "udp"}
 
-    def __init__(self, stage: Stage, stack: ExitStack) -> None:
+
+class Pop:
+    """A box during one play of a scene.
+
+    Attributes:
+        stack: Releases all that the scene has opened. It is closed only after the agents' logs are
+            read, because the agents report the servers that it stops.
+    """
+
+    def __init__(self, stage: Stage) -> None:
         self.box, self.has_agents = stage.box, stage.has_agents
-        self.stack = stack
+        self.stack = stage.cleanup
         self._stage = stage
         self._ports = count(FIRST_PORT)
 
-    def start_agents(self, *ports: int, **keys: str) -> None:
-        """Starts the agents with a UDP service on each port, unless this play is the control."""
-        services = [{"vip": VIP, "port": port, "protocol": "udp", **keys} for port in ports]
+    def start_agents(self, *ports: int) -> None:
+        """Starts the agents with a UDP service on each port, unless this play is the control.
+
+        A service keeps the keys that the situation's settings give it.
+        """
         for settings in self._stage.settings.values():
-            settings["service"] = services
+            own = {one["port"]: one for one in settings["service"] if one["protocol"] == "udp"}
+            settings["service"] = [own.get(port) or service_on(port) for port in ports]
         self._stage.start_agents(HOSTS)
 
     def start_server(self, host: int, name: str, argv: list[str], port: int) -> Process:
@@ -143,17 +155,17 @@ def situation(
     scene: Scene,
     *,
     needs_agents: bool = False,
-    problems: tuple[str, ...] = (),
+    **more: Any,
 ) -> Situation:
     """Returns the situation in which agents must harm no client of a scene.
 
     Args:
         needs_agents: Whether the control harms clients. Otherwise it must harm none either.
+        more: Further attributes of the situation.
     """
 
     def act(stage: Stage) -> None:
-        with ExitStack() as stack:
-            counts = scene(Pop(stage, stack))
+        counts = scene(Pop(stage))
         assert all(one.of for one in counts.values()), f"a group is empty: {counts}"
         is_harmed = any(one.harmed for one in counts.values())
         assert stage.has_agents or is_harmed == needs_agents, f"the control has {counts}"
@@ -162,4 +174,4 @@ def situation(
 
     box, events = {"proxy": "none"}, (Event(0, act),)
     plain = Situation(name, sentence, events, len(HOSTS), mix=(), box=box, settle_s=0, late=HOSTS)
-    return replace(plain, problems=problems)
+    return replace(plain, **more)
