@@ -222,7 +222,7 @@ RINGS = Extension(
         "pyxdp_gossip/_native/packet_reader.pxi",
         *(
             f"pyxdp_gossip/_native/udp_{name}.pxi"
-            for name in ("queues", "watch", "port", "endpoint")
+            for name in ("queues", "leases", "port", "endpoint")
         ),
         *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("csrc/io/*.h")),
         *(f"csrc/packet/{name}.h" for name in ("packet_parse", "udp_flows")),

@@ -247,30 +247,45 @@ class Datagram:
 
 @final
 class UdpQueues:
-    def __init__(self, pools: dict[int, FramePool], flows: Buffer | None) -> None: ...
-    def end_leases(self, port: int) -> None: ...
-    def close(self) -> None: ...
+    def __init__(self, pools: dict[int, FramePool]) -> None: ...
 
 @final
-class LeaseWatch:
-    """Applies the kernel's notifications to the flow table of `queues`, while that is open.
+class UdpLeases:
+    """Holds the flow table of an interface's ports, and applies the kernel's notifications to it.
 
     A sender reads those of rtnetlink once in each tick of the coarse clock. So they wake no idle
     server, and they also reach a server that only sends.
 
     Args:
+        flows: the memory of a struct xg_flows. Without it, no flow gets a lease.
+        copier: the memory of a struct xg_copier.
+        queue: the first queue of this process, which selects its slot in `copier`.
+        ifindex: the index of the interface.
         changes_fd: a socket of `subscribe_to_changes`.
         dumps_fd: a socket of `open_for_dumps`.
     """
 
     deletions_fd: int
-    def __init__(self, queues: UdpQueues, ifindex: int, changes_fd: int, dumps_fd: int) -> None: ...
+    def __init__(
+        self,
+        flows: Buffer | None = None,
+        copier: Buffer | None = None,
+        queue: int = 0,
+        ifindex: int = 0,
+        changes_fd: int = -1,
+        dumps_fd: int = -1,
+    ) -> None: ...
+    def end_port(self, port: int) -> None:
+        """Returns all flows of a port to the stack."""
+    def close(self) -> None:
+        """Releases the flow table and the copier."""
 
 @disjoint_base
 class UdpPort:
     def __init__(
         self,
-        watch: LeaseWatch,
+        queues: UdpQueues,
+        leases: UdpLeases,
         number: int,
         prefixes: Iterable[IPv4Network | IPv6Network],
         *,
@@ -283,7 +298,6 @@ class UdpPort:
         send_error: Callable[[OSError], Exception],
         vrf: int,
         lookups_fd: int,
-        copier: Buffer | None,
     ) -> None: ...
     @property
     def invalid(self) -> int: ...
@@ -303,19 +317,15 @@ class UdpPort:
     def flush(self) -> bool: ...
 
 @final
-class UdpEndpoint:
-    """Presents a port's traffic as that of its one ordinary socket, and grants receive leases.
+class UdpEndpoint(UdpPort):
+    """A port that presents its traffic as that of its one ordinary socket, and grants leases.
 
-    Args:
-        is_ipv6: whether that socket has the family AF_INET6.
-        sources: its address for each IP version that it serves, packed. Zeros are the wildcard.
+    It takes the arguments of `UdpPort`. `prefixes` has the socket's address for each IP version
+    that it serves, where a length of 0 is the wildcard.
     """
 
-    receiver: Callable[[bytes, Any], object] | None
-    """Is called with each payload and its sender. Setting it to None ends `deliver`."""
     grants_leases: bool
 
-    def __init__(self, port: UdpPort, is_ipv6: bool, sources: Iterable[bytes]) -> None: ...
     @property
     def waiting(self) -> int:
         """The number of datagrams that have been collected, but not delivered."""
@@ -327,9 +337,14 @@ class UdpEndpoint:
         arrived after it ended, and so after those in the rings.
         """
 
-    def deliver(self, most: int) -> None:
-        """Passes up to `most` datagrams of the batch to `receiver`, for about a millisecond."""
+    def deliver(self, most: int, receiver: Callable[[bytes, Any], object]) -> None:
+        """Passes up to `most` datagrams of the batch to `receiver`, for about a millisecond.
 
+        `receiver` is called with each payload and its sender.
+        """
+
+    def interrupt(self) -> None:
+        """Makes a running `deliver` return after the current datagram."""
     def send(self, data: Buffer, address: object) -> int | None:
         """Sends a datagram, or writes it to the TX ring. Returns 0 or the errno.
 

@@ -428,6 +428,6 @@ cdef class CompletionRing(_Consumer):
 include "frame_pool.pxi"
 include "packet_reader.pxi"
 include "udp_queues.pxi"
-include "udp_watch.pxi"
+include "udp_leases.pxi"
 include "udp_port.pxi"
 include "udp_endpoint.pxi"

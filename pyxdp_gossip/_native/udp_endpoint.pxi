@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-# Converts between a UdpPort's datagrams and the arguments of an asyncio protocol and transport.
+# Serves a UDP port for an asyncio transport, with the arguments of its protocol and of `sendto`.
 # rings.pyx includes this file. The rule at the top of frame_pool.pxi applies here too.
 #
 # An overloaded socket drops the excess, and its buffer limits the delay of the rest. The rings are
@@ -13,6 +13,7 @@ from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 cdef extern from "sys/socket.h" nogil:
     enum:
         SOL_SOCKET
+        SO_DOMAIN
         SO_RCVBUF
     int getsockopt(int fd, int level, int name, void *value, u32 *size)
 
@@ -26,15 +27,14 @@ cdef bytes MAPPED = bytes(10) + b"\xff\xff"  # The prefix of an IPv4 address in 
 
 
 @cython.final
-cdef class UdpEndpoint:
-    """Presents a port's traffic as that of its one ordinary socket, and grants receive leases.
+@cython.no_gc_clear
+cdef class UdpEndpoint(UdpPort):
+    """A port that presents its traffic as that of its one ordinary socket, and grants leases.
 
-    Args:
-        is_ipv6: whether that socket has the family AF_INET6.
-        sources: its address for each IP version that it serves, packed. Zeros are the wildcard.
+    It takes the arguments of `UdpPort`. `prefixes` has the socket's address for each IP version
+    that it serves, where a length of 0 is the wildcard.
     """
 
-    cdef UdpPort _port
     cdef bint _is_ipv6
     cdef bytes _source4
     cdef bytes _source6
@@ -43,20 +43,23 @@ cdef class UdpEndpoint:
     cdef xg_udp_ends _ends
     # The size of the current batch, the rings' part of it, and the receiver's time for it so far.
     cdef u64 _batch_len, _from_rings, _busy_ns
+    cdef bint _is_interrupted
     cdef readonly u32 waiting
     """The number of datagrams that have been collected, but not delivered."""
-    cdef public object receiver
-    """Is called with each payload and its sender. Setting it to None ends `deliver`."""
     cdef public bint grants_leases
     """Whether the flows that the socket receives may move to AF_XDP."""
 
-    def __cinit__(self, UdpPort port not None, bint is_ipv6, sources):
-        self._port, self._is_ipv6, self.grants_leases = port, is_ipv6, True
-        for source in sources:
-            if len(source) == 4:
-                self._source4 = source + bytes(12)
-            elif len(source) == 16:
-                self._source6 = source
+    def __cinit__(self):
+        cdef int family = 0
+        cdef u32 size = sizeof(family)
+        getsockopt(self._senders[0], SOL_SOCKET, SO_DOMAIN, &family, &size)
+        self._is_ipv6 = family == AF_INET6
+        self._is_endpoint = self.grants_leases = True
+        for at in range(0, len(self._prefixes), PREFIX_SIZE):
+            if self._prefixes[at] == 4:
+                self._source4 = self._prefixes[at + 2:at + PREFIX_SIZE]
+            else:
+                self._source6 = self._prefixes[at + 2:at + PREFIX_SIZE]
 
     cdef bint _set_source(self, xg_udp_ends *ends) noexcept:
         """Sets the source that the socket would use. Returns False if it lacks the IP version."""
@@ -64,7 +67,7 @@ cdef class UdpEndpoint:
         if source is None:
             return False
         memmove(ends.local, <const char *>source, 16)
-        ends.local_port = self._port._number
+        ends.local_port = self.number
         return True
 
     cdef int _note_sender(self, xg_udp_ends *ends) except -1:
@@ -89,14 +92,14 @@ cdef class UdpEndpoint:
         cdef u32 size = sizeof(room)
         cdef Datagram datagram
         if len(datagrams) > 1:
-            getsockopt(self._port._senders[0], SOL_SOCKET, SO_RCVBUF, &room, &size)
+            getsockopt(self._senders[0], SOL_SOCKET, SO_RCVBUF, &room, &size)
         for datagram in datagrams:
             if room <= 0:
                 break
-            self._port._keep(datagram)
+            self._keep(datagram)
             room -= len(datagram.payload) + SKB_OVERHEAD
             count += 1
-        self._port.unread += len(datagrams) - count
+        self.unread += len(datagrams) - count
         return count
 
     def collect(self):
@@ -105,52 +108,60 @@ cdef class UdpEndpoint:
         If a flow has a lease, its datagrams in the socket arrived before that began. Otherwise they
         arrived after it ended, and so after those in the rings.
         """
-        cdef UdpPort port = self._port
         cdef list received = [], redirected = [], later = []
         cdef Datagram datagram
-        port._check_open()
-        cdef xg_flows *table = port._queues._flows
+        self._check_open()
+        cdef xg_flows *table = self._leases.table
         cdef bint is_slow = self._busy_ns > TURN_NS + self._batch_len * SLOW_NS
         cdef Py_ssize_t most = XG_BATCH if is_slow else BACKLOG_MAX
         # The socket's share grows with that of the rings, so that leased flows starve no others.
-        cdef int code = port._read_socket(port._senders[0], received, most + self._from_rings)
+        cdef int code = self._read_socket(self._senders[0], received, most + self._from_rings)
+        self._leases.read_deletions(not received and not self._queues.has_frames())
         # With a new lease, a flow would overtake its datagrams that remain in the socket.
         cdef bint may_grant = self.grants_leases and len(received) < most
         cdef u64 now = xg_coarse_ns()
-        while port._backlog_len:  # Other ports have taken these from the rings.
-            redirected.append(port._next())
+        while self._backlog_len:  # Other ports have taken these from the rings.
+            redirected.append(self._next())
         for datagram in received:
-            if xg_is_redirected(table, &datagram._ends, now):
-                port._keep(datagram)
+            if xg_is_redirected(table, &datagram.ends, now):
+                self._keep(datagram)
             else:
                 later.append(datagram)
-        port._queues._take_all(port, redirected)
+        self._queues.take_all(self, redirected)
         self._from_rings = self._keep_within_buffer(redirected)
-        port._queues._publish_room()
+        self._queues.publish_room(table.room)
         for datagram in later:
-            if may_grant and datagram._ends.ifindex == port._ifindex:
-                xg_admit(table, &datagram._ends, now)
-            port._keep(datagram)
-        self.waiting = port._backlog_len
+            if may_grant and datagram.ends.ifindex == self._ifindex:
+                xg_admit(table, &datagram.ends, now)
+            self._keep(datagram)
+        self.waiting = self._backlog_len
         self._batch_len, self._busy_ns = self.waiting, 0
         return code
 
-    def deliver(self, u32 most):
-        """Passes up to `most` datagrams of the batch to `receiver`, for about a millisecond."""
+    def deliver(self, u32 most, receiver):
+        """Passes up to `most` datagrams of the batch to `receiver`, for about a millisecond.
+
+        `receiver` is called with each payload and its sender.
+        """
         cdef Datagram datagram
         cdef u64 begin = monotonic_ns(), spent = 0
+        self._is_interrupted = False
         try:
             for _ in range(min(most, self.waiting)):
-                if spent > TURN_NS or self.receiver is None or not self._port._backlog_len:
+                if spent > TURN_NS or self._is_interrupted or not self._backlog_len:
                     break
-                datagram = self._port._next()
+                datagram = self._next()
                 self.waiting -= 1
-                self._note_sender(&datagram._ends)
-                self.receiver(datagram.payload, self._address)
+                self._note_sender(&datagram.ends)
+                receiver(datagram.payload, self._address)
                 spent = monotonic_ns() - begin
         finally:
             self._busy_ns += spent
-            self._port._signal()
+            self._signal()
+
+    def interrupt(self):
+        """Makes a running `deliver` return after the current datagram."""
+        self._is_interrupted = True
 
     cdef bint _parse(self, tuple address, xg_udp_ends *ends) except -1:
         """Fills `ends`. Returns False for a name, a scope, a flow label or an invalid address."""
@@ -183,11 +194,11 @@ cdef class UdpEndpoint:
         if (not isinstance(address, tuple)
                 or not (address is self._address or self._parse(tuple(address), &ends))
                 or ends.scope):
-            self._port._queues._flush(False)
+            self._queues.flush(False)
             return None
         PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
         try:
-            self._port._check_open()
-            return self._port._send(&ends, &view)
+            self._check_open()
+            return self._send(&ends, &view)
         finally:
             PyBuffer_Release(&view)

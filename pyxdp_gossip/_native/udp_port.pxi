@@ -39,12 +39,6 @@ cdef extern from "io/udp_stack.h" nogil:
     int xg_send_to_stack(int fd, int ifindex, const xg_udp_ends *ends, const void *payload,
                          size_t length)
 
-cdef extern from "io/flow_leases.h" nogil:
-    struct xg_copier:
-        pass
-    u32 xg_post_request(xg_flows *table, xg_copier *copier, u32 slot)
-    void xg_collect_request(xg_flows *table, xg_copier *copier, u32 slot, u32 cpu)
-
 cdef extern from "io/next_hop.h" nogil:
     struct xg_uplink:
         int fd, ifindex, vrf
@@ -99,18 +93,18 @@ cdef class Datagram:
 
     cdef readonly bytes payload
     """The datagram's data."""
-    cdef UdpPort _port
-    cdef xg_udp_ends _ends
+    cdef UdpPort port
+    cdef xg_udp_ends ends
 
     @property
     def sender(self):
         """The sender's address and port, such as ("192.0.2.7", 40000)."""
-        return text_of(self._ends.remote, self._ends.address_len), self._ends.remote_port
+        return text_of(self.ends.remote, self.ends.address_len), self.ends.remote_port
 
     @property
     def destination(self):
         """The address and port to which the datagram was sent."""
-        return text_of(self._ends.local, self._ends.address_len), self._ends.local_port
+        return text_of(self.ends.local, self.ends.address_len), self.ends.local_port
 
     def reply(self, payload):
         """Sends a datagram to the sender. It is dropped if the sender cannot be reached.
@@ -125,14 +119,9 @@ cdef class Datagram:
             ValueError: the payload is too long for UDP, or the socket is closed.
             HostError: the interface was removed.
         """
-        if self._port is None:
+        if self.port is None:
             raise ValueError("this object has no datagram")
-        try:
-            self._port._reply(self, payload)
-            if not self._port._held_until_ns or monotonic_ns() >= self._port._held_until_ns:
-                self._port._queues._flush(True)
-        except OSError as error:
-            raise self._port._send_error(error) from None
+        self.port.reply_one(self, payload)
 
     def __repr__(self):
         return f"<Datagram of {len(self.payload or b'')} bytes from {self.sender}>"
@@ -142,16 +131,17 @@ cdef class Datagram:
 cdef class UdpPort:
     """Receives and sends the datagrams of one port, without waiting.
 
+    A `UdpSocket` uses this class, and an asyncio transport uses the subclass `UdpEndpoint`.
+
     The object closes none of the descriptors that it is given. Call `detach` before closing them.
 
     Args:
-        watch: guards the leases of the port's queues.
+        queues, leases: the rings and the flow table, which the ports of an interface share.
         number: the port number.
         prefixes: the served destinations, as `ipaddress` networks.
         epoll_fd: watches the AF_XDP sockets, `event_fd` and `receivers`.
         event_fd: an eventfd, which is kept readable while the backlog has datagrams.
         ifindex: the index of the interface.
-        copier: the memory of a struct xg_copier, or None if there are no queues.
         vrf: the index of its VRF, or 0.
         lookups_fd: a NETLINK_ROUTE socket that only native code uses, or -1 for an endpoint.
         is_via_gateway: returns whether the short replies of other clients may follow those to this
@@ -163,8 +153,8 @@ cdef class UdpPort:
     """
 
     cdef UdpQueues _queues
-    cdef LeaseWatch _watch
-    cdef unsigned short _number
+    cdef UdpLeases _leases
+    cdef unsigned short number
     cdef bytes _prefixes
     cdef int _epoll_fd
     cdef int _event_fd
@@ -177,12 +167,10 @@ cdef class UdpPort:
     cdef u64 _polls
     cdef bint _is_open
     cdef bint _is_signalled
-    cdef bint _is_endpoint
+    cdef bint _is_endpoint  # `UdpEndpoint` sets this flag, which is cheaper than a virtual call.
     cdef u64 _held_until_ns  # The end of `hold_replies`, or 0.
     cdef u32 _ifindex
     cdef xg_uplink _uplink
-    cdef u8[::1] _copier
-    cdef u32 _slot
     cdef u64 _cookies[2]
     cdef object _is_via_gateway
     cdef xg_batch *_batch
@@ -193,17 +181,12 @@ cdef class UdpPort:
     cdef readonly u64 unsent
     """The number of datagrams that were dropped because the send buffer was full."""
 
-    def __cinit__(self, LeaseWatch watch not None, unsigned short number, prefixes, *,
-                  int epoll_fd, int event_fd, int ifindex, is_via_gateway, receivers, senders,
-                  send_error, int vrf, int lookups_fd, copier):
-        if watch._queues._flows:
-            self._copier = memoryview(copier)
-            self._slot = watch._queues._numbers[0] % XG_FLOW_QUEUES
-            if <size_t>self._copier.shape[0] < sizeof(xg_copier):
-                raise ValueError(f"copier has {len(copier)} bytes, expected {sizeof(xg_copier)}")
+    def __cinit__(self, UdpQueues queues not None, UdpLeases leases not None,
+                  unsigned short number, prefixes, *, int epoll_fd, int event_fd, int ifindex,
+                  is_via_gateway, receivers, senders, send_error, int vrf, int lookups_fd):
         self._uplink = xg_uplink(lookups_fd, ifindex, vrf)
-        self._watch, self._queues = watch, watch._queues
-        self._number, self._send_error = number, send_error
+        self._queues, self._leases = queues, leases
+        self.number, self._send_error = number, send_error
         self._prefixes = b"".join([
             bytes([one.max_prefixlen // 8, one.prefixlen]) + one[0].packed.ljust(16, b"\0")
             for one in prefixes
@@ -214,12 +197,11 @@ cdef class UdpPort:
         self._backlog = deque()
         self._cookies[0], self._cookies[1] = [xg_socket_cookie(fd) for fd in senders]
         self._ifindex, self._is_via_gateway = ifindex, is_via_gateway
-        self._is_endpoint = is_via_gateway is None
         self._batch = <xg_batch *>calloc(1, sizeof(xg_batch))
         if self._batch == NULL:
             raise MemoryError()
         self._is_open = True
-        self._queues._add(self, not all([one.prefixlen for one in prefixes]))
+        self._queues.add(self, not all([one.prefixlen for one in prefixes]))
 
     def __dealloc__(self):
         free(self._batch)
@@ -228,20 +210,19 @@ cdef class UdpPort:
         """Stops using the rings and the descriptors. Later calls raise ValueError."""
         if self._is_open:
             self._is_open, self._backlog_len = False, 0
-            self._queues._ports.remove(self)
+            self._queues.remove(self)
             self._backlog.clear()
-            self._copier = None
 
     cdef int _check_open(self) except -1:
-        self._queues._check_open()
+        self._queues.check_open()
         if not self._is_open:
             raise ValueError("the socket is closed")
         return 0
 
-    cdef bint _serves(self, const xg_udp_ends *ends) noexcept:
+    cdef bint serves(self, const xg_udp_ends *ends) noexcept:
         cdef const u8 *prefix = self._prefixes
         cdef u32 whole, rest
-        if ends.local_port != self._number:
+        if ends.local_port != self.number:
             return False
         for _ in range(len(self._prefixes) // PREFIX_SIZE):
             whole, rest = prefix[1] // 8, prefix[1] % 8
@@ -253,7 +234,7 @@ cdef class UdpPort:
 
     # ---- receiving ----
 
-    cdef int _defer(self, Datagram datagram) except -1:
+    cdef int defer(self, Datagram datagram) except -1:
         """Keeps a datagram that another port has taken from a ring."""
         if self._backlog_len >= BACKLOG_MAX:
             self.unread += 1
@@ -280,7 +261,7 @@ cdef class UdpPort:
     cdef Datagram _next(self):
         """Returns the oldest datagram of the backlog or the rings, or None."""
         if not self._backlog_len:
-            return self._queues._take(self)
+            return self._queues.take(self)
         self._backlog_len -= 1
         return self._backlog.popleft()
 
@@ -296,14 +277,12 @@ cdef class UdpPort:
             most -= XG_BATCH
             for i in range(count):
                 datagram = Datagram.__new__(Datagram)
-                payload = xg_read_message(self._batch, i, &datagram._ends, &length)
-                datagram._port, datagram._ends.local_port = self, self._number
+                payload = xg_read_message(self._batch, i, &datagram.ends, &length)
+                datagram.port, datagram.ends.local_port = self, self.number
                 # The wildcard socket of a `UdpSocket` also gets other addresses.
-                if self._is_endpoint or self._serves(&datagram._ends):
+                if self._is_endpoint or self.serves(&datagram.ends):
                     datagram.payload = PyBytes_FromStringAndSize(<const char *>payload, length)
                     found.append(datagram)
-        if self._is_endpoint:
-            self._watch._read_deletions(not found)
         return -count if count < 0 and count != -EAGAIN else 0
 
     cdef int _read_stack(self, list found, Py_ssize_t most) except -1:
@@ -351,7 +330,7 @@ cdef class UdpPort:
         """Returns whether a ring, the backlog or an ordinary socket has input."""
         cdef epoll_event event
         return self._is_open and (
-            self._queues._has_frames() or epoll_wait(self._epoll_fd, &event, 1, 0) > 0)
+            self._queues.has_frames() or epoll_wait(self._epoll_fd, &event, 1, 0) > 0)
 
     def prepare_wait(self):
         """Returns True if there is input. Otherwise it hands all free frames to the kernel."""
@@ -359,11 +338,10 @@ cdef class UdpPort:
         if self.has_packets():
             return True
         try:
-            self._queues._flush(True)
+            self._queues.flush(True)
         except OSError as error:
             raise self._send_error(error) from None
-        for pool in self._queues._pools:
-            (<FramePool>pool).prepare_wait()
+        self._queues.refill()
         return False
 
     # ---- sending ----
@@ -371,29 +349,32 @@ cdef class UdpPort:
     cdef int _send(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
         """Sends a datagram, or writes it to the TX ring. Returns 0 or the errno."""
         cdef UdpQueues queues = self._queues
-        cdef bint has_room = queues._flows != NULL and queues._make_room(not self._is_endpoint)
+        cdef bint has_room = self._leases.table != NULL and queues.make_room(not self._is_endpoint)
         cdef bint may_return = ends.neighbour and not self._is_endpoint
         cdef u64 now = xg_coarse_ns()
+        cdef const u8 *header
         self._check_open()
-        if has_room and queues._flows:
-            self._watch._read_changes(now)
-            if may_return and queues._write(self._watch._shared_lease(ends, now), ends, payload):
+        if has_room and self._leases.table:
+            self._leases.read_changes(now)
+            header = self._leases.gateway_header(ends, payload, now) if may_return else NULL
+            if header and queues.write(header, ends, payload):
                 return 0
-            if queues._write(self._watch._send_lease(ends, 0, now), ends, payload):
+            header = self._leases.flow_header(ends, payload, now)
+            if header and queues.write(header, ends, payload):
                 return 0
-        queues._flush(not self._is_endpoint)  # The datagram must not overtake the earlier ones.
-        if self._is_endpoint and queues._is_congested():
+        queues.flush(not self._is_endpoint)  # The datagram must not overtake the earlier ones.
+        if self._is_endpoint and queues.is_congested():
             return EAGAIN
         cdef int code = self._send_and_copy(ends, payload, may_return, now)
         if code not in (0, EAGAIN):
-            xg_end_flow(queues._flows, ends, now)
+            xg_end_flow(self._leases.table, ends, now)
         return code
 
     cdef int _send_and_copy(self, const xg_udp_ends *ends, const Py_buffer *payload,
                             bint may_return, u64 now) except -1:
         """Sends through the stack, and keeps the header if the flow or its neighbour lacks one."""
         self._check_open()
-        cdef xg_flows *table = self._queues._flows
+        cdef xg_flows *table = self._leases.table
         cdef xg_flow *flow = xg_leased_flow(table, ends, 0, now)
         cdef xg_flow *neighbour = xg_leased_flow(table, ends, 1, now) if may_return else NULL
         # A neighbour's receive lease only records that its gateway has been looked up.
@@ -408,37 +389,28 @@ cdef class UdpPort:
             return code
         xg_keep_header(table, flow)
         cdef u32 short_max = xg_keep_return_header(table, neighbour, ends) if neighbour else 0
-        if short_max and xg_may_share(&self._watch._routes, neighbour.header, ends):
+        if short_max and self._leases.may_share(neighbour.header, ends):
             until = neighbour.receive.until_ns = neighbour.send.until_ns
             # Other threads run during this call, and may close the table or end the lease.
-            if (self._is_via_gateway(ends.remote[:ends.address_len]) and self._queues._flows
+            if (self._is_via_gateway(ends.remote[:ends.address_len]) and self._leases.table
                     and neighbour.receive.until_ns == neighbour.send.until_ns == until):
                 neighbour.payload_max = short_max
         return code
 
     cdef int _send_with_request(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
         """Sends through the stack, and lets the tc program complete the table's request."""
-        cdef xg_flows *table = self._queues._flows
-        cdef xg_copier *copier = <xg_copier *>&self._copier[0]
-        xg_request_header(table, ends, payload.len, self._cookies[<int>(ends.address_len == 16)])
-        cdef u32 cpu = xg_post_request(table, copier, self._slot)
+        cdef u64 cookie = self._cookies[<int>(ends.address_len == 16)]
+        cdef u32 cpu = self._leases.post_request(ends, payload.len, cookie)
         cdef int code = self._send_by_stack(ends, payload)
-        xg_collect_request(table, copier, self._slot, cpu)
+        self._leases.collect_request(cpu)
         return code
 
     cdef int _send_past_firewall(self, const xg_udp_ends *ends, const Py_buffer *payload) noexcept:
         """Writes the reply to a request that has bypassed the firewall too. Returns 0 or EPERM."""
-        cdef FramePool pool = self._queues._sender
-        cdef u32 length = ETH_LEN + xg_ip_udp_len(ends) + payload.len
-        if self._queues._is_stalled or not pool._free or length > pool._frame_size:
+        if not self._queues.can_write(ends, payload):
             return EPERM
-        header = xg_build_header(&self._uplink, self._queues._flows, ends, payload.len)
-        if header == NULL:
-            return EPERM
-        cdef u64 address = pool._alloc_frame()
-        xg_write_datagram(&pool._memory[address], header, ends[0], payload.buf, payload.len)
-        pool._write(address, length, 0)
-        return 0
+        header = xg_build_header(&self._uplink, self._leases.table, ends, payload.len)
+        return 0 if header and self._queues.write(header, ends, payload) else EPERM
 
     cdef int _send_by_stack(self, const xg_udp_ends *ends, const Py_buffer *payload) except -1:
         """Sends a datagram through an ordinary socket, and returns 0 or the errno."""
@@ -460,7 +432,7 @@ cdef class UdpPort:
 
         A failed route raises nothing, because anybody can forge a sender that has none.
         """
-        cdef xg_udp_ends ends = datagram._ends
+        cdef xg_udp_ends ends = datagram.ends
         cdef Py_buffer view
         if ends.is_broadcast:
             memset(ends.local, 0, sizeof(ends.local))
@@ -472,6 +444,17 @@ cdef class UdpPort:
         finally:
             PyBuffer_Release(&view)
 
+    @cython.final
+    cdef inline int reply_one(self, Datagram datagram, payload) except -1:
+        """Sends a reply at once, unless `hold_replies` lets it wait on the TX ring."""
+        try:
+            self._reply(datagram, payload)
+            if not self._held_until_ns or monotonic_ns() >= self._held_until_ns:
+                self._queues.flush(True)
+        except OSError as error:
+            raise self._send_error(error) from None
+        return 0
+
     def reply(self, datagrams, payloads):
         """Replies to each datagram whose payload is not None, and returns how many were sent."""
         cdef Py_ssize_t count = 0
@@ -479,12 +462,12 @@ cdef class UdpPort:
         try:
             try:
                 for datagram, payload in zip(datagrams, payloads, strict=True):
-                    if datagram is None or datagram._port is not self:
+                    if datagram is None or datagram.port is not self:
                         raise ValueError("a datagram was not received by this socket")
                     if payload is not None:
                         count += self._reply(datagram, payload)
             finally:
-                self._queues._flush(True)
+                self._queues.flush(True)
         except OSError as error:
             raise self._send_error(error) from None
         return count
@@ -500,7 +483,7 @@ cdef class UdpPort:
         if len(source) != len(to) or len(to) not in (4, 16):
             raise ValueError("the source and destination are of different address families")
         memset(&ends, 0, sizeof(ends))
-        ends.local_port, ends.remote_port, ends.address_len = self._number, port, len(to)
+        ends.local_port, ends.remote_port, ends.address_len = self.number, port, len(to)
         memmove(ends.local, <const char *>source, len(to))
         memmove(ends.remote, <const char *>to, len(to))
         PyObject_GetBuffer(payload, &view, PyBUF_SIMPLE)
@@ -530,11 +513,11 @@ cdef class UdpPort:
             return
         self._held_until_ns = 0
         try:
-            self._queues._flush(True)
+            self._queues.flush(True)
         except (OSError, ValueError):  # The next reply raises it, and a closing socket has flushed.
             pass
 
     def flush(self):
         """Sends the queued replies. Returns False if the kernel has left some on the TX ring."""
-        self._queues._flush(False)
-        return not self._queues._is_stalled
+        self._queues.flush(False)
+        return not self._queues.is_stalled

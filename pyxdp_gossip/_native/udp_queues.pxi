@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
 # Shares an interface's AF_XDP sockets among the UDP ports of a process. rings.pyx includes this
 # file. The rule at the top of frame_pool.pxi applies here too.
+#
+# afxdp/udp/__init__.py lists the stages of a datagram. Of the classes in udp_*.pxi, only this one
+# touches a ring. They use each other only through the members that have no underscore.
 
 from cpython.buffer cimport PyBUF_SIMPLE
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -23,29 +26,6 @@ cdef extern from "io/udp_frame.h" nogil:
     void xg_write_datagram(u8 *frame, const u8 *header, xg_udp_ends ends, const void *payload,
                            u32 length)
 
-cdef extern from "io/flow_leases.h" nogil:
-    enum: XG_FLOW_QUEUES
-    struct xg_lease:
-        u64 until_ns
-    struct xg_flow:
-        xg_lease receive, send
-        unsigned short payload_max
-        u8 *header
-    struct xg_flows:
-        u32 *room
-        u64 seed
-    u64 xg_coarse_ns()
-    int xg_is_redirected(xg_flows *table, const xg_udp_ends *ends, u64 now)
-    void xg_admit(xg_flows *table, const xg_udp_ends *ends, u64 now)
-    xg_flow *xg_send_lease(xg_flows *table, const xg_udp_ends *ends, int is_neighbour, u64 now)
-    xg_flow *xg_leased_flow(xg_flows *table, const xg_udp_ends *ends, int is_neighbour, u64 now)
-    int xg_may_repeat(const xg_flow *flow, const void *payload, size_t length)
-    void xg_request_header(xg_flows *table, const xg_udp_ends *ends, u32 length, u64 socket)
-    void xg_keep_header(xg_flows *table, xg_flow *flow)
-    u32 xg_keep_return_header(xg_flows *table, xg_flow *neighbour, const xg_udp_ends *ends)
-    void xg_end_flow(xg_flows *table, const xg_udp_ends *ends, u64 now)
-    void xg_end_leases(xg_flows *table, unsigned short port)
-
 cdef enum:
     # The most frames of other ports, or invalid ones, that one search for a datagram skips.
     SKIPPED_MAX = 256
@@ -66,7 +46,6 @@ cdef class UdpQueues:
 
     Args:
         pools: the frame pool of each queue. Without any, all traffic goes through the stack.
-        flows: the memory of a struct xg_flows, or None if there are no pools.
     """
 
     cdef tuple _pools
@@ -75,47 +54,37 @@ cdef class UdpQueues:
     cdef u32 _left  # The number of frames to read from this pool before moving to the next.
     cdef list _ports
     cdef bint _was_shared
-    cdef bint _is_stalled  # The kernel has left frames on the TX ring.
+    cdef bint is_stalled  # The kernel has left frames on the TX ring.
     cdef u64 _moved_at
     cdef tuple _numbers
-    cdef u8[::1] _memory
-    cdef xg_flows *_flows
 
-    def __cinit__(self, dict pools not None, flows):
+    def __cinit__(self, dict pools not None):
         self._pools = tuple([<FramePool?>pool for pool in pools.values()])
         self._numbers = tuple(pools)
         self._sender = self._pools[0] if self._pools else None
         self._ports = []
-        if pools:
-            self._memory = memoryview(flows)
-            if <size_t>self._memory.shape[0] < sizeof(xg_flows):
-                raise ValueError(f"flows has {len(flows)} bytes, expected {sizeof(xg_flows)}")
-            self._flows = <xg_flows *>&self._memory[0]
-            self._flows.seed = int.from_bytes(os.urandom(8))
 
-    def end_leases(self, unsigned short port):
-        """Returns all flows of a port to the stack."""
-        if self._flows:
-            xg_end_leases(self._flows, port)
-
-    def close(self):
-        """Releases the flow table."""
-        self._flows, self._memory = NULL, None
-
-    cdef void _add(self, UdpPort port, bint is_wildcard):
+    cdef void add(self, UdpPort port, bint is_wildcard):
         self._ports.insert(len(self._ports) if is_wildcard else 0, port)
         self._was_shared |= len(self._ports) > 1
 
+    cdef int remove(self, UdpPort port) except -1:
+        self._ports.remove(port)
+        return 0
+
+    cdef int check_open(self) except -1:
+        return 0 if self._sender is None else self._sender._check_open()
+
     # ---- receiving ----
 
-    cdef bint _has_frames(self) noexcept:
+    cdef bint has_frames(self) noexcept:
         cdef FramePool pool
         for pool in self._pools:
             if pool._rx != NULL and xg_cons_fresh(pool._rx):
                 return True
         return False
 
-    cdef int _publish_room(self) except -1:
+    cdef int publish_room(self, u32 *room) except -1:
         """Lets the XDP program redirect as many leased datagrams as each queue has frames."""
         cdef FramePool pool
         cdef u32 i, free
@@ -123,8 +92,13 @@ cdef class UdpQueues:
             pool = <FramePool>self._pools[i]
             pool._check_open()
             free = pool._receiving - xg_cons_fresh(pool._rx)
-            self._flows.room[<u32>self._numbers[i] % XG_FLOW_QUEUES] = (
-                free - min(NAPI_BUDGET, free // 2))
+            room[<u32>self._numbers[i] % XG_FLOW_QUEUES] = free - min(NAPI_BUDGET, free // 2)
+        return 0
+
+    cdef inline int refill(self) except -1:
+        """Hands all free frames to the kernel."""
+        for pool in self._pools:
+            (<FramePool>pool).prepare_wait()
         return 0
 
     cdef FramePool _next_pool(self):
@@ -139,7 +113,7 @@ cdef class UdpQueues:
             self._at, self._left = (self._at + 1) % count, BURST
         return None
 
-    cdef Datagram _take(self, UdpPort reader):
+    cdef Datagram take(self, UdpPort reader):
         """Returns the next datagram of the rings that is for `reader`, or None."""
         cdef FramePool pool
         cdef Datagram datagram
@@ -149,12 +123,12 @@ cdef class UdpQueues:
                 break
             datagram = self._consume(pool, reader)
             if datagram is not None:
-                if datagram._port is reader:
+                if datagram.port is reader:
                     return datagram
-                datagram._port._defer(datagram)
+                datagram.port.defer(datagram)
         return None
 
-    cdef int _take_all(self, UdpPort reader, list found) except -1:
+    cdef int take_all(self, UdpPort reader, list found) except -1:
         """Consumes as many frames as the rings have now. `found` gets those for `reader`."""
         cdef FramePool pool
         cdef Datagram datagram
@@ -169,10 +143,10 @@ cdef class UdpQueues:
             datagram = self._consume(pool, reader)
             if datagram is None:
                 continue
-            if datagram._port is reader:
+            if datagram.port is reader:
                 found.append(datagram)
             else:
-                datagram._port._defer(datagram)
+                datagram.port.defer(datagram)
         return 0
 
     cdef Datagram _consume(self, FramePool pool, UdpPort reader):
@@ -195,11 +169,11 @@ cdef class UdpQueues:
     cdef Datagram _parse(self, const u8 *frame, u32 length, UdpPort reader):
         cdef Datagram datagram = Datagram.__new__(Datagram)
         cdef u32 payload_len = 0
-        cdef const u8 *payload = xg_read_datagram(frame, length, &datagram._ends, &payload_len)
-        datagram._port = self._port_of(&datagram._ends, reader)
-        cdef UdpPort counter = reader if datagram._port is None else datagram._port
+        cdef const u8 *payload = xg_read_datagram(frame, length, &datagram.ends, &payload_len)
+        datagram.port = self._port_of(&datagram.ends, reader)
+        cdef UdpPort counter = reader if datagram.port is None else datagram.port
         counter.invalid += payload == NULL
-        if payload == NULL or datagram._port is None:
+        if payload == NULL or datagram.port is None:
             return None
         datagram.payload = PyBytes_FromStringAndSize(<const char *>payload, payload_len)
         return datagram
@@ -208,60 +182,65 @@ cdef class UdpQueues:
         """Returns the port that serves a destination, or None if it has been closed."""
         cdef UdpPort port
         if not self._was_shared:  # The XDP program has checked the address.
-            return reader if ends.local_port == reader._number else None
+            return reader if ends.local_port == reader.number else None
         for port in self._ports:
-            if port._serves(ends):
+            if port.serves(ends):
                 return port
         return None
 
     # ---- sending ----
 
-    cdef int _check_open(self) except -1:
-        return 0 if self._sender is None else self._sender._check_open()
-
-    cdef int _make_room(self, bint is_blocking) except -1:
+    cdef int make_room(self, bint is_blocking) except -1:
         """Returns whether the TX ring can take a frame. It may release the GIL."""
         cdef FramePool pool = self._sender
-        if self._is_stalled or pool._free == 0 or pool._unsubmitted >= SEND_BURST:
-            self._flush(is_blocking)
+        if self.is_stalled or pool._free == 0 or pool._unsubmitted >= SEND_BURST:
+            self.flush(is_blocking)
             pool._reap()
-        return not self._is_stalled and pool._free > 0
+        return not self.is_stalled and pool._free > 0
 
-    cdef bint _write(self, const xg_flow *flow, const xg_udp_ends *ends,
-                     const Py_buffer *payload) noexcept:
-        """Writes a datagram to the TX ring, if it may have the flow's header."""
+    cdef bint can_write(self, const xg_udp_ends *ends, const Py_buffer *payload) noexcept:
+        """Returns whether the TX ring can take a datagram without `make_room`."""
+        cdef u32 length = ETH_LEN + xg_ip_udp_len(ends) + payload.len
+        return not self.is_stalled and self._sender._free and length <= self._sender._frame_size
+
+    cdef bint write(self, const u8 *header, const xg_udp_ends *ends,
+                    const Py_buffer *payload) noexcept:
+        """Writes a datagram to the TX ring, which must have room. Returns False if it is too long.
+
+        `header` has the Ethernet and IP headers to repeat.
+        """
         cdef FramePool pool = self._sender
         cdef u32 length = ETH_LEN + xg_ip_udp_len(ends) + payload.len
-        if not xg_may_repeat(flow, payload.buf, payload.len) or length > pool._frame_size:
+        if length > pool._frame_size:
             return False
         cdef u64 address = pool._alloc_frame()
-        xg_write_datagram(&pool._memory[address], flow.header, ends[0], payload.buf, payload.len)
+        xg_write_datagram(&pool._memory[address], header, ends[0], payload.buf, payload.len)
         pool._write(address, length, 0)
         return True
 
-    cdef int _flush(self, bint is_blocking) except -1:
+    cdef int flush(self, bint is_blocking) except -1:
         """Passes the written datagrams to the kernel. It does not wait for a link that is down.
 
         Unless `is_blocking`, it never sleeps, and a removed interface only stalls the ring, because
         the stack may have another route.
         """
         cdef FramePool pool = self._sender
-        if pool is None or not (self._is_stalled or pool._unsubmitted):
+        if pool is None or not (self.is_stalled or pool._unsubmitted):
             return 0
-        cdef bint was_stalled = self._is_stalled
+        cdef bint was_stalled = self.is_stalled
         cdef u32 sending = pool._sending
         cdef u32 naps = STALL_NAPS if is_blocking and not was_stalled else 0
         try:
-            self._is_stalled = not pool._try_flush(naps)
+            self.is_stalled = not pool._try_flush(naps)
         except OSError:
             if is_blocking:
                 raise
-            self._is_stalled, self._moved_at = True, 0
+            self.is_stalled, self._moved_at = True, 0
             return 0
-        if self._is_stalled and (not was_stalled or pool._sending != sending):
+        if self.is_stalled and (not was_stalled or pool._sending != sending):
             self._moved_at = xg_coarse_ns()
         return 0
 
-    cdef bint _is_congested(self) noexcept:
+    cdef bint is_congested(self) noexcept:
         """Returns whether frames wait on a TX ring that still moves."""
-        return self._is_stalled and xg_coarse_ns() - self._moved_at < STALL_NS
+        return self.is_stalled and xg_coarse_ns() - self._moved_at < STALL_NS

@@ -23,7 +23,7 @@ ADDRESS_KEY: Final = struct.Struct("=II16s")  # struct address_key
 MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
-class Filter(Protocol):
+class XskFilter(Protocol):
     """The name of an XDP program's object file, and the content of its maps."""
 
     OBJECT: ClassVar[str]

@@ -16,7 +16,7 @@ from typing import Final, Self
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import shared_filter
-from pyxdp_gossip.afxdp.frame_filter import Filter
+from pyxdp_gossip.afxdp.frame_filter import XskFilter
 from pyxdp_gossip.afxdp.guest import Guest
 from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
@@ -41,7 +41,7 @@ SOL_PACKET, PACKET_ADD_MEMBERSHIP, PACKET_MR_PROMISC = 263, 1, 1  # See packet(7
 
 
 @dataclass(slots=True)
-class Hook:
+class LinkHook:
     """The link of a program that is attached here, as an `OwnHook`."""
 
     link: PinnedLink
@@ -82,7 +82,7 @@ class ReceivePath:
         self,
         link: netlink.Link,
         mode: str,
-        wanted: Filter | None,
+        wanted: XskFilter | None,
         xskmap: SocketMap | None,
         promiscuous: bool,
     ) -> None:
@@ -94,7 +94,7 @@ class ReceivePath:
         self._link = link
         self.takes_all = not wanted and xskmap is None
         self.maps: dict[str, BpfMap] = {}
-        self._hook: Hook | None = None
+        self._hook: LinkHook | None = None
         self._users = 0
         self._in_child: list[Callable[[], None]] = []
         with ExitStack() as self._undo:
@@ -142,7 +142,7 @@ class ReceivePath:
             raise ValueError(f"xskmap is {given!r}, expected a map of type BPF_MAP_TYPE_XSKMAP")
         return BpfMap("xskmap", fd, shape.max_entries, shape.value_size)
 
-    def _load(self, wanted: Filter | None) -> int:
+    def _load(self, wanted: XskFilter | None) -> int:
         """Loads the program, and returns its descriptor."""
         # An agent's program calls only one with multi-buffer support. With a large MTU, drivers
         # need that too.
@@ -157,7 +157,7 @@ class ReceivePath:
         self.maps, self.xskmap = loaded.maps, loaded.maps["xsks"]
         return loaded.program_fd(PROGRAM)
 
-    def _attach(self, wanted: Filter | None, socket_mode: str) -> None:
+    def _attach(self, wanted: XskFilter | None, socket_mode: str) -> None:
         device, fd = self._link, self._load(wanted)
         mode = XDP_MODES.get(socket_mode, "auto" if sockets_get_native_frames(device) else "skb")
         try:
@@ -176,7 +176,7 @@ class ReceivePath:
             self.on_exit(link.close if wanted else link.remove, link.close)
             if mode == "native" and (warning := resets_link(device)):
                 warnings.warn(warning, RuntimeWarning, 1)
-        self._hook = Hook(link, fd, device.index, mode)
+        self._hook = LinkHook(link, fd, device.index, mode)
         # Detaching a program while zero-copy sockets are bound has crashed kernels.
         if wanted and socket_mode != "zero-copy":
             guest = Guest(device.name, device.index, fd, self._hook)

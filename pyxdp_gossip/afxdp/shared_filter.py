@@ -11,7 +11,7 @@ import os
 from contextlib import ExitStack
 from typing import Final
 
-from pyxdp_gossip.afxdp.frame_filter import Filter
+from pyxdp_gossip.afxdp.frame_filter import XskFilter
 from pyxdp_gossip.bpf import libbpf, links
 from pyxdp_gossip.bpf.failures import checked
 from pyxdp_gossip.bpf.libbpf import BpfMap
@@ -23,7 +23,7 @@ NAMES: Final = {2: "filter", 11: "addresses", 12: "tables", XSKMAP: "xsks"}  # B
 
 
 def join(
-    ifindex: int, wanted: Filter, undo: ExitStack
+    ifindex: int, wanted: XskFilter, undo: ExitStack
 ) -> tuple[PinnedLink, int, dict[str, BpfMap]] | None:
     """Returns the attached program's link, descriptor and maps, if it has exactly this filter.
 

@@ -16,7 +16,7 @@ import select
 import sys
 import threading
 import warnings
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native.rings import (
@@ -503,3 +503,19 @@ class XskSocket(XskBinding, PacketIo):
 
 
 _sockets = closed_at_fork(XskSocket._disown)
+
+
+class SocketParts(NamedTuple):
+    """The parts of a receiving socket that `afxdp/udp/` uses, and that the public API omits."""
+
+    link: netlink.Link
+    receive_path: ReceivePath
+    frame_pool: FramePool
+    queue_watch: QueueWatch | None
+
+
+def parts_of(socket: XskSocket) -> SocketParts:
+    """Returns a socket's parts. Raises ValueError unless `open` has created it for receiving."""
+    frame_pool = socket._rx_frame_pool()
+    assert socket._path is not None
+    return SocketParts(socket._link, socket._path, frame_pool, socket._queue_watch)

@@ -10,7 +10,7 @@ from operator import index
 from typing import TYPE_CHECKING, Self
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip.afxdp.frame_filter import Addresses, Filter, Numbers, make_filter
+from pyxdp_gossip.afxdp.frame_filter import Addresses, Numbers, XskFilter, make_filter
 from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter, deadline_of
 from pyxdp_gossip.afxdp.packet_io import make_waiter
 from pyxdp_gossip.afxdp.packet_stream import PacketStream, let_others_run, wait_for_any
@@ -87,7 +87,7 @@ class XskSockets(tuple[XskSocket, ...], Closing):
     def _open(
         cls,
         link: netlink.Link,
-        wanted: Filter | None,
+        wanted: XskFilter | None,
         queues: Iterable[int] | None,
         mode: str,
         frames: int | None,
@@ -206,3 +206,16 @@ class XskSockets(tuple[XskSocket, ...], Closing):
         if not self or self[0].fd < 0:
             return "<XskSockets, closed>"
         return f"<XskSockets {self.interface}, queues {[one.queue for one in self]}, {self.mode}>"
+
+
+def open_filtered(
+    link: netlink.Link, wanted: XskFilter, queues: Iterable[int] | None, mode: str,
+    frames: int | None,
+) -> XskSockets:  # fmt: skip
+    """Does what `XskSockets.open` does, for a filter that its arguments cannot express."""
+    return XskSockets._open(link, wanted, queues, mode, frames)
+
+
+def waiter_of(sockets: XskSockets) -> LoopWaiter:
+    """Returns the waiter by which a stream of another module waits for these sockets."""
+    return sockets._waiter()

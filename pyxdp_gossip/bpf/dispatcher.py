@@ -70,7 +70,7 @@ NO_EXTENSIONS: Final = (
 )
 
 
-class Entry(NamedTuple):
+class AttachedEntry(NamedTuple):
     """The program id and the priority of an attached entry program."""
 
     program: int
@@ -118,14 +118,14 @@ def mode_on(ifindex: int) -> str | None:
         return MODES.get(lib.xdp_multiprog__attach_mode(found)) if found else None
 
 
-def entries(ifindex: int, array: int) -> list[Entry]:
+def entries(ifindex: int, array: int) -> list[AttachedEntry]:
     """Returns the entries in an interface's dispatcher that tail-call through the given array."""
     with _open_dispatcher(ifindex) as found:
         programs = []
         one = lib.xdp_multiprog__next_prog(ffi.NULL, found) if found else ffi.NULL
         while one != ffi.NULL:
             if uses_map(lib.xdp_program__fd(one), array):
-                entry = Entry(lib.xdp_program__id(one), lib.xdp_program__run_prio(one))
+                entry = AttachedEntry(lib.xdp_program__id(one), lib.xdp_program__run_prio(one))
                 programs.append(entry)
             one = lib.xdp_multiprog__next_prog(one, found)
         return programs

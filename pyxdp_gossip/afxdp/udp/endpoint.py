@@ -93,7 +93,7 @@ async def create_datagram_endpoint(
         else:
             undo.callback(port.close)
             protocol = protocol_factory()
-            made = XskTransport(sock, port, sources, protocol), protocol
+            made = XskTransport(sock, port, protocol), protocol
             undo.callback(made[0].abort)
             protocol.connection_made(made[0])
         undo.pop_all()

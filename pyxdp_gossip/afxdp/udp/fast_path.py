@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import errno
-import mmap
 import os
 import sys
 import threading
@@ -16,7 +15,7 @@ from functools import cached_property, partial
 from typing import Final
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip._native.rings import LeaseWatch, UdpQueues
+from pyxdp_gossip._native.rings import UdpLeases, UdpQueues
 from pyxdp_gossip.afxdp.frame_filter import IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
@@ -28,9 +27,9 @@ from pyxdp_gossip.afxdp.udp.notifications import (
 )
 from pyxdp_gossip.afxdp.udp.udp_filter import address_keys, make_udp_filter, queue_of
 from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
-from pyxdp_gossip.afxdp.xsk import FRAMES_MIN
+from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, parts_of
 from pyxdp_gossip.afxdp.xsk_binding import MODES
-from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, queue_numbers
+from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, open_filtered, queue_numbers
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError, KernelError
@@ -46,43 +45,45 @@ TAKEN: Final = (
 )
 
 
-class FastPath:
-    """AF_XDP sockets, which are closed when the last of their ports is.
+class UdpFastPath:
+    """Owns what the ports of an interface share, and closes it with the last of them.
+
+    Args:
+        sockets: one socket for each queue. It is empty if the interface has no fast path.
+        has_all_queues: whether no other process is meant to open a queue of the interface.
 
     Attributes:
-        sockets: one socket for each queue. It is empty if the interface has no fast path.
-        queues: the native side of the sockets.
-        copier: the memory that the interface's workers share with their tc program.
-        watch: ends the leases whose basis has changed.
+        sockets: the argument.
+        queues: the rings of the sockets.
+        leases: the flow table.
+        queue_watch: warns of RX queues that were added later, or is None.
     """
 
     def __init__(self, sockets: XskSockets, *, has_all_queues: bool = False) -> None:
         self.sockets, self._has_all_queues = sockets, has_all_queues
-        self._path = sockets[0]._path if sockets else None
-        self.copier: mmap.mmap | None = None
-        memory = self._open_flows(self._path).memory() if self._path else None
-        self.queues = UdpQueues({one.queue: one._rx_frame_pool() for one in sockets}, memory)
-        self.watch = self._open_watch() if self._path else LeaseWatch(self.queues, 0, -1, -1)
+        parts = {one.queue: parts_of(one) for one in sockets}
+        first = next(iter(parts.values()), None)
+        self._receive_path = first.receive_path if first else None
+        self.queue_watch = first.queue_watch if first else None
+        self.queues = UdpQueues({queue: one.frame_pool for queue, one in parts.items()})
+        self.leases = self._open_leases(first.link, first.receive_path) if first else UdpLeases()
         self._addresses: BpfMap | None = None
         self._keys: set[bytes] = set()
         self._ports = 0
         self._process = os.getpid()
 
-    def _open_flows(self, path: ReceivePath) -> BpfMap:
-        loaded, link = BpfObject("udp_header"), self.sockets[0]._link
+    def _open_leases(self, link: netlink.Link, path: ReceivePath) -> UdpLeases:
+        loaded, queue = BpfObject("udp_header"), self.sockets[0].queue
         path.on_exit(loaded.close)
         try:
-            self.copier = attach_copier(loaded, link.index, self.sockets[0].queue, path)
+            copier = attach_copier(loaded, link.index, queue, path)
         except HostError as error:
-            self.copier = loaded.maps["copier"].memory()
+            copier = loaded.maps["copier"].memory()
             warnings.warn(f"replies on {link.name} take the stack: {error}", RuntimeWarning, 1)
         self._flows = loaded.maps["flows"]
-        return self._flows
-
-    def _open_watch(self) -> LeaseWatch:
-        link = self.sockets[0]._link
         changes_fd = self._own(subscribe_to_changes(link.index))
-        return LeaseWatch(self.queues, link.index, changes_fd, self._own(open_for_dumps()))
+        dumps_fd = self._own(open_for_dumps())
+        return UdpLeases(self._flows.memory(), copier, queue, link.index, changes_fd, dumps_fd)
 
     def watch_deletions(self) -> list[int]:
         """Subscribes to deleted conntrack entries, and returns the descriptors to wait for.
@@ -90,26 +91,26 @@ class FastPath:
         Whenever any entry of the host ends, the kernel spends 1 µs on the first subscriber, and
         0.2 µs on each further one. So workers with their own queues do not subscribe.
         """
-        if self._has_all_queues and self.watch.deletions_fd < 0:
+        if self._has_all_queues and self.leases.deletions_fd < 0:
             with suppress(HostError):  # Without nfnetlink, no program can delete an entry.
-                self.watch.deletions_fd = self._own(subscribe_to_deletions())
-        return [self.watch.deletions_fd] if self.watch.deletions_fd >= 0 else []
+                self.leases.deletions_fd = self._own(subscribe_to_deletions())
+        return [self.leases.deletions_fd] if self.leases.deletions_fd >= 0 else []
 
     @cached_property
     def lookups_fd(self) -> int:
         """The descriptor by which the ports look up next hops, or -1 without a fast path."""
-        return self._own(NetlinkSocket(NETLINK_ROUTE)) if self._path else -1
+        return self._own(NetlinkSocket(NETLINK_ROUTE)) if self._receive_path else -1
 
     def _own(self, opened: NetlinkSocket) -> int:
         """Returns a socket's descriptor, which stays open for as long as the AF_XDP sockets."""
-        assert self._path is not None
-        self._path.on_exit(opened.close, opened.close)
+        assert self._receive_path is not None
+        self._receive_path.on_exit(opened.close, opened.close)
         return opened.socket.fileno()
 
     @cached_property
     def _table_index(self) -> int:
         """The flow table's place in the XDP program. It is unique, as a queue has one socket."""
-        if not (self._path and (tables := self._path.maps.get("tables"))):
+        if not (self._receive_path and (tables := self._receive_path.maps.get("tables"))):
             raise HostError("a process of an earlier release has attached the XDP program")
         index = BYPASS + 1 + self.sockets[0].queue
         tables.update(index.to_bytes(4, sys.byteorder), self._flows.fd.to_bytes(4, sys.byteorder))
@@ -121,16 +122,20 @@ class FastPath:
 
         Below a device with generic XDP, such as a VLAN, an agent may start unnoticed.
         """
-        return not self._path or self._path.is_generic or not self._path.is_attached_here
+        path = self._receive_path
+        return not path or path.is_generic or not path.is_attached_here
 
     @property
     def is_open(self) -> bool:
         """Whether another port can use the sockets."""
         return bool(self.sockets) and all(one.fd >= 0 for one in self.sockets)
 
-    def _own_filter(self) -> None:
-        """Removes the ports that a killed process has left on these queues of a shared filter."""
-        path, queues = self._path, {one.queue for one in self.sockets}
+    def adopt_filter(self) -> None:
+        """Makes `serving` maintain the XDP program's filter, which must be a `UdpFilter`.
+
+        It removes the ports that a killed process has left on these queues of a shared filter.
+        """
+        path, queues = self._receive_path, {one.queue for one in self.sockets}
         assert path is not None
         self._addresses = addresses = path.maps["addresses"]
         for key in [one for one in addresses.each_key() if queue_of(one) in queues]:
@@ -166,16 +171,19 @@ class FastPath:
             if self._addresses and self.is_open and os.getpid() == self._process:
                 for key in keys:
                     self._addresses.delete(key)
-                self.queues.end_leases(port)
-            if not self._ports:
-                self._close()
+                self.leases.end_port(port)
+            self.close_if_unused()
 
-    def _close(self) -> None:
-        """Closes the sockets. Copies of their descriptors make the kernel's waits overlap."""
+    def close_if_unused(self) -> None:
+        """Closes the sockets, unless they serve a port. The caller holds this module's lock.
+
+        Copies of their descriptors make the kernel's waits overlap.
+        """
+        if self._ports:
+            return
         sockets, closer = self.sockets, Closer()
-        self.queues.close()
-        self.copier = None
-        path = self._path if self.is_open and len(sockets) > 1 else None
+        self.leases.close()
+        path = self._receive_path if self.is_open and len(sockets) > 1 else None
         # A driver releases zero-copy queues one at a time, and Python starts no thread at its end.
         if path is None or sockets.mode == "zero-copy" or sys.is_finalizing():
             sockets.close()
@@ -193,14 +201,14 @@ class FastPath:
 
 # A signal handler or the garbage collector may close a port in the thread that holds this lock.
 _lock = threading.RLock()
-_open_paths: weakref.WeakValueDictionary[object, FastPath] = weakref.WeakValueDictionary()
+_open_paths: weakref.WeakValueDictionary[object, UdpFastPath] = weakref.WeakValueDictionary()
 os.register_at_fork(after_in_child=_lock._at_fork_reinit)  # type: ignore[attr-defined]
 
 
 @contextmanager
 def fast_path_of(
     link: netlink.Link, queues: Iterable[int] | None, mode: str, frames: int | None
-) -> Iterator[FastPath]:
+) -> Iterator[UdpFastPath]:
     """Yields this process's sockets on these queues, and opens them if necessary.
 
     Add the port within the context, so that no other thread closes the sockets in between.
@@ -223,13 +231,12 @@ def fast_path_of(
         try:
             yield path
         finally:
-            if not path._ports:
-                path._close()
+            path.close_if_unused()
 
 
 def _open(
     link: netlink.Link, queues: Sequence[int] | None, mode: str, frames: int | None
-) -> FastPath:
+) -> UdpFastPath:
     """Opens the sockets. If the caller made no choice, the stack may serve the port alone."""
     if frames is None and mode != "zero-copy":  # A zero-copy queue needs frames for its whole ring.
         size, count = frame_size_for(link.mtu), len(queue_numbers(link, queues))
@@ -237,18 +244,18 @@ def _open(
     obstacle = "it is not an Ethernet device"
     if any(link.mac):
         try:
-            sockets = XskSockets._open(link, make_udp_filter(link), queues, mode, frames)
+            sockets = open_filtered(link, make_udp_filter(link), queues, mode, frames)
         except KernelError as error:
             if error.code not in (errno.EBUSY, errno.EEXIST, errno.EOPNOTSUPP):
                 raise
             obstacle = str(error) if error.code == errno.EOPNOTSUPP else TAKEN
         else:
             with ExitStack() as undo:
-                path = FastPath(undo.enter_context(sockets), has_all_queues=queues is None)
-                path._own_filter()
+                path = UdpFastPath(undo.enter_context(sockets), has_all_queues=queues is None)
+                path.adopt_filter()
                 undo.pop_all()
             return path
     if queues is not None or mode != "auto":
         raise HostError(f"cannot use AF_XDP on {link.name}: {obstacle}")
     warnings.warn(f"only an ordinary socket serves {link.name}: {obstacle}", RuntimeWarning, 1)
-    return FastPath(XskSockets())
+    return UdpFastPath(XskSockets())

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Subscribes to the kernel's notifications that end leases. `LeaseWatch` reads them."""
+"""Subscribes to the kernel's notifications that end leases. `UdpLeases` reads them."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def subscribe_to_deletions() -> NetlinkSocket:
 
 
 def open_for_dumps() -> NetlinkSocket:
-    """Returns the socket by which `LeaseWatch` reads the routes again after a change."""
+    """Returns the socket by which `UdpLeases` reads the routes again after a change."""
     opened = NetlinkSocket(NETLINK_ROUTE)
     opened.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
     return opened

@@ -15,10 +15,10 @@ from functools import partial
 from ipaddress import ip_address
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip._native.rings import UdpPort
+from pyxdp_gossip._native.rings import UdpEndpoint, UdpPort
 from pyxdp_gossip.afxdp.frame_filter import IpPrefix
 from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter
-from pyxdp_gossip.afxdp.udp.fast_path import FastPath
+from pyxdp_gossip.afxdp.udp.fast_path import UdpFastPath
 from pyxdp_gossip.afxdp.udp.stack_sockets import StackSockets
 from pyxdp_gossip.afxdp.umem import HINTS
 from pyxdp_gossip.bpf import failures
@@ -29,7 +29,10 @@ from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket
 
 
 class Port:
-    """An open UDP port, which is a `WaitableSocket`. Any thread may close it.
+    """Owns the descriptors of an open port, and is a `WaitableSocket`. Any thread may close it.
+
+    No datagram passes through this object. It is separate from `native`, to which each `Datagram`
+    refers, so that a port that the program has dropped is closed even if it keeps a datagram.
 
     Args:
         prefixes: the destinations to serve.
@@ -38,7 +41,7 @@ class Port:
 
     Attributes:
         sockets: the AF_XDP sockets, which other ports may share.
-        native: receives and sends the datagrams.
+        native: receives and sends the datagrams. For an endpoint, it is a `UdpEndpoint`.
     """
 
     _is_open = False
@@ -48,7 +51,7 @@ class Port:
         link: netlink.Link,
         number: int,
         prefixes: Sequence[IpPrefix],
-        path: FastPath,
+        path: UdpFastPath,
         ordinary: StackSockets | socket.socket,
     ) -> None:
         self._name = f"{link.name}, UDP port {number}"
@@ -58,7 +61,7 @@ class Port:
         else:
             stack, refusal, senders = None, None, (ordinary.fileno(), ordinary.fileno())
             receivers = [ordinary.fileno()]
-        self.sockets, self._stack = path.sockets, stack
+        self.sockets, self._stack, self._queue_watch = path.sockets, stack, path.queue_watch
         with ExitStack() as undo:
             is_via_gateway = None
             if stack:
@@ -73,25 +76,26 @@ class Port:
             deletions = [] if stack else path.watch_deletions()
             for fd in (event_fd, *receivers, *deletions, *(one.fileno() for one in self.sockets)):
                 self._epoll.register(fd, select.EPOLLIN)
-            self.native = UdpPort(
-                path.watch, number, prefixes,
+            self.native = (UdpPort if stack else UdpEndpoint)(
+                path.queues, path.leases, number, prefixes,
                 epoll_fd=self._epoll.fileno(), event_fd=event_fd, ifindex=link.index,
                 is_via_gateway=is_via_gateway, receivers=receivers, senders=senders,
                 send_error=partial(_send_error, link.name), vrf=link.vrf,
-                lookups_fd=path.lookups_fd if stack else -1, copier=path.copier,
+                lookups_fd=path.lookups_fd if stack else -1,
             )  # fmt: skip
             undo.callback(self.native.detach)
             undo.enter_context(path.serving(number, prefixes, is_leased=not stack))
             if refusal:
                 text = f"{refusal}; AF_XDP takes its datagrams on {link.name}, except fragments"
                 warnings.warn(text, RuntimeWarning, 3)
-            self._own_waiter = LoopWaiter(self._epoll, self.native)
-            undo.callback(self._own_waiter.close)
+            self._waiter = LoopWaiter(self._epoll, self.native)
+            undo.callback(self._waiter.close)
             self._undo, self._is_open = undo.pop_all(), True
         _ports.add(self)
 
-    def _waiter(self) -> LoopWaiter:
-        return self._own_waiter
+    def waiter(self) -> LoopWaiter:
+        """Returns the object by which asyncio tasks wait for this port."""
+        return self._waiter
 
     def fileno(self) -> int:
         """Returns a descriptor that is readable while datagrams wait."""
@@ -104,8 +108,8 @@ class Port:
     def prepare_wait(self) -> None:
         """Hands all free frames to the kernel."""
         self.native.prepare_wait()
-        if self.sockets and (watch := self.sockets[0]._queue_watch):
-            watch.check_if_due()
+        if self._queue_watch:
+            self._queue_watch.check_if_due()
 
     def check_bound(self) -> None:
         """Raises ValueError if the port is closed, and HostError if the interface was removed."""
@@ -143,7 +147,7 @@ class Port:
 _ports = closed_at_fork(Port._disown)
 
 
-def _is_via_gateway(path: FastPath, routes: NetlinkSocket, vrf: int, client: bytes) -> bool:
+def _is_via_gateway(path: UdpFastPath, routes: NetlinkSocket, vrf: int, client: bytes) -> bool:
     """Returns whether short replies may return to the neighbour to which this client's reply went.
 
     A client that sends once earns no lease, so this shortcut is its only way past the stack. The

@@ -12,12 +12,10 @@ import time
 import warnings
 import weakref
 from collections import deque
-from collections.abc import Iterable
 from threading import get_ident
 from typing import Any, Final
 
 from pyxdp_gossip._native.rings import UdpEndpoint
-from pyxdp_gossip.afxdp.frame_filter import IpAddress
 from pyxdp_gossip.afxdp.udp.port import Port
 from pyxdp_gossip.netlink.ipsec import IpsecPolicies
 
@@ -35,21 +33,19 @@ _by_descriptor: weakref.WeakValueDictionary[int, XskTransport] = weakref.WeakVal
 
 
 class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
-    """Owns a bound socket and its port. `sources` are the socket's local addresses.
+    """Owns a bound socket and its port.
 
     Like asyncio's own datagram transport, it is a `Transport` and has `_sock`, which programs use.
     """
 
-    def __init__(
-        self, sock: socket.socket, port: Port, sources: Iterable[IpAddress], protocol: Any
-    ) -> None:
+    def __init__(self, sock: socket.socket, port: Port, protocol: Any) -> None:
         super().__init__({"socket": sock, "sockname": sock.getsockname(), "peername": None})
         sock.setblocking(False)
         self._sock, self._port, self._protocol = sock, port, protocol
         self._loop = asyncio.get_running_loop()
         self._selector: Any = getattr(self._loop, "_selector", None)  # Only asyncio's loop has one.
-        is_ipv6 = sock.family == socket.AF_INET6
-        self._endpoint = UdpEndpoint(port.native, is_ipv6, [one.packed for one in sources])
+        assert isinstance(port.native, UdpEndpoint)
+        self._endpoint = port.native
         self._buffer: deque[tuple[bytes, Any]] = deque()
         self._buffered, self._retry_s = 0, RETRY_MIN_S
         self._is_flush_due = self._is_paused = self._is_closing = self._is_closed = False
@@ -64,11 +60,11 @@ class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
             self._check_ipsec(now)
         was_due, self._is_flush_due = self._is_flush_due, True
         endpoint, self._flushing_thread = self._endpoint, get_ident()
-        endpoint.receiver = self._protocol.datagram_received
         try:
             code = 0 if endpoint.waiting else endpoint.collect()
             is_shared = self._selector and endpoint.waiting > 1 and self._do_others_wait()
-            endpoint.deliver(1 if is_shared else DATAGRAMS_PER_TURN)
+            most = 1 if is_shared else DATAGRAMS_PER_TURN
+            endpoint.deliver(most, self._protocol.datagram_received)
             if code:
                 self._report(code)
         finally:
@@ -105,7 +101,7 @@ class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
         if self._buffer or not self._try_send(data, addr):
             self._add_to_buffer(data, addr)
         # A worker thread does not wait for the loop, which may be asleep or busy.
-        if is_elsewhere and (self._buffer or not self._port.native.flush()):
+        if is_elsewhere and (self._buffer or not self._endpoint.flush()):
             self._loop.call_soon_threadsafe(self._flush_soon)
 
     def _flush_soon(self) -> None:
@@ -141,7 +137,7 @@ class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
         try:
             if self._buffer:
                 self._send_buffer()
-            is_empty = self._is_closed or self._port.native.flush()
+            is_empty = self._is_closed or self._endpoint.flush()
         finally:
             self._flushing_thread = 0
             self._is_flush_due = bool(self._buffer) or not is_empty
@@ -192,7 +188,7 @@ class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
         """Sends the buffered datagrams, and then calls the protocol's `connection_lost`."""
         self.pause_reading()
         self._is_closing = True
-        if not self._is_closed and not self._buffer and self._port.native.flush():
+        if not self._is_closed and not self._buffer and self._endpoint.flush():
             self.abort()
         elif not self._is_flush_due:
             self._flush()
@@ -205,7 +201,7 @@ class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
         self._is_closing = self._is_closed = True
         self._buffer.clear()
         self._buffered = 0
-        self._port.native.flush()
+        self._endpoint.flush()
         for one in (self._ipsec, self._port, self._sock):
             one.close()
         self._loop.call_soon(self._protocol.connection_lost, None)
@@ -213,7 +209,8 @@ class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
     def pause_reading(self) -> None:
         """Stops receiving."""
         if self._is_reading:
-            self._is_reading, self._endpoint.receiver = False, None
+            self._is_reading = False
+            self._endpoint.interrupt()
             self._loop.remove_reader(self._port.fileno())
             del _by_descriptor[self._port.fileno()]
 
@@ -238,4 +235,5 @@ class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
 
     def set_protocol(self, protocol: Any) -> None:
         """Replaces the protocol, which gets the next datagram."""
-        self._protocol, self._endpoint.receiver = protocol, None
+        self._protocol = protocol
+        self._endpoint.interrupt()

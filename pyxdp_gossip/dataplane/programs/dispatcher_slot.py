@@ -12,7 +12,7 @@ from string import ascii_lowercase
 from typing import Self
 
 from pyxdp_gossip.bpf import dispatcher
-from pyxdp_gossip.bpf.dispatcher import Entry
+from pyxdp_gossip.bpf.dispatcher import AttachedEntry
 from pyxdp_gossip.bpf.failures import checked
 from pyxdp_gossip.bpf.libxdp import lib
 from pyxdp_gossip.dataplane.programs.entry import PIN, EntryArray
@@ -49,7 +49,7 @@ class DispatcherSlot(EntryArray):
     def _index(self) -> int:
         return int(self.pin.name.lstrip(ascii_lowercase))
 
-    def _entries(self) -> list[Entry]:
+    def _entries(self) -> list[AttachedEntry]:
         return dispatcher.entries(self._index, self.fd)
 
     @property
@@ -81,7 +81,7 @@ class DispatcherSlot(EntryArray):
             dispatcher.attach(self.fd, self._index, mode, priority)
             self._detach_entries(old)
 
-    def _detach_entries(self, entries: list[Entry]) -> None:
+    def _detach_entries(self, entries: list[AttachedEntry]) -> None:
         for entry in entries:
             dispatcher.detach(entry.program, self._index)
 
