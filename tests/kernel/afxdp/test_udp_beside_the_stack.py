@@ -361,6 +361,26 @@ def test_forked_child_does_not_keep_the_port(link):
         child.join()
 
 
+def test_forked_child_opens_new_sockets_instead_of_the_inherited_ones(link):
+    """The child still refers to its parent's fast path, whose sockets the fork has closed."""
+    context = multiprocessing.get_context("fork")
+    is_port_free = context.Event()
+
+    def serve():
+        is_port_free.wait()
+        with opened(link) as server:
+            link.send(net.request(net.REMOTE[4], PORT, b"?"))
+            assert one_of(server).payload == b"?"
+        assert link.through_stack()[0] == 0
+
+    child = context.Process(target=serve, daemon=True)
+    with opened(link):
+        child.start()
+    is_port_free.set()
+    child.join()
+    assert child.exitcode == 0
+
+
 def is_bound(other):
     with suppress(OSError):
         other.bind(("", PORT))

@@ -18,7 +18,7 @@ from pyxdp_gossip.afxdp import guest
 from pyxdp_gossip.afxdp.udp.transport import BUFFER_MARGIN
 from tests.kernel.afxdp import udp_link as net
 from tests.kernel.xsk_link import FAR, make_pair
-from tests.waiting import WAIT_TIMEOUT_S
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 PORT = 7
 SO_RCVBUFFORCE = 33
@@ -158,6 +158,33 @@ def test_close_sends_the_queued_datagrams_and_ends_a_burst(link, run):
 
     assert len(run(main)) == 1 + 11 + 1
     assert [one[42] for one in link.sent_by_server()] == list(range(11))
+
+
+def test_close_with_an_empty_buffer_waits_for_a_stalled_tx_ring(link, run):
+    """The TX ring of an interface that is down stalls (xsk_check_common() in net/xdp/xsk.c).
+
+    The loop does not run until the interface is up again, so the transport uses up no retry.
+    """
+    sent = []
+
+    def bypasses_the_stack(transport):
+        before = link.through_stack()[1]
+        sent.append(len(sent).to_bytes(2))
+        transport.sendto(sent[-1], (net.NEIGHBOUR[4], 9))
+        return link.through_stack()[1] == before
+
+    async def main():
+        transport, protocol = await xg.create_datagram_endpoint(Recorder, LOCAL)
+        wait_for(lambda: bypasses_the_stack(transport), "a datagram on the TX ring")
+        link.server.ip(f"link set {FAR} down")
+        assert transport.get_write_buffer_size() == 0
+        transport.close()
+        link.server.ip(f"link set {FAR} up")
+        link.server.ip(f"neigh replace {net.NEIGHBOUR[4]} lladdr {net.NEIGHBOUR_MAC} dev {FAR}")
+        await until(lambda: "lost" in protocol.calls)
+
+    run(main)
+    assert [one[42:44] for one in link.sent_by_server()] == sent
 
 
 def test_exception_of_the_protocol_loses_no_other_datagram(link, run):
