@@ -121,7 +121,11 @@ cdef class Datagram:
         """
         if self.port is None:
             raise ValueError("this object has no datagram")
-        self.port.reply_one(self, payload)
+        try:
+            self.port.send_reply(self, payload)
+            self.port.flush_unless_held()
+        except OSError as error:
+            raise self.port.send_error(error) from None
 
     def __repr__(self):
         return f"<Datagram of {len(self.payload or b'')} bytes from {self.sender}>"
@@ -160,7 +164,7 @@ cdef class UdpPort:
     cdef int _event_fd
     cdef frozenset _receivers
     cdef int _senders[2]
-    cdef object _send_error
+    cdef object send_error
     cdef object _backlog
     cdef u32 _backlog_len
     cdef Py_ssize_t _until_poll
@@ -186,7 +190,7 @@ cdef class UdpPort:
                   is_via_gateway, receivers, senders, send_error, int vrf, int lookups_fd):
         self._uplink = xg_uplink(lookups_fd, ifindex, vrf)
         self._queues, self._leases = queues, leases
-        self.number, self._send_error = number, send_error
+        self.number, self.send_error = number, send_error
         self._prefixes = b"".join([
             bytes([one.max_prefixlen // 8, one.prefixlen]) + one[0].packed.ljust(16, b"\0")
             for one in prefixes
@@ -340,7 +344,7 @@ cdef class UdpPort:
         try:
             self._queues.flush(True)
         except OSError as error:
-            raise self._send_error(error) from None
+            raise self.send_error(error) from None
         self._queues.refill()
         return False
 
@@ -427,7 +431,7 @@ cdef class UdpPort:
         self.unsent += code == EAGAIN
         return code
 
-    cdef int _reply(self, Datagram datagram, payload) except -1:
+    cdef int send_reply(self, Datagram datagram, payload) except -1:
         """Sends or queues a reply, and returns False if it was dropped.
 
         A failed route raises nothing, because anybody can forge a sender that has none.
@@ -445,14 +449,10 @@ cdef class UdpPort:
             PyBuffer_Release(&view)
 
     @cython.final
-    cdef inline int reply_one(self, Datagram datagram, payload) except -1:
-        """Sends a reply at once, unless `hold_replies` lets it wait on the TX ring."""
-        try:
-            self._reply(datagram, payload)
-            if not self._held_until_ns or monotonic_ns() >= self._held_until_ns:
-                self._queues.flush(True)
-        except OSError as error:
-            raise self._send_error(error) from None
+    cdef inline int flush_unless_held(self) except -1:
+        """Sends the queued replies, unless `hold_replies` lets them wait on the TX ring."""
+        if not self._held_until_ns or monotonic_ns() >= self._held_until_ns:
+            self._queues.flush(True)
         return 0
 
     def reply(self, datagrams, payloads):
@@ -465,11 +465,11 @@ cdef class UdpPort:
                     if datagram is None or datagram.port is not self:
                         raise ValueError("a datagram was not received by this socket")
                     if payload is not None:
-                        count += self._reply(datagram, payload)
+                        count += self.send_reply(datagram, payload)
             finally:
                 self._queues.flush(True)
         except OSError as error:
-            raise self._send_error(error) from None
+            raise self.send_error(error) from None
         return count
 
     def send_to(self, payload, bytes source not None, bytes to not None, unsigned short port):
