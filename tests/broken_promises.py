@@ -252,8 +252,8 @@ CHANGES: Final = (
     Change(
         "a drain ends even if a UDP client never falls silent",
         "pyxdp_gossip/agent/sessions/udp.py",
-        "if key is None or is_drained or self._is_idle(key, now):",
-        "if key is None or self._is_idle(key, now):",
+        "if is_drained or self._is_idle(key, now):",
+        "if self._is_idle(key, now):",
         "tests/unit/agent/sessions/test_udp_sessions.py",
     ),
     Change(

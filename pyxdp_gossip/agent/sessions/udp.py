@@ -120,10 +120,9 @@ class UdpSessions:
                 break
             session, _ = self._check_at.popitem(last=False)
             key = self._key(session)
-            if key is None or is_drained or self._is_idle(key, now):
+            if is_drained or self._is_idle(key, now):
                 closed.append(close_record(session, now))
-                if key is not None:
-                    self._answered().delete(key)
+                self._answered().delete(key)
             else:
                 self._check_at[session] = now + self._idle_ns // 2
         return b"".join(closed)
@@ -134,11 +133,9 @@ class UdpSessions:
             now - int.from_bytes(answered_at, sys.byteorder) >= self._idle_ns
         )
 
-    def _key(self, session: bytes) -> bytes | None:
+    def _key(self, session: bytes) -> bytes:
         """Builds the struct xg_client_key for a session identifier from `session_in`."""
-        service = self._services.get(slot_of(session))
-        if service is None:
-            return None
+        service = self._services[slot_of(session)]
         client = session[5:] if session[0] == 6 else bytes(10) + b"\xff\xff" + session[5:9]
         return _KEY.pack(client, session[3:5], service.port.to_bytes(2, "big"), _folded(service))
 

@@ -42,9 +42,7 @@ class FakeClientMap:
     def answer(self, sessions: UdpSessions, at: int) -> None:
         """Records a reply to the client of every session, at the time `at`."""
         for one in list(sessions._check_at):
-            key = sessions._key(one)
-            assert key is not None
-            self.values[key] = at.to_bytes(8, sys.byteorder)
+            self.values[sessions._key(one)] = at.to_bytes(8, sys.byteorder)
 
 
 def claim(slot: int, port: int) -> bytes:
