@@ -166,7 +166,7 @@ class CompletionRing(_Consumer):
     def peek_into(self, words: Buffer) -> int:
         """Works like `peek`, but fills (n,) writable 64-bit words and returns the count."""
 
-@disjoint_base
+@final
 class FramePool:
     def __init__(
         self,
