@@ -108,6 +108,8 @@ def test_value_is_read_like_its_plain_form(setting: str, written: object, plain:
         ("service.vip", "[198.51.100.1]", "vip is"),
         ("service.port", "80,,443", "port: ''"),
         ("service.port", "1.000", "write 1000 or 1"),
+        ("dataplane.silence_s", "3.00", "silence_s is"),
+        ("dataplane.silence_s", "\N{FULLWIDTH DIGIT THREE}", "silence_s is"),
         ("service.port", "1e999", "port is"),
         ("service.port", float("nan"), "port is"),
         ("service.members", ["10.8.0.11"], r"belongs in \[gossip\]"),

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from random import Random
 
 import pytest
@@ -162,6 +163,41 @@ def test_incomplete_snapshot_is_repaired_by_pulling_the_missing_buckets() -> Non
     assert (counters.pulls_cut, counters.shards_retried, counters.shards_received) == (1, 0, 0)
     assert counters.buckets_received == 1
     assert [second.owner(client) for client in range(3000)] == [1] * 3000
+
+
+def test_lost_bucket_request_is_not_retried_as_a_whole_snapshot() -> None:
+    pop = ScriptedPop()
+    (first,) = pop.start_all(1)
+    pop.happens(first, *(event(OPEN, client) for client in range(3000)))
+    pop.run(50)
+    second, snapshot_datagrams = pop.start(2), count()
+
+    def loses(source: str, _target: str, data: bytes) -> bool:
+        """Loses the snapshot's first datagram, and the whole reply to the first bucket request."""
+        if source != first.address or data[1] != 3:
+            return False
+        counters = second.core.counters
+        is_first_reply = counters.buckets_pulled > 0 and counters.pulls_cut == 1
+        return next(snapshot_datagrams) == 0 or (is_first_reply and not counters.shards_retried)
+
+    pop.loses = loses
+    pop.run(3000)
+    counters = second.core.counters
+    assert (counters.pulls_cut, counters.shards_retried, counters.buckets_received) == (2, 0, 1)
+    assert [second.owner(client) for client in range(3000)] == [1] * 3000
+
+
+def test_join_that_waits_for_a_snapshot_sets_no_timer_in_the_past() -> None:
+    """Such a timer would make the agent spin until the snapshot arrives."""
+    pop = ScriptedPop()
+    pop.start_all(1, 2)
+    pop.loses = lambda _source, _target, data: data[1] == 3
+    third = pop.start(3)
+    pop.run(500)
+    third.core.handle_timer(pop.now)
+    third.core.datagrams_to_send(pop.now)
+    assert (third.active(), third.synced()) == ({1, 2, 3}, [])
+    assert third.core.next_timer() > pop.now
 
 
 def test_stuck_join_reports_partial_and_later_synced() -> None:

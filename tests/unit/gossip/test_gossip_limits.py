@@ -3,14 +3,16 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from pyxdp_gossip.config.timing import PRESETS, Timing
 from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.gossip.state.rate_limit import KeyedTokenBucket
 from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
-from pyxdp_gossip.gossip.wire.messages import Hello, Message, PullBuckets
+from pyxdp_gossip.gossip.wire.messages import DigestRequest, Hello, Message, PullBuckets
 from pyxdp_gossip.units import NS_PER_S
-from tests.unit.gossip.scripted_pop import ScriptedHost, ScriptedPop, event
+from tests.unit.gossip.scripted_pop import MS, ScriptedHost, ScriptedPop, event
 
 LAN = PRESETS["lan"]
 ALL_BUCKETS = bytes([255]) * 128
@@ -38,7 +40,8 @@ def test_keyed_token_bucket_is_per_key_with_lru_eviction() -> None:
     assert buckets.consume("a", NS_PER_S // 10)
     assert buckets.consume("c", NS_PER_S // 10)  # This evicts "b", the least recently used key.
     assert not buckets.consume("a", NS_PER_S // 10)
-    assert buckets.consume("b", NS_PER_S // 10)
+    # A bucket that was kept would have only one token by now.
+    assert [buckets.consume("b", NS_PER_S // 10) for _ in range(3)] == [True, True, False]
 
 
 def test_hello_storm_is_rate_limited_and_does_not_block_other_hosts() -> None:
@@ -97,3 +100,22 @@ def test_bucket_pull_storm_is_rate_limited() -> None:
     pop.run(1000)
     storm(pop, second, first, PullBuckets(7, ALL_BUCKETS), 100)
     assert first.core.counters.pulls_limited == 200 - 3 * LAN.bucket_pulls_per_s
+
+
+def test_digest_requests_get_one_reply_per_interval() -> None:
+    pop = ScriptedPop()
+    first, second = pop.start_all(1, 2)
+    replied_at: set[int] = set()
+
+    def note_reply(_source: str, _target: str, data: bytes) -> bool:
+        if data[1] == DatagramType.SNAPSHOT:
+            replied_at.add(pop.now)
+        return False
+
+    pop.loses, interval_ms = note_reply, pop.timing.sums_interval_ms
+    for _ in range(3 * interval_ms):
+        storm(pop, second, first, DigestRequest(), 1)
+        first.core.handle_timer(pop.now)  # Any other timer of the core causes this call too.
+        pop.run(1)
+    assert len(replied_at) >= 3
+    assert all(later - at >= interval_ms * MS for at, later in pairwise(sorted(replied_at)))

@@ -11,6 +11,7 @@ from pyxdp_gossip.gossip.state.outbox import Destination, Outbox
 from pyxdp_gossip.gossip.wire.codec import CAPACITY_MAX
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import (
+    Batch,
     Heartbeat,
     Hello,
     HostState,
@@ -37,12 +38,14 @@ HELLO, WELCOME = Hello(1, pull=False), Welcome(2, 2, 9)
 SERVICES = Services(0, ((0, HTTPS),))
 
 
-def sent(*datagrams: tuple[Destination, list[Message]]) -> list[tuple[Destination, list[Message]]]:
+def sent(
+    *datagrams: tuple[Destination, list[Message]], kind: DatagramType = DatagramType.MEMBERSHIP
+) -> list[tuple[Destination, list[Message]]]:
     """Queues the datagrams in order, and returns the messages that a receiver decodes."""
     envelope = Envelope(1, 1, 1, keys=KEYS)
     outbox = Outbox(envelope, CounterSet())
     for destination, messages in datagrams:
-        outbox.put(destination, DatagramType.MEMBERSHIP, *messages)
+        outbox.put(destination, kind, *messages)
     reader = Envelope(2, 1, 1, keys=KEYS)
     return [(to, reader.read(data)[1]) for to, data in outbox.pop_datagrams()]
 
@@ -68,3 +71,9 @@ def test_message_that_does_not_fit_gets_its_own_datagram() -> None:
         (NEWCOMER, messages),
         (NEWCOMER, [SERVICES]),
     ]
+
+
+def test_heartbeat_shares_the_datagram_of_a_batch_but_the_next_batch_does_not() -> None:
+    first, second = Batch(1, 10), Batch(2, 20)
+    logged = sent((None, [first]), (None, [HEARTBEAT]), (None, [second]), kind=DatagramType.LOG)
+    assert logged == [(None, [first, HEARTBEAT]), (None, [second])]

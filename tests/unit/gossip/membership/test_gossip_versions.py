@@ -11,6 +11,7 @@ from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.errors import PeerError
 from pyxdp_gossip.event_records import EventKind
 from pyxdp_gossip.gossip.events import IncompatibleHost, MemberState
+from pyxdp_gossip.gossip.membership import version_mismatch
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.codec import encode_message, encode_section
 from pyxdp_gossip.gossip.wire.header import DatagramType, decode_header
@@ -55,6 +56,18 @@ def test_incompatible_host_is_refused_and_reported_once(
         "version 1..1"
     )
     assert "\n" not in text
+
+
+def test_only_a_bounded_number_of_incompatible_hosts_is_remembered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(version_mismatch, "MEMBERS_MAX", 2)
+    pop = ScriptedPop()
+    (first,) = pop.start_all(1)
+    for host in (2, 3, 4, 2):  # Host 2 restarts, and is reported again despite the limit.
+        set_wire_version(monkeypatch, pop.start(host), 2)
+        pop.run(200)
+    assert [host for host, *_ in incompatible_hosts(first)] == [2, 3, 2]
 
 
 def test_host_with_only_incompatible_peers_does_not_sync_as_if_alone(

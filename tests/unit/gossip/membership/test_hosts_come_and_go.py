@@ -132,3 +132,34 @@ def test_drain_is_remembered_until_the_host_serves_again() -> None:
     pop.start(2)
     pop.run(1500)
     assert not first.core.members()[0].was_draining
+
+
+def test_newcomer_that_must_wait_for_its_id_is_challenged_only_once() -> None:
+    pop = ScriptedPop()
+    first, second = pop.start_all(1, 2)
+    # The newcomer never learns that its id is taken, and so it keeps sending.
+    clone = pop.start(2, name="10.8.0.9")
+
+    def loses(source: str, target: str, _data: bytes) -> bool:
+        is_proven = first.core.counters.held_incarnation > 0
+        return {source, target} == {second.address, clone.address} or (
+            is_proven and target == clone.address
+        )
+
+    pop.loses = loses
+    pop.run(1000)
+    before = first.core.counters
+    pop.run(10_000)
+    assert first.core.counters.held_incarnation > before.held_incarnation > 0
+    assert first.core.counters.unproven == before.unproven
+
+
+def test_host_that_was_just_declared_dead_is_not_probed_at_once() -> None:
+    pop = ScriptedPop()
+    first, second = pop.start_all(1, 2)
+    second.runs = second.up = False
+    while MemberState.DEAD not in first.states(2):
+        probes = first.core.counters.probes_wanted
+        pop.run(1)
+    pop.run(100)
+    assert first.core.counters.probes_wanted == probes

@@ -287,11 +287,12 @@ def all_retransmit(pop: ScriptedPop, host: ScriptedHost, kind: EventKind) -> Non
     host.core.handle_event(Misses(b"".join(one.pack() for one in records), True), pop.now)
 
 
-def test_queries_are_rate_limited_if_all_clients_retransmit() -> None:
+@pytest.mark.parametrize("kind", [EventKind.RETRANSMIT, EventKind.RETRANSMIT_REMOTE])
+def test_queries_are_rate_limited_if_all_clients_retransmit(kind: EventKind) -> None:
     pop, (first, owner, _) = owned_by_many()
     owner.kernel = dict.fromkeys(range(CLIENT + 1 + MANY), KernelView.FULL)
     first.events.clear()
-    all_retransmit(pop, first, EventKind.RETRANSMIT)
+    all_retransmit(pop, first, kind)
     pop.run(1000)
     assert (
         sum(isinstance(row, SocketQueryWanted) for row in first.events)
