@@ -325,13 +325,15 @@ PROXY_DOWN: Final = _declare(
     "proxy_down",
     WARNING,
     "the health check of {services} fails: {reason}",
-    "check the proxy and its log; if the proxy works, correct the service's `check` setting",
+    "check the proxy and its log; if the proxy works, correct the service's `check` setting, or "
+    "let the firewall accept `lo`",
     "See [checks](bgp.md#checks). With `hand_off` but no `[announce]`, reported only if clients "
     "arrived within a minute or no peer offers the service.",
 )
 PROXY_DOWN_WITHDRAWN: Final = PROXY_DOWN.variant(
     "this host has withdrawn {vips}, because a health check fails: {reason}",
-    "check the proxy and its log; if the proxy works, correct [announce] check",
+    "check the proxy and its log; if the proxy works, correct [announce] check, or let the "
+    "firewall accept `lo`",
 )
 PROXY_DOWN_LAST_RESORT: Final = PROXY_DOWN_WITHDRAWN.variant(
     "this host still announces {vips} as the router's last choice, although a health check fails: "

@@ -85,7 +85,7 @@ COMMANDS: Final = {
     ),
     "top": ("cli.top.command", "Shows the whole POP live: hosts, strays, drops, queues."),
     "undrain": ("cli.control", "Puts a drained host back into service."),
-    "upgrade": ("cli.control", "Stops the agent, but leaves its BPF programs attached."),
+    "upgrade": ("cli.control", "Stops the agent and removes the ready file; forwarding goes on."),
 }
 """Maps each command to its module and its one-line summary.
 

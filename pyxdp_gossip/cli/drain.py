@@ -5,16 +5,14 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import click
 
-from pyxdp_gossip.api.status import (
-    Status,
-)
+from pyxdp_gossip.api.status import ServiceStatus, Status
 from pyxdp_gossip.cli.control import agent_options, as_json, ready_hosts, served_only_here, show
 from pyxdp_gossip.control.client import find_socket, read_status, send_request
 from pyxdp_gossip.errors import abbreviate_list, format_count
@@ -92,7 +90,7 @@ def drain_command(
         send_request(path, "drain")
     if not as_json:
         fate = fate_of_new_connections(read_status(path))
-        click.echo(f"draining: {message}\n{fate}")
+        click.echo(f"draining: {message}\n{fate}".rstrip())
     if wait or wait_router:
         ends_at = None if deadline is None else time.monotonic() + deadline
         is_forced = force or not others
@@ -103,7 +101,6 @@ def drain_command(
 
 def fate_of_new_connections(status: Status) -> str:
     """Says where the new connections of a draining host go."""
-    staying = [one["service"] for one in status["services"] if not one.get("takers")]
     if not status.get("hand_off"):
         until = (
             "the router switches to other hosts"
@@ -114,11 +111,23 @@ def fate_of_new_connections(status: Status) -> str:
             f"new connections are still served here until {until}; set `hand_off = true` to send "
             "them to other hosts"
         )
+    eligible = [one for one in status["services"] if "takers" in one]
+    lines = [_fate_with_hand_off(eligible)] if eligible else []
+    if never := [one["service"] for one in status["services"] if "takers" not in one]:
+        lines.append(
+            f"new clients of {abbreviate_list(never)} are not handed off, so they are served "
+            "here until the router moves away"
+        )
+    return "\n".join(lines)
+
+
+def _fate_with_hand_off(services: Sequence[ServiceStatus]) -> str:
+    staying = [one["service"] for one in services if not one["takers"]]
     handed = "new connections that still arrive here are handed to other hosts"
     if not staying:
         return handed
     why = "no other host that could take them gets clients from the router or passes a check"
-    if len(staying) == len(status["services"]):
+    if len(staying) == len(services):
         return f"new connections are still served here, because {why}"
     return f"{handed}, except those to {abbreviate_list(staying)}: {why}"
 
@@ -163,8 +172,8 @@ VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
     "proxy",
     (True, False): "the proxy may stop, but not the machine: this host still forwards packets to "
     "other hosts, so withdraw its route first",
-    (True, True): f"the proxy may stop; no client's packet has arrived for {QUIET_S:g} s, so the "
-    "machine may stop too, once its route is withdrawn",
+    (True, True): f"the proxy may stop; for {QUIET_S:g} s, no client was new or forwarded, so the "
+    "machine may stop too if its route is withdrawn",
 }
 
 

@@ -63,7 +63,9 @@ def format_status(status: Status) -> str:
     lines += _waiting(status["members"])
     lines += _service_table(status["services"])
     lines += _hand_off(status["services"])
-    if not status["ready"]:
+    if status["draining"]:
+        lines += ["", "Not ready: this host is drained, until `pyxdp-gossip undrain`."]
+    elif not status["ready"]:
         lines += ["", f"Not ready: waiting for {status['waits_for']}."]
     lines += _lacking(status["services"])
     lines += _announced(status.get("announced", ()))

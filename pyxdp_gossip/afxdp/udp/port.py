@@ -129,7 +129,7 @@ class Port:
             (self.native.unsent, "the send buffer was full"),
         ):
             if count:
-                text = f"{self._name}: {count} datagrams were lost, because {why}"
+                text = f"{self._name}: {count} datagrams were lost on AF_XDP, because {why}"
                 warnings.warn(text, RuntimeWarning, 3)
 
     def _disown(self) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests which hosts `drain` names as the ones that accept new sessions."""
+"""Tests what `drain` reports about the hosts that accept new sessions."""
 
 import json
 
@@ -17,3 +17,13 @@ def test_drain_names_all_serving_hosts_once_one_confirms(monkeypatch, confirmed,
     monkeypatch.setattr(drain, "send_request", lambda *_, **__: reply)
     done = CliRunner().invoke(drain.drain_command, ["--json", "--socket", "agent.sock"])
     assert (done.exit_code, json.loads(done.stdout)["takers"]) == (status, named)
+
+
+def test_drain_does_not_blame_the_other_hosts_for_a_service_without_hand_off():
+    services = [
+        {"service": "tcp 198.51.100.1:80", "takers": [2]},
+        {"service": "udp 198.51.100.1:9"},
+    ]
+    tcp, udp = drain.fate_of_new_connections({"hand_off": True, "services": services}).splitlines()
+    assert tcp.endswith("are handed to other hosts")
+    assert udp.startswith("new clients of udp 198.51.100.1:9 are not handed off")
