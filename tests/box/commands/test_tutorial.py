@@ -11,6 +11,7 @@ import time
 
 import pytest
 
+from tests.pages import code_blocks
 from tests.waiting import WAIT_TIMEOUT_S
 from tools.paths import ROOT
 
@@ -24,7 +25,7 @@ VARYING = (
 )
 # A reader is slower than the gossip, but this test is not. It therefore repeats a step that has
 # one of these beginnings, and so is harmless to repeat, until the agents have caught up.
-REPEATABLE = ("pyxdp-gossip ", "python ", "(connect; ask)", "ask\n", "route_to 1\n", "exec 3>&-")
+REPEATABLE = ("pyxdp-gossip ", "python ", "(connect", "sleep", "ask\n", "route_to 1\n", "exec 3>&-")
 DONE = "-- the step has ended --\n"
 
 
@@ -67,8 +68,13 @@ def shell():
         one.kill()
 
 
-def test_tutorial_prints_what_its_page_shows(shell, tmp_path):
+@pytest.mark.parametrize("has_firewall", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_tutorial_prints_what_its_page_shows(shell, tmp_path, has_firewall):
     _, *typed, (leave, _) = steps()
+    if has_firewall:
+        [rules] = code_blocks("docs/network.md", "nft")
+        after_hosts = 1 + next(n for n, (text, _) in enumerate(typed) if "netns add host" in text)
+        typed.insert(after_hosts, (f"for n in 1 2; do on host$n nft '{rules}'; done", ""))
     for commands, shown in typed:
         deadline = time.monotonic() + WAIT_TIMEOUT_S * commands.startswith(REPEATABLE)
         while comparable(output := type_into(shell, commands, tmp_path)) != comparable(shown):
