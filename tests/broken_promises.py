@@ -57,14 +57,14 @@ CHANGES: Final = (
         "a stray is sent to its owner, not to the stack here",
         "csrc/packet/decide.h",
         "xg_decide_reused(meta) : XG_DECIDE_STRAY",
-        "xg_decide_reused(meta) : XG_COUNT_passed_own",
+        "xg_decide_reused(meta) : XG_DECIDE_OWN_UNCHECKED",
         C_TEST.format("test_forward"),
     ),
     Change(
         "a SYN with the addresses and ports of another host's session goes to that host",
         "csrc/packet/decide.h",
-        "XG_COUNT_passed_syn : XG_DECIDE_FORWARD_SYN",
-        "XG_COUNT_passed_syn : XG_COUNT_dropped_no_flags",
+        "XG_DECIDE_NEW_SYN : XG_DECIDE_FORWARD_SYN",
+        "XG_DECIDE_NEW_SYN : XG_DECIDE_NO_FLAGS",
         C_TEST.format("test_forward"),
     ),
     Change(
@@ -173,8 +173,8 @@ CHANGES: Final = (
     Change(
         "a host passes a packet without an entry only if its kernel knows the session",
         "csrc/packet/decide.h",
-        "XG_COUNT_passed_syn : XG_DECIDE_MISS",
-        "XG_COUNT_passed_syn : XG_COUNT_passed_known",
+        "XG_DECIDE_NEW_SYN : XG_DECIDE_MISS",
+        "XG_DECIDE_NEW_SYN : XG_DECIDE_OWN_UNCHECKED",
         "tests/kernel/xdp/test_golden_bpf.py",
         rebuild=True,
     ),

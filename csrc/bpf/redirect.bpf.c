@@ -28,7 +28,14 @@
  *
  * Most TCP segments take a shortcut through these stages (lib/header_prediction.h).
  *
- * Each stage returns a verdict (packet/stats.h). Only the entry points turn a verdict into an
+ * Each kind of result has its own type, and the compiler warns if one is converted into another:
+ *
+ *   enum xg_decision     what the session table shows about the packet (packet/decide.h)
+ *   enum xg_sock_state   what the local kernel has for its session (packet/decide.h)
+ *   enum placement       who serves a new connection (lib/hand_off.h)
+ *   enum xg_verdict      what has happened to the frame, or must still be done (packet/stats.h)
+ *
+ * A stage combines the first three into a verdict. Only the entry points turn a verdict into an
  * action. docs/decision-table.md lists every rule with its reason.
  *
  * This program shares its maps (lib/maps.h, lib/session_maps.h) with three others:
@@ -57,10 +64,10 @@
 #include "bpf/lib/quic.h"
 #include "bpf/lib/vlan.h"
 
-/* Sends the packet to its owner. Returns XG_DECIDE_MISS if the owner has no header template yet. */
-static __always_inline int forward(struct xdp_md *ctx, struct xg_config *cfg,
-				   struct xg_packet *packet, const struct found *found,
-				   const struct xg_service *service, int verdict)
+/* Sends the packet to its owner. Returns XG_MUST_FLOOD if the owner has no header template yet. */
+static __always_inline enum xg_verdict
+forward(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
+	const struct found *found, const struct xg_service *service, enum xg_verdict verdict)
 {
 	int retransmit;
 
@@ -81,26 +88,27 @@ static __always_inline int forward(struct xdp_md *ctx, struct xg_config *cfg,
 		    verdict != XG_COUNT_syn_forwarded && !is_merged(ctx, packet) &&
 		    redirect_stray(ctx, packet, found->template_index,
 				   verdict == XG_COUNT_quic_forwarded))
-			return REDIRECTED;
+			return XG_REDIRECTED;
 		return encapsulate_here(ctx, packet, found->template_index, 0, verdict);
 	}
 	if (verdict == XG_COUNT_syn_forwarded) {
 		record_syn(packet, found->hash);
 		return XG_COUNT_passed_syn;
 	}
-	return XG_DECIDE_MISS;
+	return XG_MUST_FLOOD;
 }
 
 /* Claims a session that has a full local socket or a conntrack entry, unless the table already
  * assigns it to this host. The sockops program already reports new TCP sockets, so their sessions
  * are claimed here only if the table still lacks them after MISSING_TICKS. */
 static __always_inline void claim_if_needed(const struct xg_packet *packet, __u16 slot, __u64 hash,
-					    int sock_state, int decision)
+					    enum xg_sock_state sock_state,
+					    enum xg_decision decision)
 {
 	int is_reported = packet->protocol == XG_PROTO_TCP && sock_state == XG_SOCK_ESTABLISHED;
 	int is_claimed;
 
-	if (sock_state >= XG_SOCK_NAT)
+	if (xg_sock_is_translated(sock_state))
 		mark_nat(packet, hash);
 	else if (decision != XG_DECIDE_OWN)
 		mark_maybe_local(packet, hash);
@@ -108,14 +116,15 @@ static __always_inline void claim_if_needed(const struct xg_packet *packet, __u1
 		is_claimed = is_reported &&
 			     mark_open(hash, packet->ack, NO_FORWARDER, decision == XG_DECIDE_MISS);
 	else
-		is_claimed = dedup_event(hash, DEDUP_CLAIM) <= RECENT_SEEN;
+		is_claimed = is_event_due(dedup_event(hash, DEDUP_CLAIM));
 	if (is_claimed)
 		notify_claim(packet, slot, sock_state, 0);
 }
 
 /* Passes a datagram that may open a session here. */
-static __always_inline int open_datagram_session(struct xdp_md *ctx, const struct xg_packet *packet,
-						 const struct xg_service *service, __u64 hash)
+static __always_inline enum xg_verdict
+open_datagram_session(struct xdp_md *ctx, const struct xg_packet *packet,
+		      const struct xg_service *service, __u64 hash)
 {
 	mark_maybe_local(packet, hash);
 	count_unanswered(ctx, packet, service->slot);
@@ -123,62 +132,64 @@ static __always_inline int open_datagram_session(struct xdp_md *ctx, const struc
 }
 
 /* Combines the table's `decision` with the socket lookup. A local socket overrides the table. */
-static __always_inline int classify_by_socket(const struct xg_packet *packet,
-					      const struct xg_service *service, __u64 hash,
-					      int decision, int sock_state)
+static __always_inline enum xg_verdict
+classify_by_socket(const struct xg_packet *packet, const struct xg_service *service, __u64 hash,
+		   enum xg_decision decision, enum xg_sock_state sock_state)
 {
-	if (sock_state >= XG_SOCK_ESTABLISHED && !is_without_vip(service, sock_state))
+	if (xg_sock_is_claimable(sock_state) && !is_without_vip(service, sock_state))
 		claim_if_needed(packet, service->slot, hash, sock_state, decision);
-	if (sock_state >= XG_SOCK_TRANSIENT)
-		return xg_decide_local(decision);
-	return decision == XG_DECIDE_STRAY ? XG_COUNT_stray_forwarded : XG_DECIDE_MISS;
+	if (xg_sock_is_local(sock_state))
+		return xg_local_verdict(decision);
+	return decision == XG_DECIDE_STRAY ? XG_COUNT_stray_forwarded : XG_MUST_FLOOD;
 }
 
-/* Returns the verdict for a TCP segment, or XG_DECIDE_MISS. */
-static __always_inline int classify_segment(struct xdp_md *ctx, const struct xg_packet *packet,
-					    const struct xg_service *service,
-					    const struct found *found, int decision)
+/* Checks the table's decision for a TCP segment against the local sockets. */
+static __always_inline enum xg_verdict
+classify_segment(struct xdp_md *ctx, const struct xg_packet *packet,
+		 const struct xg_service *service, const struct found *found,
+		 enum xg_decision decision)
 {
 	struct flow_slot *slot = flow_slot_of(found->hash);
-	int sock_state, has_path_to_owner;
+	union socket_lookup lookup;
+	int has_path_to_owner;
 
 	if (decision == XG_DECIDE_FORWARD_SYN)
 		return XG_COUNT_syn_forwarded;
-	if (decision == XG_COUNT_dropped_no_flags && (service->flags & XG_SERVICE_OBSERVE))
+	if (decision == XG_DECIDE_NO_FLAGS && (service->flags & XG_SERVICE_OBSERVE))
 		return XG_COUNT_observed_drop;
-	if (decision < XG_COUNTERS) {
+	if (xg_is_settled(decision)) {
 		if (xg_is_syn(packet))
 			record_syn(packet, found->hash);
-		return decision;
+		return xg_table_verdict(decision);
 	}
 	if (is_marked_open(packet, slot, found->hash, decision))
-		return xg_decide_local(decision);
+		return xg_local_verdict(decision);
 	has_path_to_owner = is_reachable_elsewhere(decision, found);
 	if (has_path_to_owner && !is_maybe_local_in(slot, found->hash))
 		return XG_COUNT_stray_forwarded;
-	sock_state = lookup_socket_noinline(ctx, packet);
-	if ((sock_state & ~XG_SOCK_OPENING) == XG_SOCK_NONE)
-		sock_state = find_hidden_session(ctx, packet, sock_state, 1);
-	if ((sock_state & ~XG_SOCK_OPENING) < XG_SOCK_TRANSIENT && !has_path_to_owner &&
-	    matches_accepted_syn(ctx, packet, found->hash, sock_state, 1))
-		sock_state = XG_SOCK_TRANSIENT;
+	lookup = lookup_socket_noinline(ctx, packet);
+	if (lookup.state == XG_SOCK_NONE)
+		lookup.state = find_hidden_session(ctx, packet, 1);
+	if (!xg_sock_is_local(lookup.state) && !has_path_to_owner &&
+	    matches_accepted_syn(ctx, packet, found->hash, lookup, 1))
+		lookup.state = XG_SOCK_TRANSIENT;
 	/* A connection behind NAT may reuse the port of this host's lingering session. It has no
 	 * local socket that would report it, so it is treated as missing from the table, which
 	 * makes this host claim it. */
-	if ((sock_state & ~XG_SOCK_OPENING) >= XG_SOCK_NAT && decision == XG_DECIDE_OWN &&
+	if (xg_sock_is_translated(lookup.state) && decision == XG_DECIDE_OWN &&
 	    (xg_meta_flags(found->meta) & XG_META_LINGER))
 		decision = XG_DECIDE_MISS;
-	return classify_by_socket(packet, service, found->hash, decision,
-				  sock_state & ~XG_SOCK_OPENING);
+	return classify_by_socket(packet, service, found->hash, decision, lookup.state);
 }
 
 /* Classifies a datagram that the table assigns to another host or to no host. */
-static __always_inline int classify_by_server(struct xdp_md *ctx, const struct xg_packet *packet,
-					      const struct xg_service *service,
-					      const struct found *found, int decision)
+static __always_inline enum xg_verdict
+classify_by_server(struct xdp_md *ctx, const struct xg_packet *packet,
+		   const struct xg_service *service, const struct found *found,
+		   enum xg_decision decision)
 {
 	const int is_owned = decision == XG_DECIDE_STRAY;
-	int sock_state;
+	enum xg_sock_state sock_state;
 
 	/* Forward without the other local lookups, unless the session is marked as possibly local.
 	 * This shortcut applies only to a service that tracks UDP sessions. Other services never
@@ -188,7 +199,7 @@ static __always_inline int classify_by_server(struct xdp_md *ctx, const struct x
 		return XG_COUNT_stray_forwarded;
 	sock_state =
 		find_udp_session(ctx, packet, service->slot, is_owned ? UDP_OWNED : UDP_UNOWNED);
-	if (!is_owned && sock_state < XG_SOCK_TRANSIENT &&
+	if (!is_owned && !xg_sock_is_local(sock_state) &&
 	    !may_continue_elsewhere(ctx, packet, service->slot))
 		return open_datagram_session(ctx, packet, service, found->hash);
 	if (sock_state == XG_SOCK_ESTABLISHED && is_owned) {
@@ -198,24 +209,25 @@ static __always_inline int classify_by_server(struct xdp_md *ctx, const struct x
 	} else if (is_reachable_elsewhere(decision, found) &&
 		   is_shared_with_owner(packet, found->hash, xg_meta_owner(found->meta))) {
 		if (returns_unknown_ids(xg_meta_owner(found->meta)))
-			return ASK_PREVIOUS_OWNER;
+			return XG_MUST_ASK_PREVIOUS_OWNER;
 		sock_state = XG_SOCK_ESTABLISHED;
 	}
 	if (sock_state == XG_SOCK_NONE)
-		sock_state = lookup_socket_noinline(ctx, packet);
+		sock_state = lookup_socket_noinline(ctx, packet).state;
 	return classify_by_socket(packet, service, found->hash, decision, sock_state);
 }
 
-/* Returns the verdict for a UDP datagram, XG_DECIDE_MISS or ASK_PREVIOUS_OWNER. If the connection
- * id leads to a different host than the table, `found` receives that host's template. */
-static __always_inline int classify_datagram(struct xdp_md *ctx, const struct xg_packet *packet,
-					     const struct xg_service *service, struct found *found,
-					     int decision, int by_id)
+/* Checks the table's decision for a UDP datagram against its connection id and the local server. If
+ * the id leads to a different host than the table, `found` receives that host's template. */
+static __always_inline enum xg_verdict
+classify_datagram(struct xdp_md *ctx, const struct xg_packet *packet,
+		  const struct xg_service *service, struct found *found, enum xg_decision decision,
+		  int by_id)
 {
 	const int has_sessions = service->flags & XG_SERVICE_DATAGRAMS;
 
 	record_server(ctx, packet, service->slot);	/* Any service can have claimed sessions. */
-	if (has_sessions && decision == XG_COUNT_passed_udp_new && by_id != ID_IS_LOCAL)
+	if (has_sessions && decision == XG_DECIDE_NEW_UDP && by_id != ID_IS_LOCAL)
 		decision = XG_DECIDE_MISS; /* The table may not have the session yet. */
 	XG_BARRIER_VAR(decision);
 	if (by_id == ID_IS_LOCAL && decision == XG_DECIDE_STRAY)
@@ -224,12 +236,13 @@ static __always_inline int classify_datagram(struct xdp_md *ctx, const struct xg
 		found->template_index = (__u16)by_id;
 		return XG_COUNT_quic_forwarded;
 	}
-	if (decision == XG_COUNT_passed_own && has_sessions) {
+	if (decision == XG_DECIDE_OWN_UNCHECKED && has_sessions) {
 		found->template_index = route_own_datagram(ctx, packet, service->slot);
-		return found->template_index == XG_NO_TEMPLATE ? decision : ASK_PREVIOUS_OWNER;
+		return found->template_index == XG_NO_TEMPLATE ? XG_COUNT_passed_own :
+								 XG_MUST_ASK_PREVIOUS_OWNER;
 	}
-	if (decision < XG_COUNTERS)
-		return decision;
+	if (xg_is_settled(decision))
+		return xg_table_verdict(decision);
 	if (decision == XG_DECIDE_STRAY && (service->flags & XG_SERVICE_MAY_BE_QUIC) &&
 	    by_id == ID_NO_OWNER && opens_quic(ctx, packet) && can_share_clients() &&
 	    !has_local_id(ctx, packet, service->slot))
@@ -239,15 +252,16 @@ static __always_inline int classify_datagram(struct xdp_md *ctx, const struct xg
 
 /* Applies the hand-off to a packet that may open a connection, as place_connection() does. The rest
  * of a QUIC handshake follows it, even if the table has the port's earlier session. */
-static __always_inline int hand_off_if_new(struct xdp_md *ctx, const struct xg_packet *packet,
-					   const struct xg_service *service, struct found *found,
-					   int decision, int by_id)
+static __always_inline enum placement
+hand_off_if_new(struct xdp_md *ctx, const struct xg_packet *packet,
+		const struct xg_service *service, struct found *found, enum xg_decision decision,
+		int by_id)
 {
 	if (!xg_may_hand_off(packet, service, decision) || by_id != ID_NO_OWNER || !hands_off())
 		return NOT_HANDED_OFF;
 	if (packet->protocol == XG_PROTO_UDP) {
 		if (has_recent_hand_offs() && follows_hand_off(ctx, packet, found))
-			return XG_COUNT_handed_off;
+			return HANDED_OFF;
 		if (!opens_quic(ctx, packet))
 			return NOT_HANDED_OFF;
 	}
@@ -256,32 +270,34 @@ static __always_inline int hand_off_if_new(struct xdp_md *ctx, const struct xg_p
 
 /* Gathers the evidence for the hand-off and for `drain`. It does not affect the packet. */
 static __always_inline void watch_arrival(struct xdp_md *ctx, const struct xg_packet *packet,
-					  __u32 slot, const struct found *found, int decision)
+					  __u32 slot, const struct found *found,
+					  enum xg_decision decision)
 {
-	note_arrival(packet, slot, xg_is_syn(packet) || decision == XG_COUNT_passed_udp_new);
+	note_arrival(packet, slot, xg_is_syn(packet) || decision == XG_DECIDE_NEW_UDP);
 	if (has_recent_hand_offs())
 		confirm_hand_off(ctx, packet, slot, found->hash, found->meta);
 }
 
 /* Returns whether a TCP segment is neither local nor in the table as open on another host. */
 static __always_inline int has_no_owner(const struct xg_packet *packet, const struct found *found,
-					int verdict)
+					enum xg_verdict verdict)
 {
 	return packet->protocol == XG_PROTO_TCP &&
-	       (verdict == XG_DECIDE_MISS || (verdict == XG_COUNT_stray_forwarded &&
+	       (verdict == XG_MUST_FLOOD || (verdict == XG_COUNT_stray_forwarded &&
 					      (xg_meta_flags(found->meta) & XG_META_LINGER)));
 }
 
 /* Looks up the session of a service's packet into `found`, and passes or forwards the packet.
- * The caller must still send it if the result is XG_DECIDE_MISS, XG_COUNT_handed_off or
- * ASK_PREVIOUS_OWNER. `by_id` is the result of xg_template_by_id(). The function is not inlined, so
- * that its stack frame is released before the caller makes its deeper calls. */
-static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packet,
-				     const struct xg_service *service, struct found *found,
-				     int by_id)
+ * The caller must still send it if the result is one of XG_MUST_*. `by_id` is the result of
+ * xg_template_by_id(). The function is not inlined, so that its stack frame is released before the
+ * caller makes its deeper calls. */
+static __noinline enum xg_verdict handle_session(struct xdp_md *ctx, struct xg_packet *packet,
+						 const struct xg_service *service,
+						 struct found *found, int by_id)
 {
 	struct xg_config *cfg = the_config();
-	int decision, verdict;
+	enum xg_decision decision;
+	enum xg_verdict verdict;
 
 	find_flow(packet, service->slot, found);
 	if (!cfg)
@@ -291,9 +307,16 @@ static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packe
 	decision = xg_decide(packet, found->meta, cfg->host);
 	if (decision != XG_DECIDE_OWN)
 		watch_arrival(ctx, packet, service->slot, found, decision);
-	verdict = hand_off_if_new(ctx, packet, service, found, decision, by_id);
-	if (verdict != NOT_HANDED_OFF)
-		return verdict;
+	switch (hand_off_if_new(ctx, packet, service, found, decision, by_id)) {
+	case NOT_HANDED_OFF:
+		break;
+	case HANDED_OFF:
+		return XG_MUST_HAND_OFF;
+	case KEPT_EXEMPT:
+		return XG_COUNT_passed_exempt;
+	case KEPT_NO_TAKER:
+		return XG_COUNT_passed_no_taker;
+	}
 	if (packet->protocol == XG_PROTO_TCP)
 		verdict = classify_segment(ctx, packet, service, found, decision);
 	else
@@ -301,7 +324,7 @@ static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packe
 
 	if (has_no_owner(packet, found, verdict) && hands_off() &&
 	    follows_hand_off(ctx, packet, found))
-		return XG_COUNT_handed_off;
+		return XG_MUST_HAND_OFF;
 	if (verdict == XG_COUNT_stray_forwarded || verdict == XG_COUNT_syn_forwarded ||
 	    verdict == XG_COUNT_quic_forwarded)
 		return forward(ctx, cfg, packet, found, service, verdict);
@@ -309,12 +332,13 @@ static __noinline int handle_session(struct xdp_md *ctx, struct xg_packet *packe
 }
 
 /* Handles a packet that arrived directly from the router. This is the main path. */
-static __always_inline int handle_from_router(struct xdp_md *ctx, struct xg_config *cfg,
-					      struct xg_packet *packet)
+static __always_inline enum xg_verdict handle_from_router(struct xdp_md *ctx, struct xg_config *cfg,
+							  struct xg_packet *packet)
 {
-	int verdict, by_id = ID_NO_OWNER;
 	struct xg_service *service;
+	int by_id = ID_NO_OWNER;
 	struct found found = {};
+	enum xg_verdict verdict;
 	__u32 index;
 
 	service = search_service(packet->destination_be, packet->destination_port_be,
@@ -324,16 +348,16 @@ static __always_inline int handle_from_router(struct xdp_md *ctx, struct xg_conf
 	if (service->flags & XG_SERVICE_QUIC)
 		by_id = xg_template_by_id(ctx, packet->l4_offset, xg_transport_len(packet));
 	verdict = handle_session(ctx, packet, service, &found, by_id);
-	if (verdict == XG_COUNT_handed_off)
+	if (verdict == XG_MUST_HAND_OFF)
 		return send_to_taker(ctx, packet, &found);
-	if (verdict == ASK_PREVIOUS_OWNER) {
+	if (verdict == XG_MUST_ASK_PREVIOUS_OWNER) {
 		if ((service->flags & XG_SERVICE_OBSERVE) || is_for_other_mac(ctx, cfg))
 			return XG_COUNT_passed_own;
 		count_stray(service);
 		return encapsulate(ctx, packet, found.template_index, XG_MARK_UNKNOWN_ID,
 				   XG_COUNT_quic_forwarded);
 	}
-	return verdict == XG_DECIDE_MISS ? flood_miss(ctx, cfg, packet, service, &found) : verdict;
+	return verdict == XG_MUST_FLOOD ? flood_miss(ctx, cfg, packet, service, &found) : verdict;
 }
 
 static __always_inline int is_tunnel(const struct xg_config *cfg, const struct xg_packet *packet)
@@ -342,18 +366,18 @@ static __always_inline int is_tunnel(const struct xg_config *cfg, const struct x
 			    cfg->flood_group_be);
 }
 
-static __always_inline int action_of(int verdict);
+static __always_inline int action_of(enum xg_verdict verdict);
 
 /* Dispatches a frame that is no tunnel packet by `reason`, the result of its parser. */
-static __always_inline int handle_plain(struct xdp_md *ctx, struct xg_config *cfg,
-					struct xg_packet *packet, int reason)
+static __always_inline enum xg_verdict handle_plain(struct xdp_md *ctx, struct xg_config *cfg,
+						    struct xg_packet *packet, int reason)
 {
-	int verdict;
+	enum xg_verdict verdict;
 
 	switch (reason) {
 	case XG_PARSE_OK:
 		verdict = handle_from_router(ctx, cfg, packet);
-		if (packet->fragment && verdict != REDIRECTED && action_of(verdict) == XDP_PASS)
+		if (packet->fragment && verdict != XG_REDIRECTED && action_of(verdict) == XDP_PASS)
 			remember_fragment(packet, XG_NO_TEMPLATE, 0);
 		return verdict;
 	case XG_PARSE_NOT_IP:
@@ -365,14 +389,15 @@ static __always_inline int handle_plain(struct xdp_md *ctx, struct xg_config *cf
 	}
 }
 
-/* Parses the frame and dispatches it. Returns a verdict, REDIRECTED or LEFT_TO_FILTER. */
-static __always_inline int handle(struct xdp_md *ctx)
+/* Parses the frame and dispatches it. The result is none of XG_MUST_*. */
+static __always_inline enum xg_verdict handle(struct xdp_md *ctx)
 {
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
 	struct xg_config *cfg = the_config();
 	struct xg_packet packet = {};
-	int verdict, reason;
+	enum xg_verdict verdict;
+	int reason;
 
 	if (!cfg)
 		return XG_COUNT_passed_unparsed;
@@ -395,7 +420,7 @@ static __always_inline int handle(struct xdp_md *ctx)
 	case XG_COUNT_##name:                 \
 		return XDP_##action;
 
-static __always_inline int action_of(int verdict)
+static __always_inline int action_of(enum xg_verdict verdict)
 {
 	switch (verdict) {
 		XG_VERDICTS(VERDICT_ACTION)
@@ -417,17 +442,18 @@ struct {
 SEC(XG_XDP_WITH_KFUNCS)
 int xg_redirect(struct xdp_md *ctx)
 {
-	int verdict, action;
+	enum xg_verdict verdict;
+	int action;
 
 	if (is_reinjected(ctx))
 		return XDP_PASS;
 	verdict = predict_from_router(ctx);
-	verdict = verdict == UNPREDICTED ? handle(ctx) : with_one_tag(ctx, XG_ETH_LEN, verdict);
-	if (verdict == REDIRECTED)
+	verdict = verdict == XG_NO_VERDICT ? handle(ctx) : with_one_tag(ctx, XG_ETH_LEN, verdict);
+	if (verdict == XG_REDIRECTED)
 		return XDP_REDIRECT;
-	if (verdict == LEFT_TO_FILTER)
+	if (verdict == XG_LEFT_TO_FILTER)
 		return XDP_PASS;
-	count(verdict);
+	count_verdict(verdict);
 	action = action_of(verdict);
 	if (action != XDP_PASS)
 		return action;
@@ -455,7 +481,8 @@ int xg_query(struct xdp_md *ctx)
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
 	struct xg_packet packet = {};
-	int reason, sock_state;
+	enum xg_sock_state sock_state;
+	int reason;
 
 	reason = xg_parse_frame(data, end, &packet);
 	if (xg_portless_of(reason, &packet) == XG_PORTLESS_ICMP &&
@@ -503,7 +530,7 @@ int xg_ingress(struct __sk_buff *skb)
 {
 	struct generic_devices *devices = the_generic_devices();
 	struct merged_frame *frame;
-	int verdict;
+	enum xg_verdict verdict;
 
 	if (!devices)
 		return TC_ACT_UNSPEC;
@@ -514,14 +541,14 @@ int xg_ingress(struct __sk_buff *skb)
 	if (frame) {
 		verdict = send_merged(skb, frame);
 	} else if (skb->protocol != XG_BE16(XG_NOTE_ETHERTYPE) ||
-		   (verdict = split_if_noted(skb)) < 0) {
+		   (verdict = split_if_noted(skb)) == XG_NO_VERDICT) {
 		if (take_decapsulation())
 			return reinject(skb);
 		if (skb->pkt_type != 0)	/* Nearly all packets are already PACKET_HOST. */
 			restore_host_type(skb);
 		return TC_ACT_UNSPEC;
 	}
-	count(verdict);
+	count_verdict(verdict);
 	return action_of(verdict) == XDP_TX ? TC_ACT_REDIRECT : TC_ACT_SHOT;
 }
 

@@ -57,18 +57,18 @@ static __u64 find_session(struct xg_forwarder *forwarder, const struct xg_packet
 	return one.metas[0];
 }
 
-static uint32_t dispatch_icmp(struct xg_forwarder *forwarder, struct xg_frame *frame,
-			      struct xg_packet *packet)
+static enum xg_verdict dispatch_icmp(struct xg_forwarder *forwarder, struct xg_frame *frame,
+				     struct xg_packet *packet)
 {
 	const struct xg_service *service;
 
 	switch (xg_read_icmp(frame->data + packet->l4_offset, frame->data + frame->len, packet)) {
 	case XG_PORTLESS_ECHO:
-		return (uint32_t)xg_traced(forwarder, XG_STEP_echo, XG_COUNT_passed_echo);
+		return xg_traced(forwarder, XG_STEP_echo, XG_COUNT_passed_echo);
 	case XG_PORTLESS_ERROR:
 		break;
 	default:
-		return (uint32_t)xg_traced(forwarder, XG_STEP_icmp, XG_COUNT_passed_icmp);
+		return xg_traced(forwarder, XG_STEP_icmp, XG_COUNT_passed_icmp);
 	}
 	xg_trace_packet(forwarder, XG_STEP_icmp_error, packet);
 	service = xg_forward_service_of(forwarder, packet);
@@ -81,8 +81,8 @@ static uint32_t dispatch_icmp(struct xg_forwarder *forwarder, struct xg_frame *f
 
 /* Handles a frame in which the parser found no ports, such as ICMP or a non-first fragment. No
  * fragment state is kept here, because the XDP program forwards fragments. */
-static uint32_t dispatch_portless(struct xg_forwarder *forwarder, struct xg_frame *frame,
-				  struct xg_packet *packet, int reason)
+static enum xg_verdict dispatch_portless(struct xg_forwarder *forwarder, struct xg_frame *frame,
+					 struct xg_packet *packet, int reason)
 {
 	const enum xg_portless found = xg_portless_of(reason, packet);
 	const struct xg_service *service = NULL;
@@ -126,11 +126,11 @@ static void parse_frame(const struct xg_forwarder *forwarder, const struct xg_fr
 		parsed->service = xg_forward_service_of(forwarder, &parsed->packet);
 }
 
-static uint32_t dispatch(struct xg_forwarder *forwarder, struct xg_frame *frame,
-			 struct parsed_frame *parsed)
+static enum xg_verdict dispatch(struct xg_forwarder *forwarder, struct xg_frame *frame,
+				struct parsed_frame *parsed)
 {
 	struct xg_packet *packet = &parsed->packet;
-	uint32_t verdict;
+	enum xg_verdict verdict;
 
 	if (is_noted(forwarder, frame))
 		return handle_noted(forwarder, frame, packet);
@@ -152,7 +152,7 @@ static uint32_t dispatch(struct xg_forwarder *forwarder, struct xg_frame *frame,
 #define PASSES_TX(name)
 
 /* Maps every PASS verdict to `overtaken`, for callers that cannot pass frames to the stack. */
-static uint32_t verdict_without_stack(uint32_t verdict)
+static enum xg_verdict verdict_without_stack(enum xg_verdict verdict)
 {
 	switch (verdict) {
 		XG_VERDICTS(PASSES)
@@ -165,7 +165,7 @@ static uint32_t verdict_without_stack(uint32_t verdict)
 static void forward_frame(struct xg_forwarder *forwarder, struct xg_frame *frame,
 			  struct parsed_frame *parsed)
 {
-	uint32_t verdict;
+	enum xg_verdict verdict;
 
 	frame->result.fragments = frame->result.copies = 0;
 	frame->state.outer_len = frame->state.inner_mtu = 0;

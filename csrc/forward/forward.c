@@ -46,8 +46,8 @@ static int write_copy(struct xg_forwarder *forwarder, struct xg_frame *frame, ui
 		return write_first_fragment(forwarder, frame, &packet, index, to);
 	to->len = inner_len;
 	to->beyond = frame->beyond;
-	if (encapsulate(forwarder, to, &packet, index, frame->state.mark, XG_COUNT_flood_copies) !=
-	    XG_COUNT_flood_copies)
+	if (encapsulate(forwarder, to, &packet, index, frame->state.mark, XG_COUNT_miss_flooded) !=
+	    XG_COUNT_miss_flooded)
 		return -ENOENT;
 	return 0;
 }

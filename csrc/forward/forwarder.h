@@ -23,7 +23,7 @@
 
 /* The forwarder's decision for one frame. The rewritten bytes are in the frame itself. */
 struct xg_result {
-	uint32_t verdict;	/* An enum xg_counter. packet/stats.h lists the action for each. */
+	uint32_t verdict;	/* A final enum xg_verdict. packet/stats.h lists its action. */
 	/* The number of fragments to send instead of the frame, with xg_forward_fragment(). */
 	uint16_t fragments;
 	/* The number of flood copies to send in addition to the frame, with xg_forward_copy(). */

@@ -38,9 +38,9 @@ static inline void begin_fragments(struct xg_frame *frame, const struct xg_packe
 }
 
 /* Prepares the frame to be sent as `count` fragments. Returns the verdict. */
-static inline uint32_t plan_fragments(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				      const struct xg_packet *packet, uint32_t template_index,
-				      uint8_t mark, uint32_t count)
+static inline enum xg_verdict plan_fragments(const struct xg_forwarder *forwarder,
+					     struct xg_frame *frame, const struct xg_packet *packet,
+					     uint32_t template_index, uint8_t mark, uint32_t count)
 {
 	if (count > forwarder->spare_frames)
 		return XG_COUNT_fragment_no_frames;

@@ -25,8 +25,9 @@ static void record_inner_mtu(struct xg_frame *frame, uint32_t mtu)
 }
 
 /* Handles a packet that exceeds the path MTU of the template at `index`. Returns the verdict. */
-static uint32_t handle_oversized(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				 const struct xg_packet *packet, uint32_t index, uint8_t mark)
+static enum xg_verdict handle_oversized(const struct xg_forwarder *forwarder,
+					struct xg_frame *frame, const struct xg_packet *packet,
+					uint32_t index, uint8_t mark)
 {
 	uint32_t mtu = xg_inner_mtu(xg_forward_template(forwarder, index));
 	uint32_t count = allowed_fragments(forwarder, frame, frame->data + packet->l3_offset,
@@ -60,9 +61,9 @@ static bool put_headers(struct xg_frame *frame, const struct xg_template *tmpl,
 	return true;
 }
 
-static uint32_t encapsulate(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-			    const struct xg_packet *packet, uint32_t index, uint8_t mark,
-			    uint32_t verdict)
+static enum xg_verdict encapsulate(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+				   const struct xg_packet *packet, uint32_t index, uint8_t mark,
+				   enum xg_verdict verdict)
 {
 	const struct xg_template *tmpl = xg_forward_template(forwarder, index);
 	uint32_t inner_sum;
@@ -89,12 +90,12 @@ static void trace_flood(const struct xg_forwarder *forwarder)
 
 /* Encapsulates the frame for the flood group, and schedules a copy for each host that the group
  * does not reach. Without a group, the frame itself goes to the first usable host in the list. */
-static uint32_t flood(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-		      const struct xg_packet *packet, uint8_t mark, uint32_t verdict)
+static enum xg_verdict flood(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+			     const struct xg_packet *packet, uint8_t mark, enum xg_verdict verdict)
 {
 	const struct xg_flood *list = forwarder->flood;
 	uint16_t group, copies, first = 0;
-	uint32_t result = XG_COUNT_miss_no_flood;
+	enum xg_verdict result = XG_COUNT_miss_no_flood;
 
 	if (!list)
 		return XG_COUNT_miss_no_flood;
@@ -127,14 +128,15 @@ static uint16_t template_of_host(const struct xg_forwarder *forwarder, int host)
 }
 
 /* Sends a new connection back to the host that has handed it off. */
-static uint32_t return_to_sender(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				 const struct xg_packet *outer, const struct xg_packet *inner)
+static enum xg_verdict return_to_sender(const struct xg_forwarder *forwarder,
+					struct xg_frame *frame, const struct xg_packet *outer,
+					const struct xg_packet *inner)
 {
 	uint16_t index = template_of_host(forwarder, xg_receive_sender(forwarder, outer)->host);
 
 	if (index == XG_NO_TEMPLATE)
-		return (uint32_t)xg_receive_decapsulate(forwarder, frame, outer, inner,
-							xg_classify_inner(inner, 0));
+		return xg_receive_decapsulate(forwarder, frame, outer, inner,
+					      xg_classify_inner(inner, 0));
 	xg_trace_headers(forwarder, index, 0);
 	return encapsulate(forwarder, frame, inner, index, XG_MARK_HANDED_OFF | XG_MARK_HOP,
 			   xg_is_syn(inner) ? XG_COUNT_syn_returned : XG_COUNT_udp_returned);
@@ -142,12 +144,12 @@ static uint32_t return_to_sender(const struct xg_forwarder *forwarder, struct xg
 
 /* Floods the inner packet of a misdirected tunnel packet, and sets XG_MARK_HOP on the flood. A
  * packet that already has XG_MARK_HOP is dropped instead, which prevents forwarding loops. */
-static uint32_t flood_misdirected(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				  const struct xg_packet *inner, uint8_t mark)
+static enum xg_verdict flood_misdirected(const struct xg_forwarder *forwarder,
+					 struct xg_frame *frame, const struct xg_packet *inner,
+					 uint8_t mark)
 {
 	if (mark & XG_MARK_HOP)
-		return (uint32_t)xg_traced(forwarder, XG_STEP_hop_before,
-					   XG_COUNT_misdirected_dropped);
+		return xg_traced(forwarder, XG_STEP_hop_before, XG_COUNT_misdirected_dropped);
 	xg_trace(forwarder, XG_STEP_first_hop, 0, 0);
 	trace_flood(forwarder);
 	if (forwarder->receiver && !xg_forward_can_flood(forwarder))
@@ -159,29 +161,29 @@ static uint32_t flood_misdirected(const struct xg_forwarder *forwarder, struct x
 /* Handles a tunnel packet. A forwarder with a receiver validates and decapsulates the packet. A
  * forwarder without a receiver floods it, because the XDP program redirects only the tunnel packets
  * that it has found to be misdirected. */
-static uint32_t handle_tunnel(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-			      const struct xg_packet *outer)
+static enum xg_verdict handle_tunnel(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+				     const struct xg_packet *outer)
 {
 	const uint8_t *end = frame->data + frame->len;
 	struct xg_packet inner = { .beyond = frame->beyond };
-	int verdict = XG_RECEIVE_MISDIRECTED;
+	enum xg_verdict verdict = XG_MUST_FLOOD;
 	struct xg_shim shim = { 0 };
 
 	if (forwarder->receiver)
 		verdict = xg_receive(forwarder, frame, outer);
-	if (verdict >= 0)
-		return (uint32_t)verdict;
+	if (verdict != XG_MUST_FLOOD && verdict != XG_MUST_RETURN)
+		return verdict;
 	if (xg_read_shim(frame->data, end, outer, forwarder->encapsulation, &shim) ||
 	    xg_parse_inner(frame->data, end, &shim, &inner) != XG_PARSE_OK)
 		return XG_COUNT_tunnel_malformed;
-	if (verdict == XG_RECEIVE_REFUSED)
+	if (verdict == XG_MUST_RETURN)
 		return return_to_sender(forwarder, frame, outer, &inner);
 	return flood_misdirected(forwarder, frame, &inner, shim.mark);
 }
 
-static uint32_t flood_miss(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-			   const struct xg_packet *packet, const struct xg_service *service,
-			   uint8_t mark)
+static enum xg_verdict flood_miss(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+				  const struct xg_packet *packet, const struct xg_service *service,
+				  uint8_t mark)
 {
 	trace_flood(forwarder);
 	if (xg_forward_observes(forwarder, service))
@@ -190,7 +192,7 @@ static uint32_t flood_miss(const struct xg_forwarder *forwarder, struct xg_frame
 }
 
 /* Tags an ICMP reply so that it leaves on the VLAN on which the frame arrived (vlan_tag.h). */
-static uint32_t tag_icmp_reply(const struct xg_forwarder *forwarder, struct xg_frame *frame)
+static enum xg_verdict tag_icmp_reply(const struct xg_forwarder *forwarder, struct xg_frame *frame)
 {
 	if (!forwarder->vlan || !xg_is_untagged(frame->data, frame->data + frame->len))
 		return XG_COUNT_too_big_answered;
@@ -206,8 +208,8 @@ static uint32_t tag_icmp_reply(const struct xg_forwarder *forwarder, struct xg_f
 /* Rewrites an oversized frame into an ICMP too-big error for its sender. The frame exceeds the MTU
  * of every possible path. No error is written if none is permitted for this packet, or if the rate
  * limit is exceeded. */
-static uint32_t reply_too_big(struct xg_forwarder *forwarder, struct xg_frame *frame,
-			      const struct xg_packet *packet)
+static enum xg_verdict reply_too_big(struct xg_forwarder *forwarder, struct xg_frame *frame,
+				     const struct xg_packet *packet)
 {
 	const uint8_t *end = frame->data + frame->len;
 	uint32_t mtu = xg_too_big_mtu(frame->data, end, packet, frame->state.inner_mtu);
@@ -240,9 +242,10 @@ static int quic_owner(const struct xg_forwarder *forwarder, const struct xg_fram
 			     by_server);
 }
 
-static uint32_t send_to_owner(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-			      const struct xg_packet *packet, const struct xg_service *service,
-			      uint16_t index, uint32_t verdict)
+static enum xg_verdict send_to_owner(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+				     const struct xg_packet *packet,
+				     const struct xg_service *service, uint16_t index,
+				     enum xg_verdict verdict)
 {
 	xg_trace_headers(forwarder, index, 0);
 	if (xg_forward_observes(forwarder, service))
@@ -250,11 +253,12 @@ static uint32_t send_to_owner(const struct xg_forwarder *forwarder, struct xg_fr
 	return encapsulate(forwarder, frame, packet, index, 0, verdict);
 }
 
-/* Routes a QUIC packet by its connection id, and returns the verdict. Returns XG_COUNTERS, which is
- * not a verdict, if the packet must be routed by the session table instead. */
-static uint32_t route_by_quic_id(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				 const struct xg_packet *packet, const struct xg_service *service,
-				 int decision, __u64 meta)
+/* Routes a QUIC packet by its connection id, and returns the verdict. Returns XG_NO_VERDICT if the
+ * packet must be routed by the session table instead. */
+static enum xg_verdict route_by_quic_id(const struct xg_forwarder *forwarder,
+					struct xg_frame *frame, const struct xg_packet *packet,
+					const struct xg_service *service, enum xg_decision decision,
+					__u64 meta)
 {
 	int claimed_by = xg_claimed_by(decision, meta);
 	int id_host = quic_owner(forwarder, frame, packet, claimed_by >= 0);
@@ -263,10 +267,10 @@ static uint32_t route_by_quic_id(const struct xg_forwarder *forwarder, struct xg
 	xg_trace_id(forwarder, id_host, index);
 	if (decision == XG_DECIDE_STRAY && id_host == forwarder->host)
 		return XG_COUNT_passed_stale_entry;
-	if (decision == XG_COUNT_passed_udp_new && id_host == forwarder->host)
+	if (decision == XG_DECIDE_NEW_UDP && id_host == forwarder->host)
 		return XG_COUNT_passed_udp_new;
 	if (index == XG_NO_TEMPLATE || !xg_id_overrides(claimed_by, id_host, forwarder->host))
-		return XG_COUNTERS;
+		return XG_NO_VERDICT;
 	return send_to_owner(forwarder, frame, packet, service, index, XG_COUNT_quic_forwarded);
 }
 
@@ -275,33 +279,33 @@ static uint32_t route_by_quic_id(const struct xg_forwarder *forwarder, struct xg
  * a service, or greasing. If it has not, it redirects no such datagram to a loop. */
 static int is_quic_miss(const struct xg_forwarder *forwarder, const struct xg_frame *frame,
 			const struct xg_packet *packet, const struct xg_service *service,
-			int decision)
+			enum xg_decision decision)
 {
 	int quic = forwarder->cannot_pass ? XG_SERVICE_MAY_BE_QUIC : XG_SERVICE_CONNECTIONS;
 
-	return decision == XG_COUNT_passed_udp_new && (service->flags & quic) &&
+	return decision == XG_DECIDE_NEW_UDP && (service->flags & quic) &&
 	       xg_quic_continues((const void *)(frame->data + packet->l4_offset),
 				 frame->data + frame->len, xg_transport_len(packet),
 				 (int)forwarder->cannot_pass);
 }
 
 /* Applies the hand-off to a new connection, as the XDP program does at its first attempt. Returns
- * XG_COUNTERS, which is not a verdict, if this host wants the connection. */
-static uint32_t hand_off(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-			 const struct xg_packet *packet, uint16_t slot)
+ * XG_NO_VERDICT if this host wants the connection. */
+static enum xg_verdict hand_off(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+				const struct xg_packet *packet, uint16_t slot)
 {
 	const struct xg_hand_off *table = forwarder->hand_off;
 	uint16_t taker, index;
 
 	if (!table->is_on || packet->fragment || !xg_frame_opens(frame, packet) ||
 	    !xg_traced_refusal(forwarder, slot))
-		return XG_COUNTERS;
+		return XG_NO_VERDICT;
 	if (xg_is_exempt(table, packet))
-		return (uint32_t)xg_traced(forwarder, XG_STEP_exempt, XG_COUNT_passed_exempt);
+		return xg_traced(forwarder, XG_STEP_exempt, XG_COUNT_passed_exempt);
 	taker = xg_taker(&table->rules[slot % XG_SERVICES], packet, 0);
 	index = template_of_host(forwarder, taker);
 	if (index == XG_NO_TEMPLATE)
-		return (uint32_t)xg_traced(forwarder, XG_STEP_no_taker, XG_COUNT_passed_no_taker);
+		return xg_traced(forwarder, XG_STEP_no_taker, XG_COUNT_passed_no_taker);
 	xg_trace(forwarder, XG_STEP_taker, taker, 0);
 	xg_trace_headers(forwarder, index, 0);
 	return encapsulate(forwarder, frame, packet, index, XG_MARK_HANDED_OFF,
@@ -320,40 +324,40 @@ static bool reopens_port(const struct xg_forwarder *forwarder, const struct xg_f
 			XG_NO_TEMPLATE);
 }
 
-static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				      const struct xg_packet *packet,
-				      const struct xg_service *service, __u64 meta)
+static enum xg_verdict handle_service_packet(const struct xg_forwarder *forwarder,
+					     struct xg_frame *frame, const struct xg_packet *packet,
+					     const struct xg_service *service, __u64 meta)
 {
-	int decision = xg_decide(packet, meta, forwarder->host);
+	enum xg_decision decision = xg_decide(packet, meta, forwarder->host);
 	int is_miss = is_quic_miss(forwarder, frame, packet, service, decision);
-	uint32_t verdict = decision == XG_DECIDE_FORWARD_SYN ? XG_COUNT_syn_forwarded :
-							      XG_COUNT_stray_forwarded;
+	enum xg_verdict verdict = decision == XG_DECIDE_FORWARD_SYN ? XG_COUNT_syn_forwarded :
+								      XG_COUNT_stray_forwarded;
 	uint16_t index;
 
 	xg_trace_session(forwarder, packet, meta, is_miss ? XG_DECIDE_MISS : decision);
 	if (xg_needs_quic_id(service, decision)) {
-		uint32_t by_id =
+		enum xg_verdict by_id =
 			route_by_quic_id(forwarder, frame, packet, service, decision, meta);
 
-		if (by_id != XG_COUNTERS)
+		if (by_id != XG_NO_VERDICT)
 			return by_id;
 	}
 	if (forwarder->hand_off && xg_may_hand_off(packet, service, decision)) {
-		uint32_t placed = hand_off(forwarder, frame, packet, service->slot);
+		enum xg_verdict placed = hand_off(forwarder, frame, packet, service->slot);
 
-		if (placed != XG_COUNTERS)
+		if (placed != XG_NO_VERDICT)
 			return placed;
 	}
 	if (decision == XG_DECIDE_STRAY && reopens_port(forwarder, frame, packet, service))
-		return (uint32_t)xg_traced(forwarder, XG_STEP_new_quic, XG_COUNT_passed_udp_new);
+		return xg_traced(forwarder, XG_STEP_new_quic, XG_COUNT_passed_udp_new);
 	if (is_miss)
 		decision = XG_DECIDE_MISS;
-	if (decision == XG_COUNT_dropped_no_flags && xg_forward_observes(forwarder, service))
+	if (decision == XG_DECIDE_NO_FLAGS && xg_forward_observes(forwarder, service))
 		return XG_COUNT_observed_drop;
-	if (decision < XG_COUNTERS)
-		return (uint32_t)decision;
+	if (xg_is_settled(decision))
+		return xg_table_verdict(decision);
 	if (decision != XG_DECIDE_FORWARD_SYN && xg_traced_socket_lookup(forwarder, meta))
-		return (uint32_t)xg_decide_local(decision);
+		return xg_local_verdict(decision);
 	/* If the table names this host but the kernel lacks the session, the entry is stale. */
 	if (decision == XG_DECIDE_MISS || decision == XG_DECIDE_OWN)
 		return flood_miss(forwarder, frame, packet, service, is_miss ? XG_MARK_CONFIRM : 0);
@@ -367,7 +371,7 @@ static uint32_t handle_service_packet(const struct xg_forwarder *forwarder, stru
 }
 
 /* Returns the verdict for a noted packet that is sent in one piece. */
-static uint32_t noted_verdict(const struct xg_packet *packet, uint8_t mark)
+static enum xg_verdict noted_verdict(const struct xg_packet *packet, uint8_t mark)
 {
 	if (packet->fragment)
 		return XG_COUNT_fragment_forwarded;
@@ -383,8 +387,8 @@ static uint32_t noted_verdict(const struct xg_packet *packet, uint8_t mark)
 /* Sends a frame that starts with a note (loop_note.h), in which the XDP program has named the
  * template to use. The frame is a fragment, must be fragmented, bypasses the table, or is returned
  * to its sender. */
-static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-			     struct xg_packet *packet)
+static enum xg_verdict handle_noted(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+				    struct xg_packet *packet)
 {
 	const uint8_t *l3, *end = frame->data + frame->len;
 	const struct xg_template *tmpl;
@@ -419,16 +423,16 @@ static uint32_t handle_noted(const struct xg_forwarder *forwarder, struct xg_fra
 
 /* Forwards an ICMP error to the owner of the session that the quoted packet belongs to. The error
  * is flooded if the owner is unknown or has no template. */
-static uint32_t handle_icmp_error(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				  const struct xg_packet *session, const struct xg_service *service,
-				  __u64 meta)
+static enum xg_verdict handle_icmp_error(const struct xg_forwarder *forwarder,
+					 struct xg_frame *frame, const struct xg_packet *session,
+					 const struct xg_service *service, __u64 meta)
 {
-	int decision = xg_decide(session, meta, forwarder->host);
+	enum xg_decision decision = xg_decide(session, meta, forwarder->host);
 	uint16_t index = XG_NO_TEMPLATE;
 	int is_flood;
 
 	xg_trace_session(forwarder, session, meta, decision);
-	if (decision < XG_COUNTERS || xg_traced_socket_lookup(forwarder, meta))
+	if (xg_is_settled(decision) || xg_traced_socket_lookup(forwarder, meta))
 		return XG_COUNT_passed_icmp_own;
 	if (decision == XG_DECIDE_STRAY) {
 		index = xg_owner_load(&forwarder->owners[xg_meta_owner(meta)]).template_index;

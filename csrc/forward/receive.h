@@ -43,14 +43,14 @@ static inline const struct xg_peer *xg_receive_sender(const struct xg_forwarder 
 	return NULL;
 }
 
-/* Checks the sender, its cookie and the format. Returns XG_TUNNEL_CONTINUE or a verdict. */
-static inline int xg_receive_validate(const struct xg_forwarder *forwarder,
-				      const struct xg_frame *frame, const struct xg_packet *outer,
-				      struct xg_tunnel *tunnel)
+/* Checks the sender, its cookie and the format. Returns XG_NO_VERDICT for a valid packet. */
+static inline enum xg_verdict
+xg_receive_validate(const struct xg_forwarder *forwarder, const struct xg_frame *frame,
+		    const struct xg_packet *outer, struct xg_tunnel *tunnel)
 {
 	int is_to_group = xg_same_address(outer->destination_be, forwarder->flood_group_be);
 	const struct xg_peer *sender;
-	int verdict;
+	enum xg_verdict verdict;
 
 	xg_trace_tunnel(forwarder, outer);
 	if (xg_read_shim(frame->data, frame->data + frame->len, outer, forwarder->encapsulation,
@@ -102,24 +102,24 @@ static inline int xg_frame_opens(const struct xg_frame *frame, const struct xg_p
 }
 
 /* Classifies a handed-off packet, whose `verdict` is a delivery if it is a SYN or UDP. */
-static inline int xg_receive_handed_off(const struct xg_forwarder *forwarder,
-					const struct xg_frame *frame, const struct xg_packet *inner,
-					uint16_t slot, int verdict)
+static inline enum xg_verdict
+xg_receive_handed_off(const struct xg_forwarder *forwarder, const struct xg_frame *frame,
+		      const struct xg_packet *inner, uint16_t slot, enum xg_verdict verdict)
 {
 	if (!xg_frame_opens(frame, inner))
-		return XG_TUNNEL_NEEDS_SOCKET;
+		return XG_NO_VERDICT;
 	if (!forwarder->hand_off || !forwarder->hand_off->is_on)
-		return xg_traced(forwarder, XG_STEP_refused_off, XG_RECEIVE_REFUSED);
-	return xg_traced_refusal(forwarder, slot) ? XG_RECEIVE_REFUSED : verdict;
+		return xg_traced(forwarder, XG_STEP_refused_off, XG_MUST_RETURN);
+	return xg_traced_refusal(forwarder, slot) ? XG_MUST_RETURN : verdict;
 }
 
-/* Classifies an inner packet that has ports. Returns a verdict or an XG_RECEIVE_* value. */
-static inline int xg_receive_classify(const struct xg_forwarder *forwarder,
-				      const struct xg_frame *frame,
-				      const struct xg_tunnel *tunnel, const struct xg_packet *inner)
+/* Classifies an inner packet that has ports. The result may be XG_MUST_RETURN or XG_MUST_FLOOD. */
+static inline enum xg_verdict
+xg_receive_classify(const struct xg_forwarder *forwarder, const struct xg_frame *frame,
+		    const struct xg_tunnel *tunnel, const struct xg_packet *inner)
 {
 	const struct xg_service *service = xg_forward_service_of(forwarder, inner);
-	int verdict;
+	enum xg_verdict verdict;
 
 	xg_trace_packet(forwarder, XG_STEP_inner_parsed, inner);
 	xg_trace_service(forwarder, service);
@@ -132,11 +132,11 @@ static inline int xg_receive_classify(const struct xg_forwarder *forwarder,
 	if (!tunnel->is_search &&
 	    (tunnel->shim.mark & (XG_MARK_HANDED_OFF | XG_MARK_HOP)) == XG_MARK_HANDED_OFF)
 		verdict = xg_receive_handed_off(forwarder, frame, inner, service->slot, verdict);
-	if (verdict != XG_TUNNEL_NEEDS_SOCKET)
+	if (verdict != XG_NO_VERDICT)
 		return verdict;
 	if (xg_receive_is_local(forwarder, inner, service->slot))
 		return tunnel->is_search ? XG_COUNT_delivered_flood : XG_COUNT_delivered_stray;
-	return tunnel->is_flood ? XG_COUNT_flood_unknown : XG_RECEIVE_MISDIRECTED;
+	return tunnel->is_flood ? XG_COUNT_flood_unknown : XG_MUST_FLOOD;
 }
 
 /* Tries to parse an inner packet that has no ports as an ICMP error. On success, sets `inner` to
@@ -150,9 +150,9 @@ static inline int xg_receive_icmp_error(const struct xg_frame *frame, struct xg_
 	       xg_read_icmp(l4, frame->data + frame->len, inner) == XG_PORTLESS_ERROR;
 }
 
-static inline int xg_receive_portless(const struct xg_forwarder *forwarder,
-				      const struct xg_frame *frame, int is_search,
-				      struct xg_packet *inner)
+static inline enum xg_verdict xg_receive_portless(const struct xg_forwarder *forwarder,
+						  const struct xg_frame *frame, int is_search,
+						  struct xg_packet *inner)
 {
 	const struct xg_service *service;
 
@@ -171,9 +171,10 @@ static inline int xg_receive_portless(const struct xg_forwarder *forwarder,
 								   XG_COUNT_icmp_unknown;
 }
 
-static inline int xg_receive_decapsulate(const struct xg_forwarder *forwarder,
-					 struct xg_frame *frame, const struct xg_packet *outer,
-					 const struct xg_packet *inner, int verdict)
+static inline enum xg_verdict
+xg_receive_decapsulate(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+		       const struct xg_packet *outer, const struct xg_packet *inner,
+		       enum xg_verdict verdict)
 {
 	int ecn = xg_combine_ecn(inner->tos, outer->tos);
 	uint32_t outer_len = (uint32_t)inner->l3_offset - outer->l3_offset;
@@ -192,16 +193,17 @@ static inline int xg_receive_decapsulate(const struct xg_forwarder *forwarder,
 			       forwarder->receiver->mac, inner, ecn, verdict);
 }
 
-static inline int xg_receive_socket_query(const struct xg_forwarder *forwarder,
-					  struct xg_frame *frame, const struct xg_packet *outer,
-					  const struct xg_tunnel *tunnel)
+static inline enum xg_verdict
+xg_receive_socket_query(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+			const struct xg_packet *outer, const struct xg_tunnel *tunnel)
 {
 	const uint8_t *end = frame->data + frame->len;
 	const struct xg_service *service;
 	struct xg_packet segment = { 0 };
-	int has_session, verdict = xg_parse_query(frame->data, end, tunnel, &segment);
+	enum xg_verdict verdict = xg_parse_query(frame->data, end, tunnel, &segment);
+	int has_session;
 
-	if (verdict != XG_TUNNEL_CONTINUE)
+	if (verdict != XG_NO_VERDICT)
 		return verdict;
 	service = xg_forward_service_of(forwarder, &segment);
 	if (!service)
@@ -213,8 +215,9 @@ static inline int xg_receive_socket_query(const struct xg_forwarder *forwarder,
 }
 
 /* Handles a control message: a liveness probe, a path probe or a socket query. */
-static inline int xg_receive_control(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-				     const struct xg_packet *outer, const struct xg_tunnel *tunnel)
+static inline enum xg_verdict
+xg_receive_control(const struct xg_forwarder *forwarder, struct xg_frame *frame,
+		   const struct xg_packet *outer, const struct xg_tunnel *tunnel)
 {
 	const uint8_t *end = frame->data + frame->len;
 
@@ -226,16 +229,17 @@ static inline int xg_receive_control(const struct xg_forwarder *forwarder, struc
 	return xg_reply_to_probe(frame->data, end, outer, tunnel);
 }
 
-/* Handles a tunnel packet for this host. Returns a verdict or an XG_RECEIVE_* value. */
-static inline int xg_receive(const struct xg_forwarder *forwarder, struct xg_frame *frame,
-			     const struct xg_packet *outer)
+/* Handles a tunnel packet for this host. The result may be XG_MUST_RETURN or XG_MUST_FLOOD. */
+static inline enum xg_verdict xg_receive(const struct xg_forwarder *forwarder,
+					 struct xg_frame *frame, const struct xg_packet *outer)
 {
 	const uint8_t *end = frame->data + frame->len;
 	struct xg_packet inner = { 0 };
 	struct xg_tunnel tunnel = { 0 };
-	int verdict = xg_receive_validate(forwarder, frame, outer, &tunnel);
+	enum xg_verdict verdict = xg_receive_validate(forwarder, frame, outer, &tunnel);
+	enum xg_payload payload;
 
-	if (verdict != XG_TUNNEL_CONTINUE)
+	if (verdict != XG_NO_VERDICT)
 		return verdict;
 	if (tunnel.shim.is_probe) {
 		verdict = xg_receive_control(forwarder, frame, outer, &tunnel);
@@ -243,13 +247,13 @@ static inline int xg_receive(const struct xg_forwarder *forwarder, struct xg_fra
 		return verdict;
 	}
 	xg_trace_purpose(forwarder, &tunnel);
-	verdict = xg_parse_tunnel_payload(frame->data, end, &tunnel, &inner);
-	if (verdict == XG_TUNNEL_PORTLESS)
+	payload = xg_parse_tunnel_payload(frame->data, end, &tunnel, &inner);
+	if (payload == XG_PAYLOAD_MALFORMED)
+		return xg_traced(forwarder, XG_STEP_inner_unread, XG_COUNT_tunnel_malformed);
+	if (payload == XG_PAYLOAD_PORTLESS)
 		verdict = xg_receive_portless(forwarder, frame, tunnel.is_search, &inner);
-	else if (verdict == XG_TUNNEL_CONTINUE)
-		verdict = xg_receive_classify(forwarder, frame, &tunnel, &inner);
 	else
-		xg_trace(forwarder, XG_STEP_inner_unread, 0, 0);
+		verdict = xg_receive_classify(forwarder, frame, &tunnel, &inner);
 	if (!xg_is_delivery(verdict) && verdict != XG_COUNT_delivered_icmp)
 		return verdict;
 	return xg_receive_decapsulate(forwarder, frame, outer, &inner, verdict);

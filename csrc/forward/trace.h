@@ -28,8 +28,8 @@ static inline void xg_trace(const struct xg_forwarder *forwarder, enum xg_step_c
 }
 
 /* Records the final step and returns `verdict`, for use in a return statement. */
-static inline int xg_traced(const struct xg_forwarder *forwarder, enum xg_step_code code,
-			    int verdict)
+static inline enum xg_verdict xg_traced(const struct xg_forwarder *forwarder,
+					enum xg_step_code code, enum xg_verdict verdict)
 {
 	xg_trace(forwarder, code, 0, 0);
 	return verdict;
@@ -104,9 +104,10 @@ static inline void xg_trace_entry(const struct xg_forwarder *forwarder,
 
 /* Records the kind of packet and its table entry. `decision` is the result of xg_decide(). */
 static inline void xg_trace_session(const struct xg_forwarder *forwarder,
-				    const struct xg_packet *packet, __u64 meta, int decision)
+				    const struct xg_packet *packet, __u64 meta,
+				    enum xg_decision decision)
 {
-	if (decision == XG_COUNT_dropped_no_flags) {
+	if (decision == XG_DECIDE_NO_FLAGS) {
 		xg_trace(forwarder, XG_STEP_no_flags, 0, 0);
 		return;
 	}
@@ -184,7 +185,7 @@ static inline void xg_trace_headers(const struct xg_forwarder *forwarder, uint16
 
 static inline void xg_trace_size(const struct xg_forwarder *forwarder,
 				 const struct xg_template *tmpl, const struct xg_packet *packet,
-				 uint32_t verdict)
+				 enum xg_verdict verdict)
 {
 	enum xg_step_code code = XG_STEP_fits;
 
@@ -216,7 +217,7 @@ static inline void xg_trace_tunnel(const struct xg_forwarder *forwarder,
 /* Records the checks of sender, cookie and format. `verdict` is the result of xg_check_tunnel(). */
 static inline void xg_trace_check(const struct xg_forwarder *forwarder,
 				  const struct xg_peer *sender, const struct xg_shim *shim,
-				  int verdict)
+				  enum xg_verdict verdict)
 {
 	xg_trace(forwarder, XG_STEP_sender, sender->host, 0);
 	if (verdict == XG_COUNT_tunnel_bad_cookie) {
@@ -224,7 +225,7 @@ static inline void xg_trace_check(const struct xg_forwarder *forwarder,
 		return;
 	}
 	xg_trace(forwarder, shim->has_cookie ? XG_STEP_cookie : XG_STEP_cookie_no_room, 0, 0);
-	if (verdict == XG_TUNNEL_CONTINUE)
+	if (verdict == XG_NO_VERDICT)
 		xg_trace(forwarder, XG_STEP_sound, 0, 0);
 	else
 		xg_trace(forwarder, shim->is_well_formed ? XG_STEP_probe_to_group : XG_STEP_unsound,
@@ -232,7 +233,7 @@ static inline void xg_trace_check(const struct xg_forwarder *forwarder,
 }
 
 static inline void xg_trace_control(const struct xg_forwarder *forwarder,
-				    const struct xg_tunnel *tunnel, int verdict)
+				    const struct xg_tunnel *tunnel, enum xg_verdict verdict)
 {
 	int is_answered = verdict == XG_COUNT_probe_answered;
 	enum xg_step_code code = is_answered ? XG_STEP_probe : XG_STEP_probe_malformed;

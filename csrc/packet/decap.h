@@ -14,8 +14,6 @@
 #include "packet/header_template.h"
 #include "packet/too_big.h"
 
-/* The functions below return a verdict or an enum xg_pending (packet/stats.h). */
-
 struct xg_tunnel {
 	struct xg_shim shim;
 	__u64 reply_cookie;
@@ -27,8 +25,9 @@ struct xg_tunnel {
 };
 
 /* Checks the cookie and the format of a packet from `peer`. `tunnel->shim` must already be parsed.
- * Returns XG_TUNNEL_CONTINUE or a verdict. */
-XG_INLINE int xg_check_tunnel(const struct xg_peer *peer, int to_group, struct xg_tunnel *tunnel)
+ * Returns XG_NO_VERDICT for a valid packet. */
+XG_INLINE enum xg_verdict xg_check_tunnel(const struct xg_peer *peer, int to_group,
+					  struct xg_tunnel *tunnel)
 {
 	const __u64 *cookies = to_group ? peer->flood_cookie : peer->unicast_cookie;
 	struct xg_shim *shim = &tunnel->shim;
@@ -43,22 +42,30 @@ XG_INLINE int xg_check_tunnel(const struct xg_peer *peer, int to_group, struct x
 	tunnel->is_search = tunnel->is_flood || (shim->mark & XG_MARK_RELAY);
 	tunnel->host = peer->host;
 	tunnel->reply_cookie = peer->reply_cookie;
-	return XG_TUNNEL_CONTINUE;
+	return XG_NO_VERDICT;
 }
 
-/* Parses the inner packet. Returns XG_TUNNEL_CONTINUE, XG_TUNNEL_PORTLESS or a verdict. */
-XG_INLINE int xg_parse_tunnel_payload(const void *data, const void *end,
-				      const struct xg_tunnel *tunnel, struct xg_packet *inner)
+/* The kind of the packet inside a tunnel packet. */
+enum xg_payload {
+	XG_PAYLOAD_WITH_PORTS,
+	XG_PAYLOAD_PORTLESS,	/* It is a later fragment, or is neither TCP nor UDP. */
+	XG_PAYLOAD_MALFORMED,
+};
+
+/* Parses the inner packet. */
+XG_INLINE enum xg_payload xg_parse_tunnel_payload(const void *data, const void *end,
+						  const struct xg_tunnel *tunnel,
+						  struct xg_packet *inner)
 {
 	int reason = xg_parse_inner(data, end, &tunnel->shim, inner);
 
 	if (reason == XG_PARSE_FRAGMENT || reason == XG_PARSE_NOT_TRANSPORT)
-		return XG_TUNNEL_PORTLESS;
-	return reason == XG_PARSE_OK ? XG_TUNNEL_CONTINUE : XG_COUNT_tunnel_malformed;
+		return XG_PAYLOAD_PORTLESS;
+	return reason == XG_PARSE_OK ? XG_PAYLOAD_WITH_PORTS : XG_PAYLOAD_MALFORMED;
 }
 
-/* Classifies an inner packet for a service. Returns a verdict or XG_TUNNEL_NEEDS_SOCKET. */
-XG_INLINE int xg_classify_inner(const struct xg_packet *inner, int is_search)
+/* Classifies an inner packet for a service. Returns XG_NO_VERDICT if the socket lookup decides. */
+XG_INLINE enum xg_verdict xg_classify_inner(const struct xg_packet *inner, int is_search)
 {
 	if (is_search && xg_is_syn(inner))
 		return XG_COUNT_flood_syn;
@@ -66,10 +73,10 @@ XG_INLINE int xg_classify_inner(const struct xg_packet *inner, int is_search)
 		return XG_COUNT_delivered_syn;
 	if (!is_search && inner->protocol == XG_PROTO_UDP)
 		return XG_COUNT_delivered_udp;
-	return XG_TUNNEL_NEEDS_SOCKET;
+	return XG_NO_VERDICT;
 }
 
-XG_INLINE int xg_is_delivery(int verdict)
+XG_INLINE int xg_is_delivery(enum xg_verdict verdict)
 {
 	return verdict == XG_COUNT_delivered_stray || verdict == XG_COUNT_delivered_syn ||
 	       verdict == XG_COUNT_delivered_udp || verdict == XG_COUNT_delivered_flood;
@@ -114,9 +121,10 @@ struct xg_mac {
  * bytes with the addresses and VLAN tags from `l2`. It sets the destination address to `own_mac`,
  * unless that is all zeros. It also updates the inner ECN field.
  */
-XG_INLINE int xg_finish_decap(void *data, const void *end, const struct xg_l2 *l2, __u32 l2_len,
-			      const __u8 *own_mac, const struct xg_packet *inner, int ecn,
-			      int verdict)
+XG_INLINE enum xg_verdict xg_finish_decap(void *data, const void *end, const struct xg_l2 *l2,
+					  __u32 l2_len, const __u8 *own_mac,
+					  const struct xg_packet *inner, int ecn,
+					  enum xg_verdict verdict)
 {
 	const __u16 ethertype_be =
 		inner->family == 4 ? XG_BE16(XG_ETHERTYPE_IPV4) : XG_BE16(XG_ETHERTYPE_IPV6);
@@ -203,9 +211,9 @@ XG_INLINE __u16 xg_reply_checksum(const struct xg_ipv6 *ip, const struct xg_prob
 
 /* Rewrites a control message into its reply, with the cookie for packets to the message's sender.
  * `len` is the message's length from the UDP header on. */
-XG_INLINE int xg_write_control_reply(void *data, const void *end, const struct xg_packet *outer,
-				     const struct xg_tunnel *tunnel, const __u32 len, __u8 type,
-				     __u8 mark)
+XG_INLINE enum xg_verdict
+xg_write_control_reply(void *data, const void *end, const struct xg_packet *outer,
+		       const struct xg_tunnel *tunnel, const __u32 len, __u8 type, __u8 mark)
 {
 	void *l3 = data + (outer->l3_offset & 0x1f);
 	struct xg_eth *eth = data;
@@ -247,8 +255,9 @@ XG_INLINE int xg_write_control_reply(void *data, const void *end, const struct x
 	return XG_COUNT_probe_answered;
 }
 
-XG_INLINE int xg_reply_to_probe(void *data, const void *end, const struct xg_packet *outer,
-				const struct xg_tunnel *tunnel)
+XG_INLINE enum xg_verdict xg_reply_to_probe(void *data, const void *end,
+					    const struct xg_packet *outer,
+					    const struct xg_tunnel *tunnel)
 {
 	return xg_write_control_reply(data, end, outer, tunnel, XG_PROBE_LEN, XG_GUE_PROBE_REPLY,
 				      tunnel->shim.mark);
@@ -282,22 +291,23 @@ XG_INLINE __u16 xg_path_echo(const void *data, const void *end, __u32 offset)
 	return (const void *)(path + 1) > end ? 0 : XG_BE16(path->echo_be);
 }
 
-/* Parses the segment inside a socket query. Returns XG_TUNNEL_CONTINUE or a verdict. */
-XG_INLINE int xg_parse_query(const void *data, const void *end, const struct xg_tunnel *tunnel,
-			     struct xg_packet *segment)
+/* Parses the segment inside a socket query. Returns XG_NO_VERDICT if it is well formed. */
+XG_INLINE enum xg_verdict xg_parse_query(const void *data, const void *end,
+					 const struct xg_tunnel *tunnel, struct xg_packet *segment)
 {
 	struct xg_shim shim = tunnel->shim;
 
 	shim.proto = shim.mark;
 	shim.inner_offset = (__u16)(shim.inner_offset + 8);
 	return xg_parse_inner(data, end, &shim, segment) == XG_PARSE_OK ?
-		       XG_TUNNEL_CONTINUE :
+		       XG_NO_VERDICT :
 		       XG_COUNT_tunnel_malformed;
 }
 
-/* Rewrites a socket query into its reply. `sock_state` is an xg_sock_state. */
-XG_INLINE int xg_reply_to_query(void *data, const void *end, const struct xg_packet *outer,
-				const struct xg_tunnel *tunnel, int sock_state)
+/* Rewrites a socket query into its reply. */
+XG_INLINE enum xg_verdict
+xg_reply_to_query(void *data, const void *end, const struct xg_packet *outer,
+		  const struct xg_tunnel *tunnel, enum xg_sock_state sock_state)
 {
 	return xg_write_control_reply(data, end, outer, tunnel, XG_QUERY_LEN, XG_GUE_QUERY_REPLY,
 				      (__u8)sock_state);

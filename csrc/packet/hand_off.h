@@ -66,13 +66,13 @@ struct xg_hand_off {
 
 /* Returns whether the hand-off concerns a packet for which xg_decide() gave `decision`. */
 XG_INLINE int xg_may_hand_off(const struct xg_packet *packet, const struct xg_service *service,
-			      int decision)
+			      enum xg_decision decision)
 {
 	if (service->flags & XG_SERVICE_OBSERVE)
 		return 0;
 	if (packet->protocol == XG_PROTO_UDP)
 		return service->flags & XG_SERVICE_CONNECTIONS;
-	return decision == XG_COUNT_passed_syn || decision == XG_COUNT_passed_own;
+	return decision == XG_DECIDE_NEW_SYN || decision == XG_DECIDE_OWN_UNCHECKED;
 }
 
 XG_INLINE int xg_refusal_of(const struct xg_hand_off_rule *rule)

@@ -144,7 +144,7 @@ struct xg_queue {
 	/* The largest multi-buffer frame, or 0 if the socket has no multi-buffer support. */
 	__u64 chain_max;
 	__u64 reserved1[4];
-	/* The verdicts of the loop's frames, indexed by enum xg_counter. */
+	/* The verdicts of the loop's frames, indexed by enum xg_verdict. */
 	__u64 counters[XG_QUEUE_COUNTERS];
 };
 

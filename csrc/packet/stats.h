@@ -106,24 +106,41 @@
 #define XG_ENUM_VERDICT(name, action, sentence) XG_COUNT_##name,
 #define XG_ENUM_SIDE(name, sentence) XG_COUNT_##name,
 
-enum xg_counter {
+/*
+ * The result of a stage: what has happened to the frame, or what its caller must still do with it.
+ *
+ * A final verdict is named XG_COUNT_*, and its value is the index of its counter. The other members
+ * have no counter. They are negative only so that they are no index; compare them by name.
+ */
+enum xg_verdict {
+	/* The stage has left the frame unchanged, and the next stage decides. */
+	XG_NO_VERDICT = -8,
+
+	/* A stage leaves these steps to its caller, mostly because it is too deep on the stack. */
+	XG_MUST_FLOOD,		/* The session's owner is unknown, or is not this host after all. */
+	XG_MUST_HAND_OFF,	/* The packet goes to the taker that has been chosen. */
+	XG_MUST_ASK_PREVIOUS_OWNER,	/* The datagram is sent with XG_MARK_UNKNOWN_ID. */
+	XG_MUST_PLACE,		/* A peer has sent a new connection, so the hand-off applies. */
+	XG_MUST_RETURN,		/* This host refuses a connection that was handed to it. */
+
+	/* The frame is on its way, and another place counts its final verdict. */
+	XG_LEFT_TO_FILTER,	/* The tc ingress program will send and count it. */
+	XG_REDIRECTED,		/* The AF_XDP loop will count it, or transmit_on() has. */
+
 	XG_VERDICTS(XG_ENUM_VERDICT)
-	XG_SIDE_COUNTERS(XG_ENUM_SIDE)
-	XG_COUNTERS
 };
 
-/* The negative results that a stage returns instead of a verdict. */
-enum xg_pending {
-	UNPREDICTED = -10,	/* The frame needs the XDP program's general path. */
-	LEFT_TO_FILTER,		/* The tc ingress program will send and count it. */
-	ASK_PREVIOUS_OWNER,	/* It must be sent with XG_MARK_UNKNOWN_ID. */
-	NEW_CONNECTION,		/* The caller, whose stack is shallower, applies the hand-off. */
-	XG_RECEIVE_REFUSED,	/* A connection that was handed to this host must be returned. */
-	XG_RECEIVE_MISDIRECTED,	/* The packet came to the wrong host, and must be flooded once. */
-	XG_TUNNEL_NEEDS_SOCKET,	/* The verdict depends on the socket lookup. */
-	XG_TUNNEL_PORTLESS,	/* Processing continues, but the inner packet has no ports. */
-	REDIRECTED,		/* The AF_XDP loop will count it, or transmit_on() has. */
-	XG_TUNNEL_CONTINUE,	/* Processing continues. */
+_Static_assert(XG_REDIRECTED == -1, "the final verdicts begin at index 0");
+
+#define XG_PLUS_ONE(...) +1
+
+/* The counters of other events. In an array of counters, they follow those of the verdicts. */
+enum xg_side_counter {
+	XG_LAST_VERDICT = -1 XG_VERDICTS(XG_PLUS_ONE),
+	XG_SIDE_COUNTERS(XG_ENUM_SIDE)
 };
+
+/* The length of an array of all counters. */
+enum { XG_COUNTERS = 0 XG_VERDICTS(XG_PLUS_ONE) XG_SIDE_COUNTERS(XG_PLUS_ONE) };
 
 #endif

@@ -46,7 +46,7 @@ int after(struct xdp_md *ctx)
 
 	if (!service || !cfg || !found)
 		return XDP_ABORTED;
-	count(flood_miss(ctx, cfg, &packet, service, found));
+	count_verdict(flood_miss(ctx, cfg, &packet, service, found));
 	return XDP_PASS;
 }
 

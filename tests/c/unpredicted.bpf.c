@@ -7,9 +7,9 @@
 SEC("xdp")
 int only_predict(struct xdp_md *ctx)
 {
-	return predict_from_router(ctx) == UNPREDICTED ? XDP_DROP : XDP_PASS;
+	return predict_from_router(ctx) == XG_NO_VERDICT ? XDP_DROP : XDP_PASS;
 }
 
-#define predict_from_router(...) UNPREDICTED
-#define predict_from_peer(...) UNPREDICTED
+#define predict_from_router(...) XG_NO_VERDICT
+#define predict_from_peer(...) XG_NO_VERDICT
 #include "bpf/redirect.bpf.c"

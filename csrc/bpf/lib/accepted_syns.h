@@ -96,7 +96,8 @@ static __always_inline int is_maybe_local(__u64 hash)
  * opened the session here. Skipping is safe: if the session is local after all, its supposed owner
  * floods the packet, which brings it back here.
  */
-static __always_inline int is_reachable_elsewhere(int decision, const struct found *found)
+static __always_inline int is_reachable_elsewhere(enum xg_decision decision,
+						  const struct found *found)
 {
 	return xg_is_elsewhere(decision, found->meta) && found->template_index != XG_NO_TEMPLATE;
 }
@@ -153,10 +154,11 @@ static __always_inline int is_valid_syncookie_ack(struct xdp_md *ctx,
  * A client may send its SYN twice, to two hosts, and then belongs to the host whose SYN-ACK it
  * acknowledges. So the first segment after the SYN must have the next sequence number. If this
  * kernel has a listener or a half-open socket, the segment must also match that socket or
- * acknowledge a SYN cookie. `sock_state` is the result of lookup_socket().
+ * acknowledge a SYN cookie.
  */
 static __always_inline int matches_accepted_syn(struct xdp_md *ctx, const struct xg_packet *packet,
-						__u64 hash, int sock_state, int or_passed_for_reset)
+						__u64 hash, union socket_lookup lookup,
+						int or_passed_for_reset)
 {
 	__u64 *at = accepted_syn_slot(hash), entry;
 
@@ -172,15 +174,14 @@ static __always_inline int matches_accepted_syn(struct xdp_md *ctx, const struct
 	}
 	if ((entry & SYN_NAT) == SYN_PASS_FOR_RESET)
 		return or_passed_for_reset && is_passed_for_reset(packet, entry);
-	if ((entry & SYN_NAT) == SYN_NAT &&
-	    (sock_state & ~XG_SOCK_OPENING) == XG_SOCK_OUT_OF_WINDOW)
+	if ((entry & SYN_NAT) == SYN_NAT && lookup.state == XG_SOCK_OUT_OF_WINDOW)
 		/* Conntrack still has the connection, and found the segment out of window. That
 		 * check is more exact than the one below, so its result stands. */
 		return 0;
 	if (entry & SYN_ESTABLISHED ?
 		    !xg_is_same_session(packet, entry) :
-		    packet->seq != (__u32)entry + 1 || ((sock_state & XG_SOCK_OPENING) &&
-							!is_valid_syncookie_ack(ctx, packet)))
+		    packet->seq != (__u32)entry + 1 ||
+			    (lookup.is_opening && !is_valid_syncookie_ack(ctx, packet)))
 		return 0;
 	record_syn(packet, hash);
 	return 1;
@@ -204,34 +205,35 @@ __noinline int has_lost_backend(struct xdp_md *ctx, const struct xg_packet *pack
  * The accepted SYNs are checked for an out-of-window segment too, because a synproxy or another
  * part of the kernel may rewrite the segment's numbers before its socket sees them. The function is
  * global so that the verifier checks it once. */
-__noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *packet)
+__noinline enum xg_sock_state find_kernel_session(struct xdp_md *ctx,
+						  const struct xg_packet *packet)
 {
 	struct xg_service *service;
+	union socket_lookup lookup;
 	__u64 hash;
-	int sock_state;
 
 	if (!packet)
 		return XG_SOCK_NONE;
-	sock_state = lookup_socket(ctx, packet);
-	if (packet->protocol != XG_PROTO_TCP || sock_state == XG_SOCK_ESTABLISHED)
-		return sock_state;
+	lookup = lookup_socket(ctx, packet);
+	if (packet->protocol != XG_PROTO_TCP || lookup.state == XG_SOCK_ESTABLISHED)
+		return lookup.state;
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
 	/* find_hidden_session() handles sockets that the lookup misses, and finds their state. */
-	if (service && ((sock_state & ~XG_SOCK_OPENING) != XG_SOCK_NONE ||
+	if (service && (lookup.state != XG_SOCK_NONE ||
 			!has_hidden_sockets(service->slot, ctx->ingress_ifindex))) {
 		hash = session_hash(packet, service->slot);
-		if ((sock_state & ~XG_SOCK_OPENING) >= XG_SOCK_NAT && is_maybe_local(hash))
+		if (xg_sock_is_translated(lookup.state) && is_maybe_local(hash))
 			mark_nat(packet, hash);
-		else if ((sock_state & ~XG_SOCK_OPENING) < XG_SOCK_TRANSIENT &&
-			 matches_accepted_syn(ctx, packet, hash, sock_state, 0))
+		else if (!xg_sock_is_local(lookup.state) &&
+			 matches_accepted_syn(ctx, packet, hash, lookup, 0))
 			return XG_SOCK_TRANSIENT;
 	}
-	return sock_state & ~XG_SOCK_OPENING;
+	return lookup.state;
 }
 
 /*
  * Returns the xg_sock_state of a connection whose socket may be hidden from the lookup
- * (bound_devices.h), or `otherwise`. The caches and this host's own table entry stand in for the
+ * (bound_devices.h), or XG_SOCK_NONE. The caches and this host's own table entry stand in for the
  * socket.
  *
  * The entry may be stale, and the client may have reused its port at another host. Without this
@@ -241,8 +243,8 @@ __noinline int find_kernel_session(struct xdp_md *ctx, const struct xg_packet *p
  *
  * The function is global so that the verifier checks it once.
  */
-__noinline int find_hidden_session(struct xdp_md *ctx, const struct xg_packet *packet,
-				   int otherwise, int is_from_router)
+__noinline enum xg_sock_state
+find_hidden_session(struct xdp_md *ctx, const struct xg_packet *packet, int is_from_router)
 {
 	struct xg_config *cfg = the_config();
 	struct xg_service *service;
@@ -252,23 +254,23 @@ __noinline int find_hidden_session(struct xdp_md *ctx, const struct xg_packet *p
 	int is_open;
 
 	if (!cfg || !packet || packet->protocol != XG_PROTO_TCP)
-		return otherwise;
+		return XG_SOCK_NONE;
 	service = service_at(packet->destination_be, packet->destination_port_be, XG_PROTO_TCP);
 	if (!service || !has_hidden_sockets(service->slot, ctx->ingress_ifindex))
-		return otherwise;
+		return XG_SOCK_NONE;
 	/* find_flow() would take too much stack on this call chain. */
 	found.hash = session_hash(packet, service->slot);
 	slot = prefetch_flow_slot(found.hash);
 	if (follow_mark(packet, slot, found.hash, &mark))
 		return XG_SOCK_ESTABLISHED;
-	if (matches_accepted_syn(ctx, packet, found.hash, XG_SOCK_NONE, 0))
+	if (matches_accepted_syn(ctx, packet, found.hash, (union socket_lookup){ .word = 0 }, 0))
 		return XG_SOCK_TRANSIENT;
 	find_session(packet, service->slot, &found);
 	if (!found.meta || xg_meta_owner(found.meta) != cfg->host)
-		return otherwise;
+		return XG_SOCK_NONE;
 	is_open = !(xg_meta_flags(found.meta) & XG_META_LINGER);
 	if (!is_from_router && !(is_open && xg_agent_recently_alive(cfg, bpf_ktime_get_ns())))
-		return otherwise;
+		return XG_SOCK_NONE;
 	return is_open && (packet->tcp_flags & XG_TCP_ACK) ? XG_SOCK_ESTABLISHED :
 							     XG_SOCK_TRANSIENT;
 }
@@ -276,7 +278,8 @@ __noinline int find_hidden_session(struct xdp_md *ctx, const struct xg_packet *p
 /* Returns the xg_sock_state of a UDP session. The session is local if this host's server has
  * replied to the client and is still running. The function is global so that the verifier checks it
  * once. */
-__noinline int find_server_session(struct xdp_md *ctx, const struct xg_packet *packet)
+__noinline enum xg_sock_state find_server_session(struct xdp_md *ctx,
+						  const struct xg_packet *packet)
 {
 	struct xg_service *service;
 
@@ -291,15 +294,16 @@ __noinline int find_server_session(struct xdp_md *ctx, const struct xg_packet *p
 
 /* Returns the xg_sock_state of a TCP or UDP session. For UDP, it checks the recorded replies first
  * and looks for a connected socket last. */
-static __always_inline int find_local_session(struct xdp_md *ctx, const struct xg_packet *packet)
+static __always_inline enum xg_sock_state find_local_session(struct xdp_md *ctx,
+							     const struct xg_packet *packet)
 {
-	int sock_state =
+	enum xg_sock_state sock_state =
 		packet->protocol == XG_PROTO_UDP ? find_server_session(ctx, packet) : XG_SOCK_NONE;
 
 	if (sock_state == XG_SOCK_NONE)
 		sock_state = find_kernel_session(ctx, packet);
 	if (sock_state == XG_SOCK_NONE)
-		sock_state = find_hidden_session(ctx, packet, XG_SOCK_NONE, 0);
+		sock_state = find_hidden_session(ctx, packet, 0);
 	return sock_state == XG_SOCK_NAT && has_lost_backend(ctx, packet) ? XG_SOCK_NONE :
 									    sock_state;
 }

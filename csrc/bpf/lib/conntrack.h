@@ -105,9 +105,10 @@ XG_KFUNC(struct nf_conn *, bpf_xdp_ct_lookup, struct xdp_md *ctx, struct bpf_soc
 	 __u32 tuple_len, struct bpf_ct_opts___12 *opts, __u32 opts_len);
 XG_KFUNC(void, bpf_ct_release, struct nf_conn *ct);
 
-/* Returns the xg_sock_state of a segment, given its conntrack entry. As in check_established(), the
+/* Returns the state of a segment, given its conntrack entry. As in check_established(), the
  * segment's acknowledgement number must lie within the data that the proxy has recently sent. */
-static __always_inline int check_conntrack(const struct nf_conn *ct, const struct xg_packet *packet)
+static __always_inline enum xg_sock_state check_conntrack(const struct nf_conn *ct,
+							  const struct xg_packet *packet)
 {
 	__u8 state = ct->proto.tcp.state, flags = ct->proto.tcp.seen[XG_REPLY].flags;
 	__u32 sent = ct->proto.tcp.seen[XG_REPLY].td_end;
@@ -116,7 +117,8 @@ static __always_inline int check_conntrack(const struct nf_conn *ct, const struc
 	__u32 window = ct->proto.tcp.seen[XG_ORIGINAL].td_maxwin;
 	int is_open = state >= XG_CT_ESTABLISHED && state <= XG_CT_CLOSE_WAIT;
 	int is_nat = ct->status & (XG_STATUS_DST_NAT | XG_STATUS_SRC_NAT);
-	int open_state = ct->status & XG_STATUS_DST_NAT ? XG_SOCK_NAT : XG_SOCK_REWRITTEN;
+	enum xg_sock_state open_state =
+		ct->status & XG_STATUS_DST_NAT ? XG_SOCK_NAT : XG_SOCK_REWRITTEN;
 
 	/* Behind a synproxy, the client's numbers match neither the socket's nor conntrack's. */
 	if ((ct->status & XG_STATUS_SEQ_ADJUST) && is_open)
@@ -145,12 +147,13 @@ static __always_inline struct nf_conn *find_conntrack_entry(struct xdp_md *ctx,
 	return bpf_xdp_ct_lookup(ctx, tuple, tuple_len, &opts, sizeof(opts));
 }
 
-static __always_inline int lookup_conntrack(struct xdp_md *ctx, const struct xg_packet *packet,
-					    struct bpf_sock_tuple *tuple, __u32 tuple_len)
+static __always_inline enum xg_sock_state
+lookup_conntrack(struct xdp_md *ctx, const struct xg_packet *packet, struct bpf_sock_tuple *tuple,
+		 __u32 tuple_len)
 {
 	struct xg_config *cfg = the_config();
 	struct nf_conn *ct;
-	int sock_state;
+	enum xg_sock_state sock_state;
 
 	/* Skip the lookup if conntrack is unused. Even in an empty conntrack table, a lookup would
 	 * cost a CPU cache miss for each stray. */

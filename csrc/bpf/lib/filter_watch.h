@@ -76,7 +76,7 @@ static __always_inline void expect_flood(struct generic_devices *devices)
 /* Records that a decapsulated packet is on its way to the stack. It needs the tc program on a
  * bridge (bridge.h), and as a flood on a veth, where TCP drops it unless its packet type is
  * corrected. XDP can do neither, so it only counts the fault. */
-static __always_inline void expect_delivery(int verdict)
+static __always_inline void expect_delivery(enum xg_verdict verdict)
 {
 	struct generic_devices *devices = the_generic_devices();
 	struct merged_frame *frame;

@@ -15,8 +15,8 @@
 /* Sends the packet to one randomly chosen host, which floods it. An XDP program cannot copy a
  * packet, so it needs a flood group or an AF_XDP loop to flood. Relaying is the fallback when
  * neither is available. */
-static __always_inline int relay(struct xdp_md *ctx, const struct xg_config *cfg,
-				 const struct xg_packet *packet, __u8 mark)
+static __always_inline enum xg_verdict relay(struct xdp_md *ctx, const struct xg_config *cfg,
+					     const struct xg_packet *packet, __u8 mark)
 {
 	__u32 count = cfg->relay_count;
 	__u32 chosen;
@@ -32,13 +32,13 @@ static __always_inline int relay(struct xdp_md *ctx, const struct xg_config *cfg
 }
 
 /* Floods a packet through the AF_XDP loop, the flood group or a relay, whichever is available. */
-static __always_inline int flood(struct xdp_md *ctx, const struct xg_config *cfg,
-				 const struct xg_packet *packet, __u8 mark)
+static __always_inline enum xg_verdict flood(struct xdp_md *ctx, const struct xg_config *cfg,
+					     const struct xg_packet *packet, __u8 mark)
 {
 	/* Only the loop can send copies to the hosts that the flood group does not reach. */
 	if (cfg->flood_copies && !packet->fragment && !is_merged(ctx, packet) &&
 	    redirect_to_xsk(ctx))
-		return REDIRECTED;
+		return XG_REDIRECTED;
 	if (cfg->flood_template == XG_NO_TEMPLATE)
 		return relay(ctx, cfg, packet, mark);
 	return encapsulate(ctx, packet, cfg->flood_template, XG_MARK_FLOOD | mark,
@@ -57,12 +57,13 @@ static __noinline int may_flood(struct xdp_md *ctx, const struct xg_config *cfg,
 
 /* Floods a miss within the rate limit, and notifies the agent, which queries the other hosts. The
  * sessions of a failed host follow that host's reset policy instead (lost_clients.h). */
-static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
-				 struct xg_packet *packet, const struct xg_service *service,
-				 const struct found *found)
+static __noinline enum xg_verdict
+flood_miss(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
+	   const struct xg_service *service, const struct found *found)
 {
-	int seen, is_new, mark = 0;
 	__u64 hash = found->hash;
+	int is_new, mark = 0;
+	enum recent seen;
 
 	if (is_for_other_mac(ctx, cfg))
 		return XG_COUNT_passed_other_host;
@@ -101,7 +102,7 @@ static __noinline int flood_miss(struct xdp_md *ctx, struct xg_config *cfg,
 		return is_new ? XG_COUNT_miss_over_budget_new : XG_COUNT_miss_over_budget_seen;
 	record_miss(ctx, packet, hash);
 	/* The agent is not notified of a TCP reset, because a reset needs no reply. */
-	if (seen <= RECENT_SEEN && !(packet->tcp_flags & XG_TCP_RST))
+	if (is_event_due(seen) && !(packet->tcp_flags & XG_TCP_RST))
 		notify_miss(packet, service->slot, lacks_data(ctx, packet));
 	return flood(ctx, cfg, packet, mark);
 }

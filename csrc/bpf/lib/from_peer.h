@@ -22,7 +22,7 @@ static __always_inline struct xg_service *find_service(const struct xg_packet *p
 static __always_inline void notify_misdirected(const struct xg_tunnel *tunnel,
 					       const struct xg_packet *inner, __u16 slot)
 {
-	if (dedup_event(session_hash(inner, slot), DEDUP_MISDIRECTED) <= RECENT_SEEN)
+	if (is_event_due(dedup_event(session_hash(inner, slot), DEDUP_MISDIRECTED)))
 		notify_agent(inner, XG_EVENT_MISDIRECTED, slot, tunnel->host, 1);
 }
 
@@ -46,10 +46,9 @@ __noinline int template_of_owner(const struct xg_packet *packet, __u32 slot)
  * The agent is not notified if a socket exists but the segment is outside its window, because that
  * does not show whether the session is local.
  */
-static __always_inline int handle_misdirected(struct xdp_md *ctx, struct xg_config *cfg,
-					      const struct xg_tunnel *tunnel,
-					      const struct xg_packet *inner, __u16 slot,
-					      int sock_state)
+static __always_inline enum xg_verdict
+handle_misdirected(struct xdp_md *ctx, struct xg_config *cfg, const struct xg_tunnel *tunnel,
+		   const struct xg_packet *inner, __u16 slot, enum xg_sock_state sock_state)
 {
 	__u16 index;
 
@@ -60,7 +59,7 @@ static __always_inline int handle_misdirected(struct xdp_md *ctx, struct xg_conf
 	    !rate_limit_allows(cfg, XG_LIMIT_SEEN))
 		return XG_COUNT_misdirected_dropped;
 	if (cfg->flood_copies && !inner->fragment && redirect_to_xsk(ctx))
-		return REDIRECTED;
+		return XG_REDIRECTED;
 	index = cfg->flood_template;
 	if (index == XG_NO_TEMPLATE) {
 		if (!(tunnel->shim.mark & XG_MARK_RELAY))
@@ -78,9 +77,9 @@ static __always_inline int handle_misdirected(struct xdp_md *ctx, struct xg_conf
 
 /* Sends a SYN or a datagram back to the host that forwarded it. Returns `otherwise` if that is not
  * possible. */
-static __always_inline int send_back(struct xdp_md *ctx, const struct xg_config *cfg,
-				     const struct xg_tunnel *tunnel, const struct xg_packet *inner,
-				     __u8 mark, int otherwise)
+static __always_inline enum xg_verdict
+send_back(struct xdp_md *ctx, const struct xg_config *cfg, const struct xg_tunnel *tunnel,
+	  const struct xg_packet *inner, __u8 mark, enum xg_verdict otherwise)
 {
 	struct xg_owner_state *sender = owner_state(tunnel->host);
 	__u16 index = sender ? load_owner(sender).template_index : XG_NO_TEMPLATE;
@@ -88,7 +87,7 @@ static __always_inline int send_back(struct xdp_md *ctx, const struct xg_config 
 	if (index == XG_NO_TEMPLATE || !xg_has_marks(cfg) || inner->fragment)
 		return otherwise;
 	if (cfg->only_loops_send)
-		return redirect_with_note(ctx, inner, index, mark) ? REDIRECTED : otherwise;
+		return redirect_with_note(ctx, inner, index, mark) ? XG_REDIRECTED : otherwise;
 	return encapsulate(ctx, inner, index, mark,
 			   inner->protocol == XG_PROTO_UDP ? XG_COUNT_udp_returned :
 							     XG_COUNT_syn_returned);
@@ -102,15 +101,14 @@ static __always_inline int send_back(struct xdp_md *ctx, const struct xg_config 
  * enough, because a proxy that stops may close its connections first. If the SYN cannot be sent
  * back, it is dropped, and the sender accepts the client's retransmission.
  */
-static __always_inline int classify_inner_syn(struct xdp_md *ctx, const struct xg_config *cfg,
-					      const struct xg_tunnel *tunnel,
-					      const struct xg_packet *inner,
-					      const struct xg_service *service)
+static __always_inline enum xg_verdict
+classify_inner_syn(struct xdp_md *ctx, const struct xg_config *cfg, const struct xg_tunnel *tunnel,
+		   const struct xg_packet *inner, const struct xg_service *service)
 {
 	if (tunnel->shim.mark & (XG_MARK_HOP | XG_MARK_HANDED_OFF))
-		return NEW_CONNECTION;
+		return XG_MUST_PLACE;
 	if (!(service->flags & XG_SERVICE_VIP_GONE) &&
-	    (lookup_socket_noinline(ctx, inner) & ~XG_SOCK_OPENING) >= XG_SOCK_TRANSIENT) {
+	    xg_sock_is_local(lookup_socket_noinline(ctx, inner).state)) {
 		record_syn(inner, session_hash(inner, service->slot));
 		return XG_COUNT_delivered_syn;
 	}
@@ -120,8 +118,9 @@ static __always_inline int classify_inner_syn(struct xdp_md *ctx, const struct x
 }
 
 /* Returns `verdict`, unless the datagram's id may belong to the previous owner of its session. */
-static __always_inline int deliver_by_id(struct xdp_md *ctx, const struct xg_packet *inner,
-					 __u16 slot, int verdict)
+static __always_inline enum xg_verdict deliver_by_id(struct xdp_md *ctx,
+						     const struct xg_packet *inner, __u16 slot,
+						     enum xg_verdict verdict)
 {
 	__u16 index = route_own_datagram(ctx, inner, slot);
 
@@ -133,10 +132,10 @@ static __always_inline int deliver_by_id(struct xdp_md *ctx, const struct xg_pac
 /* Classifies a datagram that another host sent here by unicast. If the local server or the VIP is
  * gone, or the health check fails, the datagram is sent back, so that the server on the sending
  * host gets it. XG_MARK_HOP keeps that host from forwarding it again. */
-static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const struct xg_config *cfg,
-						   const struct xg_tunnel *tunnel,
-						   const struct xg_packet *inner,
-						   const struct xg_service *service)
+static __always_inline enum xg_verdict
+classify_inner_datagram(struct xdp_md *ctx, const struct xg_config *cfg,
+			const struct xg_tunnel *tunnel, const struct xg_packet *inner,
+			const struct xg_service *service)
 {
 	__u16 slot = service->slot;
 
@@ -153,7 +152,8 @@ static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const str
 			       send_back(ctx, cfg, tunnel, inner, XG_MARK_UNKNOWN_ID | XG_MARK_HOP,
 					 XG_COUNT_misdirected_dropped);
 	if (tunnel->shim.mark & XG_MARK_CONFIRM) {
-		int verdict = send_back(ctx, cfg, tunnel, inner, 0, XG_COUNT_misdirected_dropped);
+		enum xg_verdict verdict =
+			send_back(ctx, cfg, tunnel, inner, 0, XG_COUNT_misdirected_dropped);
 
 		if (verdict != XG_COUNT_misdirected_dropped)
 			forget_miss(session_hash(inner, slot));
@@ -170,21 +170,23 @@ static __always_inline int classify_inner_datagram(struct xdp_md *ctx, const str
 }
 
 /* Claims a session that is established here, at most once in RECENT_HOT_MS. */
-static __always_inline void claim_once(const struct xg_packet *inner, __u16 slot, int sock_state,
-				       int is_urgent)
+static __always_inline void claim_once(const struct xg_packet *inner, __u16 slot,
+				       enum xg_sock_state sock_state, int is_urgent)
 {
-	if (sock_state >= XG_SOCK_ESTABLISHED &&
-	    dedup_event(session_hash(inner, slot), DEDUP_CLAIM) <= RECENT_SEEN)
+	if (xg_sock_is_claimable(sock_state) &&
+	    is_event_due(dedup_event(session_hash(inner, slot), DEDUP_CLAIM)))
 		notify_claim(inner, slot, sock_state, is_urgent);
 }
 
-/* Classifies the inner packet by the local sockets. Returns a delivered_* verdict if the caller
- * should decapsulate the packet, and otherwise another verdict or REDIRECTED. */
-static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *cfg,
-					  const struct xg_tunnel *tunnel, struct xg_packet *inner)
+/* Classifies the inner packet by the local sockets. The caller must decapsulate the packet if the
+ * verdict is one of XG_COUNT_delivered_*. */
+static __always_inline enum xg_verdict classify_inner(struct xdp_md *ctx, struct xg_config *cfg,
+						      const struct xg_tunnel *tunnel,
+						      struct xg_packet *inner)
 {
 	struct xg_service *service = find_service(inner);
-	int verdict, sock_state;
+	enum xg_sock_state sock_state;
+	enum xg_verdict verdict;
 	__u16 slot;
 
 	if (!service && is_echo(cfg, inner))
@@ -204,15 +206,15 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 		if (!(tunnel->shim.mark & XG_MARK_HANDED_OFF))
 			return classify_inner_datagram(ctx, cfg, tunnel, inner, service);
 		if (opens_quic(ctx, inner))
-			return NEW_CONNECTION;
+			return XG_MUST_PLACE;
 		/* The client may continue with another host that has replied to it. */
-	} else if (verdict != XG_TUNNEL_NEEDS_SOCKET) {
+	} else if (verdict != XG_NO_VERDICT) {
 		return verdict;
 	}
 	sock_state = find_local_session(ctx, inner);
 	if (is_without_vip(service, sock_state))
 		sock_state = XG_SOCK_NONE;
-	if (sock_state < XG_SOCK_TRANSIENT) {
+	if (!xg_sock_is_local(sock_state)) {
 		if ((tunnel->shim.mark & XG_MARK_RETRANSMIT) ||
 		    ((tunnel->shim.mark & XG_MARK_NO_AGENT) &&
 		     dedup_miss(inner, session_hash(inner, slot)) == RECENT_NEW))
@@ -232,7 +234,7 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 			       deliver_by_id(ctx, inner, slot, XG_COUNT_delivered_stray) :
 			       XG_COUNT_delivered_stray;
 	}
-	if (sock_state >= XG_SOCK_NAT)
+	if (xg_sock_is_translated(sock_state))
 		mark_nat(inner, session_hash(inner, slot));
 	else
 		/* Make the next packet from the router get a socket lookup. Otherwise it would be
@@ -256,15 +258,17 @@ static __always_inline int classify_inner(struct xdp_md *ctx, struct xg_config *
 #define STILL_CLOSING_MS 1000
 
 /* Replies to a peer's socket query. */
-static __noinline int reply_to_socket_query(struct xdp_md *ctx, const struct xg_packet *outer,
-					    const struct xg_tunnel *tunnel)
+static __noinline enum xg_verdict reply_to_socket_query(struct xdp_md *ctx,
+							const struct xg_packet *outer,
+							const struct xg_tunnel *tunnel)
 {
 	struct xg_packet segment = {};
 	struct xg_service *service;
-	int sock_state, verdict = xg_parse_query((void *)(long)ctx->data,
+	enum xg_sock_state sock_state;
+	enum xg_verdict verdict = xg_parse_query((void *)(long)ctx->data,
 						 (void *)(long)ctx->data_end, tunnel, &segment);
 
-	if (verdict != XG_TUNNEL_CONTINUE)
+	if (verdict != XG_NO_VERDICT)
 		return verdict;
 	service = find_service(&segment);
 	if (!service)
@@ -275,7 +279,7 @@ static __noinline int reply_to_socket_query(struct xdp_md *ctx, const struct xg_
 		sock_state = XG_SOCK_TRANSIENT;
 	if (is_without_vip(service, sock_state))
 		sock_state = XG_SOCK_NONE;
-	if (sock_state >= XG_SOCK_ESTABLISHED)
+	if (xg_sock_is_claimable(sock_state))
 		sock_state = (segment.tcp_flags & XG_TCP_PSH) &&
 					     !has_hidden_sockets(service->slot,
 								 ctx->ingress_ifindex) &&
@@ -288,16 +292,19 @@ static __noinline int reply_to_socket_query(struct xdp_md *ctx, const struct xg_
 
 /* Classifies, floods or drops the client's packet inside a tunnel packet. `packet` describes the
  * outer headers on entry, and is reused for the inner ones to save stack. */
-static __noinline int handle_encapsulated(struct xdp_md *ctx, struct xg_config *cfg,
-					  const struct xg_tunnel *tunnel, struct xg_packet *packet)
+static __noinline enum xg_verdict handle_encapsulated(struct xdp_md *ctx, struct xg_config *cfg,
+						      const struct xg_tunnel *tunnel,
+						      struct xg_packet *packet)
 {
-	int verdict;
+	enum xg_payload payload;
 
 	*packet = (struct xg_packet){ .beyond = packet->beyond };
-	verdict = parse_inner(ctx, tunnel, packet);
-	if (verdict == XG_TUNNEL_PORTLESS)
+	payload = parse_inner(ctx, tunnel, packet);
+	if (payload == XG_PAYLOAD_PORTLESS)
 		return classify_inner_portless(ctx, tunnel->is_search, packet);
-	return verdict == XG_TUNNEL_CONTINUE ? classify_inner(ctx, cfg, tunnel, packet) : verdict;
+	if (payload == XG_PAYLOAD_MALFORMED)
+		return XG_COUNT_tunnel_malformed;
+	return classify_inner(ctx, cfg, tunnel, packet);
 }
 
 /*
@@ -306,10 +313,11 @@ static __noinline int handle_encapsulated(struct xdp_md *ctx, struct xg_config *
  * A handed-off one is returned if this host refuses it too: the sender may not know yet that the
  * proxy here has stopped. A returned one goes to a taker if this host still refuses it.
  */
-static __noinline int handle_new_connection(struct xdp_md *ctx, const struct xg_tunnel *tunnel,
-					    const struct xg_packet *inner, struct found *found)
+static __noinline enum xg_verdict
+handle_new_connection(struct xdp_md *ctx, const struct xg_tunnel *tunnel,
+		      const struct xg_packet *inner, struct found *found)
 {
-	const int delivered = xg_classify_inner(inner, 0);
+	const enum xg_verdict delivered = xg_classify_inner(inner, 0);
 	const __u8 mark = tunnel->shim.mark;
 	struct xg_service *service = find_service(inner);
 	struct xg_config *cfg = the_config();
@@ -326,7 +334,7 @@ static __noinline int handle_new_connection(struct xdp_md *ctx, const struct xg_
 	if ((mark & XG_MARK_HANDED_OFF) || was_sent_to(found->hash, inner->seq, tunnel->host))
 		returned_by = tunnel->host;
 	if (hands_off() && !(service->flags & XG_SERVICE_OBSERVE) &&
-	    place_connection(ctx, inner, service->slot, found, returned_by) == XG_COUNT_handed_off)
+	    place_connection(ctx, inner, service->slot, found, returned_by) == HANDED_OFF)
 		return encapsulate(ctx, inner, found->template_index, XG_MARK_HANDED_OFF,
 				   XG_COUNT_handed_off);
 	record_opening(inner, found->hash);
@@ -334,13 +342,14 @@ static __noinline int handle_new_connection(struct xdp_md *ctx, const struct xg_
 }
 
 /* Authenticates a tunnel packet, and dispatches it by its type. */
-static __always_inline int handle_from_peer(struct xdp_md *ctx, struct xg_config *cfg,
-					    struct xg_packet *packet, struct xg_tunnel *tunnel)
+static __always_inline enum xg_verdict handle_from_peer(struct xdp_md *ctx, struct xg_config *cfg,
+							struct xg_packet *packet,
+							struct xg_tunnel *tunnel)
 {
 	const __u8 outer_tos = packet->tos;
-	int verdict = validate_tunnel(ctx, cfg, packet, tunnel);
+	enum xg_verdict verdict = validate_tunnel(ctx, cfg, packet, tunnel);
 
-	if (verdict != XG_TUNNEL_CONTINUE)
+	if (verdict != XG_NO_VERDICT)
 		return verdict;
 	if (xg_is_path_probe(tunnel))
 		return handle_path_probe(ctx, cfg, packet, tunnel);
@@ -351,10 +360,10 @@ static __always_inline int handle_from_peer(struct xdp_md *ctx, struct xg_config
 		return reply_to_probe(ctx, packet, tunnel);
 	}
 	verdict = predict_from_peer(ctx, cfg, packet, tunnel);
-	if (verdict != UNPREDICTED)
+	if (verdict != XG_NO_VERDICT)
 		return verdict;
 	verdict = handle_encapsulated(ctx, cfg, tunnel, packet);
-	if (verdict == NEW_CONNECTION) {
+	if (verdict == XG_MUST_PLACE) {
 		struct found found = {};
 
 		verdict = handle_new_connection(ctx, tunnel, packet, &found);

@@ -37,36 +37,46 @@
 #define FOLLOW_TCP_MS 1500
 /* The same for QUIC. It covers a slow handshake, because an Initial is never flooded. */
 #define FOLLOW_QUIC_MS 10000
-#define NOT_HANDED_OFF (-1)	/* The packet takes the path that it would take without hand-off. */
 
-#define HAS_CONNECTION (-1)	/* A socket of the connection itself exists. */
+/* The result of the hand-off for a new connection. */
+enum placement {
+	NOT_HANDED_OFF,	/* This host wants it, so it takes the same path as without a hand-off. */
+	HANDED_OFF,	/* A taker has been chosen, and the caller must send the packet there. */
+	KEPT_EXEMPT,	/* This host refuses it, but its client is exempt from the hand-off. */
+	KEPT_NO_TAKER,	/* This host refuses it, but no other host can take it. */
+};
 
-/*
- * Looks up the socket that would get a new connection. Returns XG_REFUSAL_NONE, _NO_LISTENER or
- * HAS_CONNECTION. The function is global so that the verifier checks it once.
- */
-__noinline int inspect_listener(struct xdp_md *ctx, const struct xg_packet *packet)
+/* The socket that would get a new connection. */
+enum receiver {
+	RECEIVER_LISTENER,
+	RECEIVER_NONE,
+	RECEIVER_CONNECTION,	/* A socket of the connection itself exists. */
+};
+
+/* Looks up the socket that would get a new connection. The function is global so that the verifier
+ * checks it once. */
+__noinline enum receiver inspect_listener(struct xdp_md *ctx, const struct xg_packet *packet)
 {
 	struct bpf_sock_tuple tuple = {};
 	struct bpf_sock *sk;
 	int found;
 
 	if (!packet)
-		return XG_REFUSAL_NONE;
+		return RECEIVER_LISTENER;
 	fill_tuple(packet, &tuple);
 	if (packet->protocol == XG_PROTO_UDP) {
 		sk = udp_socket_of(ctx, packet, &tuple);
 		if (!sk)
-			return XG_REFUSAL_NO_LISTENER;
+			return RECEIVER_NONE;
 		bpf_sk_release(sk);
-		return XG_REFUSAL_NONE;
+		return RECEIVER_LISTENER;
 	}
 	sk = tcp_socket_of(ctx, packet, &tuple);
 	if (sk && sk->state != XG_STATE_LISTEN) {
 		found = sk->state == XG_STATE_NEW_SYN_RECV || is_open_for_proxy(sk->state);
 		bpf_sk_release(sk);
 		if (found)
-			return HAS_CONNECTION;
+			return RECEIVER_CONNECTION;
 		/* An earlier connection hides the listener. None has the client port 0. */
 		if (packet->family == 4)
 			tuple.ipv4.sport = 0;
@@ -75,30 +85,32 @@ __noinline int inspect_listener(struct xdp_md *ctx, const struct xg_packet *pack
 		sk = tcp_socket_of(ctx, packet, &tuple);
 	}
 	if (!sk)
-		return XG_REFUSAL_NO_LISTENER;
+		return RECEIVER_NONE;
 	bpf_sk_release(sk);
-	return XG_REFUSAL_NONE;
+	return RECEIVER_LISTENER;
 }
 
 /* Returns the result of inspect_listener() as far as it counts for the service, and notes it in the
  * rule for `status` and `explain`. All CPUs read the rule, so only changes are written. */
-static __always_inline int watch_listener(struct xdp_md *ctx, const struct xg_packet *packet,
-					  struct xg_hand_off_rule *rule)
+static __always_inline enum receiver
+watch_listener(struct xdp_md *ctx, const struct xg_packet *packet, struct xg_hand_off_rule *rule)
 {
-	int found;
+	enum xg_refusal refusal;
+	enum receiver found;
 
 	if (rule->listener == XG_LISTENER_IGNORED)
-		return XG_REFUSAL_NONE;
+		return RECEIVER_LISTENER;
 	found = inspect_listener(ctx, packet);
-	if (found == HAS_CONNECTION)
+	if (found == RECEIVER_CONNECTION)
 		return found;
 	if (rule->listener == XG_LISTENER_UNSEEN) {
-		if (found == XG_REFUSAL_NO_LISTENER)
-			return XG_REFUSAL_NONE;
+		if (found == RECEIVER_NONE)
+			return RECEIVER_LISTENER;
 		rule->listener = XG_LISTENER_EXPECTED;
 	}
-	if (rule->listener_refusal != found)
-		rule->listener_refusal = (__u8)found;
+	refusal = found == RECEIVER_NONE ? XG_REFUSAL_NO_LISTENER : XG_REFUSAL_NONE;
+	if (rule->listener_refusal != refusal)
+		rule->listener_refusal = (__u8)refusal;
 	return found;
 }
 
@@ -115,21 +127,23 @@ __noinline int has_replied_to(const struct xg_packet *packet)
 	       bpf_map_lookup_elem(&answered_clients, &key);
 }
 
-/* Returns the enum xg_refusal for a new connection. A handshake that has begun here is not refused.
+/* Returns why this host refuses a new connection. A handshake that has begun here is not refused.
  * The function is global so that the verifier checks it once. */
-__noinline int find_refusal(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
-			    __u64 hash)
+__noinline enum xg_refusal find_refusal(struct xdp_md *ctx, const struct xg_packet *packet,
+					__u32 slot, __u64 hash)
 {
 	struct xg_hand_off_rule *rule = hand_off_rule(slot);
-	int found;
+	enum receiver found;
 
 	if (!packet || !rule)
 		return XG_REFUSAL_NONE;
 	found = watch_listener(ctx, packet, rule);
-	if (found == HAS_CONNECTION)
+	if (found == RECEIVER_CONNECTION)
 		return XG_REFUSAL_NONE;
-	if (!rule->refusal || found == XG_REFUSAL_NO_LISTENER)
-		return found;
+	if (found == RECEIVER_NONE)
+		return XG_REFUSAL_NO_LISTENER;
+	if (!rule->refusal)
+		return XG_REFUSAL_NONE;
 	if (packet->protocol == XG_PROTO_UDP && (is_maybe_local(hash) || has_replied_to(packet)))
 		return XG_REFUSAL_NONE;
 	return rule->refusal;
@@ -242,41 +256,40 @@ static __always_inline int try_again(struct hand_off_record *record, __u32 taker
 }
 
 /* Chooses the taker of a connection that this host refuses, and stores its template in `found`.
- * Returns XG_COUNT_handed_off, or the verdict with which the packet stays. The function is global
- * so that the verifier checks it once. */
-__noinline int choose_taker(const struct xg_packet *packet, struct found *found, __u32 attempt,
-			    __u32 slot, __u32 returned_by)
+ * Returns HANDED_OFF or KEPT_NO_TAKER. The function is global so that the verifier checks it
+ * once. */
+__noinline enum placement choose_taker(const struct xg_packet *packet, struct found *found,
+				       __u32 attempt, __u32 slot, __u32 returned_by)
 {
 	struct xg_hand_off_rule *rule = hand_off_rule(slot);
 	struct xg_hand_off *table = hand_off_table();
 	struct hand_off_record *record;
 
 	if (!packet || !found || !rule || !table)
-		return XG_COUNT_passed_no_taker;
+		return KEPT_NO_TAKER;
 	record = sent_record(found->hash, RECORD_LIFETIME_MS);
 	if (!record || record->attempt != attempt) {
 		if (returned_by != XG_HOST_UNOWNED || !xg_usable_takers(rule))
-			return XG_COUNT_passed_no_taker;
+			return KEPT_NO_TAKER;
 		record = new_record(found->hash, attempt, 0);
 		if (!record)
-			return XG_COUNT_passed_no_taker;
+			return KEPT_NO_TAKER;
 	} else if (returned_by == XG_HOST_UNOWNED ? age_ms(record) < RETRANSMIT_AFTER_MS :
 						    returned_by != record->host) {
 		/* This is a duplicate, or a further Initial that an earlier taker has returned. */
-		return address_to(record->host, found) ? XG_COUNT_handed_off :
-							 XG_COUNT_passed_no_taker;
+		return address_to(record->host, found) ? HANDED_OFF : KEPT_NO_TAKER;
 	} else if (!try_again(record, xg_usable_takers(rule), returned_by)) {
-		return XG_COUNT_passed_no_taker;
+		return KEPT_NO_TAKER;
 	}
 	record->host = xg_taker(rule, packet, record->tries);
 	record->at_ms = coarse_ms();
 	if (!address_to(record->host, found))
-		return XG_COUNT_passed_no_taker;
+		return KEPT_NO_TAKER;
 	/* All CPUs read this word for each packet, so only changes are written. */
 	if (table->handed_off_at_ms != record->at_ms)
 		table->handed_off_at_ms = record->at_ms;
 	count_failure(slot, record->host);
-	return XG_COUNT_handed_off;
+	return HANDED_OFF;
 }
 
 /* Returns whether the client is in `[dataplane] hand_off_exempt`. The function is global so that
@@ -288,19 +301,13 @@ __noinline int is_exempt(const struct xg_packet *packet)
 	return packet && table && xg_is_exempt(table, packet);
 }
 
-/*
- * Decides who serves a new connection. `returned_by` is the taker that has returned the packet, or
- * XG_HOST_UNOWNED. The function is global so that the verifier checks it once. It returns:
- *
- *   XG_COUNT_handed_off   The caller must call send_to_taker().
- *   NOT_HANDED_OFF        This host wants the connection.
- *   another verdict       The local stack gets the packet nevertheless.
- */
-__noinline int place_connection(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
-				struct found *found, __u32 returned_by)
+/* Decides who serves a new connection. `returned_by` is the taker that has returned the packet, or
+ * XG_HOST_UNOWNED. The function is global so that the verifier checks it once. */
+__noinline enum placement place_connection(struct xdp_md *ctx, const struct xg_packet *packet,
+					   __u32 slot, struct found *found, __u32 returned_by)
 {
 	struct xg_config *cfg = the_config();
-	int verdict;
+	enum placement placement;
 
 	if (!cfg || !packet || !found || packet->fragment)
 		return NOT_HANDED_OFF;
@@ -313,26 +320,26 @@ __noinline int place_connection(struct xdp_md *ctx, const struct xg_packet *pack
 	if (is_for_other_mac(ctx, cfg))
 		return NOT_HANDED_OFF;
 	if (is_exempt(packet))
-		verdict = XG_COUNT_passed_exempt;
+		placement = KEPT_EXEMPT;
 	else if (!agent_alive(cfg))	/* The list of takers may be out of date. */
-		verdict = XG_COUNT_passed_no_taker;
+		placement = KEPT_NO_TAKER;
 	else
-		verdict = choose_taker(packet, found, attempt_of(ctx, packet), slot, returned_by);
-	if (verdict == XG_COUNT_handed_off) {
+		placement = choose_taker(packet, found, attempt_of(ctx, packet), slot, returned_by);
+	if (placement == HANDED_OFF) {
 		forget_syn(found->hash);
-		return verdict;
+		return placement;
 	}
 	forget_record(found->hash);
 	record_opening(packet, found->hash);
-	return verdict;
+	return placement;
 }
 
 /* Sends a packet to the taker in `found`. A new connection that cannot be sent stays here. */
-static __always_inline int send_to_taker(struct xdp_md *ctx, const struct xg_packet *packet,
-					 const struct found *found)
+static __always_inline enum xg_verdict
+send_to_taker(struct xdp_md *ctx, const struct xg_packet *packet, const struct found *found)
 {
-	int verdict = encapsulate(ctx, packet, found->template_index, XG_MARK_HANDED_OFF,
-				  XG_COUNT_handed_off);
+	enum xg_verdict verdict = encapsulate(ctx, packet, found->template_index,
+					      XG_MARK_HANDED_OFF, XG_COUNT_handed_off);
 
 	if ((verdict != XG_COUNT_no_headroom && verdict != XG_COUNT_no_checksum) ||
 	    !(xg_is_syn(packet) || packet->protocol == XG_PROTO_UDP))

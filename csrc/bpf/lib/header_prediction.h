@@ -6,7 +6,7 @@
  * functions. Here the offsets and the address family are constants, and no pointer to the packet
  * leaves the function, so the compiler removes most of the same building blocks' work.
  *
- * This path has no rule of its own. It gives the general path's result, or returns UNPREDICTED
+ * This path has no rule of its own. It gives the general path's result, or returns XG_NO_VERDICT
  * before it has counted anything or changed the frame. Its only other effects, on a mark and on a
  * retransmission entry, are idempotent. tests/kernel/xdp/test_header_prediction.py compares both.
  */
@@ -74,22 +74,23 @@ static __always_inline struct xg_service *service_of_segment(const struct xg_pac
 }
 
 /* Sends a stray through the AF_XDP loop or from here, as forward() and encapsulate() do. */
-static __always_inline int send_predicted(struct xdp_md *ctx, const struct xg_config *cfg,
-					  const struct xg_packet *packet, __u32 index)
+static __always_inline enum xg_verdict send_predicted(struct xdp_md *ctx,
+						      const struct xg_config *cfg,
+						      const struct xg_packet *packet, __u32 index)
 {
 	const int is_for_loop = cfg->has_loops && !packet->path;
 	const struct xg_template *tmpl;
 	__u32 inner_sum;
 
 	if (is_for_loop && redirect_stray_here(ctx, packet, index, 0))
-		return REDIRECTED;
+		return XG_REDIRECTED;
 	tmpl = bpf_map_lookup_elem(&templates, &index);
 	if (!tmpl || tmpl->len == 0 || tmpl->len > XG_TEMPLATE_BYTES ||
 	    xg_outer_ip_len(tmpl, packet) > tmpl->mtu ||
 	    xg_sum_for(tmpl, (void *)(long)ctx->data + XG_ETH_LEN, (void *)(long)ctx->data_end,
 		       packet, &inner_sum) ||
 	    move_head(ctx, XG_ETH_LEN - (int)tmpl->len))
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	if (is_for_loop)
 		count(XG_COUNT_loop_behind);
 	if (!xg_template_apply((void *)(long)ctx->data, (void *)(long)ctx->data_end, tmpl, packet,
@@ -98,8 +99,8 @@ static __always_inline int send_predicted(struct xdp_md *ctx, const struct xg_co
 	return transmit_on(ctx, tmpl->ifindex, XG_COUNT_stray_forwarded);
 }
 
-static __always_inline int predict_segment(struct xdp_md *ctx, const void *l3, const void *end,
-					   const int family)
+static __always_inline enum xg_verdict predict_segment(struct xdp_md *ctx, const void *l3,
+						       const void *end, const int family)
 {
 	struct xg_packet packet = { .l3_offset = XG_ETH_LEN };
 	const void *tcp = parse_predicted(l3, end, family, &packet);
@@ -108,58 +109,59 @@ static __always_inline int predict_segment(struct xdp_md *ctx, const void *l3, c
 	struct found found = {};
 	struct flow_slot *slot;
 	struct xg_config *cfg;
-	int decision, verdict;
+	enum xg_decision decision;
+	enum xg_verdict verdict;
 
 	if (!tcp)
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	service = service_of_segment(&packet);
 	if (!service)
 		return XG_COUNT_passed_no_service;
 	slot = find_flow(&packet, service->slot, &found);
 	cfg = the_config();
 	if (!cfg)
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	decision = xg_decide(&packet, found.meta, cfg->host);
 	if (decision == XG_DECIDE_OWN)
 		return is_marked_open(&packet, slot, found.hash, decision) ? XG_COUNT_passed_own :
-									     UNPREDICTED;
+									     XG_NO_VERDICT;
 	line = retransmit_line_of(found.hash);
 	prefetch(line);
 	if (!has_noted_other_arrival() || has_recent_hand_offs())
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	if (decision == XG_DECIDE_MISS && is_marked_open(&packet, slot, found.hash, decision))
 		return XG_COUNT_passed_known;
 	if (!is_reachable_elsewhere(decision, &found) || is_maybe_local_in(slot, found.hash) ||
 	    (service->flags & XG_SERVICE_OBSERVE) || has_generic_devices() ||
 	    is_for_other_mac(ctx, cfg))
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	if (record_segment(line, tcp, &packet, found.hash).entry)
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	verdict = send_predicted(ctx, cfg, &packet, found.template_index);
-	if (verdict != UNPREDICTED)
+	if (verdict != XG_NO_VERDICT)
 		count_stray(service);
 	return verdict;
 }
 
 /* Passes or forwards an untagged segment from the router. The function is global so that the
  * verifier checks it once. */
-__noinline int predict_from_router(struct xdp_md *ctx)
+__noinline enum xg_verdict predict_from_router(struct xdp_md *ctx)
 {
 	const struct xg_eth *eth = (void *)(long)ctx->data;
 	const void *end = (void *)(long)ctx->data_end;
 
 	if ((const void *)(eth + 1) > end)
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	if (eth->ethertype_be == XG_BE16(XG_ETHERTYPE_IPV4))
 		return predict_segment(ctx, eth + 1, end, 4);
 	if (eth->ethertype_be == XG_BE16(XG_ETHERTYPE_IPV6))
 		return predict_segment(ctx, eth + 1, end, 6);
-	return UNPREDICTED;
+	return XG_NO_VERDICT;
 }
 
-static __always_inline int predict_inner(struct xdp_md *ctx, const struct xg_config *cfg,
-					 const struct xg_packet *outer,
-					 const struct xg_tunnel *tunnel, const int family)
+static __always_inline enum xg_verdict
+predict_inner(struct xdp_md *ctx, const struct xg_config *cfg, const struct xg_packet *outer,
+	      const struct xg_tunnel *tunnel, const int family)
 {
 	const __u16 offset = tunnel->shim.inner_offset;
 	struct xg_packet inner = { .l3_offset = offset, .beyond = outer->beyond };
@@ -167,26 +169,27 @@ static __always_inline int predict_inner(struct xdp_md *ctx, const struct xg_con
 	struct xg_service *service;
 
 	if (!parse_predicted(l3, (void *)(long)ctx->data_end, family, &inner))
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	service = service_of_segment(&inner);
 	if (!service || !is_marked_stray(&inner, service->slot, tunnel->host, cfg->host))
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	return decapsulate_here(ctx, cfg, &inner, tunnel->l2_len, outer->tos,
 				XG_COUNT_delivered_stray);
 }
 
 /* Delivers the segment in an authenticated tunnel packet, if its connection is marked as open. The
  * function is global so that the verifier checks it once. */
-__noinline int predict_from_peer(struct xdp_md *ctx, const struct xg_config *cfg,
-				 const struct xg_packet *outer, const struct xg_tunnel *tunnel)
+__noinline enum xg_verdict predict_from_peer(struct xdp_md *ctx, const struct xg_config *cfg,
+					     const struct xg_packet *outer,
+					     const struct xg_tunnel *tunnel)
 {
 	if (!cfg || !outer || !tunnel || tunnel->is_search)
-		return UNPREDICTED;
+		return XG_NO_VERDICT;
 	if (tunnel->shim.proto == XG_PROTO_IPIP)
 		return predict_inner(ctx, cfg, outer, tunnel, 4);
 	if (tunnel->shim.proto == XG_PROTO_IPV6)
 		return predict_inner(ctx, cfg, outer, tunnel, 6);
-	return UNPREDICTED;
+	return XG_NO_VERDICT;
 }
 
 #endif

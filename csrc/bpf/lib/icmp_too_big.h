@@ -24,7 +24,8 @@ static __always_inline int trim_tail(struct xdp_md *ctx, __u32 len)
 /* Rewrites the frame into an ICMP error and returns the verdict. `mtu` is the size in bytes of the
  * largest packet that the path carries. The function is global so that the verifier checks it once,
  * including its loops that copy the quoted bytes. */
-__noinline int reply_too_big(struct xdp_md *ctx, const struct xg_packet *packet, __u32 mtu)
+__noinline enum xg_verdict reply_too_big(struct xdp_md *ctx, const struct xg_packet *packet,
+					 __u32 mtu)
 {
 	struct xg_config *cfg = the_config();
 	__u32 len;

@@ -47,7 +47,7 @@ struct {
  * than BPF has. */
 #define XG_BARRIER_VAR(x) __asm__ volatile("" : "+r"(x))
 
-static __always_inline void count(__u32 counter)
+static __always_inline void add_to_counter(__u32 counter)
 {
 	__u32 zero = 0;
 	struct xg_counters *counts = bpf_map_lookup_elem(&counters, &zero);
@@ -58,6 +58,17 @@ static __always_inline void count(__u32 counter)
 	XG_BARRIER_VAR(index);
 	if (counts && index < XG_COUNTERS)
 		counts->of[index] += 1;
+}
+
+static __always_inline void count(enum xg_side_counter counter)
+{
+	add_to_counter(counter);
+}
+
+/* Counts a frame's final verdict. */
+static __always_inline void count_verdict(enum xg_verdict verdict)
+{
+	add_to_counter(verdict);
 }
 
 /* Returns the service, or NULL. If the service exists, `index` is set to its array index. */

@@ -153,7 +153,7 @@ static __always_inline int is_merged(struct xdp_md *ctx, const struct xg_packet 
  * It fails once after each frame that the filter has missed. So a valid segment that only looks
  * merged is still forwarded when the client retransmits it. */
 __noinline int leave_to_filter(struct xdp_md *ctx, const struct xg_packet *packet, __u32 index,
-			       __u8 mark, int verdict)
+			       __u8 mark, enum xg_verdict verdict)
 {
 	struct merged_frame *frame = the_merged_frame();
 	void *data = (void *)(long)ctx->data;
@@ -162,7 +162,7 @@ __noinline int leave_to_filter(struct xdp_md *ctx, const struct xg_packet *packe
 		return 0;
 	if (frame->is_pending) {
 		frame->is_pending = 0;
-		count(XG_COUNT_merged_lost);
+		count_verdict(XG_COUNT_merged_lost);
 		return 0;
 	}
 	__builtin_memcpy(frame->macs, data, MACS_LEN);

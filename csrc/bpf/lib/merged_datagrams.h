@@ -227,7 +227,7 @@ static __always_inline int send_from_buffer(struct __sk_buff *skb, struct xg_pac
 }
 
 /* Sends a merged UDP packet as the XDP program has decided. Returns the verdict. */
-__noinline int send_datagrams(struct __sk_buff *skb, struct xg_packet *packet)
+__noinline enum xg_verdict send_datagrams(struct __sk_buff *skb, struct xg_packet *packet)
 {
 	struct split_datagram *split = the_split_datagram();
 	struct merged_frame *frame = the_merged_frame();
@@ -256,7 +256,8 @@ __noinline int send_datagrams(struct __sk_buff *skb, struct xg_packet *packet)
 }
 
 /* Sends a frame that the XDP program has left to the tc program as merged. Returns the verdict. */
-static __always_inline int send_merged(struct __sk_buff *skb, struct merged_frame *frame)
+static __always_inline enum xg_verdict send_merged(struct __sk_buff *skb,
+						   struct merged_frame *frame)
 {
 	struct xg_template *tmpl = bpf_map_lookup_elem(&templates, &frame->template_index);
 	struct xg_packet packet = {};

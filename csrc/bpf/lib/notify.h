@@ -42,11 +42,15 @@ __noinline int notify_agent(const struct xg_packet *packet, __u8 kind, __u16 slo
 	return 0;
 }
 
-/* Claims a session whose `sock_state` is XG_SOCK_ESTABLISHED or higher. */
-static __always_inline void notify_claim(const struct xg_packet *packet, __u16 slot, int sock_state,
-					 int is_urgent)
+/* Claims a session for which xg_sock_is_claimable() holds. */
+static __always_inline void notify_claim(const struct xg_packet *packet, __u16 slot,
+					 enum xg_sock_state sock_state, int is_urgent)
 {
-	notify_agent(packet, XG_EVENT_CLAIM, slot, sock_state - XG_SOCK_ESTABLISHED, is_urgent);
+	/* These are the values of `is_nat` in struct xg_event. */
+	const __u16 is_nat =
+		sock_state == XG_SOCK_NAT ? 1 : sock_state == XG_SOCK_REWRITTEN ? 2 : 0;
+
+	notify_agent(packet, XG_EVENT_CLAIM, slot, is_nat, is_urgent);
 }
 
 /* Reports a miss. A UDP miss is urgent, because its datagrams are flooded only for a short time. */

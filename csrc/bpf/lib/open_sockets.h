@@ -206,7 +206,7 @@ static __always_inline int follow_mark(const struct xg_packet *packet, struct fl
 /* Returns whether a segment from the router may be passed without a socket lookup. `decision` is
  * the result of xg_decide(). */
 static __always_inline int is_marked_open(const struct xg_packet *packet, struct flow_slot *slot,
-					  __u64 hash, int decision)
+					  __u64 hash, enum xg_decision decision)
 {
 	union open_mark mark;
 

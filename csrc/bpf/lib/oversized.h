@@ -83,17 +83,18 @@ __noinline int leave_to_split(struct xdp_md *ctx, const struct xg_packet *packet
 }
 
 /* Handles a packet that exceeds `mtu`, the size in bytes of the largest inner packet on its path.
- * Returns the verdict, REDIRECTED or LEFT_TO_FILTER. */
-static __always_inline int handle_too_big(struct xdp_md *ctx, const struct xg_packet *packet,
-					  __u32 index, __u32 mark, __u32 mtu)
+ * Returns the verdict, XG_REDIRECTED or XG_LEFT_TO_FILTER. */
+static __always_inline enum xg_verdict handle_too_big(struct xdp_md *ctx,
+						      const struct xg_packet *packet, __u32 index,
+						      __u32 mark, __u32 mtu)
 {
 	void *l3 = (void *)(long)ctx->data + XG_MASKED(packet->l3_offset, 0x7ff);
 
 	if (xg_may_fragment(l3, (void *)(long)ctx->data_end, packet, mtu)) {
 		if (redirect_with_note(ctx, packet, index, mark))
-			return REDIRECTED;
+			return XG_REDIRECTED;
 		if (leave_to_split(ctx, packet, index, mark, mtu))
-			return LEFT_TO_FILTER;
+			return XG_LEFT_TO_FILTER;
 	}
 	return reply_too_big(ctx, packet, mtu);
 }

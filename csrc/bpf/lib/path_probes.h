@@ -16,8 +16,8 @@ static __always_inline __u16 echo_field_at(struct xdp_md *ctx, __u32 path_offset
 	return xg_path_echo((void *)(long)ctx->data, (void *)(long)ctx->data_end, path_offset);
 }
 
-static __always_inline int report_probe(__u8 kind, const struct xg_packet *probe, __u16 host,
-					__u16 echo, __u32 announced)
+static __always_inline enum xg_verdict report_probe(__u8 kind, const struct xg_packet *probe,
+						    __u16 host, __u16 echo, __u32 announced)
 {
 	struct xg_event *event = bpf_ringbuf_reserve(&packet_events, sizeof(*event), 0);
 
@@ -38,8 +38,9 @@ static __always_inline int report_probe(__u8 kind, const struct xg_packet *probe
 }
 
 /* Forwards a probe to its sender. Like a stray, it is sent from here if no loop accepts it. */
-static __always_inline int echo_probe(struct xdp_md *ctx, const struct xg_config *cfg,
-				      const struct xg_packet *probe, __u16 host, int by_loop)
+static __always_inline enum xg_verdict echo_probe(struct xdp_md *ctx, const struct xg_config *cfg,
+						  const struct xg_packet *probe, __u16 host,
+						  int by_loop)
 {
 	struct xg_owner_state *sender = owner_state(host);
 	__u32 index = sender ? load_owner(sender).template_index : XG_NO_TEMPLATE;
@@ -50,7 +51,7 @@ static __always_inline int echo_probe(struct xdp_md *ctx, const struct xg_config
 		return XG_COUNT_path_probed;
 	if ((by_loop || cfg->only_loops_send) &&
 	    redirect_with_note(ctx, probe, index, XG_MARK_ECHO))
-		return REDIRECTED;
+		return XG_REDIRECTED;
 	if (cfg->only_loops_send)
 		return XG_COUNT_path_probed;
 	return encapsulate(ctx, probe, index, XG_MARK_ECHO, XG_COUNT_probe_answered);
@@ -58,9 +59,9 @@ static __always_inline int echo_probe(struct xdp_md *ctx, const struct xg_config
 
 /* Handles a path probe. Unless it requests an echo, it gets no reply, because the agent announces
  * by gossip which probes did not arrive. */
-static __always_inline int handle_path_probe(struct xdp_md *ctx, const struct xg_config *cfg,
-					     const struct xg_packet *outer,
-					     const struct xg_tunnel *tunnel)
+static __always_inline enum xg_verdict
+handle_path_probe(struct xdp_md *ctx, const struct xg_config *cfg, const struct xg_packet *outer,
+		  const struct xg_tunnel *tunnel)
 {
 	__u32 announced =
 		xg_path_probe_len_max((void *)(long)ctx->data, (void *)(long)ctx->data_end, tunnel);
@@ -81,8 +82,8 @@ static __always_inline int is_echo(const struct xg_config *cfg, const struct xg_
 	       xg_same_address(inner->source_be, cfg->address_be);
 }
 
-static __always_inline int report_echo(struct xdp_md *ctx, const struct xg_packet *inner,
-				       __u16 host)
+static __always_inline enum xg_verdict report_echo(struct xdp_md *ctx,
+						   const struct xg_packet *inner, __u16 host)
 {
 	return report_probe(XG_EVENT_ECHO, inner, host,
 			    echo_field_at(ctx, inner->l4_offset + XG_UDP_LEN + XG_GUE_LEN), 0);

@@ -19,7 +19,7 @@
 #include "bpf/lib/tunnel.h"
 
 /* Sends a later fragment from the router wherever its first fragment went. */
-__noinline int handle_later_fragment(struct xdp_md *ctx, struct xg_packet *packet)
+__noinline enum xg_verdict handle_later_fragment(struct xdp_md *ctx, struct xg_packet *packet)
 {
 	struct xg_config *cfg = the_config();
 	struct first_fragment *first;
@@ -39,7 +39,7 @@ __noinline int handle_later_fragment(struct xdp_md *ctx, struct xg_packet *packe
 	packet->source_port_be = first->source_port_be;
 	packet->destination_port_be = first->destination_port_be;
 	if (first->by_loop && redirect_with_note(ctx, packet, first->template_index, first->mark))
-		return REDIRECTED;
+		return XG_REDIRECTED;
 	return encapsulate(ctx, packet, first->template_index, first->mark,
 			   XG_COUNT_fragment_forwarded);
 }
@@ -70,11 +70,11 @@ __noinline int is_observed(const struct xg_packet *packet, __u16 port_be, __u8 p
 }
 
 /* Handles an ICMP error from the router that quotes `session`. */
-static __always_inline int handle_icmp_error(struct xdp_md *ctx, struct xg_config *cfg,
-					struct xg_packet *session, __u16 slot)
+static __always_inline enum xg_verdict handle_icmp_error(struct xdp_md *ctx, struct xg_config *cfg,
+							 struct xg_packet *session, __u16 slot)
 {
 	struct found found = {};
-	int decision;
+	enum xg_decision decision;
 
 	found.hash = session_hash(session, slot);
 	/* Always probe both buckets. Otherwise the verifier of Linux 6.1 wrongly concludes, across
@@ -86,7 +86,7 @@ static __always_inline int handle_icmp_error(struct xdp_md *ctx, struct xg_confi
 	/* The error is for this host if any socket other than a listener matches the quoted
 	 * session. No window check is needed here, because the kernel checks the quoted sequence
 	 * number itself. */
-	if (decision < XG_COUNTERS || find_local_session(ctx, session) != XG_SOCK_NONE)
+	if (xg_is_settled(decision) || find_local_session(ctx, session) != XG_SOCK_NONE)
 		return XG_COUNT_passed_icmp_own;
 	if (is_observed(session, session->destination_port_be, session->protocol))
 		return XG_COUNT_observed_icmp;
@@ -100,7 +100,7 @@ static __always_inline int handle_icmp_error(struct xdp_md *ctx, struct xg_confi
 }
 
 /* Handles a packet from the router that the parser rejected for `reason`. */
-__noinline int handle_portless(struct xdp_md *ctx, struct xg_packet *packet, int reason)
+__noinline enum xg_verdict handle_portless(struct xdp_md *ctx, struct xg_packet *packet, int reason)
 {
 	struct xg_config *cfg = the_config();
 	struct xg_service *service;
@@ -126,8 +126,8 @@ __noinline int handle_portless(struct xdp_md *ctx, struct xg_packet *packet, int
 
 /* Classifies a packet without ports that another host sent here. It is delivered or dropped, but
  * never forwarded. */
-static __always_inline int classify_inner_portless(struct xdp_md *ctx, int is_search,
-						   struct xg_packet *inner)
+static __always_inline enum xg_verdict classify_inner_portless(struct xdp_md *ctx, int is_search,
+							       struct xg_packet *inner)
 {
 	struct first_fragment *first;
 

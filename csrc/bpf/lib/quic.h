@@ -75,12 +75,13 @@ __noinline int xg_template_by_id(struct xdp_md *ctx, __u32 offset, __u32 transpo
 }
 
 /* Returns whether the packet's connection id overrides the session table. */
-static __always_inline int is_routed_by_id(int by_id, int decision, __u16 template_index)
+static __always_inline int is_routed_by_id(int by_id, enum xg_decision decision,
+					   __u16 template_index)
 {
 	if (by_id < 0 || (decision == XG_DECIDE_STRAY && (__u16)by_id == template_index))
 		return 0;
 	return !(by_id & ID_BY_CLIENT) ||
-	       (decision != XG_DECIDE_STRAY && decision != XG_COUNT_passed_own);
+	       (decision != XG_DECIDE_STRAY && decision != XG_DECIDE_OWN_UNCHECKED);
 }
 
 #endif

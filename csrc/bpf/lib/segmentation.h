@@ -43,8 +43,9 @@ static __always_inline __u32 segment_len(struct __sk_buff *skb, const struct xg_
 }
 
 /* Rewrites a single segment into an ICMP error, as reply_too_big() does in XDP. */
-static __always_inline int reply_from_filter(struct __sk_buff *skb, const struct xg_packet *packet,
-					     const struct merged_frame *frame, __u32 mtu)
+static __always_inline enum xg_verdict
+reply_from_filter(struct __sk_buff *skb, const struct xg_packet *packet,
+		  const struct merged_frame *frame, __u32 mtu)
 {
 	struct xg_config *cfg = the_config();
 	__u32 len;
@@ -120,8 +121,9 @@ static __always_inline long push_headers(struct __sk_buff *skb, const struct mer
 }
 
 /* Encapsulates and redirects the packet as the XDP program has decided. Returns the verdict. */
-static __always_inline int send_segments(struct __sk_buff *skb, const struct xg_packet *packet,
-					 struct merged_frame *frame, const struct xg_template *tmpl)
+static __always_inline enum xg_verdict
+send_segments(struct __sk_buff *skb, const struct xg_packet *packet, struct merged_frame *frame,
+	      const struct xg_template *tmpl)
 {
 	__u32 len = segment_len(skb, packet), inner_sum = XG_NO_SUM;
 	__u64 flags = tunnel_flags(tmpl);

@@ -353,10 +353,19 @@ __noinline int is_still_current(const struct xg_packet *packet, const struct fou
 	       again.lost == found->lost;
 }
 
-#define RECENT_NEW 0	/* The flow was not in the cache, and has been added. */
-#define RECENT_SEEN 1	/* The flow is in the cache, and had no recent event. */
-#define RECENT_HOT 2	/* The flow is in the cache, and had an event within RECENT_HOT_MS. */
-#define RECENT_FLOODING 3	/* As RECENT_HOT, with more packets than a live client sends. */
+enum recent {
+	RECENT_NEW,	/* The flow was not in the cache, and has been added. */
+	RECENT_SEEN,	/* The flow is in the cache, and had no recent event. */
+	RECENT_HOT,	/* The flow is in the cache, and had an event within RECENT_HOT_MS. */
+	RECENT_FLOODING,	/* As RECENT_HOT, with more packets than a live client sends. */
+};
+
+/* Returns whether the flow has had no recent event, so that the agent may be sent one. With
+ * `||`, clang would keep the value in a register, and compare it after dedup_event() has ended. */
+static __always_inline int is_event_due(enum recent recent)
+{
+	return (recent == RECENT_NEW) | (recent == RECENT_SEEN);
+}
 
 /* The kind of event is mixed into the flow's hash, so that each kind has its own cache entry. */
 #define DEDUP_MISS 0
@@ -372,11 +381,11 @@ static __always_inline struct event_dedup *dedup_entry(__u64 hash)
 	return bpf_map_lookup_elem(&event_dedup, &index);
 }
 
-/* Records a flow in a small cache, and returns a RECENT_* value. Newer flows overwrite older ones,
+/* Records a flow in a small cache, and returns its earlier state. Newer flows overwrite older ones,
  * which is harmless: a wrong result costs only one token of a rate limit. The cache is separate
  * from the one in retransmits.h, because a storm of random packets would evict the entries that
  * track retransmissions. */
-static __always_inline int dedup_event(__u64 hash, __u64 kind)
+static __always_inline enum recent dedup_event(__u64 hash, __u64 kind)
 {
 	__u32 at_ms = (__u32)(bpf_ktime_get_ns() / 1000000);
 	__u32 tag = (__u32)((hash ^ kind) >> 32);
@@ -403,8 +412,8 @@ static __always_inline int had_event(__u64 hash, __u64 kind, __u32 age_max_ms)
 	       (__u32)(bpf_ktime_get_ns() / 1000000) - last->at_ms < age_max_ms;
 }
 
-/* Records a miss and its numbers, and returns a RECENT_* value. */
-static __always_inline int dedup_miss(const struct xg_packet *packet, __u64 hash)
+/* Records a miss and its numbers, as dedup_event() does. */
+static __always_inline enum recent dedup_miss(const struct xg_packet *packet, __u64 hash)
 {
 	struct event_dedup *last = dedup_entry(hash ^ DEDUP_MISS);
 

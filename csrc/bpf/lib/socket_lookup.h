@@ -37,7 +37,8 @@
 /* Checks that the acknowledgement number is in range. The lower bound is the oldest number that the
  * client may repeat. The upper bound is write_seq, the end of the data that the application has
  * written. snd_nxt would be too low, because an ACK can arrive before the kernel has updated it. */
-static __always_inline int check_established(void *sk, __u32 state, const struct xg_packet *packet)
+static __always_inline enum xg_sock_state check_established(void *sk, __u32 state,
+							    const struct xg_packet *packet)
 {
 	struct tcp_sock *tcp = bpf_skc_to_tcp_sock(sk);
 	__u32 window;
@@ -84,7 +85,8 @@ static __always_inline __u32 read_u32(struct bpf_sock *sk, __u32 offset)
 
 /* Checks a segment against a TIME_WAIT socket. Returns XG_SOCK_NONE if the socket cannot be read,
  * and the cache of accepted SYNs then decides (accepted_syns.h). */
-static __always_inline int check_timewait(struct bpf_sock *sk, const struct xg_packet *packet)
+static __always_inline enum xg_sock_state check_timewait(struct bpf_sock *sk,
+							 const struct xg_packet *packet)
 {
 	void *typed = may_read_kernel ? NULL : bpf_skc_to_tcp_timewait_sock(sk);
 	__s32 distance;
@@ -104,7 +106,8 @@ static __always_inline int check_timewait(struct bpf_sock *sk, const struct xg_p
 
 /* Checks a segment against a half-open socket. Returns XG_SOCK_NONE if the socket cannot be
  * read. */
-static __always_inline int check_request_sock(struct bpf_sock *sk, const struct xg_packet *packet)
+static __always_inline enum xg_sock_state check_request_sock(struct bpf_sock *sk,
+							     const struct xg_packet *packet)
 {
 	void *typed = may_read_kernel ? NULL : bpf_skc_to_tcp_request_sock(sk);
 	__u32 expected, found;
@@ -146,8 +149,8 @@ static __always_inline int is_open_for_proxy(__u32 state)
 	       state == XG_STATE_SYN_RECV;
 }
 
-static __always_inline int check_socket(struct bpf_sock *sk, __u32 state,
-					const struct xg_packet *packet)
+static __always_inline enum xg_sock_state check_socket(struct bpf_sock *sk, __u32 state,
+						       const struct xg_packet *packet)
 {
 	/* Only a connection that the proxy has not closed may keep its port. */
 	if (xg_is_syn(packet))
@@ -193,7 +196,8 @@ static __always_inline struct bpf_sock *udp_socket_of(struct xdp_md *ctx,
  * window until the proxy reads. The result is also true for a socket of an unknown kind.
  * `sock_state` is the result of find_local_session(). The function is global so that the verifier
  * checks it once. */
-__noinline int has_received(struct xdp_md *ctx, const struct xg_packet *packet, int sock_state)
+__noinline int has_received(struct xdp_md *ctx, const struct xg_packet *packet,
+			    enum xg_sock_state sock_state)
 {
 	struct bpf_sock_tuple tuple = {};
 	struct tcp_sock *tcp;
@@ -203,7 +207,7 @@ __noinline int has_received(struct xdp_md *ctx, const struct xg_packet *packet, 
 	if (!packet)
 		return 1;
 	fill_tuple(packet, &tuple);
-	if (sock_state >= XG_SOCK_NAT)
+	if (xg_sock_is_translated(sock_state))
 		return packet->family == 4 ?
 			       proxy_received(ctx, packet, &tuple, sizeof(tuple.ipv4)) :
 			       proxy_received(ctx, packet, &tuple, sizeof(tuple.ipv6));
@@ -217,16 +221,25 @@ __noinline int has_received(struct xdp_md *ctx, const struct xg_packet *packet, 
 	return received;
 }
 
-/* A flag added to an xg_sock_state if the lookup found a listener or a half-open socket, or a
- * conntrack entry that the segment does not fit: it may acknowledge another host's SYN-ACK. */
-#define XG_SOCK_OPENING 0x100
+/* The result of lookup_socket(). */
+union socket_lookup {
+	struct {
+		enum xg_sock_state state : 8;
+		/* The lookup found a listener or a half-open socket, or a conntrack entry that the
+		 * segment does not fit. So the segment may acknowledge another host's SYN-ACK. */
+		__u32 is_opening : 1;
+	};
+	__u32 word;	/* A global function can return only a number. */
+};
 
-/* Looks up the packet's socket. Returns an xg_sock_state, possibly with XG_SOCK_OPENING. The IP and
- * TCP headers must be at the packet's l3_offset and l4_offset in the frame. */
-static __always_inline int lookup_socket(struct xdp_md *ctx, const struct xg_packet *packet)
+/* Looks up the packet's socket. The IP and TCP headers must be at the packet's l3_offset and
+ * l4_offset in the frame. */
+static __always_inline union socket_lookup lookup_socket(struct xdp_md *ctx,
+							 const struct xg_packet *packet)
 {
+	union socket_lookup lookup = { .word = 0 };
 	struct bpf_sock_tuple tuple = {};
-	int sock_state = XG_SOCK_NONE, tracked, opening = 0;
+	enum xg_sock_state tracked;
 	struct bpf_sock *sk;
 
 	fill_tuple(packet, &tuple);
@@ -234,10 +247,10 @@ static __always_inline int lookup_socket(struct xdp_md *ctx, const struct xg_pac
 	if (packet->protocol == XG_PROTO_UDP) {
 		sk = udp_socket_of(ctx, packet, &tuple);
 		if (!sk)
-			return XG_SOCK_NONE;
-		sock_state = sk->state == XG_STATE_ESTABLISHED ? XG_SOCK_TRANSIENT : XG_SOCK_NONE;
+			return lookup;
+		lookup.state = sk->state == XG_STATE_ESTABLISHED ? XG_SOCK_TRANSIENT : XG_SOCK_NONE;
 		bpf_sk_release(sk);
-		return sock_state;
+		return lookup;
 	}
 	sk = tcp_socket_of(ctx, packet, &tuple);
 	if (sk) {
@@ -245,29 +258,38 @@ static __always_inline int lookup_socket(struct xdp_md *ctx, const struct xg_pac
 		 * address in a register, and the verifier allows no arithmetic on a socket. */
 		const __u32 state = sk->state;
 
-		sock_state = check_socket(sk, state, packet);
+		lookup.state = check_socket(sk, state, packet);
 		if (state == XG_STATE_LISTEN ||
-		    (state == XG_STATE_NEW_SYN_RECV && sock_state != XG_SOCK_NONE))
-			opening = XG_SOCK_OPENING;
+		    (state == XG_STATE_NEW_SYN_RECV && lookup.state != XG_SOCK_NONE))
+			lookup.is_opening = 1;
 		bpf_sk_release(sk);
-		if (sock_state >= XG_SOCK_TRANSIENT)
-			return sock_state | opening;
+		if (xg_sock_is_local(lookup.state))
+			return lookup;
 	}
 	tracked = packet->family == 4 ? lookup_conntrack(ctx, packet, &tuple, sizeof(tuple.ipv4)) :
 					lookup_conntrack(ctx, packet, &tuple, sizeof(tuple.ipv6));
 	if (tracked == XG_SOCK_OUT_OF_WINDOW)
-		opening = XG_SOCK_OPENING;
-	return opening | (tracked > sock_state ? tracked : sock_state);
+		lookup.is_opening = 1;
+	if (tracked != XG_SOCK_NONE)
+		lookup.state = tracked;
+	return lookup;
 }
 
-/* Wraps lookup_socket() in a global function, which the verifier checks once. */
-__noinline int lookup_socket_noinline(struct xdp_md *ctx, const struct xg_packet *packet)
+__noinline __u32 lookup_socket_word(struct xdp_md *ctx, const struct xg_packet *packet)
 {
-	return packet ? lookup_socket(ctx, packet) : XG_SOCK_NONE;
+	return packet ? lookup_socket(ctx, packet).word : 0;
 }
 
-/* Returns whether the stack drops the packets of a session that has this xg_sock_state. */
-static __always_inline int is_without_vip(const struct xg_service *service, int sock_state)
+/* Calls lookup_socket() through a global function, which the verifier checks once. */
+static __always_inline union socket_lookup lookup_socket_noinline(struct xdp_md *ctx,
+								  const struct xg_packet *packet)
+{
+	return (union socket_lookup){ .word = lookup_socket_word(ctx, packet) };
+}
+
+/* Returns whether the stack drops the packets of a session in this state. */
+static __always_inline int is_without_vip(const struct xg_service *service,
+					  enum xg_sock_state sock_state)
 {
 	return (service->flags & XG_SERVICE_VIP_GONE) && sock_state != XG_SOCK_NAT;
 }

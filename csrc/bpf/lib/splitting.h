@@ -129,7 +129,8 @@ static __always_inline int begin_split(struct __sk_buff *skb, struct split_datag
 
 /* Sends the datagram behind a valid note, and returns the verdict. The function is global so that
  * the verifier checks it once. */
-__noinline int send_split(struct __sk_buff *skb, struct xg_packet *packet, __u32 index, __u32 mark)
+__noinline enum xg_verdict send_split(struct __sk_buff *skb, struct xg_packet *packet, __u32 index,
+				      __u32 mark)
 {
 	__u32 head_len, head_sum, tail_sum, payload_at;
 	struct split_datagram *split = the_split_datagram();
@@ -167,8 +168,8 @@ __noinline int send_split(struct __sk_buff *skb, struct xg_packet *packet, __u32
 	return XG_COUNT_fragmented;
 }
 
-/* Handles a frame with a note's EtherType. Returns the verdict, or -1 if it is from the wire. */
-static __always_inline int split_if_noted(struct __sk_buff *skb)
+/* Handles a frame with a note's EtherType. Returns XG_NO_VERDICT if it is from the wire. */
+static __always_inline enum xg_verdict split_if_noted(struct __sk_buff *skb)
 {
 	struct xg_packet packet = {};
 	struct split_note note;
@@ -178,7 +179,7 @@ static __always_inline int split_if_noted(struct __sk_buff *skb)
 	    bpf_skb_store_bytes(skb, MACS_LEN, &(__u16){ XG_BE16(note.family == 4 ?
 				XG_ETHERTYPE_IPV4 : XG_ETHERTYPE_IPV6) }, sizeof(__u16), 0) ||
 	    parse_skb(skb, &packet) != XG_PARSE_OK)
-		return -1;
+		return XG_NO_VERDICT;
 	confirm_note(note.device);
 	return send_split(skb, &packet, note.template_index, note.mark);
 }

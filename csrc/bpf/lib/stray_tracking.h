@@ -49,8 +49,8 @@ static __always_inline int is_close_reported(const struct xg_packet *packet)
 #define STRAY_TAKEN 0x02	/* The session was handed to this host, and is not "kept". */
 
 /* Does the work of record_stray(). The function is global so that the verifier checks it once. */
-__noinline int track_stray(const struct xg_packet *packet, __u32 slot, __u32 sock_state, __u32 from,
-			   __u32 how)
+__noinline int track_stray(const struct xg_packet *packet, __u32 slot,
+			   enum xg_sock_state sock_state, __u32 from, __u32 how)
 {
 	struct xg_event event = {};
 	struct strayed_key key;
@@ -65,7 +65,7 @@ __noinline int track_stray(const struct xg_packet *packet, __u32 slot, __u32 soc
 	seen = bpf_map_lookup_elem(&strayed, &key);
 	if (seen && is_reset_without_ack(packet))
 		seen->is_disowned = 1;
-	if (sock_state < XG_SOCK_ESTABLISHED ||
+	if (!xg_sock_is_claimable(sock_state) ||
 	    (seen && (seen->host == from || seen->moves >= MOVES_MAX)))
 		return 0;
 	event.at_ns = bpf_ktime_get_tai_ns();
@@ -100,7 +100,7 @@ __noinline int track_stray(const struct xg_packet *packet, __u32 slot, __u32 soc
 /* Records a stray of a local session. `sock_state` is the result of the socket lookup, and `from`
  * is the host that sent the packet. `is_search` means that this sender flooded the packet. */
 static __always_inline void record_stray(const struct xg_packet *packet, __u32 slot,
-					 __u32 sock_state, __u32 from, int is_search)
+					 enum xg_sock_state sock_state, __u32 from, int is_search)
 {
 	__u32 how = is_search ? STRAY_FLOODED : 0;
 

@@ -21,13 +21,14 @@
 
 /* Selects the egress device. With several uplinks, the path to the other host may use a different
  * device than the one that received the packet. */
-static __always_inline int transmit_on(struct xdp_md *ctx, __u32 ifindex, int verdict)
+static __always_inline enum xg_verdict transmit_on(struct xdp_md *ctx, __u32 ifindex,
+						   enum xg_verdict verdict)
 {
 	if (!ifindex || ifindex == ctx->ingress_ifindex)
 		return verdict;
-	count(verdict);
+	count_verdict(verdict);
 	bpf_redirect(ifindex, 0);
-	return REDIRECTED;
+	return XG_REDIRECTED;
 }
 
 /* Moves the frame's start by `delta` bytes. Returns 0, or nonzero if the kernel refuses.
@@ -43,8 +44,8 @@ static __always_inline long move_head(struct xdp_md *ctx, int delta)
 
 /* Redirects a frame to the AF_XDP loop if the driver left no headroom for the outer headers. The
  * loop's buffers do have headroom. */
-static __always_inline int handle_no_headroom(struct xdp_md *ctx, const struct xg_packet *packet,
-					      __u32 index, __u32 mark)
+static __always_inline enum xg_verdict
+handle_no_headroom(struct xdp_md *ctx, const struct xg_packet *packet, __u32 index, __u32 mark)
 {
 	struct xg_config *cfg = the_config();
 
@@ -55,15 +56,16 @@ static __always_inline int handle_no_headroom(struct xdp_md *ctx, const struct x
 	if (packet->fragment || (mark & (XG_MARK_HANDED_OFF | XG_MARK_UNKNOWN_ID | XG_MARK_ECHO)) ?
 		    redirect_with_note(ctx, packet, index, mark) :
 		    try_redirect(ctx, ANY_BUFFERS))
-		return REDIRECTED;
+		return XG_REDIRECTED;
 	return XG_COUNT_no_headroom;
 }
 
 /* Replaces the packet's Ethernet header with header template `index`. The IP header must be at
- * packet->l3_offset. Returns `verdict` on success, the verdict for a failure, REDIRECTED or
- * LEFT_TO_FILTER. */
-static __always_inline int encapsulate_here(struct xdp_md *ctx, const struct xg_packet *packet,
-					    __u32 index, __u8 mark, int verdict)
+ * packet->l3_offset. Returns `verdict` on success, the verdict for a failure, XG_REDIRECTED or
+ * XG_LEFT_TO_FILTER. */
+static __always_inline enum xg_verdict encapsulate_here(struct xdp_md *ctx,
+							const struct xg_packet *packet, __u32 index,
+							__u8 mark, enum xg_verdict verdict)
 {
 	struct xg_template *tmpl = bpf_map_lookup_elem(&templates, &index);
 	void *data, *end;
@@ -72,7 +74,7 @@ static __always_inline int encapsulate_here(struct xdp_md *ctx, const struct xg_
 	if (!tmpl || tmpl->len == 0 || tmpl->len > XG_TEMPLATE_BYTES)
 		return XG_COUNT_miss_no_flood;
 	if (is_merged(ctx, packet) && leave_to_filter(ctx, packet, index, mark, verdict))
-		return LEFT_TO_FILTER;
+		return XG_LEFT_TO_FILTER;
 	if (xg_outer_ip_len(tmpl, packet) > tmpl->mtu) {
 		verdict = handle_too_big(ctx, packet, index, mark, xg_inner_mtu(tmpl));
 		goto not_sent_here;
@@ -92,15 +94,15 @@ static __always_inline int encapsulate_here(struct xdp_md *ctx, const struct xg_
 	remember_fragment(packet, index, mark);
 	return transmit_on(ctx, tmpl->ifindex, verdict);
 not_sent_here:
-	if (verdict == REDIRECTED)
+	if (verdict == XG_REDIRECTED)
 		remember_fragment(packet, index, mark | FRAGMENT_BY_LOOP);
 	return verdict;
 }
 
 /* The non-inlined version of encapsulate_here(), for floods and other rare paths. The function is
  * global so that the verifier checks it once. */
-__noinline int encapsulate(struct xdp_md *ctx, const struct xg_packet *packet,
-				  __u32 index, __u8 mark, int verdict)
+__noinline enum xg_verdict encapsulate(struct xdp_md *ctx, const struct xg_packet *packet,
+				       __u32 index, __u8 mark, enum xg_verdict verdict)
 {
 	if (!packet)
 		return XG_COUNT_miss_no_flood;
@@ -123,9 +125,10 @@ static __always_inline struct xg_peer *sender_of(const struct xg_packet *outer)
 	return bpf_map_lookup_elem(&peers, &key);
 }
 
-/* Checks the sender, its cookie and the format. Returns XG_TUNNEL_CONTINUE or a verdict. */
-static __always_inline int validate_tunnel(struct xdp_md *ctx, const struct xg_config *cfg,
-					   const struct xg_packet *outer, struct xg_tunnel *tunnel)
+/* Checks the sender, its cookie and the format. Returns XG_NO_VERDICT for a valid packet. */
+static __always_inline enum xg_verdict
+validate_tunnel(struct xdp_md *ctx, const struct xg_config *cfg, const struct xg_packet *outer,
+		struct xg_tunnel *tunnel)
 {
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
@@ -139,8 +142,8 @@ static __always_inline int validate_tunnel(struct xdp_md *ctx, const struct xg_c
 	return xg_check_tunnel(peer, is_to_group(cfg, outer), tunnel);
 }
 
-static __always_inline int parse_inner(struct xdp_md *ctx, const struct xg_tunnel *tunnel,
-				       struct xg_packet *inner)
+static __always_inline enum xg_payload
+parse_inner(struct xdp_md *ctx, const struct xg_tunnel *tunnel, struct xg_packet *inner)
 {
 	return xg_parse_tunnel_payload((void *)(long)ctx->data, (void *)(long)ctx->data_end, tunnel,
 				       inner);
@@ -149,9 +152,9 @@ static __always_inline int parse_inner(struct xdp_md *ctx, const struct xg_tunne
 /* Removes the outer headers, so that the stack gets the inner packet. The Ethernet header and its
  * VLAN tags (`l2_len` bytes) are moved in front of the inner packet, and the destination is set to
  * this host's MAC address. */
-static __always_inline int decapsulate_here(struct xdp_md *ctx, const struct xg_config *cfg,
-					    const struct xg_packet *inner, __u32 l2_len,
-					    __u8 outer_tos, int verdict)
+static __always_inline enum xg_verdict
+decapsulate_here(struct xdp_md *ctx, const struct xg_config *cfg, const struct xg_packet *inner,
+		 __u32 l2_len, __u8 outer_tos, enum xg_verdict verdict)
 {
 	const int ecn = xg_combine_ecn(inner->tos, outer_tos);
 	void *data = (void *)(long)ctx->data;
@@ -172,8 +175,8 @@ static __always_inline int decapsulate_here(struct xdp_md *ctx, const struct xg_
 }
 
 /* The function is global so that the verifier checks it once. */
-__noinline int decapsulate(struct xdp_md *ctx, const struct xg_packet *inner, __u32 l2_len,
-			   __u8 outer_tos, int verdict)
+__noinline enum xg_verdict decapsulate(struct xdp_md *ctx, const struct xg_packet *inner,
+				       __u32 l2_len, __u8 outer_tos, enum xg_verdict verdict)
 {
 	struct xg_config *cfg = the_config();
 
@@ -183,8 +186,8 @@ __noinline int decapsulate(struct xdp_md *ctx, const struct xg_packet *inner, __
 }
 
 /* Sends a probe back to its sender, with the cookie for packets from this host to that sender. */
-static __always_inline int reply_to_probe(struct xdp_md *ctx, const struct xg_packet *outer,
-					  const struct xg_tunnel *tunnel)
+static __always_inline enum xg_verdict
+reply_to_probe(struct xdp_md *ctx, const struct xg_packet *outer, const struct xg_tunnel *tunnel)
 {
 	return xg_reply_to_probe((void *)(long)ctx->data, (void *)(long)ctx->data_end, outer,
 				 tunnel);

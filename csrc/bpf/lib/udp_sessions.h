@@ -135,8 +135,8 @@ enum udp_arrival {
  *
  * The function is global so that the verifier checks it once.
  */
-__noinline int find_udp_session(struct xdp_md *ctx, const struct xg_packet *packet, __u32 slot,
-				int arrival)
+__noinline enum xg_sock_state find_udp_session(struct xdp_md *ctx, const struct xg_packet *packet,
+					       __u32 slot, int arrival)
 {
 	struct xg_udp_service *service = udp_service(slot);
 	struct xg_client_key key = {};
@@ -211,7 +211,7 @@ static __always_inline void record_id(__u64 packet_id, __u64 hash)
 {
 	__u64 now;
 
-	if (dedup_event(hash, DEDUP_QUIC_ID) > RECENT_SEEN)
+	if (!is_event_due(dedup_event(hash, DEDUP_QUIC_ID)))
 		return;
 	now = bpf_ktime_get_coarse_ns();
 	bpf_map_update_elem(&answered_ids, &packet_id, &now, BPF_ANY);

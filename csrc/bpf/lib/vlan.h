@@ -53,7 +53,7 @@ static __always_inline long remove_tag(struct xdp_md *ctx, __u16 id)
 
 /* Corrects the tag of a reply or an encapsulated packet whose frame arrived without one. Returns
  * `verdict`, or the verdict for a failure. */
-__noinline int adjust_tag(struct xdp_md *ctx, int verdict)
+__noinline enum xg_verdict adjust_tag(struct xdp_md *ctx, enum xg_verdict verdict)
 {
 	__u32 key = 0, *vlan = bpf_map_lookup_elem(&uplink_vlans, &key);
 
@@ -70,7 +70,8 @@ __noinline int adjust_tag(struct xdp_md *ctx, int verdict)
 
 /* Applies adjust_tag() to a finished frame that needs it. `l2_len` is that of the received frame.
  * A call from a deeper function than the entry point would exceed the stack of Linux 6.1. */
-static __always_inline int with_one_tag(struct xdp_md *ctx, __u16 l2_len, int verdict)
+static __always_inline enum xg_verdict with_one_tag(struct xdp_md *ctx, __u16 l2_len,
+						    enum xg_verdict verdict)
 {
 	const int is_reply =
 		verdict == XG_COUNT_probe_answered || verdict == XG_COUNT_too_big_answered;
