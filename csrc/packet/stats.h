@@ -116,6 +116,10 @@ enum xg_verdict {
 	/* The stage has left the frame unchanged, and the next stage decides. */
 	XG_NO_VERDICT = -8,
 
+	/* The frame is on its way, and another place counts its final verdict. */
+	XG_LEFT_TO_FILTER,	/* The tc ingress program will send and count it. */
+	XG_REDIRECTED,		/* The AF_XDP loop will count it, or transmit_on() has. */
+
 	/* A stage leaves these steps to its caller, mostly because it is too deep on the stack. */
 	XG_MUST_FLOOD,		/* The session's owner is unknown, or is not this host after all. */
 	XG_MUST_HAND_OFF,	/* The packet goes to the taker that has been chosen. */
@@ -123,14 +127,10 @@ enum xg_verdict {
 	XG_MUST_PLACE,		/* A peer has sent a new connection, so the hand-off applies. */
 	XG_MUST_RETURN,		/* This host refuses a connection that was handed to it. */
 
-	/* The frame is on its way, and another place counts its final verdict. */
-	XG_LEFT_TO_FILTER,	/* The tc ingress program will send and count it. */
-	XG_REDIRECTED,		/* The AF_XDP loop will count it, or transmit_on() has. */
-
 	XG_VERDICTS(XG_ENUM_VERDICT)
 };
 
-_Static_assert(XG_REDIRECTED == -1, "the final verdicts begin at index 0");
+_Static_assert(XG_MUST_RETURN == -1, "the final verdicts begin at index 0");
 
 #define XG_PLUS_ONE(...) +1
 
