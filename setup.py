@@ -162,7 +162,7 @@ def write_struct_fields() -> None:
     """Writes XG_FIELD(struct, type, name) for each field of the structs shared by Python and C."""
     headers = (
         "packet/services.h", "packet/header_template.h", "packet/map_layout.h", "packet/hand_off.h",
-        "forward/receive.h",
+        "packet/quic_lb.h", "packet/udp_client.h", "packet/xsk_filters.h", "forward/receive.h",
     )  # fmt: skip
     text = "\n".join((ROOT / "csrc" / name).read_text() for name in headers)
     structs = re.findall(r"^struct (xg_\w+) \{\n(.*?)^\}", text, re.MULTILINE | re.DOTALL)

@@ -5,30 +5,13 @@
  */
 #include "bpf/lib/socket_map.h"
 #include "packet/packet_parse.h"
-
-#define BITMAP_BYTES (65536 / 8)
-
-struct filter {
-	__u32 ifindex;
-	__u8 udp[BITMAP_BYTES];
-	__u8 tcp[BITMAP_BYTES];
-	__u8 ether_types[BITMAP_BYTES];
-	/* A digest of `addresses`, or 0 if the ports match for any address. Another process
-	 * compares it before it shares this filter. */
-	__u32 addresses_digest;
-};
-
-struct address_key {
-	__u32 prefix_len;
-	__u32 family;
-	__u32 address_be[4];
-};
+#include "packet/xsk_filters.h"
 
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
 	__uint(max_entries, 65536);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, struct address_key);
+	__type(key, struct xg_frame_filter_key);
 	__type(value, __u8);
 } addresses SEC(".maps");
 
@@ -36,18 +19,18 @@ struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct filter);
+	__type(value, struct xg_frame_filter);
 } filter SEC(".maps");
 
 static __always_inline int contains(const __u8 *bitmap, __u16 number_be)
 {
 	__u32 number = XG_BE16(number_be);
 
-	return bitmap[XG_MASKED(number / 8, BITMAP_BYTES - 1)] >> number % 8 & 1;
+	return bitmap[XG_MASKED(number / 8, XG_BITMAP_BYTES - 1)] >> number % 8 & 1;
 }
 
 /* Returns whether the two bytes in front of `offset` are a selected EtherType. */
-static __always_inline int has_ether_type(struct xdp_md *ctx, const struct filter *wanted,
+static __always_inline int has_ether_type(struct xdp_md *ctx, const struct xg_frame_filter *wanted,
 					  __u32 offset)
 {
 	__u16 type_be = 0;
@@ -56,15 +39,16 @@ static __always_inline int has_ether_type(struct xdp_md *ctx, const struct filte
 	       contains(wanted->ether_types, type_be);
 }
 
-static __always_inline int has_address(const struct filter *wanted, const struct xg_packet *packet)
+static __always_inline int has_address(const struct xg_frame_filter *wanted,
+				       const struct xg_packet *packet)
 {
-	struct address_key key = { .prefix_len = 32 + 128, .family = packet->family };
+	struct xg_frame_filter_key key = { .prefix_len = 32 + 128, .family = packet->family };
 
 	__builtin_memcpy(key.address_be, packet->destination_be, sizeof(key.address_be));
 	return !wanted->addresses_digest || bpf_map_lookup_elem(&addresses, &key);
 }
 
-static __always_inline int is_selected(struct xdp_md *ctx, const struct filter *wanted)
+static __always_inline int is_selected(struct xdp_md *ctx, const struct xg_frame_filter *wanted)
 {
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
@@ -86,7 +70,7 @@ SEC("xdp")
 int xg_to_socket(struct xdp_md *ctx)
 {
 	__u32 first = 0;
-	const struct filter *wanted = bpf_map_lookup_elem(&filter, &first);
+	const struct xg_frame_filter *wanted = bpf_map_lookup_elem(&filter, &first);
 
 	/* When this program is chained after an agent's XDP program, it also sees the frames of the
 	 * agent's other uplinks. Those frames are passed, because the kernel drops a frame that is

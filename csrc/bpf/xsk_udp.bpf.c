@@ -8,31 +8,16 @@
  */
 #include "bpf/lib/socket_map.h"
 #include "packet/udp_flows.h"
+#include "packet/xsk_filters.h"
 
 /* A destination with this value in `addresses` needs no lease. Others have an index of `tables`. */
 #define BYPASS 1
-
-struct filter {
-	__u32 ifindex;
-	__u16 frame_max;	/* The longest frame that fits into the MTU and into one buffer. */
-	__u8 mac[6];
-};
-
-/* A key with a port is a destination that the process on this queue serves. A key without a port
- * is a source whose datagrams are left to the stack. */
-struct address_key {
-	__u32 prefix_len;
-	__u16 queue;
-	__u16 port;
-	__u32 family;
-	__u32 address_be[4];
-};
 
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
 	__uint(max_entries, 1 << 22);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, struct address_key);
+	__type(key, struct xg_udp_filter_key);
 	__type(value, __u8);
 } addresses SEC(".maps");
 
@@ -40,7 +25,7 @@ struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct filter);
+	__type(value, struct xg_udp_filter);
 } filter SEC(".maps");
 
 /* The flow table of each process that shares this program. */
@@ -55,7 +40,7 @@ struct {
 static __always_inline __u32 look_up(__u16 queue, __u16 port, __u32 family,
 				     const __u32 address_be[4])
 {
-	struct address_key key = { 64 + 128, queue, port, family, {} };
+	struct xg_udp_filter_key key = { 64 + 128, queue, port, family, {} };
 	const __u8 *value;
 
 	__builtin_memcpy(key.address_be, address_be, sizeof(key.address_be));
@@ -91,7 +76,8 @@ __noinline int has_lease(const struct xg_packet *packet, __u32 index, __u32 queu
 }
 
 /* Returns whether a frame is a plain datagram to this host's MAC address. */
-static __always_inline int is_plain(const void *data, const void *end, const struct filter *wanted,
+static __always_inline int is_plain(const void *data, const void *end,
+				    const struct xg_udp_filter *wanted,
 				    const struct xg_packet *packet)
 {
 	__u32 ip_header_len = packet->family == 4 ? XG_IPV4_LEN : XG_IPV6_LEN;
@@ -114,7 +100,7 @@ int xg_to_socket(struct xdp_md *ctx)
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
 	__u32 first = 0, queue = ctx->rx_queue_index, value;
-	const struct filter *wanted = bpf_map_lookup_elem(&filter, &first);
+	const struct xg_udp_filter *wanted = bpf_map_lookup_elem(&filter, &first);
 	struct xg_packet packet = {};
 
 	/* Behind an agent's XDP program, this one also sees the frames of the other uplinks. */

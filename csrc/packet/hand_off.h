@@ -64,6 +64,19 @@ struct xg_hand_off {
 	struct xg_hand_off_rule rules[XG_SERVICES];	/* Indexed by the service's slot. */
 };
 
+struct xg_taker_key {
+	__u16 slot;
+	__u16 host;
+};
+
+/* The hand-offs since the taker's last success. A hand-off counts as failed until it succeeds,
+ * because some failures cause no packet here: a client that the taker resets sends nothing more. */
+struct xg_taker_failures {
+	__u64 first_ns;		/* CLOCK_MONOTONIC */
+	__u64 last_ns;
+	__u64 count;
+};
+
 /* Returns whether the hand-off concerns a packet for which xg_decide() gave `decision`. */
 XG_INLINE int xg_may_hand_off(const struct xg_packet *packet, const struct xg_service *service,
 			      enum xg_decision decision)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only */
 /*
- * Defines the structs that the loader writes and the BPF programs read, in addition to those in
+ * Defines the structs that the agent shares with the BPF programs, in addition to those in
  * xg_types.h.
  *
  * The Cython extension includes this file to fill the structs, so it must not use BPF helpers.
@@ -167,6 +167,30 @@ struct xg_outcomes {
 	__u64 told;	/* Resets that the agent triggered for sessions that no host has. */
 	__u64 handed_off;	/* Connections that were sent to a taker, and opened there. */
 	__u64 taken;	/* Local sessions that other hosts have handed to this host. */
+};
+
+/* The key of a session in the map `strayed` (bpf/lib/stray_maps.h). */
+struct xg_strayed_key {
+	__u8 address[16];	/* The client's address, as in struct xg_event. */
+	__u16 port_be;
+	__u16 slot;
+	__u32 family;
+};
+
+#define XG_CHECKERS 4	/* This allows for two balancers with two addresses each. */
+
+struct xg_named_source {
+	__u32 address_be[4];
+	__u64 until_ns;
+};
+
+/* The evidence that the router sends clients to this host (bpf/lib/arrivals.h). */
+struct xg_arrivals {
+	__u8 clients[XG_SERVICES];	/* By slot: the openings that no checker would cause. */
+	__u32 has_opening;		/* An address that is not ignored has opened a session. */
+	__u32 has_other;		/* A packet has belonged to no recent opening. */
+	struct xg_named_source last_client;
+	struct xg_named_source ignored[XG_CHECKERS];
 };
 
 /* Counts one service's packets that belong to no local session, regardless of their verdict. */

@@ -98,6 +98,8 @@ class EventStruct(NamedTuple):
 
 cdef extern from *:
     """
+    #include "packet/xsk_filters.h"
+
     #define XG_FIELD(type, part, name) \\
         { #type, #name, sizeof(struct type), offsetof(struct type, name), \\
           sizeof(((struct type *)0)->name), sizeof(part) },

@@ -2,10 +2,15 @@
 """Packs and unpacks the structs that Python shares with C, by field name.
 
 The C compiler supplies each field's name, offset and size (see layouts.pxi). This module defines
-only the Python type of each field.
+only the Python type of each field. There are two ways to use a struct:
+
+* A subclass of `Struct` is a named tuple of all fields, for a struct that is passed around.
+* `codec_of` returns a `struct.Struct` for some fields, which is as fast as a format string. It
+  suits a map's keys and rows, of which one module reads many.
 """
 
 # This module omits `from __future__ import annotations`, because it reads field types at run time.
+import struct
 from array import array
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Self
@@ -26,7 +31,40 @@ __all__ = [
 ]
 
 C_STRUCTS: Final = c_structs()
-TYPE_CODES: Final = {1: "B", 2: "H", 4: "I", 8: "Q"}  # Maps an item size to its `array` type code.
+TYPE_CODES: Final = {1: "B", 2: "H", 4: "I", 8: "Q"}  # Maps an item size to its type code.
+
+
+def size_of(c_name: str, field: str | None = None) -> int:
+    """Returns the size in bytes of a C struct, or of one of its fields."""
+    size, fields = C_STRUCTS[c_name]
+    return size if field is None else fields[field][1]
+
+
+def offset_of(c_name: str, field: str) -> int:
+    """Returns the offset of a field in a C struct, in bytes."""
+    return C_STRUCTS[c_name][1][field][0]
+
+
+def codec_of(c_name: str, *fields: str) -> struct.Struct:
+    """Returns a codec for a whole C struct, whose values are the named fields.
+
+    A number in host order is an unsigned `int`. A field in network order (`*_be`), an array or a
+    nested struct of more than eight bytes is `bytes`. Other fields are skipped, and packed as 0.
+
+    Raises:
+        KeyError: the struct or a field does not exist.
+        ValueError: the fields are not in the order that they have in the struct.
+    """
+    whole, layout = C_STRUCTS[c_name]
+    codes, end = "=", 0
+    for name in fields:
+        start, size, element_size = layout[name]
+        if start < end:
+            raise ValueError(f"{name} is out of order, expected the order of struct {c_name}")
+        is_number = size == element_size and size in TYPE_CODES and not name.endswith("_be")
+        codes += f"{start - end}x" + (TYPE_CODES[size] if is_number else f"{size}s")
+        end = start + size
+    return struct.Struct(f"{codes}{whole - end}x")
 
 
 class Struct:
@@ -146,7 +184,7 @@ class TemplateStruct(_Template, Struct):
     def _to_c(self) -> dict[str, Any]:
         values = self._asdict()
         header = values.pop("header")
-        capacity = C_STRUCTS["xg_template"][1]["bytes"][1]
+        capacity = size_of("xg_template", "bytes")
         return values | {"bytes": header.ljust(capacity, b"\0"), "len": len(header)}
 
     @classmethod

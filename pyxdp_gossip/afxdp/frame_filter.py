@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 import hashlib
-import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
 from operator import index
 from typing import ClassVar, Final, Protocol
+
+from pyxdp_gossip._native.structs import codec_of
 
 Numbers = int | Iterable[int] | None
 """One port or EtherType, several of them, or None."""
@@ -19,7 +20,10 @@ Addresses = str | IpAddress | IpPrefix | Iterable[str | IpAddress | IpPrefix] | 
 """One address or prefix, several of them, or None."""
 
 NUMBERS: Final = 1 << 16
-ADDRESS_KEY: Final = struct.Struct("=II16s")  # struct address_key
+FILTER: Final = codec_of(
+    "xg_frame_filter", "ifindex", "udp", "tcp", "ether_types", "addresses_digest"
+)
+ADDRESS_KEY: Final = codec_of("xg_frame_filter_key", "prefix_len", "family", "address_be")
 MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
@@ -42,24 +46,20 @@ class FrameFilter:
     """The content of the program's maps.
 
     Attributes:
-        bitmaps: the three bitmaps of `struct filter`.
+        bitmaps: the three bitmaps of `struct xg_frame_filter`.
         address_keys: the keys of the map `addresses`, sorted.
     """
 
     OBJECT: ClassVar[str] = "xsk_filter"
     HAS_FALLBACK: ClassVar[bool] = False
 
-    bitmaps: bytes
+    bitmaps: tuple[bytes, bytes, bytes]
     address_keys: tuple[bytes, ...]
 
     def pack(self, ifindex: int) -> bytes:
-        """Returns the `struct filter`."""
+        """Returns the `struct xg_frame_filter`."""
         digest = int.from_bytes(hashlib.sha256(b"".join(self.address_keys)).digest()[:4]) | 1
-        return (
-            struct.pack("I", ifindex)
-            + self.bitmaps
-            + struct.pack("I", digest * bool(self.address_keys))
-        )
+        return FILTER.pack(ifindex, *self.bitmaps, digest * bool(self.address_keys))
 
 
 def make_filter(
@@ -75,8 +75,8 @@ def make_filter(
         raise ValueError("address= needs udp= or tcp= as well")
     if udp is None and tcp is None and ether_type is None:
         return None
-    bitmaps = _bitmap("udp", udp) + _bitmap("tcp", tcp) + _bitmap("ether_type", ether_type)
-    if not any(bitmaps):
+    bitmaps = _bitmap("udp", udp), _bitmap("tcp", tcp), _bitmap("ether_type", ether_type)
+    if not any(map(any, bitmaps)):
         raise ValueError(
             "udp=, tcp= and ether_type= are empty, so the socket would receive nothing"
         )

@@ -23,6 +23,7 @@ from pyxdp_gossip._native import (
     explain_miss,
     session_hash,
 )
+from pyxdp_gossip._native.structs import codec_of
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.dataplane.maps import udp_maps
@@ -197,7 +198,7 @@ class LiveState:
             return []
         if found.ending == "syn_forwarded":
             return [live_step("maybe_repeated_syn")]
-        heartbeat_ns = int.from_bytes(self._raw_config[:8], "little")
+        (heartbeat_ns,) = codec_of("xg_config", "heartbeat_ns").unpack_from(self._raw_config)
         is_stopped = time.monotonic_ns() - heartbeat_ns >= HEARTBEAT_LIMIT_NS
         return [live_step("maybe_repeated_data")] if is_stopped else []
 

@@ -19,6 +19,7 @@ from pyxdp_gossip._native import (
     ServiceStruct,
     SessionTable,
 )
+from pyxdp_gossip._native.structs import codec_of
 from pyxdp_gossip.forward import explanation
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.hand_off import HandOffRules
@@ -39,6 +40,7 @@ from pyxdp_gossip.session import (
 )
 
 SLOT_MAX: Final = 65534
+_QUIC_LAYOUT: Final = codec_of("xg_quic_lb", "server_id_len", "nonce_len", "encrypted", "keys")
 FLAGS_OF_SESSIONS: Final[Mapping[Sessions | None, int]] = {
     None: 0,
     "none": 0,
@@ -257,14 +259,12 @@ def unpack_layouts(packed: bytes) -> tuple[QuicLb, ...]:
     """Unpacks the result of `pack_layouts`."""
     found = []
     for config_id in range(_native.QUIC_LAYOUTS):
-        row = packed[
-            config_id * _native.QUIC_LAYOUT_BYTES : (config_id + 1) * _native.QUIC_LAYOUT_BYTES
-        ]
-        server_id, nonce, is_encrypted = row[:3]
+        at = config_id * _QUIC_LAYOUT.size
+        server_id, nonce, is_encrypted, schedule = _QUIC_LAYOUT.unpack_from(packed, at)
         if server_id:
             # The struct stores the AES key schedule, whose first four words are the key itself
             # (FIPS 197 section 5.2).
-            key = struct.pack(">4I", *struct.unpack_from("=4I", row, 8))
+            key = struct.pack(">4I", *struct.unpack_from("=4I", schedule))
             found.append(QuicLb(config_id, server_id, nonce, key if is_encrypted else None))
     return tuple(found)
 

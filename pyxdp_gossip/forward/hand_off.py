@@ -10,7 +10,7 @@ from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final
 
 from pyxdp_gossip._native import EXEMPT_MAX, SERVICE_SLOTS, TAKERS_MAX
-from pyxdp_gossip._native.structs import C_STRUCTS
+from pyxdp_gossip._native.structs import codec_of, offset_of, size_of
 from pyxdp_gossip.session import Prefix, packed16, unpacked16
 
 if TYPE_CHECKING:
@@ -18,20 +18,19 @@ if TYPE_CHECKING:
 
 
 def _offsets(name: str, *fields: str) -> list[int]:
-    _, layout = C_STRUCTS[name]
-    return [layout[field][0] for field in fields]
+    return [offset_of(name, field) for field in fields]
 
 
-HAND_OFF_BYTES: Final = C_STRUCTS["xg_hand_off"][0]
+HAND_OFF_BYTES: Final = size_of("xg_hand_off")
 _IS_ON_AT, _EXEMPT_COUNT_AT, _EXEMPT_AT, _RULES_AT = _offsets(
     "xg_hand_off", "is_on", "exempt_count", "exempt", "rules"
 )
-_RULE_BYTES: Final = C_STRUCTS["xg_hand_off_rule"][0]
+_RULE_BYTES: Final = size_of("xg_hand_off_rule")
 _COUNT, _PREFERRED, _REFUSAL, _LISTENER, _LISTENER_REFUSAL, _TAKERS = _offsets(
     "xg_hand_off_rule", "count", "preferred", "refusal", "listener", "listener_refusal", "takers"
 )
 _WORD: Final = struct.Struct("=I")
-_PREFIX: Final = struct.Struct("16s16s")
+_PREFIX: Final = codec_of("xg_prefix", "address_be", "mask_be")
 
 
 class Refusal(IntEnum):

@@ -17,7 +17,6 @@
 #include "bpf/lib/hand_off.h"
 
 #define CLIENTS_ENOUGH 16
-#define CHECKERS 4		/* This allows for two balancers with two addresses each. */
 #define SAME_OPENING_MS 250	/* The datagrams of one handshake count once. */
 #define CHECK_DURATION_MS 2000	/* A checker opens at most CHECKS_MAX connections in this time. */
 #define CHECKS_MAX 8
@@ -45,34 +44,22 @@ struct {
 	__type(value, struct source);
 } sources SEC(".maps");
 
-struct named_source {
-	__u32 address_be[4];
-	__u64 until_ns;
-};
-
-struct arrivals {
-	__u8 clients[XG_SERVICES];	/* By slot: the openings that no checker would cause. */
-	__u32 has_opening;		/* An address that is not ignored has opened a session. */
-	__u32 has_other;		/* A packet has belonged to no recent opening. */
-	struct named_source last_client, ignored[CHECKERS];
-};
-
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct arrivals);
+	__type(value, struct xg_arrivals);
 } arrivals SEC(".maps");
 
-static __always_inline struct arrivals *the_arrivals(void)
+static __always_inline struct xg_arrivals *the_arrivals(void)
 {
 	__u32 zero = 0;
 
 	return bpf_map_lookup_elem(&arrivals, &zero);
 }
 
-static __always_inline void name_source(struct named_source *to, const struct xg_packet *packet,
+static __always_inline void name_source(struct xg_named_source *to, const struct xg_packet *packet,
 					__u64 for_ms)
 {
 	__builtin_memcpy(to->address_be, packet->source_be, 16);
@@ -80,12 +67,12 @@ static __always_inline void name_source(struct named_source *to, const struct xg
 }
 
 /* Returns whether a steady source has one of the few places of ignored addresses. */
-static __always_inline int is_ignored(struct arrivals *all, const struct source *source,
+static __always_inline int is_ignored(struct xg_arrivals *all, const struct source *source,
 				      const struct xg_packet *packet)
 {
-	struct named_source *place = NULL;
+	struct xg_named_source *place = NULL;
 
-	for (int i = 0; i < CHECKERS; i++)
+	for (int i = 0; i < XG_CHECKERS; i++)
 		if (xg_same_address(all->ignored[i].address_be, packet->source_be) ||
 		    (!place && all->ignored[i].until_ns < bpf_ktime_get_coarse_ns()))
 			place = &all->ignored[i];
@@ -115,7 +102,7 @@ static __always_inline int is_steady(struct source *source, __u32 gap_ms, __u16 
 /* The function is global so that the verifier checks it once. */
 __noinline int examine_arrival(const struct xg_packet *packet, __u32 slot, int is_opening)
 {
-	struct arrivals *all = the_arrivals();
+	struct xg_arrivals *all = the_arrivals();
 	struct source first = { .opened_at_ms = coarse_ms() }, *source;
 	struct source_key key = { .slot = slot };
 	__u32 gap_ms;
@@ -146,7 +133,7 @@ __noinline int examine_arrival(const struct xg_packet *packet, __u32 slot, int i
 /* Returns whether note_arrival() has nothing to do for a packet that opens no session. */
 static __always_inline int has_noted_other_arrival(void)
 {
-	struct arrivals *all = the_arrivals();
+	struct xg_arrivals *all = the_arrivals();
 
 	return all && all->has_other;
 }
@@ -154,7 +141,7 @@ static __always_inline int has_noted_other_arrival(void)
 /* Notes a packet from the router. The segments of local connections need not be noted. */
 static __always_inline void note_arrival(const struct xg_packet *packet, __u32 slot, int is_opening)
 {
-	struct arrivals *all = the_arrivals();
+	struct xg_arrivals *all = the_arrivals();
 
 	if (all &&
 	    (is_opening ? all->clients[XG_MASKED(slot, XG_SERVICES - 1)] < CLIENTS_ENOUGH :

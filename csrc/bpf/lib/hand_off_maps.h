@@ -134,34 +134,21 @@ static __always_inline int was_taken(__u64 hash)
 /* Failures expire after this time without another one, so that stray SYNs do not add up. */
 #define FAILURES_LIFETIME_NS 10000000000ull
 
-struct taker_key {
-	__u16 slot;
-	__u16 host;
-};
-
-/* The hand-offs since the taker's last success. A hand-off counts as failed until it succeeds,
- * because some failures cause no packet here: a client that the taker resets sends nothing more. */
-struct taker_failures {
-	__u64 first_ns;		/* CLOCK_MONOTONIC */
-	__u64 last_ns;
-	__u64 count;
-};
-
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, FAILING_TAKERS);
-	__type(key, struct taker_key);
-	__type(value, struct taker_failures);
+	__type(key, struct xg_taker_key);
+	__type(value, struct xg_taker_failures);
 } taker_failures SEC(".maps");
 
 /* Counts a hand-off against its taker. The function is global so that its stack frame is not part
  * of its caller's. */
 __noinline int count_failure(__u32 slot, __u32 host)
 {
-	struct taker_key key = { .slot = (__u16)slot, .host = (__u16)host };
-	struct taker_failures *found = bpf_map_lookup_elem(&taker_failures, &key);
+	struct xg_taker_key key = { .slot = (__u16)slot, .host = (__u16)host };
+	struct xg_taker_failures *found = bpf_map_lookup_elem(&taker_failures, &key);
 	__u64 now = bpf_ktime_get_coarse_ns();
-	struct taker_failures first = { .first_ns = now, .last_ns = now, .count = 1 };
+	struct xg_taker_failures first = { .first_ns = now, .last_ns = now, .count = 1 };
 
 	if (!found)
 		return (int)bpf_map_update_elem(&taker_failures, &key, &first, BPF_NOEXIST);
@@ -177,8 +164,8 @@ __noinline int count_failure(__u32 slot, __u32 host)
 /* The entry stays until the agent deletes it, because a deletion would take a lock. */
 static __always_inline void clear_failures(__u32 slot, __u32 host)
 {
-	struct taker_key key = { .slot = (__u16)slot, .host = (__u16)host };
-	struct taker_failures *found = bpf_map_lookup_elem(&taker_failures, &key);
+	struct xg_taker_key key = { .slot = (__u16)slot, .host = (__u16)host };
+	struct xg_taker_failures *found = bpf_map_lookup_elem(&taker_failures, &key);
 
 	if (found)
 		found->count = 0;

@@ -87,7 +87,7 @@ static __always_inline void record_close(struct bpf_sock_ops *skops, struct xg_e
 					 __u32 old_state)
 {
 	int reason = close_reason_of(skops, old_state);
-	struct strayed_key key;
+	struct xg_strayed_key key;
 	struct strayed *mark;
 
 	key_of(event, &key);

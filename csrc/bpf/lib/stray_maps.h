@@ -23,13 +23,6 @@
  * per packet would otherwise cause an event for nearly every packet. */
 #define MOVES_MAX 16
 
-struct strayed_key {
-	__u8 address[16];	/* The client's address, as in struct xg_event. */
-	__u16 port_be;
-	__u16 slot;
-	__u32 family;
-};
-
 struct strayed {
 	__u64 since_ns;		/* The time of the first stray (CLOCK_TAI). */
 	__u16 host;		/* The host that forwards the session's packets. */
@@ -41,7 +34,7 @@ struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__uint(max_entries, STRAYED_MAX);
-	__type(key, struct strayed_key);
+	__type(key, struct xg_strayed_key);
 	__type(value, struct strayed);
 } strayed SEC(".maps");
 
@@ -79,7 +72,7 @@ struct {
 	__uint(max_entries, ANOMALY_RING_BYTES);
 } anomalies SEC(".maps");
 
-static __always_inline void key_of(const struct xg_event *event, struct strayed_key *key)
+static __always_inline void key_of(const struct xg_event *event, struct xg_strayed_key *key)
 {
 	__builtin_memcpy(key->address, event->address, sizeof(key->address));
 	key->port_be = event->port_be;
@@ -87,7 +80,7 @@ static __always_inline void key_of(const struct xg_event *event, struct strayed_
 	key->family = event->family;
 }
 
-static __always_inline __u32 *marks_at(const struct strayed_key *key)
+static __always_inline __u32 *marks_at(const struct xg_strayed_key *key)
 {
 	__u32 index = bpf_ntohs(key->port_be) & (STRAYED_PORTS - 1);
 
@@ -95,7 +88,7 @@ static __always_inline __u32 *marks_at(const struct strayed_key *key)
 }
 
 /* Adds `difference`, which is 1 or -1, to the number of marks for the client's port. */
-static __always_inline void count_mark(const struct strayed_key *key, __s32 difference)
+static __always_inline void count_mark(const struct xg_strayed_key *key, __s32 difference)
 {
 	__u32 *marks = marks_at(key);
 
@@ -103,7 +96,7 @@ static __always_inline void count_mark(const struct strayed_key *key, __s32 diff
 		__sync_fetch_and_add(marks, difference);
 }
 
-static __always_inline struct strayed *mark_of(const struct strayed_key *key)
+static __always_inline struct strayed *mark_of(const struct xg_strayed_key *key)
 {
 	__u32 *marks = marks_at(key);
 

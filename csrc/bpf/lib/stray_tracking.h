@@ -53,7 +53,7 @@ __noinline int track_stray(const struct xg_packet *packet, __u32 slot,
 			   enum xg_sock_state sock_state, __u32 from, __u32 how)
 {
 	struct xg_event event = {};
-	struct strayed_key key;
+	struct xg_strayed_key key;
 	struct strayed *seen;
 
 	if (!packet)

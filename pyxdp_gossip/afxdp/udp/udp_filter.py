@@ -3,20 +3,22 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import ClassVar, Final
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip._native.structs import codec_of
 from pyxdp_gossip.afxdp.frame_filter import MAPPED, IpPrefix
 from pyxdp_gossip.afxdp.multi_buffer import frame_size_for
 from pyxdp_gossip.afxdp.umem import frame_capacity
 from pyxdp_gossip.netlink.table_routes import local_routes
 
-FILTER: Final = struct.Struct("=IH6s")  # struct filter
-ADDRESS_KEY: Final = struct.Struct("=IHHI16s")  # struct address_key
+FILTER: Final = codec_of("xg_udp_filter", "ifindex", "frame_max", "mac")
+ADDRESS_KEY: Final = codec_of(
+    "xg_udp_filter_key", "prefix_len", "queue", "port", "family", "address_be"
+)
 ETH_LEN: Final = 14
 UNUSUAL_SOURCES: Final = ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/3", "::/64", "fe00::/7")
 """The sources that the stack may drop, or that need a scope: unspecified, loopback, multicast,
@@ -42,7 +44,7 @@ class UdpFilter:
     address_keys: tuple[bytes, ...]
 
     def pack(self, ifindex: int) -> bytes:
-        """Returns the `struct filter`."""
+        """Returns the `struct xg_udp_filter`."""
         return FILTER.pack(ifindex, self.frame_max, self.mac)
 
 

@@ -3,14 +3,14 @@
 
 from __future__ import annotations
 
-import struct
 from typing import Final, NamedTuple
 
+from pyxdp_gossip._native.structs import codec_of
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.units import NS_PER_S
 
-_KEY: Final = struct.Struct("=HH")  # struct taker_key
-_VALUE: Final = struct.Struct("=3Q")  # struct taker_failures
+_KEY: Final = codec_of("xg_taker_key", "slot", "host")
+_VALUE: Final = codec_of("xg_taker_failures", "first_ns", "last_ns", "count")
 _LIFETIME_NS: Final = 10 * NS_PER_S  # FAILURES_LIFETIME_NS
 
 

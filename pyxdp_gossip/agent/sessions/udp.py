@@ -3,16 +3,14 @@
 
 from __future__ import annotations
 
-import struct
 import sys
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import reduce
 from ipaddress import ip_address
-from operator import xor
 from typing import Final
 
 from pyxdp_gossip._native import pack_event
+from pyxdp_gossip._native.structs import codec_of
 from pyxdp_gossip.agent.sessions.claims import close_record, slot_of
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.event_records import EventKind, session_in
@@ -26,7 +24,7 @@ DEFAULT_IDLE_S: Final = 300  # the idle timeout of learned sessions if `idle_tim
 # The shortest idle timeout. The BPF programs update a client's reply time only once a second, so
 # the timeout must be well above one second.
 IDLE_MIN_S: Final = 5
-_KEY: Final = struct.Struct("=16s2s2sI")  # struct xg_client_key
+_KEY: Final = codec_of("xg_client_key", "client_be", "client_port_be", "port_be", "vip_be")
 
 
 class UdpSessions:
@@ -140,7 +138,8 @@ class UdpSessions:
         return _KEY.pack(client, session[3:5], service.port.to_bytes(2, "big"), _folded(service))
 
 
-def _folded(service: Service) -> int:
+def _folded(service: Service) -> bytes:
     """Folds the VIP into 32 bits, as folded_vip() in csrc/bpf/lib/udp_sessions.h does."""
-    words: tuple[int, ...] = struct.unpack("=4I", packed16(service.vip))
-    return reduce(xor, words)
+    vip = int.from_bytes(packed16(service.vip))
+    halves = vip ^ vip >> 64
+    return ((halves ^ halves >> 32) & 0xFFFFFFFF).to_bytes(4)

@@ -89,7 +89,7 @@ class HostMaps:
         hand_off: The rules by which new connections are handed to other hosts.
         udp_services: An array of `struct xg_udp_service`. It stays mapped, because mapping needs
             a descriptor, and the health checks also run when none is left.
-        arrivals: The `struct arrivals`, with flags for the clients that the router sends here.
+        arrivals: The `struct xg_arrivals`, with flags for the clients that the router sends here.
 
     Raises:
         AdoptionError: The pinned maps are incompatible or damaged.

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -11,12 +10,17 @@ from itertools import islice
 from typing import Final
 
 from pyxdp_gossip._native import EventStruct, increment
+from pyxdp_gossip._native.structs import codec_of, offset_of
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.session import Address, Service
 
-_ROW: Final = struct.Struct("=5Q")  # struct xg_outcomes
-KEPT, RESETS, AGENT_RESETS, HANDED_OFF, TAKEN, FIELDS = range(6)
-_KEY: Final = struct.Struct("=16s2sHI")  # struct strayed_key
+_ROW: Final = codec_of("xg_outcomes", "kept", "resets", "told", "handed_off", "taken")
+_KEY: Final = codec_of("xg_strayed_key", "address", "port_be", "slot", "family")
+# The length of a row and the places of its counts, in 64-bit words.
+FIELDS: Final = _ROW.size // 8
+RESETS, AGENT_RESETS, HANDED_OFF = (
+    offset_of("xg_outcomes", name) // 8 for name in ("resets", "told", "handed_off")
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +84,7 @@ class OutcomeCounter:
 
     def clear(self, slot: int) -> None:
         """Sets a slot's counts to zero."""
-        _ROW.pack_into(self.rows, slot * _ROW.size, *[0] * FIELDS)
+        self.rows[slot * _ROW.size : (slot + 1) * _ROW.size] = bytes(_ROW.size)
 
     def drop_marks(self, slots: Collection[int]) -> None:
         """Removes the sessions of removed services from the map `strayed`.

@@ -16,6 +16,7 @@ from pyxdp_gossip._native import (
     ServiceStruct,
     sync_service_table,
 )
+from pyxdp_gossip._native.structs import offset_of
 from pyxdp_gossip.config.service import SERVICES_MAX
 from pyxdp_gossip.forward.forwarder import pack_layouts, pack_services
 from pyxdp_gossip.forward.quic_lb import QuicLb
@@ -23,7 +24,7 @@ from pyxdp_gossip.session import Address, Service, unpacked16
 
 SERVICE_BYTES: Final = ServiceStruct.size
 ARRAY_BYTES: Final = SERVICE_TABLE_ENTRIES * SERVICE_BYTES
-PROTOCOL_AT: Final = 18
+PROTOCOL_AT: Final = offset_of("xg_service", "protocol")
 """The offset of the protocol byte in a row.
 
 The byte is 0 in a free or removed row, and in the extra row that each VIP has for packets without

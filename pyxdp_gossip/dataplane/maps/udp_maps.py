@@ -9,7 +9,6 @@ restarts, upgrades and changes of the other maps. A new agent adopts each of the
 from __future__ import annotations
 
 import contextlib
-import struct
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -17,15 +16,16 @@ from mmap import mmap
 from typing import Final, NamedTuple
 
 from pyxdp_gossip._native import FIRST_ANSWERS
+from pyxdp_gossip._native.structs import codec_of, size_of
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import LRU_HASH, AdoptionError, BpfMap, MapShape, lru_size, map_shape
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
 
-CLIENT_BYTES: Final = 24  # struct xg_client_key
+CLIENT_BYTES: Final = size_of("xg_client_key")
 ID_BYTES: Final = 8
 NAMES: Final = ("answered_clients", "answered_ids", "first_answers")
-UDP_SERVICE: Final = struct.Struct("=BxBB4xI")
+UDP_SERVICE: Final = codec_of("xg_udp_service", "id_len", "server", "initials", "unanswered")
 ROW_BYTES: Final = (UDP_SERVICE.size + 7) & ~7  # The kernel aligns the elements of an array.
 INITIALS_MIN: Final = 8  # A server may ignore a few invalid ones.
 CAPACITY_MIN: Final = 1024
@@ -72,7 +72,7 @@ def adopted(settings: DataplaneSettings) -> Iterator[Mapping[str, BpfMap]]:
             with contextlib.suppress(AdoptionError):
                 pinned = stack.enter_context(libbpf.opened_map(settings.pins / "maps" / name))
                 key = ID_BYTES if name == "answered_ids" else CLIENT_BYTES
-                value = 16 if name == "first_answers" else 8
+                value = size_of("xg_first_answer") if name == "first_answers" else 8
                 # Both sizes are accepted, because earlier releases created the maps without the
                 # extra entries that `lru_size` adds.
                 allowed = sizes[name], lru_size(sizes[name], libbpf.possible_cpus())

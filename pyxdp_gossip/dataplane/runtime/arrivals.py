@@ -1,33 +1,33 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Reads the `struct arrivals` of csrc/bpf/lib/arrivals.h."""
+"""Reads the `struct xg_arrivals`, which csrc/bpf/lib/arrivals.h fills."""
 
 from __future__ import annotations
 
 import re
-import struct
 from typing import Final
 
-from pyxdp_gossip._native import SERVICE_SLOTS
+from pyxdp_gossip._native.structs import codec_of, offset_of
 from pyxdp_gossip.session import unpacked16
 
-CLIENTS_ENOUGH, CHECKERS = 16, 4
-FLAGS: Final = struct.Struct("=II")
-NAMED: Final = struct.Struct("=16sQ")
-NAMED_AT: Final = SERVICE_SLOTS + FLAGS.size
+CLIENTS_ENOUGH: Final = 16
+_RESULTS: Final = codec_of("xg_arrivals", "clients", "has_opening", "has_other")
+_SOURCES: Final = codec_of("xg_arrivals", "last_client", "ignored")
+_SOURCE: Final = codec_of("xg_named_source", "address_be", "until_ns")
+_RESULTS_BYTES: Final = offset_of("xg_arrivals", "last_client")  # The sources follow the results.
 
 
 def pop_arrivals(memory: memoryview) -> tuple[dict[int, int], bool, bool]:
     """Reads and clears `clients` by slot, `has_opening` and `has_other`."""
-    found, memory[:NAMED_AT] = bytes(memory[:NAMED_AT]), bytes(NAMED_AT)
-    has_opening, has_other = map(bool, FLAGS.unpack_from(found, SERVICE_SLOTS))
-    counts = re.finditer(rb"[^\0]", found[:SERVICE_SLOTS]) if has_opening else ()
-    return {one.start(): one[0][0] for one in counts}, has_opening, has_other
+    clients, has_opening, has_other = _RESULTS.unpack_from(memory)
+    memory[:_RESULTS_BYTES] = bytes(_RESULTS_BYTES)
+    counts = re.finditer(rb"[^\0]", clients) if has_opening else ()
+    return {one.start(): one[0][0] for one in counts}, bool(has_opening), bool(has_other)
 
 
 def named_sources(memory: memoryview, now: int) -> dict[str, list[str]]:
     """Returns the latest client's address, and those that count as checkers; `now` is in ns."""
-    client, *ignored = NAMED.iter_unpack(memory[NAMED_AT : NAMED_AT + (1 + CHECKERS) * NAMED.size])
+    client, ignored = map(_SOURCE.iter_unpack, _SOURCES.unpack_from(memory))
     return {
         name: [str(unpacked16(address)) for address, until in sources if now < until]
-        for name, sources in (("clients", [client]), ("ignored", ignored))
+        for name, sources in (("clients", client), ("ignored", ignored))
     }

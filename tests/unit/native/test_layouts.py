@@ -19,6 +19,7 @@ from pyxdp_gossip._native import (
     StampStruct,
     TemplateStruct,
 )
+from pyxdp_gossip._native.structs import C_STRUCTS, codec_of, offset_of, size_of
 
 ADDRESS, GROUP = bytes(range(16)), bytes(range(16, 32))
 COOKIES: Final = [bytes([number]) * 8 for number in range(1, 6)]
@@ -110,6 +111,40 @@ def test_value_too_large_for_its_field_is_refused(
 ) -> None:
     with pytest.raises(error):
         CASES[name][0]._replace(**change).pack()
+
+
+# Pinned maps and shared programs outlive a version, so these layouts must never change.
+@pytest.mark.parametrize(
+    ("name", "released"),
+    [
+        ("xg_client_key", "=16s2s2s4s"),
+        ("xg_udp_service", "=BBBBII"),
+        ("xg_frame_filter", "=I8192s8192s8192sI"),
+        ("xg_frame_filter_key", "=II16s"),
+        ("xg_udp_filter", "=IH6s"),
+        ("xg_udp_filter_key", "=IHHI16s"),
+    ],
+)
+def test_codec_of_all_fields_reads_the_released_layout(name: str, released: str) -> None:
+    codec = codec_of(name, *C_STRUCTS[name][1])
+    data = bytes(number % 251 for number in range(struct.calcsize(released)))
+    assert codec.unpack(data) == struct.unpack(released, data)
+    assert codec.pack(*codec.unpack(data)) == data
+
+
+def test_codec_skips_the_fields_that_it_does_not_name() -> None:
+    codec = codec_of("xg_service", "port_be", "slot")
+    assert codec.unpack(CASES["service"][1]) == (b"\x01\xbb", 3)
+    assert codec.pack(b"\x01\xbb", 3) == struct.pack("<16x2s2xH2x", b"\x01\xbb", 3)
+    assert (size_of("xg_service"), size_of("xg_service", "vip_be")) == (24, 16)
+    assert offset_of("xg_service", "slot") == 20
+
+
+def test_codec_refuses_an_unknown_field_or_a_wrong_order() -> None:
+    with pytest.raises(KeyError, match="port"):
+        codec_of("xg_service", "port")
+    with pytest.raises(ValueError, match="port_be is out of order"):
+        codec_of("xg_service", "slot", "port_be")
 
 
 def test_publishing_the_configuration_keeps_the_heartbeat() -> None:
