@@ -39,16 +39,9 @@ from tests.golden.world import (
     mac,
     underlay,
 )
-from tests.model.data_path import (
-    Packet,
-    Route,
-    entropy_port,
-    flow_hash,
-    parse,
-    parse_ipv4,
-    parse_ipv6,
-)
+from tests.model.data_path import Route, entropy_port, flow_hash
 from tests.model.formats import CONTROL, FLAVOURS, PROBE, Flavour, has_checksum
+from tests.model.parser import Packet, parse, parse_ipv4, parse_ipv6
 
 Address = IPv4Address | IPv6Address
 

@@ -43,7 +43,8 @@ from tests.golden.world import (
     VLAN_PEER,
     State,
 )
-from tests.model.data_path import Route, entropy_port, parse
+from tests.model.data_path import Route, entropy_port
+from tests.model.parser import parse
 
 ROUTERS: Final = {4: "192.0.2.77", 6: "2001:db8:f::77"}
 """The sender of the ICMP errors, which stands for any router on the path."""

@@ -45,8 +45,9 @@ from tests.golden.world import (
     VLAN_PEER,
     State,
 )
-from tests.model.data_path import Route, entropy_port, parse
+from tests.model.data_path import Route, entropy_port
 from tests.model.formats import has_checksum
+from tests.model.parser import parse
 
 OVERHEAD = 44  # The outer IPv4 header has 20 bytes, UDP has 8, and GUE has 16.
 NEW_SEGMENTS = ("S", "SEC", "SF", "SPU")

@@ -43,7 +43,8 @@ from tests.golden.world import (
 )
 from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.namespaces import Namespace
-from tests.model.data_path import Entry, NotReadableError, Peer, World, parse
+from tests.model.data_path import Entry, Peer, World
+from tests.model.parser import NotReadableError, parse
 
 _numbers = itertools.count(1)
 

@@ -23,7 +23,7 @@ from tests.kernel.dataplane_fixture import (
     own_namespaces,
 )
 from tests.kernel.namespaces import connect
-from tests.model.data_path import NotReadableError, parse
+from tests.model.parser import NotReadableError, parse
 from tests.waiting import WAIT_TIMEOUT_S as WAIT_TIMEOUT_S
 
 MTU = 9000

@@ -18,8 +18,9 @@ from typing import Any, Final
 
 from tests.golden.world import OWN_MAC, VIPS
 from tests.kernel.dataplane_fixture import DEVICE, HostUnderTest, host_under_test, own_namespaces
-from tests.model.data_path import World, parse
+from tests.model.data_path import World
 from tests.model.formats import checksum
+from tests.model.parser import parse
 from tools import needs
 
 TUNSETIFF: Final = 0x400454CA

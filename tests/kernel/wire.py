@@ -25,7 +25,8 @@ from tests.kernel.dataplane_fixture import (
 )
 from tests.kernel.namespaces import connect
 from tests.kernel.xsk_link import give
-from tests.model.data_path import NoTransportError, NotReadableError, World, parse
+from tests.model.data_path import World
+from tests.model.parser import NoTransportError, NotReadableError, parse
 from tests.waiting import WAIT_TIMEOUT_S
 
 FRAMES: Final = 4096

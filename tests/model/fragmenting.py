@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from tests.model.formats import checksum
 
 if TYPE_CHECKING:
-    from tests.model.data_path import Packet
+    from tests.model.parser import Packet
 
 MTU_MIN: Final = 124
 """The smallest MTU for which a packet is fragmented.

@@ -11,6 +11,7 @@ import struct
 from dataclasses import dataclass, replace
 
 from tests.model import data_path as model
+from tests.model import parser
 
 FRAGMENT_S = 2.0
 FragmentKey = tuple[bytes, bytes, int, int]
@@ -35,7 +36,7 @@ class First:
 class Header:
     """A parsed IP header, including the offset at which its extension headers end."""
 
-    packet: model.Packet  # The ports are not set.
+    packet: parser.Packet  # The ports are not set.
     fragment: str  # "first" or "later", or "" if the packet is not a fragment.
     identification: int
     is_truncated: bool  # Whether the packet ends inside its extension headers.
@@ -60,7 +61,7 @@ def _read4(data: bytes, start: int) -> Header | None:
         return None
     identification, flags = struct.unpack_from("!HH", header, 4)
     mapped = bytes(10) + b"\xff\xff"
-    packet = model.Packet(
+    packet = parser.Packet(
         4, header[9], mapped + header[12:16], mapped + header[16:20], 0, 0, 0, header[1],
         start, start + 4 * words, length,
     )  # fmt: skip
@@ -76,26 +77,28 @@ def _read6(data: bytes, start: int) -> Header | None:
         return None
     fragment, identification, is_truncated = "", 0, False
     protocol, at = header[6], start + 40
-    for _ in range(model.EXTENSIONS_MAX):
-        if protocol not in model.EXTENSIONS:
+    for _ in range(parser.EXTENSIONS_MAX):
+        if protocol not in parser.EXTENSIONS:
             break
         extension = data[at : at + 8]
         if len(extension) < 8:
             protocol, is_truncated = 0, True
             break
         size = 8 * (extension[1] + 1)
-        if model.EXTENSIONS[protocol] == "fragment":
+        if parser.EXTENSIONS[protocol] == "fragment":
             size, offset = 8, int.from_bytes(extension[2:4])
             kind = _kind(bool(offset & 1), offset >> 3)
             fragment, identification = kind or fragment, int.from_bytes(extension[4:8])
             if kind == "later":
                 break
-        if size > model.EXTENSION_BYTES_MAX:
+        if size > parser.EXTENSION_BYTES_MAX:
             protocol = 0
             break
         protocol, at = extension[0], at + size
     tos = int.from_bytes(header[:2]) >> 4 & 0xFF
-    packet = model.Packet(6, protocol, header[8:24], header[24:40], 0, 0, 0, tos, start, at, length)
+    packet = parser.Packet(
+        6, protocol, header[8:24], header[24:40], 0, 0, 0, tos, start, at, length
+    )
     return Header(packet, fragment, identification, is_truncated)
 
 
@@ -106,7 +109,7 @@ def _kind(more: bool, offset: int) -> str:
 # ---- ICMP ----
 
 
-def read_icmp(data: bytes, packet: model.Packet) -> str | model.Packet:
+def read_icmp(data: bytes, packet: parser.Packet) -> str | parser.Packet:
     """Classifies an ICMP packet.
 
     Returns:
@@ -124,12 +127,12 @@ def read_icmp(data: bytes, packet: model.Packet) -> str | model.Packet:
     if quoted is None:
         return "other"
     source, destination, protocol, transport = quoted
-    if source != packet.destination or protocol not in (model.TCP, model.UDP):
+    if source != packet.destination or protocol not in (parser.TCP, parser.UDP):
         return "other"
     source_port, destination_port = struct.unpack_from("!HH", transport)
     return replace(
         packet, source=destination, protocol=protocol, source_port=destination_port,
-        destination_port=source_port, flags=model.RST if protocol == model.TCP else 0,
+        destination_port=source_port, flags=parser.RST if protocol == parser.TCP else 0,
         allows_icmp_error=False,
     )  # fmt: skip
 
@@ -172,13 +175,13 @@ def _is_observed(world: model.World, address: bytes) -> bool:
     )
 
 
-def service_of(world: model.World, packet: model.Packet) -> int | None:
+def service_of(world: model.World, packet: parser.Packet) -> int | None:
     key = packet.destination, packet.destination_port, packet.protocol
     return world.services.get(key)
 
 
 def run_unparsed(world: model.World, frame: bytes, verdict: str) -> tuple[str, bytes]:
-    """Handles a frame from the router that `model.parse` rejected with the given verdict."""
+    """Handles a frame from the router that `parser.parse` rejected with the given verdict."""
     location = _locate_ip(frame)
     header = read_header(frame, *location) if location else None
     if header is None or not is_vip(world, header.packet.destination):
@@ -190,7 +193,7 @@ def run_unparsed(world: model.World, frame: bytes, verdict: str) -> tuple[str, b
             else (verdict, frame)
         )
     if header.fragment == "first":
-        is_tiny = header.is_truncated or header.packet.protocol in (model.TCP, model.UDP)
+        is_tiny = header.is_truncated or header.packet.protocol in (parser.TCP, parser.UDP)
         if is_tiny and _is_observed(world, header.packet.destination):
             return "observed_drop", frame
         return "dropped_tiny_fragment" if is_tiny else verdict, frame
@@ -205,8 +208,8 @@ def run_unparsed(world: model.World, frame: bytes, verdict: str) -> tuple[str, b
 def _locate_ip(frame: bytes) -> tuple[int, int] | None:
     """Returns the offset and family of the IP header, which follows at most two VLAN tags."""
     at = 12
-    for _ in range(model.VLAN_TAGS_MAX):
-        if int.from_bytes(frame[at : at + 2]) in model.VLAN_TYPES:
+    for _ in range(parser.VLAN_TAGS_MAX):
+        if int.from_bytes(frame[at : at + 2]) in parser.VLAN_TYPES:
             at += 4
     families = {0x0800: 4, 0x86DD: 6}
     family = families.get(int.from_bytes(frame[at : at + 2]))
@@ -227,7 +230,7 @@ def _run_later_fragment(world: model.World, frame: bytes, header: Header) -> tup
     return model.wrap(world, first.route, frame, packet, first.mark, "fragment_forwarded")
 
 
-def _run_error(world: model.World, frame: bytes, session: model.Packet) -> tuple[str, bytes]:
+def _run_error(world: model.World, frame: bytes, session: parser.Packet) -> tuple[str, bytes]:
     service = service_of(world, session)
     if service is None:
         return "passed_icmp", frame
@@ -237,7 +240,7 @@ def _run_error(world: model.World, frame: bytes, session: model.Packet) -> tuple
     if entry is not None and entry.owner not in world.active:
         entry = None
     own_or_none = entry is None or entry.owner == world.host
-    if (session.protocol == model.UDP and own_or_none) or world.has_socket(session):
+    if (session.protocol == parser.UDP and own_or_none) or world.has_socket(session):
         return "passed_icmp_own", frame
     if service in world.observed:
         return "observed_icmp", frame
@@ -251,8 +254,8 @@ def _run_error(world: model.World, frame: bytes, session: model.Packet) -> tuple
 
 def classify_unparsed(
     world: model.World, frame: bytes, start: int, family: int, is_search: bool
-) -> tuple[str, model.Packet | None]:
-    """Classifies an inner packet that `model.parse_ipv4` or `model.parse_ipv6` rejected.
+) -> tuple[str, parser.Packet | None]:
+    """Classifies an inner packet that `parser.parse_ipv4` or `parser.parse_ipv6` rejected.
 
     Returns:
         The verdict, and the packet if it is to be delivered.
@@ -272,7 +275,7 @@ def classify_unparsed(
         return "tunnel_malformed", None
     if service_of(world, session) is None:
         return "tunnel_no_service", None
-    if (session.protocol == model.UDP and not is_search) or world.has_socket(session):
+    if (session.protocol == parser.UDP and not is_search) or world.has_socket(session):
         return "delivered_icmp", session
     return "icmp_unknown", None
 
@@ -281,7 +284,7 @@ def classify_unparsed(
 
 
 def remember(
-    world: model.World, frame: bytes, packet: model.Packet, route: model.Route | None, mark: int
+    world: model.World, frame: bytes, packet: parser.Packet, route: model.Route | None, mark: int
 ) -> None:
     """Records the decision for a packet if it is a first fragment to a VIP."""
     if world.fragments is None or not is_vip(world, packet.destination):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from pyxdp_gossip.forward.quic_lb import QuicLb
-from tests.model.data_path import Packet
+from tests.model.parser import Packet
 
 ID_MAX = 20
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from tests.model.formats import checksum
 
 if TYPE_CHECKING:
-    from tests.model.data_path import Packet
+    from tests.model.parser import Packet
 
 QUOTE: Final = 128  # The number of packet bytes that an ICMP error quotes.
 QUOTE6: Final = 1280 - 40 - 8  # The most packet bytes that an ICMPv6 error quotes.

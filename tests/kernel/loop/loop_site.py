@@ -16,7 +16,7 @@ from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.kernel.wire import Wire
 from tests.kernel.xsk_link import until
-from tests.model.data_path import UDP, parse
+from tests.model.parser import UDP, parse
 
 # These strays are datagrams, because a repeated TCP segment is a retransmission, which bypasses the
 # loop.

@@ -12,7 +12,7 @@ from tests.golden.too_big import too_big_rows
 from tests.golden.world import OWN_MAC, PEER, ROUTES, VLAN_PEER
 from tests.kernel import golden_link
 from tests.kernel.golden_link import HANDED_OVER, ROWS, Link, gets_icmp_error, linked
-from tests.model.data_path import parse
+from tests.model.parser import parse
 from tests.mutations import ETHERNET_BYTES
 from tests.waiting import wait_for
 

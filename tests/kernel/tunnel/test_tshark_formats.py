@@ -12,7 +12,7 @@ from tests.golden.formats import Flavour, flavoured_world, format_rows
 from tests.golden.world import CLIENTS, OWN_MAC, TUNNEL_PORT, VIPS
 from tests.kernel.cases import FLAVOURS, GENEVE_IPV4, VXLAN_IPV6, only
 from tests.kernel.dissection import GOOD, NOT_THERE, write_capture
-from tests.model.data_path import parse
+from tests.model.parser import parse
 from tests.unit.forward.tunnel_formats import has_full_checksum, name_of
 
 pytestmark = pytest.mark.needs()

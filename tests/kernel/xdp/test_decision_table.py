@@ -38,7 +38,8 @@ from tests.kernel.xdp.socket_state_cases import (
     test_time_wait_refuses_acks_of_unsent_data,
     test_time_wait_refuses_numbers_outside_its_window,
 )
-from tests.model.data_path import Entry, parse
+from tests.model.data_path import Entry
+from tests.model.parser import parse
 
 # test_locked_down.py also runs these tests.
 __all__ = [

@@ -15,7 +15,8 @@ from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.world import QUIC_SESSIONS_PORT, golden_world
 from tests.kernel import golden_link
 from tests.kernel.golden_link import HANDED_OVER, ROWS, Link
-from tests.model.data_path import SYN, NotReadableError, World, parse, run
+from tests.model.data_path import World, run
+from tests.model.parser import SYN, NotReadableError, parse
 from tests.mutations import ETHERNET_BYTES, fuzzed_frames
 from tests.waiting import wait_for
 

@@ -12,7 +12,7 @@ from tests.golden.tunnel import tunnelled
 from tests.kernel.cases import IPV4_SUFFICES, IPV6_SUFFICES
 from tests.kernel.dataplane_fixture import host_under_test
 from tests.kernel.live_connection import segment
-from tests.model.data_path import parse
+from tests.model.parser import parse
 
 Pair = tuple[Any, Any]
 

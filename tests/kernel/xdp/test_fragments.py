@@ -20,7 +20,8 @@ from tests.golden.tunnel import decapsulated, flooded, tunnelled
 from tests.golden.world import PEER, ROUTES, State, golden_world
 from tests.kernel.dataplane_fixture import HostUnderTest, Pair, host_under_test
 from tests.kernel.live_connection import Connection, numbers
-from tests.model.data_path import World, entropy_port, parse, run
+from tests.model.data_path import World, entropy_port, run
+from tests.model.parser import parse
 
 UDP, TCP = 17, 6
 FRAGMENTS_NS = 2_000_000_000  # From csrc/bpf/lib/fragments.h

@@ -17,7 +17,8 @@ from tests.examples import examples
 from tests.golden.fragmenting import PATHS, fragmented_rows
 from tests.golden.packets import OVERHEAD, ethernet, ip, udp
 from tests.golden.world import State, golden_world
-from tests.model.data_path import parse, run, run_untunnelled
+from tests.model.data_path import run, run_untunnelled
+from tests.model.parser import parse
 from tests.unit.forward.golden_forwarding import golden_forwarder
 
 FORWARDER = golden_forwarder()

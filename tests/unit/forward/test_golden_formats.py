@@ -24,18 +24,16 @@ from tests.golden.formats import FLAVOURS, Flavour, encapsulated, flavoured_worl
 from tests.golden.packets import plain_rows
 from tests.golden.templates_of_routes import template
 from tests.golden.world import FLOOD, OWN_MAC, PEER, ROUTES, VLAN_PEER
-from tests.model.data_path import (
+from tests.model.data_path import Route, encapsulate, run
+from tests.model.formats import checksum, read_shim
+from tests.model.parser import (
     NoTransportError,
     NotReadableError,
     Packet,
-    Route,
-    encapsulate,
     parse,
     parse_ipv4,
     parse_ipv6,
-    run,
 )
-from tests.model.formats import checksum, read_shim
 from tests.unit.forward.tunnel_formats import built, has_full_checksum, name_of
 
 

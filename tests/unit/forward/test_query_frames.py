@@ -14,7 +14,7 @@ from scapy.layers.l2 import Ether
 from pyxdp_gossip.event_records import EventKind, EventRecord
 from pyxdp_gossip.forward import query_frames
 from pyxdp_gossip.session import Service
-from tests.model.data_path import parse
+from tests.model.parser import parse
 
 CLIENTS = {4: IPv4Address("203.0.113.9"), 6: IPv6Address("2001:db8:c::9")}
 SERVICES = {

@@ -15,7 +15,7 @@ import pytest
 from tests.golden.formats import FLAVOURS, Flavour
 from tests.golden.world import PEER, ROUTES
 from tests.many_flows import BUCKETS, KINDS, chi_square, flow_frames
-from tests.model.data_path import NoTransportError, parse
+from tests.model.parser import NoTransportError, parse
 from tests.unit.forward.tunnel_formats import built, name_of
 
 pytestmark = pytest.mark.slow

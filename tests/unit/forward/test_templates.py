@@ -15,7 +15,7 @@ from pyxdp_gossip.forward.templates import HeaderTemplate, multicast_mac
 from tests.golden.packets import ethernet, ip, patched, plain_rows, tcp
 from tests.golden.templates_of_routes import template
 from tests.golden.world import OWN_ADDRESS, ROUTES, TUNNEL_PORT, VLAN_PEER, State
-from tests.model.data_path import parse
+from tests.model.parser import parse
 
 PEER = 4
 

@@ -7,8 +7,9 @@ from pyxdp_gossip.forward.templates import HeaderTemplate
 from tests.golden.formats import Flavour, flavoured_world
 from tests.golden.templates_of_routes import template
 from tests.golden.world import FLOOD, ROUTES
-from tests.model.data_path import Route, parse
+from tests.model.data_path import Route
 from tests.model.formats import has_checksum
+from tests.model.parser import parse
 
 
 def name_of(flavour: Flavour) -> str:

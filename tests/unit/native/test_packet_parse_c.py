@@ -11,7 +11,7 @@ from tests import c_programs
 from tests.golden.packets import plain_rows
 from tests.golden.too_big import too_big_rows
 from tests.golden.tunnel import tunnel_rows
-from tests.model.data_path import NotReadableError, Packet, parse
+from tests.model.parser import NotReadableError, Packet, parse
 from tests.mutations import mutated
 
 # The values of enum xg_parse_reason. For an unreadable frame, the model gives only a verdict.

@@ -21,8 +21,8 @@ from tests.golden.world import OWN_MAC, PEER, PEERS, TUNNEL_PORT, mac, underlay
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE
 from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import WAIT_S
-from tests.model.data_path import NotReadableError, parse
 from tests.model.formats import ETHERTYPES, Flavour
+from tests.model.parser import NotReadableError, parse
 
 ETH_P_ALL: Final = 3
 PACKET_OUTGOING: Final = 4  # linux/if_packet.h

@@ -19,7 +19,7 @@ from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.namespaces import Namespace
 from tests.kernel.wire import WAIT_S, Wire, wire
 from tests.kernel.xsk_link import until
-from tests.model.data_path import UDP, parse
+from tests.model.parser import UDP, parse
 from tests.vm.rows import Row, golden_rows
 
 # The link's MTU. It must fit the largest golden packet, which already includes outer headers.

@@ -19,8 +19,8 @@ from tests.golden.world import OWN_MAC, PEER, VIPS, mac, mapped
 from tests.kernel.dataplane_fixture import DEVICE, OUTSIDE, HostUnderTest, host_under_test
 from tests.kernel.earlier_connections import earlier_connections
 from tests.kernel.xsk_link import until
-from tests.model.data_path import parse
 from tests.model.formats import ETHERTYPES, FLAVOURS, Flavour
+from tests.model.parser import parse
 from tests.vm.guest.far_devices import (
     ETHERNET_BYTES,
     FarDevices,

@@ -13,7 +13,7 @@ from pyxdp_gossip.forward.stats import VERDICTS
 from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import DEVICE, LINK_MTU, OUTSIDE, host_under_test
 from tests.kernel.wire import WAIT_S
-from tests.model.data_path import parse
+from tests.model.parser import parse
 from tests.vm.guest.far_devices import packet_socket
 from tests.vm.guest.host_link import Ends, driver_drops, stray_datagram
 
