@@ -135,7 +135,8 @@ def test_retirement_waits_for_the_peers_bgp_and_spares_the_last_host(make_box):
     with fleet.clients():
         with fleet.endless_stream(1):
             status, output = fleet.run(f"ssh 1 '{chain.replace('600', '3')}'")
-        assert (status, fleet.done, " left" in output) == (1, [], True)
+        assert (status, fleet.done) == (1, [])
+        assert re.search(r"\d (session is|sessions are) left", output)
         fleet.delay_bgp(2)
         assert fleet.run(f"ssh 1 '{chain}'")[0] == 0
         status, output = fleet.run(f"ssh 2 '{chain}'")
