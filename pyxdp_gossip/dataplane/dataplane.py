@@ -51,8 +51,8 @@ class Dataplane:
         maps: The maps that the programs read and write.
         attachments, program_config, peers, xsk, reports, queries: The parts for the other jobs.
         owners, table4, table6, socket_events, packet_events: Shortcuts to attributes of `maps`.
-        adopted: Whether the previous agent's tables were adopted, along with the header templates
-            and peer entries of `adopted_hosts`.
+        adopted: Whether the previous agent's tables were adopted, along with the header templates.
+        adopted_hosts: The previous agent's peers, which are taken over even without the tables.
         rebuilt_because: The reason why a previous agent's tables could not be adopted, or "".
         growth: The growth of a session table that is in progress, or None.
         gone_vips: The VIPs whose sessions this host does not claim, because they are not local.
@@ -181,11 +181,10 @@ class Dataplane:
     def _remove_pins(self) -> None:
         """Removes the pins. If an XDP program is still attached, the maps stay pinned.
 
-        The next agent can then adopt the maps.
+        The next agent can then adopt the maps, or at least their peers and UDP sessions.
         """
-        if not (self._pins.in_use and link_pins.pin_paths(self.settings.pins)):
-            self._pins.remove()
         if not link_pins.pin_paths(self.settings.pins):
+            self._pins.remove()
             next_program.unpin_array(self.settings.pins)
         remove_folder(self.settings.pins)
 

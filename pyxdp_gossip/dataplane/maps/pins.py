@@ -103,17 +103,13 @@ def read_stamp(stamp: BpfMap) -> StampStruct:
 
 
 class MapPins:
-    """The pinned maps of one host, in the folder `maps` of its pin folder.
-
-    Attributes:
-        in_use: Whether the maps have been stamped, which allows the next agent to adopt them.
-    """
+    """The pinned maps of one host, in the folder `maps` of its pin folder."""
 
     def __init__(self, folder: Path, stamp: StampStruct) -> None:
         self._pins = folder
         self._folder = folder / "maps"
         self._stamp = stamp
-        self.in_use = False
+        self._is_stamped = False
 
     @contextlib.contextmanager
     def open_pinned(self) -> Iterator[dict[str, BpfMap]]:
@@ -127,7 +123,7 @@ class MapPins:
             maps = {name: stack.enter_context(pinned_map(self._pins, name)) for name in names}
             if maps:
                 check_stamp(self._stamp, read_stamp(maps["stamp"]))
-                self.in_use = True
+                self._is_stamped = True
             yield maps
 
     def _pins_exist(self) -> bool:
@@ -136,7 +132,7 @@ class MapPins:
 
     def replace_all(self, maps: Mapping[str, BpfMap]) -> None:
         """Pins new maps in place of all old ones. The new maps are only adoptable once stamped."""
-        self.in_use = False
+        self._is_stamped = False
         self.remove()
         self._folder.mkdir(mode=0o700)
         self.pin((*MAPS, *CACHES, *udp_maps.NAMES), maps)
@@ -159,15 +155,15 @@ class MapPins:
         """Writes the stamp, which allows the next agent to adopt these maps."""
         self._folder.mkdir(mode=0o700, exist_ok=True)
         self.pin(CACHES, maps)  # The attached program now uses this agent's caches.
-        if not self.in_use:
+        if not self._is_stamped:
             maps["stamp"].update(bytes(4), self._stamp.pack())
-            self.in_use = True
+            self._is_stamped = True
 
     def resize(self, stamp: StampStruct, maps: Mapping[str, BpfMap]) -> None:
         """Pins the session tables again after one has grown, and records their sizes."""
         self._stamp = stamp
         self.pin(("sessions4", "sessions6"), maps)
-        if self.in_use:
+        if self._is_stamped:
             maps["stamp"].update(bytes(4), stamp.pack())
 
     def remove(self) -> None:

@@ -356,18 +356,27 @@ DAMAGES = {
     "all pins": (unpin_all, "map sessions4: No such file or directory"),
     "another map": (repin("config", "owners"), "config has a different"),
     "another map as stamp": (repin("stamp", "config"), "`stamp` has a different"),
+    "another map as peers": (repin("peers", "config"), "peers has a different"),
     "an owner's template": (damage_owner, "`owners` is damaged"),
     "a peer's address": (damage_peer, "`peers`"),
 }
+DAMAGES_TO_PEERS = (
+    "a pin",
+    "all pins",
+    "an owner's template",
+    "a peer's address",
+    "another map as peers",
+)
+COPIED_PEER = AdoptedHost(PEER, underlay(PEER), TUNNEL_PORT, None)
 
 
-def assert_rebuilt(after: HostUnderTest, why: str) -> None:
+def assert_rebuilt(after: HostUnderTest, why: str, hosts=(COPIED_PEER,)) -> None:
     """Asserts that all maps were rebuilt for this reason, and that forwarding works with them."""
     plane = after.plane
-    assert (plane.adopted, plane.adopted_hosts) == (False, ())
+    assert (plane.adopted, plane.adopted_hosts) == (False, hosts)
     assert why in plane.rebuilt_because
     assert (len(plane.table4), len(plane.table6)) == (0, 0)
-    assert list(plane.maps.by_name["peers"].each_key()) == []
+    assert len(list(plane.maps.by_name["peers"].each_key())) == len(hosts)
     assert plane.reports.statistics()["stray_forwarded"] == 0
     after.set_flood()
     plane.owners.activate(PEER)
@@ -400,7 +409,7 @@ def test_maps_are_rebuilt_after_any_damage_to_the_pins(
             change, why = DAMAGES[name]
             change(latest)
             latest = stack.enter_context(successor(latest))
-            assert_rebuilt(latest, why)
+            assert_rebuilt(latest, why, () if name in DAMAGES_TO_PEERS else (COPIED_PEER,))
         assert_adopted_next(latest)
 
 
@@ -442,6 +451,16 @@ def test_maps_that_were_never_attached_are_not_adopted(working: HostUnderTest) -
 
 
 # ---- what is left behind ----
+
+
+def test_failed_rebuild_leaves_the_peers_and_udp_sessions(working: HostUnderTest) -> None:
+    client = b"\1" * udp_maps.CLIENT_BYTES
+    working.plane.maps.by_name["answered_clients"].update(client, b"\2" * 8)
+    with successor(working, sessions_v4=5000):
+        """This successor exits before it has attached anything."""
+    with opened(working) as after:
+        assert after.plane.maps.by_name["answered_clients"].lookup(client) == b"\2" * 8
+        assert_rebuilt(after, UNFINISHED)
 
 
 @pytest.mark.full
