@@ -138,7 +138,7 @@ def layout_digest(csrc: Path = ROOT / "csrc") -> int:
     """Returns a 64-bit hash of the headers that define the layout of the BPF maps.
 
     A build can take over the maps of another build that has the same hash. The list of headers is
-    deliberately generous, because rebuilding the maps unnecessarily costs little. Comments, white
+    deliberately generous, because misreading a map is worse than rebuilding it. Comments, white
     space and the counters' descriptions are ignored.
     """
     shared = (
@@ -156,6 +156,13 @@ def layout_digest(csrc: Path = ROOT / "csrc") -> int:
         text = " ".join(tokens).encode()
         digest.update(f"{path.name} {len(text)}\n".encode() + text)
     return int.from_bytes(digest.digest()[:8], "big")
+
+
+# Maps the digest of these headers to that of version 0.3.0, whose pinned maps have the same shapes
+# and meaning. The two versions thus adopt each other's maps. A rollback depends on that, because
+# 0.3.0 forgets its peers when it rebuilds the maps. CONTRIBUTING.md says when to update the key.
+SAME_LAYOUT = {0x2AF98FD7ED48F2F8: 0x8254934C4D7105C3}
+LAYOUT_DIGEST = SAME_LAYOUT.get(layout_digest(), layout_digest())
 
 
 def write_struct_fields() -> None:
@@ -198,7 +205,7 @@ NATIVE = Extension(
         *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("pyxdp_gossip/_native/*.pxi")),
     ],
     include_dirs=["csrc"],
-    define_macros=[("XG_LAYOUT_DIGEST", f"0x{layout_digest():016x}ull"), *STABLE_ABI],
+    define_macros=[("XG_LAYOUT_DIGEST", f"0x{LAYOUT_DIGEST:016x}ull"), *STABLE_ABI],
     py_limited_api=IS_STABLE_ABI,
     extra_compile_args=[
         "-std=gnu11",

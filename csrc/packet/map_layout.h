@@ -148,9 +148,13 @@ struct xg_queue {
 	__u64 counters[XG_QUEUE_COUNTERS];
 };
 
-/* All counters of one CPU, which are read and written as one map value. */
+/* The number of counters that each CPU has. A larger map could not be shared with version 0.3.0, so
+ * the programs count the later ones in the spare room of queue 0 (count_shared()). */
+#define XG_CPU_COUNTERS (XG_COUNT_odd_events_lost + 1)
+
+/* The counters of one CPU, which are read and written as one map value. */
 struct xg_counters {
-	__u64 of[XG_COUNTERS];
+	__u64 of[XG_CPU_COUNTERS];
 };
 
 /* The urgent pointer value that identifies a segment as the agent's; the URG flag stays clear. When

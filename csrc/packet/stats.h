@@ -95,12 +95,12 @@
 	X(loop_behind, "Frames that XDP sent itself because the AF_XDP loop was stopped or busy.") \
 	X(flood_copies, "Unicast packets sent to hosts that multicast does not reach.") \
 	X(segmented, "Merged packets that were segmented for the tunnel.") \
-	X(filter_missed, "Packets that showed that the tc ingress filter is not reached.") \
 	X(fragments_sent, "Fragments that the AF_XDP loops sent.") \
 	X(fragments_lost, "Fragments that an AF_XDP loop could not send.") \
 	X(flood_copies_lost, "Unicast copies of a packet for all hosts that could not be sent.") \
 	X(tx_refused, "Frames that were not sent because their AF_XDP descriptor was invalid.") \
-	X(odd_events_lost, "History events that were lost because a ring or map was full.")
+	X(odd_events_lost, "History events that were lost because a ring or map was full.") \
+	X(filter_missed, "Packets that showed that the tc ingress filter is not reached.")
 /* clang-format on */
 
 #define XG_ENUM_VERDICT(name, action, sentence) XG_COUNT_##name,

@@ -5,6 +5,7 @@
 
 cdef extern from "loop/xsk_loop.h" nogil:
     enum:
+        XG_CPU_COUNTERS
         XG_QUEUES
         XG_QUEUE_COUNTERS
 
@@ -56,7 +57,7 @@ def sum_counters(per_cpu not None, queues not None):
     """Sums the data path's counters over the XDP program's CPUs and the AF_XDP loops.
 
     Args:
-        per_cpu: (cpus * counters * 8,) bytes, as read from the per-CPU map.
+        per_cpu: one `struct xg_counters` for each CPU, as read from the per-CPU map.
         queues: (n * QUEUE_BYTES,) bytes, an array of `struct xg_queue`.
 
     Returns:
@@ -71,14 +72,15 @@ def sum_counters(per_cpu not None, queues not None):
     cdef u64 handed_over = 0
     cdef const u64 *words
     cdef const xg_queue *queue
-    cdef Py_ssize_t cpus = count_rows(cpu_view.shape[0], sizeof(sums))
+    cdef Py_ssize_t cpu_bytes = XG_CPU_COUNTERS * sizeof(u64)
+    cdef Py_ssize_t cpus = count_rows(cpu_view.shape[0], cpu_bytes)
     cdef Py_ssize_t count = count_rows(queue_view.shape[0], sizeof(xg_queue))
     cdef Py_ssize_t row, index
     for index in range(XG_COUNTERS):
         sums[index] = 0
     for row in range(cpus):
-        words = <const u64 *>(&cpu_view[row * sizeof(sums)])
-        for index in range(XG_COUNTERS):
+        words = <const u64 *>(&cpu_view[row * cpu_bytes])
+        for index in range(XG_CPU_COUNTERS):
             sums[index] += words[index]
     for row in range(count):
         queue = <const xg_queue *>(&queue_view[row * sizeof(xg_queue)])

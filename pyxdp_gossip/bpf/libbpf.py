@@ -144,6 +144,18 @@ class BpfMap:
         checked(f"cannot read map {self.name}", rc)
         return bytes(ffi.buffer(value, value_len))
 
+    def first_values(self, count: int) -> bytes:
+        """Reads the first values of an array that is not per CPU, with one system call.
+
+        The values follow each other without padding (generic_map_lookup_batch() in
+        kernel/bpf/syscall.c).
+        """
+        keys, values = ffi.new("uint32_t[]", count), ffi.new("char[]", count * self._written_max)
+        last_key, wanted = ffi.new("uint32_t *"), ffi.new("uint32_t *", count)
+        rc = lib.bpf_map_lookup_batch(self.fd, ffi.NULL, last_key, keys, values, wanted, ffi.NULL)
+        checked(f"cannot read map {self.name}", rc)
+        return bytes(ffi.buffer(values, count * self.value_size))
+
     @cached_property
     def _written_max(self) -> int:
         """The most bytes that the kernel writes when it returns one key or value of this map.

@@ -229,11 +229,6 @@ class CounterAttributes:
     """
     segmented: Final[int]
     """Merged packets that were segmented for the tunnel. This counter is not a verdict."""
-    filter_missed: Final[int]
-    """Packets that showed that the tc ingress filter is not reached.
-
-    This counter is not a verdict.
-    """
     fragments_sent: Final[int]
     """Fragments that the AF_XDP loops sent. This counter is not a verdict."""
     fragments_lost: Final[int]
@@ -250,6 +245,11 @@ class CounterAttributes:
     """
     odd_events_lost: Final[int]
     """History events that were lost because a ring or map was full.
+
+    This counter is not a verdict.
+    """
+    filter_missed: Final[int]
+    """Packets that showed that the tc ingress filter is not reached.
 
     This counter is not a verdict.
     """

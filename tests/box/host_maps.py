@@ -88,7 +88,8 @@ class HostMaps:
 
     def counters(self) -> dict[str, int]:
         """Returns the data path's counters by name."""
-        per_cpu = self._maps["counters"].lookup(bytes(4), 8 * len(NAMES) * self._cpus)
+        counters = self._maps["counters"]
+        per_cpu = counters.lookup(bytes(4), counters.value_size * self._cpus)
         queues = self._bytes("queues", QUEUES * QUEUE_BYTES)
         return dict(zip(NAMES, sum_counters(per_cpu or b"", queues), strict=True))
 

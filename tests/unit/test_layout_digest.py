@@ -17,10 +17,22 @@ ChangesDigest = Callable[[str, str, str], bool]
 
 
 @pytest.fixture
-def changes_digest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ChangesDigest:
-    """Returns a function that edits a copy of a header, and returns whether the digest changed."""
+def setup_py(monkeypatch):
     monkeypatch.setattr("setuptools.setup", lambda **_: None)
-    layout_digest = runpy.run_path(str(ROOT / "setup.py"))["layout_digest"]
+    return runpy.run_path(str(ROOT / "setup.py"))
+
+
+def test_headers_are_known_to_have_the_released_layout(setup_py):
+    digest = setup_py["layout_digest"]()
+    assert digest in setup_py["SAME_LAYOUT"], (
+        f"the digest is now 0x{digest:016X}: see 'Changing a BPF header' in CONTRIBUTING.md"
+    )
+
+
+@pytest.fixture
+def changes_digest(tmp_path: Path, setup_py) -> ChangesDigest:
+    """Returns a function that edits a copy of a header, and returns whether the digest changed."""
+    layout_digest = setup_py["layout_digest"]
     csrc = shutil.copytree(ROOT / "csrc", tmp_path / "csrc")
 
     def edit(header: str, old: str, new: str) -> bool:

@@ -14,6 +14,7 @@
 #define XG_BPF_FILTER_WATCH_H
 
 #include "bpf/lib/merged.h"
+#include "bpf/lib/session_maps.h"
 
 /* A frame that the tc program has not received by then is taken for lost. It may first wait in a
  * batch of the driver, or in the backlog of an overloaded CPU. */
@@ -51,7 +52,7 @@ static __always_inline int expect_note(__u32 device)
 		return 1;
 	/* The exchange fails if another CPU has just confirmed a note. */
 	__sync_val_compare_and_swap(first_ns, since_ns, since_ns | WAS_REFUSED);
-	count(XG_COUNT_filter_missed);
+	count_shared(XG_COUNT_filter_missed);
 	return 0;
 }
 
@@ -70,7 +71,7 @@ static __always_inline void expect_flood(struct generic_devices *devices)
 	if (!since_ns)
 		devices->flood_ns = bpf_ktime_get_ns();
 	else if (bpf_ktime_get_ns() >= since_ns + FILTER_TIMEOUT_NS)
-		count(XG_COUNT_filter_missed);
+		count_shared(XG_COUNT_filter_missed);
 }
 
 /* Records that a decapsulated packet is on its way to the stack. It needs the tc program on a
@@ -87,7 +88,7 @@ static __always_inline void expect_delivery(enum xg_verdict verdict)
 		expect_flood(devices);
 	if (devices->bridges[0] && (frame = the_merged_frame()) && frame->is_decapsulated) {
 		if (frame->is_awaited)
-			count(XG_COUNT_filter_missed);
+			count_shared(XG_COUNT_filter_missed);
 		frame->is_awaited = 1;
 	}
 }

@@ -56,10 +56,11 @@ static __always_inline void add_to_counter(__u32 counter)
 	/* The barrier makes the bounds check and the array access use the same register, which the
 	 * verifier of Linux 6.1 requires. */
 	XG_BARRIER_VAR(index);
-	if (counts && index < XG_COUNTERS)
+	if (counts && index < XG_CPU_COUNTERS)
 		counts->of[index] += 1;
 }
 
+/* Counts an event on this CPU. Counters from XG_CPU_COUNTERS on need count_shared() instead. */
 static __always_inline void count(enum xg_side_counter counter)
 {
 	add_to_counter(counter);

@@ -90,6 +90,16 @@ struct {
 	__type(value, struct xg_queue);
 } queues SEC(".maps");
 
+/* Counts a rare event that has no counter for each CPU, and that no AF_XDP loop counts. */
+static __always_inline void count_shared(enum xg_side_counter counter)
+{
+	__u32 zero = 0;
+	struct xg_queue *queue = bpf_map_lookup_elem(&queues, &zero);
+
+	if (queue)
+		__sync_fetch_and_add(&queue->counters[counter], 1);
+}
+
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);

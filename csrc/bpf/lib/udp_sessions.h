@@ -49,7 +49,6 @@ struct {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, XG_SERVICES);
 	__type(key, __u32);
 	__type(value, struct xg_udp_service);

@@ -151,8 +151,8 @@ class HandOff:
         if now < self._poll_at:
             return
         began = time.thread_time_ns()
-        quic = (slot for slot, one in self._services.items() if one.protocol == "udp")
-        found = udp_services(self._context.plane.maps.udp_services, quic)
+        quic = [slot for slot, one in self._services.items() if one.protocol == "udp"]
+        found = udp_services(self._context.plane.maps.by_name, quic)
         self._unseen = {slot for slot, one in found.items() if not one.answers_quic}
         self._poll_at = now + POLL_SHARE * (time.thread_time_ns() - began)
 

@@ -54,7 +54,7 @@ class UdpReplyCheck:
             return self._found
         self._due_at = now + INTERVAL_NS
         before, slots = self._counts, self._plane.settings.services
-        rows = udp_maps.udp_services(self._plane.maps.udp_services, slots.values())
+        rows = udp_maps.udp_services(self._plane.maps.by_name, slots.values())
         self._counts = {
             service: rows[slot]
             for service, slot in slots.items()

@@ -10,18 +10,18 @@ from itertools import groupby
 from pyxdp_gossip._native import SERVICE_ROW_BYTES, SERVICES_PER_ROW, sum_counters, sum_service_row
 from pyxdp_gossip.bpf import libbpf
 from pyxdp_gossip.bpf.libbpf import BpfMap
-from pyxdp_gossip.forward.stats import NAMES, ServiceCounts
+from pyxdp_gossip.forward.stats import ServiceCounts
 from pyxdp_gossip.session import Service
 
 
 def read_counters(counters: BpfMap, queues: bytearray | memoryview) -> tuple[int, ...]:
-    """Reads all counters, in the order of NAMES, with one system call.
+    """Reads all counters, in the order of `stats.NAMES`, with one system call.
 
     Args:
         counters: The map `counters`.
         queues: An array of `struct xg_queue`.
     """
-    per_cpu = counters.lookup(bytes(4), 8 * len(NAMES) * libbpf.possible_cpus()) or b""
+    per_cpu = counters.lookup(bytes(4), counters.value_size * libbpf.possible_cpus()) or b""
     return sum_counters(per_cpu, queues)
 
 

@@ -87,8 +87,6 @@ class HostMaps:
         outcomes: The per-service counts of kept connections and sent resets.
         lost_clients: The state of clients whose sessions no live host claims.
         hand_off: The rules by which new connections are handed to other hosts.
-        udp_services: An array of `struct xg_udp_service`. It stays mapped, because mapping needs
-            a descriptor, and the health checks also run when none is left.
         arrivals: The `struct xg_arrivals`, with flags for the clients that the router sends here.
 
     Raises:
@@ -134,7 +132,6 @@ class HostMaps:
             self.outcomes = OutcomeCounter(self.by_name["outcomes"], self.by_name["strayed"])
             self.lost_clients = LostClientMaps(self.by_name)
             self.hand_off = HandOffRules(self.by_name["hand_off"].memory())
-            self.udp_services = self.by_name["udp_services"].memory()
             self.arrivals = memoryview(self.by_name["arrivals"].memory())
             self._config = memoryview(self.by_name["config"].memory())
             self._opened = opened.pop_all()

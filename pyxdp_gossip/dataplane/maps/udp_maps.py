@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
-from mmap import mmap
 from typing import Final, NamedTuple
 
 from pyxdp_gossip._native import FIRST_ANSWERS
@@ -26,7 +25,6 @@ CLIENT_BYTES: Final = size_of("xg_client_key")
 ID_BYTES: Final = 8
 NAMES: Final = ("answered_clients", "answered_ids", "first_answers")
 UDP_SERVICE: Final = codec_of("xg_udp_service", "id_len", "server", "initials", "unanswered")
-ROW_BYTES: Final = (UDP_SERVICE.size + 7) & ~7  # The kernel aligns the elements of an array.
 INITIALS_MIN: Final = 8  # A server may ignore a few invalid ones.
 CAPACITY_MIN: Final = 1024
 """The capacity of each map if no service tracks UDP sessions."""
@@ -98,11 +96,14 @@ def clear_service(maps: Mapping[str, BpfMap], slot: int) -> None:
     maps["udp_services"].update(slot.to_bytes(4, sys.byteorder), bytes(UDP_SERVICE.size))
 
 
-def udp_services(memory: mmap, slots: Iterable[int]) -> dict[int, UdpService]:
-    """Works like `udp_service` for many slots of `HostMaps.udp_services`, with no system call."""
-    rows = {slot: memory[slot * ROW_BYTES : (slot + 1) * ROW_BYTES] for slot in slots}
+def udp_services(maps: Mapping[str, BpfMap], slots: Collection[int]) -> dict[int, UdpService]:
+    """Works like `udp_service` for many slots, with at most one system call."""
+    if not slots:
+        return {}
+    values, size = maps["udp_services"].first_values(max(slots) + 1), UDP_SERVICE.size
+    rows = {slot: values[slot * size : (slot + 1) * size] for slot in slots}
     # The services of a prefix are mostly unused, so their rows are equal.
-    parsed = {row: UdpService(*UDP_SERVICE.unpack_from(row)) for row in set(rows.values())}
+    parsed = {row: UdpService(*UDP_SERVICE.unpack(row)) for row in set(rows.values())}
     return {slot: parsed[row] for slot, row in rows.items()}
 
 

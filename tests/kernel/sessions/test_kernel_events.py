@@ -475,9 +475,10 @@ def test_table_stands_in_for_a_bound_socket_but_not_in_the_poll_for_its_close(pa
 
 def count_as_lost(host: HostUnderTest) -> None:
     """Counts a lost event, as the sockops program does when its ring is full."""
-    values = [0] * len(NAMES) * possible_cpus()
+    counters = host.plane.maps.by_name["counters"]
+    values = [0] * (counters.value_size // 8) * possible_cpus()
     values[NAMES.index("socket_events_lost")] = 1
-    host.plane.maps.by_name["counters"].update(bytes(4), struct.pack(f"<{len(values)}Q", *values))
+    counters.update(bytes(4), struct.pack(f"<{len(values)}Q", *values))
 
 
 @IPV6_SUFFICES

@@ -12,6 +12,7 @@ from typing import Final
 
 import pytest
 
+from pyxdp_gossip._native import SERVICE_SLOTS
 from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.session import KernelView, Sessions
 from tests.golden.quic import HANDSHAKE, INITIAL, RETRY, V1, V2, ZERO_RTT, long
@@ -199,7 +200,8 @@ def test_no_datagram_is_a_miss_while_the_replies_are_not_seen(answering: Answeri
     # The count stops at its threshold, so that a flood does not keep all CPUs writing to it.
     found = udp_maps.udp_service(answering.plane.maps.by_name, SLOT)
     assert found.unanswered == 100
-    assert udp_maps.udp_services(answering.plane.maps.udp_services, [SLOT + 1, SLOT])[SLOT] == found
+    rows = udp_maps.udp_services(answering.plane.maps.by_name, [SERVICE_SLOTS - 1, SLOT])
+    assert rows == {SLOT: found, SERVICE_SLOTS - 1: (0, 0, 0, 0)}
     assert answering.arrives(short(SERVER_ID), answering.new_client()) == "passed_udp_new"
     answering.answer(b"an answer", answering.new_client())
     assert udp_maps.udp_service(answering.plane.maps.by_name, SLOT).unanswered == 0
