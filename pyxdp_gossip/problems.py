@@ -159,7 +159,7 @@ UNHEARD: Final = _declare(
     "unheard",
     WARNING,
     "no gossip arrives from the {count} other hosts, although they answer probes",
-    "check that the network allows {gossip_traffic}",
+    "start their agents; if they are running, check that the network allows {gossip_traffic}",
 )
 HOSTS_MISSING: Final = _declare(
     "hosts_missing",

@@ -95,8 +95,8 @@ class Agent:
         """Attaches the BPF programs, as the last step of the constructor.
 
         A start that fails in an earlier step therefore leaves the previous agent's programs in
-        place. If this agent created new, empty tables, the previous agent's XDP program keeps
-        running until the join has filled the new tables.
+        place. If this agent created new tables, which may be empty, the previous agent's XDP
+        program keeps running until the join has ended.
         """
         self._housekeeper.on_underlay_changed(now)
         # Build the header templates for the hosts taken over from the previous agent. The new XDP

@@ -6,7 +6,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import cached_property
@@ -47,6 +47,10 @@ class MapShape(NamedTuple):
     value_size: int
     max_entries: int
     flags: int
+
+    def resized(self, max_entries: int) -> MapShape:
+        """Returns the shape of a map with the same keys and values, but another capacity."""
+        return self._replace(max_entries=max_entries)
 
 
 def open_pin(pin: Path, what: str) -> int:
@@ -143,6 +147,12 @@ class BpfMap:
             return None
         checked(f"cannot read map {self.name}", rc)
         return bytes(ffi.buffer(value, value_len))
+
+    def copy_from(self, source: BpfMap, keys: Iterable[bytes]) -> None:
+        """Copies the entries with these keys from a map of the same kind, if it has them."""
+        for key in keys:
+            if (value := source.lookup(key)) is not None:
+                self.update(key, value)
 
     def first_values(self, count: int) -> bytes:
         """Reads the first values of an array that is not per CPU, with one system call.

@@ -52,7 +52,8 @@ class TableConfig:
     sessions_v4: int = key(
         integer(1, SESSIONS_MAX),
         "Maximum number of IPv4 sessions in the whole POP.",
-        "40 bytes of memory each. If a session does not fit, its strays are sent to all hosts.",
+        "40 bytes of memory each. If a TCP or QUIC session does not fit, its strays are sent to "
+        "all hosts. Other UDP sessions are then not kept.",
         default=INITIAL_SESSIONS[4],
         default_is=f"{INITIAL_SESSIONS[4]} at first, growing as needed",
     )

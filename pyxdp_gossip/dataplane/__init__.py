@@ -8,8 +8,8 @@ The data path has three parts with different lifetimes:
 
 * Maps hold sessions, owners, header templates, accepted peers and counters. They are pinned in a
   BPF file system, with a *stamp* that records their layout, host id and services. The next agent
-  adopts the maps if the stamp matches. Otherwise it creates new maps, copies only the peers, and
-  fills the tables from the kernel's sockets.
+  adopts the maps if the stamp matches. Otherwise it creates new maps, and copies the peers and
+  their sessions. In both cases it reads this host's sessions from the kernel's sockets.
 * Programs are attached by links, which are pinned too, so they outlive a killed agent. There is a
   sockops program on the cgroup and an XDP program on each interface. A new agent replaces the XDP
   program atomically, so every packet is handled by the old or by the new program.

@@ -45,14 +45,14 @@ class Dataplane:
     network namespace.
 
     Attributes:
-        settings: The settings, including the current services. If the maps were adopted, the
-            services have the slots that the previous agent gave them.
+        settings: The settings, including the current services. These keep the slots that the
+            previous agent gave them.
         uplinks: The interfaces on which the services' packets arrive. Usually there is one.
         maps: The maps that the programs read and write.
         attachments, program_config, peers, xsk, reports, queries: The parts for the other jobs.
         owners, table4, table6, socket_events, packet_events: Shortcuts to attributes of `maps`.
         adopted: Whether the previous agent's tables were adopted, along with the header templates.
-        adopted_hosts: The previous agent's peers, which are taken over even without the tables.
+        adopted_hosts: The previous agent's peers, which are taken over in a rebuild too.
         rebuilt_because: The reason why a previous agent's tables could not be adopted, or "".
         growth: The growth of a session table that is in progress, or None.
         gone_vips: The VIPs whose sessions this host does not claim, because they are not local.
@@ -91,19 +91,22 @@ class Dataplane:
             self.reports = Reports(lambda: self.settings, maps)
             self.queries = Queries(lambda: self.settings, maps, uplinks, config)
             self._last_slot = max(settings.services.values(), default=-1)
+            self._write_services()
+            udp_maps.copy_resized(settings, self.maps.by_name)
             if self.adopted:
-                self._adopt_slots()
                 # A UDP map whose size has changed was recreated, and so needs a new pin.
                 self._pins.pin(udp_maps.NAMES, self.maps.by_name)
             else:
-                write_services(self.maps.services, settings.by_slot)
                 self._pins.replace_all(self.maps.by_name)
             undo.pop_all()
 
-    def _adopt_slots(self) -> None:
-        """Keeps each service in the slot that it has in the adopted tables."""
+    def _write_services(self) -> None:
+        """Writes the services. Those that the previous agent had keep their slots."""
         wanted, before = self.settings.services, unpack_services(read_services(self.maps.services))
-        self._last_slot = max(before, default=-1)
+        if not before:
+            write_services(self.maps.services, self.settings.by_slot)
+            return
+        self._last_slot = max(before)
         self.settings = replace(self.settings, services={one: n for n, one in before.items()})
         self.change_services(wanted)
 
@@ -181,7 +184,7 @@ class Dataplane:
     def _remove_pins(self) -> None:
         """Removes the pins. If an XDP program is still attached, the maps stay pinned.
 
-        The next agent can then adopt the maps, or at least their peers and UDP sessions.
+        The next agent can then adopt the maps, or at least copy their peers and sessions.
         """
         if not link_pins.pin_paths(self.settings.pins):
             self._pins.remove()

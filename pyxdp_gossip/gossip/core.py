@@ -91,8 +91,8 @@ class GossipCore:
         timing: the protocol's intervals and timeouts, from a preset of the configuration.
         wall_offset: the ns to add to `now` to get the wall time.
         now: the time at which the core starts.
-        adopted: a previous agent's peers, whose entries may be in the tables. Their incarnations
-            are unknown, and are given as 0.
+        adopted: the hosts whose entries a previous agent left in the tables. Their incarnations are
+            unknown, and are given as 0.
         has_group: whether multicast is available. Without it, hosts learn of each other from the
             member lists of their peers.
         make_room: is called with the number of a member's sessions before they are requested. It

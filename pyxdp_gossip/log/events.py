@@ -51,7 +51,7 @@ EVENTS: Final = {
     "the host first",
     "link resets": "this interface loses its link when the XDP program is attached or detached",
     "maps adopted": "the agent reuses the previous agent's session tables",
-    "maps rebuilt": "the agent reads all sessions from the kernel again, because it cannot use the "
+    "maps rebuilt": "the agent copies the sessions into new tables, because it cannot reuse the "
     "previous agent's tables",
     "member": "member state changed",
     "member forgotten": "a host that died or left is no longer listed",

@@ -14,41 +14,26 @@ Nearly all old entries are still correct, but they are unverified. They are trea
 * Entries that mark a session as unowned are removed, because they record a decision of the
   previous agent.
 
-If the maps cannot be adopted, the list of active hosts is still taken over. The other agents may
-all be down, as in a deployment, and then no gossip names their hosts. Without the list, this agent
-would consider itself alone: it would reset their clients, and drop the strays that they forward.
+If the maps cannot be adopted, `rebuild.py` copies their essential contents into new ones.
 """
 
 from __future__ import annotations
 
 import time
-from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
-from pyxdp_gossip._native import HOST_MAX, NO_TEMPLATE, TEMPLATES, OwnerStates, PeerStruct
-from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, map_shape
+from pyxdp_gossip._native import HOST_MAX, NO_TEMPLATE, OwnerStates
+from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap
+from pyxdp_gossip.dataplane.maps import rebuild
+from pyxdp_gossip.dataplane.maps.adopted_hosts import AdoptedHost, active_hosts
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
-from pyxdp_gossip.dataplane.maps.pins import MapPins, pinned_map
-from pyxdp_gossip.dataplane.maps.template_slots import FLOOD, TemplateSlots
+from pyxdp_gossip.dataplane.maps.pins import MapPins
+from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.session import Address, packed16, unpacked16
+from pyxdp_gossip.session import unpacked16
 
 NS_PER_MS: Final = 1_000_000
-
-
-@dataclass(frozen=True, slots=True)
-class AdoptedHost:
-    """Another host that was active when the previous agent stopped.
-
-    Attributes:
-        template: The index of the host's header template, or None.
-    """
-
-    host: int
-    address: Address
-    tunnel_port: int
-    template: int | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +42,7 @@ class Adoption:
 
     Attributes:
         adopted: Whether the tables were adopted, with the templates of `hosts`.
-        hosts: The previous agent's peers. The maps accept their packets, even if they are new.
+        hosts: The previous agent's peers, which new maps have too.
         rebuilt_because: The reason why a previous agent's tables could not be adopted, or "".
     """
 
@@ -86,46 +71,16 @@ def open_maps(settings: DataplaneSettings, pins: MapPins) -> tuple[HostMaps, Ado
         reason = str(refusal)
     maps = HostMaps(settings)
     try:
-        return maps, Adoption(hosts=_copy_hosts(maps, settings), rebuilt_because=reason)
+        return maps, Adoption(hosts=rebuild.copy_pinned(maps, settings), rebuilt_because=reason)
     except BaseException:
         maps.close()
         raise
 
 
-def _copy_hosts(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHost, ...]:
-    """Enters the pinned maps' active hosts into new maps, without templates, and returns them.
-
-    The three maps that this reads have the same layout in all releases. If one is missing or
-    damaged, the result is empty.
-    """
-    with suppress(AdoptionError), ExitStack() as stack:
-        names = ("peers", "owners", "templates")
-        old = {name: stack.enter_context(pinned_map(settings.pins, name)) for name in names}
-        if all(map_shape(old[name].fd) == map_shape(maps.by_name[name].fd) for name in names):
-            owners = OwnerStates(memory=_copy_of(old["owners"]))
-            slots = TemplateSlots(memoryview(_copy_of(old["templates"])))
-            hosts = _active_hosts(old["peers"], owners, slots, settings)
-            for one in hosts:
-                key = packed16(one.address)
-                maps.by_name["peers"].update(key, _peer_row(old["peers"], key))
-                maps.owners.activate(one.host)
-            return tuple(replace(one, template=None) for one in hosts)
-    return ()
-
-
-def _copy_of(array: BpfMap) -> bytearray:
-    with array.memory() as memory:
-        return bytearray(memory)
-
-
-def _peer_row(peers: BpfMap, key: bytes) -> bytes:
-    return peers.lookup(key) or bytes(PeerStruct.size)
-
-
 def _take_over(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHost, ...]:
     """Prepares adopted maps for this agent, and returns the hosts whose templates stay in use."""
     peers = maps.by_name["peers"]
-    hosts = _active_hosts(peers, maps.owners, maps.slots, settings)
+    hosts = active_hosts(peers, maps.owners, maps.slots, settings)
     slots = {one.host: one.template for one in hosts if one.template is not None}
     flood = maps.config.flood_template
     if settings.config.gossip.flood_group is not None and flood != NO_TEMPLATE:
@@ -135,34 +90,6 @@ def _take_over(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHost
         table.renew(time.monotonic_ns() // NS_PER_MS)
     _remove_other_hosts(maps.owners, peers, hosts, settings.config.host.id)
     return hosts
-
-
-def _active_hosts(
-    peers: BpfMap, owners: OwnerStates, slots: TemplateSlots, settings: DataplaneSettings
-) -> tuple[AdoptedHost, ...]:
-    """Returns the other hosts that the maps list as active and with a tunnel address.
-
-    Raises:
-        AdoptionError: The maps are inconsistent.
-    """
-    addresses = {}
-    for key in peers.each_key():
-        address = unpacked16(key)
-        if address.version != settings.address.version:
-            raise AdoptionError("the pinned map `peers` has addresses of another IP version")
-        addresses[PeerStruct.unpack(_peer_row(peers, key)).host] = address
-    found = []
-    for host in range(HOST_MAX + 1):
-        if host == settings.config.host.id or not owners.is_active(host) or host not in addresses:
-            continue
-        index = owners.state(host)[2]
-        if index != NO_TEMPLATE and index >= TEMPLATES:
-            raise AdoptionError("the pinned map `owners` is damaged")
-        template = None if index == NO_TEMPLATE else index
-        port = 0 if template is None else slots.tunnel_port(template)
-        port = port or settings.config.dataplane.tunnel_port
-        found.append(AdoptedHost(host, addresses[host], port, template))
-    return tuple(found)
 
 
 def _remove_other_hosts(

@@ -3,7 +3,7 @@
 
 The program's maps are the only record of these sessions. These maps must therefore survive agent
 restarts, upgrades and changes of the other maps. A new agent adopts each of them whenever its shape
-(type, sizes and flags) matches.
+(type, sizes and flags) matches, and copies its entries if only the capacity differs.
 """
 
 from __future__ import annotations
@@ -77,6 +77,16 @@ def adopted(settings: DataplaneSettings) -> Iterator[Mapping[str, BpfMap]]:
                 if map_shape(pinned.fd) in [MapShape(LRU_HASH, key, value, n, 0) for n in allowed]:
                     found[name] = pinned
         yield found
+
+
+def copy_resized(settings: DataplaneSettings, maps: Mapping[str, BpfMap]) -> None:
+    """Fills each UDP map that replaces a pinned one of another capacity."""
+    for name in NAMES if is_needed(settings) else ():
+        pin, new = settings.pins / "maps" / name, maps[name]
+        with contextlib.suppress(AdoptionError), libbpf.opened_map(pin) as old:
+            found, wanted = map_shape(old.fd), map_shape(new.fd)
+            if found != wanted and found.resized(wanted.max_entries) == wanted:
+                new.copy_from(old, old.each_key())
 
 
 def speaks_quic(maps: Mapping[str, BpfMap], slot: int) -> bool:

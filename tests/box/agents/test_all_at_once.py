@@ -3,23 +3,40 @@
 
 from __future__ import annotations
 
+import socket
+import sys
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from signal import SIGHUP
 
 import pytest
 
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.host_state import runs_release
+from tests.box.http3.pop import is_bound
 from tests.box.other_agents import other_agents
 from tests.box.pop import assert_nothing_broke
+from tests.box.sockets import inside
 from tests.released import build
+from tests.waiting import wait_for
 
 CONNECTIONS = 60
 INIT = init_settings()
 RESIZED = INIT | {"table": {"sessions_v4": 5000, "sessions_v6": 5000}}
 BEYOND_GRACE_S = 4  # This exceeds `silence_s`, after which a client without an owner is reset.
+UDP_PORT = 7000
+UDP = {
+    "service": [{"vip": names.VIP4, "port": UDP_PORT, "protocol": "udp", "sessions": "datagrams"}]
+}
+UDP_SERVER = """
+import socket, sys
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind((sys.argv[1], int(sys.argv[2])))
+while True:
+    server.sendto(sys.argv[3].encode(), server.recvfrom(8)[1])
+"""
 
 
 @contextmanager
@@ -44,6 +61,7 @@ def deploy(box, crowd, release=None, settings=INIT):
             assert crowd.broken_so_far() == 0, f"through host {next_hop}"
         # A wrong reset breaks only the clients that have received nothing since their last miss.
         assert box.agent_stats(1)["gossip"]["clients_told"] == 0
+        assert box.agent_stats(1)["table"]["v4"] >= CONNECTIONS
         box.start_agents([2, 3], settings=settings)
     crowd.wait_report()
 
@@ -54,11 +72,36 @@ def last_start(box, host):
     return [one for one in lines if "maps adopted" in one or "maps rebuilt" in one][-1]
 
 
-def test_control_without_agents_breaks_connections(make_box):
+@contextmanager
+def udp_clients(box):
+    """Yields a function that returns the host that answers each of several UDP clients."""
+    for host in box.host_ids:
+        argv = [sys.executable, "-c", UDP_SERVER, names.VIP4, str(UDP_PORT), str(host)]
+        server = box.start_on_host(host, "udp", argv)
+        server.wait_until(lambda host=host: is_bound(box, host, UDP_PORT), "a UDP socket")
+    with ExitStack() as stack:
+        with inside(box.client_namespace(1)):
+            clients = [
+                stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+                for _ in range(CONNECTIONS)
+            ]
+
+        def answering_hosts():
+            for one in clients:
+                one.settimeout(30)
+                one.sendto(b"?", (names.VIP4, UDP_PORT))
+            return [int(one.recv(8)) for one in clients]
+
+        yield answering_hosts
+
+
+def test_control_without_agents_breaks_tcp_and_udp_sessions(make_box):
     box = make_box(hosts=3)
-    with Crowd(box, CONNECTIONS, seed=1) as crowd:
+    with Crowd(box, CONNECTIONS, seed=1) as crowd, udp_clients(box) as answering_hosts:
         crowd.wait_ready()
+        assert set(answering_hosts()) == {1, 2, 3}
         box.set_next_hops([1])
+        assert set(answering_hosts()) == {1}
         crowd.wait_report()
         assert crowd.finish().broken > CONNECTIONS // 3
 
@@ -89,7 +132,7 @@ def test_upgrade_that_rebuilds_the_maps_breaks_no_connection(make_box, release):
         box.start_agents()
     with unbroken_crowd(box) as crowd:
         deploy(box, crowd)
-    assert "layout of another version" in last_start(box, 1)
+    assert "maps rebuilt" in last_start(box, 1)
 
 
 @pytest.mark.slow
@@ -100,3 +143,29 @@ def test_new_table_size_breaks_no_connection(make_box, multicast):
     with unbroken_crowd(box) as crowd:
         deploy(box, crowd, settings=RESIZED)
     assert "size of the session table changed" in last_start(box, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "table"),
+    [(None, {"sessions_v4": 5000}), (None, {"clients_udp": 5000}), (build.BEFORE_ENTRY, {})],
+    ids=["sessions_v4", "clients_udp", "upgrade"],
+)
+def test_new_maps_move_no_udp_client(make_box, release, table):
+    box = make_box(hosts=3, proxy="none")
+    with other_agents(release):
+        box.start_agents(settings=INIT | UDP)
+    changed = INIT | UDP | {"table": INIT["table"] | table}
+
+    def has_all_sessions():
+        return all(box.agent_stats(host)["table"]["v4"] == CONNECTIONS for host in box.host_ids)
+
+    with udp_clients(box) as answering_hosts:
+        owners = answering_hosts()
+        wait_for(lambda: answering_hosts() and has_all_sessions(), "the sessions in all tables")
+        for host in box.host_ids:
+            box.agent(host).stop(SIGHUP)
+        for host in box.host_ids:
+            box.start_agent(host, changed)
+            box.set_next_hops([host])
+            assert answering_hosts() == owners, f"through host {host}"

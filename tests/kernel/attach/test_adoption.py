@@ -18,7 +18,7 @@ from scapy.layers.l2 import Ether
 from pyxdp_gossip._native import QUEUE_BYTES, UNOWNED, QueueStruct, StampStruct
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.dataplane.maps import udp_maps
-from pyxdp_gossip.dataplane.maps.adoption import AdoptedHost
+from pyxdp_gossip.dataplane.maps.adopted_hosts import AdoptedHost
 from pyxdp_gossip.dataplane.maps.pins import CACHES, MAPS
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD as FLOODS
 from pyxdp_gossip.forward.stats import Statistics
@@ -370,12 +370,13 @@ DAMAGES_TO_PEERS = (
 COPIED_PEER = AdoptedHost(PEER, underlay(PEER), TUNNEL_PORT, None)
 
 
-def assert_rebuilt(after: HostUnderTest, why: str, hosts=(COPIED_PEER,)) -> None:
+def assert_rebuilt(after: HostUnderTest, why: str, hosts=(COPIED_PEER,), has_table=True) -> None:
     """Asserts that all maps were rebuilt for this reason, and that forwarding works with them."""
     plane = after.plane
     assert (plane.adopted, plane.adopted_hosts) == (False, hosts)
     assert why in plane.rebuilt_because
-    assert (len(plane.table4), len(plane.table6)) == (0, 0)
+    copied = {(owner, flags) for *_, owner, flags in plane.table4.sessions(100)}
+    assert copied == ({(PEER, 0)} if hosts and has_table else set())
     assert len(list(plane.maps.by_name["peers"].each_key())) == len(hosts)
     assert plane.reports.statistics()["stray_forwarded"] == 0
     after.set_flood()
@@ -409,7 +410,8 @@ def test_maps_are_rebuilt_after_any_damage_to_the_pins(
             change, why = DAMAGES[name]
             change(latest)
             latest = stack.enter_context(successor(latest))
-            assert_rebuilt(latest, why, () if name in DAMAGES_TO_PEERS else (COPIED_PEER,))
+            hosts = () if name in DAMAGES_TO_PEERS else (COPIED_PEER,)
+            assert_rebuilt(latest, why, hosts, has_table=name != "IPv4 table")
         assert_adopted_next(latest)
 
 
@@ -427,6 +429,25 @@ def test_maps_are_rebuilt_after_a_change_of_table_size_or_host_id(working: HostU
             latest = stack.enter_context(successor(latest, **changes))
             assert_rebuilt(latest, why)
         assert_adopted_next(latest)
+
+
+def test_rebuild_keeps_the_slots_and_100000_sessions_of_a_peer(working: HostUnderTest) -> None:
+    services = dict(working.plane.settings.services)
+    first, second, *_ = services
+    swapped = {**services, first: services[second], second: services[first]}
+    keys = b"".join(struct.pack("=IHH", client, 1, 0) for client in range(100_000))
+    row = b"\x08" + bytes(11)
+    working.plane.maps.by_name["udp_services"].update(bytes(4), row)
+    with successor(working, sessions_v4=110_000) as before:
+        before.plane.table4.put_burst(keys, PEER)
+        with successor(before, sessions_v4=200_000, services=swapped) as larger:
+            assert dict(larger.plane.settings.services) == services
+            assert set(larger.plane.table4.find_burst(keys)) == {PEER}
+            assert {owner for *_, owner, _ in larger.plane.table6.sessions(100)} == {PEER}
+            assert larger.plane.maps.by_name["udp_services"].lookup(bytes(4)) == row
+            with successor(larger, sessions_v4=5000) as smaller:
+                assert (len(smaller.plane.table4), smaller.plane.table4.refused) == (5000, 0)
+                smaller.namespace.run(smaller.plane.attach_packets)
 
 
 @pytest.mark.full
