@@ -86,11 +86,11 @@ def udp_clients(box):
                 for _ in range(CONNECTIONS)
             ]
 
-        def answering_hosts():
-            for one in clients:
+        def answering_hosts(count=CONNECTIONS):
+            for one in clients[:count]:
                 one.settimeout(30)
                 one.sendto(b"?", (names.VIP4, UDP_PORT))
-            return [int(one.recv(8)) for one in clients]
+            return [int(one.recv(8)) for one in clients[:count]]
 
         yield answering_hosts
 
@@ -156,6 +156,7 @@ def test_new_maps_move_no_udp_client(make_box, release, table):
     with other_agents(release):
         box.start_agents(settings=INIT | UDP)
     changed = INIT | UDP | {"table": INIT["table"] | table}
+    busy = CONNECTIONS // 2  # The others are idle, so no reply records their sessions again.
 
     def has_all_sessions():
         return all(box.agent_stats(host)["table"]["v4"] == CONNECTIONS for host in box.host_ids)
@@ -168,4 +169,5 @@ def test_new_maps_move_no_udp_client(make_box, release, table):
         for host in box.host_ids:
             box.start_agent(host, changed)
             box.set_next_hops([host])
-            assert answering_hosts() == owners, f"through host {host}"
+            assert answering_hosts(busy) == owners[:busy], f"through host {host}"
+        assert answering_hosts() == owners
