@@ -68,7 +68,7 @@ LAYERS = {
     "dataplane": [
         {"identity", "settings", "uplink"}, {"programs"}, {"checks", "maps"},
         {"live_explain", "table_growth"}, {"detach", "live_tables", "loops", "xdp_program"},
-        {"attachments"}, {"runtime"}, {"dataplane"},
+        {"adoption", "attachments"}, {"runtime"}, {"dataplane"},
     ],
     "agent": [
         {"context", "drain_file", "loop", "startup"}, {"network", "reset"},

@@ -149,13 +149,13 @@ class BpfMap:
         return bytes(ffi.buffer(value, value_len))
 
     def copy_from(self, source: BpfMap, keys: Iterable[bytes]) -> None:
-        """Copies the entries with these keys from a map of the same kind, if it has them."""
+        """Copies the entries that `source`, a map of the same kind, has for these `keys`."""
         for key in keys:
             if (value := source.lookup(key)) is not None:
                 self.update(key, value)
 
     def first_values(self, count: int) -> bytes:
-        """Reads the first values of an array that is not per CPU, with one system call.
+        """Reads the first `count` values of an array that is not per CPU, with one system call.
 
         The values follow each other without padding (generic_map_lookup_batch() in
         kernel/bpf/syscall.c).

@@ -31,6 +31,7 @@ tables, from one thread. The programs, the loops and other processes read them w
 * `live_explain.py` explains a frame's verdict from the live tables and sockets.
 * `runtime/` configures and queries the running programs.
 * `loops/` runs the AF_XDP loops.
+* `adoption/` takes over the previous agent's maps, or their contents.
 * `maps/` opens, pins, reads and writes the maps.
 * `programs/` attaches, pins and runs individual programs.
 * `checks/` finds host settings that break forwarding.

@@ -11,9 +11,9 @@ from typing import Self
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import release_dead_queues
 from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.dataplane.adoption.adoption import open_maps
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.maps import udp_maps
-from pyxdp_gossip.dataplane.maps.adoption import open_maps
 from pyxdp_gossip.dataplane.maps.pins import MapPins, remove_folder, stamp_of, with_grown_tables
 from pyxdp_gossip.dataplane.maps.services import (
     assign_slots,

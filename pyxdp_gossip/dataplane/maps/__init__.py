@@ -1,14 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Opens, pins, reads and writes the data path's BPF maps.
 
-The entry point is `adoption.open_maps()`, which returns a `HostMaps`.
-
 * `host_maps.py` loads the BPF objects and opens their maps.
 * `table_memory.py` maps a session table into the process, and limits its growth.
 * `pins.py` pins the maps, checks their stamp and locks the pin folder.
-* `adoption.py` takes over the previous agent's maps.
-* `rebuild.py` copies their peers and sessions into new maps, if they cannot be adopted.
-* `adopted_hosts.py` reads the previous agent's peers for both.
 * `services.py` writes the arrays of services and of QUIC-LB layouts.
 * `template_slots.py` allocates slots in the array of header templates.
 * `lost_clients.py` accesses the maps that decide when the stack resets a client.

@@ -17,8 +17,8 @@ from scapy.layers.l2 import Ether
 
 from pyxdp_gossip._native import QUEUE_BYTES, UNOWNED, QueueStruct, StampStruct
 from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.dataplane.adoption.hosts import AdoptedHost
 from pyxdp_gossip.dataplane.maps import udp_maps
-from pyxdp_gossip.dataplane.maps.adopted_hosts import AdoptedHost
 from pyxdp_gossip.dataplane.maps.pins import CACHES, MAPS
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD as FLOODS
 from pyxdp_gossip.forward.stats import Statistics

@@ -25,8 +25,8 @@ from typing import Final
 
 from pyxdp_gossip._native import HOST_MAX, NO_TEMPLATE, OwnerStates
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap
-from pyxdp_gossip.dataplane.maps import rebuild
-from pyxdp_gossip.dataplane.maps.adopted_hosts import AdoptedHost, active_hosts
+from pyxdp_gossip.dataplane.adoption import rebuild
+from pyxdp_gossip.dataplane.adoption.hosts import AdoptedHost, active_hosts
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.pins import MapPins
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD

@@ -23,7 +23,7 @@ from pyxdp_gossip._native import (
     sync_service_table,
 )
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, map_shape
-from pyxdp_gossip.dataplane.maps.adopted_hosts import AdoptedHost, active_hosts
+from pyxdp_gossip.dataplane.adoption.hosts import AdoptedHost, active_hosts
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.dataplane.maps.services import read_services
