@@ -76,7 +76,7 @@ $(VENV)/.built: $(VENV)/.packages $(NATIVE_SOURCES) | compilers
 demo: setup
 	@$(SUDO) $(BIN)/pyxdp-gossip demo || { [ $$? = 2 ] && $(RUN) -m tests.vm.demo; }
 
-# Selects the tests in guests: "all", "core", "oldest" (the core ones on Linux 6.1) or "off".
+# Selects the tests in guests: "all", "core", "oldest" (core, on Linux 6.1 and 6.12) or "off".
 ZEROCOPY ?=
 test-slow test-kernel: ZEROCOPY := $(or $(ZEROCOPY),core)
 test-zerocopy test-full: ZEROCOPY := $(or $(ZEROCOPY),all)

@@ -28,10 +28,12 @@ CACHE: Final = ROOT / "build" / "vm"
 # The Debian suite of the recent kernel. virtio-net supports AF_XDP zero-copy since Linux 6.13.
 SUITE: Final = "trixie-backports"
 OLDEST: Final = "bookworm"  # Debian 12 has Linux 6.1, the oldest supported kernel.
+STABLE: Final = "trixie"  # Debian 13 has Linux 6.12.
+RELEASES: Final = (OLDEST, STABLE)
 # The key in KERNELS of SUITE's generic kernel. Unlike the cloud kernel, it has the drivers for real
 # NICs.
 NICS: Final = "nics"
-SUITES: Final = (SUITE, OLDEST)
+SUITES: Final = (SUITE, *RELEASES)
 # The suite that supplies QEMU on Debian 12, whose own QEMU has no igb model.
 BACKPORTS: Final = f"{OLDEST}-backports"
 NEWER: Final = "forky"  # Debian 14 supplies the xdp-tools source, and a proxy built with recent Go.
@@ -40,6 +42,7 @@ CLOUD: Final = "linux-image-cloud-amd64"
 KERNELS: Final = {
     SUITE: (SUITE, CLOUD),
     OLDEST: (OLDEST, CLOUD),
+    STABLE: (STABLE, CLOUD),
     NICS: (SUITE, "linux-image-amd64"),
 }
 """Maps each kernel to its Debian suite and package."""

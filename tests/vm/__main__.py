@@ -20,7 +20,7 @@ def main() -> str | None:
     try:
         # Maps each ZEROCOPY value that selects only core tests to the kernels that they need. No
         # core test needs the large kernel, which has the drivers for real NICs.
-        few = {"core": debian_packages.SUITES, "oldest": (debian_packages.OLDEST,)}
+        few = {"core": debian_packages.SUITES, "oldest": debian_packages.RELEASES}
         guests = [
             debian_packages.parts(kernel)
             for kernel in few.get(choice or "", debian_packages.KERNELS)

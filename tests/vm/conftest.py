@@ -2,8 +2,8 @@
 """Runs the tests of the guest folders inside virtual machines, and relays their reports.
 
 The tests are collected on this machine, and each folder runs in a single boot of its guest.
-`guest/` uses a recent kernel, and `guest61/` the oldest supported kernel. `nics/` uses emulated
-NICs that have the same drivers as real hardware.
+`guest/` uses a recent kernel, and `guest61/` and `guest612/` those of Debian 12 and 13. `nics/`
+uses emulated NICs that have the same drivers as real hardware.
 
 This file is loaded on both sides. On this machine, a guest test is an ordinary pytest item, and
 running it means waiting for its reports. The guest gets the names of the selected tests as
@@ -23,7 +23,7 @@ import pytest
 from tests.conftest import IN_GUEST, SUMMARY_KEY
 from tests.not_run import needs_of
 from tools import needs
-from tools.debian_packages import NICS, OLDEST, SUITE
+from tools.debian_packages import NICS, OLDEST, RELEASES, STABLE, SUITE
 
 if TYPE_CHECKING:
     from tests.vm.guest_run import GuestRun
@@ -32,12 +32,13 @@ HERE: Final = Path(__file__).resolve().parent
 GUEST_SUITES: Final = {  # Maps each test folder to the kernel of its guest.
     HERE / "guest": SUITE,
     HERE / "guest61": OLDEST,
+    HERE / "guest612": STABLE,
     HERE / "nics": NICS,
 }
 # The tests in these folders run on this machine, and boot their own guests.
 OWN_GUESTS: Final = frozenset((HERE / "pair", HERE / "nic_bench"))
 # This environment variable selects the guest tests: "all", only the "core" tests, only the core
-# tests on the "oldest" kernel, or none ("off").
+# tests on the two "oldest" kernels, or none ("off").
 SWITCH: Final = "ZEROCOPY"
 CHOICES: Final = ("all", "core", "oldest", "off")
 RUNS: Final = pytest.StashKey[dict[Path, "GuestRun"]]()
@@ -66,7 +67,7 @@ def _is_selected(item: pytest.Item, choice: str) -> bool:
         return True
     if choice == "off" or not item.get_closest_marker("core"):
         return False
-    return choice == "core" or (guest is not None and GUEST_SUITES[guest] == OLDEST)
+    return choice == "core" or (guest is not None and GUEST_SUITES[guest] in RELEASES)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

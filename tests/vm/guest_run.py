@@ -11,7 +11,7 @@ from typing import Any, Final
 from tests.vm import image, xdp_tools
 from tests.vm.machine import GuestError, Machine, hub_nics, real_nics
 from tools import debian_packages
-from tools.debian_packages import NICS, OLDEST, SUITE
+from tools.debian_packages import NICS, RELEASES, SUITE
 from tools.needs import CannotRunError
 from tools.paths import ROOT
 
@@ -35,8 +35,8 @@ class GuestRun:
         self._nodeids = nodeids
         self._kernel = kernel  # A key of debian_packages.KERNELS.
         self._nics = real_nics() if kernel == NICS else hub_nics()
-        # The oldest kernel runs with this machine's libxdp, and the newest with the newest libxdp.
-        self._libraries = str(xdp_tools.LIBRARIES) if kernel != OLDEST else ""
+        # The older kernels run with this machine's libxdp, and the newest with the newest libxdp.
+        self._libraries = str(xdp_tools.LIBRARIES) if kernel not in RELEASES else ""
         self._machine: Machine | None = None
         self._messages: Iterator[dict[str, Any]] = iter(())
         self._reports: dict[str, list[dict[str, Any]]] = {one: [] for one in nodeids}

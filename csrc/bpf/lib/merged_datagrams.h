@@ -71,14 +71,16 @@ static __always_inline void release_buffer(struct datagram_buffer *buffer)
 __noinline int sum_step(struct datagram_buffer *buffer, __u32 at, __u32 len)
 {
 	__u64 whole = len >= SUM_STEP ? SUM_STEP : len & ~3u;
+	const __u32 odd = len >= SUM_STEP ? 0 : len & 3;
 	__u8 *start, last[4] = {};
 
 	XG_BARRIER_VAR(whole);
 	if (!buffer || whole > SUM_STEP)
 		return 0;
 	start = buffer->bytes + XG_MASKED(at, 0xffff);
+	/* After a comparison of `whole + i`, Linux 6.12 would take `whole` for unbounded. */
 	for (__u32 i = 0; i < 3; i++)
-		if (len < SUM_STEP && whole + i < len)
+		if (i < odd)
 			last[i] = start[whole + i];
 	return sum_of(start, whole) + (last[0] << 8) + last[1] + (last[2] << 8);
 }

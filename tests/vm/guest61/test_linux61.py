@@ -11,16 +11,13 @@ import asyncio
 import os
 import socket
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from pyxdp_gossip import create_datagram_endpoint, netlink
 from pyxdp_gossip.bpf import links
-from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject
-from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN, drop_capabilities
 from pyxdp_gossip.event_records import unpack_records
 from pyxdp_gossip.session import Service
 from tests.bpf_builds import NEWER_BUILDS, ORDERED, WEAK_FOLDER, NewerBuild, substituted
@@ -41,23 +38,8 @@ from tests.model.formats import FLAVOURS, GUE_IPV4, Flavour
 from tests.vm.guest.host_link import Ends, Link, first, linked
 from tests.vm.guest61.golden_verdicts import check
 from tests.vm.rows import golden_rows, more_rows, rows_of
+from tests.vm.verifier import OBJECTS, assert_accepted
 
-OBJECTS = sorted(path.name.removesuffix(".bpf.o") for path in OBJECT_DIR.glob("*.bpf.o"))
-PROGRAMS = {
-    "redirect": ("xg_redirect", "xg_query", "xg_ingress"),
-    "sessions": ("xg_sessions", "xg_read_sockets"),
-    "observer": ("observe", "clear_hash"),
-    "xsk_all": ("xg_to_socket",),
-    "xsk_filter": ("xg_to_socket",),
-    "xsk_udp": ("xg_to_socket",),
-    "udp_header": ("xg_copy_header",),
-    "assess": ("xg_resets", "xg_quic_clients"),
-    "dispatcher_entry": ("xg_entry",),
-    "link_entry": ("xg_redirect",),
-    "sent_resets": ("xg_sent_reset", "xg_answered_by_reset"),
-    "gossip_wakeup": ("xg_gossip_call",),
-    "egress": ("xg_answers",),
-}
 NEW = ("delivered_syn", "delivered_udp", "passed_syn", "passed_udp_new", "stray_forwarded")
 
 
@@ -69,16 +51,7 @@ def test_guest_runs_linux_6_1() -> None:
 @pytest.mark.core
 @pytest.mark.parametrize("name", OBJECTS)
 def test_verifier_accepts_every_program(name: str) -> None:
-    """The programs are loaded without CAP_SYS_ADMIN, which libbpf needs to search the modules."""
-
-    def load() -> None:
-        drop_capabilities([CAP_SYS_ADMIN])
-        with closing(BpfObject(name)) as loaded:
-            for program in PROGRAMS[name]:
-                assert loaded.program_fd(program) >= 0
-
-    with ThreadPoolExecutor(1) as thread:
-        thread.submit(load).result()
+    assert_accepted(name)
 
 
 @pytest.fixture
@@ -92,7 +65,7 @@ def weakly_ordered_objects() -> Iterator[None]:
 @pytest.mark.usefixtures("weakly_ordered_objects")
 @pytest.mark.parametrize("name", ORDERED)
 def test_verifier_accepts_the_programs_for_weakly_ordered_cpus(name: str) -> None:
-    test_verifier_accepts_every_program(name)
+    assert_accepted(name)
 
 
 @pytest.mark.core
@@ -102,7 +75,7 @@ def test_verifier_accepts_the_programs_for_weakly_ordered_cpus(name: str) -> Non
 def test_verifier_accepts_the_programs_of_a_newer_clang(newer_build: NewerBuild) -> None:
     with substituted(newer_build.objects):
         for name in newer_build.objects:
-            test_verifier_accepts_every_program(name)
+            assert_accepted(name)
 
 
 def test_golden_packets_get_their_verdicts(host_link: Ends) -> None:
