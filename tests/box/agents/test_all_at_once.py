@@ -120,19 +120,20 @@ def test_upgrade_from_0_3_and_rollback_adopt_the_maps(make_box):
 
 
 @pytest.mark.parametrize(
-    "release",
+    ("release", "reason"),
     [
-        pytest.param(build.BEFORE_ENTRY, marks=pytest.mark.slow),
-        pytest.param(build.FIRST, marks=pytest.mark.full),
+        pytest.param(build.BEFORE_ENTRY, "layout of another version", marks=pytest.mark.slow),
+        pytest.param(build.FIRST, "cannot open the pinned map", marks=pytest.mark.full),
     ],
 )
-def test_upgrade_that_rebuilds_the_maps_breaks_no_connection(make_box, release):
+def test_upgrade_that_rebuilds_the_maps_breaks_no_connection(make_box, release, reason):
     box = make_box(hosts=3)
     with other_agents(release):
         box.start_agents()
     with unbroken_crowd(box) as crowd:
         deploy(box, crowd)
     assert "maps rebuilt" in last_start(box, 1)
+    assert reason in last_start(box, 1)
 
 
 @pytest.mark.slow

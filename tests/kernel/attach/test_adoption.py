@@ -370,20 +370,22 @@ DAMAGES_TO_PEERS = (
 COPIED_PEER = AdoptedHost(PEER, underlay(PEER), TUNNEL_PORT, None)
 
 
-def assert_rebuilt(after: HostUnderTest, why: str, hosts=(COPIED_PEER,), has_table=True) -> None:
+def assert_rebuilt(after: HostUnderTest, why: str, hosts=(COPIED_PEER,), damage="") -> None:
     """Asserts that all maps were rebuilt for this reason, and that forwarding works with them."""
     plane = after.plane
     assert (plane.adopted, plane.adopted_hosts) == (False, hosts)
     assert why in plane.rebuilt_because
-    copied = {(owner, flags) for *_, owner, flags in plane.table4.sessions(100)}
-    assert copied == ({(PEER, 0)} if hosts and has_table else set())
+    for family, table in plane.maps.tables.items():
+        copied = {(owner, flags) for *_, owner, flags in table.sessions(100)}
+        assert copied == ({(PEER, 0)} if hosts and damage != f"IPv{family} table" else set())
     assert len(list(plane.maps.by_name["peers"].each_key())) == len(hosts)
     assert plane.reports.statistics()["stray_forwarded"] == 0
     after.set_flood()
     plane.owners.activate(PEER)
     plane.peers.set_template(PEER, template(ROUTES[PEER]))
     plane.peers.set_peer(PEER, underlay(PEER), cookies(PEERS[underlay(PEER)]))
-    after.put(CLIENTS[4], State.OTHER.client_port, 0, Entry(PEER))
+    for family, client in CLIENTS.items():
+        after.put(client, State.OTHER.client_port, SERVICES[family, "tcp", 443], Entry(PEER))
     after.namespace.run(plane.attach_packets)
     assert after.run(frame(4, State.OTHER)).ending == "stray_forwarded"
 
@@ -411,7 +413,7 @@ def test_maps_are_rebuilt_after_any_damage_to_the_pins(
             change(latest)
             latest = stack.enter_context(successor(latest))
             hosts = () if name in DAMAGES_TO_PEERS else (COPIED_PEER,)
-            assert_rebuilt(latest, why, hosts, has_table=name != "IPv4 table")
+            assert_rebuilt(latest, why, hosts, name)
         assert_adopted_next(latest)
 
 
