@@ -162,7 +162,8 @@ def layout_digest(csrc: Path = ROOT / "csrc") -> int:
 # and meaning. The two versions thus adopt each other's maps. A rollback depends on that, because
 # 0.3.0 forgets its peers when it rebuilds the maps. CONTRIBUTING.md says when to update the key.
 SAME_LAYOUT = {0xAA57E9238D04D9AE: 0x8254934C4D7105C3}
-LAYOUT_DIGEST = SAME_LAYOUT.get(layout_digest(), layout_digest())
+HEADERS_DIGEST = layout_digest()
+LAYOUT_DIGEST = SAME_LAYOUT.get(HEADERS_DIGEST, HEADERS_DIGEST)
 
 
 def write_struct_fields() -> None:

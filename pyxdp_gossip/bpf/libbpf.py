@@ -186,6 +186,11 @@ class BpfMap:
         except OSError as error:
             raise system_error(f"cannot mmap {self.name}", error.errno or errno.EINVAL) from None
 
+    def contents(self) -> bytearray:
+        """Returns a private copy of `memory()`."""
+        with self.memory() as memory:
+            return bytearray(memory)
+
 
 def object_info(fd: int, struct: str, what: str, **inputs: int) -> Any:
     """Returns the kernel's description of a BPF object. `what` names the query in an error."""

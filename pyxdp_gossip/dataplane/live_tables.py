@@ -129,7 +129,7 @@ def read_statistics(pins: Path) -> Statistics:
     """
     with _opened(pins) as (_, maps):
         counted = read_counters(maps["counters"], _queues(maps))
-        services = unpack_services(read_services(_copy(maps["services"])))
+        services = unpack_services(read_services(maps["services"].contents()))
         by_service = read_service_counts(maps["service_counts"], services)
         return Statistics.from_per_cpu([(count,) for count in counted], by_service)
 
@@ -141,8 +141,8 @@ def read_live_outcomes(pins: Path) -> dict[Service, Outcomes]:
         HostError: The maps are missing, or belong to a different version.
     """
     with _opened(pins) as (_, maps):
-        slots = unpack_services(read_services(_copy(maps["services"])))
-        return read_outcomes(memoryview(_copy(maps["outcomes"])), slots)
+        slots = unpack_services(read_services(maps["services"].contents()))
+        return read_outcomes(memoryview(maps["outcomes"].contents()), slots)
 
 
 def read_queues(pins: Path) -> list[tuple[int, int]]:
@@ -168,23 +168,23 @@ def _read(
     sizes = {"sessions4": stamp.buckets4 + 1, "sessions6": stamp.buckets6 + 1}
     program = BpfObject("redirect", max_entries=sizes, adopted=maps)
     stack.callback(program.close)
-    config = ConfigStruct.unpack(_copy(maps["config"]))
+    config = ConfigStruct.unpack(maps["config"].contents())
     receiver = receiver_of(config, maps["peers"])
     flood: int | None = config.flood_template
     if flood == NO_TEMPLATE:
         flood = next(iter(config.relays), None)
-    owners = OwnerStates(memory=_copy(maps["owners"]))
+    owners = OwnerStates(memory=maps["owners"].contents())
     tables = {
         family: SessionTable(
-            family, buckets, owners, memory=_copy(maps[f"sessions{family}"]), adopt=True
+            family, buckets, owners, memory=maps[f"sessions{family}"].contents(), adopt=True
         )
         for family, buckets in ((4, stamp.buckets4), (6, stamp.buckets6))
     }
-    quic = bytes(_copy(maps["quic_lb"])[: QUIC_LAYOUTS * QUIC_LAYOUT_BYTES])
-    templates = bytes(_copy(maps["templates"]))
-    slots = unpack_services(read_services(_copy(maps["services"])))
+    quic = bytes(maps["quic_lb"].contents()[: QUIC_LAYOUTS * QUIC_LAYOUT_BYTES])
+    templates = bytes(maps["templates"].contents())
+    slots = unpack_services(read_services(maps["services"].contents()))
     services = pack_services({slot: resolve_auto(maps, slot, one) for slot, one in slots.items()})
-    hand_off = HandOffRules(_copy(maps["hand_off"]))
+    hand_off = HandOffRules(maps["hand_off"].contents())
     return LiveTables(
         host=stamp.host,
         config=config,
@@ -215,10 +215,5 @@ def _read(
     )
 
 
-def _copy(bpf_map: BpfMap) -> bytearray:
-    with bpf_map.memory() as memory:
-        return bytearray(memory)
-
-
 def _queues(maps: Mapping[str, BpfMap]) -> bytearray:
-    return _copy(maps["queues"])[: QUEUES * QUEUE_BYTES]
+    return maps["queues"].contents()[: QUEUES * QUEUE_BYTES]

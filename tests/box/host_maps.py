@@ -25,9 +25,9 @@ from pyxdp_gossip._native import (
     pack_key4,
     pack_key6,
     session_hash,
-    sum_counters,
 )
-from pyxdp_gossip.bpf.libbpf import BpfMap, possible_cpus
+from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.dataplane.maps.counters import read_counters
 from pyxdp_gossip.dataplane.programs.entry import array_pins
 from pyxdp_gossip.forward.stats import NAMES
 from pyxdp_gossip.popbox import Box, leftovers
@@ -77,7 +77,6 @@ class HostMaps:
             )
             for name, row in attached.items()
         }
-        self._cpus = possible_cpus()
         self._readable: dict[str, mmap.mmap] = {}
 
     def close(self) -> None:
@@ -88,10 +87,10 @@ class HostMaps:
 
     def counters(self) -> dict[str, int]:
         """Returns the data path's counters by name."""
-        counters = self._maps["counters"]
-        per_cpu = counters.lookup(bytes(4), counters.value_size * self._cpus)
         queues = self._bytes("queues", QUEUES * QUEUE_BYTES)
-        return dict(zip(NAMES, sum_counters(per_cpu or b"", queues), strict=True))
+        return dict(
+            zip(NAMES, read_counters(self._maps["counters"], memoryview(queues)), strict=True)
+        )
 
     def _bytes(self, name: str, length: int) -> bytes:
         """Returns a copy of the first `length` bytes of a map's memory."""

@@ -53,13 +53,14 @@ class UdpReplyCheck:
         if now < self._due_at:
             return self._found
         self._due_at = now + INTERVAL_NS
-        before, slots = self._counts, self._plane.settings.services
-        rows = udp_maps.udp_services(self._plane.maps.by_name, slots.values())
-        self._counts = {
-            service: rows[slot]
-            for service, slot in slots.items()
+        before = self._counts
+        tracked = {
+            slot: service
+            for service, slot in self._plane.settings.services.items()
             if service.sessions in REPLY_TRACKED_SESSIONS
         }
+        rows = udp_maps.udp_services(self._plane.maps.by_name, tracked)
+        self._counts = {service: rows[slot] for slot, service in tracked.items()}
         unseen = [
             service
             for service, count in self._counts.items()

@@ -47,14 +47,15 @@ def copy_pinned(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHos
                 raise AdoptionError(f"the pinned map {name} has a different type, size or flags")
             return old
 
-        peers, owners = pinned("peers"), OwnerStates(memory=_contents(pinned("owners")))
-        hosts = active_hosts(peers, owners, TemplateSlots(_contents(pinned("templates"))), settings)
+        peers, owners = pinned("peers"), OwnerStates(memory=pinned("owners").contents())
+        templates = TemplateSlots(memoryview(pinned("templates").contents()))
+        hosts = active_hosts(peers, owners, templates, settings)
         maps.by_name["peers"].copy_from(peers, (packed16(one.address) for one in hosts))
         for one in hosts:
             maps.owners.activate(one.host)
 
         # A session's key has the slot of its service, so the services must keep their slots.
-        services = read_services(_contents(pinned("services")))
+        services = read_services(pinned("services").contents())
         sync_service_table(maps.services, services)
         for family, table in maps.tables.items():
             with suppress(AdoptionError):
@@ -65,11 +66,6 @@ def copy_pinned(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHos
         slots = (one.slot.to_bytes(4, sys.byteorder) for one in ServiceStruct.iter_unpack(services))
         maps.by_name["udp_services"].copy_from(pinned("udp_services"), slots)
     return tuple(replace(one, template=None) for one in hosts)
-
-
-def _contents(array: BpfMap) -> memoryview:
-    with array.memory() as memory:
-        return memoryview(bytearray(memory))
 
 
 def _open_table(array: BpfMap, family: int, owners: OwnerStates) -> SessionTable:
