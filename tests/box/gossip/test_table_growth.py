@@ -8,6 +8,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from pyxdp_gossip.agent.sessions.table_sizes import GROW_AT
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.crowd import Crowd
@@ -60,14 +61,19 @@ def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack
     box, settings = make_box(hosts=2), {**SMALL, "dataplane": {"silence_s": 30}}
     pop = opened.enter_context(closing(RunningPop(box, AGENTS, settings)))
     first_tables, attached = table_ids(box, 1), program_id(box, 1)
+
+    def has_room(host: int) -> bool:
+        """Returns whether the sessions call for no further growth, which may take several steps."""
+        sizes = request(box, host, "status")["sessions_max"]
+        return GROW_AT * sizes["v4"] >= 300 + 40 and GROW_AT * sizes["v6"] >= 300
+
     with Crowd(box, connections=40, seed=1) as crowd:
         crowd.wait_ready()
         owners = connect(box, opened, 300) | connect(box, opened, 300, 6)
 
         def have_grown() -> bool:
             change_hops(box, 1, 1, crowd)
-            sizes = [request(box, host, "status")["sessions_max"] for host in box.host_ids]
-            return all(size > 300 for each in sizes for size in each.values())
+            return all(map(has_room, box.host_ids))
 
         wait_for(have_grown, "all tables have grown")
         assert_nothing_broke(crowd.finish())
@@ -77,11 +83,12 @@ def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack
         "the first tables are freed",
     )
 
-    sizes = request(box, 1, "status")["sessions_max"]
     box.agent(1).stop(signal.SIGHUP)
+    grown_tables = table_ids(box, 1)
     box.start_agent(1, settings)
     assert "maps adopted" in box.agent(1).log.read_text()
-    assert request(box, 1, "status")["sessions_max"] == sizes
+    assert table_ids(box, 1) == grown_tables
+    assert has_room(1)
     assert program_id(box, 1) == attached, "the driver must not get a new program"
 
     def are_forwarded_by_the_tables(host: int) -> bool:
