@@ -23,6 +23,7 @@ CLIENT_ID, SERVER_ID = b"a client", b"a server"
 SHORT: Final = b"\x40" + SERVER_ID + bytes(40)
 """A datagram with a short header, as an established QUIC connection sends it."""
 HANDSHAKE: Final = 0xE0
+FLIGHT_LEN: Final = 1200  # RFC 9000 section 14.1. A short Initial of the server opens no session.
 
 
 def long_header_datagram(first: int, destination: bytes, source: bytes) -> bytes:
@@ -66,11 +67,13 @@ def measure(
     floor = plane.maps.program_fd("xg_ingress")
     known, new = (client, 30_000), (client, 30_001)
     udp, tcp = socket.IPPROTO_UDP, socket.IPPROTO_TCP
-    reply = frame(udp, service, known, long_header_datagram(0xC0, CLIENT_ID, SERVER_ID))
-    libbpf.run_program(egress, reply)
+    flight = long_header_datagram(0xC0, CLIENT_ID, SERVER_ID).ljust(FLIGHT_LEN, b"\0")
+    libbpf.run_program(egress, frame(udp, service, known, flight))
     libbpf.run_program(
         ingress, frame(udp, known, service, long_header_datagram(HANDSHAKE, SERVER_ID, CLIENT_ID))
     )
+    if not list(plane.maps.by_name["answered_clients"].each_key()):
+        raise RuntimeError("the handshake has not opened a session")
     kinds = {
         "leaves: floor": (floor, frame(tcp, service, known, SHORT)),
         "leaves: TCP": (egress, frame(tcp, service, known, SHORT)),
