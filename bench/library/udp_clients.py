@@ -30,6 +30,7 @@ from pyxdp_gossip import XskSocket
 Client = Iterator[int]
 
 TIMEOUT_S: Final = 30.0  # The timeout of one burst. It allows for a loaded machine.
+QUIET_S: Final = 0.2  # After this time without a reply, the link's drops are read.
 POLL_S: Final = 0.001  # The resolution of the QUIC clients' timers.
 # The clients behind the gateway are in 100.64.0.0/10. An address recurs only after many seconds.
 FIRST_REMOTE, REMOTES = int(IPv4Address("100.64.0.1")), (1 << 22) - 2
@@ -59,13 +60,22 @@ def _checksum(data: bytes) -> bytes:
 def _exchanges(
     host: Host, senders: Iterable[XskSocket], frames: Iterator[bytes], burst: int
 ) -> Client:
+    """Fails if a reply is missing, unless the link dropped it after the server had done its work.
+
+    That happens when a node sends much gossip in the same turn, and so fills the veth's ring.
+    """
     places = array("Q", bytes(16 * burst))
+    dropped = host.dropped_by_link()
     for sender in cycle(senders):
         missing = sender.send(list(islice(frames, burst)))
+        deadline = time.monotonic() + TIMEOUT_S
         while missing > 0:
-            if not (received := host.sockets.receive_into(places, TIMEOUT_S)):
+            if received := host.sockets.receive_into(places, QUIET_S):
+                missing -= received
+            elif host.dropped_by_link() - dropped >= missing:
+                missing, dropped = 0, host.dropped_by_link()
+            elif time.monotonic() > deadline:
                 raise RuntimeError(f"{missing} replies are missing: {host.server.log_tail()}")
-            missing -= received
         yield burst
 
 

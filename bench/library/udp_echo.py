@@ -25,7 +25,7 @@ LONG_ROUNDS, LONG_FACTOR = 5, 25  # With a node, a round lasts two leases, to in
 WARM_UP_SHARE: Final = 0.2  # Each window follows a warm-up of this share of its length.
 SHORT, LONG = bytes(64), bytes(1200)
 LARGE_BURST: Final = 224  # A veth's ring holds 256 frames.
-NODE_BURST: Final = 128  # This leaves room on that ring for a node's gossip.
+NODE_BURST: Final = 128  # This leaves room on that ring for a node's usual gossip.
 SMALL_BURST: Final = 64  # A socket's default send buffer holds this many long replies.
 
 ORDINARY: Final = "socket, uvloop"

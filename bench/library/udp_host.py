@@ -34,6 +34,7 @@ CLIENT_FRAMES: Final = 16_384  # The client must not lose the answers to a serve
 CLIENT_IFINDEX: Final = 100  # This must match bpf/wire.bpf.c.
 WIRE_IN, WIRE_OUT = "wire0", "wire1"
 UNDERLAY: Final = "10.8.1.11"
+TX_DROP_COLUMN: Final = 12  # Its index in a line of /proc/net/dev.
 PRIORITY: Final = os.sched_param(1)
 
 
@@ -65,6 +66,11 @@ class Host:
         lines = Path(f"/proc/{self.server.pid}/net/snmp").read_text().splitlines()
         names, values = (line.split() for line in lines if line.startswith("Udp:"))
         return int(values[names.index("OutDatagrams")])
+
+    def dropped_by_link(self) -> int:
+        """Returns the number of frames that the host sent while the veth's ring was full."""
+        devices = Path(f"/proc/{self.server.pid}/net/dev").read_text().splitlines()[2:]
+        return sum(int(line.split()[TX_DROP_COLUMN]) for line in devices)
 
 
 @contextmanager

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -17,7 +18,7 @@ from bench.gossip import suite as gossip
 from bench.harness import machine, result_file
 from bench.harness.world import World
 from bench.host import overhead
-from bench.library import python, udp_echo, udp_overload
+from bench.library import python, udp_clients, udp_echo, udp_overload
 from bench.page import report
 from bench.page.sections import PYTHON
 from bench.scaling import page as scaling_page
@@ -193,6 +194,18 @@ def test_each_published_udp_server_is_measured_on_its_stated_path(name):
             assert row["sent_by_stack"] == 1
         elif load in (udp_echo.BUSY, udp_echo.ONE_TIME, udp_echo.THOUSAND):
             assert row["sent_by_stack"] < 0.5
+
+
+def test_udp_client_accepts_only_the_losses_that_the_link_has_counted(monkeypatch):
+    monkeypatch.setattr(udp_clients, "TIMEOUT_S", 0)
+    host = mock.Mock()
+    host.wire.send = len
+    host.sockets.receive_into.side_effect = [5, 0, 6, 0]
+    host.dropped_by_link.side_effect = lambda: 3 * host.sockets.receive_into.called
+    client = udp_clients.busy(host, b"", burst=8)
+    assert next(client) == 8
+    with pytest.raises(RuntimeError, match="2 replies are missing"):
+        next(client)
 
 
 @pytest.mark.parametrize("pair", [udp_overload.PAIRS[0], full(udp_overload.PAIRS[1])])
