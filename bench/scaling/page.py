@@ -89,7 +89,7 @@ TCP connections on four busy hosts | `make situations ONLY="real size"` |
 MACHINE_TEXT: Final = """\
 ## Machine
 
-Except for the busy POP, the figures are from version {release}. {date}
+The joins and the simulation are from version {release}. {date}
 The command was `{command}`."""
 JOIN: Final[Columns] = {
     "hosts, with the new one": "hosts", "sessions": "sessions", "join, s": "value",
