@@ -201,7 +201,7 @@ manifest: cluster-programs
 bench-setup: udp-servers
 	@$(REQUIRE) $(DEBIAN_BENCH)
 
-## Run the benchmarks, and write their results to bench/results/ (75 minutes).
+## Run the benchmarks, and write their results to bench/results/ (80 minutes).
 bench: bench-setup
 	for name in overhead xdp backlog loop forward planes formats gossip lookup python; do \
 		$(RUN) -m bench $$name --json bench/results/$$name.json || exit 1; \

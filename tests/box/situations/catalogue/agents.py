@@ -128,7 +128,7 @@ SITUATIONS: Final = (
     ),
     Situation(
         "agent restarted with other table sizes",
-        "Its new tables are built from the kernel's sockets; then all packets arrive at its host.",
+        "It copies its sessions into new tables; then all packets arrive at its host.",
         (
             Event(1, agents_ended(SIGHUP, 4)),
             Event(1, setting("table", {"sessions_v4": 32768}, 4)),
