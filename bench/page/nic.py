@@ -24,7 +24,8 @@ METHOD: Final = """\
 **These NICs and CPUs are emulated,** so the ratios show a direction, and no figure predicts a real
 NIC. Both ratios are to the baseline ({peer}) in the same round, with quartiles. A higher rate ratio
 is better, and a lower CPU ratio. The baseline and the reflector only swap MAC addresses, while the
-other forwarders look up one of {entries:,} sessions and encapsulate.
+other forwarders look up one of {entries:,} sessions and encapsulate. The other columns are not
+paired by round, so their quotients may differ from the ratios.
 
 A virtio NIC sends frames of 60 bytes at full speed, which overloads each forwarder. The forwarder
 and its port's NAPI thread share one CPU, and the CPU time is that of both, divided by the frames

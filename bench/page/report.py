@@ -37,7 +37,8 @@ INTRODUCTION: Final = """\
 Both sides of a line were measured in alternating rounds of one run. `quartiles` are those of the
 rounds' ratios. `ours` and `theirs` are geometric means of the rounds between those quartiles, and
 `ratio` is their quotient. A figure without a comparison is a median, or the percentile that its
-line names. A virtual machine's speed varies, so compare the figures only within a line.
+line names. A virtual machine's speed varies, and each line selects its own rounds. So one workload
+may have different figures in two lines: compare them only within a line.
 
 `make bench` measures, and `make report` writes this page. `bench/results/` has further rows, and
 each round ([how to compare your own](../../bench/results/README.md))."""

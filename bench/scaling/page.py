@@ -58,7 +58,8 @@ an idle agent among 100 hosts."""
 SIMULATED_TEXT: Final = """\
 The simulator checks the formulas by running the real gossip code. The deviation is the larger of
 those in datagrams and in bytes. The last column is the longest time until a new session had reached
-every host, among a sample of the sessions."""
+every host, among a sample of the sessions. A record waits up to 100 ms for its batch, and as long
+again for the receiver's next iteration."""
 BUSY_TEXT: Final = """\
 ## A busy POP, measured
 
@@ -68,7 +69,10 @@ are written into the agents' rings. The open sessions first rise by up to 8 % a 
 the rate, so that the tables grow. The baseline is 15 s at the same rate with almost empty tables.
 Time and memory are those of one agent, whose time includes the work for its own connections. The
 counts are those of all agents, from their start. This is one run of `{command}`
-with version {release}, on two cores ({processor})."""
+with version {release}, on two cores ({processor}).
+
+The memory is the agent's resident set, with the session tables. It excludes the BPF maps that only
+the kernel holds, so size a memory limit with [resources.md](resources.md#memory) too."""
 LARGE_TESTS: Final = """\
 ## Tests at real size
 
@@ -85,7 +89,8 @@ TCP connections on four busy hosts | `make situations ONLY="real size"` |
 | short UDP exchanges, such as DNS | 10,000 a second | \
 `pytest tests/box/http3/test_datagrams.py` |
 | look-ups in a full table | 100,000,000 sessions | `python -m bench lookup` |
-| gossip of a large POP, in the simulator | 200 hosts | `make scaling` |"""
+| gossip of a large POP, in the simulator | up to 200 hosts; the table above has the published \
+sizes | `make scaling` |"""
 MACHINE_TEXT: Final = """\
 ## Machine
 
