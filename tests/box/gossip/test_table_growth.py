@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from pyxdp_gossip.agent.sessions.table_sizes import GROW_AT
+from pyxdp_gossip.dataplane.settings import SESSIONS_PER_BUCKET
 from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.crowd import Crowd
@@ -56,6 +57,15 @@ def table_ids(box: Box, host: int) -> set[int]:
             one.get("name", "").startswith("sessions")}  # fmt: skip
 
 
+def sizes_of(tables: set[int]) -> dict[str, int]:
+    """Returns the sessions that grown tables are sized for. A map's first element is a header."""
+    maps = (bpftool("map", "show", "id", str(one)) for one in tables)
+    return {
+        one["name"].replace("sessions", "v"): int((one["max_entries"] - 1) * SESSIONS_PER_BUCKET)
+        for one in maps
+    }
+
+
 @pytest.mark.usefixtures("growing_agents")
 def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack) -> None:
     box, settings = make_box(hosts=2), {**SMALL, "dataplane": {"silence_s": 30}}
@@ -88,6 +98,7 @@ def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack
     box.start_agent(1, settings)
     assert "maps adopted" in box.agent(1).log.read_text()
     assert table_ids(box, 1) == grown_tables
+    assert request(box, 1, "status")["sessions_max"] == sizes_of(grown_tables)
     assert has_room(1)
     assert program_id(box, 1) == attached, "the driver must not get a new program"
 
