@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 import time
 from array import array
 from collections import deque
@@ -22,8 +23,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Literal
 
+from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.event_records import EVENT, EventKind, EventRecord, unpack_records
+from pyxdp_gossip.event_records import EVENT, EventKind, EventRecord
 from pyxdp_gossip.gossip.wire.messages import Anomaly
 from pyxdp_gossip.session import PROTOCOL_NUMBERS, Address, Service
 from pyxdp_gossip.units import NS_PER_MS
@@ -38,6 +40,8 @@ NO_ADDRESS: Final = IPv6Address(0)
 EVENTS_MAX: Final = 20_000
 NO_SESSION_ADDRESS: Final = bytes(16)  # The address in an event that is not tied to a session.
 ADDRESS_OFFSET: Final = 16  # The offset of the address in struct xg_event.
+PORT_BYTES: Final = slice(4, 6)  # The client's port in struct xg_event.
+TIME_BYTES: Final = slice(32, 40)
 SLOTS: Final = slice(1, None, EVENT.size // 2)  # The records' slots, among their 16-bit words.
 # Removed services are numbered from here, above the slots that the programs use (XG_SERVICES).
 FIRST_REMOVED_SLOT: Final = 4096
@@ -128,7 +132,7 @@ class HistoryWriter:
             self._path.replace(_older(self._path))
         self.close()
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        self._path.parent.mkdir(parents=True, exist_ok=True)
+        make_folder(self._path.parent)
         self._fd = os.open(self._path, flags, 0o600)
         self._size = os.write(self._fd, _head_line(time.time_ns() // NS_PER_MS, self._services))
 
@@ -209,7 +213,9 @@ def event(kind: EventKind, *, host: int = 0xFFFF, number: int = 0, at: int | Non
 # ---- reading ----
 
 
-def search(path: Path, client: Address | None, port: int = 0, since_ms: int = 0) -> SearchResult:
+def search(
+    path: Path, client: Address | None, port: int = 0, since_ms: int = 0, limit: int = EVENTS_MAX
+) -> SearchResult:
     """Returns one client's anomalies, and the events that are not tied to a session.
 
     Any thread or process may call this function.
@@ -217,23 +223,27 @@ def search(path: Path, client: Address | None, port: int = 0, since_ms: int = 0)
     Args:
         client: The client's address, or None for all clients.
         port: The client's port, or 0 for all ports.
+        limit: Only this many events, the latest, are unpacked and returned.
 
     Raises:
         HostError: The files cannot be read.
     """
-    found: deque[Anomaly] = deque(maxlen=EVENTS_MAX)
+    found: deque[tuple[bytes, dict[int, Service]]] = deque(maxlen=limit)
     # TAI is ahead by whole seconds (adjtimex(2)). The rest is the delay between the two calls.
     begins_ms, ahead_ns = 0, round(tai_ns() - time.time_ns(), -9)
+    since_ns = since_ms * NS_PER_MS + ahead_ns
     with _as_host_error(path):
         for head, file in _open_files(path):
             begins_ms = begins_ms or head.begins_ms
             slots = {int(slot): _service(row) for slot, row in head.services.items()}
             for record in _records(file, client):
-                if port in (0, record.client_port) or record.address == NO_SESSION_ADDRESS:
-                    row = _to_anomaly(record, slots, ahead_ns)
-                    if row.at_ms >= since_ms:
-                        found.append(row)
-    return SearchResult(begins_ms or time.time_ns() // NS_PER_MS, list(found))
+                if int.from_bytes(record[TIME_BYTES], sys.byteorder) >= since_ns and (
+                    port in (0, int.from_bytes(record[PORT_BYTES]))
+                    or record.startswith(NO_SESSION_ADDRESS, ADDRESS_OFFSET)
+                ):
+                    found.append((record, slots))
+    events = [_to_anomaly(EventRecord.unpack(record), slots, ahead_ns) for record, slots in found]
+    return SearchResult(begins_ms or time.time_ns() // NS_PER_MS, events)
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,7 +292,7 @@ def _service(row: list[Any]) -> Service:
     return Service(ip_address(vip), port, kind)
 
 
-def _records(file: BinaryIO, client: Address | None) -> Iterator[EventRecord]:
+def _records(file: BinaryIO, client: Address | None) -> Iterator[bytes]:
     """Yields, in order, the client's records and the records that are not tied to a session."""
     wanted = None if client is None else (client.packed.ljust(16, b"\0"), client.version)
     while chunk := file.read(CHUNK_BYTES):
@@ -291,7 +301,7 @@ def _records(file: BinaryIO, client: Address | None) -> Iterator[EventRecord]:
             range(0, len(chunk), EVENT.size) if wanted is None else _matching_offsets(chunk, wanted)
         )
         for at in offsets:
-            yield unpack_records(chunk[at : at + EVENT.size])[0]
+            yield chunk[at : at + EVENT.size]
 
 
 def _matching_offsets(chunk: bytes, wanted: tuple[bytes, int]) -> list[int]:

@@ -22,6 +22,7 @@ from pyxdp_gossip.gossip.events import (
     HistoryWanted,
     MemberChanged,
 )
+from pyxdp_gossip.gossip.membership.reports import EVENTS_MAX
 from pyxdp_gossip.gossip.wire.messages import History, HistoryQuery
 from pyxdp_gossip.history import store
 from pyxdp_gossip.history.json_view import anomaly_dict
@@ -181,7 +182,9 @@ class HistoryRecorder:
         query = event.question
         self.write(now)
         try:
-            found = self.search(query.client, query.client_port, query.since_ms)
+            found = store.search(
+                self._path, query.client, query.client_port, query.since_ms, EVENTS_MAX
+            )
         except HostError as error:
             self._errors.log_once(error)
             return

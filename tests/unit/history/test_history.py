@@ -230,6 +230,19 @@ def test_agent_without_a_history_file_logs_once_and_continues(tmp_path: Path) ->
     assert len(messages) == 1
 
 
+def test_peers_query_unpacks_only_the_events_of_the_reply(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    records = iter([b"".join(record(EventKind.ENDED, port=port) for port in range(2000))])
+    ring, notify = SimpleNamespace(read=lambda _: next(records, b"")), Mock()
+    recorder = HistoryRecorder(path, SERVICES, ring, ErrorThrottle(Mock()), notify)
+    monkeypatch.setattr(store, "_to_anomaly", convert := Mock(wraps=store._to_anomaly))
+    recorder.on_query(Mock(question=Mock(client=CLIENT4, client_port=0, since_ms=0)), 0)
+    recorder.close()
+    ports = [event.client_port for event in notify.call_args.args[0].events]
+    assert (ports, convert.call_count) == (list(range(2000 - 640, 2000)), 640)
+
+
 # ---- next hops ----
 
 
