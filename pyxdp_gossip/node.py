@@ -16,10 +16,9 @@ import pyxdp_gossip as xg
 from pyxdp_gossip.agent.agent import Agent
 from pyxdp_gossip.agent.runtime.reports import collect_counters
 from pyxdp_gossip.agent.runtime.status import collect_status
-from pyxdp_gossip.agent.sessions.claims import close_record
 from pyxdp_gossip.agent.sessions.confirm import confirm
 from pyxdp_gossip.agent.sessions.history import as_json
-from pyxdp_gossip.agent.sessions.lookup import sessions_of
+from pyxdp_gossip.agent.sessions.lookup import OwnSessions
 from pyxdp_gossip.agent.thread import CALL_TIMEOUT_S, AgentThread
 from pyxdp_gossip.announce.policy import Decision
 from pyxdp_gossip.api.events import EventStream
@@ -257,32 +256,29 @@ class Node:
 
         Args:
             client: the client's address, or a text like `203.0.113.9` or `203.0.113.9:51000`.
-            port: the client's port. None searches all ports, which takes 0.1 s for each service.
+            port: the client's port. None searches all ports, in about 2 ms for each service.
 
         Raises:
             ValueError: the client cannot be parsed.
-            ConfigError: no port is given, and there are too many services to search.
             RuntimeError: the node is not running.
         """
         address, port = parse_client(client, port)
         sessions = self._call(lambda agent: agent.sessions.lookup)
         found = sessions.find(address, port)
-        owners = [(one, entry.owner) for one, entry in found]
-        here = self.host_id
-        own = set(self.own_sessions()) if any(owner == here for _, owner in owners) else set()
-        confirmed: dict[Session, bool | None] = {one: one in own for one, _ in owners}
-        elsewhere = [(one, owner) for one, owner in owners if owner != here]
         replies = confirm(
-            [(owner, sessions.query_record(one)) for one, owner in elsewhere],
+            [(entry.owner, sessions.query_record(session)) for session, entry in found],
             lambda queries: self._call(lambda agent: agent.sessions.confirmer.query(queries)),
         )
-        confirmed.update(zip((one for one, _ in elsewhere), replies, strict=True))
-        for one, is_known in confirmed.items():
+        here, confirmed = self.host_id, []
+        for (session, entry), reply in zip(found, replies, strict=True):
+            # The socket of a closed connection may remain in TIME_WAIT, but is no own session.
+            is_known = False if entry.is_closed and entry.owner == here else reply
             # An application can claim a UDP session that the kernel does not track, so a missing
             # confirmation means unknown (None) rather than False.
-            if one.protocol == "udp":
-                confirmed[one] = is_known or None
-        return [(one, replace(entry, is_confirmed=confirmed[one])) for one, entry in found]
+            if session.protocol == "udp":
+                is_known = is_known or None
+            confirmed.append((session, replace(entry, is_confirmed=is_known)))
+        return confirmed
 
     def history(
         self, client: Address | Endpoint, port: int | None = None, since: float = 0
@@ -328,15 +324,16 @@ class Node:
             HostError: the kernel refused the query.
             RuntimeError: the node is not running.
         """
-        services, walk = self._call(
-            lambda agent: (dict(agent.services()), agent.dataplane.reports.read_sockets())
-        )
-        # A million sockets take a second to read, so this runs outside the agent's thread.
-        records = b"".join(walk)
-        behind_nat = self._call(lambda agent: agent.sessions.events.nat_sessions())
-        records += b"".join(close_record(one, 0) for one in behind_nat)
-        return sessions_of(records, services) + self._call(
-            lambda agent: agent.sessions.udp.sessions()
+        return self._list_sessions().select()[1]
+
+    def _list_sessions(self) -> OwnSessions:
+        """Starts a listing. The caller's thread reads it, as a million sockets take seconds."""
+        return self._call(
+            lambda agent: OwnSessions(
+                agent.services(),
+                agent.dataplane.reports.read_sockets(),
+                agent.sessions.events.nat_sessions() + agent.sessions.udp.sessions(),
+            )
         )
 
     def claim(self, session: Session | str) -> None:
@@ -446,7 +443,7 @@ class Node:
         """
         return self._call(lambda agent: collect_counters(agent.parts, agent.synced))
 
-    def explain(self, frame: bytes) -> Explanation:
+    def explain(self, frame: bytes | bytearray | memoryview) -> Explanation:
         """Explains what this host does with a packet and why, without counting or sending it.
 
         The explanation uses the live tables and the same C code that forwards packets. Where the
@@ -460,7 +457,7 @@ class Node:
             HostError: the kernel refused the query.
             RuntimeError: the node is not running.
         """
-        return self._call(lambda agent: agent.dataplane.queries.explain(frame))
+        return self._call(lambda agent: agent.dataplane.queries.explain(bytes(frame)))
 
     def drain(self, *, persist: bool = False) -> None:
         """Notifies the POP that this host expects no new sessions.

@@ -158,14 +158,12 @@ class RequestHandlers:
     def _sessions(self, request: Mapping[str, Any]) -> dict[str, Any]:
         client, port = _client(request) if request.get("client") is not None else (None, None)
         service = _service(request["service"]) if request.get("service") is not None else None
+        count, sessions = self._node._list_sessions().select(client, port, service, SESSIONS_MAX)
         rows = [
             {"client": str(one.client), "port": one.client_port, "service": str(one.service)}
-            for one in self._node.own_sessions()
-            if client in (None, one.client)
-            and port in (None, one.client_port)
-            and service in (None, one.service)
+            for one in sessions
         ]
-        return {"count": len(rows), "sessions": rows[:SESSIONS_MAX]}
+        return {"count": count, "sessions": rows}
 
 
 def _for_each_session(request: Mapping[str, Any], action: Callable[[str], None]) -> None:

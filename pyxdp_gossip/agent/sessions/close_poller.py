@@ -53,7 +53,7 @@ class ClosePoller:
 
     def sessions(self) -> list[bytes]:
         """Returns the sessions that are being polled, as identifiers from `session_in`."""
-        return list(self._live)
+        return list(dict.keys(self._live))  # An OrderedDict's own iterator looks up each key.
 
     def drop_slots(self, slots: Collection[int]) -> None:
         """Stops polling the sessions of removed services."""

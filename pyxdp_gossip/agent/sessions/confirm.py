@@ -28,9 +28,20 @@ class OwnerConfirmer:
 
     Args:
         services: maps each slot to its service.
+        host: this host's id.
+        has_session: answers a query for this host, given the packed record.
     """
 
-    def __init__(self, probes: Probes, peers: Peers, services: Mapping[int, Service]) -> None:
+    def __init__(
+        self,
+        probes: Probes,
+        peers: Peers,
+        services: Mapping[int, Service],
+        host: int,
+        has_session: Callable[[bytes], bool | None],
+    ) -> None:
+        self._host = host
+        self._has_session = has_session
         self._probes = probes
         self._peers = peers
         self._services = services
@@ -46,6 +57,9 @@ class OwnerConfirmer:
         for host, record in queries:
             answer: Future[bool | None] = Future()
             answers.append(answer)
+            if host == self._host:
+                answer.set_result(self._has_session(record.pack()))
+                continue
             if (member := self._peers.reachable(host)) is None:
                 answer.set_result(None)
                 continue

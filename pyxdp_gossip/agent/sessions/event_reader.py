@@ -192,6 +192,17 @@ class EventReader:
         except HostError:  # The interface is gone, so the kernel cannot be queried.
             return b""
 
+    def has_session(self, record: bytes) -> bool | None:
+        """Returns whether this host's kernel has a session, or None if it cannot be queried."""
+        if self._udp.has(record) or self._nat.has(record):
+            return True
+        (frame,) = query_frames.frames(record, self._tcp)
+        view = self._dataplane.queries.kernel_view
+        try:
+            return frame is not None and view(frame, slot_in(record)) is not KernelView.ABSENT
+        except HostError:
+            return None
+
     def initial_sockets(self, now: int) -> SocketEvents:
         """Reads all existing sockets at once. Call it after the sockops program is attached.
 

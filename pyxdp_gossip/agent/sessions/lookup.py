@@ -3,26 +3,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from ipaddress import ip_address
+from itertools import chain, compress, islice
 from typing import Final
 
-from pyxdp_gossip._native import LINGER, SessionTable
-from pyxdp_gossip.agent.sessions.claims import Claims
+from pyxdp_gossip._native import ABSENT, LINGER, SessionTable
+from pyxdp_gossip.agent.sessions.claims import Claims, slot_of
 from pyxdp_gossip.api.sessions import Found
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.event_records import (
     EventKind,
     EventRecord,
+    each_record,
     session_in,
     session_key,
-    unpack_records,
 )
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import FlushNow, SocketEvents
 from pyxdp_gossip.session import PORT_MAX, UDP_SESSIONS_CACHED, Address, Service, Session
 
-SERVICES_SEARCHED: Final = 32
+# A listing releases the GIL after this many sessions, which take about a millisecond. Otherwise the
+# agent's thread would wait for Python's switch interval of 5 ms after each of its system calls.
+LISTING_BATCH: Final = 256
 
 
 class SessionLookup:
@@ -99,27 +105,25 @@ class SessionLookup:
         """Returns all of a client's sessions in the table. Any thread may call it.
 
         The table cannot be searched by address, so every port is looked up for every service.
-        That takes 0.1 s per service.
+        That takes a few milliseconds per service, mostly without the GIL.
 
         Args:
             port: the client's port, or None to search all ports.
-
-        Raises:
-            ConfigError: `port` is None, and there are more than `SERVICES_SEARCHED` services.
         """
-        slots = dict(self._slots)  # The agent's thread may change the services meanwhile.
-        services = [one for one in slots if one.vip.version == client.version]
-        if port is None and len(services) > SERVICES_SEARCHED:
-            raise ConfigError(
-                f"specify the client's port: searching all client ports for {len(services)} "
-                "services would take too long"
-            )
         ports = range(1, PORT_MAX + 1) if port is None else (port,)
         table, address = self._tables[client.version], client.packed.ljust(16, b"\0")
+        keys = bytearray().join(session_key(client.version, 0, number, address) for number in ports)
+        key_len, slot_at = len(keys) // len(ports), len(client.packed) + 2
+        all_absent = ABSENT.to_bytes(2, sys.byteorder) * len(ports)
         found = []
-        for service in services:
-            slot = slots[service]
-            for number in ports:
+        for service, slot in dict(self._slots).items():  # The agent's thread may change them.
+            if service.vip.version != client.version:
+                continue
+            for at, byte in enumerate(slot.to_bytes(2, sys.byteorder), slot_at):
+                keys[at::key_len] = bytes([byte]) * len(ports)
+            if (owners := table.find_burst(keys)).tobytes() == all_absent:
+                continue
+            for number in compress(ports, map(ABSENT.__ne__, owners)):
                 entry = table.get(session_key(client.version, slot, number, address))
                 if entry is not None and entry.owner <= HOST_ID_MAX:
                     session = Session(client, number, service.vip, service.port, service.protocol)
@@ -180,11 +184,56 @@ class SessionLookup:
             self._core.handle_event(SocketEvents(idle), now)
 
 
-def sessions_of(sockets: bytes, slots: Mapping[Service, int]) -> list[Session]:
-    """Converts the records from `Dataplane.read_sockets` into sessions."""
-    by_slot = {slot: service for service, slot in slots.items()}
-    found = []
-    for record in unpack_records(sockets):
-        if one := by_slot.get(record.slot):  # A service may have been added during the dump.
-            found.append(Session(record.client, record.client_port, one.vip, one.port, "tcp"))
-    return found
+class OwnSessions:
+    """A listing of this host's sessions, to be read once, outside the agent's thread.
+
+    Args:
+        slots: maps each service to its slot. Sessions in any other slot are left out.
+        sockets: the result of `read_sockets`.
+        others: the sessions without a socket of their own, as identifiers from `session_in`.
+    """
+
+    def __init__(
+        self, slots: Mapping[Service, int], sockets: Iterable[bytes], others: Iterable[bytes]
+    ) -> None:
+        self._services = {slot: service for service, slot in slots.items()}
+        records = chain.from_iterable(map(each_record, sockets))
+        self._identifiers = chain(map(session_in, records), others)
+
+    def select(
+        self,
+        client: Address | None = None,
+        port: int | None = None,
+        service: Service | None = None,
+        limit: int = sys.maxsize,
+    ) -> tuple[int, list[Session]]:
+        """Returns the number of matching sessions, and the first `limit` of them.
+
+        None matches any client, any port of the client, or any service.
+        """
+        count = 0
+        sessions: list[Session] = []
+        for batch in self._matching(client, port, service):
+            count += len(batch)
+            sessions += map(self._session, batch[: limit - len(sessions)])
+            time.sleep(0)
+        return count, sessions
+
+    def _matching(
+        self, client: Address | None, port: int | None, service: Service | None
+    ) -> Iterator[list[bytes]]:
+        heads = {
+            bytes([known.vip.version]) + slot.to_bytes(2, sys.byteorder)
+            for slot, known in self._services.items()
+            if service in (None, known) and (client is None or client.version == known.vip.version)
+        }
+        tail = b""
+        if client is not None:
+            tail = (b"" if port is None else port.to_bytes(2)) + client.packed.ljust(16, b"\0")
+        while batch := list(islice(self._identifiers, LISTING_BATCH)):
+            yield [packed for packed in batch if packed.endswith(tail) and packed[:3] in heads]
+
+    def _session(self, packed: bytes) -> Session:
+        to = self._services[slot_of(packed)]
+        client = ip_address(packed[5:] if packed[0] == 6 else packed[5:9])
+        return Session(client, int.from_bytes(packed[3:5]), to.vip, to.port, to.protocol)

@@ -47,6 +47,7 @@ class NatSessions:
         self.gone: frozenset[bytes] = frozenset()
         self._close_poller = ClosePoller(self._listener.find_closed)
         self.poll = self._close_poller.poll
+        self.has = self._close_poller.has
         self.sessions = self._close_poller.sessions
         self.drop_slots = self._close_poller.drop_slots
         self.change_services = self._listener.change_services

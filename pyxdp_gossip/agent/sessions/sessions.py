@@ -74,7 +74,6 @@ class Sessions:
         self.lookup = SessionLookup(
             config.host.id, context.slots, self._tables, core, claims, self.udp.is_drained
         )
-        self.confirmer = OwnerConfirmer(network.probes, network.peers, services)
         with ExitStack() as stack:
             self.events = EventReader(
                 plane, ownership, services, self.udp, tickles, network.echoes, network.inbound
@@ -86,6 +85,9 @@ class Sessions:
             )
             stack.enter_context(closing(self.history))
             self._stack = stack.pop_all()
+        self.confirmer = OwnerConfirmer(
+            network.probes, network.peers, services, config.host.id, self.events.has_session
+        )
 
     def close(self) -> None:
         """Writes the last anomalies to the history, and ends the conntrack subscription."""

@@ -6,7 +6,6 @@ from __future__ import annotations
 import sys
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Mapping
-from ipaddress import ip_address
 from typing import Final
 
 from pyxdp_gossip._native import pack_event
@@ -14,7 +13,7 @@ from pyxdp_gossip._native.structs import codec_of
 from pyxdp_gossip.agent.sessions.claims import close_record, slot_of
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.event_records import EventKind, session_in
-from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service, Session, packed16, unpacked16
+from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service, packed16, unpacked16
 from pyxdp_gossip.units import NS_PER_S
 
 # The most sessions that one poll checks, which takes a few milliseconds. Further sessions that are
@@ -71,15 +70,13 @@ class UdpSessions:
         self.add(records, now)
         return b"".join(records)
 
-    def sessions(self) -> list[Session]:
-        """Returns all current UDP sessions."""
-        found = []
-        for one in self._check_at:
-            service = self._services[slot_of(one)]
-            client = ip_address(one[5:] if one[0] == 6 else one[5:9])
-            port = int.from_bytes(one[3:5])
-            found.append(Session(client, port, service.vip, service.port, "udp"))
-        return found
+    def has(self, record: bytes) -> bool:
+        """Returns whether the session of a record is current."""
+        return session_in(record) in self._check_at
+
+    def sessions(self) -> list[bytes]:
+        """Returns all current UDP sessions, as identifiers from `session_in`."""
+        return list(dict.keys(self._check_at))  # An OrderedDict's own iterator looks up each key.
 
     def set_draining(self, is_draining: bool, now: int) -> None:
         """Starts or ends a drain.

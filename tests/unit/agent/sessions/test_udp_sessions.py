@@ -10,6 +10,7 @@ from ipaddress import ip_address
 import pytest
 
 from pyxdp_gossip._native import pack_event
+from pyxdp_gossip.agent.sessions.lookup import OwnSessions
 from pyxdp_gossip.agent.sessions.udp import IDLE_MIN_S, UdpSessions
 from pyxdp_gossip.event_records import EventKind, unpack_records
 from pyxdp_gossip.session import Service
@@ -64,7 +65,9 @@ def sessions(memory: FakeClientMap) -> UdpSessions:
 
 
 def test_only_udp_sessions_are_tracked(sessions: UdpSessions) -> None:
-    assert [str(one) for one in sessions.sessions()] == [
+    slots = {service: slot for slot, service in SERVICES.items()}
+    _, listed = OwnSessions(slots, (), sessions.sessions()).select()
+    assert list(map(str, listed)) == [
         "udp 203.0.113.9:1000 -> 198.51.100.1:443",
         "udp [2001:db8:c::9]:2000 -> [2001:db8:100::1]:51820",
     ]
