@@ -29,7 +29,7 @@ from pyxdp_gossip.api.event_log import EventLog
 from pyxdp_gossip.api.events import EventQueue, NodeEvent
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID
-from pyxdp_gossip.dataplane.identity import store_id, with_identity
+from pyxdp_gossip.dataplane.identity import id_file_warning, store_id, with_identity
 from pyxdp_gossip.errors import DuplicateHostError, HostError, RunningError
 from pyxdp_gossip.gossip.events import Synced
 from pyxdp_gossip.log.adapter import KeyValueLogger, log_of
@@ -341,6 +341,8 @@ class AgentThread:
 
 
 def _store_id(config: Config, log: Any) -> None:
+    if warning := id_file_warning(config):
+        log.warning("config warning", text=warning)
     try:
         store_id(config)
     except OSError as error:

@@ -17,11 +17,14 @@ from collections.abc import Container, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from itertools import combinations
+from pathlib import Path
+from typing import Any
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID, HOST_ID_MAX
 from pyxdp_gossip.config.text_file import read_text
+from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.netlink.routes import default_route
 from pyxdp_gossip.session import Address
@@ -137,7 +140,7 @@ def store_id(config: Config) -> None:
     with contextlib.suppress(ConfigError):
         if read_text(path) == text:
             return
-    path.parent.mkdir(parents=True, exist_ok=True)
+    make_folder(path.parent)
     temporary = path.with_name(f"{path.name}.{config.host.id}.new")
     temporary.write_text(text)
     temporary.replace(path)
@@ -148,12 +151,26 @@ def _machine(config: Config) -> dict[str, str]:
     return {"address": str(underlay_address(config)), "mac": mac.hex(":")}
 
 
+def id_file_warning(config: Config) -> str:
+    """Returns a warning if `[host] id_file` exists but is invalid, or else ""."""
+    path = config.host.id_file
+    if not os.path.exists(path) or _read_id_file(path):
+        return ""
+    return f"{path}: ignored, because it is damaged or was edited; to choose an id, set [host] id"
+
+
+def _read_id_file(path: Path) -> dict[str, Any]:
+    """Returns what `store_id` wrote, or {} if the file is missing or invalid."""
+    try:
+        stored: dict[str, Any] = json.loads(read_text(path))
+        is_valid = type(stored["id"]) is int and 0 <= stored["id"] <= HOST_ID_MAX
+    except (ConfigError, ValueError, KeyError, TypeError):
+        return {}
+    return stored if is_valid and stored.keys() & {"address", "mac"} else {}
+
+
 def _stored_id(config: Config) -> int | None:
     """Returns the stored id, unless both the address and the MAC address have changed since."""
-    try:
-        stored = json.loads(read_text(config.host.id_file))
-        host_id = stored["id"]
-    except (ConfigError, ValueError, KeyError, TypeError):
-        return None  # The file is missing or damaged, so the host counts as new.
-    is_ours = any(stored.get(name) == value for name, value in _machine(config).items())
-    return host_id if is_ours and type(host_id) is int and 0 <= host_id <= HOST_ID_MAX else None
+    stored = _read_id_file(config.host.id_file)
+    is_ours = stored and any(stored.get(name) == value for name, value in _machine(config).items())
+    return stored["id"] if is_ours else None
