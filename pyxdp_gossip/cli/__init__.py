@@ -10,6 +10,7 @@ module, which defines the command as `NAME_command`. A command with several file
     demo.py, detach.py, history.py, init.py, janitor.py, sim.py    the commands with these names
     hardening.py      keeps secrets out of readable files and core dumps
     options.py        the shared options `--config` and `--json`
+    output_files.py   refuses to overwrite an input, a key file or a configuration
     proxy_ports.py    separates the proxy's ports from those of other programs, for `init`
     status_view.py    formats the output of `status`
     text_table.py     aligns the columns of tables

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import click
 
+from pyxdp_gossip.cli.output_files import check_outputs
 from pyxdp_gossip.errors import HostError
 
 DEFAULT_CONFIG: Final = Path("/etc/pyxdp-gossip/pop.toml")
@@ -29,6 +30,17 @@ config_option = click.option(
 
 STDOUT: Final = Path("-")
 
+
+def json_file(path: Path | None) -> Path | None:
+    """Returns the file that `--json` names, or None if it names none."""
+    return None if path == STDOUT else path
+
+
+def _check_json(_context: click.Context, _option: object, path: Path | None) -> Path | None:
+    check_outputs(json_file(path))
+    return path
+
+
 json_option = click.option(
     "--json",
     "json_path",
@@ -36,6 +48,7 @@ json_option = click.option(
     flag_value=str(STDOUT),
     metavar="[FILE]",
     type=click.Path(path_type=Path),
+    callback=_check_json,
     help="Print JSON instead of text, or write it to a file.",
 )
 

@@ -17,6 +17,7 @@ from pyxdp_gossip.errors import ConfigError
 CONFIG_MAX: Final = 1 << 22
 """The largest configuration file in bytes, ten times the size that 4,096 services need."""
 SECRET_MAX: Final = 1 << 16  # The largest key file in bytes, with ample space for comments.
+READ_BYTES: Final = 1 << 16  # A read allocates this much, however small the file is.
 BYTE_ORDER_MARKS: Final = {
     codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF16_LE: "utf-16",
@@ -39,7 +40,7 @@ SYNTAX_HINTS: Final = {
 }
 
 
-def decode(data: bytes, label: str) -> str:
+def decode(data: bytes | bytearray, label: str) -> str:
     """Decodes a file's content, and converts all line ends to `\\n`.
 
     Raises:
@@ -73,7 +74,9 @@ def read_text(path: Path, max_bytes: int = CONFIG_MAX) -> str:
 
 
 def _read_limited(file: BinaryIO, path: Path, max_bytes: int) -> str:
-    data = file.read(max_bytes + 1)
+    data = bytearray()
+    while len(data) <= max_bytes and (part := file.read(READ_BYTES)):
+        data += part
     if len(data) > max_bytes:
         raise ConfigError(f"{path}: is larger than {max_bytes} bytes")
     return decode(data, str(path))

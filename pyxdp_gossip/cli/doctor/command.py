@@ -16,9 +16,11 @@ from pyxdp_gossip.cli.options import (
     CONFIG_VARIABLE,
     DEFAULT_CONFIG,
     STDOUT,
+    json_file,
     json_option,
     write_json,
 )
+from pyxdp_gossip.cli.output_files import check_outputs
 from pyxdp_gossip.errors import format_count, printable
 
 FILE = click.Path(path_type=Path)
@@ -45,6 +47,7 @@ def doctor_command(config: Path | None, interface: str | None, json_path: Path |
     """
     if config is None and interface is None and os.path.lexists(DEFAULT_CONFIG):
         config = DEFAULT_CONFIG
+    check_outputs(json_file(json_path), config=config)
     context = build_context(config, interface)
     findings = examine(context)
     states = Counter(one.state for one in findings)

@@ -7,7 +7,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 from typing import Any, Final
@@ -16,8 +16,9 @@ import click
 
 from pyxdp_gossip._native import BURST
 from pyxdp_gossip.cli.hardening import make_stdout_private
-from pyxdp_gossip.cli.options import STDOUT, config_option, json_option, write_json
-from pyxdp_gossip.cli.replay.normalize import first_segment, pad_truncated
+from pyxdp_gossip.cli.options import STDOUT, config_option, json_file, json_option, write_json
+from pyxdp_gossip.cli.output_files import check_outputs
+from pyxdp_gossip.cli.replay.normalize import first_segment, link_mtu, pad_truncated
 from pyxdp_gossip.cli.replay.pcap import Capture, Captured, CaptureWriter, is_capture
 from pyxdp_gossip.cli.replay.replay import Outcome, Replay, replay
 from pyxdp_gossip.cli.replay.session_file import SESSIONS_MAX, read_sessions
@@ -31,6 +32,7 @@ from pyxdp_gossip.dataplane.identity import underlay_address, with_identity
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.forward.explanation import Explanation
 from pyxdp_gossip.forward.forwarder import Forwarder
+from pyxdp_gossip.forward.templates import CLIENT_MTU
 
 TEXT_MAX: Final = 1 << 26
 """The most bytes that `explain` reads from standard input, which is about 100,000 packets.
@@ -39,6 +41,7 @@ Larger input must be given to `replay` as a capture.
 """
 FILE: Final = click.Path(path_type=Path)
 OFFLINE: Final = ", without a kernel"  # Scripts may match this suffix of the JSON value `by`.
+FIRST_SEGMENT: Final = f"counts as its first segment, with an assumed size of {CLIENT_MTU} bytes"
 
 peer_config_option = click.option(
     "--config", type=FILE, help="The host's configuration, with [[peer]] for each other host."
@@ -124,8 +127,8 @@ def explain_command(
     else:
         pasted = frames_of(read_standard_input() if frame == "-" else frame or "")
         packets = [Captured(data, len(data), (0, 0)) for data in pasted]
-    with explainer(config, state, sessions, no_sockets) as (by, explain_frame):
-        found = [(packet, explain_frame(packet)) for packet in packets]
+    with explainer(config, state, sessions, no_sockets) as (by, mtu, explain_frame):
+        found = [(packet, explain_frame(first_segment(packet, mtu))) for packet in packets]
     if as_json:
         rows = [
             explanation_dict(one) | {"by": by, "cut": packet.is_truncated} for packet, one in found
@@ -140,6 +143,8 @@ def explain_command(
             click.echo(
                 f"The capture has {len(packet.frame)} of the frame's {packet.wire_len} bytes."
             )
+        if first_segment(packet, mtu) is not packet:
+            click.echo(f"The frame was merged by an offload such as GRO. It {FIRST_SEGMENT}.")
         click.echo(str(one))
 
 
@@ -192,14 +197,15 @@ def frame_of_capture(path: Path, number: int) -> Captured:
 @contextmanager
 def explainer(
     config: Path | None, state: Path | None, sessions: Path | None, no_sockets: bool
-) -> Iterator[tuple[str, Callable[[Captured], Explanation]]]:
-    """Yields a description of the data source, and a function that explains one packet.
+) -> Iterator[tuple[str, int, Callable[[Captured], Explanation]]]:
+    """Yields a description of the data source, its MTU, and a function that explains one packet.
 
     The live tables are used if `config` is the only option given and the agent's maps are pinned.
     In all other cases the given files are used.
     """
     if config is not None and state is None and sessions is None and not no_sockets:
         pins = Config.load(config).dataplane.pins
+        from pyxdp_gossip.cli.replay.dump import paths_of
         from pyxdp_gossip.dataplane.live_tables import is_live, live_snapshot
 
         if is_live(pins):
@@ -207,13 +213,15 @@ def explainer(
                 port = int.from_bytes(live.config.tunnel_port_be)
                 yield (
                     f"the live tables of host {live.host}",
-                    lambda packet: live.explain(pad_truncated(first_segment(packet), port)),
+                    link_mtu(paths_of(live)),
+                    lambda packet: live.explain(pad_truncated(packet, port)),
                 )
             return
     pop, forwarder = read_pop(config, state, sessions, no_sockets)
     yield (
         f"{state or config}{OFFLINE}",
-        lambda packet: forwarder.explain(pad_truncated(first_segment(packet), pop.tunnel.port)),
+        link_mtu(pop.paths),
+        lambda packet: forwarder.explain(pad_truncated(packet, pop.tunnel.port)),
     )
 
 
@@ -305,7 +313,13 @@ def replay_command(
     OUT is a pcap file for the resulting frames, in order. Frames that are passed to the kernel are
     written without tunnel headers, and forwarded frames with them. Dropped frames are omitted.
     """
-    refuse_same_file(capture, out, sent, None if json_path == STDOUT else json_path)
+    source_path = Path("/dev/stdin") if str(capture) == "-" and os.path.isfile(0) else capture
+    sums = json_file(json_path)
+    check_outputs(out, sent, sums, inputs=(source_path, state, sessions), config=config)
+    if sums and has_capture(sums):  # Before IN, `--json` takes that argument as its file.
+        raise ConfigError(
+            f"--json {sums}: this file is a capture; put --json last, or choose another output file"
+        )
     pop, forwarder = read_pop(config, state, sessions, no_sockets)
     with ExitStack() as stack:
         source = stack.enter_context(Capture(capture))
@@ -343,16 +357,12 @@ def replay_command(
         sys.exit(1)
 
 
-def refuse_same_file(capture: Path, *outputs: Path | None) -> None:
-    """Raises ConfigError if an output file is also the capture or another output file."""
-    used = [capture]
-    for path in filter(None, outputs):
-        for other in used:
-            if os.path.realpath(path) == os.path.realpath(other):
-                raise ConfigError(
-                    f"{path}: this file is specified twice; choose another output file"
-                )
-        used.append(path)
+def has_capture(path: Path) -> bool:
+    """Returns whether the path is a regular file that `replay` can read."""
+    if os.path.isfile(path):
+        with suppress(ConfigError), Capture(path):
+            return True
+    return False
 
 
 def show(total: Replay, sent_to: dict[str, int], capture: Path) -> None:
@@ -364,6 +374,10 @@ def show(total: Replay, sent_to: dict[str, int], capture: Path) -> None:
         click.echo(line)
     for name, count in sent_to.items():
         click.echo(f"{count} sent to {name}")
+    if total.merged:
+        click.echo(
+            f"{total.merged} frames were merged by an offload such as GRO. Each {FIRST_SEGMENT}."
+        )
     if total.truncated:
         click.echo(
             f"{total.truncated} frames were truncated by the capture's snap length. Frames with "

@@ -83,6 +83,12 @@ def _rule(rules: HandOffRules, slot: int) -> dict[str, Any]:
     return {key: value for key, value in keys.items() if value and rules.is_on}
 
 
+def paths_of(live: LiveTables) -> list[HeaderTemplate | None]:
+    """Returns the header templates that `PopState.paths` has for a dump of these tables."""
+    indexes = [live.owners.state(host)[2] for host in live.peers if live.owners.is_active(host)]
+    return [_headers(live, index) for index in (live.flood, *indexes) if index is not None]
+
+
 def _headers(live: LiveTables, index: int) -> HeaderTemplate | None:
     row = live.templates[index * TemplateStruct.size : (index + 1) * TemplateStruct.size]
     # The row is empty for the index NO_TEMPLATE, which lies past the end of the array.

@@ -3,12 +3,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from pyxdp_gossip.cli.replay.link_layers import IPV4, IPV6
 from pyxdp_gossip.cli.replay.pcap import Captured
 from pyxdp_gossip.cli.replay.text_input import FRAME_MAX
-from pyxdp_gossip.forward.templates import CLIENT_MTU
+from pyxdp_gossip.forward.templates import CLIENT_MTU, HeaderTemplate
 
 VLANS: Final = (b"\x81\x00", b"\x88\xa8")
 IPV6_LEN: Final = 40
@@ -25,7 +26,9 @@ HEADER_BYTES: Final = {
 }
 # Like HEADER_BYTES, for UDP to the tunnel port. It covers the tunnel headers and the inner headers.
 TUNNEL_HEADER_BYTES: Final = 8 + 16 + 14 + 60 + 20
+TCP: Final = 6
 UDP: Final = 17
+CHECKSUM_AT: Final = {TCP: 16, UDP: 6}
 
 
 def _ip_at(frame: bytes) -> int:
@@ -35,24 +38,49 @@ def _ip_at(frame: bytes) -> int:
     return at
 
 
-def first_segment(captured: Captured) -> Captured:
-    """Reduces a frame that was captured before segmentation offload to its first segment.
+def link_mtu(paths: Iterable[HeaderTemplate | None]) -> int:
+    """Estimates the uplink's MTU as the largest MTU of the tunnels that leave by it."""
+    return max((path.mtu for path in paths if path), default=FRAME_MAX)
 
-    Such a frame is oversized and has length 0 in its IP header (Linux's BIG TCP, Windows). Any
-    other frame is returned unchanged.
+
+def first_segment(captured: Captured, mtu: int) -> Captured:
+    """Reduces a merged frame to its first segment, and returns any other frame itself.
+
+    A capture is taken after GRO and before segmentation offload, whereas native XDP sees the
+    segments. A capture does not record their size, so they are assumed to have CLIENT_MTU bytes.
+
+    Args:
+        mtu: The result of `link_mtu`.
     """
     frame, at = captured.frame, _ip_at(captured.frame)
-    kind = frame[at - 2 : at]
+    kind, packet = frame[at - 2 : at], frame[at : at + CLIENT_MTU]
     if captured.wire_len - at <= CLIENT_MTU:
         return captured
-    if kind == IPV4 and len(frame) >= at + 4 and frame[at + 2 : at + 4] == b"\0\0":
-        length_at, length = at + 2, CLIENT_MTU
-    elif kind == IPV6 and len(frame) >= at + 6 and frame[at + 4 : at + 6] == b"\0\0":
-        length_at, length = at + 4, CLIENT_MTU - IPV6_LEN
+    if kind == IPV4 and len(packet) >= 20 and not int.from_bytes(packet[6:8]) & 0x3FFF:
+        header_len, protocol, addresses = (packet[0] & 0xF) * 4, packet[9], packet[12:20]
+        length_at, uncounted = 2, 0
+    elif kind == IPV6 and len(packet) >= IPV6_LEN:
+        header_len, protocol, addresses = IPV6_LEN, packet[6], packet[8:40]
+        length_at, uncounted = 4, IPV6_LEN
     else:
-        return captured
-    frame = frame[:length_at] + length.to_bytes(2) + frame[length_at + 2 :]
-    return captured._replace(frame=frame[: at + CLIENT_MTU], wire_len=at + CLIENT_MTU)
+        return captured  # It is not IP, lacks a part of its header, or is a fragment.
+    # The length is 0 with Linux's BIG TCP and on Windows. Such a frame is always merged.
+    if length := int.from_bytes(packet[length_at : length_at + 2]):
+        length += uncounted
+        if length <= CLIENT_MTU or protocol not in CHECKSUM_AT:
+            return captured
+        # GRO and GSO leave only the pseudo-header's sum in the checksum field. A NIC's LRO does
+        # not, but merges only TCP. A tunnel's datagram may have that sum through checksum offload.
+        checksum = int.from_bytes(packet[header_len + CHECKSUM_AT[protocol] :][:2])
+        pseudo_sum = (int.from_bytes(addresses) + protocol + length - header_len) % 0xFFFF or 0xFFFF
+        signs = (checksum == pseudo_sum, length > mtu)
+        if not (any(signs) if protocol == TCP else all(signs)):
+            return captured
+    segment = bytearray(packet)
+    segment[length_at : length_at + 2] = (CLIENT_MTU - uncounted).to_bytes(2)
+    if protocol == UDP and len(segment) >= header_len + 6:
+        segment[header_len + 4 : header_len + 6] = (CLIENT_MTU - header_len).to_bytes(2)
+    return captured._replace(frame=frame[:at] + segment, wire_len=at + CLIENT_MTU)
 
 
 def pad_truncated(captured: Captured, tunnel_port: int) -> bytes:

@@ -308,7 +308,8 @@ class CaptureWriter:
 
     def write(self, frame: bytes, at: tuple[int, int], missing: int = 0) -> None:
         """Writes one frame with the timestamp `at`. `missing` is the number of truncated bytes."""
-        head = struct.pack("<IIII", *at, len(frame), len(frame) + missing)
+        seconds = at[0] % (1 << 32)  # Pcapng has wider timestamps. Wrapping keeps the intervals.
+        head = struct.pack("<IIII", seconds, at[1], len(frame), len(frame) + missing)
         try:
             self._file.write(head + frame)
         except OSError as error:

@@ -7,11 +7,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
+from operator import is_not
 from typing import Any, Final, NamedTuple, Protocol
 
 from pyxdp_gossip._native import BURST
 from pyxdp_gossip.cli.replay.link_layers import IPV4, IPV6
-from pyxdp_gossip.cli.replay.normalize import first_segment, pad_truncated
+from pyxdp_gossip.cli.replay.normalize import first_segment, link_mtu, pad_truncated
 from pyxdp_gossip.cli.replay.pcap import Captured
 from pyxdp_gossip.cli.replay.state_file import PopState
 from pyxdp_gossip.forward.forwarder import Forwarder
@@ -69,6 +70,7 @@ class Replay:
         flood_copies: The number of additional packets for floods in a POP without a flood group.
         sent_to: Maps each address to the number of frames sent to it, including copies.
         damage: Why the capture was not read to its end, or "" if it was read completely.
+        merged: The number of frames that were reduced to their first segment.
     """
 
     frames: int = 0
@@ -77,6 +79,7 @@ class Replay:
     flood_copies: int = 0
     sent_to: Counter[Address] = field(default_factory=Counter)
     damage: str = ""
+    merged: int = 0
 
     def as_dict(self) -> dict[str, Any]:
         """Returns the totals as JSON values."""
@@ -111,7 +114,10 @@ def replay(
     total = Replay()
     copies = state.flood_copies
     verdicts: Counter[str] = Counter()
-    while burst := [first_segment(one) for one in source.read(BURST)]:
+    mtu = link_mtu(state.paths)
+    while read := source.read(BURST):
+        burst = [first_segment(captured, mtu) for captured in read]
+        total.merged += sum(map(is_not, read, burst))
         for captured, (verdict, output, missing) in zip(
             burst, forward_burst(forwarder, burst, state.tunnel.port), strict=True
         ):

@@ -142,6 +142,11 @@ class PopState:
         )
 
     @property
+    def paths(self) -> tuple[HeaderTemplate | None, ...]:
+        """The header templates of the flood group and the peers, with None for a missing path."""
+        return self.flood, *(peer.headers for peer in self.peers)
+
+    @property
     def flood_copies(self) -> tuple[HeaderTemplate, ...]:
         """The header templates for a flood's unicast copies, sorted by host id.
 

@@ -14,6 +14,7 @@ from typing import Any, Final, TextIO, cast
 import click
 
 from pyxdp_gossip.cli import hardening
+from pyxdp_gossip.cli.output_files import check_outputs
 from pyxdp_gossip.cli.run import sys_admin
 from pyxdp_gossip.cli.run.daemon import SIGNALS, Controller, Daemon
 from pyxdp_gossip.cli.run.ready_file import ReadyFile
@@ -82,6 +83,8 @@ def run_command(
     """
     if path is None and selected is None:
         raise click.UsageError("Missing option '--config'.")
+    if ready_file:
+        check_outputs(ready_file, Path(f"{ready_file}.stats.json"), config=path)
     # Block the signals before any thread starts, so that all threads inherit the mask.
     signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
     raise_file_limit()

@@ -161,6 +161,8 @@ def test_explain_uses_the_live_tables_or_else_the_configuration(host: AgentHost)
     assert result["ending"] == "miss_flooded"
     assert "kernel_unknown" in [step["name"] for step in result["steps"]]
     assert "kernel_not_asked" not in explain(host, frame)
+    merged = frame.replace("45000028", "45001028") + "00" * 0x1000
+    assert "merged by an offload" in explain(host, merged)
     host.stop(agent)
     host.configure({"host": {"address": host.address}})
     assert explain(host, frame).startswith(f"Based on {host.config},")
