@@ -99,4 +99,5 @@ def _extract(release: str, folder: Path) -> None:
 if __name__ == "__main__":
     # The few tests that run an older release build it themselves.
     if not needs.missing("history"):  # The tests report that.
-        print(f"released version: {released(NEWEST)}")
+        for commit in (NEWEST, VERSION_0_3):
+            print(f"released version: {released(commit)}")

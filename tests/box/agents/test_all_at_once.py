@@ -107,15 +107,16 @@ def test_control_without_agents_breaks_tcp_and_udp_sessions(make_box):
 
 
 @pytest.mark.slow
-def test_upgrade_from_0_3_and_rollback_adopt_the_maps(make_box):
+@pytest.mark.parametrize("earlier", [build.NEWEST, build.VERSION_0_3])
+def test_upgrade_and_rollback_adopt_the_maps(make_box, earlier):
     box = make_box(hosts=3)
-    with other_agents(build.VERSION_0_3):
+    with other_agents(earlier):
         box.start_agents(settings=INIT)
     with unbroken_crowd(box) as crowd:
-        for release in (None, build.VERSION_0_3):
+        for release in (None, earlier):
             deploy(box, crowd, release)
             for host in box.host_ids:
-                assert runs_release(box, host, build.VERSION_0_3) == bool(release)
+                assert runs_release(box, host, earlier) == bool(release)
                 assert "maps adopted" in last_start(box, host)
 
 
