@@ -228,6 +228,7 @@ RINGS = Extension(
     depends=[
         "pyxdp_gossip/_native/frame_pool.pxi",
         "pyxdp_gossip/_native/packet_reader.pxi",
+        "pyxdp_gossip/_native/places.pxi",
         *(
             f"pyxdp_gossip/_native/udp_{name}.pxi"
             for name in ("queues", "leases", "port", "endpoint")

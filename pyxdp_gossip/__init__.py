@@ -13,7 +13,8 @@ A stray is a packet that arrives at a host that does not own its session. To get
     XskSocket, XskSockets   receive and send whole frames through AF_XDP
     HeaderTemplate          builds the outer headers of a forwarded packet
     SessionTable            maps sessions to their owners, a million lookups at a time
-    explain, Forwarder      compute the verdict for a packet, and the reasons for it
+    Forwarder               applies tables and templates to a socket's frames, without a copy
+    explain                 gives the reasons for a packet's verdict
 """
 
 import importlib
@@ -40,6 +41,7 @@ _APPLICATION_NAMES: Final = {
     "Feature": "capabilities.report",
     "Features": "capabilities.report",
     "Forwarder": "forward.forwarder",
+    "Found": "api.sessions",
     "GossipError": "errors",
     "HeaderTemplate": "forward.templates",
     "HostError": "errors",

@@ -22,6 +22,7 @@ from pyxdp_gossip.api.events import (
     NodeEvent,
     QueuesChanged,
 )
+from pyxdp_gossip.api.sessions import Found
 from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.async_node import AsyncNode
 from pyxdp_gossip.bpf.libbpf import BpfMap
@@ -99,6 +100,7 @@ __all__ = [
     "Feature",
     "Features",
     "Forwarder",
+    "Found",
     "GossipCore",
     "GossipError",
     "HeaderTemplate",

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
+from numbers import Integral
 from typing import Literal, TypeGuard, cast
 
 from pyxdp_gossip._compat.pickles import pickle_by_name
@@ -160,6 +161,8 @@ def _lone_address(text: str) -> Address | str:
 
 
 def _port(port: object, source: object, min_port: int = 1) -> int:
+    if not isinstance(port, int) and isinstance(port, Integral):  # NumPy's integers are no `int`.
+        port = int(port)
     if not isinstance(port, int) or not min_port <= port <= PORT_MAX:
         raise ValueError(f"{source!r}: the port must be {min_port}..{PORT_MAX}")
     return port
@@ -498,7 +501,7 @@ def service_list(services: Iterable[ServiceLike] | ServiceLike) -> list[ServiceL
 def _is_one_service(value: object) -> TypeGuard[ServiceLike]:
     """Distinguishes (VIP, port) from a tuple of services by the port, which is never a service."""
     if isinstance(value, tuple):
-        return len(value) > 1 and isinstance(value[1], int)
+        return len(value) > 1 and isinstance(value[1], Integral)
     return isinstance(value, Service | str)
 
 

@@ -17,6 +17,24 @@ int xg_forward_burst(struct xg_forwarder *forwarder, struct xg_frame *frames, ui
 	return 0;
 }
 
+uint32_t xg_forward_frame_key(const struct xg_forwarder *forwarder, const uint8_t *data,
+			      uint32_t len, __u64 key[XG_KEY_WORDS_MAX])
+{
+	struct xg_packet packet = { .beyond = 0 };
+	const int reason = xg_parse_first_buffer(data, data + len, &packet);
+	const struct xg_service *service;
+
+	if (reason != XG_PARSE_OK &&
+	    (xg_portless_of(reason, &packet) != XG_PORTLESS_ICMP ||
+	     xg_read_icmp(data + packet.l4_offset, data + len, &packet) != XG_PORTLESS_ERROR))
+		return 0;
+	service = xg_forward_service_of(forwarder, &packet);
+	if (!service)
+		return 0;
+	xg_forward_key(&packet, service->slot, key);
+	return packet.family == 4 ? sizeof(struct xg_key4) : sizeof(struct xg_key6);
+}
+
 int xg_forward_fragment(struct xg_forwarder *forwarder, struct xg_frame *frame,
 			struct xg_frame *to)
 {

@@ -8,7 +8,7 @@
  * with each function.
  *
  * An AF_XDP loop uses a forwarder for all but ordinary strays (loop/noted_strays.h): floods,
- * chained and oversized frames. Python uses one to explain and replay frames.
+ * chained and oversized frames. Python uses one to forward (in_place.h) and explain frames.
  *
  * The loop receives only the frames that the XDP program redirects: packets of sessions that the
  * local kernel does not have. The forwarder looks up the owner and applies packet/decide.h:
@@ -32,6 +32,11 @@
 /* Gives each of `count` frames a verdict, rewrites the frames that are to be sent, and counts the
  * verdicts. Returns 0, or -E2BIG if `count` exceeds XG_BURST. */
 int xg_forward_burst(struct xg_forwarder *forwarder, struct xg_frame *frames, uint32_t count);
+
+/* Writes the key of a frame's session, which for an ICMP error is the quoted session. Returns the
+ * key's length in bytes, or 0 if the frame has no ports or belongs to no service. */
+uint32_t xg_forward_frame_key(const struct xg_forwarder *forwarder, const uint8_t *data,
+			      uint32_t len, __u64 key[XG_KEY_WORDS_MAX]);
 
 /* xg_forward_fragment() and xg_forward_copy() write an additional frame into `to`. On entry,
  * to->data must point into a buffer that has to->headroom free bytes before that address and

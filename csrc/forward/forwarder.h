@@ -138,6 +138,9 @@ struct xg_forwarder {
 	__u64 *counters;			/* XG_COUNTERS counters that this thread writes. */
 	struct xg_icmp_rate_limit icmp_limit;	/* The rate limit for ICMP too-big errors. */
 	uint16_t vlan;	/* The VLAN id to put on replies if the NIC stripped the tag, or 0. */
+	/* If set, the owners' template indexes are shared with forwarders that reach other hosts.
+	 * An owner whose index selects no template here is then treated as having no index. */
+	uint16_t shares_indexes;
 };
 
 /* ---- Helpers for the handlers ---- */

@@ -116,6 +116,16 @@ static enum xg_verdict flood(const struct xg_forwarder *forwarder, struct xg_fra
 	return result;
 }
 
+/* Returns the template index of `owner`, or XG_NO_TEMPLATE. */
+static uint16_t template_of_owner(const struct xg_forwarder *forwarder, uint16_t owner)
+{
+	const uint16_t index = xg_owner_load(&forwarder->owners[owner]).template_index;
+
+	if (forwarder->shares_indexes && !xg_forward_template(forwarder, index))
+		return XG_NO_TEMPLATE;
+	return index;
+}
+
 /* Returns the template index of `host` if it is an active remote host, else XG_NO_TEMPLATE. */
 static uint16_t template_of_host(const struct xg_forwarder *forwarder, int host)
 {
@@ -124,7 +134,7 @@ static uint16_t template_of_host(const struct xg_forwarder *forwarder, int host)
 	if (host < 0 || host == forwarder->host || host == XG_HOST_UNOWNED)
 		return XG_NO_TEMPLATE;
 	state = xg_owner_load(&forwarder->owners[host]);
-	return state.flags & XG_OWNER_ACTIVE ? state.template_index : XG_NO_TEMPLATE;
+	return state.flags & XG_OWNER_ACTIVE ? template_of_owner(forwarder, host) : XG_NO_TEMPLATE;
 }
 
 /* Sends a new connection back to the host that has handed it off. */
@@ -361,7 +371,7 @@ static enum xg_verdict handle_service_packet(const struct xg_forwarder *forwarde
 	/* If the table names this host but the kernel lacks the session, the entry is stale. */
 	if (decision == XG_DECIDE_MISS || decision == XG_DECIDE_OWN)
 		return flood_miss(forwarder, frame, packet, service, is_miss ? XG_MARK_CONFIRM : 0);
-	index = xg_owner_load(&forwarder->owners[xg_meta_owner(meta)]).template_index;
+	index = template_of_owner(forwarder, xg_meta_owner(meta));
 	if (index != XG_NO_TEMPLATE)
 		return send_to_owner(forwarder, frame, packet, service, index, verdict);
 	xg_trace(forwarder, XG_STEP_owner_no_headers, 0, 0);
@@ -435,7 +445,7 @@ static enum xg_verdict handle_icmp_error(const struct xg_forwarder *forwarder,
 	if (xg_is_settled(decision) || xg_traced_socket_lookup(forwarder, meta))
 		return XG_COUNT_passed_icmp_own;
 	if (decision == XG_DECIDE_STRAY) {
-		index = xg_owner_load(&forwarder->owners[xg_meta_owner(meta)]).template_index;
+		index = template_of_owner(forwarder, xg_meta_owner(meta));
 		if (index == XG_NO_TEMPLATE)
 			xg_trace(forwarder, XG_STEP_owner_no_headers, 0, 0);
 	}

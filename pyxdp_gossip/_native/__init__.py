@@ -15,7 +15,8 @@ three extension modules:
   * `session_keys.pxi`: the keys of sessions.
   * `replay_window.pxi`: the anti-replay window.
   * `datagrams.pxi`: the batched datagram reader and the raw senders.
-  * `packets.pxi`: the forwarder, the event ring reader and the counter list.
+  * `packets.pxi`: the event ring reader, the service table and the counter list.
+  * `forwarder.pxi`: the forwarder. `places.pxi` checks its bursts, and those of `rings`.
   * `xsk_loop.pxi`: the AF_XDP loop.
   * `explain.pxi`: the tracing of one frame.
   * `quic.pxi`: the QUIC-LB decoder.

@@ -12,12 +12,23 @@ Buffers must be contiguous, and may have any item type unless a format is specif
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, NamedTuple, Protocol, Self, final
+from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias, final
 
 from typing_extensions import Buffer, disjoint_base
 
 from pyxdp_gossip._native.structs import *  # noqa: F403
 from pyxdp_gossip._native.structs import ConfigStruct
+
+class _NumpyArray(Protocol):
+    """NumPy's type stubs declare arrays as buffers only from Python 3.12 on."""
+
+    @property
+    def __array_interface__(self) -> dict[str, Any]: ...
+
+_Bytes: TypeAlias = Buffer | _NumpyArray
+
+class SessionKeys(bytes):
+    key_len: int
 
 ABSENT: int
 """The result of `find_burst` for a session without a valid entry."""
@@ -205,6 +216,7 @@ class OwnerStates:
             ValueError: an argument is out of range.
         """
 
+    def _reserve_template(self, host: int | None) -> int: ...
     def is_active(self, host: int) -> bool:
         """Returns whether `host` may own sessions and receive strays."""
 
@@ -232,8 +244,9 @@ class SessionTable:
     """Maps each session to its owner, in memory that BPF programs may share.
 
     The table has one writer and any number of readers, and grows only on request.
-    `SessionTable(sessions=1_000_000)` creates an empty table for a million sessions. Build its keys
-    with `pyxdp_gossip.session_key()` or `session_keys()`.
+    `SessionTable(sessions=1_000_000)` creates an empty table for a million IPv4 sessions. Build its
+    keys with `pyxdp_gossip.session_key()` or `session_keys()`. As with a dict, `table[key]` returns
+    an entry or raises KeyError, and iteration yields the keys.
 
     Args:
         family: the clients' address family, 4 or 6.
@@ -295,7 +308,7 @@ class SessionTable:
 
     def put(
         self,
-        key: Buffer,
+        key: _Bytes,
         owner: int,
         *,
         flags: int = 0,
@@ -319,7 +332,7 @@ class SessionTable:
                 counts these failures.
         """
 
-    def put_burst(self, keys: Buffer, owner: int) -> None:
+    def put_burst(self, keys: _Bytes, owner: int) -> None:
         """Inserts many sessions of one owner, like repeated calls of `put`.
 
         Args:
@@ -327,11 +340,11 @@ class SessionTable:
             owner: a host id in 0..65000, or UNOWNED.
 
         Raises:
-            ValueError: the length is not a multiple of the key size, or the owner is out of range.
+            ValueError: the keys are wrong as for `find_burst`, or the owner is out of range.
             OSError: ENOSPC as in `put`. The keys before the failing key stay in the table.
         """
 
-    def mark_unowned(self, key: Buffer, now_ms: int) -> bool:
+    def mark_unowned(self, key: _Bytes, now_ms: int) -> bool:
         """Marks a session as having no owner.
 
         Args:
@@ -346,7 +359,7 @@ class SessionTable:
             OSError: ENOSPC as in `put`.
         """
 
-    def remove(self, key: Buffer) -> bool:
+    def remove(self, key: _Bytes) -> bool:
         """Removes a session's entry.
 
         Args:
@@ -359,7 +372,7 @@ class SessionTable:
             ValueError: the key has the wrong length.
         """
 
-    def get(self, key: Buffer) -> Entry | None:
+    def get(self, key: _Bytes) -> Entry | None:
         """Returns the session's valid entry, or None. Call it only from the writer's thread.
 
         Args:
@@ -380,7 +393,7 @@ class SessionTable:
             address, its port, the service's slot, a host id or `UNOWNED`, and 0 or `LINGER`.
         """
 
-    def fate_of(self, key: Buffer) -> int:
+    def fate_of(self, key: _Bytes) -> int:
         """Returns the reset policy for the client of a lost session.
 
         The result is the policy that `OwnerStates.set_fate` has set for the session's owner:
@@ -409,7 +422,7 @@ class SessionTable:
         """
 
     def _owner_of(self, key: bytes) -> int: ...
-    def find_burst(self, keys: Buffer) -> array[int]:
+    def find_burst(self, keys: _Bytes) -> array[int]:
         """Looks up the owners of many sessions. It releases the GIL and may run during writes.
 
         Args:
@@ -421,7 +434,9 @@ class SessionTable:
             session is marked as having no owner.
 
         Raises:
-            ValueError: the length is not a multiple of the key size.
+            ValueError: the length is not a multiple of the key size, or `session_keys()` has made
+                the keys for the other address family.
+            TypeError: `keys` is an array of objects or texts.
         """
 
     def sweep(self, buckets: int, now_ms: int, *, linger_ms: int, unowned_ms: int) -> int:
@@ -487,7 +502,9 @@ class SessionTable:
             OSError: EINVAL if `continue_growth` has not returned True.
         """
 
-    def __contains__(self, key: Buffer, /) -> bool:
+    def __getitem__(self, key: _Bytes, /) -> Entry: ...
+    def __iter__(self) -> Iterator[bytes]: ...
+    def __contains__(self, key: _Bytes, /) -> bool:
         """Returns whether `get` would find an entry. Like `find_burst`, it may run during writes.
 
         Raises:
@@ -924,11 +941,12 @@ class Forwarder:
         receiver: _TunnelEnd | None = None,
         hand_off: Buffer | None = None,
     ) -> None: ...
-    def forward(self, frames: list[bytes]) -> list[tuple[str, bytes]]:
-        """Processes a burst of at most 64 frames.
+    def _share_indexes(self) -> None: ...
+    def forward(self, frames: Sequence[_Bytes]) -> list[tuple[str, bytes]]:
+        """Processes copies of at most 64 frames. `forward_in_place` needs no copies.
 
         Args:
-            frames: a list of bytes, each starting at the Ethernet header.
+            frames: a list of bytes or views, each starting at the Ethernet header.
 
         Returns:
             A list of (verdict, frame), where the verdict is a counter name and the frame is the
@@ -939,7 +957,41 @@ class Forwarder:
             ValueError: there are more than 64 frames.
         """
 
-    def fragments(self, frame: bytes) -> list[bytes]:
+    def forward_in_place(self, memory: _Bytes, places: _Bytes) -> int:
+        """Encapsulates a burst of frames where they lie, between `receive_into` and `send_from`.
+
+            count = socket.receive_into(places)
+            sent = forwarder.forward_in_place(socket.memory, places[:count])
+            socket.send_from(places[:sent])
+
+        The frames get the same verdicts and bytes as from `forward`, but no Python object is
+        created for them. A frame that needs fragments is not among those to send, and is unchanged.
+
+        Args:
+            memory: the writable bytes that hold the frames, such as `XskSocket.memory`. The outer
+                headers overwrite up to 104 bytes in front of a frame, which a socket leaves free.
+            places: any number of pairs of 64-bit integers, each a frame's offset and length. They
+                are rewritten, so pass a view: `places[:count]` of a NumPy array of shape (n, 2), or
+                `memoryview(places)[: 2 * count]` of an `array`, whose own slices are copies.
+
+        Returns:
+            The number of frames to send. Their places come first, and those of the frames that
+            `remaining()` describes follow. Both groups keep their order.
+
+        Raises:
+            ValueError: a buffer has the wrong format, or a place is not inside `memory`. Nothing
+                is changed then.
+        """
+    def remaining(self) -> list[tuple[str, bytes | None]]:
+        """Describes the frames that the last `forward_in_place` has left to the program.
+
+        Returns:
+            A list of (verdict, key), in the order of these frames' places. The verdict is a counter
+            name. The key is that of `session_key()`, with 8 bytes for IPv4 and 24 for IPv6. It is
+            None if the frame has no ports, or belongs to no service. An ICMP error has the key of
+            the session that it quotes.
+        """
+    def fragments(self, frame: _Bytes) -> list[bytes]:
         """Returns the fragments of a frame for which `forward` gives the verdict "fragmented".
 
         The list is empty for any other frame. Like `forward`, this method updates the counters.

@@ -364,8 +364,22 @@ cdef extern from "forward/forward.h" nogil:
         u64 *counters
         xg_icmp_rate_limit icmp_limit
         u16 vlan
+        u16 shares_indexes
     int xg_forward_burst(xg_forwarder *forwarder, xg_frame *frames, u32 count) noexcept
     int xg_forward_fragment(xg_forwarder *forwarder, xg_frame *frame, xg_frame *to) noexcept
+
+
+cdef extern from "forward/in_place.h" nogil:
+    struct xg_place:
+        u64 offset
+        u64 len
+    struct xg_remaining:
+        xg_place place
+        u32 verdict
+        u32 key_len
+        u64 key[1]
+    int xg_forward_in_place(xg_forwarder *forwarder, u8 *memory, size_t size, xg_place *places,
+                            size_t count, xg_remaining *remaining, size_t *sent) noexcept
 
 
 cdef extern from "forward/receive.h" nogil:

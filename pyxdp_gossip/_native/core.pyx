@@ -7,6 +7,8 @@ Each class has a single writer, so call its methods from one thread at a time. T
 """
 
 import os
+import sys
+import warnings
 import weakref
 from array import array
 from dataclasses import dataclass
@@ -15,10 +17,12 @@ from socket import AF_INET, AF_INET6, inet_ntop
 from typing import NamedTuple
 
 cimport cython
+from cpython.buffer cimport PyBUF_FORMAT, PyBUF_ND, PyBUF_WRITABLE
 from cpython.bytes cimport PyBytes_AsString, PyBytes_FromStringAndSize
-from libc.errno cimport EBADMSG, EINVAL, errno
+from cpython.ref cimport Py_REFCNT
+from libc.errno cimport EBADMSG, EINVAL, ENOSPC, errno
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
-from libc.stdlib cimport free, malloc
+from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memchr, memcmp, memcpy, memset, strncmp
 from posix.mman cimport (MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, MAP_SHARED, PROT_READ,
                          PROT_WRITE, mmap)
@@ -69,11 +73,17 @@ cdef int check(int rc) except -1:
 
 cdef const u8[::1] octets(object data):
     """Returns a byte view of any contiguous buffer."""
-    if type(data) is bytes:
+    if isinstance(data, bytes):
         return data
     if isinstance(data, str):
         raise TypeError(f"{data!r}: expected bytes; convert a session with session_key()")
-    return memoryview(data).cast("B")
+    view = memoryview(data)
+    if view.itemsize > 1:
+        codes = "".join(view.format.split(":")[::2])  # A field's name is between colons (PEP 3118).
+        if "O" in codes or "w" in codes:
+            raise TypeError("the array holds objects or texts, expected bytes; concatenate keys "
+                            'with b"".join(), or convert sessions with session_keys()')
+    return view.cast("B")
 
 
 cdef bytes content(object data):
@@ -157,6 +167,8 @@ include "exact_buffer.pxi"
 include "ownership_log.pxi"
 include "quic.pxi"
 include "packets.pxi"
+include "places.pxi"
+include "forwarder.pxi"
 include "xsk_loop.pxi"
 include "layouts.pxi"
 include "explain.pxi"

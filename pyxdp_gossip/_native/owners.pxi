@@ -30,6 +30,7 @@ cdef class OwnerStates:
     cdef xg_owner_state *_states
     cdef bytearray _changes  # Each owner's number of epoch changes since the last full sweep.
     cdef object _tables
+    cdef dict _template_indexes
     cdef object __weakref__
 
     def __cinit__(self, memory=None):
@@ -43,6 +44,7 @@ cdef class OwnerStates:
             raise ValueError("owner states must be aligned to 8 bytes")
         self._changes = bytearray(XG_OWNERS)
         self._tables = weakref.WeakSet()
+        self._template_indexes = {}
         for host in range(XG_OWNERS):
             state = xg_owner_load(&self._states[host])
             if state.epoch == 0 and state.flags == 0 and state.template_index == 0:
@@ -160,6 +162,14 @@ cdef class OwnerStates:
             raise ValueError(f"template index is {index}, expected 0..{XG_NO_TEMPLATE - 1}")
         state.template_index = XG_NO_TEMPLATE if index is None else index
         xg_owner_store(&self._states[number], state)
+
+    def _reserve_template(self, host):
+        """Returns the index that all built forwarders use for `host`, or with None for floods.
+
+        An index is never given to another host, because an earlier forwarder may still be in use.
+        """
+        number = None if host is None else host_of(host)
+        return self._template_indexes.setdefault(number, len(self._template_indexes))
 
     def is_active(self, host):
         """Returns whether `host` may own sessions and receive strays."""

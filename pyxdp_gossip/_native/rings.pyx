@@ -425,6 +425,7 @@ cdef class CompletionRing(_Consumer):
         return self._peek_into(words, 1)
 
 
+include "places.pxi"
 include "frame_pool.pxi"
 include "packet_reader.pxi"
 include "udp_queues.pxi"

@@ -8,6 +8,35 @@ cdef extern from "arpa/inet.h" nogil:
     int inet_pton(int family, const char *text, void *address)
 
 
+class SessionKeys(bytes):
+    """The result of `session_keys()`: concatenated keys, with the length of each as `key_len`.
+
+    One IPv6 key is as long as three IPv4 keys, and any bytes are a valid key. So a table needs this
+    attribute to be certain that a burst has the other address family.
+    """
+
+    def __reduce__(self):
+        return bytes, (bytes(self),)
+
+
+cdef bint resembles_key6(const u8 *key) noexcept:
+    """Returns whether 24 bytes look like the key of a unicast IPv6 client (RFC 4291, RFC 4193)."""
+    cdef u32 words[6]
+    memcpy(words, key, sizeof(words))
+    if key[0] >> 5 != 1 and not 0xfc <= key[0] <= 0xfe:
+        return False
+    # Three small 64-bit integers also end in four zero bytes, but each of them does.
+    return words[5] == 0 and words[4] != 0 and (words[1] != 0 or words[3] != 0)
+
+
+cdef bint resemble_keys6(const u8[::1] keys) noexcept:
+    cdef Py_ssize_t count = keys.shape[0] // sizeof(xg_key6), index
+    for index in range(count):
+        if not resembles_key6(&keys[index * sizeof(xg_key6)]):
+            return False
+    return count > 0 and keys.shape[0] % sizeof(xg_key6) == 0
+
+
 def pack_key4(address not None, port, slot):
     """Returns the table key of an IPv4 session.
 

@@ -30,8 +30,9 @@ cdef class SessionTable:
     """Maps each session to its owner, in memory that BPF programs may share.
 
     The table has one writer and any number of readers, and grows only on request.
-    `SessionTable(sessions=1_000_000)` creates an empty table for a million sessions. Build its keys
-    with `pyxdp_gossip.session_key()` or `session_keys()`.
+    `SessionTable(sessions=1_000_000)` creates an empty table for a million IPv4 sessions. Build its
+    keys with `pyxdp_gossip.session_key()` or `session_keys()`. As with a dict, `table[key]` returns
+    an entry or raises KeyError, and iteration yields the keys.
 
     Args:
         family: the clients' address family, 4 or 6.
@@ -133,10 +134,27 @@ cdef class SessionTable:
         memcpy(words, &view[0], self._key_len)
         return 0
 
-    cdef int _need_whole_keys(self, Py_ssize_t octets) except -1:
-        if octets % self._key_len:
-            raise ValueError(f"keys are {octets} bytes, expected a multiple of {self._key_len}")
-        return 0
+    cdef const u8[::1] _burst_of(self, object keys):
+        """Returns a view of concatenated keys, after checking that they suit this table."""
+        cdef const u8[::1] view = octets(keys)
+        if type(keys) is SessionKeys and keys.key_len != self._key_len:
+            other = 6 if self._family == 4 else 4
+            raise ValueError(f"the keys are IPv{other}, but the table is IPv{self._family}; create "
+                             f"one with SessionTable({other}, sessions=...)")
+        if view.shape[0] % self._key_len:
+            raise ValueError(f"keys are {view.shape[0]} bytes, expected a multiple of "
+                             f"{self._key_len}")
+        if self._family == 4 and resemble_keys6(view):
+            warnings.warn("the keys look like IPv6 keys, and this IPv4 table reads each as three; "
+                          "create one with SessionTable(6, sessions=...)", RuntimeWarning)
+        return view
+
+    cdef int _put(self, const u64 *key, const xg_session_claim *claim) except -1:
+        cdef int rc = xg_session_table_put(self._table, key, claim)
+        if rc == -ENOSPC:
+            raise OSError(ENOSPC, f"No space left in the session table, which has {len(self)} "
+                          "entries; remove some, or create it with a larger sessions=")
+        return check(rc)
 
     cdef int _sweep_invalid(self) except -1:
         self._check_not_busy()
@@ -170,7 +188,7 @@ cdef class SessionTable:
         claim.opened_at = opened_at
         claim.position = low32(position)
         claim.now_ms = low32(now_ms)
-        check(xg_session_table_put(self._table, words, &claim))
+        self._put(words, &claim)
 
     def put_burst(self, keys not None, owner):
         """Inserts many sessions of one owner, like repeated calls of `put`.
@@ -180,20 +198,19 @@ cdef class SessionTable:
             owner: a host id in 0..65000, or UNOWNED.
 
         Raises:
-            ValueError: the length is not a multiple of the key size, or the owner is out of range.
+            ValueError: the keys are wrong as for `find_burst`, or the owner is out of range.
             OSError: ENOSPC as in `put`. The keys before the failing key stay in the table.
         """
-        cdef const u8[::1] view = octets(keys)
+        cdef const u8[::1] view = self._burst_of(keys)
         cdef xg_session_claim claim
         cdef u64 words[XG_KEY_WORDS_MAX]
         cdef Py_ssize_t at
         self._check_not_busy()
-        self._need_whole_keys(view.shape[0])
         memset(&claim, 0, sizeof(claim))
         claim.owner = host_of(owner, True)
         for at in range(0, view.shape[0], self._key_len):
             memcpy(words, &view[at], self._key_len)
-            check(xg_session_table_put(self._table, words, &claim))
+            self._put(words, &claim)
 
     def mark_unowned(self, key not None, now_ms):
         """Marks a session as having no owner.
@@ -330,16 +347,17 @@ cdef class SessionTable:
             session is marked as having no owner.
 
         Raises:
-            ValueError: the length is not a multiple of the key size.
+            ValueError: the length is not a multiple of the key size, or `session_keys()` has made
+                the keys for the other address family.
+            TypeError: `keys` is an array of objects or texts.
         """
-        cdef const u8[::1] view = octets(keys)
+        cdef const u8[::1] view = self._burst_of(keys)
         cdef Py_ssize_t count = view.shape[0] // self._key_len
         cdef Py_ssize_t at = 0
         cdef Py_ssize_t i
         cdef u64 metas[XG_BURST_MAX]
         cdef unsigned int burst
         cdef u16[::1] owners
-        self._need_whole_keys(view.shape[0])
         result = array("H", bytes(2 * count))
         if count == 0:
             return result
@@ -468,6 +486,27 @@ cdef class SessionTable:
         self._load_key(key, words)
         xg_session_table_find_burst(self._table, <const u8 *>words, 1, metas)
         return metas[0] != 0
+
+    def __getitem__(self, key not None):
+        """Works like `get`, but raises KeyError if the session has no valid entry."""
+        entry = self.get(key)
+        if entry is None:
+            raise KeyError(key)
+        return entry
+
+    def __iter__(self):
+        """Iterates over the keys that are valid now. Call it only from the writer's thread.
+
+        The keys are copied first, so the loop may change the table.
+        """
+        cdef u64 words[XG_KEY_WORDS_MAX]
+        cdef u64 meta, cursor = 0
+        cdef xg_session_cold cold
+        cdef list keys = []
+        while xg_session_table_next_of_owner(self._table, &cursor, XG_SLOT_END, XG_OWNER_ANY,
+                                             words, &meta, &cold):
+            keys.append(copy_out(words, self._key_len))
+        return iter(keys)
 
     def __len__(self):
         """Returns the number of used slots. Invalid entries count until swept or overwritten."""

@@ -96,6 +96,9 @@ cdef class Datagram:
     cdef UdpPort port
     cdef xg_udp_ends ends
 
+    def __init__(self):
+        pass  # Without this method, Cython would accept any arguments, and ignore them.
+
     @property
     def sender(self):
         """The sender's address and port, such as ("192.0.2.7", 40000)."""

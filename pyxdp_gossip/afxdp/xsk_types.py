@@ -4,22 +4,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from pyxdp_gossip._native import _Bytes
 
-    class NumpyArray(Protocol):
-        """The type of a NumPy array, for annotations that accept a buffer.
-
-        It is needed because NumPy's type stubs declare arrays as Buffers only from Python 3.12 on.
-        """
-
-        @property
-        def __array_interface__(self) -> dict[str, Any]:
-            """NumPy's array interface."""
-
-    Words = Buffer | NumpyArray
+    Words = _Bytes
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,12 +6,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
-from typing import Final, Literal, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 from pyxdp_gossip import _native
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.forward.stats import SENTENCES, VERDICTS
 from pyxdp_gossip.session import PROTOCOLS, Address, Session, address_of, unpacked16
+
+if TYPE_CHECKING:
+    from typing_extensions import Buffer
 
 Action = Literal["pass", "drop", "tx"]
 
@@ -417,7 +420,7 @@ class Explanation:
 
 
 def explain(
-    frame: bytes, forwarder: _native.Forwarder, *, kernel_knows: bool | None = None
+    frame: Buffer, forwarder: _native.Forwarder, *, kernel_knows: bool | None = None
 ) -> Explanation:
     """Explains what a forwarder does with a frame and why.
 

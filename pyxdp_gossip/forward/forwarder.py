@@ -3,9 +3,10 @@
 
 from __future__ import annotations
 
+import copy
 import struct
 from collections.abc import Iterable, Mapping
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from pyxdp_gossip import _native
 from pyxdp_gossip._native import (
@@ -39,6 +40,9 @@ from pyxdp_gossip.session import (
     unpacked16,
 )
 
+if TYPE_CHECKING:
+    from typing_extensions import Buffer
+
 SLOT_MAX: Final = 65534
 _QUIC_LAYOUT: Final = codec_of("xg_quic_lb", "server_id_len", "nonce_len", "encrypted", "keys")
 FLAGS_OF_SESSIONS: Final[Mapping[Sessions | None, int]] = {
@@ -48,6 +52,12 @@ FLAGS_OF_SESSIONS: Final[Mapping[Sessions | None, int]] = {
     "quic": FLAG_DATAGRAMS | FLAG_CONNECTIONS,
     "auto": FLAG_DATAGRAMS | FLAG_DETECTS_QUIC,
 }
+
+_Slots = Mapping[tuple[bytes, int, str], int]
+# The latest arguments of `_slots_of`, with their results. Comparing thousands of services is a
+# hundred times as fast as hashing them, because the same objects are equal without a call.
+_recent_slots: list[tuple[object, _Slots]] = []
+_RECENT_SLOTS_MAX: Final = 4  # A program has one list of services, or one for each family.
 
 
 def session_key(session: Session | str, services: Services) -> bytes:
@@ -68,13 +78,24 @@ def session_key(session: Session | str, services: Services) -> bytes:
     return _key_of(session_of(session), _slots_of(services))
 
 
-def _slots_of(services: Services) -> dict[tuple[bytes, int, str], int]:
+def _slots_of(services: Services) -> _Slots:
     """Maps each service's packed VIP, port and protocol to its first slot."""
-    by_slot = reversed(services_of(services).items())
-    return {(one.vip.packed, one.port, one.protocol): slot for slot, one in by_slot}
+    if not isinstance(services, list | tuple | dict | str):
+        services = services_of(services)
+    for known, slots in _recent_slots:
+        if known is services or known == services:
+            return slots
+    services = copy.copy(services)  # The caller may change its list afterwards.
+    slots = {
+        (service.vip.packed, service.port, service.protocol): slot
+        for slot, service in reversed(services_of(services).items())
+    }
+    _recent_slots.insert(0, (services, slots))
+    del _recent_slots[_RECENT_SLOTS_MAX:]
+    return slots
 
 
-def _key_of(session: Session, slots: Mapping[tuple[bytes, int, str], int]) -> bytes:
+def _key_of(session: Session, slots: _Slots) -> bytes:
     vip = session.vip.packed
     if (slot := slots.get((vip, session.port, session.protocol))) is None:
         raise KeyError(f"{session.service} is not among the given services")
@@ -92,7 +113,7 @@ def session_keys(sessions: Iterable[Session | str], services: Services) -> bytes
         services: a mapping from slot to service, or a list. A key contains its service's slot.
 
     Returns:
-        (n * 8,) bytes for IPv4, (n * 24,) for IPv6.
+        (n * 8,) bytes for IPv4, (n * 24,) for IPv6. A table of the other family refuses them.
 
     Raises:
         KeyError: a session's service has no slot.
@@ -115,7 +136,11 @@ def session_keys(sessions: Iterable[Session | str], services: Services) -> bytes
             keys.append(_key_of(session_of(session), slots))
     if len(set(map(len, keys))) > 1:
         raise ValueError("the sessions mix IPv4 and IPv6, but a table holds only one family")
-    return b"".join(keys)
+    if not keys:
+        return b""
+    burst = _native.SessionKeys(b"".join(keys))
+    burst.key_len = len(keys[0])
+    return burst
 
 
 class Forwarder(_native.Forwarder):
@@ -148,6 +173,8 @@ class Forwarder(_native.Forwarder):
 
     # These inherited methods are repeated here so that the API reference lists them.
     forward = _native.Forwarder.forward
+    forward_in_place = _native.Forwarder.forward_in_place
+    remaining = _native.Forwarder.remaining
     fragments = _native.Forwarder.fragments
     counters = _native.Forwarder.counters
 
@@ -169,6 +196,9 @@ class Forwarder(_native.Forwarder):
     ) -> Self:
         """Creates a forwarder, and records the index of each host's template in `owners`.
 
+        When a host joins or leaves, build another forwarder on the same tables. The earlier one
+        keeps its own templates, and may stay in use.
+
         Args:
             host: this host's id, 0..65000.
             services: a mapping from slot to service, or a list. The tables' keys must use the same
@@ -189,19 +219,25 @@ class Forwarder(_native.Forwarder):
         """
         if not 0 <= host <= HOST_MAX:
             raise ValueError(f"host is {host}, expected 0..{HOST_MAX}")
-        packed = b"".join(template.pack() for template in templates.values())
-        for index, peer in enumerate(templates):
-            owners.set_template(peer, index)
+        indexes = {peer: owners._reserve_template(peer) for peer in templates}
+        rows = {indexes[peer]: template.pack() for peer, template in templates.items()}
+        flood_index = None
         if flood is not None:
-            packed += flood.pack()
-        flood_index = None if flood is None else len(templates)
-        return cls(
+            flood_index = owners._reserve_template(None)
+            rows[flood_index] = flood.pack()
+        empty = bytes(_native.TemplateStruct.size)
+        packed = b"".join(rows.get(index, empty) for index in range(max(rows, default=-1) + 1))
+        forwarder = cls(
             host, table4, table6, owners, packed, pack_services(services), flood_index,
             own_is_known, pack_layouts(quic), receiver=receiver,
             hand_off=hand_off.memory if hand_off else None,
         )  # fmt: skip
+        forwarder._share_indexes()
+        for peer, index in indexes.items():
+            owners.set_template(peer, index)
+        return forwarder
 
-    def explain(self, frame: bytes, *, kernel_knows: bool | None = None) -> Explanation:
+    def explain(self, frame: Buffer, *, kernel_knows: bool | None = None) -> Explanation:
         """Explains a frame's verdict without changing any counter; see `pyxdp_gossip.explain`.
 
         Args:

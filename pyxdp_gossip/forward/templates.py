@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import struct
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from pyxdp_gossip import _native
 from pyxdp_gossip._compat.pickles import pickle_by_name
@@ -34,6 +34,9 @@ from pyxdp_gossip.forward.encapsulation import (
     shim_headers,
 )
 from pyxdp_gossip.session import address_of
+
+if TYPE_CHECKING:
+    from typing_extensions import Buffer
 
 # Programs for earlier releases also import the control messages from here.
 __all__ = [
@@ -268,7 +271,7 @@ class HeaderTemplate(_PackedOnce):
             cookie=at(form.cookie_offset),
         )
 
-    def apply(self, frame: bytes, *, mark: int = 0) -> bytes:
+    def apply(self, frame: Buffer, *, mark: int = 0) -> bytes:
         """Encapsulates one packet, with the same C code that the data path runs.
 
         Args:
@@ -294,7 +297,7 @@ class HeaderTemplate(_PackedOnce):
             object.__setattr__(self, "_packed", packed := self.pack())  # The dataclass is frozen.
         return _native.apply_template(packed, frame, mark)
 
-    def strip(self, frame: bytes) -> bytes:
+    def strip(self, frame: Buffer) -> bytes:
         """Decapsulates one packet, which is the inverse of `apply`.
 
         Args:

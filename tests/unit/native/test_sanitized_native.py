@@ -17,7 +17,8 @@ pytestmark = pytest.mark.full  # test_c_frames.py runs the C code alone under sa
 CHECKED = {
     f"tests/unit/forward/test_{name}.py"
     for name in (
-        "any_frame", "fragmenting", "golden_formats", "golden_forwarder", "quic_lb", "templates",
+        "any_frame", "fragmenting", "golden_formats", "golden_forwarder", "in_place", "quic_lb",
+        "templates",
     )
 }  # fmt: skip
 TRUNCATED = "tests/unit/forward/test_any_frame.py::test_every_truncation_of_every_golden_shape"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests `repr` and `in` of the compiled classes."""
+"""Tests `repr`, `in`, indexing and iteration of the compiled classes."""
 
 import pytest
 
@@ -32,3 +32,29 @@ def test_forwarder_repr_names_its_host_and_tables() -> None:
     table4, table6 = (xg.SessionTable(family, 16, owners) for family in (4, 6))
     forwarder = xg.Forwarder.build(3, "198.51.100.1:443", table4, table6, owners, {})
     assert repr(forwarder) == f"<Forwarder host 3, {table4!r}, {table6!r}>"
+
+
+@pytest.mark.parametrize(("family", "size"), [(4, 8), (6, 24)])
+def test_table_is_indexed_and_iterated_like_a_dict(family, size):
+    table = xg.SessionTable(family, sessions=1000)
+    owners = {number.to_bytes(size): number % 3 for number in range(1000)}
+    for key, owner in owners.items():
+        table.put(key, owner)
+    table.owners.deactivate(0)
+    with pytest.raises(KeyError):
+        table[bytes(size)]
+    valid = [(key, owner) for key, owner in owners.items() if owner]
+    assert sorted((key, table[key].owner) for key in table) == valid
+    for key in table:
+        assert table.remove(key)
+    assert list(table) == []
+
+
+def test_full_table_names_itself_and_the_remedy():
+    with pytest.raises(OSError, match=r"Errno 28.*session table.*sessions="):
+        xg.SessionTable(sessions=1).put_burst(b"".join(n.to_bytes(8) for n in range(99)), 7)
+
+
+def test_datagram_refuses_arguments():
+    with pytest.raises(TypeError):
+        xg.Datagram(b"payload")

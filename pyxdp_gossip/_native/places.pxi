@@ -1,0 +1,18 @@
+# SPDX-License-Identifier: BSD-2-Clause
+# Checks the argument `places`, which lists a burst's frames. core.pyx and rings.pyx include this.
+
+from cpython.buffer cimport PyBUF_FORMAT, PyBUF_ND, PyBuffer_Release, PyObject_GetBuffer
+from libc.string cimport strlen
+
+
+cdef u64 *words_of(object places, Py_buffer *view, int flags) except NULL:
+    """Returns a pointer to a buffer of (n, 2) 64-bit integers. The caller must release `view`."""
+    PyObject_GetBuffer(places, view, PyBUF_ND | PyBUF_FORMAT | flags)
+    cdef bint is_pairs = view.len % 16 == 0 and (view.ndim < 2 or view.shape[view.ndim - 1] == 2)
+    if view.itemsize == 8 and is_pairs and view.format[strlen(view.format) - 1] in b"qQlL":
+        return <u64 *>view.buf
+    kind = (<bytes>view.format).decode() if view.format != NULL else "B"
+    size = " x ".join([str(view.shape[axis]) for axis in range(view.ndim)])
+    PyBuffer_Release(view)
+    raise ValueError(f"places has {size} items of format {kind!r}, expected pairs of 64-bit "
+                     "integers: array('Q', bytes(16 * n)), or numpy.empty((n, 2), numpy.int64)")
