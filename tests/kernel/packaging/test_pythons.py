@@ -17,6 +17,8 @@ from pathlib import Path
 import pytest
 
 from packages import deb
+from pyxdp_gossip.popbox import Box
+from tests.box.proxies.director import Director, keep_connections
 from tests.kernel import nodes
 from tests.kernel.example_programs import LINK_EXAMPLES, run_unprivileged, serve_through_proxy
 from tests.kernel.namespaces import Namespace
@@ -72,6 +74,8 @@ def test_examples_run_with_an_installed_wheel(
     for run in LINK_EXAMPLES:
         run(make_pair(netns, queues=1), installed)
     serve_through_proxy(hosts, installed)
+    with Box() as box, Director(box, python=installed) as director:
+        keep_connections(director)
 
 
 @pytest.mark.full

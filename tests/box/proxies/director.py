@@ -1,0 +1,93 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Runs examples/director.py on host 1 of a box, in front of the other hosts' nginx."""
+
+import signal
+import sys
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+
+from bench.harness.world import call_inside
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.session import Service
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tools.paths import ROOT
+
+
+class Director(ExitStack):
+    """A running director, whose only backend is host 2 at first, and its clients."""
+
+    def __init__(self, box, *options, python=sys.executable):
+        super().__init__()
+        self.box, self._file = box, box.folder / "backends.txt"
+        box.set_next_hops([1])
+        for host in box.host_ids[1:]:  # A box's MAC addresses are those that the tunnel expects.
+            mac = names.host_address(host).mac
+            device = f"ip link add vx0 up address {mac} type vxlan id 7 dstport 4789"
+            box.run_in(box.host_namespace(host), device.split())
+        self._write([2])
+        service = str(Service.tcp(box.vip, box.port)).split()[1]
+        words = ["eth0", names.host_address(1).ipv4, service, str(self._file), *options]
+        # With -E, an installed wheel is used instead of the checkout.
+        argv = [python, "-E", str(ROOT / "examples/director.py"), *words]
+        self._process = box.start_on_host(1, "director", argv)
+        self._process.wait_until(lambda: self._lines()[-1:] == ["ready"], "the director")
+
+    def _lines(self):
+        return self._process.log.read_text().splitlines()
+
+    def _write(self, accepting, draining=()):
+        with self._file.open("w") as file:
+            for host in (*accepting, *draining):
+                address = names.host_address(host)
+                print(host, address.ipv4, address.mac, "drain" * (host in draining), file=file)
+
+    def reload(self, accepting, draining=()):
+        """Changes the backends, and returns the director's message."""
+        before = len(self._lines())
+        self._write(accepting, draining)
+        self._process.send(signal.SIGHUP)
+        wait_for(lambda: len(self._lines()) > before, "the reload")
+        return self._lines()[-1]
+
+    def connect(self, count=30):
+        """Opens connections, and maps each to the host that serves it."""
+        clients = [
+            HTTPConnection(self.box.vip, self.box.port, WAIT_TIMEOUT_S) for _ in range(count)
+        ]
+        for client in clients:
+            client.auto_open = False  # It would reconnect from the test's own namespace.
+            call_inside(self.box.client_namespace(1), self.enter_context(closing(client)).connect)
+        return backends_of(clients)
+
+
+def backends_of(clients):
+    """Sends a request of full-size segments on each connection. A reset gives None."""
+    found = dict.fromkeys(clients)
+    for client in clients:
+        try:
+            client.request("GET", "/small", headers={"X-Padding": "x" * 5000})
+            reply = client.getresponse()
+        except ConnectionError:
+            continue
+        assert (reply.status, len(reply.read())) == (200, 200)
+        found[client] = int(reply.headers["X-Host"])
+    return found
+
+
+def keep_connections(director):
+    """Adds, drains and removes backends. Only the removed one's connections may break."""
+    first = director.connect()
+    assert set(first.values()) == {2}
+    assert director.reload([3, 2]) == "reloaded"
+    second = director.connect()
+    assert set(second.values()) == {2, 3}
+    assert director.reload([4], draining=[2, 3]) == "reloaded"
+    assert "the backends are unchanged" in director.reload([])
+    third = director.connect()
+    assert set(third.values()) == {4}
+    clients = first | second | third
+    assert backends_of(clients) == clients
+    assert director.reload([4, 3]) == "reloaded"
+    assert backends_of(clients) == {
+        client: None if host == 2 else host for client, host in clients.items()
+    }
