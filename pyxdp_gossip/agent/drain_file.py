@@ -19,6 +19,7 @@ from typing import Any, Final
 from pyxdp_gossip.bpf.libbpf import AdoptionError
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.maps.pins import pinned_map, read_stamp
+from pyxdp_gossip.descriptors.folders import make_folder
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 # Release aef7e266 stores no file, but its pinned hand-off rules show a drain. These are the digest
@@ -61,7 +62,7 @@ class DrainFile:
     def _write(self, is_draining: bool, words: list[bytes]) -> None:
         try:
             if is_draining:
-                self._path.parent.mkdir(parents=True, exist_ok=True)
+                make_folder(self._path.parent)
                 self._path.write_bytes(b" ".join(words) + b"\n")
             elif os.path.exists(self._path):
                 self._path.unlink()

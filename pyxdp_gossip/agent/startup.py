@@ -21,6 +21,7 @@ from pyxdp_gossip.dataplane.identity import conflict_of, underlay_address
 from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.gossip import GossipCore, LocalHost
@@ -215,6 +216,6 @@ def next_incarnation(path: Path, wall: int) -> int:
         last = 0
     incarnation = max(wall, last + 1) & 0xFFFFFFFFFFFFFFFF
     with contextlib.suppress(OSError):
-        path.parent.mkdir(parents=True, exist_ok=True)
+        make_folder(path.parent)
         path.write_text(f"{incarnation}\n")
     return incarnation

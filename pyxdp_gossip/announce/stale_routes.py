@@ -8,6 +8,7 @@ from pathlib import Path
 
 from pyxdp_gossip.announce.routes import withdraw_all
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import format_count
 from pyxdp_gossip.netlink.table_routes import ROUTE_PROTOCOL, routes_of
 
@@ -24,7 +25,7 @@ def record_table(config: Config, table: int | None) -> None:
         if table is None:
             path.unlink(missing_ok=True)
         else:
-            path.parent.mkdir(parents=True, exist_ok=True)
+            make_folder(path.parent)
             path.write_text(f"{table}\n")
 
 

@@ -14,6 +14,7 @@ from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_list import MEMBERS_MAX, MemberList
 from pyxdp_gossip.config.schema import to_toml
 from pyxdp_gossip.config.text_file import read_text
+from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Address, Service, format_endpoint
 
@@ -105,7 +106,7 @@ class AgentFiles:
         The chart's readiness probe and the pods of earlier releases look for it there.
         """
         with suppress(OSError):  # The link exists, or the agent will report that it cannot write.
-            path.parent.mkdir(parents=True, exist_ok=True)
+            make_folder(path.parent)
             path.symlink_to(self._drain_file)
 
     def without_services(self) -> Config:
