@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.config.member_list import is_name
+from pyxdp_gossip.config.redaction import redacted
 from pyxdp_gossip.config.schema import key, key_table, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import TEXT, ValueType, choice, integer, require
@@ -28,7 +29,7 @@ ANY: Final = ip_address("0.0.0.0")
 CHECK_KEYWORDS: Final = ("tcp", "none")
 CHECKS: Final = (
     '"tcp", "none", or a URL with an IP address or a full domain name, like '
-    '"http://127.0.0.1:8080/health"'
+    '"http://127.0.0.1:8080/health", without a user or password'
 )
 
 
@@ -190,7 +191,8 @@ def validate_checks(services: Iterable[Service]) -> None:
     """Raises ConfigError if a service that a program has built has an invalid `check`."""
     for service in services:
         if service.check and not _is_check(service.check):
-            raise ConfigError(f"{service}: check is {service.check!r}, expected {CHECKS}")
+            shown = redacted("check", service.check)
+            raise ConfigError(f"{service}: check is {shown!r}, expected {CHECKS}")
 
 
 def _is_check(text: str) -> bool:

@@ -15,6 +15,7 @@ from typing import Final, get_args
 
 from pyxdp_gossip.config import announce, gossip
 from pyxdp_gossip.config.key_file import Key, key_list, validate_keys
+from pyxdp_gossip.config.redaction import redacted
 from pyxdp_gossip.config.schema import Setting
 from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import (
@@ -103,4 +104,4 @@ def _check_setting(name: str, value: object, setting: Setting) -> None:
     except ValueError:
         is_valid = False
     if not is_valid:
-        raise ConfigError(f"{name} is {value!r}, expected {setting.kind.allowed}")
+        raise ConfigError(f"{name} is {redacted(name, value)!r}, expected {setting.kind.allowed}")

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from pyxdp_gossip.config.announce import CHECK
 from pyxdp_gossip.config.dataplane import FORWARD
+from pyxdp_gossip.config.redaction import redacted
 from pyxdp_gossip.config.schema import Setting, toml_of
 from pyxdp_gossip.config.summary import format_prefix
 from pyxdp_gossip.config.table_reader import TableReader
@@ -219,9 +220,10 @@ def _with_options(service: Service, options: Mapping[str, Any], forward: Forward
 
 def _disagreement(service: Service, name: str, earlier: _Listing, later: _Listing) -> ConfigError:
     blamed, other = (later, earlier) if name in later.options else (earlier, later)
-    there = f"sets {toml_of(other.options[name])}" if name in other.options else "omits the key"
+    ours, theirs = (redacted("", listing.options) for listing in (blamed, other))
+    there = f"sets {toml_of(theirs[name])}" if name in theirs else "omits the key"
     return blamed.table.reject(
         name,
-        f"{toml_of(blamed.options[name])} conflicts with entry {other.table.number}, which also "
+        f"{toml_of(ours[name])} conflicts with entry {other.table.number}, which also "
         f"lists {service} and {there}; use the same value in both, or list the service once",
     )

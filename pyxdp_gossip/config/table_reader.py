@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, TypeVar, overload
 
+from pyxdp_gossip.config.redaction import redacted
 from pyxdp_gossip.config.schema import ABSENT, Setting
 from pyxdp_gossip.config.value_types import ExplainedError, ValueType
 from pyxdp_gossip.errors import ConfigError
@@ -66,7 +67,7 @@ class TableReader:
 
         A value of None is reported as missing.
         """
-        found = "is missing" if value is None else f"is {value!r}"
+        found = "is missing" if value is None else f"is {redacted(key, value)!r}"
         if isinstance(value, list | tuple) and len(value) > SHOWN_MAX:
             found = f"has {len(value)} entries"
         return self._error_at(key, f" {found}, expected {allowed}")
@@ -90,7 +91,7 @@ class TableReader:
             text = f"{self._label}: the table [{key}] is missing; add it"
             raise ConfigError(text, (self._name, self.number, key))
         if value is not None and not isinstance(value, Mapping):
-            text = f"{self._label}: `{key}` is {value!r}, expected a table [{key}]"
+            text = f"{self._label}: `{key}` is {redacted(key, value)!r}, expected a table [{key}]"
             raise ConfigError(text, (self._name, self.number, key))
         return TableReader(self._label, key, value or {}, self._known)
 
@@ -99,7 +100,8 @@ class TableReader:
         value = self._data.get(key)
         rows = [value] if isinstance(value, Mapping) else [] if value is None else value
         if not isinstance(rows, list) or not all(isinstance(row, Mapping) for row in rows):
-            raise ConfigError(f"{self._label}: `{key}` is {value!r}, expected [[{key}]] tables")
+            shown = redacted(key, value)
+            raise ConfigError(f"{self._label}: `{key}` is {shown!r}, expected [[{key}]] tables")
         if len(rows) > limit:
             raise ConfigError(
                 f"{self._label}: has {len(rows)} [[{key}]] tables, but the limit is {limit}"

@@ -23,7 +23,7 @@ ADDRESS: Final = re.compile(
     r")"
 )
 # Matches a URL. URLs are hidden because the URL of a health check may contain a secret token.
-URL: Final = re.compile(r"https?://[^\s\"'<>]*[^\s\"'<>:;,.]")
+URL: Final = re.compile(r"(?i)https?://[^\s\"'<>]*[^\s\"'<>:;,.]")
 WELL_KNOWN_ADDRESSES: Final = (
     "127.0.0.1",
     "0.0.0.0",
@@ -34,12 +34,13 @@ WELL_KNOWN_ADDRESSES: Final = (
 )
 
 
-QUERY: Final = re.compile(r"(https?://[^\s\"'<>?]*\?)[^\s\"'<>]+")
+QUERY: Final = re.compile(r"(?i)(https?://[^\s\"?]*\?)[^\s\"]*[^\s\"']")
+USERINFO: Final = re.compile(r"(?i)(https?://)[^\s\"?]*@")
 
 
 def without_tokens(text: str) -> str:
-    """Returns the text with the query string of each URL elided, as `status` shows URLs."""
-    return QUERY.sub(r"\1...", text)
+    """Returns the text with the user, the password and the query of each URL elided."""
+    return QUERY.sub(r"\1...", USERINFO.sub(r"\1...@", text))
 
 
 class Anonymizer:
