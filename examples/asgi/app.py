@@ -16,7 +16,7 @@ from prometheus_client.registry import Collector
 import pyxdp_gossip as xg
 
 # This connects to nothing yet, so it works before a fork, and before the agent runs.
-node = xg.RemoteNode(os.environ.get("POP_CONFIG"))
+node = xg.RemoteNode(os.environ.get("POP_CONFIG"), timeout_s=5)
 
 
 class PopCollector(Collector):

@@ -131,6 +131,14 @@ TABLES: Final = {
                 default=None,
                 default_is="root",
             ),
+            "readers": Setting(
+                TEXT,
+                "Unix group whose members may only read the state, members, counters and events, "
+                "through a `RemoteNode`. They see no client's address.",
+                example='"www-data"',
+                default=None,
+                default_is="none",
+            ),
         },
     ),
     "quic": Table(
@@ -188,6 +196,7 @@ class Config:
     quic: tuple[QuicLb, ...] = ()
     control_group: str | None = None
     announce: AnnounceConfig | None = None
+    control_readers: str | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "services", tuple(map(service_of, service_list(self.services))))
@@ -213,8 +222,8 @@ class Config:
             "table": (self.table, new.table),
             "metrics": (self.metrics_listen, new.metrics_listen),
             "control": (
-                (self.control_socket, self.control_group),
-                (new.control_socket, new.control_group),
+                (self.control_socket, self.control_group, self.control_readers),
+                (new.control_socket, new.control_group, new.control_readers),
             ),
             "peer": (self.peers, new.peers),
             "quic": (
@@ -415,6 +424,7 @@ class Config:
             warnings=warnings + quic_warnings,
             quic=quic,
             control_group=simple["control"]["group"],
+            control_readers=simple["control"]["readers"],
             announce=config_announce.read(announce, services) if top.has("announce") else None,
         )
 

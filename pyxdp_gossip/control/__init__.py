@@ -3,7 +3,10 @@
 
 Each request and each reply is one line of JSON on a Unix stream socket. In the agent:
 
-    server.py      listens on the socket and serves each client in a thread
+    listener.py    listens on a socket and serves each client in a thread
+    access.py      finds out why a group cannot reach its socket
+    server.py      serves root and `[control] group`
+    readers.py     serves `[control] readers`, on a second socket
     turns.py       queues the requests of workers
     handlers.py    executes the requests
 

@@ -4,11 +4,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
+from typing import Any
 
-from pyxdp_gossip.api.awaited import AsyncWrapper, awaited
+from pyxdp_gossip.api.awaited import AsyncWrapper, Result, awaited
 from pyxdp_gossip.api.events import EventStream
 from pyxdp_gossip.control.remote_node import SHORT_TIMEOUT_S, RemoteNode, sync_pauses
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.session import Session
 
 
@@ -20,23 +23,38 @@ class AsyncRemoteNode(AsyncWrapper[RemoteNode]):
     `claim()`.
 
     Args:
-        node: the wrapped node, which code outside the event loop can use directly.
+        node: the wrapped node, which code outside the event loop can use directly. Its `timeout_s`
+            applies here too, and includes the time that a coroutine waits behind other calls.
     """
+
+    def _in_thread(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
+        reply = super()._in_thread(call)
+        return asyncio.ensure_future(self._in_time(reply)) if self._node._timeout_s else reply
+
+    async def _in_time(self, reply: asyncio.Future[Result]) -> Result:
+        try:
+            return await asyncio.wait_for(reply, self._node._timeout_s)
+        except TimeoutError:
+            raise HostError(f"the agent did not answer in {self._node._timeout_s} s") from None
+
+    def _state(self) -> Any:
+        timeout_s = min(SHORT_TIMEOUT_S, self._node._timeout_s or SHORT_TIMEOUT_S)
+        return self._node._part_of_status("state", timeout_s)
 
     @property
     def host_id(self) -> int:
         """The same as `RemoteNode.host_id`."""
-        return int(self._node._part_of_status("state", SHORT_TIMEOUT_S)["host"])
+        return int(self._state()["host"])
 
     @property
     def is_ready(self) -> bool:
         """The same as `RemoteNode.is_ready`."""
-        return bool(self._node._part_of_status("state", SHORT_TIMEOUT_S)["ready"])
+        return bool(self._state()["ready"])
 
     @property
     def is_draining(self) -> bool:
         """The same as `RemoteNode.is_draining`."""
-        return bool(self._node._part_of_status("state", SHORT_TIMEOUT_S)["draining"])
+        return bool(self._state()["draining"])
 
     async def wait_synced(self, timeout_s: float | None = None) -> bool:
         """Waits for at most `timeout_s` seconds for the join; see `RemoteNode.wait_synced`."""

@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -40,6 +41,8 @@ class RemoteClaims:
         ConfigError: the file cannot be read, or does not show where the socket is.
     """
 
+    _timeout_s: float | None = None
+
     def __init__(self, config: Config | Mapping[str, Any] | str | Path | None = None) -> None:
         self._path = None if config is None else _socket_of(config)
         self._begin_process()
@@ -48,10 +51,11 @@ class RemoteClaims:
         return f"<{type(self).__name__} at {self._path or 'the default socket'}>"
 
     def __getstate__(self) -> dict[str, Any]:
-        return {"path": self._path}
+        return {"path": self._path, "timeout_s": self._timeout_s}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self._path = state["path"]
+        self._timeout_s = state.get("timeout_s")
         self._begin_process()
 
     def _begin_process(self) -> None:
@@ -66,9 +70,10 @@ class RemoteClaims:
         if os.getpid() != self._process:
             self._begin_process()
 
-    def _request(self, do: str, timeout_s: float = TIMEOUT_S, **values: Any) -> Any:
+    def _request(self, do: str, timeout_s: float | None = None, **values: Any) -> Any:
         """Sends a request, which waits its turn among those of the host's other workers."""
-        path = find_socket(self._path, None)
+        path = find_socket(self._path, None, "the path of its configuration or socket")
+        timeout_s = timeout_s or self._timeout_s or TIMEOUT_S
         try:
             return send_request(path, do, timeout_s=timeout_s, worker=True, **values)
         except AgentError as error:
@@ -119,18 +124,23 @@ class RemoteClaims:
             sessions = self._queue.drain()
             try:
                 for first in range(0, len(sessions), CLAIMS_PER_REQUEST):
-                    self._send("claim", sessions[first : first + CLAIMS_PER_REQUEST])
+                    # A batch that times out is lost, so the caller's short limit does not apply.
+                    self._send("claim", sessions[first : first + CLAIMS_PER_REQUEST], TIMEOUT_S)
             except GossipError:
                 self._accepted = set()
 
-    def _send(self, request: str, sessions: list[Session]) -> None:
-        self._request(request, sessions=list(map(str, sessions)))
+    def _send(self, request: str, sessions: list[Session], timeout_s: float | None = None) -> None:
+        self._request(request, timeout_s, sessions=list(map(str, sessions)))
 
 
 def _socket_of(config: Config | Mapping[str, Any] | str | Path) -> Path:
     """Returns the control socket without reading the key file, which a worker may not read."""
     if isinstance(config, str | os.PathLike):
-        return find_socket(None, Path(config))
+        path = Path(config)
+        with suppress(OSError):  # Reading the file reports the error.
+            if (path.suffix == ".sock" and not os.path.isfile(path)) or path.is_socket():
+                return path
+        return find_socket(None, path)
     if isinstance(config, Mapping):
         config = without_keys(config)
     return config_of(config).control_socket

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 import time
 from pathlib import Path
@@ -16,6 +17,12 @@ FOLDER: Final = Path("/run/pyxdp-gossip")
 TIMEOUT_S: Final = 15.0
 RETRY_S: Final = 0.01
 TOO_BUSY: Final = "the agent is too busy to answer"
+FOLDER_CLOSED: Final = "permission denied; run as root, or open the socket's folder with chmod 755"
+READS: Final = ("state", "members", "stats", "events")
+"""The only requests of `[control] readers`. None may change anything, or return a client's address.
+
+"status" is not among them, because its sources and the texts of its problems can name clients.
+"""
 
 
 class AgentError(GossipError):
@@ -34,7 +41,12 @@ class OldAgentError(HostError):
     """The agent's release does not have a request."""
 
 
-def find_socket(path: Path | None, config: Path | None) -> Path:
+def readers_socket(path: Path) -> Path:
+    """Returns the socket of `[control] readers` that belongs to a control socket."""
+    return Path(f"{path}.readers")
+
+
+def find_socket(path: Path | None, config: Path | None, how: str = "--config or --socket") -> Path:
     """Returns the path of the control socket.
 
     The result is `path` if that is given, or else the socket that `config` names. If neither is
@@ -43,6 +55,7 @@ def find_socket(path: Path | None, config: Path | None) -> Path:
     Args:
         path: The path of the socket itself, or None.
         config: The path of the agent's configuration, or None. The key file is not read.
+        how: The way in which the caller can select a socket, for error messages.
 
     Raises:
         ConfigError: The configuration has an error that makes the socket ambiguous.
@@ -59,15 +72,18 @@ def find_socket(path: Path | None, config: Path | None) -> Path:
             from pyxdp_gossip.config.salvage import SOCKET, salvage
 
             return salvage(config, SOCKET, error).control_socket
-    found = sorted(FOLDER.glob("*.sock"))
+    try:
+        found = sorted(file for file in FOLDER.iterdir() if file.suffix == ".sock")
+    except PermissionError:
+        raise HostError(f"{FOLDER}: {FOLDER_CLOSED}") from None
+    except OSError:
+        found = []
     if len(found) == 1:
         return found[0]
     if found:
         names = ", ".join(map(str, found))
-        raise HostError(
-            f"found several agents' control sockets: choose one with --socket ({names})"
-        )
-    raise HostError(f"no control socket in {FOLDER}: start the agent, or pass --config or --socket")
+        raise HostError(f"found several agents' control sockets: choose one with {how} ({names})")
+    raise HostError(f"no control socket in {FOLDER}: start the agent, or pass {how}")
 
 
 def send_request(path: Path, do: str, *, timeout_s: float = TIMEOUT_S, **values: Any) -> Any:
@@ -85,8 +101,13 @@ def send_request(path: Path, do: str, *, timeout_s: float = TIMEOUT_S, **values:
             with sock.makefile("rb") as lines:
                 reply = json.loads(lines.readline() or b"{}")
     except PermissionError:
+        if not os.path.exists(path):
+            raise HostError(f"{path}: {FOLDER_CLOSED}") from None
+        if do in READS and os.path.exists(readers_socket(path)):
+            return send_request(readers_socket(path), do, timeout_s=timeout_s, **values)
+        groups = "[control] group" + " or readers" * (do in READS)
         raise HostError(
-            f"{path}: permission denied; run as root, or as a member of the socket's group"
+            f"{path}: permission denied; run as root, or as a member of {groups}"
         ) from None
     except TimeoutError:  # The agent is alive: a dead agent's socket would refuse the connection.
         raise HostError(

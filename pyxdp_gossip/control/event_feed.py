@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from pyxdp_gossip.api.event_log import decode
 from pyxdp_gossip.api.events import EventQueue
+from pyxdp_gossip.control.client import TIMEOUT_S
 from pyxdp_gossip.errors import GossipError
 
 RESTART_LIMIT_S: Final = 60.0  # The feed fails if no agent has replied for this long.
@@ -60,7 +61,8 @@ class EventFeed:
         if (request := self._request()) is None:
             self.queue.close()
             return
-        reply = request("events", **self._cursor)
+        # With a cursor, the agent waits for an event, so the node's own timeout may be too short.
+        reply = request("events", TIMEOUT_S if self._cursor else None, **self._cursor)
         self._cursor = {"log": reply["log"], "position": reply["position"]}
         for event in filter(None, map(decode, reply["events"])):
             self.queue.put(event)

@@ -5,15 +5,17 @@ from __future__ import annotations
 
 import time
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cache, lru_cache
-from typing import Any, Final, Self
+from pathlib import Path
+from typing import Any, Final, Self, SupportsFloat
 
 import pyxdp_gossip as xg
 from pyxdp_gossip.api.events import EventStream
 from pyxdp_gossip.api.sessions import Found, require_session
 from pyxdp_gossip.api.status import Status
 from pyxdp_gossip.config.arguments import check_flag
+from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.claims import RemoteClaims
 from pyxdp_gossip.control.client import TIMEOUT_S, OldAgentError
 from pyxdp_gossip.control.event_feed import EventFeed
@@ -23,6 +25,7 @@ from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.session import Address, Endpoint, Service, Session, parse_client
 
 SYNC_LIMIT_S: Final = 300.0  # The systemd unit gives the agent as long to start.
+TIMEOUT_MAX_S: Final = 86_400  # A socket accepts no infinite timeout.
 SYNC_POLL_S: Final = 0.1
 SHORT_TIMEOUT_S: Final = 2.0  # A caller in a hurry gives up on a frozen agent after this time.
 
@@ -40,20 +43,42 @@ class RemoteNode(RemoteClaims):
     except membership of `[control] group`. The methods have the results and errors of `Node`'s. In
     an asyncio program, `async with` returns an `AsyncRemoteNode`.
 
+    A member of `[control] readers` may use the properties, `wait_synced`, `members`, `stats` and
+    `events`. The other methods raise HostError.
+
     Each call opens its own connection. So the object may be created before the agent runs, outlasts
     its restarts, and works across threads, forks, pickling and gevent.
 
     Args:
         config: the agent's configuration, as for `Node`, whose key file is not read. None selects
-            the only control socket in /run/pyxdp-gossip, as the commands do.
+            the only control socket in /run/pyxdp-gossip, as the commands do. The path of the
+            socket itself works too, if it exists or ends in ".sock".
+        timeout_s: the longest wait for each reply of the agent. None selects 15 s. Queued claims
+            always get 15 s, and `release` waits for them.
 
     Raises:
         ConfigError: the file cannot be read, or does not show where the socket is.
+        TypeError, ValueError: `timeout_s` is not a positive number of at most a day.
 
     Raises (in each method and property):
-        HostError: no agent runs, which is raised at once; the agent has not replied for 15 s; or
+        HostError: no agent runs, which is raised at once; the agent has not replied in time; or
             it is too old for the call.
     """
+
+    def __init__(
+        self,
+        config: Config | Mapping[str, Any] | str | Path | None = None,
+        *,
+        timeout_s: float | None = None,
+    ) -> None:
+        if timeout_s is not None:
+            text = f"timeout_s is {timeout_s!r}, expected seconds above 0, up to {TIMEOUT_MAX_S}"
+            if isinstance(timeout_s, bool) or not isinstance(timeout_s, SupportsFloat):
+                raise TypeError(text)
+            if not 0 < timeout_s <= TIMEOUT_MAX_S:
+                raise ValueError(text)
+            self._timeout_s = float(timeout_s)
+        super().__init__(config)
 
     def _begin_process(self) -> None:
         self._feed: EventFeed | None = None
@@ -73,7 +98,7 @@ class RemoteNode(RemoteClaims):
     async def __aexit__(self, *exc: object) -> None:
         self.__exit__()
 
-    def _part_of_status(self, request: str, timeout_s: float = TIMEOUT_S) -> Any:
+    def _part_of_status(self, request: str, timeout_s: float | None = None) -> Any:
         """Returns some keys of the status, for which the agent runs no health check."""
         try:
             return self._request(request, timeout_s)
@@ -121,8 +146,8 @@ class RemoteNode(RemoteClaims):
         """Waits until this host has received every member's sessions, or has found no other host.
 
         Args:
-            timeout_s: the longest wait in seconds. None waits for five minutes. The agent always
-                has two seconds to reply.
+            timeout_s: the longest wait in seconds. None waits for five minutes. The agent has
+                at least two seconds to reply, unless this object's `timeout_s` is less.
 
         Returns:
             True if the join is complete, or False if it ended without some members' sessions.
@@ -136,9 +161,9 @@ class RemoteNode(RemoteClaims):
         return is_complete
 
     def _join_result(self, timeout_s: float | None) -> bool | None:
-        reply_s = (
-            TIMEOUT_S if timeout_s is None else min(TIMEOUT_S, max(SHORT_TIMEOUT_S, timeout_s))
-        )
+        reply_s = self._timeout_s or TIMEOUT_S
+        if timeout_s is not None:
+            reply_s = min(reply_s, max(SHORT_TIMEOUT_S, timeout_s))
         is_complete: bool | None = self._request("state", reply_s)["synced"]
         return is_complete
 
@@ -169,11 +194,10 @@ class RemoteNode(RemoteClaims):
 
         Args:
             client: the client's address, or a text like `203.0.113.9` or `203.0.113.9:51000`.
-            port: the client's port. None searches all ports, which takes 0.1 s for each service.
+            port: the client's port. None searches all ports, in about 2 ms for each service.
 
         Raises:
             ValueError: the client cannot be parsed.
-            ConfigError: no port is given, and there are too many services to search.
         """
         address, port = parse_client(client, port)
         found = []

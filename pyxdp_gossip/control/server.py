@@ -4,37 +4,32 @@
 from __future__ import annotations
 
 import contextlib
-import errno
-import grp
 import json
-import os
-import select
+import resource
 import socket
-import threading
-from pathlib import Path
+import struct
+from collections.abc import Mapping
 from typing import Any, Final, Self
 
 import pyxdp_gossip as xg
-from pyxdp_gossip.control.client import TOO_BUSY
+from pyxdp_gossip.control.client import TOO_BUSY, readers_socket
 from pyxdp_gossip.control.handlers import RequestHandlers, Supervisor
+from pyxdp_gossip.control.listener import Listener, has_hung_up, remove_stale_socket
+from pyxdp_gossip.control.readers import Readers
 from pyxdp_gossip.control.turns import WORKERS_REQUESTS_MAX, Turns
-from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.errors import ConfigError, GossipError
 
-MODE: Final = 0o660
 # The workers cannot fill all connections, so some are left for the operator. Further clients wait
 # in the backlog.
 CLIENTS_MAX: Final = WORKERS_REQUESTS_MAX + 64
-# A client that neither sends nor reads for this long is disconnected.
-CLIENT_TIMEOUT_S: Final = 10.0
-# The server checks this often that its socket file still exists.
-FILE_CHECK_INTERVAL_S: Final = 5.0
-RETRY_INTERVAL_S: Final = 1.0
 REQUEST_MAX: Final = 65536
+# The log names the caller of these requests. Claims are too frequent for that.
+LOGGED: Final = ("drain", "undrain", "ready", "forget", "reload", "upgrade", "leave")
+UCRED: Final = struct.Struct("iII")  # The pid, uid and gid of SO_PEERCRED (unix(7)).
 
 
 class ControlServer:
-    """A context manager that serves the control socket of one node.
+    """A context manager that serves the control socket of one node, and that of its readers.
 
     Each client is served in its own thread, and the requests of workers take turns (`turns.py`).
     If the socket cannot be created, the server logs the error and retries while the node runs.
@@ -46,144 +41,43 @@ class ControlServer:
     """
 
     def __init__(self, node: xg.Node, supervisor: Supervisor | None = None, *, log: Any) -> None:
-        self._path = node.config.control_socket
-        self._group = node.config.control_group
+        self._config = node.config
         self._handlers = RequestHandlers(node, supervisor)
         self._log = log
-        self._listener: socket.socket | None = None
-        # The stat of the socket file at its creation, used to detect that the file was replaced.
-        self._socket_stat: os.stat_result | None = None
-        self._last_error = ""
-        # A spare descriptor. If the process runs out of descriptors, the server closes the spare so
-        # that accept() can succeed.
-        self._spare_fd: int | None = None
-        self._ended = threading.Event()
-        self._client_slots = threading.BoundedSemaphore(CLIENTS_MAX)
         self._turns = Turns()
+        self._listeners: dict[str, Listener] = {}  # By the key of [control] that names the group.
+        self._stack = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
-        self._open()
-        self._keep_spare()
-        _servers.add(self)
-        threading.Thread(target=self._accept, name="pyxdp-gossip-control", daemon=True).start()
+        config, log = self._config, self._log
+        path = config.control_socket
+        self._listeners = {
+            "group": Listener(path, config.control_group, self._serve, CLIENTS_MAX, log)
+        }
+        if config.control_readers:
+            # Readers must not use up the descriptors, of which an embedding program may have few.
+            limit = min(WORKERS_REQUESTS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
+            serve = Readers(self._handlers).serve
+            self._listeners["readers"] = Listener(
+                readers_socket(path), config.control_readers, serve, limit, log
+            )
+        else:
+            with contextlib.suppress(OSError):
+                remove_stale_socket(readers_socket(path))
+        with contextlib.ExitStack() as stack:
+            for listener in self._listeners.values():
+                stack.enter_context(listener)
+            self._stack = stack.pop_all()
         return self
 
     def __exit__(self, *exc: object) -> None:
-        self._ended.set()
-        if self._listener:
-            with contextlib.suppress(OSError):
-                if self._owns_socket_file():
-                    self._path.unlink(missing_ok=True)
-            with contextlib.suppress(OSError):
-                self._listener.shutdown(socket.SHUT_RDWR)  # This wakes the thread in accept().
-            self._listener.close()
-
-    def _open(self) -> None:
-        if self._listener:
-            self._listener.close()
-        try:
-            self._listener = self._listen()
-            self._last_error = ""
-        except OSError as error:
-            self._listener = None
-            reason = error.strerror or str(error)
-            if reason != self._last_error:
-                self._log.warning("no control socket", socket=str(self._path), reason=reason)
-            self._last_error = reason
-
-    def _listen(self) -> socket.socket:
-        self._path.parent.mkdir(parents=True, exist_ok=True)
-        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            _remove_stale_socket(self._path)
-            # Set the mode before bind(), which copies it to the new socket file. Other users
-            # therefore cannot access the file even for a moment.
-            os.fchmod(listener.fileno(), MODE)
-            listener.bind(str(self._path))
-            self._path.chmod(MODE)  # Restore any permissions that the umask removed.
-            self._set_group()
-            self._socket_stat = self._path.stat()
-            listener.listen(CLIENTS_MAX)
-            listener.settimeout(FILE_CHECK_INTERVAL_S)
-        except BaseException:
-            listener.close()
-            raise
-        return listener
-
-    def _set_group(self) -> None:
-        """Assigns the socket to the configured group. On failure, root can still use the socket."""
-        if not self._group:
-            return
-        try:
-            os.chown(self._path, -1, grp.getgrnam(self._group).gr_gid)
-        except KeyError:
-            reason = "the group does not exist"
-        except PermissionError:  # The agent may be running under a custom systemd unit.
-            reason = "CAP_CHOWN is missing: grant it in the agent's systemd unit"
-        else:
-            return
-        self._log.warning("control group refused", group=self._group, reason=reason)
-
-    def _owns_socket_file(self) -> bool:
-        """Returns whether the path still refers to this listener's socket file.
-
-        The file may have been removed, or replaced, for example by restoring an older copy.
-        """
-        try:
-            return self._socket_stat is not None and os.path.samestat(
-                self._socket_stat, self._path.stat()
-            )
-        except OSError:
-            return False
-
-    def _accept(self) -> None:
-        while not self._ended.is_set():
-            # Open the socket again if the last attempt failed or the file was removed.
-            if self._listener is None or not self._owns_socket_file():
-                self._open()
-            self._keep_spare()
-            if client := self._next_client():
-                self._client_slots.acquire()
-                self._start_client_thread(client)
-        if self._spare_fd is not None:
-            os.close(self._spare_fd)
-
-    def _keep_spare(self) -> None:
-        if self._spare_fd is None:
-            with contextlib.suppress(OSError):
-                self._spare_fd = os.open(os.devnull, os.O_RDONLY)
-
-    def _next_client(self) -> socket.socket | None:
-        try:
-            if self._listener:
-                return self._listener.accept()[0]
-        except TimeoutError:
-            return None
-        except OSError:  # The process is out of file descriptors.
-            if self._spare_fd is not None:
-                os.close(self._spare_fd)
-                self._spare_fd = None
-                return self._next_client()
-        self._ended.wait(RETRY_INTERVAL_S)
-        return None
-
-    def _start_client_thread(self, client: socket.socket) -> None:
-        try:
-            threading.Thread(target=self._serve, args=(client,), daemon=True).start()
-        except RuntimeError:  # No thread can be started. Serve this client here while others wait.
-            self._serve(client)
+        self._stack.close()
 
     def _serve(self, client: socket.socket) -> None:
-        client.settimeout(CLIENT_TIMEOUT_S)
-        try:
-            with client, client.makefile("rb") as requests:
-                while line := requests.readline(REQUEST_MAX):
-                    reply = json.dumps(self._handle_request(line, client))
-                    client.sendall(reply.encode() + b"\n", socket.MSG_NOSIGNAL)
-        except OSError:
-            pass  # The client disconnected or timed out.
-        finally:
-            self._client_slots.release()
+        with client.makefile("rb") as requests:
+            while line := requests.readline(REQUEST_MAX):
+                reply = json.dumps(self._handle_request(line, client))
+                client.sendall(reply.encode() + b"\n", socket.MSG_NOSIGNAL)
 
     def _handle_request(self, line: bytes, client: socket.socket) -> dict[str, Any]:
         try:
@@ -191,51 +85,20 @@ class ControlServer:
             if not isinstance(request, dict):
                 return {"error": 'expected an object like {"do": "status"}'}
             with self._turns.turn(request) if request.get("worker") else contextlib.nullcontext():
-                return {} if _has_hung_up(client) else {"answer": self._handlers(request)}
+                return {} if has_hung_up(client) else {"answer": self._execute(request, client)}
         except (ValueError, RecursionError):
             return {"error": "the request is not valid JSON"}
         except (GossipError, RuntimeError, OSError, ReferenceError) as error:
             return {"error": str(error) or TOO_BUSY, "invalid": isinstance(error, ConfigError)}
 
-
-def _close_in_child(server: ControlServer) -> None:
-    """Closes a listening socket that a forked child has inherited.
-
-    If it stayed open, the agent would appear to be running even after the parent had exited.
-    """
-    if server._listener:
-        server._listener.close()
-
-
-_servers = closed_at_fork(_close_in_child)
-
-
-def _has_hung_up(client: socket.socket) -> bool:
-    """Returns whether the client has closed its connection completely.
-
-    A client may time out and disconnect while the host is frozen. Its request is then skipped,
-    because executing it later would surprise the operator. A client that has only shut down its
-    sending side does not count as closed, because it is still waiting for the reply.
-    """
-    poller = select.poll()
-    poller.register(client, 0)
-    return any(event & select.POLLHUP for _, event in poller.poll(0))
-
-
-def _remove_stale_socket(path: Path) -> None:
-    """Removes the stale socket of an agent that was killed.
-
-    Raises:
-        OSError: Another process listens on the path, or the file is not a socket.
-    """
-    if not path.exists():
-        return
-    if not path.is_socket():
-        raise OSError(errno.EEXIST, "the path exists and is not a socket")
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-        try:
-            probe.connect(str(path))
-        except ConnectionRefusedError:
-            path.unlink(missing_ok=True)
-            return
-    raise OSError(errno.EADDRINUSE, "another agent is listening on this socket")
+    def _execute(self, request: Mapping[str, Any], client: socket.socket) -> Any:
+        if (name := request.get("do")) in LOGGED:
+            caller = client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size)
+            pid, uid, _ = UCRED.unpack(caller)
+            self._log.info("request", request=name, uid=uid, pid=pid)
+        answer = self._handlers(request)
+        if name == "status":
+            for key, listener in self._listeners.items():
+                if warnings := listener.warnings(key):
+                    answer["warnings"] = [*answer["warnings"], *warnings]
+        return answer

@@ -20,7 +20,7 @@ from pyxdp_gossip.gossip.wire.messages import (
 from pyxdp_gossip.session import Address, KernelView, Service, services_of
 
 
-class MemberState(Enum):
+class MemberState(str, Enum):  # noqa: UP042 (StrEnum would change the released result of str().)
     """The state of another host, as seen by this host. The first four states are *active*."""
 
     ALIVE = "alive"

@@ -23,8 +23,8 @@ EVENTS: Final = {
     "change",
     "changed at the next start only": "these settings need a restart of the agent",
     "config warning": "a setting is risky or has no effect: see `text`",
-    "control group refused": "[control] group cannot be applied, so only root may use the control "
-    "socket",
+    "control group refused": "a group of [control] cannot be applied, so only root may use the "
+    "control socket of that group",
     "counters": "all counters, as JSON",
     "counters not written": "the file with the counters cannot be written",
     "drain continued": "this host was drained before the agent started: `undrain` ends the drain",
@@ -76,6 +76,7 @@ EVENTS: Final = {
     "queues lent": "another program has taken or released the AF_XDP queues; while it holds them, "
     "the XDP program forwards all strays itself",
     "ready": "this host is ready to be announced",
+    "request": "a user has sent a command or a signal that changes or stops the agent",
     "resets not counted": "the kernel does not let the agent count TCP resets",
     "routes restored": "another program deleted routes from [announce] table, and the agent has "
     "restored them",

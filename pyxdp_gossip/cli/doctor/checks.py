@@ -38,6 +38,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     doctor_network.multicast,
     doctor_network.ports,
     doctor_host.key_file,
+    doctor_host.control_socket,
     others,
     doctor_host.cgroup,
     doctor_host.bpf_file_system,

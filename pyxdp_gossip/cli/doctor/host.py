@@ -12,6 +12,8 @@ from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.capabilities.report import Feature
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
 from pyxdp_gossip.cli.hardening import CAP_SYS_ADMIN
+from pyxdp_gossip.control.access import obstacle
+from pyxdp_gossip.control.client import readers_socket
 from pyxdp_gossip.dataplane.loops.xsk_loops import needs_generic_mode
 from pyxdp_gossip.drivers.quirks import release
 from pyxdp_gossip.errors import HostError, format_count
@@ -109,6 +111,19 @@ def key_file(context: CheckContext) -> Iterator[Finding]:
         yield Finding("key file", "warning", text, remedy or "set [gossip] key_file")
     if not context.config.warnings:
         yield Finding("key file", "ok", format_count(len(context.config.gossip.keys), "key"))
+
+
+def control_socket(context: CheckContext) -> Iterator[Finding]:
+    """Checks that the groups of [control] can reach the agent."""
+    if (config := context.config) is None:
+        return
+    for key, group, path in (
+        ("group", config.control_group, config.control_socket),
+        ("readers", config.control_readers, readers_socket(config.control_socket)),
+    ):
+        if group and (found := obstacle(path, group)):
+            text = f"[control] {key} {group} cannot reach the agent: {found[0]}"
+            yield Finding("control socket", "warning", text, found[1])
 
 
 def cgroup(context: CheckContext) -> Iterator[Finding]:

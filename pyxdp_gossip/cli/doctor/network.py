@@ -364,7 +364,10 @@ def agent(context: CheckContext) -> Iterator[Finding]:
     if context.config is None:
         return
     pins = context.config.dataplane.pins
-    if not is_live(pins):
+    if _is_hidden(pins):
+        text = f"may or may not be running, because this user cannot read {pins}"
+        yield Finding("agent", "warning", text, "run as root")
+    elif not is_live(pins):
         yield Finding("agent", "ok", f"no agent is running (no pins are visible in {pins})")
     elif agent_runs(pins):
         yield Finding("agent", "ok", f"running, with its pins in {pins}")
@@ -372,6 +375,14 @@ def agent(context: CheckContext) -> Iterator[Finding]:
         remedy = "start the agent, or remove the programs with `pyxdp-gossip detach`"
         text = f"not running, but its BPF programs are still attached ({pins})"
         yield Finding("agent", "warning", text, remedy)
+
+
+def _is_hidden(pins: Path) -> bool:
+    try:
+        (pins / "maps" / "stamp").stat()
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return False
 
 
 def agent_runs(pins: Path) -> bool:

@@ -106,9 +106,19 @@ class Daemon:
             if awaits_conntrack:
                 exit_if_conntrack_loaded()
             # After SIGCONT, CPython may return a siginfo that it never filled in.
-            if received and received.si_signo in SIGNALS and self._on_signal(received.si_signo):
-                return
+            if received and received.si_signo in SIGNALS:
+                self._log_sender(received)
+                if self._on_signal(received.si_signo):
+                    return
             self._report_state()
+
+    def _log_sender(self, received: signal.struct_siginfo) -> None:
+        """Logs which other process has requested a reload or a stop."""
+        # A signal with a positive code comes from the kernel, and has no sender (sigaction(2)).
+        has_sender = received.si_code <= 0 and received.si_pid != os.getpid()
+        if has_sender and received.si_signo != signal.SIGUSR1:
+            name = signal.Signals(received.si_signo).name
+            self._log.info("request", request=name, uid=received.si_uid, pid=received.si_pid)
 
     def _on_signal(self, number: int) -> bool:
         """Handles one signal, and returns whether the daemon must exit."""
@@ -309,6 +319,9 @@ class Daemon:
             withdraw: Whether to withdraw the VIPs first. Otherwise they stay announced.
         """
         if withdraw:
+            # The checks end with [announce]. A host that fails them must not become ready by that.
+            if not (self._node.is_ready or self._node.is_draining):
+                self._node.drain(persist=False)
             self._node.change_announce(None, ())
             time.sleep(WITHDRAW_GRACE_S)
         self._must_leave = True

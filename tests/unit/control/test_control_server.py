@@ -21,7 +21,8 @@ import pytest
 
 from pyxdp_gossip.control import turns
 from pyxdp_gossip.control.client import send_request
-from pyxdp_gossip.control.server import ControlServer, _has_hung_up
+from pyxdp_gossip.control.listener import has_hung_up
+from pyxdp_gossip.control.server import ControlServer
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.log.handler import Log
 from pyxdp_gossip.node import Node
@@ -31,18 +32,20 @@ from tests.waiting import WAIT_TIMEOUT_S, wait_for
 def test_half_closed_client_is_not_treated_as_hung_up() -> None:
     server, client = socket.socketpair()
     with server:
-        assert not _has_hung_up(server)
+        assert not has_hung_up(server)
         client.shutdown(socket.SHUT_WR)  # as `socat` does at the end of its input
-        assert not _has_hung_up(server)
+        assert not has_hung_up(server)
         client.close()
-        assert _has_hung_up(server)
+        assert has_hung_up(server)
 
 
 @contextmanager
 def control_socket(folder: Path, group: str | None = None, log: Any = None) -> Iterator[Path]:
-    """Runs a control server that replies to "status" with 1, and yields its path."""
-    config = SimpleNamespace(control_socket=folder / "control.sock", control_group=group)
-    node = cast(Node, SimpleNamespace(config=config, status=lambda: 1))
+    """Runs a control server that replies to "status" and "undrain" with 1, and yields its path."""
+    config = SimpleNamespace(
+        control_socket=folder / "control.sock", control_group=group, control_readers=None
+    )
+    node = cast(Node, SimpleNamespace(config=config, status=lambda: 1, undrain=lambda: 1))
     with ControlServer(node, log=log):
         yield config.control_socket
 
@@ -67,7 +70,7 @@ def test_control_socket_is_for_root_only_if_its_group_cannot_be_set(
     monkeypatch.setattr(os, "chown", refuse_chown)
     output = StringIO()
     with control_socket(tmp_path, group, Log(stream=output)) as path:
-        assert send_request(path, "status") == 1
+        assert send_request(path, "undrain") == 1
         assert path.stat().st_mode & 0o777 == 0o660
     assert "only root may use the control socket" in output.getvalue()
     assert reason in output.getvalue()
@@ -105,7 +108,9 @@ def test_workers_take_turns_and_cannot_lock_out_the_operator(tmp_path, monkeypat
         calls.append(None)
         return len(calls) > 1 or may_end.wait()
 
-    config = SimpleNamespace(control_socket=(path := tmp_path / "c.sock"), control_group=None)
+    config = SimpleNamespace(
+        control_socket=(path := tmp_path / "c.sock"), control_group=None, control_readers=None
+    )
     ask = partial(send_request, path, "status", timeout_s=WAIT_TIMEOUT_S)
     node = SimpleNamespace(config=config, status=status)
     with ControlServer(node, log=None), ThreadPoolExecutor(41) as pool:

@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests that `[control] readers` cannot crowd out other work."""
+
+import json
+import socket
+from contextlib import ExitStack
+from types import SimpleNamespace
+
+import pytest
+
+from pyxdp_gossip.control import readers, server
+from pyxdp_gossip.control.client import readers_socket, send_request
+from pyxdp_gossip.errors import HostError
+
+
+def test_readers_with_all_their_connections_lock_out_nobody_else(tmp_path, monkeypatch):
+    monkeypatch.setattr(server, "WORKERS_REQUESTS_MAX", 4)
+    monkeypatch.setattr(server, "CLIENTS_MAX", 4)
+    path = tmp_path / "c.sock"
+    config = SimpleNamespace(control_socket=path, control_group=None, control_readers="no-such")
+    node = SimpleNamespace(config=config, status=lambda: {"warnings": []})
+    log = SimpleNamespace(warning=lambda *_, **__: None)
+    with server.ControlServer(node, log=log), ExitStack() as stack:
+        for _ in range(8):
+            stack.enter_context(socket.socket(socket.AF_UNIX)).connect(str(readers_socket(path)))
+        with pytest.raises(HostError, match="did not answer"):
+            send_request(readers_socket(path), "status", timeout_s=0.05)
+        assert send_request(path, "status") == send_request(path, "status", worker=True)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """A clock that only `sleep` advances."""
+    slept = []
+    fake = SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept), thread_time=lambda: 0)
+    monkeypatch.setattr(readers, "time", fake)
+    return fake
+
+
+def replies(data, execute):
+    near, far = socket.socketpair()
+    with near, far, near.makefile() as lines:
+        near.sendall(data)
+        near.shutdown(socket.SHUT_WR)
+        readers.Readers(execute).serve(far)
+        far.shutdown(socket.SHUT_WR)
+        return list(map(json.loads, lines))
+
+
+@pytest.mark.parametrize("line", [b"", b"\xff", b"[]", b'{"do": []}', b'{"do": "state"}'])
+def test_any_line_of_a_reader_is_rate_limited(line, clock):
+    assert len(replies((line + b"\n") * 20, lambda _: 1)) == 20
+    assert clock.monotonic() >= 20 * readers.REST_MIN_S
+
+
+def test_readers_get_a_quarter_of_the_agents_thread(clock):
+    replies(b'{"do": "stats"}\n' * 11, lambda _: clock.sleep(0.1))
+    assert clock.monotonic() == pytest.approx(10 * 0.4 + 0.1, abs=0.05)
+
+
+def test_overlong_request_ends_the_connection():
+    assert replies(b"[" * 5000 + b"\n{}\n", None) == [{"error": "the request is not valid JSON"}]
+
+
+def test_text_of_the_agents_failure_is_kept_from_readers():
+    def fail(_):
+        raise HostError("cannot reset 203.0.113.9")
+
+    assert "203" not in replies(b'{"do": "state"}', fail)[0]["error"]
