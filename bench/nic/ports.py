@@ -264,7 +264,8 @@ def guard(benchmark_pid: int) -> int:
     try:
         clear(benchmark_pid)  # This ends the forwarders, and unpins our programs.
     finally:
-        restored = [_restore(port, namespace, home) for namespace, port in ports.items()]
+        # The forwarder's port is first, because a program left on a veth limits its peer's MTU.
+        restored = [_restore(port, namespace, home) for namespace, port in reversed(ports.items())]
     return 0 if all(restored) else 1
 
 
