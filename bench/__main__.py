@@ -48,7 +48,7 @@ BENCHMARKS: Final[dict[str, Callable[..., list[dict[str, Any]]]]] = {
     "xdp": xdp.run,
 }
 HELP: Final = {
-    "backlog": "The time of a frame in both planes, beside testpmd, without a limiting sender.",
+    "backlog": "The time of a frame in both planes and from Python, beside DPDK, on one core.",
     "busy": "Real agents for five minutes under many short connections, with default tables.",
     "formats": "Frames a second by each tunnel format, beside IP-in-IP.",
     "forward": "Frames a second and losses under a steady load, with one queue and with two.",

@@ -6,6 +6,7 @@ from __future__ import annotations
 import ctypes
 import os
 import platform
+import shutil
 import struct
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
@@ -150,10 +151,22 @@ def rte_alone() -> Path | None:
 
 
 def _rte() -> Path | None:
-    dpdk = subprocess.run(["pkg-config", "--cflags", "libdpdk"], capture_output=True, text=True)
-    if dpdk.returncode:
-        return None
-    return _object(HERE / "csrc" / "lookup_rte.c", [*C, *dpdk.stdout.split()])
+    flags = dpdk_flags("--cflags")
+    return _object(HERE / "csrc" / "lookup_rte.c", [*C, *flags]) if flags else None
+
+
+def dpdk_flags(option: str) -> list[str]:
+    """Returns DPDK's `--cflags` or `--libs`, or an empty list if it is not installed."""
+    if not shutil.which("pkg-config"):
+        return []
+    found = subprocess.run(["pkg-config", option, "libdpdk"], capture_output=True, text=True)
+    return found.stdout.split()
+
+
+def dpdk_peer() -> Path:
+    """Compiles the DPDK forwarder if needed, with -O3 like DPDK's examples; returns its path."""
+    argv = [*C, "-O3", *dpdk_flags("--cflags")]
+    return _program(BUILD / "dpdk_peer", argv, [], dpdk_flags("--libs"))
 
 
 def lookup_peers() -> Path:

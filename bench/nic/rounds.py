@@ -22,7 +22,7 @@ from bench.harness.threads import cpu_ns_of
 from bench.harness.world import World, inside
 from bench.nic import checks, ports, threads
 from bench.nic.interrupts import pause, wait_until
-from bench.veth import forwarders
+from bench.veth import forwarders, standalone
 from bench.veth.forwarders import Forwarder, Running, Setting
 from bench.veth.link import (
     DRAIN_S,
@@ -146,7 +146,8 @@ def candidates(plane: Dataplane) -> list[Forwarder]:
         if forwarders.no_testpmd()
         else Forwarder(TESTPMD, SINK, _testpmd, outer_len=ETH_LEN)
     )
-    return [*ours, Forwarder(REFLECTOR, SINK, _reflector, outer_len=ETH_LEN), peer]
+    reflector = Forwarder(REFLECTOR, SINK, _reflector, outer_len=ETH_LEN)
+    return [*ours, reflector, replace(standalone.PYTHON, sink=SINK), peer]
 
 
 class Bench:

@@ -8,6 +8,7 @@ from operator import truediv
 from statistics import geometric_mean
 from typing import Any, Final
 
+from bench.harness.machine import STEADY_SAMPLES_MIN
 from bench.harness.result_file import Row, is_number
 
 # Values from this one up are rounded to integers. Smaller values have one or two decimals.
@@ -22,8 +23,12 @@ DISPLAY_NAMES: Final = {
     "ours-xsk": "AF_XDP loop",
     "ours-xsk-loop": "AF_XDP loop, without the XDP program's overflow",
     "ours-xsk-alone": "AF_XDP loop behind a bare redirect",
+    "ours-python": "Python forwarder",
+    "dpdk-peer": "DPDK with rte_hash",
     "xdp-macswap": "MAC addresses swapped in XDP",
     "xdpsock-like": "plain AF_XDP loop",
+    "ours-xdp-mixed": "XDP program, mixed traffic",
+    "ours-xsk-mixed": "AF_XDP loop, mixed traffic",
     "testpmd-mixed": "testpmd",
     "kernel-vxlan": "kernel's VXLAN device",
     "kernel-vxlan-rps": "kernel's VXLAN device with RPS",
@@ -84,20 +89,22 @@ def short(value: Any) -> str:
 
 
 def comparison(row: Row) -> tuple[Any, ...]:
-    """Returns our figure, theirs, their ratio, and the quartiles of the rounds' ratios.
+    """Returns our figure, theirs, their ratio, and the spread of the rounds' ratios as text.
 
     The two medians may come from rounds at different speeds of the machine, so that their quotient
     misleads. Both figures are therefore geometric means of the same rounds: the half whose ratios
-    are in the middle.
+    are in the middle. The spread is the quartiles, or the range if there are too few rounds.
     """
     rounds = list(zip(row.get("samples", ()), row.get("theirs_samples", ()), strict=False))
     if not rounds or min(map(min, rounds)) <= 0:
         ours = row.get("ours", row.get("value"))  # A benchmark uses either key.
-        return ours, row.get("theirs"), row.get("ratio"), None, None
+        return ours, row.get("theirs"), row.get("ratio"), ""
     rounds.sort(key=lambda one: truediv(*one))
     middle = rounds[len(rounds) // 4 : len(rounds) - len(rounds) // 4]
     ours, theirs = map(geometric_mean, zip(*middle, strict=True))
-    return ours, theirs, ours / theirs, truediv(*middle[0]), truediv(*middle[-1])
+    label, shown = ("", middle) if len(rounds) >= STEADY_SAMPLES_MIN else ("range ", rounds)
+    spread = f"{label}{short(truediv(*shown[0]))} to {short(truediv(*shown[-1]))}"
+    return ours, theirs, ours / theirs, spread if len(rounds) > 1 else ""
 
 
 def cells(name: str, row: Row) -> tuple[str, ...]:
@@ -108,5 +115,5 @@ def cells(name: str, row: Row) -> tuple[str, ...]:
         unit += f" ({100 * figures[0] / budget:.0f} % of {budget:.0f} ns)"
     if "late" in row:
         unit += f" ({row['late']:,} late and {row['lost']:,} lost of {row['sent']:,})"
-    ours, theirs, ratio, low, high = map(short, figures)
-    return name, ours, unit, peer, theirs, ratio, low and f"{low} to {high}"
+    ours, theirs, ratio, spread = map(short, figures)
+    return name, ours, unit, peer, theirs, ratio, spread

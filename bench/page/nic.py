@@ -22,10 +22,11 @@ COLUMNS: Final = (
 )  # fmt: skip
 METHOD: Final = """\
 **These NICs and CPUs are emulated,** so the ratios show a direction, and no figure predicts a real
-NIC. Both ratios are to the baseline ({peer}) in the same round, with quartiles. A higher rate ratio
-is better, and a lower CPU ratio. The baseline and the reflector only swap MAC addresses, while the
-other forwarders look up one of {entries:,} sessions and encapsulate. The other columns are not
-paired by round, so their quotients may differ from the ratios.
+NIC. Both ratios are to the baseline ({peer}) in the same round, with the quartiles or the range
+of {rounds} rounds. A higher rate ratio is better, and a lower CPU ratio. The baseline and the
+reflector only swap MAC addresses, while the other forwarders look up one of {entries:,} sessions
+and encapsulate. The other columns are not paired by round, so their quotients may differ from the
+ratios.
 
 A virtio NIC sends frames of 60 bytes at full speed, which overloads each forwarder. The forwarder
 and its port's NAPI thread share one CPU, and the CPU time is that of both, divided by the frames
@@ -34,7 +35,7 @@ program sends what the loop does not take, except on [virtio-net in zero-copy
 mode](../../tests/vm/README.md#virtio-net-drops-xdp_tx-in-zero-copy-mode). The losses are those of a
 second load, at 70 % of the rate just measured, and include the sender's own. Each turn also
 compares returned packets byte for byte, and uploads to a TCP server on the host, which the baseline
-cuts off. The reflector uses copy mode on igb, because of
+cuts off. The Python programs use copy mode on igb, because of
 [a fault of that driver](../../pyxdp_gossip/drivers/README.md).
 
 Measured by `{command}`, with Linux {guest_kernel} under QEMU on {cpu}. The command
@@ -47,12 +48,12 @@ def display_name(forwarder: str) -> str:
 
 
 def _ratio(row: Row, key: str) -> str:
-    """Returns the paired ratio of the rounds under `key` to those of the peer, with quartiles."""
+    """Returns the paired ratio of the rounds under `key` to those of the peer, and its spread."""
     if "peer" not in row:
         return ""
     paired = {"samples": row[key], "theirs_samples": row[f"theirs_{key}"]}
-    ratio, low, high = map(short, comparison(paired)[2:])
-    return ratio if low == high else f"{ratio} ({low} to {high})"
+    ratio, spread = map(short, comparison(paired)[2:])
+    return f"{ratio} ({spread})" if spread else ratio
 
 
 def cells(row: Row) -> tuple[str, ...]:

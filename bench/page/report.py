@@ -38,7 +38,8 @@ Both sides of a line were measured in alternating rounds of one run. `quartiles`
 rounds' ratios. `ours` and `theirs` are geometric means of the rounds between those quartiles, and
 `ratio` is their quotient. A figure without a comparison is a median, or the percentile that its
 line names. A virtual machine's speed varies, and each line selects its own rounds. So one workload
-may have different figures in two lines: compare them only within a line.
+may have different figures in two lines: compare them only within a line. A line with fewer than
+five rounds gives the `range` of all its ratios in place of the quartiles.
 
 `make bench` measures, and `make report` writes this page. `bench/results/` has further rows, and
 each round ([how to compare your own](../../bench/results/README.md))."""

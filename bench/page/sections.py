@@ -122,12 +122,16 @@ FORWARDING: Final = Section(
     {
         name: {"forwarder": ours, "peer": peer}
         for name, ours, peer in (
+            ("XDP program, compared with the same job in DPDK", "ours-xdp", "dpdk-peer"),
+            ("AF_XDP loop, compared with the same job in DPDK", "ours-xsk", "dpdk-peer"),
+            ("Python forwarder, compared with the same job in DPDK", "ours-python", "dpdk-peer"),
+            ("Python forwarder, compared with the loop in C", "ours-python", "ours-xsk-alone"),
             ("XDP program, mixed traffic", "ours-xdp-mixed", "testpmd-mixed"),
             ("AF_XDP loop, mixed traffic", "ours-xsk-mixed", "testpmd-mixed"),
-            ("XDP program, compared with DPDK", "ours-xdp", "testpmd"),
+            ("XDP program, compared with testpmd", "ours-xdp", "testpmd"),
             ("XDP program, VXLAN", "ours-xdp-vxlan", "kernel-vxlan"),
             ("XDP program, IPv6 compared with IPv4", "ours-xdp-ipv6", "ours-xdp"),
-            ("AF_XDP loop, compared with DPDK", "ours-xsk", "testpmd"),
+            ("AF_XDP loop, compared with testpmd", "ours-xsk", "testpmd"),
             ("AF_XDP loop, compared with plain C", "ours-xsk", "xdpsock-like"),
             ("AF_XDP loop behind a bare redirect", "ours-xsk-alone", "testpmd"),
             ("AF_XDP loop, VXLAN", "ours-xsk-vxlan", "kernel-vxlan"),
@@ -138,6 +142,11 @@ FORWARDING: Final = Section(
     "no sender limits the result. Ours looks up each frame among a million sessions and "
     "encapsulates it; testpmd and plain C only swap the MAC addresses. The IPv6 lines use IPv6 for "
     "the clients and the tunnel. Mixed traffic has 32 services, 30 % IPv6 and 25 % UDP.\n\n"
+    "[DPDK with rte_hash](../../bench/csrc/dpdk_peer.c) looks up the same sessions, and writes the "
+    "same headers with this project's code. Like testpmd, it uses DPDK's AF_XDP driver, and passes "
+    "nothing to its host. The [Python forwarder](../../bench/library/in_place.py) calls "
+    "`receive_into`, `forward_in_place` and `send_from`, behind a filter for the service's port. "
+    "Both take bursts of 64.\n\n"
     "A veth has no zero-copy mode. The loop's time includes the XDP program, which must look up "
     "each frame to keep the host's own traffic out of the loop. The bare redirect skips that "
     "lookup, as testpmd does; an agent never runs that way.",

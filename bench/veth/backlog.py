@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from bench.harness.machine import interleaved_order, paired
 from bench.harness.world import World, inside
-from bench.veth import forward
+from bench.veth import forward, standalone
 from bench.veth.forwarders import Forwarder, Running, dropping, tunnelling
 from bench.veth.link import HOST, MIXED, SENDER, SENDER_DEVICE, strays
 from bench.veth.rounds import START_TIMEOUT_S, Bench, Effort, resumed
@@ -45,6 +45,7 @@ WITH_MIXED: Final = tuple(
         *(one for one in forward.ALL if one.name == "testpmd"),
     )
 )
+ALL: Final = (*forward.ALL, *WITH_MIXED, standalone.DPDK, standalone.PYTHON)
 # Each pair is (our forwarder, the forwarder that it is compared with).
 COMPARISONS: Final = (
     ("ours-xdp", "testpmd"),
@@ -57,6 +58,12 @@ COMPARISONS: Final = (
     ("ours-xsk-ipv6", "ours-xsk"),
     ("ours-xdp-mixed", "testpmd-mixed"),
     ("ours-xsk-mixed", "testpmd-mixed"),
+    ("ours-xdp", "dpdk-peer"),
+    ("ours-xsk", "dpdk-peer"),
+    ("ours-xsk-alone", "dpdk-peer"),
+    ("ours-python", "dpdk-peer"),
+    ("ours-python", "testpmd"),
+    ("ours-python", "ours-xsk-alone"),
 )
 BOUND_BY: Final = "one core, which runs the veth's copies, the XDP program and the forwarder"
 
@@ -155,9 +162,8 @@ def measure(forwarders: Sequence[Forwarder], seed: int, effort: Effort) -> dict[
 def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
     """Returns a row for each comparison."""
     effort = effort or Effort()
-    needed = [
-        one for one in (*forward.ALL, *WITH_MIXED) if any(one.name in pair for pair in COMPARISONS)
-    ]
+    compared = {name for pair in COMPARISONS for name in pair}
+    needed = [forwarder for forwarder in ALL if forwarder.name in compared]
     missing = {one.name: one.missing() for one in needed}
     found = measure([one for one in needed if not missing[one.name]], seed, effort)
 

@@ -162,6 +162,18 @@ def in_process(setting: Setting, name: str, argv: list[str]) -> Iterator[Running
         process.stop(signal.SIGTERM, STOP_TIMEOUT_S)
 
 
+def dpdk_argv(setting: Setting, program: str, threads: int, driver_options: str = "") -> list[str]:
+    """Returns the command line of a DPDK program on one CPU and queue, up to its own options."""
+    lcores = ",".join(f"{lcore}@{setting.cpu}" for lcore in range(threads))
+    device = setting.ends.host_device
+    return [
+        "env", f"RUNTIME_DIRECTORY={setting.world.folder}",  # Leave no files in /run/dpdk.
+        program, f"--lcores={lcores}", "--no-pci", "--no-huge", "-m", "512",
+        "--iova-mode=va", "--no-shconf", "--no-telemetry",
+        f"--vdev=net_af_xdp0,iface={device},start_queue=0,queue_count=1{driver_options}", "--",
+    ]  # fmt: skip
+
+
 def run_testpmd(
     setting: Setting, driver_options: str = "", *options: str
 ) -> AbstractContextManager[Running]:
@@ -171,13 +183,9 @@ def run_testpmd(
         driver_options: further options of net_af_xdp, each with a leading comma.
         options: further options of testpmd.
     """
-    lcores, device = f"0@{setting.cpu},1@{setting.cpu}", setting.ends.host_device
     argv = [
-        "env", f"RUNTIME_DIRECTORY={setting.world.folder}",  # Leave no files in /run/dpdk.
-        "dpdk-testpmd", f"--lcores={lcores}", "--no-pci", "--no-huge", "-m", "512",
-        "--iova-mode=va", "--no-shconf", "--no-telemetry",
-        f"--vdev=net_af_xdp0,iface={device},start_queue=0,queue_count=1{driver_options}",
-        "--", "--forward-mode=macswap", "--auto-start", "--nb-cores=1", "--stats-period=3600",
+        *dpdk_argv(setting, "dpdk-testpmd", threads=2, driver_options=driver_options),
+        "--forward-mode=macswap", "--auto-start", "--nb-cores=1", "--stats-period=3600",
         "--total-num-mbufs=16384",  # Four times the rings' capacity. The default needs 340 MB.
         *options,
     ]  # fmt: skip
@@ -190,11 +198,15 @@ def xdpsock_like(setting: Setting) -> AbstractContextManager[Running]:
     return in_process(setting, "xdpsock-like", argv)
 
 
+def has_net_af_xdp() -> bool:
+    """Returns whether DPDK's AF_XDP driver is installed."""
+    return any(Path("/usr/lib").glob("*/dpdk/pmds-*/librte_net_af_xdp.so*"))
+
+
 def no_testpmd() -> str | None:
     """Returns the reason why testpmd cannot run on this machine, or None."""
     found = shutil.which("dpdk-testpmd", path=f"{os.environ.get('PATH', '')}:/usr/bin")
-    plugin = list(Path("/usr/lib").glob("*/dpdk/pmds-*/librte_net_af_xdp.so*"))
-    if found and plugin:
+    if found and has_net_af_xdp():
         return None
     return "DPDK's testpmd or its net_af_xdp is not installed: make bench-setup"
 

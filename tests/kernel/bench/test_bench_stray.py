@@ -8,9 +8,9 @@ import pytest
 
 from bench.harness import result_file
 from bench.packet import host_packets, stray, xdp
-from bench.page.sections import PACKETS
+from bench.page.sections import FORWARDING, PACKETS
 from bench.table import loop
-from bench.veth import backlog, planes, rounds
+from bench.veth import backlog, planes, rounds, standalone
 from tests.kernel.bench.leftovers import stale_resources
 
 pytestmark = pytest.mark.slow
@@ -67,6 +67,12 @@ def test_backlog_is_drained_by_a_loop_but_not_by_the_xdp_program() -> None:
     assert tuple((row["forwarder"], row["peer"]) for row in rows) == backlog.COMPARISONS
     draining = {row["forwarder"]: row.get("draining_ns") for row in rows}
     assert draining["ours-xdp-ipv6"] == 0 < draining["ours-xsk-ipv6"]
+    assert draining["ours-python"] > 0
+    assert list(dict(FORWARDING.named(rows))) == list(FORWARDING.lines)
+    for row in rows:
+        if row["peer"] == standalone.DPDK.name:
+            assert row.get("note") == standalone.DPDK.missing()
+            assert "note" in row or len(row["theirs_samples"]) == row["rounds"]
     assert os.sched_getscheduler(0) == os.SCHED_OTHER
     assert stale_resources(os.getpid()) == []
 

@@ -22,7 +22,7 @@ from bench.__main__ import main
 from bench.harness import programs
 from bench.harness.world import inside
 from bench.nic import checks, command, refusals, rounds
-from bench.veth import forwarders
+from bench.veth import forwarders, standalone
 from bench.veth.forwarders import Forwarder, Running, Setting
 from bench.veth.link import HOST, SENDER, Link
 from pyxdp_gossip.forward.encapsulation import ETH_LEN
@@ -30,6 +30,7 @@ from tests.kernel.bench.leftovers import stale_resources
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tools.needs import MissingError
 from tools.paths import ROOT
 
 # NAPI threads are found by their port's name, so parallel workers need different names.
@@ -165,9 +166,9 @@ def test_each_forwarder_is_measured_and_checked(server: Namespace, tmp_path: Pat
     assert (process.returncode, error) == (0, ""), output
     zero_copy, *rows = json.loads(path.read_text())["rows"]
     assert "does not support zero-copy" in zero_copy["note"]
-    assert [row.get("mode") for row in rows] == ["copy", "native XDP", "copy", "copy"], output
-    assert [row["own_tcp_arrives"] for row in rows] == [True, True, True, False]
-    assert [row.get("peer") for row in rows] == [rows[-1]["forwarder"]] * 3 + [None]
+    assert [row.get("mode") for row in rows] == ["copy", "native XDP", *["copy"] * 3], output
+    assert [row["own_tcp_arrives"] for row in rows] == [True] * 4 + [False]
+    assert [row.get("peer") for row in rows] == [rows[-1]["forwarder"]] * 4 + [None]
     for row in rows:
         assert (row["driver"], row["unit"]) == ("veth", "kpps")
         assert row["frames"] > 0
@@ -202,6 +203,17 @@ def test_ports_are_restored_after_a_signal_under_load(server: Namespace, how: in
     assert (process.returncode, error) == expected
     assert settings_of(server) == before
     assert stale_resources(process.pid) == []
+
+
+@pytest.mark.full
+def test_dpdk_peer_writes_the_specified_bytes(server: Namespace) -> None:
+    """It leaves its XDP program attached, and `cabled` must restore both ports all the same."""
+    if reason := standalone.DPDK.missing():
+        raise MissingError(reason)
+    with inside(server.name), rounds.cabled((A, B), 1, QUICK) as (_, setting):
+        link = Link(setting.world, [setting.traffic], [setting.cpu], setting.ends)
+        with standalone.DPDK.start(setting) as running:
+            checks.Samples(link, is_tunnelled=True).check(WAIT_TIMEOUT_S, running.check)
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from rich.console import Console
 
 from bench.__main__ import TABLE_COLUMNS_MAX, main, show
 from bench.harness.result_file import ResultError
-from bench.page import plot, report
+from bench.page import nic, plot, report
 from bench.page.cells import cells, display_name, short
 from bench.page.sections import SECTIONS
 from bench.veth import forward, rounds
@@ -31,13 +31,31 @@ def report_page(tmp_path: Path) -> str:
     return report.write(tmp_path / "results", tmp_path / "docs").read_text()
 
 
-def test_line_has_both_figures_the_ratio_and_its_quartiles(tmp_path: Path) -> None:
+def test_line_has_both_figures_the_ratio_and_its_spread(tmp_path: Path) -> None:
     write(tmp_path / "results" / "forward.json", "forward", FORWARD)
     page = report_page(tmp_path)
     peer = display_name("xdp-macswap")
-    assert f"| XDP program | 2.00 | Mpps | {peer} | 4.00 | 0.50 | 0.40 to 0.62 |" in page
+    assert f"| XDP program | 2.00 | Mpps | {peer} | 4.00 | 0.50 | range 0.025 to 9.00 |" in page
     assert "Measured by `python -m bench forward --seed 1`." in page
     assert "* processor: a processor" in page
+
+
+@pytest.mark.parametrize(
+    ("ratios", "expected"),
+    [
+        ([0.68], "0.68"),
+        ([1.19, 0.68, 0.49, 0.64], "0.66 (range 0.49 to 1.19)"),
+        ([1.19, 0.68, 0.49, 0.64, 0.66], "0.66 (0.64 to 0.68)"),
+    ],
+)
+def test_spread_is_the_range_with_too_few_rounds_for_quartiles(
+    ratios: list[float], expected: str
+) -> None:
+    row = dict(COMMITTED["nic"].rows[0])
+    for key in ("samples", "cpu_samples"):
+        row |= {key: ratios, f"theirs_{key}": [1.0] * len(ratios)}
+    shown = dict(zip(nic.COLUMNS, nic.cells(row), strict=True))
+    assert shown["rate ratio"] == shown["CPU ratio"] == expected
 
 
 def test_forwarding_ratio_is_paired_by_rounds() -> None:
