@@ -27,6 +27,7 @@ class _NumpyArray(Protocol):
 
 _Bytes: TypeAlias = Buffer | _NumpyArray
 
+@disjoint_base
 class SessionKeys(bytes):
     key_len: int
 

@@ -8,6 +8,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
+from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip.session import SESSION_TEXT, Session, session_of
 
 # A claim that is repeated within this time is ignored. The claim cannot expire as a result, because
@@ -15,6 +16,7 @@ from pyxdp_gossip.session import SESSION_TEXT, Session, session_of
 DEDUPLICATE_S: Final = 0.5
 
 
+@pickle_by_name()
 @dataclass(frozen=True, slots=True)
 class Found:
     """The session table's entry for one session.

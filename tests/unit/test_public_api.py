@@ -196,7 +196,9 @@ def test_a_docstring_names_every_parameter(name: str, found: object, above: str)
     assert [word for word in parameters(found) if not names(word, text)] == []
 
 
-@pytest.mark.parametrize("name", [n for n, c in CLASSES.items() if "__init__" in vars(c)])
+@pytest.mark.parametrize(  # A compiled constructor has no signature.
+    "name", [n for n, c in CLASSES.items() if inspect.isfunction(vars(c).get("__init__"))]
+)
 def test_class_docstring_names_every_constructor_parameter(name: str) -> None:
     found = CLASSES[name]
     if dataclasses.is_dataclass(found) or found in STREAMS:
