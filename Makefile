@@ -129,7 +129,7 @@ test-full: test-setup lint guest
 
 # This part of test-full runs the remaining tests with all examples, and each variant of the demo.
 full-variants: test-setup released image
-	@$(REQUIRE) podman runc chromium
+	@$(REQUIRE) podman runc chromium $(DEBIAN_BENCH)
 	@$(RUN) $(PYTEST) --durations=50 --ignore=tests/cluster tests
 	@$(SUDO) bash tests/demo_matrix.sh
 

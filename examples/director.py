@@ -32,8 +32,9 @@ class Backends:
         (link,) = ip(f"link show {interface}")
         self.templates: dict[int, xg.HeaderTemplate] = {}
         self.accepting: list[int] = []
-        for line in filter(str.strip, path.read_text().splitlines()):
-            words = line.split()
+        for line in path.read_text().splitlines():
+            if not (words := line.partition("#")[0].split()):
+                continue
             host = int(words[0]) if words[0].isdecimal() else DIRECTOR
             if not DIRECTOR < host <= 65000 or host in self.templates:
                 raise ValueError(f"{path}: {line!r}: expected a unique id in 1..65000 first")
@@ -70,6 +71,7 @@ class Director:
     def expire(self) -> None:
         """Forgets the connections that have sent nothing since the last call."""
         self.previous = old = self.table
+        self.was_full = False
         self.table = xg.SessionTable(old.family, sessions=self.limit + BURST, owners=old.owners)
         self.use(self.backends)
 
@@ -103,6 +105,9 @@ class Director:
         # These connections are hashed again for each burst. So a SYN flood evicts no entry.
         for key in over_limit:
             self.table.remove(key)
+        if over_limit and not self.was_full:
+            self.was_full = True
+            print("the table is full: a change of backends may break connections", file=sys.stderr)
 
     def assign(self, key: bytes) -> bool:
         """Puts a connection into the table, and returns whether the limit lets it stay there."""
@@ -152,8 +157,8 @@ if __name__ == "__main__":
     parser.add_argument("--connections", type=int, default=1_000_000, help="the table's limit")
     parser.add_argument("--idle-s", type=float, default=300, help="keep idle entries this long")
     options = parser.parse_args()
-    if options.connections < 0 or options.idle_s <= 0:
-        parser.error("--connections must be at least 0, and --idle-s above 0")
+    if not (0 <= options.connections <= 100_000_000 and options.idle_s > 0):
+        parser.error("--connections must be 0 to 100 million, and --idle-s above 0")
     try:
         serve(options)
     except KeyboardInterrupt:

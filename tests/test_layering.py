@@ -34,7 +34,7 @@ PYTHON = {
     "forward": {"_compat", "_native", "event_records", "session"},
     "config": {"_compat", "_native", "errors", "forward", "session"},
     "gossip": {"_compat", "_native", "config", "errors", "event_records", "session", "units"},
-    "api": {"gossip", "session"},
+    "api": {"_compat", "gossip", "session"},
     "announce": {"config", "descriptors", "errors", "netlink", "session"},
     "dataplane": {
         "_native", "afxdp", "bpf", "config", "descriptors", "drivers", "errors", "event_records",

@@ -216,9 +216,12 @@ class Forwarder(_native.Forwarder):
 
         Raises:
             ValueError: a host id, slot or template is out of range.
+            TypeError: `templates` is not a mapping.
         """
         if not 0 <= host <= HOST_MAX:
             raise ValueError(f"host is {host}, expected 0..{HOST_MAX}")
+        if not isinstance(templates, Mapping):
+            raise TypeError("templates must map host ids to templates, as in {7: to_host_7}")
         indexes = {peer: owners._reserve_template(peer) for peer in templates}
         rows = {indexes[peer]: template.pack() for peer, template in templates.items()}
         flood_index = None

@@ -30,9 +30,9 @@ class Director(ExitStack):
         # With -E, an installed wheel is used instead of the checkout.
         argv = [python, "-E", str(ROOT / "examples/director.py"), *words]
         self._process = box.start_on_host(1, "director", argv)
-        self._process.wait_until(lambda: self._lines()[-1:] == ["ready"], "the director")
+        self._process.wait_until(lambda: self.lines()[-1:] == ["ready"], "the director")
 
-    def _lines(self):
+    def lines(self):
         return self._process.log.read_text().splitlines()
 
     def _write(self, accepting, draining=()):
@@ -43,11 +43,11 @@ class Director(ExitStack):
 
     def reload(self, accepting, draining=()):
         """Changes the backends, and returns the director's message."""
-        before = len(self._lines())
+        before = len(self.lines())
         self._write(accepting, draining)
         self._process.send(signal.SIGHUP)
-        wait_for(lambda: len(self._lines()) > before, "the reload")
-        return self._lines()[-1]
+        wait_for(lambda: len(self.lines()) > before, "the reload")
+        return self.lines()[-1]
 
     def connect(self, count=30):
         """Opens connections, and maps each to the host that serves it."""

@@ -24,6 +24,7 @@ def test_full_director_keeps_its_entries_and_hashes_the_others(make_box):
     with Director(make_box(hosts=3), "--connections=10") as director:
         clients = director.connect(30)
         assert list(clients.values()) == [2] * 30
+        assert sum("table is full" in line for line in director.lines()) == 1
         director.reload([3], draining=[2])
         assert list(backends_of(clients).values()) == [2] * 10 + [None] * 20
 
