@@ -208,7 +208,7 @@ bench: bench-setup
 	done
 	$(RUN) -m pytest -q bench/micro --benchmark-json=bench/results/micro.json
 
-## Measure zero-copy on the guest's emulated NICs, into bench/results/nic.json (8 minutes).
+## Measure zero-copy on the guest's emulated NICs, into bench/results/nic.json (10 minutes).
 bench-nic: setup
 	$(RUN) -m tests.vm.nic_bench
 

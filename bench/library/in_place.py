@@ -14,11 +14,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from bench.nic.reflector import BURST, opened
+from bench.nic.reflector import opened
 from pyxdp_gossip import Forwarder, HeaderTemplate, SessionTable, XskSocket
 
 OWN_HOST, OWNER = 1, 2
 KEY_BYTES: Final = 8
+BURST: Final = 256  # As in the manual. The forwarder still looks up 64 sessions at a time.
 
 
 def forwarder_for(service: str, keys: bytes, template: HeaderTemplate) -> Forwarder:
