@@ -5,9 +5,12 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/pip -qq --disable-pip-version-check
+# With CONSTRAINTS= and a new $(VENV), pip installs the newest versions.
+CONSTRAINTS ?= packages/constraints.txt
+INSTALL := $(PIP) install $(CONSTRAINTS:%=--constraint %)
 API := build/api
 # This is "sudo" for a user who may use it. It is evaluated once, when a recipe first needs it.
-SUDO = $(eval SUDO := $(shell [ $$(id -u) != 0 ] && sudo true 2> /dev/null && echo sudo))$(SUDO)
+SUDO = $(eval SUDO := $(shell [ $$(id -u) != 0 ] && sh packages/sudo.sh))$(SUDO)
 REQUIRE := PYTHON="$(PYTHON)" sh packages/require.sh
 
 DEBIAN_BUILD := gcc clang libbpf-dev libxdp-dev libelf-dev linux-libc-dev python3-dev python3-venv
@@ -53,17 +56,17 @@ bpftool: setup
 	@for program in /usr/lib/linux-tools/*/bpftool; do \
 		if [ -x $$program ]; then mkdir -p build/bin && ln -sf $$program build/bin; fi; done
 
-$(VENV)/.packages: pyproject.toml | compilers
+$(VENV)/.packages: pyproject.toml $(CONSTRAINTS) | compilers
 	@test -x $(BIN)/python || $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) \
 		and "Python 3.11 or newer is needed: name one, as in make PYTHON=python3.11")'
 	@echo "installing Python packages into $(VENV)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@$(PIP) install --upgrade "pip>=24" "setuptools>=77" "cython>=3.1,<4" "cffi>=1.16"
+	@$(INSTALL) --upgrade "pip>=25.3" "setuptools>=77" "cython>=3.1,<4" "cffi>=1.16"
 	@$(BIN)/python -c 'import tomllib; \
 		p = tomllib.load(open("pyproject.toml", "rb"))["project"]; \
 		print("\n".join(p["dependencies"] + p["optional-dependencies"]["dev"]))' \
 		> $(VENV)/requirements.txt
-	@$(PIP) install -r $(VENV)/requirements.txt
+	@$(INSTALL) -r $(VENV)/requirements.txt
 	@touch $@
 
 $(VENV)/.built: $(VENV)/.packages $(NATIVE_SOURCES) | compilers
@@ -82,7 +85,8 @@ test-slow test-kernel: ZEROCOPY := $(or $(ZEROCOPY),core)
 test-zerocopy test-full: ZEROCOPY := $(or $(ZEROCOPY),all)
 # With STRICT=1, it is a failure if the machine lacks something that a test needs.
 STRICT ?=
-# The maximum number of examples per property test in `make test` and `make test-slow`.
+# The maximum number of examples per property test in `make test` and `make test-slow`. With this
+# variable, each run draws the same ones.
 EXAMPLES := 50
 
 # The variables are repeated here, because sudo drops them.
@@ -208,7 +212,7 @@ bench: bench-setup
 	done
 	$(RUN) -m pytest -q bench/micro --benchmark-json=bench/results/micro.json
 
-## Measure zero-copy on the guest's emulated NICs, into bench/results/nic.json (10 minutes).
+## Measure zero-copy on the guest's emulated NICs, into bench/results/nic.json (8 minutes).
 bench-nic: setup
 	$(RUN) -m tests.vm.nic_bench
 
@@ -297,8 +301,9 @@ wheel: $(VENV)/.built
 	@$(BIN)/python -m build --sdist --outdir build/wheels . > build/sdist.log
 	@for python in $(PYTHONS); do \
 		echo "building the wheel for $$($$python --version) on $(ARCH)"; \
-		$(CROSS) $(PIP) --python $$(command -v $$python) wheel --no-deps -w build/wheels \
-			$(if $(CROSS),--no-build-isolation) build/wheels/*.tar.gz || exit 1; done
+		$(CROSS) $(PIP) --python "$$(command -v $$python)" wheel --no-deps -w build/wheels \
+			$(if $(CROSS),--no-build-isolation,$(CONSTRAINTS:%=--build-constraint %)) \
+			build/wheels/*.tar.gz || exit 1; done
 	@PATH="$$PWD/$(BIN):$$PATH" $(CROSS) $(BIN)/auditwheel repair --strip \
 		-w build/wheels/repaired build/wheels/*.whl \
 		> build/auditwheel.log 2>&1 || { cat build/auditwheel.log; exit 1; }

@@ -65,8 +65,8 @@ if [ $check = has_tool_of ]; then
 	echo "install these packages (Fedora's names), and run make again:$missing" >&2
 	exit 2
 fi
-[ "$(id -u)" = 0 ] && sudo= || sudo=sudo
-if ! $sudo true 2> /dev/null; then
+sudo=
+if [ "$(id -u)" != 0 ] && ! sudo=$(. "${0%/*}/sudo.sh"); then
 	echo "run this as root, and then make again: apt-get install$missing" >&2
 	exit 2
 fi

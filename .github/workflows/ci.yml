@@ -11,8 +11,7 @@ permissions:
 env:
   STRICT: "1"
 
-# These two jobs run what `.ci/run` runs. GitHub sets CI=true, so Hypothesis draws the same examples
-# in each run.
+# These two jobs run what `.ci/run` runs.
 jobs:
   # This is a newcomer's machine: Ubuntu, sudo, and a clone without history.
   test:
@@ -38,4 +37,4 @@ jobs:
           fetch-depth: 0 # The upgrade tests build earlier releases from the history.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: XG_CFLAGS=-Werror make setup
-      - run: make test-slow ZEROCOPY=oldest
+      - run: make test-slow

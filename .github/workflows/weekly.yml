@@ -1,6 +1,7 @@
 # This runs the tests that are marked `full`, and the guests. They boot the newest kernels of their
 # Debian suites, which can break an unchanged tree. `full-variants` also tests the lowest versions of
-# the dependencies, and the BPF objects as the newest clang compiles them.
+# the dependencies, and the BPF objects as the newest clang compiles them. All other tests use the
+# newest Python packages, without packages/constraints.txt.
 name: Weekly
 
 on:
@@ -17,6 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         target:
+          - lint
           - full-variants ZEROCOPY=oldest
           - test-cluster
           - test-zerocopy
@@ -39,4 +41,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         if: ${{ !startsWith(matrix.target, 'test-servers') }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make ${{ matrix.target }}
+      - run: make ${{ matrix.target }} CONSTRAINTS=
