@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import re
 import subprocess
 from collections.abc import Callable
 from functools import cache
@@ -81,7 +82,8 @@ def _source_with_headers(source: Path, flags: tuple[str, ...]) -> bytes:
     """Returns the contents of a C file and of the headers that it includes."""
     command = ["gcc", "-MM", *flags, f"-I{CSRC}", f"-I{PROGRAMS}", str(source)]
     rule = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    return b"".join(Path(name).read_bytes() for name in rule.replace("\\\n", " ").split()[1:])
+    names = [name.replace("\\", "") for name in re.findall(r"(?:\\.|[^\s\\])+", rule)[1:]]
+    return b"".join(Path(name).read_bytes() for name in names)
 
 
 @cache

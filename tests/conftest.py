@@ -4,14 +4,13 @@
 from __future__ import annotations
 
 import os
-import signal
 from typing import Any, Final
 
 import pytest
 
 from tests.examples import load_profile
 from tests.not_run import NotRun
-from tools.paths import ROOT
+from tools import environment
 
 SUMMARY_KEY: Final = (
     "said"  # The key under which an xdist worker returns its lines for the summary.
@@ -26,19 +25,18 @@ LONG: Final = (GUESTS, "tests/box/", "tests/kernel/", "tests/sim/")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Loads the plugin and the hypothesis profile, and restores the default handling of SIGINT.
-
-    A shell without job control starts background commands with SIGINT ignored. Programs under test
-    would inherit that setting, and tests could then not stop them with SIGINT.
-    """
+    """Loads the plugin and the hypothesis profile."""
     if not IN_GUEST:
         config.pluginmanager.register(NotRun())
-    # The Makefile links Ubuntu's bpftool into build/bin, and a user's PATH may lack the others.
-    os.environ["PATH"] = f"{ROOT}/build/bin:{os.environ['PATH']}:/usr/sbin:/sbin"
     if config.pluginmanager.hasplugin("hypothesispytest"):
         load_profile()
-    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Isolates each process that runs tests. That of xdist only prints, for the user's terminal."""
+    if not IN_GUEST and not session.config.pluginmanager.hasplugin("dsession"):
+        environment.isolate()
+        environment.restore_signals()
 
 
 def scope_of(nodeid: str) -> str:

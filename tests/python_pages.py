@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -34,7 +35,8 @@ ANY_LINES: Final = "..."
 
 def shell(script: str, prefix: Sequence[str], folder: Path) -> subprocess.Popen[str]:
     """Starts a script of a page with this environment's Python, behind the command `prefix`."""
-    script = script.replace("sudo ", "").replace("~/venv/bin", str(Path(sys.executable).parent))
+    programs = shlex.quote(str(Path(sys.executable).parent))
+    script = script.replace("sudo ", "").replace("~/venv/bin", programs)
     script = script.replace(" dig ", f" dig +timeout={WAIT_TIMEOUT_S:.0f} ")  # For a busy machine.
     return subprocess.Popen(
         [*prefix, "env", "-C", str(folder), "PYTHONUNBUFFERED=1", "bash", "-ec", script],

@@ -8,7 +8,6 @@ archive is taken for the mirror, and none that fails is an error. Nothing here n
 
 from __future__ import annotations
 
-import os
 import platform
 import re
 import subprocess
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from tools import needs
+from tools.environment import for_downloads
 from tools.needs import CannotRunError
 
 TIMEOUT_S: Final = 900
@@ -136,7 +136,7 @@ def run(*words: str, cwd: Path | None = None) -> str:
     try:
         done = subprocess.run(
             words, cwd=cwd, capture_output=True, text=True, check=False, timeout=TIMEOUT_S,
-            env={**os.environ, "LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"},
+            env={**for_downloads(), "LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"},
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired) as error:
         raise CannotRunError(f"{words[0]} {words[-1]}: {error}") from None

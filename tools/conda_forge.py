@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 from tools import needs
+from tools.environment import for_downloads
 
 
 def install(prefix: Path, *packages: str) -> None:
@@ -14,4 +15,4 @@ def install(prefix: Path, *packages: str) -> None:
     needs.require("conda")
     channel = ["--override-channels", "-c", "conda-forge"]
     command = [str(needs.conda_client()), "create", "-q", "-y", "-p", str(prefix), *channel]
-    subprocess.run([*command, *packages], check=True)
+    subprocess.run([*command, *packages], env=for_downloads(), check=True)

@@ -20,8 +20,8 @@ from typing import Final
 from bench.gossip.crowd import FIRST, LISTENER
 from bench.gossip.figures import Effort, Row, percentiles, row
 from bench.gossip.pop import GossipPop, pop_of, wait_until
-from bench.harness.world import call_inside
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import call_inside
 from pyxdp_gossip.popbox.processes import python_command
 
 SIOCGIFFLAGS, SIOCSIFFLAGS = 0x8913, 0x8914

@@ -16,7 +16,6 @@ from typing import Final
 from bench.gossip.codec import RECORDS_PER_DATAGRAM, events
 from bench.gossip.figures import Effort, Row, row
 from bench.gossip.pop import GOSSIP_PORT, GossipPop, pop_of, wait_until
-from bench.harness.world import call_inside
 from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable, buckets_for
 from pyxdp_gossip.agent.network.sockets import GossipSocket
 from pyxdp_gossip.config.config import Config
@@ -27,6 +26,7 @@ from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import call_inside
 
 RECEIVER, SENDER = 1, 2
 SENDER_ADDRESS: Final = IPv4Address(names.host_address(SENDER).ipv4)

@@ -8,86 +8,25 @@ resources, which it recognises by the dead process's id in their names.
 from __future__ import annotations
 
 import copy
-import ctypes
 import os
 import re
 import shutil
 import subprocess
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.popbox import cgroups
 from pyxdp_gossip.popbox.commands import in_namespace, run
+from pyxdp_gossip.popbox.namespaces import NETNS_ROOT, Result, call_inside, create_namespaces
+from pyxdp_gossip.popbox.namespaces import inside as inside
 from pyxdp_gossip.popbox.processes import Process
 
-Result = TypeVar("Result")
-
-CLONE_NEWNET: Final = 0x40000000
 NAME: Final = re.compile(r"^xgbench(\d+)(?:-\w+)?$")
-NETNS_ROOT: Final = Path("/run/netns")
 RUN_ROOT: Final = Path("/run/pyxdp-gossip")
 PIN_ROOT: Final = mounts.BPFFS / "pyxdp-gossip"
 STOP_TIMEOUT_S: Final = 15.0
-
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def enter(namespace: str) -> None:
-    """Moves the calling thread into a network namespace, given by its name or absolute path.
-
-    `os.setns` would need Python 3.12.
-    """
-    descriptor = os.open(NETNS_ROOT / namespace, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        _set_namespace(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _set_namespace(descriptor: int) -> None:
-    if _libc.setns(descriptor, CLONE_NEWNET) != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
-
-
-@contextmanager
-def inside(namespace: str) -> Iterator[None]:
-    """Moves the calling thread into a network namespace, and back when the context ends.
-
-    Use this instead of `call_inside` for work that a signal must be able to interrupt, because
-    such work has to run in the thread that receives the signal.
-    """
-    home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        enter(namespace)
-        yield
-    finally:
-        _set_namespace(home)
-        os.close(home)
-
-
-def call_inside(namespace: str, function: Callable[..., Result], *arguments: Any) -> Result:
-    """Calls a function in a new thread that enters a network namespace, and returns its result."""
-    results: list[Result] = []
-    failures: list[BaseException] = []
-
-    def work() -> None:
-        try:
-            enter(namespace)
-            results.append(function(*arguments))
-        except BaseException as failure:
-            failures.append(failure)
-
-    thread = threading.Thread(target=work)
-    thread.start()
-    thread.join()
-    if failures:
-        raise failures[0]
-    return results[0]
 
 
 def names_in(folder: Path) -> list[str]:
@@ -158,7 +97,7 @@ class World:
 
     def _add_namespaces(self) -> None:
         for short in self._short_names:
-            run("making a namespace", ["ip", "netns", "add", self.namespace(short)])
+            create_namespaces(self.namespace(short))
             self.exec(short, "sysctl -qw net.ipv6.conf.all.disable_ipv6=1")
             self.ip(short, "link set lo up")
 

@@ -29,13 +29,14 @@ from pathlib import Path
 from typing import Final
 
 from bench.harness.programs import HERE
-from bench.harness.world import NETNS_ROOT, World, clear, inside
+from bench.harness.world import World, clear, inside
 from bench.nic.interrupts import SIGNALS
 from bench.nic.refusals import OWN_NAMESPACE, shown
 from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import links
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox.commands import run
+from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 
 MTU: Final = 1500  # Every driver supports native XDP at this MTU.
 SYSCTLS: Final = tuple(

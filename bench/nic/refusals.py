@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from bench.harness.world import NETNS_ROOT, inside
+from bench.harness.world import inside
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink import messages
@@ -18,6 +18,7 @@ from pyxdp_gossip.netlink.interfaces import RTM_GETLINK
 from pyxdp_gossip.netlink.socket import NLM_F_DUMP, NetlinkError, query, query_all
 from pyxdp_gossip.netlink.veth_peer import RTM_GETNSID
 from pyxdp_gossip.popbox.commands import run
+from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 
 OWN_NAMESPACE: Final = Path("/proc/thread-self/ns/net")
 

@@ -43,8 +43,6 @@ def _prepare(setting: Setting) -> None:
     world = setting.world
     # A veth accepts redirected frames only if its receiving end uses NAPI, through XDP or GRO.
     world.exec(HOST, f"ethtool -K {HOST_DEVICE} gro on")
-    for name in ("all", HOST_DEVICE):
-        world.exec(HOST, f"sysctl -qw net.ipv4.conf.{name}.rp_filter=0")
     world.exec(HOST, "sysctl -qw net.ipv4.ip_forward=1")
     mac = SENDER_MAC.hex(":")
     peer = f"local {HOST_ADDRESS} remote {PEER_ADDRESS} dev {HOST_DEVICE}"

@@ -19,8 +19,8 @@ from functools import cache
 from typing import Final
 
 from bench.harness import programs
-from bench.harness.world import enter
 from pyxdp_gossip.bpf.libbpf import BpfObject
+from pyxdp_gossip.popbox.namespaces import enter
 
 LIVE, XSK = "live frames", "AF_XDP"
 """The two sending methods, as they are named in a benchmark's rows."""

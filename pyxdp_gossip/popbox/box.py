@@ -18,6 +18,7 @@ from pyxdp_gossip.popbox import cgroups, commands, leftovers, names, network, pr
 from pyxdp_gossip.popbox.agents import Agent, Settings, write_key_file
 from pyxdp_gossip.popbox.commands import script_in
 from pyxdp_gossip.popbox.failures import BoxError
+from pyxdp_gossip.popbox.namespaces import create_namespaces
 from pyxdp_gossip.popbox.observer import Observed, Observer
 from pyxdp_gossip.popbox.processes import Process, is_listening
 
@@ -131,8 +132,7 @@ class Box:
         observer.watch([(names.VIP4, names.VIP_PORT), (names.VIP6, names.VIP_PORT)])
         self._observer = observer
         spaces = network.namespaces(self._pid, hosts, clients)
-        lines = "".join(f"netns add {name}\n" for name in spaces)
-        commands.run("creating the namespaces", ["ip", "-batch", "-"], lines)
+        create_namespaces(*spaces)
         router = network.router_script(self._pid, hosts, clients, self._multicast, self._mtu)
         programs = observer.attach_script(hosts, clients)
         commands.run_steps([script_in(spaces[0], "building the router", router + programs)])
@@ -324,7 +324,7 @@ class Box:
         # A deleted namespace keeps its veth for a while, so the link is deleted explicitly.
         self.run_in(router, ["ip", "link", "delete", port])
         commands.run("deleting a namespace", ["ip", "netns", "delete", space])
-        commands.run("creating a namespace", ["ip", "netns", "add", space])
+        create_namespaces(space)
         link = network.new_port_script(self._pid, host, self._multicast, self._mtu)
         link += self._observer.attach_to_hosts([host])
         commands.run_steps([script_in(router, f"linking host {host}", link)])

@@ -18,10 +18,10 @@ from pyxdp_gossip.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import cgroups, names
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.failures import BoxError
+from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 
 RUN_ROOT = Path("/run/pyxdp-gossip")
 PIN_ROOT = Path("/sys/fs/bpf/pyxdp-gossip")
-NETNS_ROOT = Path("/run/netns")
 
 
 def run_folder(pid: int) -> Path:

@@ -25,9 +25,8 @@ def off_everywhere(family: str, key: str) -> list[tuple[str, int]]:
 
 
 def common_sysctls() -> list[tuple[str, int]]:
-    """Returns sysctls that allow asymmetric routing, and skip duplicate address detection."""
+    """Returns sysctls that turn off duplicate address detection and router advertisements."""
     return [
-        *off_everywhere("ipv4", "rp_filter"),
         *off_everywhere("ipv6", "accept_dad"),
         *off_everywhere("ipv6", "accept_ra"),
         ("ipv6/conf/default/dad_transmits", 0),
@@ -138,7 +137,6 @@ def host_script(host: int, tcp_syncookies: int | None) -> str:
         *common_sysctls(),
         ("ipv6/conf/eth0/accept_dad", 0),
         ("ipv6/conf/eth0/accept_ra", 0),
-        ("ipv4/conf/eth0/rp_filter", 0),
         ("ipv4/conf/all/arp_ignore", 1),
         ("ipv4/conf/all/arp_announce", 2),
     ]
@@ -164,7 +162,6 @@ def client_script(client: int) -> str:
     sysctls = [
         *common_sysctls(),
         ("ipv6/conf/eth0/accept_dad", 0),
-        ("ipv4/conf/eth0/rp_filter", 0),
     ]
     lines = [
         "link set lo up",

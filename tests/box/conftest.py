@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from tests.box.kept import KEEPER, KeepPop, MakeBox
+from tests.box.lab import LabBox
 
 HERE = Path(__file__).parent
 SHARED_POP_FIXTURE = "keep_pop"  # The name of the fixture that provides the shared POP.
@@ -94,17 +95,17 @@ def make_box(no_box: None) -> Iterator[MakeBox]:
     """Yields a function that builds a `Box` from its arguments. The box is removed afterwards."""
     with ExitStack() as stack:
 
-        def make(**arguments: Any) -> Box:
-            return stack.enter_context(Box(**arguments))
+        def make(**arguments: Any) -> LabBox:
+            return stack.enter_context(LabBox(**arguments))
 
         yield make
 
 
 @pytest.fixture
-def fetch() -> Callable[[Box, int, int], list[int]]:
+def fetch() -> Callable[[LabBox, int, int], list[int]]:
     """Returns a function that reports which hosts serve `count` new connections from client 1."""
 
-    def ask(box: Box, family: int, count: int) -> list[int]:
+    def ask(box: LabBox, family: int, count: int) -> list[int]:
         vip = names.VIP4 if family == 4 else names.VIP6
         argv = [sys.executable, "-c", FETCH, vip, str(count)]
         owners: list[int] = json.loads(box.run_in(box.client_namespace(1), argv))

@@ -1,22 +1,14 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Inspects a host of a box: its problems, its tc filters, and the release that its agent runs."""
+"""Inspects a host of a box: its tc filters, and the release that its agent runs."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 from pyxdp_gossip.popbox import Box
-from tests.box.control import request
-from tests.box.sockets import inside
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.kernel.tc_programs import tc_programs
 from tests.released import build
-
-
-def problems(box: Box, host: int) -> dict[str, Any]:
-    """Returns the problems that a host's `status` reports, keyed by code."""
-    found = request(box, host, "status")["problems"]
-    return {problem["code"]: problem for problem in found}
 
 
 def has_assess_filter(box: Box, host: int, direction: str = "egress") -> bool:

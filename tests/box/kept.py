@@ -8,8 +8,9 @@ from collections.abc import Callable
 from typing import Any
 
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import Settings
+from tests.box.lab import LabBox
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.reusable_box import ReusableBox
 
@@ -19,7 +20,7 @@ SETTINGS: Settings = {
 }
 """The agents' settings, unless a test gives its own."""
 
-MakeBox = Callable[..., Box]
+MakeBox = Callable[..., LabBox]
 """A function that builds a box from the arguments of `Box`."""
 KeepPop = Callable[..., RunningPop]
 """See `Keeper.pop`."""

@@ -13,7 +13,6 @@ from pyxdp_gossip.popbox.crowd import Crowd, Tally
 from pyxdp_gossip.popbox.observer import Observed
 from pyxdp_gossip.popbox.processes import Process
 from pyxdp_gossip.session import Session
-from tests.box.control import request
 from tests.box.host_maps import HostMaps, session_key
 from tests.box.reusable_box import ReusableBox
 from tests.box.static_host import attach_static_host
@@ -76,7 +75,7 @@ class RunningPop:
                 if box.agent(host).process is not None:
                     box.stop_agent(host)
             box.start_agents(changed, self.settings)
-            wait_for(self._all_hosts_alive, "every host is alive to all others")
+            box.wait_formed()
         for host in box.host_ids:
             if self._mapped_by.get(host) is not box.agent(host).process:
                 self.reopen(host)
@@ -88,14 +87,6 @@ class RunningPop:
         process = self.box.agent(host).process
         runs = process is not None and process.popen.poll() is None
         return runs and self._configuration(host) == self._configured[host]
-
-    def _all_hosts_alive(self) -> bool:
-        for host in self.box.host_ids:
-            members = request(self.box, host, "status")["members"]
-            alive = [one for one in members if one["state"] == "alive"]
-            if len(alive) != len(self.box.host_ids) - 1:
-                return False
-        return True
 
     def maps(self, host: int) -> HostMaps:
         """Returns a host's maps, which are cached. Call `reopen` after restarting its agent."""

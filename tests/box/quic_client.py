@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from pyxdp_gossip.popbox.http3.connection import Connection, Response
-from tests.kernel.namespaces import call_inside
+from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.waiting import WAIT_TIMEOUT_S
 
 LONG_HEADER, FIXED_BIT = 0x80, 0x40

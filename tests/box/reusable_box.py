@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Restores a box to its initial state, so that the next test can use it."""
 
-from pyxdp_gossip.popbox import Box, BoxError, cgroups, commands, leftovers, names
+from pyxdp_gossip.popbox import BoxError, cgroups, commands, leftovers, names
 from pyxdp_gossip.popbox.commands import script_in
+from tests.box.lab import LabBox
 
 END_CONNECTIONS = """
 ! command -v nft > /dev/null || nft flush ruleset
@@ -10,7 +11,7 @@ ss -HtnK state connected > /dev/null
 """
 
 
-class ReusableBox(Box):
+class ReusableBox(LabBox):
     """A box that several tests use in turn."""
 
     def restore(self) -> None:

@@ -17,10 +17,11 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox.namespaces import inside
 from pyxdp_gossip.popbox.processes import Process
 from pyxdp_gossip.popbox.proxy import SMALL_BYTES
 from pyxdp_gossip.session import Session
-from tests.box.sockets import FAMILIES, VIPS, inside
+from tests.box.sockets import FAMILIES, VIPS
 from tests.waiting import WAIT_TIMEOUT_S
 
 ETH_P_ALL: Final = 3

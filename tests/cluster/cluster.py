@@ -20,6 +20,7 @@ from typing import Any, Final, Self
 from pyxdp_gossip.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import cgroups
 from pyxdp_gossip.popbox.commands import in_namespace
+from pyxdp_gossip.popbox.namespaces import create_namespaces
 from tests.waiting import wait_for
 from tools.cluster_programs import BIN
 
@@ -153,9 +154,8 @@ class Cluster:
     # ---- the network and the control plane ----
 
     def _add_namespace(self, name: str) -> None:
-        subprocess.run(["ip", "netns", "add", self.namespace(name)], check=True)
-        self.run(name, "ip link set lo up; sysctl -qw net.ipv4.conf.all.rp_filter=0")
-        self.run(name, "sysctl -qw net.ipv4.conf.default.rp_filter=0 net.ipv4.ip_forward=1")
+        create_namespaces(self.namespace(name))
+        self.run(name, "ip link set lo up; sysctl -qw net.ipv4.ip_forward=1")
 
     def _make_network(self) -> None:
         self._add_namespace("router")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import shlex
 import signal
 import socket
 import sys
@@ -24,6 +25,7 @@ import pytest
 from pyxdp_gossip.config.key_file import generate_key_line
 from pyxdp_gossip.kubernetes.desired import KEEP
 from pyxdp_gossip.kubernetes.labels import READY
+from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.cluster.cluster import IMAGE, Cluster, address_of
 from tests.cluster.server import DRAIN_S
 from tests.cluster.stage import (
@@ -55,7 +57,6 @@ from tests.cluster.stage import (
     withdrawn,
 )
 from tests.cluster.traffic import CLIENTS, Clients, Traffic
-from tests.kernel.namespaces import call_inside
 from tests.waiting import wait_for
 from tools import manifest
 
@@ -86,7 +87,7 @@ def test_two_commands_install_it_and_all_checks_pass(cluster: Cluster) -> None:
     wait_for(lambda: len(cluster.get(leases)["items"]) == 3, "the leases")
     url = f"http://{address_of(1)}:9469/metrics"
     fetch = f"import urllib.request; print(urllib.request.urlopen({url!r}).read())"
-    assert "connections_kept" in cluster.run("router", f"{sys.executable} -", fetch)
+    assert "connections_kept" in cluster.run("router", f"{shlex.quote(sys.executable)} -", fetch)
 
 
 def test_change_of_next_hops(cluster: Cluster) -> None:

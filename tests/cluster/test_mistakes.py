@@ -18,6 +18,7 @@ from contextlib import closing
 import pytest
 
 from pyxdp_gossip.kubernetes.desired import KEEP
+from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.cluster import traefik
 from tests.cluster.cluster import IMAGE, address_of
 from tests.cluster.stage import (
@@ -48,7 +49,6 @@ from tests.cluster.stage import (
 )
 from tests.cluster.traefik import WEB, WEB_TWIN
 from tests.cluster.traffic import CLIENTS, Traffic
-from tests.kernel.namespaces import call_inside
 from tests.waiting import wait_for
 from tools.paths import ROOT
 

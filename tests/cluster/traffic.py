@@ -14,8 +14,8 @@ from collections.abc import Iterable
 from contextlib import closing
 
 from pyxdp_gossip.popbox.commands import in_namespace
+from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.cluster.cluster import Cluster
-from tests.kernel.namespaces import call_inside
 from tests.waiting import wait_for
 
 CLIENTS = 20  # The number of clients for each VIP and protocol.

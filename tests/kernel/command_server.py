@@ -16,8 +16,8 @@ from typing import Final
 
 import click
 
-from bench.harness.world import enter
 from pyxdp_gossip.cli import cli
+from pyxdp_gossip.popbox.namespaces import enter
 
 OFTEN_STARTED: Final = ("run", "doctor", "status", "keygen", "detach", "explain")
 # The maximum size of a request to this server. Most of a request is the command's environment.

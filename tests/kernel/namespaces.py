@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from bench.harness.world import Result, call_inside
+from pyxdp_gossip.popbox.namespaces import Result, call_inside, create_namespaces
 from tests.waiting import WAIT_TIMEOUT_S
 
 
@@ -25,7 +25,7 @@ class Namespace:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        command("ip", "netns", "add", name)
+        create_namespaces(name)
         self.ip("link set lo up")
 
     def ip(self, words: str) -> str:

@@ -13,6 +13,7 @@ from typing import Final
 
 from pyxdp_gossip.release import COMPATIBLE
 from tools import needs
+from tools.environment import for_downloads
 from tools.paths import ROOT
 
 FIRST: Final = COMPATIBLE[0]
@@ -85,7 +86,7 @@ def released_package(release: str) -> Path:
             # Without --old-file, make would install the release into this environment.
             make = ["make", "--old-file=.venv/.built", "deb", "DIST=dist"]
             quick = {**QUICK, "XG_CFLAGS": QUICK["CFLAGS"]}
-            subprocess.run(make, cwd=tree, env=os.environ | quick, check=True)
+            subprocess.run(make, cwd=tree, env=for_downloads() | quick, check=True)
             (tree / "dist").replace(folder)
     (package,) = folder.glob("*.deb")
     return package

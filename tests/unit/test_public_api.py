@@ -6,6 +6,7 @@ from __future__ import annotations
 import ast
 import dataclasses
 import inspect
+import os
 import re
 import subprocess
 import sys
@@ -291,7 +292,7 @@ def test_the_api_reference_builds_without_a_warning_and_has_all_names(tmp_path: 
     done = subprocess.run(
         [
             "make", "-s", "--old-file=setup", "docs", f"API={tmp_path}",
-            f"BIN={Path(sys.executable).parent}",
+            f"BIN={os.path.relpath(Path(sys.executable).parent, ROOT)}",
         ],
         cwd=ROOT, capture_output=True, text=True, check=False,
     )  # fmt: skip

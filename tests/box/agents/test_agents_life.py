@@ -10,6 +10,7 @@ import pytest
 from pyxdp_gossip.popbox import Box, BoxError, agents, leftovers
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.crowd import Crowd
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.host_maps import forwarding_program, program_id
 from tests.box.kept import SETTINGS, KeepPop, MakeBox
 from tests.box.pop import (
@@ -19,7 +20,6 @@ from tests.box.pop import (
     change_hops,
     nothing_misdelivered,
 )
-from tests.box.sockets import inside
 from tests.box.traffic import Connection, session_of, start_storm
 from tests.kernel.tc_programs import tc_programs
 from tests.waiting import wait_for

@@ -14,11 +14,11 @@ import pytest
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.crowd import Crowd
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.host_state import runs_release
 from tests.box.http3.pop import is_bound
 from tests.box.other_agents import other_agents
 from tests.box.pop import assert_nothing_broke
-from tests.box.sockets import inside
 from tests.released import build
 from tests.waiting import wait_for
 

@@ -3,23 +3,22 @@
 
 import json
 import signal
-import subprocess
 import sys
 from contextlib import suppress
 from typing import Any
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import Settings
-from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.control import request
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.other_agents import released_agents
 from tests.box.pop import assert_nothing_broke, change_hops
 from tests.released import build
-from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tests.waiting import wait_for
 
 PREFIXES = ["198.51.100.0/24", "2001:db8:100::/120"]
 SERVICES = [{"vip": PREFIXES, "port": [80, 443], "protocol": ["tcp", "udp"]}]
@@ -39,7 +38,7 @@ signal.pause()
 """
 
 
-def shared_file(box: Box, host: int, services: list[dict[str, Any]]) -> Settings:
+def shared_file(box: LabBox, host: int, services: list[dict[str, Any]]) -> Settings:
     """Removes the id, interface and group. Only the paths differ, as the hosts share one disk."""
     id_file = str(box.host_folder(host) / "host-id")
     return {
@@ -49,7 +48,7 @@ def shared_file(box: Box, host: int, services: list[dict[str, Any]]) -> Settings
     }
 
 
-def start(box: Box, hosts: list[int], services: list[dict[str, Any]] = SERVICES) -> None:
+def start(box: LabBox, hosts: list[int], services: list[dict[str, Any]] = SERVICES) -> None:
     for host in hosts:
         for prefix in PREFIXES:
             box.run_in(box.host_namespace(host), f"ip route replace local {prefix} dev lo".split())
@@ -60,26 +59,20 @@ def start(box: Box, hosts: list[int], services: list[dict[str, Any]] = SERVICES)
         box.agent(host).wait_ready()
 
 
-def command(box: Box, host: int, *words: str) -> subprocess.CompletedProcess[str]:
-    argv = [sys.executable, "-m", "pyxdp_gossip", *words, "--config", str(box.agent(host).config)]
-    prefix = in_namespace(box.host_namespace(host))
-    return subprocess.run([*prefix, *argv], capture_output=True, text=True, timeout=WAIT_TIMEOUT_S)
+def id_of(box: LabBox, host: int) -> int:
+    return int(box.status(host)["host"])
 
 
-def id_of(box: Box, host: int) -> int:
-    return int(request(box, host, "status")["host"])
+def pop_problems(box: LabBox) -> set[str]:
+    return {one["code"] for one in box.status(1)["pop_problems"]}
 
 
-def problems(box: Box) -> set[str]:
-    return {one["code"] for one in request(box, 1, "status")["pop_problems"]}
-
-
-def hosts_in(box: Box, host: int, state: str) -> set[int]:
-    members = request(box, host, "status")["members"]
+def hosts_in(box: LabBox, host: int, state: str) -> set[int]:
+    members = box.status(host)["members"]
     return {one["host"] for one in members if one["state"] == state}
 
 
-def wait_until_met(box: Box, hosts: list[int]) -> None:
+def wait_until_met(box: LabBox, hosts: list[int]) -> None:
     """Waits until the hosts have received each other's gossip.
 
     A ready host may not have: its join ends after a timeout if the machine is busy.
@@ -95,7 +88,7 @@ def wait_until_met(box: Box, hosts: list[int]) -> None:
         wait_for(has_met_all, f"host {host} finds the others")
 
 
-def visit(box: Box, crowd: Crowd, *next_hops: list[int]) -> None:
+def visit(box: LabBox, crowd: Crowd, *next_hops: list[int]) -> None:
     for hosts in next_hops:
         box.set_next_hops(hosts)
         crowd.broken_so_far()
@@ -163,7 +156,7 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
         wait_until_met(box, [*eight, added, clone])
         visit(box, crowd, [clone, added])
 
-        assert command(box, 7, "drain", "--wait").returncode == 0
+        assert box.command(7, "drain", "--wait").returncode == 0
         box.agent(7).stop(signal.SIGHUP)
         box.kill_host(7)
         box.kill_host(8)
@@ -171,15 +164,15 @@ def test_hosts_are_added_cloned_reimaged_and_retired(make_box: MakeBox) -> None:
             wait_for(
                 lambda host=host: hosts_in(box, host, "dead") >= {ids[7], ids[8]}, "their deaths"
             )
-        assert f"host_dead_{ids[8]}" in problems(box)
-        assert not [code for code in problems(box) if code.endswith(f"_{ids[7]}")]
-        assert command(box, 3, "forget", str(ids[2])).returncode == 2
-        assert command(box, 3, "forget", str(ids[8])).returncode == 0
+        assert f"host_dead_{ids[8]}" in pop_problems(box)
+        assert not [code for code in pop_problems(box) if code.endswith(f"_{ids[7]}")]
+        assert box.command(3, "forget", str(ids[2])).returncode == 2
+        assert box.command(3, "forget", str(ids[8])).returncode == 0
         visit(box, crowd, [1, 5, added])
         assert_nothing_broke(crowd.finish())
     with suppress(AssertionError):  # The assertion below shows the problems.
-        wait_for(lambda: not problems(box), "no host reports a problem", timeout_s=60)
-    status, doctor = command(box, 1, "status"), command(box, 1, "doctor")
+        wait_for(lambda: not pop_problems(box), "no host reports a problem", timeout_s=60)
+    status, doctor = box.command(1, "status"), box.command(1, "doctor")
     assert status.returncode == 0, status.stdout
     assert len(doctor.stdout.splitlines()) < 60, doctor.stdout
 
@@ -202,7 +195,7 @@ def test_ten_thousand_service_changes_break_no_connection(make_box: MakeBox) -> 
         assert changed >= 10_000
         change_hops(box, 2, 2, crowd)
         assert_nothing_broke(crowd.finish())
-    assert all(len(request(box, host, "status")["services"]) == 51 for host in box.host_ids)
+    assert all(len(box.status(host)["services"]) == 51 for host in box.host_ids)
 
 
 @pytest.mark.slow

@@ -12,9 +12,8 @@ import pytest
 
 from pyxdp_gossip.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from pyxdp_gossip.popbox.processes import python_command
-from tests.box.control import request
-from tests.box.sockets import inside
 from tests.pages import code_blocks
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
@@ -67,7 +66,7 @@ def peer_of(box, host):
     """Returns this host's view of the other one, once that is ready."""
 
     def ready():
-        return [one for one in request(box, host, "status")["members"] if one["ready"]]
+        return [one for one in box.status(host)["members"] if one["ready"]]
 
     return wait_for(ready, "the nodes to join", poll_s=0.1)[0]
 

@@ -10,8 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from pyxdp_gossip.popbox import agents, names
-from tests.box.control import request
-from tests.box.sockets import inside
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 CLIENTS = 8
@@ -92,7 +91,7 @@ def connect():
 
     def connect_to(box, host):
         def is_known():
-            members = request(box, 1, "status")["members"]
+            members = box.status(1)["members"]
             return any(one["host"] == host and one["sessions"] >= CLIENTS for one in members)
 
         box.set_next_hops([host])
@@ -165,7 +164,7 @@ def test_second_process_is_pointed_to_remote_node(make_box):
     error = output_of(launch(box, 1, SERVER + WITH, name="second")).splitlines()[-1]
     assert "RunningError" in error
     assert "RemoteNode" in error
-    assert request(box, 1, "status")["host"] == 1
+    assert box.status(1)["host"] == 1
     first.send(signal.SIGTERM)
     for state in ("not started", "synced", "stopped"):
         assert f"<Node host 1, {state}>" in output_of(first)
@@ -189,7 +188,7 @@ def test_starved_node_names_the_gil_and_finds_a_dead_host(make_box, connect):
         servers[0].send(signal.SIGSTOP)
         time.sleep(0.6)
         servers[0].send(signal.SIGCONT)
-        assert "starved" not in str(request(box, 1, "status")["problems"])
+        assert "starved" not in str(box.status(1)["problems"])
     for server in servers:
         server.send(signal.SIGUSR1)
     for server in servers:

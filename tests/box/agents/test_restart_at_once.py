@@ -9,11 +9,11 @@ from signal import SIGTERM, Signals
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.processes import Process, python_command
 from tests.box.control import request
-from tests.box.host_commands import command, done
+from tests.box.lab import LabBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 from tools.paths import ROOT
@@ -23,7 +23,7 @@ SIGNALS = {key: Signals[name] for key, name in re.findall(r"(?m)^(\w+)=(SIG\w+)"
 STOP, RESTART = SIGNALS["KillSignal"], SIGNALS["RestartKillSignal"]
 
 
-def spawn(box: Box, host: int) -> Process:
+def spawn(box: LabBox, host: int) -> Process:
     """Starts an agent as systemd does, which leaves the ready file and the configuration alone."""
     agent = box.agent(host)
     words = ("run", "--config", str(agent.config), "--ready-file", str(agent.ready))
@@ -31,7 +31,7 @@ def spawn(box: Box, host: int) -> Process:
     return agent.process
 
 
-def announced(box: Box) -> list[int]:
+def announced(box: LabBox) -> list[int]:
     return [host for host in box.host_ids if box.agent(host).ready.exists()]
 
 
@@ -54,7 +54,7 @@ def test_restart_of_all_agents_keeps_the_ready_files(make_box, fetch):
     # The control: each kind of stop withdraws the host.
     box.agent(1).stop(STOP)
     box.agent(2).stop(SIGTERM)
-    done(box, 3, "upgrade")
+    box.output(3, "upgrade")
     wait_for(lambda: not announced(box), "the removal of the ready files")
 
 
@@ -75,13 +75,13 @@ def test_restart_with_a_typo_keeps_the_pop_and_its_commands(make_box, fetch, typ
     for host in box.host_ids:
         config = box.agent(host).config
         config.write_text(config.read_text().replace("hand_off", typo))
-        assert f'\n "host": {host},' in command(box, host, "status", "--json").stdout
-    assert command(box, 1, "reload").returncode == 1
-    assert "an agent is running" in command(box, 1, "detach").stderr
+        assert f'\n "host": {host},' in box.command(host, "status", "--json").stdout
+    assert box.command(1, "reload").returncode == 1
+    assert "an agent is running" in box.command(1, "detach").stderr
     for host in box.host_ids:
         box.agent(host).stop(RESTART)
-        assert command(box, host, "run", f"--ready-file={box.agent(host).ready}").returncode == 2
-    assert "the XDP program" in done(box, 1, "detach")
+        assert box.command(host, "run", f"--ready-file={box.agent(host).ready}").returncode == 2
+    assert "the XDP program" in box.output(1, "detach")
     links = [box.run_in(box.host_namespace(host), ["ip", "link"]) for host in box.host_ids]
     assert ["xdp" in shown for shown in links] == [False, True]
     assert announced(box) == [1, 2]
@@ -105,4 +105,4 @@ def test_connection_that_ends_during_a_restart_leaves_no_waiting_client(make_box
         wait_for(lambda: not is_in_table(), "the new agent's snapshot")
         box.set_next_hops([2])
     wait_for(lambda: box.agent_stats(2)["dataplane"]["miss_flooded"], "the client's FIN")
-    assert request(box, 2, "status")["members"][0]["waiting"] == 0
+    assert box.status(2)["members"][0]["waiting"] == 0

@@ -32,7 +32,7 @@ def test_upgrade_from_killed_released_agents_breaks_no_connection(
 ) -> None:
     box = make_box(hosts=2)
     with released_agents():
-        box.start_agents()
+        box.start_agents(forms=False)  # The first release has no `status`.
     assert all(runs_release(box, host) for host in box.host_ids)
     with nothing_misdelivered(box), Crowd(box, CONNECTIONS, seed=1) as crowd:
         crowd.wait_ready()

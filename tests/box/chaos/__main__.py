@@ -26,6 +26,7 @@ from tests.box.chaos.schedule import AT_ONCE, HOSTS, Fault, History, draw, situa
 from tests.box.situations.runner.judge import delays, harm
 from tests.box.situations.runner.measured import Play
 from tests.box.situations.runner.stage import Stage, play
+from tools import environment
 from tools.paths import ROOT
 
 LOGS: Final = ROOT / "build" / "chaos"
@@ -205,4 +206,5 @@ def main(
 
 
 if __name__ == "__main__":
+    environment.isolate()
     main()

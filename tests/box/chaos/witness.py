@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyxdp_gossip.popbox.commands import in_namespace
-from pyxdp_gossip.popbox.leftovers import NETNS_ROOT
+from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 from tests.box.situations.runner.judge import ALLOWED_DELAY_S
 from tests.box.situations.runner.measured import LIMIT_S, Clock, Outcome
 from tests.box.situations.runner.situation import SLOW_PROXY_PORT

@@ -27,6 +27,7 @@ from tests.box.situations.runner.page import COMBINATIONS, PAGE
 from tests.box.situations.runner.plays import PlayError, run
 from tests.box.situations.runner.row import Row
 from tests.released.build import NEWEST
+from tools import environment
 
 Result = Row | PlayError
 IN_GUEST: Final = (
@@ -141,4 +142,5 @@ def main(
 
 
 if __name__ == "__main__":
+    environment.isolate()
     main()

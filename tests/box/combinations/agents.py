@@ -51,7 +51,7 @@ def _drains(pop: Pop) -> None:
 
 def _still_drains(pop: Pop) -> None:
     if pop.has_agent(SPECIAL):
-        is_draining = request(pop.box, SPECIAL, "status")["draining"]
+        is_draining = pop.box.status(SPECIAL)["draining"]
         pop.stage.expect(is_draining, "the drain has ended")
 
 

@@ -108,7 +108,7 @@ def _host_dies(pop: Pop, host: int) -> None:
     """
     pop.true_problems.add(f"host_dead_{host}")
     pop.without_carrier.add(host)
-    pop.shell(host, DROP_TCP)
+    pop.box.shell(host, DROP_TCP)
     time.sleep(RESPONSE_S)
     pop.ip(host, "".join(f"link set {device} down\n" for device in pop.uplinks))
     events.power_fails(host)(pop.stage)

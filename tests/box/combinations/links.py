@@ -131,12 +131,12 @@ def _two_uplinks(pop: Pop) -> None:
 def _merge(pop: Pop) -> None:
     for host in pop.box.host_ids:
         for device in two_uplinks.DEVICES if len(pop.uplinks) > 1 else ("eth0",):
-            pop.shell(host, MERGES.format(device=device))
+            pop.box.shell(host, MERGES.format(device=device))
 
 
 def _firewall(pop: Pop, last: str) -> None:
     for host in pop.box.host_ids:
-        pop.shell(host, FIREWALL.format(admin=ADMIN_PORT, gossip=DEFAULT_PORT, last=last))
+        pop.box.shell(host, FIREWALL.format(admin=ADMIN_PORT, gossip=DEFAULT_PORT, last=last))
 
 
 @cache

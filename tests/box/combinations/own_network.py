@@ -11,11 +11,11 @@ from typing import Final
 
 from pyxdp_gossip.bpf import tcx
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.combinations.agents import ANNOUNCE_TABLE
 from tests.box.combinations.pop import ADMIN_PORT, Pop
-from tests.box.host_commands import done
 from tests.box.situations.runner.measured import LIMIT_S
-from tests.box.sockets import FAMILIES, inside
+from tests.box.sockets import FAMILIES
 from tests.kernel.tc_programs import tc_programs
 
 PAUSE_S: Final = 0.5
@@ -75,7 +75,7 @@ class OwnConnections:
 
 def network_state(pop: Pop, host: int) -> set[str]:
     """Returns the lines that describe a host's network. Announced routes are meant to stay."""
-    lines = pop.shell(host, STATE).splitlines()
+    lines = pop.box.shell(host, STATE).splitlines()
     with inside(pop.box.host_namespace(host)):
         lines += [f"{tc_programs(pop.device, way)} programs at {way}" for way in tcx.ATTACH_TYPES]
     return {" ".join(one.split()) for one in lines if f"table {ANNOUNCE_TABLE}" not in one}
@@ -90,4 +90,4 @@ def remove_agents(pop: Pop) -> None:
         elif box.agent(host).process is not None:
             box.stop_agent(host)
         elif box.agent(host).log.exists():
-            done(box, host, "detach")
+            box.output(host, "detach")

@@ -29,7 +29,6 @@ from pyxdp_gossip.popbox.interrupts import interruptible
 from tests.box.combinations import agents, events, guest, links, own_network, servers, visits
 from tests.box.combinations.covering import Combination, parse
 from tests.box.combinations.pop import HOSTS, SPECIAL, Pop
-from tests.box.control import request
 from tests.box.situations.runner import judge, stage
 from tests.box.situations.runner.situation import (
     BUSY,
@@ -155,7 +154,7 @@ class Script:
         """Returns the problems that the agents report."""
         pop, found = self._pop, set()
         for host in filter(pop.has_agent, pop.box.host_ids):
-            status = request(pop.box, host, "status")
+            status = pop.box.status(host)
             found |= {one["code"] for one in status["problems"]}
             found |= {one["check"] for one in status["warnings"]} & BREAKING
         return found

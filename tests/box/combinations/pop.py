@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from signal import Signals
 from typing import Any, Final
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.processes import Process
+from tests.box.lab import LabBox
 from tests.box.situations.runner.situation import Clients
 from tests.box.situations.runner.stage import Stage
 from tests.box.situations.traffic.visitors import Visitors
@@ -74,7 +75,7 @@ class Pop:
     visitors: list[Visitors] = field(default_factory=list)
 
     @property
-    def box(self) -> Box:
+    def box(self) -> LabBox:
         return self.stage.box
 
     @property
@@ -84,9 +85,6 @@ class Pop:
     def address_of(self, host: int) -> str:
         address = names.host_address(host)
         return address.ipv4 if self.family == 4 else address.ipv6
-
-    def shell(self, host: int, script: str) -> str:
-        return self.box.run_in(self.box.host_namespace(host), ["sh", "-e", "-s"], script)
 
     def ip(self, host: int, lines: str) -> None:
         self.box.run_in(self.box.host_namespace(host), ["ip", "-batch", "-"], lines)

@@ -82,7 +82,7 @@ def _translate(pop: Pop, port: int, target: Callable[[int], str], target_port: i
     for host in pop.box.host_ids:
         address = target(host) if pop.family == 4 else f"[{target(host)}]"
         rule = f"{ip} daddr {pop.vip} tcp dport {port} dnat to {address}:{target_port}"
-        pop.shell(host, DNAT.format(ip=ip, rule=rule))
+        pop.box.shell(host, DNAT.format(ip=ip, rule=rule))
 
 
 def _behind_dnat(pop: Pop) -> None:

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from tests.box.combinations.pop import Pop
-from tests.box.control import request
 from tests.box.situations.events.hand_off import expect_status
 from tests.box.situations.events.hosts import paused_proxies
 from tests.box.situations.traffic.visitors import Visitor, Visitors
@@ -66,10 +65,10 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
     for host in handing_off:
         # A host that only observes takes no client. The refused visitors then need a report.
         others = filter(pop.has_agent, set(pop.next_hops) - avoided)
-        settings = {_web_service(request(pop.box, one, "status"))["forward"] for one in others}
+        settings = {_web_service(pop.box.status(one))["forward"] for one in others}
         if settings != {"observe"}:
             expect_status(stage, host, _has_settled, "taker")
-            pop.hand_off_problems[host] = _hand_off_problems(request(pop.box, host, "status"))
+            pop.hand_off_problems[host] = _hand_off_problems(pop.box.status(host))
     ports = [port + shift for port in FIRST_PORTS]
     with paused_proxies(stage, paused):
         group = Visitors(name, stage.box.client_namespace(1), ports, family=pop.family)

@@ -94,7 +94,7 @@ def test_history_query_does_not_disturb_a_host_with_the_released_version(
     box = make_box(hosts=2)
     with released_agents():
         box.start_agent(2)
-    box.start_agent(1)
+    box.start_agents([1], forms=False)  # The first release has no `status`.
     with Crowd(box, CONNECTIONS, seed=1) as crowd:
         crowd.wait_ready()
         box.set_next_hops([1])

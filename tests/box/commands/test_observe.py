@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.crowd import Crowd, Tally
-from tests.box.host_commands import done
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
@@ -23,7 +23,7 @@ FEW = 5
 SERVICES = {4: f"tcp {names.VIP4}:80", 6: f"tcp [{names.VIP6}]:80"}
 
 
-def moved(box: Box, are_known: Callable[[], bool] = lambda: True) -> Tally:
+def moved(box: LabBox, are_known: Callable[[], bool] = lambda: True) -> Tally:
     """Opens connections to host 1, routes them to host 2, and returns the clients' results.
 
     The route changes as soon as `are_known` returns true.
@@ -36,9 +36,9 @@ def moved(box: Box, are_known: Callable[[], bool] = lambda: True) -> Tally:
         return crowd.finish()
 
 
-def by_service(box: Box, host: int) -> dict[str, dict[str, Any]]:
+def by_service(box: LabBox, host: int) -> dict[str, dict[str, Any]]:
     """Returns the service rows of `pyxdp-gossip status`, keyed by service."""
-    status = json.loads(done(box, host, "status", "--json"))
+    status = json.loads(box.output(host, "status", "--json"))
     return {one["service"]: one for one in status["services"]}
 
 
@@ -61,14 +61,14 @@ def test_observe_mode_counts_strays_and_does_not_forward_them(make_box: MakeBox)
 
 
 @pytest.fixture
-def observing(make_box: MakeBox) -> Box:
+def observing(make_box: MakeBox) -> LabBox:
     """Returns a box of two hosts whose agents only observe."""
     box = make_box(hosts=2)
     box.start_agents(settings=OBSERVE)
     return box
 
 
-def opened(box: Box, host: int) -> dict[int, list[Connection]]:
+def opened(box: LabBox, host: int) -> dict[int, list[Connection]]:
     """Opens connections to both services of a host, and returns them by family."""
     box.set_next_hops([host])
     found = {family: [Connection(box, family).connect() for _ in range(FEW)] for family in (4, 6)}
@@ -88,18 +88,18 @@ def survivors(connections: list[Connection]) -> int:
     return alive
 
 
-def canary(box: Box, host: int, forward: str) -> None:
+def canary(box: LabBox, host: int, forward: str) -> None:
     """Sets `forward` for the IPv4 service only, and reloads the host's configuration."""
     services = [
         {"vip": names.VIP4, "port": 80, "protocol": "tcp", "forward": forward},
         {"vip": names.VIP6, "port": 80, "protocol": "tcp"},
     ]
     box.agent(host).configure({**OBSERVE, "service": services})
-    assert done(box, host, "reload").startswith("reloaded")
+    assert box.output(host, "reload").startswith("reloaded")
 
 
 @pytest.mark.full
-def test_reload_enables_forwarding_for_one_service_only(observing: Box) -> None:
+def test_reload_enables_forwarding_for_one_service_only(observing: LabBox) -> None:
     box = observing
     connections = opened(box, 1)
     canary(box, 2, "on")
@@ -116,7 +116,7 @@ def test_reload_enables_forwarding_for_one_service_only(observing: Box) -> None:
 
 @pytest.mark.full
 def test_restarted_agent_adopts_the_tables_and_applies_the_new_forward_setting(
-    observing: Box,
+    observing: LabBox,
 ) -> None:
     box = observing
     connections = opened(box, 1)

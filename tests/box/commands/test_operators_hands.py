@@ -13,9 +13,10 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.popbox import Box
-from tests.box.host_commands import COMMAND_S, announcer, command, done
+from tests.box.host_commands import announcer
 from tests.box.kept import KeepPop, MakeBox
+from tests.box.lab import LabBox
+from tests.waiting import WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +25,7 @@ CLIENT = Path(__file__).with_name("short_lives.py")
 
 
 @contextmanager
-def clients(box: Box) -> Iterator[dict[str, Any]]:
+def clients(box: LabBox) -> Iterator[dict[str, Any]]:
     """Runs short connections during the block, and then fills the yielded dict with the results."""
     process = box.start_on_client(1, "lives", [sys.executable, str(CLIENT), box.vip, str(CLIENTS)])
     assert process.popen.stdout is not None
@@ -42,7 +43,7 @@ def test_rolling_reboot_breaks_no_connection(make_box: MakeBox) -> None:
     with clients(box) as result, announcer(box):
         time.sleep(2)
         for host in box.host_ids:
-            assert "no session is left" in done(box, host, "drain", "--wait")
+            assert "no session is left" in box.output(host, "drain", "--wait")
             box.kill_host(host)
             box.boot_host(host)
             box.agent(host).spawn()
@@ -57,10 +58,10 @@ def test_rolling_upgrade_breaks_no_connection(keep_pop: KeepPop) -> None:
     box = pop.box
     with clients(box) as result, announcer(box):
         for host in box.host_ids:
-            done(box, host, "upgrade")
+            box.output(host, "upgrade")
             agent = box.agent(host)
             assert agent.process is not None
-            agent.process.popen.wait(COMMAND_S)
+            agent.process.popen.wait(WAIT_TIMEOUT_S)
             agent.forget()
             agent.spawn(pop.settings)
             agent.wait_ready()
@@ -73,15 +74,15 @@ def test_control_commands_report_the_state_of_a_live_pop(make_box: MakeBox) -> N
     box.start_agents()
     with clients(box):
         time.sleep(1)
-        status = json.loads(done(box, 1, "status", "--json"))
+        status = json.loads(box.output(1, "status", "--json"))
         assert (status["host"], status["ready"], status["problems"]) == (1, True, [])
         assert [one["host"] for one in status["members"]] == [2]
-        sessions = json.loads(done(box, 1, "sessions", "--json"))
+        sessions = json.loads(box.output(1, "sessions", "--json"))
         assert sessions["count"] == len(sessions["sessions"]) > 0
-        assert json.loads(done(box, 1, "drain", "--check", "--json"))["takers"] == [2]
-    assert done(box, 2, "reload").startswith("reloaded")
-    assert command(box, 2, "owner", "203.0.113.99").returncode == 1
-    done(box, 2, "drain")
-    assert command(box, 2, "status").returncode == 1
-    done(box, 2, "undrain")
-    done(box, 2, "status")
+        assert json.loads(box.output(1, "drain", "--check", "--json"))["takers"] == [2]
+    assert box.output(2, "reload").startswith("reloaded")
+    assert box.command(2, "owner", "203.0.113.99").returncode == 1
+    box.output(2, "drain")
+    assert box.command(2, "status").returncode == 1
+    box.output(2, "undrain")
+    box.output(2, "status")

@@ -26,6 +26,12 @@ VARYING = (
 # A reader is slower than the gossip, but this test is not. It therefore repeats a step that has
 # one of these beginnings, and so is harmless to repeat, until the agents have caught up.
 REPEATABLE = ("pyxdp-gossip ", "python ", "(connect", "sleep", "ask\n", "route_to 1\n", "exec 3>&-")
+# Each namespace of the tutorial gets what it would inherit on Ubuntu with Docker.
+STOCK_SYSCTLS = """
+stock="sysctl -qw net.ipv4.ip_forward=1 $(echo net.ipv4.conf.{all,default}.rp_filter=2)"
+ip() { command ip "$@" && if [ "$1 $2" = "netns add" ]; then on $3 $stock; fi; }
+$stock
+"""
 DONE = "-- the step has ended --\n"
 
 
@@ -75,6 +81,8 @@ def test_tutorial_prints_what_its_page_shows(shell, tmp_path, has_firewall):
         [rules] = code_blocks("docs/network.md", "nft")
         after_hosts = 1 + next(n for n, (text, _) in enumerate(typed) if "netns add host" in text)
         typed.insert(after_hosts, (f"for n in 1 2; do on host$n nft '{rules}'; done", ""))
+    else:
+        typed.insert(0, (STOCK_SYSCTLS, ""))
     for commands, shown in typed:
         deadline = time.monotonic() + WAIT_TIMEOUT_S * commands.startswith(REPEATABLE)
         while comparable(output := type_into(shell, commands, tmp_path)) != comparable(shown):

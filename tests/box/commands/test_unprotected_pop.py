@@ -10,14 +10,13 @@ from contextlib import ExitStack, closing
 import pytest
 
 from pyxdp_gossip.agent.unowned_strays import WINDOW_NS
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.crowd import Crowd
 from pyxdp_gossip.problems import NO_SERVICES, ROUTE_DELETED, UNOWNED_STRAYS
 from pyxdp_gossip.units import NS_PER_S
 from tests.box.control import request
-from tests.box.host_commands import command
-from tests.box.host_state import problems
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.traffic import Connection, start_storm
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
@@ -47,17 +46,17 @@ table ip stateless {{
 """
 
 
-def doctor_remedies(box: Box, host: int, state: str) -> list[str]:
-    findings = json.loads(command(box, host, "doctor", "--json").stdout)["findings"]
+def doctor_remedies(box: LabBox, host: int, state: str) -> list[str]:
+    findings = json.loads(box.command(host, "doctor", "--json").stdout)["findings"]
     return [one["remedy"] for one in findings if one["state"] == state]
 
 
 def test_host_without_services_reports_it_and_stays_ready(make_box: MakeBox) -> None:
     box = make_box(hosts=2)
     box.start_agents(settings={"service": []})
-    assert set(problems(box, 1)) == {"no_services"}
-    assert request(box, 1, "status")["ready"]
-    assert command(box, 1, "status").returncode == 1
+    assert set(box.problems(1)) == {"no_services"}
+    assert box.status(1)["ready"]
+    assert box.command(1, "status").returncode == 1
     assert doctor_remedies(box, 1, "problem") == [NO_SERVICES.remedy]
 
     box.stop_agent(2)
@@ -67,7 +66,7 @@ def test_host_without_services_reports_it_and_stays_ready(make_box: MakeBox) -> 
         config.write(f'[[service]]\nvip = "{names.VIP4}"\nport = 80\nprotocol = "tcp"\n')
     reloaded = request(box, 1, "reload")
     assert reloaded.get("added"), reloaded
-    assert "no_services" not in problems(box, 1)
+    assert "no_services" not in box.problems(1)
 
 
 def test_two_pops_behind_one_vip_are_reported(make_box: MakeBox) -> None:
@@ -77,20 +76,20 @@ def test_two_pops_behind_one_vip_are_reported(make_box: MakeBox) -> None:
     box.set_next_hops([3, 4])
     with Crowd(box, connections=60, seed=1) as crowd:
         crowd.wait_ready()
-        assert problems(box, 1) == {}
+        assert box.problems(1) == {}
         box.set_next_hops([1])
-        wait_for(lambda: "unowned_strays" in problems(box, 1), "the problem", poll_s=0.2)
+        wait_for(lambda: "unowned_strays" in box.problems(1), "the problem", poll_s=0.2)
         assert crowd.finish().broken
-    assert "[gossip] members" in problems(box, 1)["unowned_strays"]["remedy"]
+    assert "[gossip] members" in box.problems(1)["unowned_strays"]["remedy"]
     assert UNOWNED_STRAYS.remedy in doctor_remedies(box, 1, "warning")
-    status = request(box, 1, "status")
+    status = box.status(1)
     assert (status["ready"], {one["forward"] for one in status["services"]}) == (True, {"on"})
 
 
 def test_scan_and_failed_host_are_not_reported_as_a_second_pop(make_box: MakeBox) -> None:
     def outlast_window() -> None:
         time.sleep(WINDOW_NS / NS_PER_S + 1)
-        assert "unowned_strays" not in problems(box, 1)
+        assert "unowned_strays" not in box.problems(1)
 
     box = make_box(hosts=3)
     box.start_agents()
@@ -122,7 +121,7 @@ def test_live_connections_that_no_program_finds_are_not_reported(make_box: MakeB
             assert {one.ask() for one in made} == {1}
             time.sleep(0.2)
         assert box.agent_stats(1)["gossip"]["clients_told"] >= len(made)
-        assert "unowned_strays" not in problems(box, 1)
+        assert "unowned_strays" not in box.problems(1)
 
 
 def test_deleted_route_is_restored_logged_and_reported(make_box: MakeBox) -> None:
@@ -137,12 +136,12 @@ def test_deleted_route_is_restored_logged_and_reported(make_box: MakeBox) -> Non
     wait_for(lambda: "metric 200" in routes(), "the drain")
     request(box, 1, "undrain")
     wait_for(lambda: "metric 100" in routes(), "the end of the drain")
-    assert problems(box, 1) == {}
+    assert box.problems(1) == {}
 
     box.run_in(box.host_namespace(1), ["ip", "route", "flush", "table", "7946"])
-    wait_for(lambda: "route_deleted" in problems(box, 1), "the problem", poll_s=0.1)
+    wait_for(lambda: "route_deleted" in box.problems(1), "the problem", poll_s=0.1)
     assert "metric 100" in routes()
-    assert names.VIP4 in problems(box, 1)["route_deleted"]["text"]
-    assert request(box, 1, "status")["ready"]
+    assert names.VIP4 in box.problems(1)["route_deleted"]["text"]
+    assert box.status(1)["ready"]
     assert ROUTE_DELETED.remedy in doctor_remedies(box, 1, "warning")
     wait_for(lambda: "event='routes restored'" in box.agent(1).log.read_text(), "the log line")

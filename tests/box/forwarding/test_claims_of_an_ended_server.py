@@ -8,9 +8,8 @@ import pytest
 
 from pyxdp_gossip import RemoteClaims, Session
 from pyxdp_gossip.popbox import names
-from tests.box.control import request
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.host.hosts import settings
-from tests.box.sockets import inside
 from tests.waiting import wait_for
 
 DNS = names.VIP4, 53
@@ -41,11 +40,11 @@ def test_client_moves_once_the_claiming_server_has_ended(make_box, first_hop):
         second.bind(DNS)
         client.connect(DNS)
         RemoteClaims(box.agent(1).config).claim(Session.udp(client.getsockname(), DNS))
-        wait_for(lambda: request(box, 2, "status")["members"][0]["sessions"], "the claim")
+        wait_for(lambda: box.status(2)["members"][0]["sessions"], "the claim")
         box.set_next_hops([first_hop])
         wait_for(lambda: sender_at(first), "a datagram at the owner")
         assert not sender_at(second)
         first.close()
         box.set_next_hops([2])
         wait_for(lambda: sender_at(second), "a datagram at the other server")
-        wait_for(lambda: not request(box, 1, "status")["sessions"], "the end of the claim")
+        wait_for(lambda: not box.status(1)["sessions"], "the end of the claim")

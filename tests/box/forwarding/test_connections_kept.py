@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import pytest
 
-from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.crowd import Crowd
-from tests.box.control import request
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -19,7 +18,7 @@ pytestmark = pytest.mark.slow
 FIRST_PORT = 20000  # This is below the kernel's ephemeral port range.
 
 
-def broken_by_a_change(box: Box, seed: int) -> int:
+def broken_by_a_change(box: LabBox, seed: int) -> int:
     """Removes a next hop, and returns how many connections the clients report as broken."""
     with Crowd(box, connections=60, seed=seed, first_port=FIRST_PORT + 100 * seed) as crowd:
         crowd.wait_ready()
@@ -27,16 +26,16 @@ def broken_by_a_change(box: Box, seed: int) -> int:
         return crowd.finish().broken
 
 
-def counted(box: Box, name: str) -> int:
+def counted(box: LabBox, name: str) -> int:
     """Returns the sum of a service counter over all services and hosts."""
     stats = [box.agent_stats(host) for host in box.live_hosts()]
     return sum(one[name] for each in stats for one in each["services"].values())
 
 
-def wait_for_the_end(box: Box) -> None:
+def wait_for_the_end(box: LabBox) -> None:
     """Waits until no host owns a session, so that all closed sessions have been counted."""
     wait_for(
-        lambda: not any(request(box, host, "status")["sessions"] for host in box.live_hosts()),
+        lambda: not any(box.status(host)["sessions"] for host in box.live_hosts()),
         "the end of all sessions",
     )
 
@@ -48,7 +47,7 @@ def test_connections_kept_equals_the_number_that_break_without_agents(
     make_box: MakeBox, seed: int
 ) -> None:
     ipv6 = seed % 2 == 1
-    with Box(hosts=3, ipv6=ipv6) as box:
+    with LabBox(hosts=3, ipv6=ipv6) as box:
         saved = broken_by_a_change(box, seed)
     assert saved > 10
     box = make_box(hosts=3, ipv6=ipv6)
@@ -62,7 +61,7 @@ def test_connections_kept_equals_the_number_that_break_without_agents(
 def test_connections_kept_includes_connections_older_than_the_agents(make_box: MakeBox) -> None:
     """No BPF program sees these connections close, but the agent detects it."""
     seed = 1
-    with Box(hosts=3) as box:
+    with LabBox(hosts=3) as box:
         saved = broken_by_a_change(box, seed)
     box = make_box(hosts=3)
     with Crowd(box, connections=60, seed=seed, first_port=FIRST_PORT + 100 * seed) as crowd:

@@ -14,12 +14,12 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.bgp_hosts import stop_proxy
-from tests.box.control import request
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.pop import AGENTS, NO_AGENT, RunningPop
-from tests.box.sockets import inside
 from tests.box.traffic import (
     Connection,
     RawClient,
@@ -55,13 +55,15 @@ def stack() -> Iterator[ExitStack]:
         yield opened
 
 
-def on_hosts(box: Box, *scripts: str) -> Box:
+def on_hosts(box: LabBox, *scripts: str) -> LabBox:
     for host in box.host_ids:
         box.run_in(box.host_namespace(host), ["sh", "-e"], "\n".join(scripts))
     return box
 
 
-def start(box: Box, stack: ExitStack, mode: str = AGENTS, silence_s: int = 3) -> RunningPop | None:
+def start(
+    box: LabBox, stack: ExitStack, mode: str = AGENTS, silence_s: int = 3
+) -> RunningPop | None:
     """Starts the agents if `mode` has any."""
     if mode == NO_AGENT:
         return None
@@ -69,7 +71,7 @@ def start(box: Box, stack: ExitStack, mode: str = AGENTS, silence_s: int = 3) ->
     return stack.enter_context(closing(RunningPop(box, mode, settings)))
 
 
-def served_by(host: int, box: Box, stack: ExitStack, family: int = 4) -> list[Connection]:
+def served_by(host: int, box: LabBox, stack: ExitStack, family: int = 4) -> list[Connection]:
     """Opens a connection from each of PORTS to a host."""
     box.set_next_hops([host])
     made = [stack.enter_context(closing(Connection(box, family, port))) for port in PORTS]
@@ -92,7 +94,7 @@ def test_ack_scan_does_not_switch_forwarding_off(
         return bool(box.agent_stats(1)["gossip"]["clients_told"] >= 100)
 
     wait_for(scan_is_handled, "several scans are handled")
-    assert {one["forward"] for one in request(box, 1, "status")["services"]} == {"on"}
+    assert {one["forward"] for one in box.status(1)["services"]} == {"on"}
     assert [one.ask() for one in connections] == [2] * CLIENTS
 
 

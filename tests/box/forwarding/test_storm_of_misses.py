@@ -16,11 +16,11 @@ from ipaddress import IPv4Address
 import pytest
 
 from bench.harness import programs
-from bench.harness.world import call_inside
 from bench.veth.sender import Sender, send_method
 from pyxdp_gossip.forward.stats import VERDICTS
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.crowd import Crowd
+from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke
 

@@ -14,7 +14,6 @@ import pytest
 from pyxdp_gossip.cli.export.collector import HostCollector
 from pyxdp_gossip.cli.status_view import format_status
 from pyxdp_gossip.forward.stats import Statistics
-from tests.box.control import request
 from tests.box.situations.catalogue.size import ALL, CLIENTS, SITUATIONS, hosts_are_busy
 from tests.box.situations.runner.situation import Event
 from tests.box.situations.runner.stage import Stage, play
@@ -44,7 +43,7 @@ def wait_until_declared_dead(stage: Stage) -> None:
     """Delays the router's withdrawal, because agents query an owner that they consider alive."""
 
     def states() -> set[str]:
-        return {dead_member(request(stage.box, host, "status"))["state"] for host in SURVIVORS}
+        return {dead_member(stage.box.status(host))["state"] for host in SURVIVORS}
 
     wait_for(lambda: states() == {"dead"}, "host 4 to be declared dead", poll_s=POLL_S)
 
@@ -53,7 +52,7 @@ def wait_for_waiting_clients(stage: Stage) -> None:
     """Waits until a host reports waiting clients, and checks that all its outputs agree."""
 
     def count_waiting(host: int) -> int:
-        status = request(stage.box, host, "status")
+        status = stage.box.status(host)
         waiting = dead_member(status)["waiting"]
         assert (f"host 4: {waiting:,} client" in format_status(status)) == (waiting > 0)
         assert exported(status) == ({"4": waiting} if waiting else {})

@@ -10,12 +10,11 @@ import pytest
 
 from pyxdp_gossip.agent.sessions.table_sizes import GROW_AT
 from pyxdp_gossip.dataplane.settings import SESSIONS_PER_BUCKET
-from pyxdp_gossip.popbox import Box
 from pyxdp_gossip.popbox.commands import run
 from pyxdp_gossip.popbox.crowd import Crowd
-from tests.box.control import request
 from tests.box.host_maps import forwarding_program, program_id
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.other_agents import other_agents
 from tests.box.pop import AGENTS, RunningPop, assert_nothing_broke, change_hops
 from tests.box.traffic import Connection, session_of
@@ -40,7 +39,7 @@ def opened() -> Iterator[ExitStack]:
         yield stack
 
 
-def connect(box: Box, stack: ExitStack, count: int, family: int = 4) -> dict[Connection, int]:
+def connect(box: LabBox, stack: ExitStack, count: int, family: int = 4) -> dict[Connection, int]:
     """Opens connections, and maps each to its host."""
     made = [stack.enter_context(closing(Connection(box, family))).connect() for _ in range(count)]
     return {one: one.ask() for one in made}
@@ -50,7 +49,7 @@ def bpftool(*words: str):
     return json.loads(run("reading BPF objects", ["bpftool", "-j", *words]))
 
 
-def table_ids(box: Box, host: int) -> set[int]:
+def table_ids(box: LabBox, host: int) -> set[int]:
     """Returns the ids of the session tables that a host's XDP program reads."""
     used = bpftool("prog", "show", "id", str(forwarding_program(box, host)))["map_ids"]
     return {one["id"] for one in bpftool("map", "show") if one["id"] in used and
@@ -74,7 +73,7 @@ def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack
 
     def has_room(host: int) -> bool:
         """Returns whether the sessions call for no further growth, which may take several steps."""
-        sizes = request(box, host, "status")["sessions_max"]
+        sizes = box.status(host)["sessions_max"]
         return GROW_AT * sizes["v4"] >= 300 + 40 and GROW_AT * sizes["v6"] >= 300
 
     with Crowd(box, connections=40, seed=1) as crowd:
@@ -98,7 +97,7 @@ def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack
     box.start_agent(1, settings)
     assert "maps adopted" in box.agent(1).log.read_text()
     assert table_ids(box, 1) == grown_tables
-    assert request(box, 1, "status")["sessions_max"] == sizes_of(grown_tables)
+    assert box.status(1)["sessions_max"] == sizes_of(grown_tables)
     assert has_room(1)
     assert program_id(box, 1) == attached, "the driver must not get a new program"
 
@@ -123,7 +122,7 @@ def test_joining_host_sizes_its_tables_before_it_loads_them(
     box.set_next_hops([1])
     box.start_agent(1, {"table": {"sessions_v4": 4096, "sessions_v6": 4096}})
     connect(box, opened, 5 * SESSIONS, family)
-    wait_for(lambda: request(box, 1, "status")["sessions"] >= 5 * SESSIONS, "host 1 has them all")
+    wait_for(lambda: box.status(1)["sessions"] >= 5 * SESSIONS, "host 1 has them all")
     box.start_agent(2, SMALL)
     wait_for(lambda: box.agent_stats(2)["gossip"]["shards_received"], "the snapshot has arrived")
     counted = box.agent_stats(2)["gossip"]
@@ -141,6 +140,6 @@ def test_table_of_configured_size_stays_and_becomes_complete_again(
         connect(box, filling, 3 * SESSIONS)
         wait_for(lambda: box.agent_stats(2)["gossip"]["records_refused"], "a full table")
         idle = connect(box, opened, SESSIONS // 2)
-        assert request(box, 1, "status")["sessions_max"]["v4"] == SESSIONS
+        assert box.status(1)["sessions_max"]["v4"] == SESSIONS
     for connection in idle:
         pop.wait_owner(session_of(connection.port), 1)

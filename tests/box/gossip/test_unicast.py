@@ -11,9 +11,9 @@ import pytest
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.agents import GOSSIP_PORT
 from pyxdp_gossip.popbox.crowd import Crowd
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.kept import KeepPop, MakeBox
 from tests.box.pop import RunningPop, assert_nothing_broke, change_hops, nothing_misdelivered
-from tests.box.sockets import inside
 from tests.box.table_truth import wait_tables_match
 from tests.box.traffic import Connection, lost, session_of
 from tests.waiting import POLL_S, WAIT_TIMEOUT_S, wait_for

@@ -6,19 +6,17 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import subprocess
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from pyxdp_gossip.popbox import Box, names
-from pyxdp_gossip.popbox.commands import in_namespace
-from pyxdp_gossip.popbox.processes import python_command
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from pyxdp_gossip.popbox.stream import HOST_HEADER, REQUEST, Counts, Plan, Stream
 from tests.box.control import request
-from tests.box.sockets import inside
+from tests.box.lab import LabBox
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 FAST_OPEN_KEY = "00000001-00000002-00000003-00000004"
@@ -29,43 +27,25 @@ CHECKED = [{"vip": names.VIP4, "port": 80, "protocol": "tcp", "check": f"tcp://{
 class Pop:
     """A box whose hosts have no agents until `start_agents`."""
 
-    def __init__(self, box: Box, *, fast_open: bool = False) -> None:
+    def __init__(self, box: LabBox, *, fast_open: bool = False) -> None:
         self.box = box
         self.has_agents = False
         self._fast_open = fast_open
         if fast_open:
             for host in box.host_ids:
-                self.shell(host, "echo 3 > /proc/sys/net/ipv4/tcp_fastopen")
-                self.shell(host, f"echo {FAST_OPEN_KEY} > /proc/sys/net/ipv4/tcp_fastopen_key")
+                self.box.shell(host, "echo 3 > /proc/sys/net/ipv4/tcp_fastopen")
+                self.box.shell(host, f"echo {FAST_OPEN_KEY} > /proc/sys/net/ipv4/tcp_fastopen_key")
 
     def start_agents(self, hosts: Iterable[int] | None = None, **tables: Any) -> None:
         dataplane = {"hand_off": True, **tables.pop("dataplane", {})}
         self.box.start_agents(hosts, {"dataplane": dataplane, **tables})
         self.has_agents = True
 
-    def shell(self, host: int, script: str) -> str:
-        return self.box.run_in(self.box.host_namespace(host), ["sh", "-e", "-s"], script)
-
-    def command(self, host: int, *words: str) -> subprocess.CompletedProcess[str]:
-        """Runs `pyxdp-gossip WORDS` on a host."""
-        argv = python_command("pyxdp_gossip", *words, "--config", str(self.box.agent(host).config))
-        return subprocess.run(
-            [*in_namespace(self.box.host_namespace(host)), *argv],
-            capture_output=True,
-            text=True,
-            timeout=WAIT_TIMEOUT_S,
-            check=False,
-        )
-
-    def status(self, host: int) -> dict[str, Any]:
-        return request(self.box, host, "status")
-
-    def problems(self, host: int) -> set[str]:
-        return {one["code"] for one in self.status(host)["problems"]}
-
     def service(self, host: int) -> dict[str, Any]:
         """Returns the status of the first service that has the box's VIP."""
-        return next(one for one in self.status(host)["services"] if self.box.vip in one["service"])
+        return next(
+            one for one in self.box.status(host)["services"] if self.box.vip in one["service"]
+        )
 
     def wait_takers(self, host: int, takers: Iterable[int]) -> None:
         wanted = set(takers) - {host}

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
-from tests.box.sockets import inside
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -55,22 +55,22 @@ def test_a_failing_check_moves_only_its_own_port(make_box):
     pages[1].unlink()
     pop.wait_takers(2, [])
     assert set(pop.connect(20).served_by) == {"2"}
-    assert [one["refusal"] for one in pop.status(1)["services"]] == ["check_failed", None]
+    assert [one["refusal"] for one in pop.box.status(1)["services"]] == ["check_failed", None]
 
     pages[2].unlink()
     pop.wait_takers(1, [])
     assert set(pop.connect(20).served_by) == {"1"}, "a wrong check must not end the service"
-    wait_for(lambda: "proxy_down" in pop.problems(1), "the problem", poll_s=0.1)
-    assert pop.status(1)["ready"]
+    wait_for(lambda: "proxy_down" in pop.box.problems(1), "the problem", poll_s=0.1)
+    assert pop.box.status(1)["ready"]
 
 
 def test_a_node_without_a_pod_gets_nothing_and_hands_off_its_own(make_box):
     pop, port = Pop(make_box(hosts=3)), 8000
     pages = {host: start_health_page(pop, host) for host in pop.box.host_ids}
     match = f"ip daddr {names.VIP4} tcp dport {port}"
-    pop.shell(1, RULES.format(nat="", drop=f"{match} ct state new drop"))
-    pop.shell(2, RULES.format(nat="", drop=f"{match} ct state new drop"))
-    pop.shell(3, RULES.format(nat=f"{match} dnat to {names.VIP4}:80", drop=""))
+    pop.box.shell(1, RULES.format(nat="", drop=f"{match} ct state new drop"))
+    pop.box.shell(2, RULES.format(nat="", drop=f"{match} ct state new drop"))
+    pop.box.shell(3, RULES.format(nat=f"{match} dnat to {names.VIP4}:80", drop=""))
     pages[1].unlink()
     pages[2].unlink()
     pop.box.port = port
@@ -84,24 +84,24 @@ def test_a_node_without_a_pod_gets_nothing_and_hands_off_its_own(make_box):
     counts = pop.connect(60, hold_s=2)
     assert counts.served_by == {"3": counts.opened}
     pop.wait_takers(2, [3])
-    assert pop.problems(2) == set(), "it is normal that a node without clients has no pod"
+    assert pop.box.problems(2) == {}, "it is normal that a node without clients has no pod"
 
 
 def test_a_drain_behind_nat_without_a_check_is_reported(make_box):
     pop, port = Pop(make_box(hosts=2)), 8000
     for host in pop.box.host_ids:
-        pop.shell(host, RULES.format(nat=f"tcp dport {port} dnat to {names.VIP4}:80", drop=""))
+        pop.box.shell(host, RULES.format(nat=f"tcp dport {port} dnat to {names.VIP4}:80", drop=""))
     pop.box.port = port
     pop.start_agents(service=[service(port)])
     pop.box.set_next_hops([1])
     pop.drain(1)
     assert set(pop.connect(20, hold_s=0.5).served_by) == {"1"}
-    wait_for(lambda: "hand_off_unchecked" in pop.problems(1), "the problem", poll_s=0.1)
+    wait_for(lambda: "hand_off_unchecked" in pop.box.problems(1), "the problem", poll_s=0.1)
 
 
 def test_a_proxy_that_moves_behind_nat_gets_its_connections_again(make_box):
     pop = Pop(make_box(hosts=2))
-    pop.shell(1, RULES.format(nat="", drop=""))
+    pop.box.shell(1, RULES.format(nat="", drop=""))
     start_health_page(pop, 1)
     pop.start_agents()
     pop.wait_all_offer()
@@ -110,7 +110,7 @@ def test_a_proxy_that_moves_behind_nat_gets_its_connections_again(make_box):
     pop.wait_takers(2, [])
     assert set(pop.connect(20).served_by) == {"2"}
 
-    pop.shell(1, RULES.format(nat=f"tcp dport 80 dnat to {names.VIP4}:{CHECK_PORT}", drop=""))
+    pop.box.shell(1, RULES.format(nat=f"tcp dport 80 dnat to {names.VIP4}:{CHECK_PORT}", drop=""))
 
     def server():
         with inside(pop.box.client_namespace(1)), closing(HTTPConnection(names.VIP4)) as client:
@@ -126,7 +126,7 @@ def test_a_late_syn_ack_of_the_first_taker_still_opens_the_connection(make_box, 
     pop = Pop(make_box(hosts=3))
     for host in pop.box.host_ids:
         start_health_page(pop, host)
-        pop.shell(host, RULES.format(nat=f"tcp dport 8000 dnat to {names.VIP4}:80", drop=""))
+        pop.box.shell(host, RULES.format(nat=f"tcp dport 8000 dnat to {names.VIP4}:80", drop=""))
     pop.box.port = port
     pop.start_agents(service=[service(port, check=f"http://127.0.0.1:{CHECK_PORT}/healthz")])
     pop.wait_all_offer()

@@ -4,8 +4,8 @@
 import socket
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
-from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 PAGE_PORT = 8099
@@ -31,16 +31,16 @@ def test_hand_off_outlasts_redirected_clients(make_box):
             client.send(b"?")
             address, port = client.getsockname()
             words = ("owner", f"{address}:{port}")
-            wait_for(lambda: pop.command(1, *words).returncode == 0, "the claim")
+            wait_for(lambda: pop.box.command(1, *words).returncode == 0, "the claim")
             return pop.service(1)["offered"]
 
     with page:
-        pop.shell(1, RULE)
+        pop.box.shell(1, RULE)
         wait_for(lambda: not visit(), "a service behind NAT")
-        pop.shell(1, "nft delete table ip page")
+        pop.box.shell(1, "nft delete table ip page")
         pop.wait_all_offer()
 
-        pop.shell(1, RULE)
+        pop.box.shell(1, RULE)
         wait_for(lambda: not visit(), "a service behind NAT")
         assert set(pop.connect(20).served_by) == {"1"}
         pop.wait_all_offer()

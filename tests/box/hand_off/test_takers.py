@@ -69,9 +69,9 @@ def test_hand_offs_need_no_flood_and_are_not_counted_as_kept(pop):
     assert (sent, taken, kept) == (counts.opened, counts.opened, 0)
     assert floods < counts.opened / 4  # It is 0, unless an agent waits seconds for a CPU.
     assert "this host is draining; new connections go to 2 other hosts" in (
-        pop.command(1, "status").stdout
+        pop.box.command(1, "status").stdout
     )
-    history = pop.command(1, "history", names.client_address(1).ipv4).stdout
+    history = pop.box.command(1, "history", names.client_address(1).ipv4).stdout
     assert "host 1 handed off the new connection to host 2" in history
     assert "kept" not in history
 
@@ -146,16 +146,16 @@ def test_a_client_that_reuses_its_port_is_handed_off_each_time(pop):
 @pytest.mark.slow
 def test_a_taker_whose_replies_are_dropped_is_suspended(make_box):
     pop = checked_pop(make_box)
-    pop.shell(3, DROP_REPLIES)
+    pop.box.shell(3, DROP_REPLIES)
     pop.drain(1)
     with pop.stream() as clients:
-        wait_for(lambda: "taker_failing" in pop.problems(1), "the suspension", poll_s=0.1)
+        wait_for(lambda: "taker_failing" in pop.box.problems(1), "the suspension", poll_s=0.1)
         assert pop.service(1)["takers"] == [2]
         counts = clients.finish()
     assert counts.delayed
     assert not counts.failed
     assert "3" not in counts.served_by
-    pop.shell(3, "nft flush ruleset")
+    pop.box.shell(3, "nft flush ruleset")
     pop.wait_takers(1, [2, 3])
     assert set(pop.connect(60).served_by) == {"2", "3"}
 
@@ -164,10 +164,10 @@ def test_a_taker_whose_replies_are_dropped_is_suspended(make_box):
 def test_taker_that_rejects_with_resets_is_suspended(make_box):
     """Its check passes, because its firewall admits the local checker."""
     pop = checked_pop(make_box)
-    pop.shell(3, REJECT)
+    pop.box.shell(3, REJECT)
     pop.drain(1)
     with pop.stream() as clients:
-        wait_for(lambda: "taker_failing" in pop.problems(1), "the suspension", poll_s=0.1)
+        wait_for(lambda: "taker_failing" in pop.box.problems(1), "the suspension", poll_s=0.1)
         assert pop.service(1)["takers"] == [2]
         counts = clients.finish()
     assert counts.refused
@@ -197,7 +197,7 @@ def test_new_agent_clears_the_rules_of_the_previous_one(make_box):
     pop = checked_pop(make_box)
 
     def dumped_services():
-        return json.loads(pop.command(1, "dump").stdout)["service"]
+        return json.loads(pop.box.command(1, "dump").stdout)["service"]
 
     assert set(dumped_services()[0]["takers"]) == {2, 3}
     pop.box.kill_agent(1)
@@ -255,7 +255,7 @@ def test_earlier_releases_and_hosts_without_the_key_get_nothing(make_box):
         counts = clients.finish()
     assert not counts.failed
     assert set(counts.served_by) == {"2", "3", "4"}
-    assert pop.status(3)["problems"] == []
+    assert pop.box.status(3)["problems"] == []
 
 
 @pytest.mark.slow
@@ -268,7 +268,7 @@ def test_connections_stay_if_their_packets_would_not_fit_into_the_tunnel(make_bo
     if mss:
         pop.wait_takers(1, [2])
     else:
-        wait_for(lambda: "hand_off_mtu" in pop.problems(1), "the problem", poll_s=0.1)
+        wait_for(lambda: "hand_off_mtu" in pop.box.problems(1), "the problem", poll_s=0.1)
     assert set(pop.connect(20).served_by) == {"2" if mss else "1"}
     pop.box.stop_proxy(1)
     pop.wait_takers(1, [2])

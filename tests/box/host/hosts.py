@@ -6,11 +6,13 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
+from pyxdp_gossip.popbox.namespaces import inside, set_defaults
 from pyxdp_gossip.popbox.processes import Process, python_command
 from tests.box.combinations.links import addresses
-from tests.box.sockets import VIPS, inside
+from tests.box.lab import LabBox
+from tests.box.sockets import VIPS
 from tests.waiting import WAIT_TIMEOUT_S
 
 BRIDGE = """ip -batch - <<END
@@ -18,10 +20,6 @@ address flush dev eth0 scope global
 link add br0 address {mac} mtu 1600 up type bridge mcast_snooping 0
 link set eth0 master br0
 {addresses}END"""
-
-
-def shell(box: Box, host: int, script: str) -> str:
-    return box.run_in(box.host_namespace(host), ["sh", "-e", "-s"], script)
 
 
 def settings(*ports: int, protocol: str = "tcp", **dataplane: Any) -> dict[str, Any]:
@@ -32,21 +30,23 @@ def settings(*ports: int, protocol: str = "tcp", **dataplane: Any) -> dict[str, 
     return tables
 
 
-def serve(box: Box, host: int, port: int, *, in_container: bool = False) -> Process:
+def serve(box: LabBox, host: int, port: int, *, in_container: bool = False) -> Process:
     """Starts an echo server. A container's network namespace has no interface yet."""
     address = "" if in_container else names.VIP4
     argv = python_command("tests.box.host.echo_server", str(port), address)
     server = box.start_on_host(host, "echo", ["unshare", "--net"] * in_container + argv, piped=True)
     assert server.popen.stdout.readline(), server.log_tail()
+    if in_container:
+        set_defaults(f"/proc/{server.pid}/ns/net")
     return server
 
 
-def connect(box: Box, family: int, port: int) -> socket.socket:
+def connect(box: LabBox, family: int, port: int) -> socket.socket:
     with inside(box.client_namespace(1)):
         return socket.create_connection((VIPS[family], port), WAIT_TIMEOUT_S)
 
 
-def segment_bytes(box: Box, family: int, port: int) -> int:
+def segment_bytes(box: LabBox, family: int, port: int) -> int:
     """Returns the payload of a new client's full segments."""
     with connect(box, family, port) as client:
         return client.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
@@ -55,4 +55,4 @@ def segment_bytes(box: Box, family: int, port: int) -> int:
 def add_bridge(box, host):
     """Makes the host's link the port of a bridge, which gets its addresses."""
     mac = names.host_address(host).mac
-    shell(box, host, BRIDGE.format(mac=mac, addresses=addresses(host, "br0")))
+    box.shell(host, BRIDGE.format(mac=mac, addresses=addresses(host, "br0")))

@@ -6,10 +6,9 @@ import socket
 import pytest
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.circling import TRIPS_MAX, circling, sent_on
-from tests.box.control import request
 from tests.box.host.hosts import add_bridge, connect, serve, settings
-from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.slow
@@ -29,7 +28,7 @@ def trips_after_the_server_ends(box):
         def is_known():
             udp.send(b"?")
             udp.recv(1)
-            status = request(box, 2, "status")
+            status = box.status(2)
             return status["members"][0]["sessions"] and status["services"][0].get("takers")
 
         wait_for(is_known, "the UDP session and a taker", poll_s=0.5)

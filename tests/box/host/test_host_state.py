@@ -14,9 +14,8 @@ import pytest
 
 from pyxdp_gossip.bpf import tcx
 from pyxdp_gossip.popbox import names, proxy
-from tests.box.host.hosts import segment_bytes, settings, shell
-from tests.box.host_commands import done
-from tests.box.sockets import inside
+from pyxdp_gossip.popbox.namespaces import inside
+from tests.box.host.hosts import segment_bytes, settings
 from tests.kernel.tc_programs import requires_tcx, tc_programs
 from tests.waiting import wait_for
 from tools.paths import ROOT
@@ -41,7 +40,7 @@ CHANGED = {"links", "multicast groups", "neighbours", "tc programs", "segments"}
 def listener_options(box):
     """Reads each option of the proxy's listeners, through copies of their descriptors."""
     found = {}
-    for line in shell(box, 1, f"ss -Hltnp sport = {names.VIP_PORT}").splitlines():
+    for line in box.shell(1, f"ss -Hltnp sport = {names.VIP_PORT}").splitlines():
         pid, fd = map(int, re.search(r"pid=(\d+),fd=(\d+)", line).groups())
         process = os.pidfd_open(pid)
         with socket.socket(fileno=ctypes.CDLL(None).syscall(PIDFD_GETFD, process, fd, 0)) as copy:
@@ -54,7 +53,7 @@ def listener_options(box):
 
 
 def state_of(box):
-    found = {name: shell(box, 1, script).splitlines() for name, script in COMMANDS.items()}
+    found = {name: box.shell(1, script).splitlines() for name, script in COMMANDS.items()}
     with inside(box.host_namespace(1)):
         found["tc programs"] = [tc_programs("eth0", one) for one in tcx.ATTACH_TYPES]
     found["segments"] = [segment_bytes(box, family, names.VIP_PORT) for family in (4, 6)]
@@ -66,7 +65,7 @@ def state_of(box):
 def test_host_is_as_before_after_detach(make_box, mode):
     box = make_box(hosts=2, proxy="none", mtu=1500)
     box.set_next_hops([1])
-    shell(box, 1, f"ip neighbour flush to {names.host_address(2).ipv4} nud all")
+    box.shell(1, f"ip neighbour flush to {names.host_address(2).ipv4} nud all")
     (config := box.folder / "haproxy.cfg").write_text(proxy.haproxy_config())
     master = box.start_on_host(1, "haproxy", ["haproxy", "-W", "-db", "-f", str(config)])
     reloads = 0
@@ -87,15 +86,15 @@ def test_host_is_as_before_after_detach(make_box, mode):
 
     before = state_after_reload()
     box.start_agents(settings=settings(names.VIP_PORT, protocol="tcp, udp", mode=mode))
-    wait_for(lambda: shell(box, 1, COMMANDS["neighbours"]), "the peer's neighbour entry")
-    wait_for(lambda: "autojoin" not in shell(box, 1, "ip address"), "the group's address to expire")
+    wait_for(lambda: box.shell(1, COMMANDS["neighbours"]), "the peer's neighbour entry")
+    wait_for(lambda: "autojoin" not in box.shell(1, "ip address"), "the group's address to expire")
     for during in (state_of(box), state_after_reload()):
         assert during["listeners"] == before["listeners"]
         assert {name for name in before if during[name] != before[name]} == CHANGED
         assert during["segments"] == [size - 44 for size in before["segments"]]
-    shell(box, 1, "tc qdisc add dev eth0 ingress; tc qdisc del dev eth0 ingress")
+    box.shell(1, "tc qdisc add dev eth0 ingress; tc qdisc del dev eth0 ingress")
     box.agent(1).stop(SIGHUP)
-    done(box, 1, "detach")
+    box.output(1, "detach")
     assert state_of(box) == before
     assert state_after_reload() == before
 

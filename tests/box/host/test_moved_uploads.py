@@ -10,7 +10,7 @@ import pytest
 from pyxdp_gossip.popbox import names
 from tests.box.control import request
 from tests.box.hand_off.pop import Pop
-from tests.box.host.hosts import connect, segment_bytes, serve, settings, shell
+from tests.box.host.hosts import connect, segment_bytes, serve, settings
 from tests.box.other_agents import other_agents
 from tests.released import build
 from tests.waiting import wait_for
@@ -78,12 +78,12 @@ def test_service_that_a_reload_adds_gets_the_mss_also_while_the_agent_is_down(bo
 def test_server_in_a_container_gets_the_mss(box):
     """Only without its offload is the checksum complete before the egress program runs."""
     pid = serve(box, 1, 81, in_container=True).pid
-    shell(box, 1, CONTAINER.format(pid=pid, names=names))
+    box.shell(1, CONTAINER.format(pid=pid, names=names))
     assert sizes(box) == FULL
     box.start_agents(settings=settings(81))
     for offload, cookies in product(("on", "off"), (0, 2)):
         script = f"ethtool -K eth0 tx {offload}; sysctl net.ipv4.tcp_syncookies={cookies}"
-        shell(box, 1, f"nsenter -n -t {pid} sh -ec '{script}'")
+        box.shell(1, f"nsenter -n -t {pid} sh -ec '{script}'")
         upload_through_host_2(box)
 
 
@@ -98,7 +98,7 @@ def wait_sizes(box, expected):
 
 def raise_mtu_of_host_1(box):
     set_switch_mtu(box, 1600)
-    shell(box, 1, "ip link set eth0 mtu 1600")
+    box.shell(1, "ip link set eth0 mtu 1600")
     wait_for(lambda: "mtu=1500" in box.agent(1).log.read_text(), "the measured path")
 
 
@@ -108,19 +108,19 @@ def test_auto_follows_the_mtu_of_each_host_and_of_the_switch(box):
     set_switch_mtu(box, 1544)
     for narrow in (1, 2, "switch"):
         for host in box.host_ids:
-            shell(box, host, "ip link set eth0 mtu 1544")
+            box.shell(host, "ip link set eth0 mtu 1544")
         wait_sizes(box, FULL)
         if narrow == "switch":
             set_switch_mtu(box, 1500)
         else:
-            shell(box, narrow, "ip link set eth0 mtu 1500")
+            box.shell(narrow, "ip link set eth0 mtu 1500")
         wait_sizes(box, FITTING)
         upload_through_host_2(box)
 
 
 def test_auto_fits_a_host_that_joins_also_after_a_restart_without_probes(box):
     serve(box, 1, 81)
-    shell(box, 2, "ip link set eth0 mtu 1400")
+    box.shell(2, "ip link set eth0 mtu 1400")
     box.start_agent(1, settings(81))
     assert sizes(box) == FITTING
     box.start_agent(2, settings(81))
@@ -143,7 +143,7 @@ def test_uploads_survive_a_drain_while_the_mtu_is_raised_host_by_host(box, old_h
     raise_mtu_of_host_1(box)
     request(box, 2, "drain")
     if old_host == 1:
-        wait_for(lambda: "hand_off_mtu" in pop.problems(2), "the problem", poll_s=0.2)
+        wait_for(lambda: "hand_off_mtu" in pop.box.problems(2), "the problem", poll_s=0.2)
     else:
         upload_through_host_2(box)
         # Host 1 is preferred only while this client opens more than four connections a second.
@@ -151,5 +151,5 @@ def test_uploads_survive_a_drain_while_the_mtu_is_raised_host_by_host(box, old_h
     box.set_next_hops([2])
     with connect(box, 4, 81) as client:
         echo(client, UPLOAD)
-        is_handed_off = bool(shell(box, 1, f"ss -Htn dport = {client.getsockname()[1]}"))
+        is_handed_off = bool(box.shell(1, f"ss -Htn dport = {client.getsockname()[1]}"))
     assert is_handed_off == (old_host != 1)

@@ -18,9 +18,10 @@ import threading
 from collections import Counter
 from typing import Final
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
+from tests.box.lab import LabBox
 from tests.box.quic_client import QuicGroup, dialer
 
 HANDSHAKES: Final = 200
@@ -32,7 +33,7 @@ STALL_S: Final = 4.0
 SETTLE_S: Final = 0.5  # The hosts exchange their claims within this time.
 
 
-def open_while_hops_change(box: Box, rounds: int) -> Counter[str]:
+def open_while_hops_change(box: LabBox, rounds: int) -> Counter[str]:
     """Counts the connections, the changes of next hops, and each reason for a broken connection."""
     counts: Counter[str] = Counter()
     hops = list(box.host_ids)
@@ -58,7 +59,7 @@ def open_while_hops_change(box: Box, rounds: int) -> Counter[str]:
     return counts
 
 
-def move_to_random_ports(box: Box, rounds: int) -> Counter[str]:
+def move_to_random_ports(box: LabBox, rounds: int) -> Counter[str]:
     """Counts the moves to used and to unused ports, and the stalls after each kind."""
     counts: Counter[str] = Counter()
     pick = random.Random(1)
@@ -98,7 +99,7 @@ def main() -> None:
     parser.add_argument("--control", action="store_true", help="start no agents")
     arguments = parser.parse_args()
     server, play = CASES[arguments.case]
-    with Box(hosts=3, proxy="none") as box:
+    with LabBox(hosts=3, proxy="none") as box:
         start_servers(box, server)
         if not arguments.control:
             box.start_agents(settings=SETTINGS)

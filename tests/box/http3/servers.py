@@ -59,9 +59,12 @@ http {{
 }}
 """)
     words = ["-p", str(folder), "-c", str(file), "-e", str(log)]
+    library = folder / "same_cookie.so"  # LD_PRELOAD would split the checkout's path at a space.
+    library.unlink(missing_ok=True)
+    library.symlink_to(_same_cookie())
     return [
         "env",
-        f"LD_PRELOAD={_same_cookie()}",
+        f"LD_PRELOAD={library}",
         *udp_programs.debian_command("sbin/nginx"),
         *words,
     ]

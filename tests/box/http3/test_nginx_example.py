@@ -11,7 +11,6 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
-from tests.box.host_commands import command
 from tests.box.http3 import servers
 from tests.box.http3.pop import start_servers
 from tests.box.kept import MakeBox
@@ -51,7 +50,7 @@ def test_nginx_example_keeps_its_client_on_the_first_host(make_box: MakeBox) -> 
 
     def prints(text: str, *words: str) -> bool:
         assert text in "".join(code_blocks(PAGE, "console"))
-        return text in command(box, 2, *words, CLIENT).stdout
+        return text in box.command(2, *words, CLIENT).stdout
 
     wait_for(lambda: prints("443: host 1, confirmed by its kernel", "owner"), "the session")
     box.set_next_hops([2])

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
@@ -13,13 +12,14 @@ import pytest
 from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Ether
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.commands import in_namespace
 from pyxdp_gossip.popbox.processes import python_command
 from tests.box.exporter import figures, start_export
 from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, PatientCrowd, crowd, start_servers
 from tests.box.kept import KEEPER
+from tests.box.lab import LabBox
 from tests.waiting import wait_for
 from tools.terminal import Terminal
 
@@ -35,27 +35,19 @@ SHORT_HEADER: Final = b"\x40" + bytes(range(40))  # A QUIC packet with a short h
 class Pop:
     """A POP whose clients' packets arrive at other hosts than their owners."""
 
-    box: Box
+    box: LabBox
     clients: PatientCrowd
-
-    def ask(self, host: int, *words: str) -> str:
-        """Runs a `pyxdp-gossip` command on a host, and returns its output."""
-        argv = python_command("pyxdp_gossip", *words, "--config", str(self.box.agent(host).config))
-        space = in_namespace(self.box.host_namespace(host))
-        done = subprocess.run([*space, *argv], capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
 
     def client_of(self, host: int) -> str:
         """Returns ADDRESS:PORT of one of the host's clients."""
-        one = json.loads(self.ask(host, "sessions", "--json"))["sessions"][0]
+        one = json.loads(self.box.output(host, "sessions", "--json"))["sessions"][0]
         return f"{one['client']}:{one['port']}"
 
 
 @pytest.fixture(scope="module")
 def pop() -> Iterator[Pop]:
     KEEPER.drop()
-    with Box(hosts=HOSTS, proxy="none") as box:
+    with LabBox(hosts=HOSTS, proxy="none") as box:
         start_servers(box, servers.nginx)
         box.start_agents(settings={**SETTINGS, "gossip": {"idle_timeout_s": 5}})
         with crowd(box, CLIENTS, interval_s=0.2, stall_s=4.0) as clients:
@@ -74,23 +66,25 @@ def pop() -> Iterator[Pop]:
 
 
 def test_status_counts_http3_sessions_and_strays(pop: Pop) -> None:
-    status = json.loads(pop.ask(1, "status", "--json"))
+    status = json.loads(pop.box.output(1, "status", "--json"))
     assert 0 < status["clients_udp"] <= status["sessions"]
     [row] = [one for one in status["services"] if one["service"] == SERVICE]
     assert row["strays"] > 0
-    assert SERVICE in pop.ask(1, "status")
+    assert SERVICE in pop.box.output(1, "status")
 
 
 def test_sessions_and_owner_commands_show_http3_clients(pop: Pop) -> None:
     client = pop.client_of(1)
-    assert f"{client} -> {SERVICE}" in pop.ask(1, "sessions", "--service", SERVICE)
-    assert pop.ask(2, "owner", client).startswith(f"{client} -> {SERVICE}: host 1, confirmed")
+    assert f"{client} -> {SERVICE}" in pop.box.output(1, "sessions", "--service", SERVICE)
+    assert pop.box.output(2, "owner", client).startswith(
+        f"{client} -> {SERVICE}: host 1, confirmed"
+    )
 
 
 def test_history_names_the_host_that_receives_http3_strays(pop: Pop) -> None:
     client = pop.client_of(1)
     output = wait_for(
-        lambda: "next hops changed" in (text := pop.ask(3, "history", client)) and text,
+        lambda: "next hops changed" in (text := pop.box.output(3, "history", client)) and text,
         "the change",
     )
     assert output.startswith(f"{client} -> {SERVICE}\n")
@@ -103,7 +97,7 @@ def explained(pop: Pop, client: str) -> dict[str, Any]:
     address, _, port = client.partition(":")
     ends = IP(src=address, dst=names.VIP4) / UDP(sport=int(port), dport=servers.PORT)
     found: dict[str, Any] = json.loads(
-        pop.ask(2, "explain", "--json", bytes(Ether() / ends / SHORT_HEADER).hex())
+        pop.box.output(2, "explain", "--json", bytes(Ether() / ends / SHORT_HEADER).hex())
     )
     return found
 
@@ -116,7 +110,7 @@ def test_explain_forwards_known_http3_sessions_and_floods_unknown_ones(pop: Pop)
 
 
 def test_doctor_finds_the_http3_server(pop: Pop) -> None:
-    assert f"ok       listener: {SERVICE} has a listener" in pop.ask(1, "doctor")
+    assert f"ok       listener: {SERVICE} has a listener" in pop.box.output(1, "doctor")
 
 
 def test_top_shows_http3_strays(pop: Pop) -> None:

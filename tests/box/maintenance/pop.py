@@ -54,13 +54,13 @@ class InitPop(Pop):
         """Waits until the hosts' routes for the box's VIP have these metrics."""
 
         def metric(host):
-            routes = json.loads(self.shell(host, "ip -j route show table all proto 88") or "[]")
+            routes = json.loads(self.box.shell(host, "ip -j route show table all proto 88") or "[]")
             return next((one["metric"] for one in routes if one["dst"] == self.box.vip), None)
 
         wait_for(lambda: (*map(metric, self.box.host_ids),) == metrics, f"{metrics}", poll_s=0.2)
 
     def wait_problem(self, host, code):
-        wait_for(lambda: code in self.problems(host), code, poll_s=0.2)
+        wait_for(lambda: code in self.box.problems(host), code, poll_s=0.2)
 
     def ready_files(self):
         return [host for host in self.box.host_ids if self.box.agent(host).ready.exists()]

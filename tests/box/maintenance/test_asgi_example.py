@@ -13,8 +13,8 @@ from itertools import cycle
 import pytest
 
 from pyxdp_gossip.popbox.agents import init_settings
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
-from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools.paths import ROOT
 
@@ -123,7 +123,7 @@ def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(make
         pop.drain(host)
     last = box.start_on_host(1, "deploy", ["bash", "-c", script]).popen
     wait_for(lambda: asked.exists() or last.poll() is not None, "the script on the last host")
-    assert (last.returncode, pop.status(1)["draining"]) == (1, False)
+    assert (last.returncode, pop.box.status(1)["draining"]) == (1, False)
 
 
 def test_deployment_without_agents_fails_both_kinds_of_connection(make_box):

@@ -10,10 +10,10 @@ from contextlib import closing
 import pytest
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.control import request
 from tests.box.maintenance.pop import ANNOUNCE, InitPop
 from tests.box.other_agents import released_agents
-from tests.box.sockets import inside
 from tests.box.traffic import Connection
 from tests.released import build
 from tests.waiting import wait_for
@@ -38,13 +38,13 @@ def test_drain_on_all_hosts_at_once_leaves_one_untouched(make_box):
         return bool(request(pop.box, host, "drain", if_replaced=True)["takers"])
 
     def by_command(host):
-        return pop.command(host, "drain", "--wait").returncode == 0
+        return pop.box.command(host, "drain", "--wait").returncode == 0
 
     with ThreadPoolExecutor() as pool:
         for drain in [by_request] * 10 + [by_command]:
             granted = list(pool.map(drain, hosts))
             assert sorted(granted) == [False, True]
-            assert [pop.status(host)["draining"] for host in hosts] == granted
+            assert [pop.box.status(host)["draining"] for host in hosts] == granted
             drains[host := 1 + granted.index(True)] += 1
             pop.undrain(host)
     for host, count in drains.items():
@@ -60,7 +60,7 @@ def test_drain_begins_if_the_peer_observes_lacks_hand_off_or_was_just_undrained(
         pop.drain(2)
         assert not request(pop.box, 1, "drain", if_replaced=True)["takers"]
         pop.undrain(2)
-        assert pop.command(1, "drain").returncode == 0, keys
+        assert pop.box.command(1, "drain").returncode == 0, keys
         assert not pop.connect(20).failed
         pop.undrain(1)
 
@@ -81,7 +81,7 @@ def test_quic_server_counts_after_its_agents_restart_without_a_handshake(make_bo
             pop.start_agents(service=[quic])
             pop.box.agent(2).stop(signal.SIGHUP)
             pop.start_agents([2])
-            assert pop.command(1, "drain").returncode == 0
+            assert pop.box.command(1, "drain").returncode == 0
         wait_for(lambda: pop.service(1)["only_here"], "the server's end", poll_s=0.2)
 
 
@@ -92,14 +92,14 @@ def test_drain_is_undone_if_the_peer_fails_meanwhile_but_not_at_its_deadline(mak
     pop.box.set_next_hops([1])
     with ThreadPoolExecutor() as pool, closing(Connection(pop.box).connect()) as stream:
         stream.ask()
-        assert pop.command(1, "drain", "--wait", "--deadline", "1").returncode == 1
-        assert pop.status(1)["draining"]
+        assert pop.box.command(1, "drain", "--wait", "--deadline", "1").returncode == 1
+        assert pop.box.status(1)["draining"]
         pop.undrain(1)
-        waiting = pool.submit(pop.command, 1, "drain", "--wait")
-        wait_for(lambda: pop.status(1)["draining"], "the drain", poll_s=0.2)
+        waiting = pool.submit(pop.box.command, 1, "drain", "--wait")
+        wait_for(lambda: pop.box.status(1)["draining"], "the drain", poll_s=0.2)
         pop.box.stop_proxy(2)
         wait_for(lambda: pop.service(1)["only_here"], "host 2's report", poll_s=0.2)
-    assert (waiting.result().returncode, pop.status(1)["draining"]) == (1, False)
+    assert (waiting.result().returncode, pop.box.status(1)["draining"]) == (1, False)
 
 
 @pytest.mark.slow
@@ -108,9 +108,9 @@ def test_drain_does_not_wait_for_the_hosts_own_checks(make_box):
     pop.box.start_on_host(1, "server", [sys.executable, "-c", SLOW_TO_CLOSE])
     service = {"vip": names.VIP4, "port": 81, "protocol": "tcp", "check": "http://example.net:81/"}
     pop.start_agents(announce=ANNOUNCE, service=[service])
-    wait_for(lambda: pop.status(1)["sessions"], "a check's session", poll_s=0.2)
+    wait_for(lambda: pop.box.status(1)["sessions"], "a check's session", poll_s=0.2)
     pop.drain(1)
-    assert sum(pop.status(1)["sessions"] for _ in range(10)) < 5
+    assert sum(pop.box.status(1)["sessions"] for _ in range(10)) < 5
 
 
 @pytest.mark.slow
@@ -120,9 +120,12 @@ def test_drain_is_guarded_in_a_pop_with_version_0_3(make_box, host):
     with released_agents(build.VERSION_0_3):
         pop.start_agents([2])
     pop.start_agents([1])
-    wait_for(lambda: pop.command(host, "drain").returncode == 0, "the drain")
-    assert pop.status(host)["draining"]
+    wait_for(lambda: pop.box.command(host, "drain").returncode == 0, "the drain")
+    assert pop.box.status(host)["draining"]
     pop.undrain(host)
     pop.box.stop_proxy(3 - host)
     wait_for(lambda: pop.service(host)["only_here"], "the peer's report", poll_s=0.2)
-    assert (pop.command(host, "drain").returncode, pop.status(host)["draining"]) == (1, False)
+    assert (pop.box.command(host, "drain").returncode, pop.box.status(host)["draining"]) == (
+        1,
+        False,
+    )

@@ -6,9 +6,9 @@ import socket
 import pytest
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.exporter import start_export
 from tests.box.maintenance.pop import ANNOUNCE, WITH_URL, InitPop
-from tests.box.sockets import inside
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -18,10 +18,10 @@ def test_stopped_proxy_attracts_no_client_while_the_others_fail_their_check(make
     pop = InitPop(make_box(hosts=3))
     pop.start_bgp()
     pop.start_agents(announce=WITH_URL)
-    assert pop.command(1, "drain", "--wait").returncode == 0
+    assert pop.box.command(1, "drain", "--wait").returncode == 0
     pop.box.stop_proxy(1)
     pop.wait_metrics(None, 100, 100)
-    assert "proxy_down" not in pop.problems(1)
+    assert "proxy_down" not in pop.box.problems(1)
     pop.bgp.wait_next_hops([2, 3])
     with pop.stream(rate=20) as clients:
         pop.health.unlink()
@@ -39,7 +39,7 @@ def test_vip_that_fails_everywhere_costs_the_other_no_ready_file_and_no_drain(ma
     dead = {"vip": names.VIP6, "port": 81, "protocol": "tcp"}
     pop.start_agents(announce=ANNOUNCE, service=[*pop.settings["service"], dead])
     pop.wait_problem(1, "proxy_down")
-    assert [pop.command(host, "drain").returncode for host in (1, 2)] == [0, 1]
+    assert [pop.box.command(host, "drain").returncode for host in (1, 2)] == [0, 1]
     pop.wait_metrics(200, 100)
     wait_for(lambda: pop.ready_files() == [2], "host 2's ready file alone")
 
@@ -68,6 +68,6 @@ def test_dead_udp_server_is_reported_on_an_announcing_host(make_box, announce):
         server.bind((names.VIP4, 53))
         dns = {"vip": names.VIP4, "port": 53, "protocol": "udp"}
         pop.start_agents(announce=announce, service=[*pop.settings["service"], dns])
-        assert "no_listener" not in pop.problems(1)
+        assert "no_listener" not in pop.box.problems(1)
     pop.wait_problem(1, "no_listener")
     pop.wait_metrics(100)

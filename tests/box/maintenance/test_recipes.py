@@ -6,6 +6,7 @@ and the package manager would. tests/servers runs those two.
 """
 
 import re
+import shlex
 import shutil
 import signal
 import sys
@@ -32,7 +33,7 @@ PROGRAMS = {
     "scp": 'ssh ${3%%:*} cp -p "$PWD/$2" .',
     "birdc": 'PATH=${PATH#*:} exec birdc -s bird.ctl "$@"',
     "pyxdp-gossip": '[ $1 = keygen ] || set -- "$@" --socket control.sock; '
-    f'exec {sys.executable} -m pyxdp_gossip "$@"',
+    f'exec {shlex.quote(sys.executable)} -m pyxdp_gossip "$@"',
     **dict.fromkeys(["systemctl", "systemd-run", "poweroff", "apt"], ASK_TEST),
 }
 
@@ -161,4 +162,4 @@ def test_upgrade_and_key_rotation_keep_a_stream_and_stop_at_an_unreachable_host(
     assert fleet.done == [(1, "install"), (2, "install")]
     for host in fleet.box.host_ids:
         assert not runs_release(fleet.box, host, build.NEWEST)
-        assert fleet.status(host)["keys"] == [2]
+        assert fleet.box.status(host)["keys"] == [2]

@@ -12,12 +12,11 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.bgp import TABLE, Bgp, host_config
 from tests.box.bgp_hosts import ANNOUNCE, EXAMPLES, VIPS, stop_proxy, wait_hops
-from tests.box.control import request
-from tests.box.host_commands import command
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
@@ -26,7 +25,7 @@ pytestmark = pytest.mark.slow
 LOCAL_ROUTE = "dev lo metric 2048"  # docs/bgp.md has the same.
 
 
-def pop(box: Box) -> Bgp:
+def pop(box: LabBox) -> Bgp:
     """Starts BIRD and the agents, and waits until all hosts are next hops of both VIPs."""
     bgp = Bgp(box, (EXAMPLES / "bird-router.conf").read_text())
     for host in box.host_ids:
@@ -36,7 +35,7 @@ def pop(box: Box) -> Bgp:
     return bgp
 
 
-def metrics(box: Box, host: int) -> list[int]:
+def metrics(box: LabBox, host: int) -> list[int]:
     """Returns the metrics of the VIPs' routes in the host's announce table."""
     found = []
     for family in "46":
@@ -46,7 +45,7 @@ def metrics(box: Box, host: int) -> list[int]:
 
 
 @contextmanager
-def unmoved(box: Box) -> Iterator[None]:
+def unmoved(box: LabBox) -> Iterator[None]:
     """Asserts that BIRD changes none of the router's routes during the block."""
     monitor = box.start_on_router("monitor", ["ip", "-o", "monitor", "route"])
     change = "ip route add blackhole 192.0.2.99; ip route del blackhole 192.0.2.99"
@@ -67,10 +66,10 @@ def test_bgp_routes_follow_drain_death_and_return_of_a_host(make_box: MakeBox) -
     box = make_box(hosts=3)
     bgp = pop(box)
 
-    command(box, 1, "drain")
+    box.command(1, "drain")
     wait_hops(bgp, 2, 3)
     assert metrics(box, 1) == [200, 200], "the last choice, and still there"
-    command(box, 1, "undrain")
+    box.command(1, "undrain")
     wait_hops(bgp, 1, 2, 3)
 
     with unmoved(box):
@@ -79,11 +78,11 @@ def test_bgp_routes_follow_drain_death_and_return_of_a_host(make_box: MakeBox) -
         time.sleep(2)
         box.thaw_agent(1)
         box.start_agent(2, ANNOUNCE)
-        assert command(box, 2, "status").returncode == 0
+        assert box.command(2, "status").returncode == 0
 
     nginx = stop_proxy(box, 2)
     wait_hops(bgp, 1, 3)
-    status = command(box, 2, "status")
+    status = box.command(2, "status")
     assert status.returncode == 1
     assert "198.51.100.1 is not announced: tcp 198.51.100.1:80: " in status.stdout
     assert "proxy_down" in status.stdout
@@ -97,15 +96,15 @@ def test_bgp_routes_follow_drain_death_and_return_of_a_host(make_box: MakeBox) -
     box.run_in(there, ["ip", "addr", "add", f"{names.VIP4}/32", "dev", "lo"])
     wait_hops(bgp, 1, 2, 3)
 
-    assert "table 7946: 2 VIPs" in command(box, 3, "doctor").stdout
+    assert "table 7946: 2 VIPs" in box.command(3, "doctor").stdout
     bgp.stop_host(3)
-    assert "warning  announce: neither BIRD nor FRR" in command(box, 3, "doctor").stdout
+    assert "warning  announce: neither BIRD nor FRR" in box.command(3, "doctor").stdout
     wait_hops(bgp, 1, 2)
 
-    command(box, 1, "leave", "--withdraw")
+    box.command(1, "leave", "--withdraw")
     wait_hops(bgp, 2)
     box.kill_agent(2)
-    assert "2 VIPs" in command(box, 2, "detach").stdout
+    assert "2 VIPs" in box.command(2, "detach").stdout
     wait_hops(bgp, 2)
 
 
@@ -118,15 +117,15 @@ def test_health_check_that_fails_on_all_hosts_withdraws_none(make_box: MakeBox) 
         box.agent(host).signal(signal.SIGUSR2)
     wait_for(lambda: [metrics(box, one) for one in (1, 2)] == [[300, 300]] * 2, "the last resort")
     wait_hops(bgp, 1, 2)
-    assert "no other host is ready" in command(box, 1, "status").stdout
+    assert "no other host is ready" in box.command(1, "status").stdout
 
     box.agent(1).configure(ANNOUNCE)
-    assert command(box, 1, "reload").stdout.startswith("reloaded")
+    assert box.command(1, "reload").stdout.startswith("reloaded")
     wait_for(lambda: metrics(box, 2) == [], "the failing one's end")
     wait_hops(bgp, 1)
 
     box.agent(1).configure()
-    assert command(box, 1, "reload").stdout.startswith("reloaded")
+    assert box.command(1, "reload").stdout.startswith("reloaded")
     assert metrics(box, 1) == [], "without [announce] nothing is announced"
 
 
@@ -154,4 +153,4 @@ def test_local_routes_keep_connections_when_bird_withdraws_removed_addresses(
         wait_hops(bgp, 2)
         time.sleep(1)  # Without the routes, the agent would have given up the sessions by now.
         assert [one.ask() for one in made] == owners
-    assert "vip_gone" not in [one["code"] for one in request(box, 1, "status")["problems"]]
+    assert "vip_gone" not in [one["code"] for one in box.status(1)["problems"]]

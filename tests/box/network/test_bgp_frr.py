@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.bgp import Bgp
 from tests.box.bgp_hosts import ANNOUNCE, EXAMPLES, wait_hops
-from tests.box.host_commands import command
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.waiting import wait_for
 
 DAEMONS = Path("/usr/lib/frr")
@@ -40,7 +40,7 @@ mgmtd creates its sockets in that folder, even if the other daemons use another 
 """
 
 
-def start_frr(box: Box) -> None:
+def start_frr(box: LabBox) -> None:
     """Starts the daemons unconfigured, and then loads one file into all, as frrinit.sh does."""
     folder = box.host_folder(HOST) / "frr"
     folder.mkdir()
@@ -67,7 +67,7 @@ def start_frr(box: Box) -> None:
     wait_for(is_loaded, "FRR to accept its configuration")
 
 
-def give_vips_by_routes(box: Box) -> None:
+def give_vips_by_routes(box: LabBox) -> None:
     """Replaces the VIP addresses with local routes, as the example recommends.
 
     zebra ignores a route whose destination is an address of an interface.
@@ -88,12 +88,12 @@ def test_bgp_routes_follow_a_host_that_runs_frr(make_box: MakeBox) -> None:
     bgp.start_host(2, (EXAMPLES / "bird.conf").read_text())
     box.start_agents(settings=ANNOUNCE)
     wait_hops(bgp, 1, 2)
-    assert "table 7946: 2 VIPs" in command(box, HOST, "doctor").stdout
-    command(box, HOST, "drain")
+    assert "table 7946: 2 VIPs" in box.command(HOST, "doctor").stdout
+    box.command(HOST, "drain")
     wait_hops(bgp, 2)
-    command(box, 2, "drain", "--force")
+    box.command(2, "drain", "--force")
     wait_hops(bgp, 1, 2)
-    command(box, HOST, "undrain")
+    box.command(HOST, "undrain")
     wait_hops(bgp, 1)
-    command(box, HOST, "leave", "--withdraw", "--force")
+    box.command(HOST, "leave", "--withdraw", "--force")
     wait_hops(bgp, 2)

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.box.host_state import problems
 from tests.box.situations.catalogue.index import SITUATIONS
 from tests.box.situations.events.hosts import next_hops
 from tests.box.situations.runner.situation import BUSY, Event
@@ -19,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_box")]
 
 def test_stalled_connections_are_reported_and_resume_when_the_next_hops_return() -> None:
     def wait_for_the_problem(stage: Stage) -> None:
-        wait_for(lambda: "answers_lost" in problems(stage.box, 4), "the problem")
+        wait_for(lambda: "answers_lost" in stage.box.problems(4), "the problem")
 
     situation = replace(
         SITUATIONS["stateful firewall in front of each host"],
@@ -39,7 +38,7 @@ def test_slow_link_and_slow_proxy_are_not_reported_as_problems() -> None:
     found = []
 
     def read_problems(stage: Stage) -> None:
-        found.extend(code for host in stage.box.host_ids for code in problems(stage.box, host))
+        found.extend(code for host in stage.box.host_ids for code in stage.box.problems(host))
 
     slow = SITUATIONS["slow clients"]
     mix = tuple(group for group in slow.mix if not group.is_timed)

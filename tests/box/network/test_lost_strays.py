@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
-from tests.box.host_state import problems
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.traffic import lost
@@ -23,15 +22,15 @@ def test_lost_strays_of_the_program_or_the_loop_are_reported(make_box: MakeBox) 
     wait_for(lambda: pop.count(2, "handed_over") >= 2, "echoes by the loop")
     assert pop.count(2, "probe_answered") > pop.count(2, "handed_over") - 1
     assert pop.count_all("stray_forwarded", "udp_returned", "tunnel_no_service") == 0
-    assert problems(box, 1) == {}
+    assert box.problems(1) == {}
 
     # A veth's peer that has no XDP program drops the frames of XDP_TX, and no others.
     box.run_in(router, ["ip", "link", "set", names.host_port(2), "xdpdrv", "off"])
     with lost(box, router, "forward", f"ip saddr {names.host_address(1).ipv4} {BY_LOOP}", "bridge"):
-        wait_for(lambda: "way_from_2" in problems(box, 1), "the report of host 2's program")
-        wait_for(lambda: "way_from_1" in problems(box, 2), "the report of host 1's loop")
-        assert "the XDP program of host 2" in problems(box, 1)["way_from_2"]["text"]
-        assert "the AF_XDP loop of host 1" in problems(box, 2)["way_from_1"]["text"]
+        wait_for(lambda: "way_from_2" in box.problems(1), "the report of host 2's program")
+        wait_for(lambda: "way_from_1" in box.problems(2), "the report of host 1's loop")
+        assert "the XDP program of host 2" in box.problems(1)["way_from_2"]["text"]
+        assert "the AF_XDP loop of host 1" in box.problems(2)["way_from_1"]["text"]
     box.run_in(router, ["ethtool", "-K", names.host_port(2), "gro", "on"])
-    wait_for(lambda: not (problems(box, 1) or problems(box, 2)), "the end of both problems")
+    wait_for(lambda: not (box.problems(1) or box.problems(2)), "the end of both problems")
     pop.close()

@@ -13,8 +13,8 @@ import pytest
 from scapy.layers.inet import IP, TCP, UDP
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.kept import SETTINGS, KeepPop
-from tests.box.sockets import inside
 from tests.kernel.cases import full
 from tests.waiting import WAIT_TIMEOUT_S
 

@@ -9,9 +9,9 @@ from typing import Final
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
-from tests.box.host_state import problems
+from pyxdp_gossip.popbox import names
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
@@ -39,7 +39,7 @@ ip route del {pop}/24 dev eth0
 """
 
 
-def plug_second(box: Box, network: str) -> None:
+def plug_second(box: LabBox, network: str) -> None:
     """Connects a new interface eth1 of each host to a separate network."""
     router = box.router_namespace()
     box.run_in(router, ["sh", "-ec", SECOND_NETWORK.format(mtu=names.POP_MTU)])
@@ -52,7 +52,7 @@ def plug_second(box: Box, network: str) -> None:
 
 
 @contextmanager
-def connections(box: Box) -> Iterator[list[Connection]]:
+def connections(box: LabBox) -> Iterator[list[Connection]]:
     """Yields connections to host 1, each of which has received a reply."""
     box.set_next_hops([1])
     with ExitStack() as stack:
@@ -65,10 +65,10 @@ def test_interface_without_client_traffic_is_reported(make_box: MakeBox) -> None
     box = make_box(hosts=2)
     plug_second(box, CLUSTER)
     box.start_agents(settings={"host": {"interface": "eth1"}})
-    assert "clients_unseen" not in problems(box, 1)
+    assert "clients_unseen" not in box.problems(1)
     with connections(box):
-        wait_for(lambda: "clients_unseen" in problems(box, 1), "the problem")
-    found = problems(box, 1)["clients_unseen"]
+        wait_for(lambda: "clients_unseen" in box.problems(1), "the problem")
+    found = box.problems(1)["clients_unseen"]
     assert "eth1" in found["text"]
     assert 'interface = "eth0"' in found["remedy"]
 
@@ -86,10 +86,10 @@ def test_clients_and_hosts_can_use_separate_networks(make_box: MakeBox) -> None:
     with connections(box) as made:
         box.set_next_hops([2])
         assert {one.ask() for one in made} == {1}
-    assert "clients_unseen" not in problems(box, 1)
+    assert "clients_unseen" not in box.problems(1)
 
 
-def strays_of(box: Box, host: int, made: list[Connection]) -> int:
+def strays_of(box: LabBox, host: int, made: list[Connection]) -> int:
     """Sends a request on each connection, and returns how many strays the host has forwarded."""
     assert {one.ask() for one in made} == {1}
     return box.agent_stats(host)["dataplane"]["stray_forwarded"]

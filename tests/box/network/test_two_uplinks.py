@@ -13,14 +13,15 @@ import pytest
 
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.client import send_request
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.crowd import Crowd
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.control import request
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.network import two_uplinks
 from tests.box.network.two_uplinks import BOTH
 from tests.box.pop import assert_nothing_broke
-from tests.box.sockets import inside
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -31,7 +32,7 @@ NOTICED_S = 0.1  # The time that a router's BFD needs to detect a dead link.
 
 
 @pytest.fixture
-def box(make_box: MakeBox) -> Box:
+def box(make_box: MakeBox) -> LabBox:
     """Returns a box of three hosts with agents, which use both uplinks."""
     made = make_box(hosts=3, multicast=False)
     two_uplinks.plug(made)
@@ -42,12 +43,12 @@ def box(make_box: MakeBox) -> Box:
     return made
 
 
-def dataplane(box: Box, name: str) -> int:
+def dataplane(box: LabBox, name: str) -> int:
     return sum(box.agent_stats(host)["dataplane"][name] for host in box.host_ids)
 
 
 @pytest.fixture
-def crowd(box: Box) -> Iterator[Crowd]:
+def crowd(box: LabBox) -> Iterator[Crowd]:
     """Yields running requests and downloads, and asserts after the test that none broke."""
     with Crowd(box, CONNECTIONS, seed=1) as made:
         made.wait_ready()
@@ -55,14 +56,14 @@ def crowd(box: Box) -> Iterator[Crowd]:
         assert_nothing_broke(made.finish())
 
 
-def set_second_uplinks(box: Box, state: str) -> None:
+def set_second_uplinks(box: LabBox, state: str) -> None:
     ports = "".join(
         f"ip link set {two_uplinks.second_port(host)} {state}\n" for host in box.host_ids
     )
     box.run_in(box.router_namespace(), ["sh", "-ec", ports])
 
 
-def test_transfers_survive_an_uplink_failure(box: Box, crowd: Crowd) -> None:
+def test_transfers_survive_an_uplink_failure(box: LabBox, crowd: Crowd) -> None:
     before = dataplane(box, "stray_forwarded")
     set_second_uplinks(box, "down")
     time.sleep(NOTICED_S)
@@ -88,14 +89,14 @@ def test_transfers_survive_an_uplink_failure(box: Box, crowd: Crowd) -> None:
     crowd.wait_report()
 
 
-def attached(box: Box, host: int) -> list[str]:
+def attached(box: LabBox, host: int) -> list[str]:
     """Returns the host's devices that have an XDP program."""
     links = json.loads(box.run_in(box.host_namespace(host), ["ip", "-j", "link"]))
     return [link["ifname"] for link in links if "xdp" in link]
 
 
 @pytest.mark.full
-def test_restarted_agent_adopts_and_detaches_the_programs_of_both_uplinks(box: Box) -> None:
+def test_restarted_agent_adopts_and_detaches_the_programs_of_both_uplinks(box: LabBox) -> None:
     box.kill_agent(1)
     assert attached(box, 1) == ["eth0", "eth1"]
     box.agent(1).spawn(two_uplinks.settings(box, 1))
@@ -105,7 +106,7 @@ def test_restarted_agent_adopts_and_detaches_the_programs_of_both_uplinks(box: B
     assert attached(box, 1) == []
 
 
-def test_proxy_with_a_listener_on_each_uplink_is_reported(box: Box) -> None:
+def test_proxy_with_a_listener_on_each_uplink_is_reported(box: LabBox) -> None:
     """A connection stays bound to the uplink of its SYN, and a stray may arrive on the other."""
     service = {"vip": names.VIP4, "port": BOUND_PORT, "protocol": "tcp"}
     with ExitStack() as stack:
@@ -119,7 +120,7 @@ def test_proxy_with_a_listener_on_each_uplink_is_reported(box: Box) -> None:
         request(box, 1, "reload")
 
         def warnings() -> list[str]:
-            found = request(box, 1, "status")["warnings"]
+            found = box.status(1)["warnings"]
             return [one["text"] for one in found if one["check"] == "listener"]
 
         assert "is bound to eth1, but other hosts forward" in wait_for(warnings, "a warning")[0]

@@ -18,7 +18,6 @@ import pytest
 from pyxdp_gossip.popbox import names, network
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.processes import is_listening
-from tests.box.control import request
 from tests.box.kept import MakeBox
 from tests.box.other_agents import other_agents
 from tests.box.packets.bulk import content, receive
@@ -74,7 +73,7 @@ def test_lost_merged_packets_are_reported_and_the_remedy_works(pop: RunningPop) 
     """This is also the control: without the filter, the upload crawls until merging is off."""
 
     def remedy() -> str:
-        problems = request(pop.box, OTHER, "status")["problems"]
+        problems = pop.box.status(OTHER)["problems"]
         return next((one["remedy"] for one in problems if one["code"] == "merged_lost"), "")
 
     def send() -> None:

@@ -8,8 +8,7 @@ from contextlib import closing, suppress
 import pytest
 
 from pyxdp_gossip.popbox.agents import init_settings
-from tests.box.control import request
-from tests.box.host.hosts import add_bridge, shell
+from tests.box.host.hosts import add_bridge
 from tests.box.kept import MakeBox
 from tests.box.other_agents import other_agents
 from tests.box.packets.bulk_pop import EARLIER_FILTER, OTHER, OWNER
@@ -36,14 +35,14 @@ def test_floods_that_miss_the_filter_are_reported(make_box: MakeBox, uplink: str
     def is_reported() -> bool:
         with suppress(BlockingIOError):
             connection.socket.send(request_bytes(close=False))
-        return "filter_missed" in [one["code"] for one in request(box, OWNER, "status")["problems"]]
+        return "filter_missed" in [one["code"] for one in box.status(OWNER)["problems"]]
 
     with closing(pop), closing(Connection(box, 4).connect()) as connection:
         assert connection.ask() == OWNER
-        shell(box, OWNER, HARMLESS_FILTER.replace("eth0", uplink))
+        box.shell(OWNER, HARMLESS_FILTER.replace("eth0", uplink))
         box.set_next_hops([OTHER])
         assert [connection.ask() for _ in range(5)] == [OWNER] * 5
         assert pop.count(OWNER, "delivered_flood") >= 5
         assert pop.count(OWNER, "filter_missed") == 0
-        shell(box, OWNER, EARLIER_FILTER.replace("eth0", uplink))
+        box.shell(OWNER, EARLIER_FILTER.replace("eth0", uplink))
         wait_for(is_reported, "the problem", poll_s=0.2)

@@ -9,9 +9,10 @@ import struct
 from functools import partial
 from typing import Final
 
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.families import ipv6_first
 from tests.box.kept import KeepPop
-from tests.box.sockets import FAMILIES, VIPS, inside
+from tests.box.sockets import FAMILIES, VIPS
 from tests.model.formats import checksum
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 

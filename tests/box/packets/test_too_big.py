@@ -14,7 +14,6 @@ from typing import Final
 
 import pytest
 
-from tests.box.control import request
 from tests.box.families import ipv4_first, ipv6_first
 from tests.box.packets import bulk_pop
 from tests.box.packets.bulk import BULK_BYTES, content, receive
@@ -109,7 +108,7 @@ def test_client_that_blocks_icmp_is_not_reset_and_status_reports_it(
 ) -> None:
     """The client is not reset, because its owner is alive and has the socket."""
     pop = make_pop()
-    problems = partial(problem_codes, pop, OTHER)
+    problems = partial(pop.box.problems, OTHER)
     with (
         closing(stray_connection(pop, family, b"U")) as connection,
         lost(pop.box, pop.box.client_namespace(1), "input", ICMP_TOO_BIG[family]),
@@ -119,12 +118,6 @@ def test_client_that_blocks_icmp_is_not_reset_and_status_reports_it(
         with pytest.raises(TimeoutError):
             connection.socket.recv(1)
         wait_for(lambda: "too_big" in problems(), "the problem")
-
-
-def problem_codes(pop: RunningPop, host: int) -> set[str]:
-    """Returns the codes of the problems that a host's `status` reports."""
-    found = request(pop.box, host, "status")
-    return {problem["code"] for problem in found["problems"]}
 
 
 @pytest.mark.full

@@ -16,10 +16,10 @@ from typing import Any, Final
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names, network
+from pyxdp_gossip.popbox import names, network
 from pyxdp_gossip.popbox.agents import init_settings
-from tests.box.control import request
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.other_agents import other_agents
 from tests.box.packets.bulk_pop import EARLIER_FILTER, MTU, OTHER, OWNER, STACK_DEVICES
 from tests.box.packets.udp_sockets import udp_socket
@@ -35,7 +35,7 @@ RETRY_S: Final = 1  # NOTE_RETRY_NS of csrc/bpf/lib/filter_watch.h
 DATA: Final = random.Random(1).randbytes(20 * FULL_SIZE + 1)
 
 
-def start_agents(box: Box, **dataplane: Any) -> RunningPop:
+def start_agents(box: LabBox, **dataplane: Any) -> RunningPop:
     settings: dict[str, Any] = init_settings(lowers_mss=True)
     settings["dataplane"] |= dataplane
     settings["service"] = [{"vip": [*VIPS.values()], "port": names.VIP_PORT, "protocol": "udp"}]
@@ -43,7 +43,7 @@ def start_agents(box: Box, **dataplane: Any) -> RunningPop:
 
 
 @contextmanager
-def session(box: Box, family: int) -> Iterator[tuple[socket.socket, socket.socket]]:
+def session(box: LabBox, family: int) -> Iterator[tuple[socket.socket, socket.socket]]:
     """Yields a client and its server on OWNER. OTHER has a server too."""
     with ExitStack() as stack:
         client = stack.enter_context(udp_socket(box.client_namespace(1), family, "", 0))
@@ -55,14 +55,14 @@ def session(box: Box, family: int) -> Iterator[tuple[socket.socket, socket.socke
         yield client, server
 
 
-def move(box: Box, client: socket.socket, server: socket.socket, sessions: int = 1) -> None:
+def move(box: LabBox, client: socket.socket, server: socket.socket, sessions: int = 1) -> None:
     """Exchanges datagrams until OWNER has that many sessions, and then routes them to OTHER."""
 
     def is_known() -> bool:
         client.send(b"hello")
         server.sendto(*server.recvfrom(100))
         assert client.recv(100) == b"hello"
-        [owner] = (one for one in request(box, OTHER, "status")["members"] if one["host"] == OWNER)
+        [owner] = (one for one in box.status(OTHER)["members"] if one["host"] == OWNER)
         return bool(owner["sessions"] >= sessions)
 
     wait_for(is_known, "the owner has announced the session", poll_s=0.2)
@@ -117,11 +117,11 @@ def test_filter_that_is_added_later_is_noticed_and_so_is_its_removal(make_box: M
         return False
 
     def remedy() -> str:
-        problems = request(box, OTHER, "status")["problems"]
+        problems = box.status(OTHER)["problems"]
         return next((one["remedy"] for one in problems if one["code"] == "filter_missed"), "")
 
     def has_warning() -> bool:
-        return "tc ingress" in [one["check"] for one in request(box, OTHER, "status")["warnings"]]
+        return "tc ingress" in [one["check"] for one in box.status(OTHER)["warnings"]]
 
     with closing(pop), session(box, 4) as (client, server):
         move(box, client, server)

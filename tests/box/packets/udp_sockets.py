@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import socket
 
-from tests.box.sockets import FAMILIES, inside
+from pyxdp_gossip.popbox.namespaces import inside
+from tests.box.sockets import FAMILIES
 from tests.waiting import WAIT_TIMEOUT_S
 
 IP_MTU_DISCOVER, IP_PMTUDISC_DONT = 10, 0  # From linux/in.h; the socket module lacks them.

@@ -9,8 +9,8 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.kept import MakeBox
-from tests.box.sockets import inside
 from tests.box.traffic import hide_raw_ports, new_port
 from tests.waiting import wait_for
 

@@ -6,8 +6,8 @@ import sys
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
-from bench.harness.world import call_inside
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import call_inside
 from pyxdp_gossip.session import Service
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools.paths import ROOT

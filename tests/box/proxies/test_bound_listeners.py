@@ -12,14 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
+from pyxdp_gossip.popbox.namespaces import inside
 from pyxdp_gossip.popbox.processes import is_listening
-from tests.box.control import request
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.proxies.listener import MACVLAN
-from tests.box.sockets import inside
 from tests.box.traffic import Connection, session_of
 from tests.waiting import wait_for
 
@@ -28,7 +28,7 @@ OWNER, OTHER = 1, 2
 ADDRESS: Final = "10.8.0.201"
 
 
-def with_bound_proxy(make_box: MakeBox) -> Box:
+def with_bound_proxy(make_box: MakeBox) -> LabBox:
     """Returns a box whose clients reach the owner through a macvlan that its proxy is bound to."""
     box = make_box(hosts=2, proxy="none")
     box.run_in(box.host_namespace(OWNER), ["ip", "-batch", "-"], f"""
@@ -69,14 +69,14 @@ def test_bound_connections_that_are_older_than_the_agent_survive(make_box: MakeB
     pop.wait_owner(session, None)
 
     def forwarding() -> str:
-        return request(box, OWNER, "status")["services"][0]["forward"]
+        return box.status(OWNER)["services"][0]["forward"]
 
     def warnings() -> list[str]:
-        found = request(box, OWNER, "status")["warnings"]
+        found = box.status(OWNER)["warnings"]
         return [one["text"] for one in found if one["check"] == "listener"]
 
     def has_no_takers() -> bool:
-        return not any(one["takers"] for one in request(box, OTHER, "status")["services"])
+        return not any(one["takers"] for one in box.status(OTHER)["services"])
 
     assert forwarding() != "observe"
     on_uplink.close()
@@ -98,8 +98,8 @@ def test_bound_connections_move_if_the_agent_uses_their_device(make_box: MakeBox
     connection = Connection(box).connect()
     box.start_agent(OWNER, init_settings() | {"host": {"interface": MACVLAN}})
     box.start_agent(OTHER, init_settings())
-    wait_for(lambda: request(box, OTHER, "status")["services"][0]["takers"], "the owner's offer")
+    wait_for(lambda: box.status(OTHER)["services"][0]["takers"], "the owner's offer")
     box.set_next_hops([OTHER])
     assert connection.ask() == OWNER
-    assert "listener" not in [one["check"] for one in request(box, OWNER, "status")["warnings"]]
+    assert "listener" not in [one["check"] for one in box.status(OWNER)["warnings"]]
     connection.close()

@@ -36,7 +36,7 @@ ip link add c0 type veth peer name eth0 netns {pid}
 ip addr add 172.17.0.1/16 dev c0
 ip link set c0 up
 ethtool -K c0 tx off rx off tso off gso off gro off
-sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0
+sysctl -qw net.ipv4.ip_forward=1
 nft add table ip published
 nft 'add chain ip published pre {{ type nat hook prerouting priority dstnat; }}'
 nft add rule ip published pre ip daddr {vip} tcp dport 80 dnat to 172.17.0.2:80

@@ -16,12 +16,13 @@ from typing import Any, Final
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.host_commands import set_tcp_syncookies
 from tests.box.kept import KEEPER
+from tests.box.lab import LabBox
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.proxies.listener import TCP_ULP, response_of, serve
-from tests.box.sockets import inside
 from tests.box.traffic import Connection, RawClient, hide_raw_ports, new_port, session_of
 from tests.kernel.cases import full
 from tests.waiting import wait_for
@@ -95,7 +96,7 @@ ip link add c0 type veth peer name eth0 netns {pid}
 ip addr add 172.17.0.1/16 dev c0
 ip link set c0 up
 ethtool -K c0 tx off rx off tso off gso off gro off
-sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0
+sysctl -qw net.ipv4.ip_forward=1
 sysctl -qw net.ipv4.conf.c0.accept_local=1
 nsenter --net=/proc/{pid}/ns/net sh -ec '
 ip addr add 172.17.0.2/16 dev eth0
@@ -133,7 +134,7 @@ _new_ports = itertools.count(10_000)  # These ports are below the kernel's ephem
 def pop() -> Iterator[RunningPop]:
     """Yields a POP of two hosts with agents. The tests start their own servers."""
     KEEPER.drop()
-    with Box(hosts=len(HOSTS), proxy="none") as box:
+    with LabBox(hosts=len(HOSTS), proxy="none") as box:
         hide_raw_ports(box)
         pop = RunningPop(box, AGENTS)
         yield pop
@@ -141,7 +142,7 @@ def pop() -> Iterator[RunningPop]:
 
 
 @contextmanager
-def listening(box: Box, kind: str, family: int = 4) -> Iterator[None]:
+def listening(box: LabBox, kind: str, family: int = 4) -> Iterator[None]:
     """Runs a server with this kind of listener on each host."""
     script, address, port = STEERING.get(kind, ("", "0.0.0.0" if family == 4 else "::", 80))
     with ExitStack() as stack:
@@ -163,7 +164,7 @@ def listening(box: Box, kind: str, family: int = 4) -> Iterator[None]:
             raise
 
 
-def serves_all(box: Box, family: int = 4) -> None:
+def serves_all(box: LabBox, family: int = 4) -> None:
     """Asserts that new connections are served, and survive a next-hop change in each phase."""
     box.set_next_hops(HOSTS)
     for _ in range(NEW_CONNECTIONS):
@@ -211,7 +212,7 @@ class Connected(Connection):
     previous connection.
     """
 
-    def __init__(self, box: Box, family: int = 4) -> None:
+    def __init__(self, box: LabBox, family: int = 4) -> None:
         super().__init__(box, family, next(_new_ports))
 
     def __enter__(self) -> Connected:

@@ -6,8 +6,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
-from tests.box.sockets import inside
 from tests.waiting import WAIT_TIMEOUT_S
 
 SECOND_PORT = 8000
@@ -24,7 +24,7 @@ def serving_host(client):
 def test_connection_with_a_rewritten_port_is_kept_and_handed_off(make_box):
     box = make_box(hosts=2)
     pop = Pop(box)
-    pop.shell(2, RULE)
+    pop.box.shell(2, RULE)
     with ExitStack() as stack:
 
         def open_from(source, port):
@@ -48,7 +48,7 @@ def test_connection_with_a_rewritten_port_is_kept_and_handed_off(make_box):
             return [open_from(source, box.port) for source in ports]
 
         control, *older = open_with_clash(20000, 2)
-        assert f":{control.getsockname()[1]} " not in pop.shell(2, "ss -Htn state established")
+        assert f":{control.getsockname()[1]} " not in pop.box.shell(2, "ss -Htn state established")
         box.set_next_hops([1])
         with pytest.raises(ConnectionResetError):
             serving_host(control)

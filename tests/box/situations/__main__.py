@@ -30,6 +30,7 @@ from tests.box.situations.runner.page import COMBINATIONS, PAGE, lines_of, page
 from tests.box.situations.runner.plays import PlayError, run
 from tests.box.situations.runner.row import Row
 from tests.box.situations.runner.situation import Situation
+from tools import environment
 
 NOT_YET: Final = "not played yet"
 LINE: Final = "{:<60} {:>7} {:>16} {:>16}   {:>7} {:>16} {:>16}  {}"
@@ -149,4 +150,5 @@ def main(
 
 
 if __name__ == "__main__":
+    environment.isolate()
     main()

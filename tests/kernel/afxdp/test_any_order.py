@@ -23,7 +23,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule, run_state_machine_as_test
 
 import pyxdp_gossip as xg
-from bench.harness.world import inside
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.examples import examples
 from tests.kernel import nodes
 from tests.kernel.example_programs import ipv4

@@ -106,7 +106,6 @@ def linked(netns):
     pair = make_pair(netns, queues=1)
     pair.near.ip(f"link set {NEAR} mtu 1600")
     pair.far.exec(f"sysctl -qw net.ipv6.conf.{FAR}.accept_dad=0 net.ipv6.conf.{FAR}.disable_ipv6=0")
-    pair.far.exec(f"sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.{FAR}.rp_filter=0")
     pair.far.exec(f"ethtool -K {FAR} tx off")
     for line in ROUTES.strip().splitlines():
         pair.far.ip(line)

@@ -3,8 +3,9 @@
 
 from __future__ import annotations
 
-from bench.harness.world import NETNS_ROOT, PIN_ROOT, RUN_ROOT, names_in
+from bench.harness.world import PIN_ROOT, RUN_ROOT, names_in
 from pyxdp_gossip.bpf import mounts
+from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 
 
 def stale_resources(pid: int) -> list[str]:

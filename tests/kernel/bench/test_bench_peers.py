@@ -15,12 +15,13 @@ import pytest
 
 from bench.gossip import conntrack_states, conntrackd
 from bench.gossip import figures as gossip_figures
-from bench.harness.world import NETNS_ROOT, World, names_in
+from bench.harness.world import World, names_in
 from bench.veth import forward, kernel_vxlan, rounds, sweep
 from pyxdp_gossip._native import XskLoop
 from pyxdp_gossip.dataplane.loops import plane as xsk_plane
 from pyxdp_gossip.dataplane.loops import xsk_loops
 from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
+from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 from tests.kernel.cases import only
 
 STATES = gossip_figures.QUICK.tracked

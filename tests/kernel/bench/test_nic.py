@@ -20,12 +20,12 @@ from click.testing import CliRunner
 
 from bench.__main__ import main
 from bench.harness import programs
-from bench.harness.world import inside
 from bench.nic import checks, command, refusals, rounds
 from bench.veth import forwarders, standalone
 from bench.veth.forwarders import Forwarder, Running, Setting
 from bench.veth.link import HOST, SENDER, Link
 from pyxdp_gossip.forward.encapsulation import ETH_LEN
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.kernel.bench.leftovers import stale_resources
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.namespaces import Namespace

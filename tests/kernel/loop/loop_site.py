@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.harness.world import enter
 from pyxdp_gossip.forward.stats import VERDICTS
+from pyxdp_gossip.popbox.namespaces import enter
 from tests.golden.packets import plain_rows
 from tests.golden.world import OWN_MAC
 from tests.kernel.dataplane_fixture import HostUnderTest

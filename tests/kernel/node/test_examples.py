@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import socket
 import subprocess
 import sys
@@ -144,7 +145,8 @@ def test_proxy_answers_each_packet_and_keeps_each_client(hosts: nodes.Pair) -> N
 @pytest.mark.slow
 def test_proxy_runs_without_uvloop(hosts: nodes.Pair, tmp_path: Path) -> None:
     python = tmp_path / "python"
-    python.write_text(f"#!{sys.executable}{WITHOUT_UVLOOP}")
+    command = shlex.join([sys.executable, "-c", WITHOUT_UVLOOP])
+    python.write_text(f'#!/bin/sh\nexec {command} "$@"')
     python.chmod(0o700)
     serve_through_proxy(hosts, str(python))
 

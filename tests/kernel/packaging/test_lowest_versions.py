@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tools.environment import for_downloads
 from tools.paths import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs()]
@@ -51,7 +52,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     folder = tmp_path_factory.mktemp("lowest")
     install = ["-m", "pip", "install", "-q", "--only-binary=:all:", f"--target={folder}"]
     done = subprocess.run(
-        [sys.executable, *install, *lowest()], capture_output=True, text=True, check=False
+        [sys.executable, *install, *lowest()], capture_output=True, text=True, env=for_downloads()
     )
     assert done.returncode == 0, done.stderr
     return {**os.environ, "PYTHONPATH": f"{folder}:{ROOT}"}

@@ -24,6 +24,7 @@ from tests.kernel.example_programs import LINK_EXAMPLES, run_unprivileged, serve
 from tests.kernel.namespaces import Namespace
 from tests.kernel.packaging import source_distribution
 from tests.kernel.xsk_link import make_pair
+from tools.environment import for_downloads
 
 hosts = nodes.hosts
 sdist = source_distribution.sdist
@@ -59,7 +60,7 @@ def installed(
     python = str(folder / "bin" / "python")
     pip = [python, "-m", "pip", "install", "-q", str(sdist), "pytest", "hypothesis", "numpy"]
     # Optimisation takes most of the build time, and other tests cover the optimised build.
-    flags = {**os.environ, "XG_CFLAGS": "-O0 -fno-lto"}
+    flags = {**for_downloads(), "XG_CFLAGS": "-O0 -fno-lto"}
     done = subprocess.run(pip, cwd=folder, capture_output=True, text=True, check=False, env=flags)
     assert done.returncode == 0, done.stderr[-2000:]
     return python
@@ -82,7 +83,7 @@ def test_examples_run_with_an_installed_wheel(
 @pytest.mark.timeout(900)
 def test_one_debian_package_runs_with_each_python(sdist: Path, tmp_path: Path) -> None:
     """A Debian upgrade that brings another Python version then does not remove the package."""
-    flags = {**os.environ, "XG_STABLE_ABI": "1", "XG_CFLAGS": "-O0 -fno-lto"}
+    flags = {**for_downloads(), "XG_STABLE_ABI": "1", "XG_CFLAGS": "-O0 -fno-lto"}
     pip = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(tmp_path), str(sdist)]
     subprocess.run(pip, cwd=tmp_path, check=True, env=flags)
     (built,) = tmp_path.glob("*-cp311-abi3-linux_x86_64.whl")

@@ -73,7 +73,7 @@ def published() -> Iterator[tuple[HostUnderTest, Namespace]]:
         inside.ip("addr add 172.17.0.1/16 dev br0")
         container.ip(f"addr add {CONTAINER}/16 dev eth0")
         container.ip("route add default via 172.17.0.1")
-        inside.exec("sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0")
+        inside.exec("sysctl -qw net.ipv4.ip_forward=1")
         for rule in RULES:
             inside.exec(f"nft {rule}")
         listener = container.run(socket.create_server, (CONTAINER, PORT))

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -15,7 +16,7 @@ def test_completion_files_exist_for_each_shell_and_work_in_bash(tmp_path: Path) 
     add_completions(tmp_path)
     assert all("pyxdp-gossip" in (tmp_path / path).read_text() for path in COMPLETIONS.values())
     command = tmp_path / "pyxdp-gossip"
-    command.write_text(f'#!/bin/sh\nexec {sys.executable} -m pyxdp_gossip "$@"\n')
+    command.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m pyxdp_gossip "$@"\n')
     command.chmod(0o755)
     script = (
         f". {tmp_path / COMPLETIONS['bash']}; COMP_WORDS=(pyxdp-gossip un); COMP_CWORD=1; "

@@ -48,7 +48,7 @@ def stopped(stage: Stage, pop: Pop) -> None:
 
 def stopped_with_fast_open(stage: Stage, pop: Pop) -> None:
     stopped(stage, pop)
-    assert " 0 " not in pop.shell(2, "nstat -asz TcpExtTCPFastOpenPassive")
+    assert " 0 " not in pop.box.shell(2, "nstat -asz TcpExtTCPFastOpenPassive")
 
 
 def hangs(stage: Stage, pop: Pop) -> None:

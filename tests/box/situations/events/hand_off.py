@@ -179,7 +179,7 @@ def expect_status(
     deadline = time.monotonic() + PATIENCE_S
     while stage.has_agents and time.monotonic() < deadline:
         with suppress(HostError):  # The agent is still starting.
-            if holds(request(stage.box, host, "status")):
+            if holds(stage.box.status(host)):
                 return
         time.sleep(POLL_S)
     stage.expect(False, f"host {host} has no {what} after {PATIENCE_S} s")

@@ -322,4 +322,4 @@ def port_published(stage: Stage) -> None:
 nft 'table ip published {{ {chain}; }}'
 """
     for host in stage.box.host_ids:
-        stage.box.run_in(stage.box.host_namespace(host), ["sh", "-e", "-s"], script)
+        stage.box.shell(host, script)

@@ -7,6 +7,7 @@ from typing import Final
 
 from pyxdp_gossip.config.gossip import DEFAULT_PORT
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import create_namespaces
 from tests.box.situations.runner.problems import SPLIT, causes
 from tests.box.situations.runner.situation import SLOW_PROXY_PORT, Action
 from tests.box.situations.runner.stage import Stage
@@ -59,7 +60,7 @@ def hypervisors_track_connections(stage: Stage) -> None:
     for host in box.host_ids:
         own, space = names.host_address(host), box.host_namespace(host)
         hypervisor = box.client_namespace(100 + host)  # The box removes namespaces named like this.
-        box.run_in(space, ["ip", "netns", "add", hypervisor])
+        create_namespaces(hypervisor)
         box.run_in(space, ["ip", "link", "set", "eth0", "down", "netns", hypervisor, "name", "up0"])
         ports = f"{names.VIP_PORT}, {SLOW_PROXY_PORT}"
         words = {"mtu": names.POP_MTU, "vip": names.VIP4, "ports": ports}

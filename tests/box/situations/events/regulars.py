@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import Final
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.situations.events.hand_off import CHECKER, checker_reaches, nft
 from tests.box.situations.runner.situation import Action
 from tests.box.situations.runner.stage import Stage
 from tests.box.situations.traffic.visitors import REQUEST
-from tests.box.sockets import inside
 
 POLLERS: Final = [f"203.0.113.{number}" for number in range(224, 234)]
 BANNED, POOLED = "203.0.113.240", "203.0.113.241"

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, Final
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.processes import python_command
-from tests.box.control import request
+from tests.box.lab import LabBox
 from tests.box.quic_client import QuicClient, dialer
 from tests.box.situations.events.hand_off import PATIENCE_S, POLL_S, expect_status
 from tests.box.situations.runner.measured import LIMIT_S
@@ -48,22 +48,22 @@ def xdp_servers(kind: str, vip: str = names.VIP4, *, has_node: bool) -> Action:
     return act
 
 
-def wait_until_joined(box: Box) -> None:
+def wait_until_joined(box: LabBox) -> None:
     """Waits until the node of each host lists all other hosts as ready."""
 
     def has_joined(host: int) -> bool:
-        members = request(box, host, "status")["members"]
+        members = box.status(host)["members"]
         return sum(bool(one["ready"]) for one in members) == len(box.host_ids) - 1
 
     wait_for(lambda: all(map(has_joined, box.host_ids)), "the nodes to join", poll_s=POLL_S)
 
 
-def _add_counter(box: Box, space: str, hook: str, match: str) -> None:
+def _add_counter(box: LabBox, space: str, hook: str, match: str) -> None:
     chain = f"chain seen {{ type filter hook {hook} priority 0; {match} counter; }}"
     box.run_in(space, ["nft", f"table inet replies {{ {chain}; }}"])
 
 
-def _counter(box: Box, space: str) -> int:
+def _counter(box: LabBox, space: str) -> int:
     return int(
         re.findall(r"packets (\d+)", box.run_in(space, ["nft", "list table inet replies"]))[0]
     )
@@ -101,7 +101,7 @@ def http3_is_handed_off(host: int, ports: Sequence[int]) -> Action:
         endpoint = f"{names.VIP4}:{HTTP3_PORT}"
         return any(endpoint in one["service"] and one["takers"] for one in status["services"])
 
-    def host_of(box: Box, port: int) -> int:
+    def host_of(box: LabBox, port: int) -> int:
         dial = dialer(box.client_namespace(1), names.VIP4, HTTP3_PORT, lambda: port)
         with closing(QuicClient(dial)) as client:
             return client.ask(LIMIT_S)

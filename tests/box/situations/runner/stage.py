@@ -21,13 +21,14 @@ from typing import TYPE_CHECKING, Any, Final
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import Agent, init_settings
 from pyxdp_gossip.popbox.crowd import Client
 from pyxdp_gossip.popbox.failures import PATIENCE_S
 from pyxdp_gossip.popbox.interrupts import interruptible
 from pyxdp_gossip.popbox.processes import is_listening, python_command
 from tests.box.circling import circling
+from tests.box.lab import LabBox
 from tests.box.other_agents import other_agents
 from tests.box.situations.runner.measured import Outcome, Play
 from tests.box.situations.runner.row import Row
@@ -79,7 +80,7 @@ def settings_of(situation: Situation, hand_off: bool) -> dict[str, Any]:
 class Stage:
     """The box and the state of a running play. Every action receives this object."""
 
-    def __init__(self, box: Box, situation: Situation, has_agents: bool, hand_off: bool) -> None:
+    def __init__(self, box: LabBox, situation: Situation, has_agents: bool, hand_off: bool) -> None:
         self.box = box
         self.has_agents = has_agents
         self.gone: dict[int, float] = {}
@@ -184,7 +185,7 @@ def announce_anyway(agent: Agent) -> None:
         time.sleep(POLL_S)
 
 
-def logged_problems(box: Box) -> list[str]:
+def logged_problems(box: LabBox) -> list[str]:
     """Returns the codes in the agents' logs, without the hosts' ids."""
     logs = (box.agent(host).log for host in box.host_ids)
     text = "".join(one.read_text(errors="replace") for one in logs if one.exists())
@@ -202,7 +203,7 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
     """
     begin = time.monotonic()
     with (
-        Box(hosts=situation.hosts, clients=SLOW_CLIENT, **situation.box) as box,
+        LabBox(hosts=situation.hosts, clients=SLOW_CLIENT, **situation.box) as box,
         ExitStack() as stack,
     ):
         box.run_in(box.router_namespace(), ["sh", "-ec", SAME_HASH])

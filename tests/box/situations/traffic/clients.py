@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from typing import Any, Final
 
-from bench.harness.world import enter
+from pyxdp_gossip.popbox.namespaces import enter
 from tests.box.situations.runner.measured import LIMIT_S, Clock, Outcome, UntimedClock
 from tests.box.situations.runner.situation import Clients
 from tests.box.situations.traffic.lwip import LwipSocket

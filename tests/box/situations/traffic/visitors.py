@@ -13,8 +13,9 @@ from io import BytesIO
 from typing import Final
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.situations.runner.measured import LIMIT_S, Outcome
-from tests.box.sockets import FAMILIES, VIPS, inside
+from tests.box.sockets import FAMILIES, VIPS
 
 PATH: Final = "/one-segment"
 """The page that visitors request. No other client does, so a host may fail for visitors alone."""

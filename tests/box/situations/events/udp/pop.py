@@ -12,13 +12,13 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.namespaces import inside
 from pyxdp_gossip.popbox.processes import Process
 from pyxdp_gossip.session import Session
 from tests.box.host_maps import HostMaps
 from tests.box.http3.pop import is_bound
 from tests.box.situations.runner.situation import Event, Situation
 from tests.box.situations.runner.stage import Stage
-from tests.box.sockets import inside
 
 HOSTS: Final = (1, 2, 3)
 VIP: Final = names.VIP4

@@ -170,9 +170,7 @@ def floods_are_lost(pop: Pop) -> Counts:
 
 
 def _state_of_3(pop: Pop) -> str:
-    return next(
-        one["state"] for one in request(pop.box, 1, "status")["members"] if one["host"] == 3
-    )
+    return next(one["state"] for one in pop.box.status(1)["members"] if one["host"] == 3)
 
 
 def _drain_host_3(pop: Pop) -> None:
