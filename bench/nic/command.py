@@ -21,18 +21,30 @@ from bench.harness.result_file import Result, Row
 from bench.nic import interrupts, refusals, rounds
 from bench.nic.ports import NotRestoredError
 from bench.nic.rounds import Effort, Measured
-from bench.page.nic import BENCHMARK, COLUMNS, cells, display_name
-from bench.veth.sender import send_method
+from bench.page.nic import BENCHMARK, COLUMNS, LINK, cells, display_name
 from pyxdp_gossip import netlink
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.popbox.commands import require_programs
 
 NAME: Final = BENCHMARK
 INTERRUPTED: Final = "interrupted; the ports are as they were"
+LINK_NOTE: Final = (
+    "(link): the link limits this rate, so no rate ratio with it compares the forwarders. "
+    "Encapsulated frames are longer, and fewer of them fit."
+)
 DEFAULT: Final = Effort()
 TABLE_COLUMNS_MIN: Final = 120
-# The sender is the limit if this share of its frames returns.
-SENDER_BOUND_FROM: Final = 0.95
+# The link or the sender is the limit if the returned frames reach this share of its rate.
+BOUND_FROM: Final = 0.95
+
+
+def _bound_by(result: Measured) -> str:
+    returned = statistics.median(result.returned)
+    if result.link_kpps and returned >= BOUND_FROM * result.link_kpps:
+        return LINK
+    if returned >= BOUND_FROM * statistics.median(result.offered):
+        return "the sender"
+    return "the forwarder, or the link"
 
 
 def row(name: str, results: Mapping[str, Measured], driver: str, effort: Effort) -> Row:
@@ -47,7 +59,6 @@ def row(name: str, results: Mapping[str, Measured], driver: str, effort: Effort)
         figures = machine.paired(mine.returned, peer_name, peer.returned)
         figures["theirs_cpu_samples"] = machine.rounded(peer.cpu_ns)
     offered = statistics.median(mine.offered)
-    is_sender_bound = statistics.median(mine.returned) >= SENDER_BOUND_FROM * offered
     return {
         **fixed,
         "mode": mine.mode,
@@ -61,8 +72,8 @@ def row(name: str, results: Mapping[str, Measured], driver: str, effort: Effort)
         "paced_lost": mine.paced_sent - mine.paced_returned,
         "own_tcp_arrives": mine.has_own_tcp,
         "rounds": effort.rounds,
-        "bound_by": "the sender" if is_sender_bound else "the forwarder, or the link",
-        "sender": send_method(),
+        "bound_by": _bound_by(mine),
+        "sender": mine.sender,
     }
 
 
@@ -98,6 +109,8 @@ def show(rows: list[Row]) -> None:
             click.echo(f"{display_name(one['forwarder'])}: {verdict}: {one['note']}")
         elif one["bound_by"] == "the sender":
             click.echo(f"{display_name(one['forwarder'])}: the sender limits this rate")
+    if any(measured.get("bound_by") == LINK for measured in rows):
+        click.echo(LINK_NOTE)
 
 
 def _exit(status: int, message: object) -> NoReturn:

@@ -14,6 +14,7 @@ its threaded NAPI, and testpmd makes it promiscuous. `Port` records all of these
 from __future__ import annotations
 
 import ctypes
+import errno
 import json
 import os
 import re
@@ -50,6 +51,11 @@ FSCONFIG_CMD_CREATE: Final = 6
 # some changes until then. So a step that fails is repeated.
 TRIES: Final = 10
 RETRY_S: Final = 0.5
+# These drivers send a redirected frame on the queue with the CPU's number, and drop it if there is
+# none (i40e_xdp_xmit(), mlx5e_xdp_xmit()).
+QUEUE_PER_CPU: Final = frozenset({"i40e", "mlx5_core"})
+# ice_set_channels() returns EBUSY while the RDMA driver is bound.
+UNLOAD_IRDMA: Final = "with an Intel E810, run `modprobe -r irdma` first, unless RDMA is in use"
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -91,19 +97,47 @@ class Port:
         )  # fmt: skip
 
 
-def _channels(name: str) -> dict[str, int]:
+def _channels(name: str, *, maximum: bool = False) -> dict[str, int]:
     try:
-        current = run("ethtool -l", ["ethtool", "-l", name]).partition("Current")[2]
+        limits, _, current = run("ethtool -l", ["ethtool", "-l", name]).partition("Current")
     except HostError:
         return {}  # The driver has no channels.
-    found = re.findall(r"^(RX|TX|Combined):\s+([1-9]\d*)$", current, re.MULTILINE)
+    found = re.findall(
+        r"^(RX|TX|Combined):\s+([1-9]\d*)$", limits if maximum else current, re.MULTILINE
+    )
     return {kind.lower(): int(count) for kind, count in found}
 
 
 def _set_channels(name: str, channels: Mapping[str, int]) -> None:
     if _channels(name) != channels:
         counts = [str(word) for pair in channels.items() for word in pair]
-        run(f"ethtool -L {name} {' '.join(counts)}", ["ethtool", "-L", name, *counts])
+        try:
+            run(f"ethtool -L {name} {' '.join(counts)}", ["ethtool", "-L", name, *counts])
+        except HostError as error:
+            if os.strerror(errno.EBUSY) in str(error):
+                raise HostError(f"{error}; {UNLOAD_IRDMA}") from None
+            raise
+
+
+def provide_xdp_queue(name: str, cpu: int) -> bool:
+    """Adds any channels that a port needs to send a CPU's XDP frames, or returns False."""
+    if netlink.link(name).kind not in QUEUE_PER_CPU:
+        return True
+    kinds, limits = _channels(name), _channels(name, maximum=True)
+    if any(cpu >= limits[kind] for kind in kinds):
+        return False
+    _set_channels(name, dict.fromkeys(kinds, cpu + 1))
+    return True
+
+
+def speed_mbps(name: str) -> int | None:
+    """Returns the speed of a port's link, or None if it is unknown or limits nothing."""
+    if netlink.link(name).kind == "veth":  # It claims 10 Gbit/s.
+        return None
+    with suppress(HostError):
+        if found := re.search(r"Speed: (\d+)Mb/s", run("ethtool", ["ethtool", name])):
+            return int(found[1])
+    return None
 
 
 def _sysctls(name: str) -> dict[str, str]:

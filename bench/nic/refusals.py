@@ -50,6 +50,8 @@ def _reasons(name: str) -> Iterator[str]:
         yield "is no Ethernet port"
     if "master" in link:
         yield f"has the master {link['master']}"
+    if link.get("vfinfo_list"):  # They would lose their link when the port goes down.
+        yield "has virtual functions"
     if "xdp" in link:
         yield "has an XDP program"
     for address in shown("ip", "addr", "show", "dev", name)[0]["addr_info"]:

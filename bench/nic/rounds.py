@@ -36,6 +36,7 @@ from bench.veth.link import (
     Link,
 )
 from bench.veth.rounds import PACED_SHARE
+from bench.veth.sender import XSK, send_method
 from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import libbpf, links
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -58,6 +59,7 @@ ADDRESSES: Final = (PEER_ADDRESS, HOST_ADDRESS)
 # low, because each lost segment would delay the check by a retransmission timeout.
 OWN_TCP_SHARE: Final = 0.1
 OWN_CPUS_FROM: Final = 4  # With this many CPUs, each port's NAPI thread has its own.
+WIRE_OVERHEAD: Final = 24  # The bytes of a frame's preamble, checksum and interframe gap.
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +88,8 @@ class Measured:
         frames, looped: The frames that returned under full load, and those given to our loop.
         paced_sent, paced_returned: The frames of the paced load.
         mode: The mode of the socket, or else of the XDP program, as the kernel reports it.
+        sender: The sending method.
+        link_kpps: The highest rate of returned frames that the link carries, if that is known.
         missing: The reason why the forwarder cannot run on this port.
         failure: The check that the forwarder has failed.
     """
@@ -98,6 +102,8 @@ class Measured:
     paced_sent: int = 0
     paced_returned: int = 0
     mode: str | None = None
+    sender: str | None = None
+    link_kpps: float | None = None
     has_own_tcp: bool = False
     missing: str | None = None
     failure: str | None = None
@@ -150,6 +156,11 @@ def candidates(plane: Dataplane) -> list[Forwarder]:
     return [*ours, reflector, replace(standalone.PYTHON, sink=SINK), peer]
 
 
+def line_rate_kpps(speed_mbps: int, outer_len: int) -> float:
+    """Returns the rate at which the load fills a link, once it has these outer headers."""
+    return speed_mbps * 1e3 / (8 * (outer_len + programs.FRAME_BYTES - ETH_LEN + WIRE_OVERHEAD))
+
+
 class Bench:
     """Two borrowed ports that reach each other, with the sink on the first one."""
 
@@ -171,6 +182,7 @@ class Bench:
                 running = stack.enter_context(forwarder.start(self._setting))
                 samples.check(effort.timeout_s, running.check)
                 result.mode = self._mode(running)
+                result.sender, result.link_kpps = self._link.method, self._link_kpps(forwarder)
                 napi = threads.napi_threads(self._namespace, self._device, self._napi_cpu)
                 working = stack.enter_context(napi)
                 working += threads.forwarder_threads(running.pid, self._device)
@@ -184,6 +196,13 @@ class Bench:
                     result.failure = str(error)
                 else:
                     result.missing = str(error)
+
+    def _link_kpps(self, forwarder: Forwarder) -> float | None:
+        """Returns the line rate of the slower port. With a switch, the two may differ."""
+        ends = ((SENDER, self._link.ends.sender_device), (HOST, self._device))
+        speeds = [self._link.world.call(short, ports.speed_mbps, name) for short, name in ends]
+        rates = [line_rate_kpps(speed, forwarder.outer_len) for speed in speeds if speed]
+        return min(rates, default=None)
 
     def _remove_program(self) -> None:
         """Detaches a program that another process has left behind, as libxdp does."""
@@ -255,7 +274,8 @@ def cabled(names: tuple[str, str], seed: int, effort: Effort) -> Iterator[tuple[
         traffic = stack.enter_context(closing(programs.load("traffic")))
         world = stack.enter_context(World(SENDER, HOST))
         stack.enter_context(ports.borrowed(world, {SENDER: names[0], HOST: names[1]}))
-        link = Link(world, [traffic], cpus[:1], ends)
+        has_queue = world.call(SENDER, ports.provide_xdp_queue, names[0], cpus[0])
+        link = Link(world, [traffic], cpus[:1], ends, send_method() if has_queue else XSK)
         checks.probe(link, effort.timeout_s)
         for short, name, address in zip((SENDER, HOST), names, ADDRESSES, strict=True):
             if why := would_crash([world.call(short, netlink.link, name)], libbpf.possible_cpus()):

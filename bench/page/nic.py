@@ -10,6 +10,7 @@ from bench.harness.result_file import Result, Row
 from bench.page.cells import DISPLAY_NAMES, comparison, short
 
 BENCHMARK: Final = "nic"
+LINK: Final = "the link"  # The `bound_by` of a forwarder that reaches the line rate.
 NAMES: Final = {
     **DISPLAY_NAMES,
     "ours-zero-copy": "AF_XDP loop, zero-copy",
@@ -60,8 +61,9 @@ def cells(row: Row) -> tuple[str, ...]:
     """Returns the cells of a forwarder that was measured, in the order of `COLUMNS`."""
     looped = min(100, round(100 * row["looped"] / row["frames"]))
     lost = max(0, 100 * row["paced_lost"] / max(1, row["paced_sent"]))
+    rate = short(row["value"]) + (" (link)" if row["bound_by"] == LINK else "")
     return (
-        row["driver"], display_name(row["forwarder"]), row["mode"], short(row["value"]),
+        row["driver"], display_name(row["forwarder"]), row["mode"], rate,
         _ratio(row, "samples"), short(row["cpu_ns"]), _ratio(row, "cpu_samples"),
         str(looped) if row["looped"] else "", short(lost),
         "arrives" if row["own_tcp_arrives"] else "",

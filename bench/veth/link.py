@@ -133,13 +133,20 @@ class Link:
         cpus: the CPU of each sender. The link has one queue per sender, and a frame's RX queue is
             its sender's CPU number modulo the number of queues.
         ends: the ports. By default, they are those of the veth pair that `up` creates.
+        method: the sending method, if not the best one that the kernel allows.
     """
 
     def __init__(
-        self, world: World, traffic: Sequence[BpfObject], cpus: Sequence[int], ends: Ends = VETH
+        self,
+        world: World,
+        traffic: Sequence[BpfObject],
+        cpus: Sequence[int],
+        ends: Ends = VETH,
+        method: str | None = None,
     ) -> None:
         self.world = world
         self.ends = ends
+        self.method = method
         self._traffic = traffic[0]
         self.queues = len(cpus)
         self._senders = [
@@ -227,7 +234,7 @@ class Link:
         with contextlib.ExitStack() as stack:
             for sender in self._senders:
                 stack.callback(sender.stop)
-                sender.start(interval_ns)
+                sender.start(interval_ns, self.method)
             yield
 
     def device_statistics(self) -> dict[str, int]:

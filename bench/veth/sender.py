@@ -129,12 +129,12 @@ class Sender:
             return 0.0
         return time.clock_gettime(time.pthread_getcpuclockid(self._thread.ident))
 
-    def start(self, interval_ns: int = 0) -> None:
+    def start(self, interval_ns: int = 0, method: str | None = None) -> None:
         """Starts sending, with `interval_ns` between two frames, or at full speed if it is 0."""
         self._sending.interval_ns = interval_ns
         self._sending.stopping = 0
         self._failure = None
-        self._thread = threading.Thread(target=self._send, args=(send_method(),))
+        self._thread = threading.Thread(target=self._send, args=(method or send_method(),))
         self._thread.start()
 
     def wait(self, frames: int, timeout_s: float) -> None:

@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -20,10 +21,11 @@ from click.testing import CliRunner
 
 from bench.__main__ import main
 from bench.harness import programs
-from bench.nic import checks, command, refusals, rounds
+from bench.nic import checks, command, ports, refusals, rounds
 from bench.veth import forwarders, standalone
 from bench.veth.forwarders import Forwarder, Running, Setting
 from bench.veth.link import HOST, SENDER, Link
+from bench.veth.sender import LIVE, XSK, Sender, send_method
 from pyxdp_gossip.forward.encapsulation import ETH_LEN
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.kernel.bench.leftovers import stale_resources
@@ -81,11 +83,11 @@ def start(server: Namespace, effort: rounds.Effort, *words: str) -> subprocess.P
         )  # fmt: skip
 
 
-def refusal(server: Namespace, *ports: str) -> str:
+def refusal(server: Namespace, *names: str) -> str:
     """Returns the line with which the command refuses these ports, and leaves them alone."""
     before = server.ip("-o link").count("\n")
     with inside(server.name):
-        ran = CliRunner().invoke(main, ["nic", *ports])
+        ran = CliRunner().invoke(main, ["nic", *names])
     assert (ran.exit_code, len(ran.output.splitlines())) == (2, 1), ran.output
     assert server.ip("-o link").count("\n") == before
     return ran.output
@@ -128,6 +130,83 @@ def test_port_with_an_xdp_program_is_refused(server: Namespace) -> None:
     ):
         assert refusal(server, A, B).startswith(f"{B} has an XDP program")
     traffic.close()
+
+
+@pytest.fixture
+def wrap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, str], None]:
+    """Returns a function that puts a line of shell before a program, to imitate a real driver."""
+
+    def write(program: str, line: str) -> None:
+        script = f'#!/bin/sh\nreal="{shutil.which(program)}"\n{line}\nexec "$real" "$@"\n'
+        (tmp_path / program).write_text(script)
+        (tmp_path / program).chmod(0o755)
+
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    return write
+
+
+def test_port_with_virtual_functions_is_refused(server: Namespace, wrap: Any) -> None:
+    lists = {A: "[]", B: '[{"vf":0}]'}
+    edits = ";".join(f's/"ifname":"{name}"/&,"vfinfo_list":{lists[name]}/' for name in lists)
+    wrap("ip", f"""[ "$2" = -d ] && "$real" "$@" | sed '{edits}' && exit""")
+    assert refusal(server, A, B).startswith(f"{B} has virtual functions")
+
+
+def test_busy_channels_name_irdma_and_ports_are_restored(server: Namespace, wrap: Any) -> None:
+    before = settings_of(server)
+    wrap("ethtool", '[ "$1" = -L ] && echo "netlink error: Device or resource busy" >&2 && exit 1')
+    assert "modprobe -r irdma" in refusal(server, A, B)
+    assert settings_of(server) == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cpu", "channels"), [(3, 4), (2, 3), (4, 1)])
+def test_sender_gets_the_queue_of_its_cpu_or_uses_af_xdp(
+    server: Namespace, monkeypatch: pytest.MonkeyPatch, cpu: int, channels: int
+) -> None:
+    """A veth with four queues stands in for mlx5, on a machine that need not have this CPU."""
+    monkeypatch.setattr(ports, "QUEUE_PER_CPU", {"veth"})
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {cpu})
+    monkeypatch.setattr(os, "sched_setaffinity", lambda *_: None)
+    if cpu >= channels:  # Live frames must not be used, even on a kernel that allows them.
+        for module in ("bench.nic.rounds", "bench.veth.sender"):
+            monkeypatch.setattr(f"{module}.send_method", lambda: LIVE)
+        monkeypatch.delattr(Sender, "_send_live")
+    before = settings_of(server)
+    with inside(server.name), rounds.cabled((A, B), 1, QUICK) as (bench, setting):
+        assert setting.world.call(SENDER, ports.Port.read, A).channels["tx"] == channels
+        assert setting.world.call(HOST, ports.Port.read, B).channels["rx"] == 1
+        link = bench._link
+        assert link.method == (send_method() if cpu < channels else XSK)
+        link.prepare(QUICK.sessions, 1, ETH_LEN)
+        with link.sending(1000):
+            wait_for(lambda: link.counts().sent, "a frame")
+    assert settings_of(server) == before
+
+
+def test_speed_is_that_of_a_real_link(server: Namespace) -> None:
+    server.ip(f"link add on0 link {B} type macvlan")  # It reports the speed of the veth.
+    server.ip("link add br0 type bridge")
+    speeds = [server.run(ports.speed_mbps, name) for name in ("on0", B, "br0", "lo")]
+    assert speeds == [10_000, None, None, None]
+
+
+@pytest.mark.parametrize(("speed_mbps", "marks"), [(1000, 2), (10_000, 0)])
+def test_table_marks_the_rates_that_fill_the_link(
+    capsys: pytest.CaptureFixture[str], speed_mbps: int, marks: int
+) -> None:
+    assert round(rounds.line_rate_kpps(1000, ETH_LEN) * 1e3) == 1_488_095
+    rates = {"ours-xdp": (970.0, rounds.GUE_LEN), "reflector": (970.0, ETH_LEN)}
+    results = {
+        name: rounds.Measured(
+            [kpps], [5000.0], [100.0], frames=1, mode="copy",
+            link_kpps=rounds.line_rate_kpps(speed_mbps, outer_len),
+        )
+        for name, (kpps, outer_len) in (rates | {"testpmd": (1480.0, ETH_LEN)}).items()
+    }  # fmt: skip
+    command.show([command.row(name, results, "igb", QUICK) for name in results])
+    table, note, _ = capsys.readouterr().out.partition(command.LINK_NOTE)
+    assert (table.count("(link)"), bool(note)) == (marks, bool(marks))
 
 
 def test_names_that_are_not_two_ethernet_ports_are_refused(server: Namespace) -> None:
