@@ -7,20 +7,19 @@ those folders without calling apt.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import platform
 import re
 import shutil
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from tools import needs
 from tools.apt import Apt, codename, run
+from tools.locks import locked
 from tools.needs import CannotRunError
 from tools.paths import ROOT
 
@@ -39,11 +38,12 @@ BACKPORTS: Final = f"{OLDEST}-backports"
 NEWER: Final = "forky"  # Debian 14 supplies the xdp-tools source, and a proxy built with recent Go.
 SERVERS: Final = "trixie"  # Debian 13 is the first release whose nginx and HAProxy support HTTP/3.
 CLOUD: Final = "linux-image-cloud-amd64"
+GENERIC: Final = "linux-image-amd64"
 KERNELS: Final = {
     SUITE: (SUITE, CLOUD),
     OLDEST: (OLDEST, CLOUD),
     STABLE: (STABLE, CLOUD),
-    NICS: (SUITE, "linux-image-amd64"),
+    NICS: (SUITE, GENERIC),
 }
 """Maps each kernel to its Debian suite and package."""
 OWN_KERNELS: Final = {"Debian": CLOUD, "Ubuntu": "linux-image-virtual"}
@@ -123,6 +123,12 @@ def parts(kernel: str = SUITE) -> Parts:
     return _parts(emulator(), _fetch(kernel, suite, lambda: _kernel_download(package, f"/{suite}")))
 
 
+def oldest_generic_parts() -> Parts:
+    """Returns QEMU and the generic kernel of OLDEST. Unlike the cloud kernel, it has 9p."""
+    tree = _fetch(f"{OLDEST}-generic", OLDEST, lambda: _kernel_download(GENERIC, f"/{OLDEST}"))
+    return _parts(emulator(), tree)
+
+
 def own_parts() -> Parts:
     """Returns QEMU and a kernel of this machine's own suite, which may be one of Ubuntu."""
     if platform.machine() != "x86_64":
@@ -145,7 +151,7 @@ def emulator(architecture: str = "amd64") -> Emulator:
 def fetch_source(package: str) -> Path:
     """Returns a package's upstream tarball from the suite NEWER. It is not cached."""
     needs.require("debian")
-    with _locked():
+    with locked(CACHE / "apt"):
         APT.update(NEWER, "deb-src")
         shutil.rmtree(APT.archives)
         APT.get("source", "--download-only", "--only-source", package)
@@ -167,17 +173,8 @@ def fetch_tree(*programs: str) -> Path:
 def mirror() -> str:
     """Returns the URI from which this machine gets its own Debian suite."""
     needs.require("debian")
-    with _locked():
+    with locked(CACHE / "apt"):
         return APT.mirror.repo_uri
-
-
-@contextmanager
-def _locked() -> Iterator[None]:
-    """Gives this process the use of APT, whose folders all tests and targets share."""
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / "apt.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
 
 
 def _fetch(name: str, suite: str, arguments: Callable[[], list[str]]) -> Path:
@@ -190,7 +187,7 @@ def _fetch(name: str, suite: str, arguments: Callable[[], list[str]]) -> Path:
     if suite:
         needs.require("debian")
     tree, stamp = CACHE / name, CACHE / f"{name}.json"
-    with _locked():
+    with locked(CACHE / "apt"):
         if not stamp.exists():
             APT.update(suite)
             for folder in (tree, APT.archives):

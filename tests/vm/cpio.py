@@ -59,6 +59,12 @@ class Archive:
             self._parents(Path(name))
             self._entry(name, stat.S_IFREG | mode, content)
 
+    def link(self, name: str, target: Path) -> None:
+        """Adds a symbolic link, which need not exist on this machine."""
+        if self._new(name):
+            self._parents(Path(name))
+            self._entry(name, stat.S_IFLNK | 0o777, bytes(target))
+
     def folder(self, name: str) -> None:
         """Adds an empty folder."""
         self._parents(Path(name) / "x")

@@ -26,8 +26,10 @@ from typing import Final
 from bench.harness.programs import plain_tasks
 from tests.vm import cpio, rows, xdp_tools
 from tests.vm.cpio import Archive
+from tests.vm.init import PYTHON
 from tests.vm.rows import PLACE
 from tools.debian_packages import CACHE, Parts
+from tools.locks import locked
 from tools.needs import CannotRunError
 from tools.paths import ROOT
 
@@ -102,7 +104,6 @@ def build_product(
 def _archives(
     parts: Parts, module_names: Sequence[str], system: list[Path], trees: Sequence[Path]
 ) -> list[Path]:
-    IMAGES.mkdir(parents=True, exist_ok=True)
     modules, project = _modules(parts.modules, module_names), [INIT, *_project_files(trees)]
     return [
         _cached("kernel", modules, lambda archive: _fill_kernel(archive, modules)),
@@ -118,7 +119,10 @@ def _cached(name: str, files: Iterable[Path], fill: Callable[[Archive], None]) -
         status = path.stat()
         digest.update(f"{path} {status.st_size} {status.st_mtime_ns}\n".encode())
     image = IMAGES / f"{name}-{digest.hexdigest()[:20]}.cpio"
-    if not image.exists():
+    with locked(IMAGES / name):
+        if image.exists():
+            image.touch()  # The caller is about to read it, so it must be the last to be evicted.
+            return image
         for old in sorted(IMAGES.glob(f"{name}-*"), key=os.path.getmtime)[: -KEPT_IMAGES + 1]:
             old.unlink()
         unfinished = image.with_suffix(f".{os.getpid()}")
@@ -139,6 +143,8 @@ def _fill_system(archive: Archive, files: list[Path]) -> None:
     _add(archive, files)
     for folder in ("/proc", "/sys", "/dev", "/tmp", "/run/netns", "/root"):
         archive.folder(folder)
+    archive.link(PYTHON, Path(sys.executable))
+    archive.link(xdp_tools.PREFIX, xdp_tools.TREE)
     archive.write("/etc/passwd", b"root:x:0:0:root:/root:/bin/sh\n")
     archive.write("/etc/group", b"root:x:0:\n")
     archive.write("/etc/hosts", b"127.0.0.1 localhost\n")
@@ -146,7 +152,7 @@ def _fill_system(archive: Archive, files: list[Path]) -> None:
 
 def _fill_project(archive: Archive, files: list[Path]) -> None:
     _add(archive, files)
-    archive.write("/init", f"#!{sys.executable} -IS\n".encode() + INIT.read_bytes(), 0o755)
+    archive.write("/init", f"#!{PYTHON} -IS\n".encode() + INIT.read_bytes(), 0o755)
 
 
 def _add(archive: Archive, files: list[Path]) -> None:
@@ -162,12 +168,13 @@ def _modules(folder: Path, names: Sequence[str]) -> list[Path]:
     # The result is cached, because every module must be decompressed, which takes seconds.
     known = IMAGES / f"modules-{folder.parent.name}.json"
     key = [str(folder), folder.stat().st_mtime_ns, *names]
-    if known.exists():
-        found = json.loads(known.read_text())
-        if found["key"] == key:
-            return [Path(one) for one in found["paths"]]
-    paths = _in_order(folder, names)
-    known.write_text(json.dumps({"key": key, "paths": [str(one) for one in paths]}))
+    with locked(known):
+        if known.exists():
+            found = json.loads(known.read_text())
+            if found["key"] == key:
+                return [Path(path) for path in found["paths"]]
+        paths = _in_order(folder, names)
+        known.write_text(json.dumps({"key": key, "paths": [str(path) for path in paths]}))
     return paths
 
 
@@ -260,7 +267,7 @@ def _libraries(files: Iterable[Path]) -> list[Path]:
     """Returns the shared libraries that the programs and extensions load, according to ldd."""
     binaries = [str(path) for path in files if _is_elf(path)]
     output = subprocess.run(["ldd", *binaries], capture_output=True, text=True, check=False).stdout
-    found = {Path(name) for name in re.findall(r"(?:=> |^\s+)(/\S+) \(0x", output, re.MULTILINE)}
+    found = {Path(name) for name in re.findall(r"(?:=> |^\t)(/.+) \(0x", output, re.MULTILINE)}
     return sorted(found)
 
 

@@ -11,7 +11,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 import traceback
 from pathlib import Path
@@ -22,6 +21,8 @@ MOUNTS = (
 )  # fmt: skip
 JOB = "/job.json"
 PORT = "/dev/ttyS1"
+# A link to the checkout's Python, whose own path may not fit a `#!` line: it may contain a space.
+PYTHON = "/python"
 FINIT_MODULE = 313  # The system call number on x86_64. libc has no wrapper for it.
 RB_POWER_OFF = 0x4321FEDC
 RB_AUTOBOOT = 0x01234567
@@ -63,11 +64,15 @@ def main() -> None:
     send_message(
         kind="booted", seconds=time.clock_gettime(time.CLOCK_BOOTTIME), kernel=os.uname().release
     )
+    argv = [os.readlink(PYTHON), *job["arguments"]]
+    if job.get("replaces_init"):
+        os.chdir(job["folder"])
+        os.execve(argv[0], argv, job["environment"])
     # PORT is held open, because its last close frees its interrupt. Linux 6.1 sometimes misses the
     # next one then ("No irq handler for vector"), and discards that message after 30 seconds.
     with open("/dev/ttyS0", "wb", buffering=0) as console, open(PORT, "wb"):
         process = subprocess.Popen(
-            [sys.executable, *job["arguments"]], cwd=job["folder"], stdin=subprocess.DEVNULL,
+            argv, cwd=job["folder"], stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE if job.get("sends_output") else console,
             stderr=subprocess.STDOUT, text=True,
             env={**job["environment"], "PATH": os.environ.get("PATH", "") + ":/usr/sbin:/usr/bin"},

@@ -3,18 +3,16 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.kernel.cases import full
-from tests.vm import guest_run, image, xdp_tools
+from tests.vm import guest_run, image
 from tests.vm.guest_run import GuestRun
 from tests.vm.machine import GuestError
 from tools import debian_packages, needs, udp_programs
@@ -81,14 +79,6 @@ def test_machine_without_debians_suites_downloads_nothing(monkeypatch, system, m
     for fetch in (debian_packages.parts, udp_programs.wireguard, udp_programs.envoy):
         with pytest.raises(needs.MissingError, match="use Debian with apt on x86-64"):
             fetch()
-
-
-def test_tools_built_for_another_checkout_are_built_again(tmp_path: Path) -> None:
-    stamp = tmp_path / "xdp-tools.json"
-    assert not xdp_tools._is_built_for(tmp_path, stamp)
-    stamp.write_text(json.dumps({"source": "xdp-tools.tar.gz", "tree": str(tmp_path)}))
-    assert xdp_tools._is_built_for(tmp_path, stamp)
-    assert not xdp_tools._is_built_for(tmp_path / "copy", stamp)
 
 
 @pytest.mark.parametrize("choice", ["off", full("core")])

@@ -2,64 +2,64 @@
 """Builds libxdp, xdp-filter and xdpdump from the Debian 14 source against this machine's libraries.
 
 The libxdp dispatcher in Debian 12 and 13 rejects programs that modify packets, and the binary
-packages of Debian 14 need a newer C library. The build runs once and takes ten seconds.
+packages of Debian 14 need a newer C library. The build runs once.
 """
 
 from __future__ import annotations
 
-import json
+import os
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Final
 
 from tools import debian_packages
-from tools.apt import run
+from tools.apt import TIMEOUT_S
 from tools.debian_packages import CACHE
+from tools.locks import locked
 from tools.needs import CannotRunError
 
 PACKAGE: Final = "xdp-tools"
-TREE: Final = CACHE / PACKAGE
+TREE: Final = CACHE / f"{PACKAGE}-built"
+# The library and the tools load their BPF programs from here. In a guest, this is a link to TREE.
+# The Makefiles quote no path, so they must never see that of the checkout.
+PREFIX: Final = f"/opt/{PACKAGE}"
 LIBRARIES: Final = TREE / "lib"
 BINARIES: Final = TREE / "sbin"
-NEEDED: Final = ("clang", "gcc", "m4", "make", "pkg-config")
-BUILT: Final = ("xdp-filter", "xdp-dump")
+SCRIPT: Final = """
+tar -xf "$0" --strip-components=1
+sh configure
+for goal in libxdp_install "-C xdp-filter install" "-C xdp-dump install"; do
+    make $goal 'DESTDIR=$(LIB_DIR)/../installed'
+done
+"""
+VARIABLES: Final = {"PREFIX": PREFIX, "PRODUCTION": "1", "FORCE_SYSTEM_LIBBPF": "1"}
+LAST_LINES: Final = 15  # A compiler's message is followed by a line from each level of make.
 
 
 def files() -> list[Path]:
-    """Returns the files that a guest needs, at the paths that they were built for.
+    """Returns the files that a guest needs. One process builds them, while any others wait.
 
     Raises:
         CannotRunError: the source is unavailable, or it does not compile.
     """
-    stamp = TREE.with_suffix(".json")
-    if not _is_built_for(TREE, stamp):
-        missing = [name for name in NEEDED if shutil.which(name) is None]
-        if missing:
-            raise CannotRunError(f"{PACKAGE} is built here: run apt-get install {missing[0]}")
-        source = debian_packages.fetch_source(PACKAGE)
-        _build(source)
-        stamp.write_text(json.dumps({"source": source.name, "tree": str(TREE)}))
-    return [LIBRARIES / "libxdp.so.1", *LIBRARIES.glob("bpf/*.o"), *BINARIES.iterdir()]
-
-
-def _is_built_for(tree: Path, stamp: Path) -> bool:
-    """Returns whether the library and the tools were built to load their BPF programs from `tree`.
-
-    If the build folder was copied from another checkout, they still refer to that checkout.
-    """
-    return stamp.exists() and json.loads(stamp.read_text()).get("tree") == str(tree)
+    with locked(TREE):
+        if not TREE.exists():
+            _build(debian_packages.fetch_source(PACKAGE))
+    return [TREE / "lib/libxdp.so.1", *TREE.glob("lib/bpf/*.o"), *TREE.glob("sbin/*")]
 
 
 def _build(source: Path) -> None:
-    """Builds and installs into TREE, from where the library and tools load their BPF programs."""
-    work = CACHE / f"{PACKAGE}-source"
-    for folder in (work, TREE):
-        shutil.rmtree(folder, ignore_errors=True)
+    """Creates TREE, without the caller's variables such as CFLAGS, LIBDIR and MAKEFLAGS."""
+    work = TREE.with_name(f"{PACKAGE}-source")
+    shutil.rmtree(work, ignore_errors=True)
     work.mkdir()
-    run("tar", "-xf", str(source), "-C", str(work), "--strip-components=1")
-    here = ("env", "-C", str(work), f"PREFIX={TREE}", "PRODUCTION=1", "FORCE_SYSTEM_LIBBPF=1")
-    run(*here, "sh", "configure")
-    run(*here, "make", "libxdp_install")
-    for name in BUILT:
-        run(*here, "make", "-C", name, "install")
+    done = subprocess.run(
+        ["sh", "-ec", SCRIPT, source], cwd=work, env={"PATH": os.environ["PATH"], **VARIABLES},
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False, timeout=TIMEOUT_S,
+    )  # fmt: skip
+    if done.returncode:
+        summary = f"{PACKAGE} does not build; `make test-setup` installs the packages that it needs"
+        raise CannotRunError("\n".join([summary, *done.stdout.splitlines()[-LAST_LINES:]]))
+    (work / f"installed{PREFIX}").rename(TREE)
     shutil.rmtree(work)
