@@ -58,7 +58,7 @@ class Announcer(Checker):
         """Logs the changed routes, and lets the thread install them."""
         before, self.routes = self.routes, routes
         changed = [vip for vip, route in routes.items() if route.metric != before[vip].metric]
-        if changed:
+        if changed and not self._is_closed:
             self._wake()
         for vip in changed:
             self._log_change(str(vip), routes[vip])
@@ -74,6 +74,14 @@ class Announcer(Checker):
         """
         self.stop()
         return withdraw and withdraw_all(self.config.table)
+
+    def leave_behind(self, routes: Mapping[Address, Route]) -> None:
+        """Installs these routes from the calling thread, after `stop`."""
+        if routes == self.routes:
+            return
+        self.set_routes(routes)
+        if reason := self._update_routes():
+            self._log.warning("routes not updated", table=self.config.table, reason=reason)
 
     def _act(self) -> None:
         """Updates the routes. This also restores routes that another program has flushed."""

@@ -132,7 +132,7 @@ class Peer:
 
     Attributes:
         report: Its last report, or None if none has arrived.
-        is_running: Whether its agent runs. If not, its routes and its ready file stay as they are.
+        is_running: Whether its gossip arrives. If not, its report may be out of date.
         is_current: False until the peer has replied to this host's pending request for a drain.
     """
 

@@ -19,6 +19,7 @@ NO_HTTP: Final = "the response is not HTTP"
 REFUSED: Final = "connection refused"
 HEALTHY_STATUSES: Final = range(200, 400)
 TIMEOUT_STEPS: Final = 10
+CLOSE_WITH_RESET, CLOSE_WITH_FIN = struct.pack("ii", 1, 0), struct.pack("ii", 0, 0)  # SO_LINGER
 
 OnConnect = Callable[[tuple[str, int]], object]
 
@@ -85,9 +86,13 @@ async def _probe(target: Target, sock: socket.socket, on_connect: OnConnect) -> 
         try:
             writer.write(_request(target))
             status = (await reader.readline()).split()
+            if status and sock.fileno() >= 0:  # asyncio closes the socket after a TLS alert.
+                # A proxy may log a reset as an error, so a check that has its reply sends a FIN.
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, CLOSE_WITH_FIN)
         finally:
-            # Abort the connection before the proxy closes it. If the proxy closed first, its socket
+            # Close the connection before the proxy does. If the proxy closed first, its socket
             # would enter TIME_WAIT, and the session would linger for a minute in all hosts' tables.
+            # Despite its name, abort() only calls close() (asyncio/selector_events.py).
             writer.transport.abort()
     if len(status) < 2 or not status[0].startswith(b"HTTP/") or not status[1].isdigit():
         return f"{target}: {NO_HTTP}"
@@ -101,9 +106,10 @@ def _socket(target: Target, vrf: int) -> socket.socket:
         bind_to_vrf(sock, 0 if target.address.is_loopback else vrf)
         if target.scheme == "tcp" or target.name:
             _set_ttl_one(sock)
+        # After a FIN, a proxy that waits for its backend keeps the connection, and a drain would
+        # wait for it. Each TCP check would also leave a socket in TIME_WAIT for a minute.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, CLOSE_WITH_RESET)
         if target.scheme == "tcp":
-            # Close with a reset. Otherwise each check leaves a socket in TIME_WAIT for a minute.
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             # Delay the last ACK of the handshake until there is data to send. The reset then
             # comes first, so the proxy never accepts or logs the connection.
             # Source: Linux 6.1 to 7.3, tcp_rcv_synsent_state_process().

@@ -15,6 +15,10 @@ A host reports its first failed check at once, but withdraws only after `fall` o
 check begins to fail everywhere, the reports arrive before any host acts. A host that has withdrawn
 does not return for such a first failure, because its route would flap.
 
+**A silent peer's report withdraws no host that accepts connections.** That peer may have lost its
+proxy or its ready file since. If only the gossip has failed, it may even have withdrawn in favour
+of this host's own outdated report.
+
 **A drain relies only on peers that have seen its request.** The host first reports that it wants to
 drain, and then counts the peers whose reply shows that they neither drain nor want to. Of two hosts
 that ask at once, at least one therefore sees the other's request, however late the datagrams are.
@@ -42,6 +46,8 @@ above READY.
 """
 LAST_RESORT: Final = 300
 """The metric of a VIP whose health check fails, and for which no peer is better."""
+UNCHECKED: Final = 400
+"""The metric that a drained agent leaves behind. Its proxy is about to stop, unnoticed."""
 
 JOINING: Final = "the other hosts' sessions"
 # Only a check withdraws a route, so the states from this one upwards rank alike.
@@ -85,7 +91,7 @@ class Decision:
         report: The report for the peers, or None while that of the previous agent still holds.
         is_confirmed: Whether the host is ready, and has passed the last checks of [announce]. Peers
             of earlier releases withdraw in favour of such a host.
-        lacks_ready_host: Whether neither this host nor a peer is ready.
+        lacks_ready_host: Whether neither this host nor a peer with a running agent is ready.
     """
 
     routes: Mapping[Address, Route] = field(default_factory=dict)
@@ -153,8 +159,17 @@ def decide(facts: Facts, peers: Collection[Peer], before: Decision) -> Decision:
         report=report if facts.is_synced or facts.wants_drain else None,
         is_confirmed=not waits_for
         and all(report.state(one.slot) >= PASSING for vip in vips.values() for one in vip),
-        lacks_ready_host=is_out and all(one.report and not one.report.is_ready for one in peers),
+        lacks_ready_host=is_out
+        and all(peer.report and not peer.report.is_ready for peer in peers if peer.is_running),
     )
+
+
+def routes_at_exit(
+    routes: Mapping[Address, Route], *, is_draining: bool
+) -> Mapping[Address, Route]:
+    """Returns the routes that stay while no agent runs."""
+    unchecked = Route(UNCHECKED, "this host is draining, and its agent has stopped")
+    return {vip: unchecked if is_draining and old.metric else old for vip, old in routes.items()}
 
 
 def decide_drain(facts: Facts, peers: Collection[Peer]) -> DrainVerdict:
@@ -245,12 +260,33 @@ def _ready_file(
         return None
     if facts.if_all_fail == "withdraw" or not any(map(_accepts, vips)):
         return False
-    return not any(_is_better(one, facts, vips) for one in candidates if not one[0].is_draining)
+    return not any(
+        _is_better((report, is_running), facts, _worth_keeping(vips, report))
+        for report, is_running in candidates
+        if is_running and not report.is_draining
+    )
+
+
+def _worth_keeping(vips: Collection[Vip], report: Report) -> Collection[Vip]:
+    """Leaves out the services that are down here, and that a ready peer does not have.
+
+    Otherwise a broken host that is the first to get a new VIP would keep the clients of all VIPs.
+    A ready peer has its ready file, so it cannot give way to this host in turn.
+    """
+    if not report.is_ready:
+        return vips
+    lacks = ServiceState.REFUSING
+    return [
+        [service for service in vip if not service.is_down or report.state(service.slot) != lacks]
+        for vip in vips
+    ]
 
 
 def _is_better(candidate: Candidate, facts: Facts, vips: Collection[Vip]) -> bool:
     """Returns whether this host may leave these VIPs to a peer."""
     report, is_running = candidate
+    if not is_running and any(service.accepts for vip in vips for service in vip):
+        return False
     ranks = {
         (min(one.state(is_failing=one.is_down), PASSING), min(report.state(one.slot), PASSING))
         for vip in vips
@@ -261,8 +297,6 @@ def _is_better(candidate: Candidate, facts: Facts, vips: Collection[Vip]) -> boo
     served = [vip for vip in vips if _accepts(vip)]
     if not all(any(report.state(one.slot).accepts for one in vip) for vip in served):
         return False
-    if served and not is_running and any(theirs < PASSING for _, theirs in ranks):
-        return False  # That peer may have withdrawn, and cannot return without its agent.
     if report.is_draining:  # Its proxy is about to stop, so it only replaces one that has stopped.
         return any(theirs > ours == ServiceState.REFUSING for ours, theirs in ranks)
     return facts.is_draining or any(theirs > ours for ours, theirs in ranks)

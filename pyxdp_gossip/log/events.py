@@ -78,6 +78,7 @@ EVENTS: Final = {
     "ready": "this host is ready to be announced",
     "request": "a user has sent a command or a signal that changes or stops the agent",
     "resets not counted": "the kernel does not let the agent count TCP resets",
+    "routes not updated": "a drained agent could not raise the metric of its routes at its exit",
     "routes restored": "another program deleted routes from [announce] table, and the agent has "
     "restored them",
     "services added": "connections to these services are now protected",

@@ -23,6 +23,8 @@ BEFORE_ENTRY: Final = "aef7e266417e"
 """The last release that attaches its XDP program directly, without an entry program."""
 VERSION_0_3: Final = "e5e744a39fd2"
 """The last release without SERVING, `control` 3, the restart signal and `RemoteNode`."""
+VERSION_0_4: Final = "42e7f1fbfb71"
+"""The last release that relies on the reports of silent peers, and has no metric 400."""
 NEWEST: Final = COMPATIBLE[-1]
 QUICK: Final = {"CFLAGS": "-O0 -fno-lto", "LDFLAGS": "-fno-lto"}
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.announce.facts import CheckResult
-from pyxdp_gossip.announce.policy import Route
+from pyxdp_gossip.announce.policy import Route, routes_at_exit
 from pyxdp_gossip.announce.stale_routes import record_table, withdraw_replaced
 from pyxdp_gossip.config.announce import CHECKS_ONLY, AnnounceConfig, Target
 from pyxdp_gossip.config.config import Config
@@ -137,10 +137,12 @@ class Announcing:
         self._served = [*services, *(one for one in self._served if one in kept)]
         self.change(self._announcer.config if self._announcer else None, services)
 
-    def close(self) -> None:
+    def close(self, *, is_draining: bool) -> None:
         """Stops the health checks. The routes stay, even if no agent starts again."""
         if self._checker:
             self._checker.stop()
+        if self._announcer:
+            self._announcer.leave_behind(routes_at_exit(self.routes, is_draining=is_draining))
 
     # ---- inputs and reports ----
 

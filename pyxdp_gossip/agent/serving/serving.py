@@ -77,7 +77,7 @@ class Serving:
 
     def close(self) -> None:
         """Ends the proxy's health checks. The announced routes stay."""
-        self.announcing.close()
+        self.announcing.close(is_draining=self.is_draining)
 
     @property
     def has_joined(self) -> bool:

@@ -365,3 +365,12 @@ def test_last_host_is_withdrawn_with_force(lone_agent: AgentHost) -> None:
     assert run_command(*words).returncode == 0
     agent.communicate(timeout=WAIT_TIMEOUT_S)
     assert (agent.returncode, shown(lone_agent.namespace)) == (0, [])
+
+
+@pytest.mark.needs
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_check_that_times_out_resets_its_connection(scheme):
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        assert "no response" in failure(Target(scheme, HERE, proxy.getsockname()[1]))
+        with proxy.accept()[0] as accepted, pytest.raises(ConnectionResetError):
+            accepted.makefile("rb").read()

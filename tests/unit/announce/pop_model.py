@@ -12,6 +12,7 @@ from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, ServiceFacts
 
 VIPS = ip_address("198.51.100.1"), ip_address("198.51.100.2")
 PROXIES = SERVES, FAILS, STOPPED = "serves", "fails its check", "stopped"
+ABSENT = "is not configured"
 UP, DOWN = CheckResult(True, True, ""), CheckResult(False, False, "it fails")
 
 
@@ -35,12 +36,16 @@ def facts_of(host, state, if_all_fail="stay"):
     services = tuple(
         ServiceFacts(slot, VIPS[slot], proxy != STOPPED, UP if proxy == SERVES else DOWN)
         for slot, proxy in enumerate(state.proxies)
+        if proxy != ABSENT
     )
     return Facts(host, services, if_all_fail, is_synced=True, is_draining=state.is_drained)
 
 
 class Host(NamedTuple):
-    """A host. Its ready file, its label and its last report outlast its agent."""
+    """A host. Its routes, ready file, label and last report outlast a killed agent.
+
+    While `is_heard` is false, its agent runs, but its peers keep its earlier report.
+    """
 
     facts: Facts
     decision: policy.Decision = policy.Decision()
@@ -48,16 +53,27 @@ class Host(NamedTuple):
     has_label: bool = False
     report: object = None
     is_running: bool = True
+    is_heard: bool = True
 
     def metric(self, slot):
-        return self.decision.routes[VIPS[slot]].metric
+        return self.decision.routes.get(VIPS[slot], policy.Route()).metric
+
+    def service(self, slot):
+        return next((service for service in self.facts.services if service.slot == slot), None)
 
     def accepts(self, slot):
-        return self.facts.services[slot].accepts
+        return bool(self.service(slot) and self.service(slot).accepts)
+
+    def passes(self, slot):
+        return self.accepts(slot) and not self.service(slot).is_down
 
 
 def peers_of(pop, host):
-    return [Peer(one.facts.host, one.report, one.is_running) for one in pop if one is not host]
+    return [
+        Peer(peer.facts.host, peer.report, peer.is_running and peer.is_heard)
+        for peer in pop
+        if peer is not host
+    ]
 
 
 def changed(pop, number, **changes):
@@ -71,7 +87,8 @@ def step(pop, decide=policy.decide):
         made = decide(host.facts, peers_of(pop, host), host.decision)
         has_file = host.has_file if made.ready_file is None else made.ready_file
         has_label = host.has_label if made.label is None else made.label
-        return Host(host.facts, made, has_file, has_label, made.report or host.report)
+        report = made.report if made.report and host.is_heard else host.report
+        return host._replace(decision=made, has_file=has_file, has_label=has_label, report=report)
 
     return [apply(host) if host.is_running else host for host in pop]
 
@@ -87,6 +104,14 @@ def start(states, if_all_fail="stay", decide=policy.decide):
     pop = step([Host(facts_of(n, healthy, if_all_fail)) for n in range(len(states))], decide)
     pop = [host._replace(facts=facts_of(n, states[n], if_all_fail)) for n, host in enumerate(pop)]
     return settle(pop, decide)
+
+
+def stop(pop, number, routes_at_exit=policy.routes_at_exit):
+    """Ends an agent as `systemctl stop` does, which removes its ready file."""
+    host = pop[number]
+    routes = routes_at_exit(host.decision.routes, is_draining=host.facts.is_draining)
+    decision = replace(host.decision, routes=routes)
+    return changed(pop, number, decision=decision, has_file=False, is_running=False)
 
 
 def restart(pop, numbers):
@@ -112,16 +137,19 @@ def violations(pop):
             for one in pop
             if one.is_running
             and one.accepts(slot)
-            and (one.facts.if_all_fail == "stay" or not one.facts.services[slot].is_down)
+            and (one.facts.if_all_fail == "stay" or one.passes(slot))
         ]
-        routed = [one for one in pop if one.metric(slot)]
+        routed = [one for one in pop if one.metric(slot) and not _is_abandoned(one, slot)]
         best = min((one.metric(slot) for one in routed), default=None)
         if owing and not any(one.accepts(slot) for one in routed if one.metric(slot) == best):
             yield "no route to a proxy"
         # A router may ignore the MED, and then ranks the metrics 200 and 300 alike.
         refusing = [one for one in routed if one.is_running and not one.accepts(slot)]
-        if refusing and any(one.accepts(slot) for one in routed):
+        if refusing and any(one.accepts(slot) and one.is_heard for one in routed):
             yield "route to a stopped proxy"
+        # The one ready file need not stay for a failing VIP that the ready hosts do not have.
+        if any(one.decision.is_ready and not one.service(slot) for one in pop):
+            owing = [one for one in owing if one.passes(slot)]
         if any(one.facts.if_all_fail == "stay" and not one.facts.is_draining for one in owing):
             if not any(one.has_file and one.accepts(slot) for one in pop):
                 yield "no ready file at a proxy"
@@ -130,8 +158,17 @@ def violations(pop):
     for host in (one for one in pop if one.is_running):
         if host.facts.is_draining and (host.has_file or host.has_label):
             yield "drained host is ready"
-        if host.decision.lacks_ready_host == any(one.decision.is_ready for one in pop):
+        heard = [peer for peer in pop if peer is host or (peer.is_running and peer.is_heard)]
+        has_ready_host = any(peer.decision.is_ready for peer in heard)
+        if host.decision.lacks_ready_host == has_ready_host:
             yield "wrong report on ready hosts"
-        for slot, vip in enumerate(VIPS):
-            if not host.accepts(slot) and not host.decision.routes[vip].is_failing:
+        if host.has_file and has_ready_host and not any(map(host.passes, range(len(VIPS)))):
+            yield "broken host is ready"
+        for service in host.facts.services:
+            if not service.accepts and not host.decision.routes[service.vip].is_failing:
                 yield "dead server is not reported"
+
+
+def _is_abandoned(host, slot):
+    """Returns whether a proxy has stopped without an agent or a drain, which no peer can mend."""
+    return not (host.is_running or host.facts.is_draining or host.accepts(slot))

@@ -17,7 +17,7 @@ from pyxdp_gossip.announce import policy
 from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, Report, ServiceFacts
 from tests.released import build
 from tests.unit.announce import pop_model as model
-from tests.unit.announce.pop_model import FAILS, SERVES, STATES, STOPPED, VIPS, State
+from tests.unit.announce.pop_model import ABSENT, FAILS, SERVES, STATES, STOPPED, VIPS, State
 from tools.paths import ROOT
 
 HOSTS = [2, pytest.param(3, marks=pytest.mark.slow)]
@@ -65,6 +65,72 @@ def test_restart_of_any_agents_withdraws_nothing(hosts):
                 for was, now in zip(applied(before), applied(pop), strict=True):
                     assert all(a == b for a, b in zip(was, now, strict=True) if a), states
             assert not [*model.violations(pop)], states
+
+
+def after_any_change(pop, states, numbers, rules):
+    """Yields the POP after each change of one of these hosts, and after all have become alike."""
+    for n in numbers:
+        for state in states[n].steps():
+            yield model.settle(model.changed(pop, n, facts=model.facts_of(n, state)), rules.decide)
+    for state in STATES:
+        for n in numbers:
+            pop = model.changed(pop, n, facts=model.facts_of(n, state))
+        yield model.settle(pop, rules.decide)
+
+
+def stopped_agent(hosts, rules, stops_proxy=False):
+    for first, others in product(STATES, pops(hosts - 1)):
+        states = first, *others
+        pop = model.stop(model.start(states, decide=rules.decide), 0, rules.routes_at_exit)
+        if stops_proxy:
+            facts = model.facts_of(0, first._replace(proxies=(STOPPED, STOPPED)))
+            pop = model.changed(pop, 0, facts=facts)
+        yield from after_any_change(pop, states, range(1, hosts), rules)
+
+
+def stopped_agent_and_proxy(hosts, rules):
+    return stopped_agent(hosts, rules, stops_proxy=True)
+
+
+def unheard_agents(hosts, rules):
+    for states, unheard in product(pops(hosts), ({0}, {hosts - 1}, range(hosts))):
+        pop = model.start(states, decide=rules.decide)
+        pop = [host._replace(is_heard=n not in unheard) for n, host in enumerate(pop)]
+        yield from after_any_change(pop, states, range(hosts), rules)
+
+
+def unequal_services(hosts, rules):
+    fewer = {state._replace(proxies=(state.proxies[0], ABSENT)) for state in STATES}
+    for states in combinations_with_replacement([*STATES, *sorted(fewer)], hosts):
+        yield model.start(states, decide=rules.decide)
+
+
+# Maps each situation to the rules that version 0.4.0 breaks in it.
+SITUATIONS = {
+    stopped_agent: {"no ready file at a proxy", "wrong report on ready hosts"},
+    stopped_agent_and_proxy: {"no route to a proxy"},
+    unheard_agents: {"no route to a proxy", "no ready file at a proxy"},
+    unequal_services: {"broken host is ready"},
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("situation", SITUATIONS)
+@pytest.mark.parametrize("hosts", [2, pytest.param(3, marks=pytest.mark.full)])
+def test_rules_hold_with_outdated_or_unequal_reports(hosts, situation):
+    for pop in situation(hosts, policy):
+        assert not [*model.violations(pop)], pop
+
+
+def test_failing_host_does_not_give_way_to_a_silent_peer():
+    pop = model.settle(model.stop(model.start([HEALTHY, State((FAILS, FAILS))]), 0))
+    assert applied(pop)[1] == (policy.LAST_RESORT, policy.LAST_RESORT, True, True)
+    assert pop[1].decision.lacks_ready_host
+
+
+def test_next_agent_takes_over_the_route_of_a_drained_one():
+    pop = model.stop(model.start([HEALTHY._replace(is_drained=True), HEALTHY]), 0)
+    assert [after[0].metric(0) for after in model.restart(pop, [0])] == [400, 400, 200]
 
 
 def checked(pop, numbers, check, **changes):
@@ -199,15 +265,30 @@ def test_drains_of_all_hosts_at_once_leave_each_vip_its_best_proxy(hosts):
             assert "drained" in phases or len(set(states)) > 1
 
 
-# ---- the control ----
+# ---- the controls ----
+
+
+def released_policy(release, monkeypatch):
+    argv = ["git", "show", f"{release}:pyxdp_gossip/announce/policy.py"]
+    monkeypatch.setitem(sys.modules, "old", old := ModuleType("old"))
+    exec(subprocess.check_output(argv, cwd=ROOT), vars(old))
+    return old
+
+
+@pytest.mark.slow
+@pytest.mark.needs("history")
+@pytest.mark.parametrize("situation", SITUATIONS)
+def test_policy_of_version_0_4_breaks_the_rules(monkeypatch, situation):
+    old = released_policy(build.VERSION_0_4, monkeypatch)
+    old.routes_at_exit = lambda routes, **_: routes
+    for rule in SITUATIONS[situation]:
+        assert any(rule in model.violations(pop) for pop in situation(2, old)), rule
 
 
 @pytest.mark.slow
 @pytest.mark.needs("history")
 def test_policy_of_version_0_3_breaks_the_rules(monkeypatch):
-    argv = ["git", "show", f"{build.VERSION_0_3}:pyxdp_gossip/announce/policy.py"]
-    monkeypatch.setitem(sys.modules, "old", old := ModuleType("old"))
-    exec(subprocess.check_output(argv, cwd=ROOT), vars(old))
+    old = released_policy(build.VERSION_0_3, monkeypatch)
 
     def decide(facts, peers, before):
         """Calls that policy as its agent did, which paused its checks during a drain."""
