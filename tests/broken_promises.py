@@ -361,6 +361,14 @@ CHANGES: Final = (
         "is_leased=False",
         UDP_LEASES,
     ),
+    Change(
+        "a UDP port that is reused after weeks is flooded again",
+        "csrc/packet/reset_rules.h",
+        "- 1 < 2 * XG_REFLOOD_MAX_MS",
+        "- 1 < 1u << 31",
+        "tests/kernel/xdp/test_clock_wraps.py",
+        rebuild=True,
+    ),
 )
 
 

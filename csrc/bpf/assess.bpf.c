@@ -18,6 +18,7 @@
 #include <linux/pkt_cls.h>
 #include <bpf/bpf_helpers.h>
 
+#include "bpf/lib/clock.h"
 #include "packet/packet_parse.h"
 #include "packet/quic_session.h"
 #include "packet/xg_types.h"
@@ -88,7 +89,7 @@ static __always_inline void report_client(const struct client *client, __u8 fami
 	event->family = family;
 	event->slot = client->slot;
 	event->port_be = client->port_be;
-	event->at_ns = bpf_ktime_get_ns();
+	event->at_ns = monotonic_ns();
 	if (family == 4)
 		__builtin_memcpy(event->address, &client->address_be[3], 4);
 	else

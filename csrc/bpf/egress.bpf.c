@@ -202,7 +202,7 @@ static __always_inline void record_datagram(struct __sk_buff *skb, struct xg_pac
 	if (!state || !(service->flags & XG_SERVICE_DATAGRAMS))
 		return;
 	client_key_of(packet, &key);
-	now = bpf_ktime_get_coarse_ns();
+	now = coarse_ns();
 	if (state->answered_s != coarse_seconds(now)) {
 		state->answered_s = coarse_seconds(now);
 		state->unanswered = state->initials = 0;

@@ -97,7 +97,7 @@ static __always_inline void emit_socket_event(struct bpf_sock_ops *skops,
 
 	event->kind = kind;
 	event->slot = slot;
-	event->at_ns = bpf_ktime_get_ns();
+	event->at_ns = monotonic_ns();
 	fill_client(skops, event);
 	is_urgent = update_mark(skops, event, config_->host);
 	count(bpf_ringbuf_output(&socket_events, event, sizeof(*event),

@@ -6,6 +6,7 @@
  * unusual frames, but passes those frames: the stack either drops them or delivers them there.
  * afxdp/udp/udp_filter.py fills the maps.
  */
+#include "bpf/lib/clock.h"
 #include "bpf/lib/socket_map.h"
 #include "packet/udp_flows.h"
 #include "packet/xsk_filters.h"
@@ -66,7 +67,7 @@ __noinline int has_lease(const struct xg_packet *packet, __u32 index, __u32 queu
 				  XG_BE16(packet->source_port_be),
 				  xg_flow_address(key.remote, packet->source_be, packet->family));
 	flow = xg_find_flow(xg_flow_home(table, &key), &key);
-	if (!flow || !xg_is_leased(&flow->receive, local, bpf_ktime_get_coarse_ns()))
+	if (!flow || !xg_is_leased(&flow->receive, local, coarse_ns()))
 		return 0;
 	room = &table->room[XG_MASKED(queue, XG_FLOW_QUEUES - 1)];
 	if (*room)

@@ -231,15 +231,17 @@ XG_INLINE int xg_miss_cause(const struct xg_config *cfg, const struct xg_packet 
  * flooded datagram does not reach the local server, so the next one always does. */
 XG_INLINE int xg_is_unclaimed(struct xg_lost_client *client, __u64 now)
 {
-	__u32 age_ms;
+	__u64 age_ms, pause_ms;
 
 	if (now - client->flooded_ns < XG_CLAIM_DELAY_NS)
 		return 0;
-	age_ms = (__u32)((now - client->flooded_ns) / 1000000);
-	if (!client->flood_at_ms)
-		client->flood_at_ms =
-			age_ms + (age_ms < XG_REFLOOD_MAX_MS ? age_ms : XG_REFLOOD_MAX_MS);
-	if ((__s32)(age_ms - client->flood_at_ms) < 0)
+	age_ms = (now - client->flooded_ns) / 1000000;
+	pause_ms = age_ms < XG_REFLOOD_MAX_MS ? age_ms : XG_REFLOOD_MAX_MS;
+	if (!client->flood_at_ms)	/* It is made odd, because 0 stands for no time. */
+		client->flood_at_ms = (__u32)(age_ms + pause_ms - 1) | 1;
+	/* The time wraps, so a flood that seems far ahead is weeks overdue. The factor leaves room
+	 * for another CPU that has read the clock later. */
+	if (client->flood_at_ms - (__u32)age_ms - 1 < 2 * XG_REFLOOD_MAX_MS)
 		return 1;
 	client->flood_at_ms = 0;
 	return 0;

@@ -9,11 +9,13 @@ import socket
 import struct
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass, fields, replace
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Any, Final
+
+import pytest
 
 from pyxdp_gossip._native import session_hash
 from pyxdp_gossip.bpf.libbpf import ProgramRun, run_program
@@ -41,6 +43,7 @@ from tests.golden.world import (
     golden_world,
     session_key,
 )
+from tests.kernel.bpf_clock import FrozenClock
 from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.namespaces import Namespace
 from tests.model.data_path import Entry, Peer, World
@@ -125,7 +128,14 @@ def cookies(peer: Peer) -> PeerCookies:
 class HostUnderTest:
     """One data path, with methods to run frames and inspect it. `host_under_test` creates it."""
 
-    def __init__(self, namespace: Any, plane: Dataplane, world: World | None = None) -> None:
+    def __init__(
+        self,
+        namespace: Any,
+        plane: Dataplane,
+        world: World | None = None,
+        clock: FrozenClock | None = None,
+    ) -> None:
+        self._clock = clock
         self.namespace = namespace
         self.plane = plane
         self.world = world or golden_world()
@@ -137,6 +147,12 @@ class HostUnderTest:
         self.remembers_misses = False
         self.remembers_ids = False
         self.remembers_segments = False
+
+    @property
+    def clock(self) -> FrozenClock:
+        """The programs' clock, if the data path was loaded with `is_frozen`."""
+        assert self._clock, "this data path reads the kernel's clock"
+        return self._clock
 
     def run(self, frame: bytes) -> Verdict:
         """Runs one frame through the XDP program, and asserts that one verdict is counted."""
@@ -240,9 +256,8 @@ class HostUnderTest:
 
     def set_agent(self, alive: bool) -> None:
         """Sets the agent's heartbeat so that it is always fresh (`alive`) or always stale."""
-        self.plane.maps.heartbeat(
-            time.clock_gettime_ns(time.CLOCK_MONOTONIC) + HOUR_NS if alive else 0
-        )
+        now_ns = self._clock.now_ns if self._clock else time.monotonic_ns()
+        self.plane.maps.heartbeat(now_ns + HOUR_NS if alive else 0)
 
     def forget_probes(self) -> None:
         """Resets the state to that of a host that no other agent has probed."""
@@ -384,12 +399,14 @@ def make_pair(netns: Callable[[str], Any], veth: Callable[..., None]) -> tuple[A
 
 @contextmanager
 def host_under_test(
-    namespace: Any, world: World | None = None, **changes: Any
+    namespace: Any, world: World | None = None, *, is_frozen: bool = False, **changes: Any
 ) -> Iterator[HostUnderTest]:
     """Yields a data path that is loaded and filled with the golden world, but not attached.
 
     Args:
         world: a variant of the golden world with another tunnel format.
+        is_frozen: whether the programs read the host's `clock` instead of the kernel's. This does
+            not extend to programs that are loaded later, as when a table grows.
         changes: the settings to replace, as for `changed`.
     """
     world = world or golden_world()
@@ -401,15 +418,25 @@ def host_under_test(
         "udp_checksum": world.flavour.checksum,
         **changes,
     }
-    plane = namespace.run(Dataplane, changed(settings(namespace.name), **changes))
-    host = HostUnderTest(namespace, plane, world)
-    try:
-        namespace.run(_fill, host)
-        yield host
-    finally:
-        namespace.run(plane.detach)
-        plane.close()
-        remove_folder(plane.settings.pins)
+    with closing(FrozenClock()) if is_frozen else nullcontext() as clock:
+        with clock.installed() if clock else nullcontext():
+            plane = namespace.run(Dataplane, changed(settings(namespace.name), **changes))
+        host = HostUnderTest(namespace, plane, world, clock)
+        try:
+            namespace.run(_fill, host)
+            yield host
+        finally:
+            namespace.run(plane.detach)
+            plane.close()
+            remove_folder(plane.settings.pins)
+
+
+@pytest.fixture(scope="module")
+def frozen_host(pair: Pair) -> Iterator[HostUnderTest]:
+    """Replaces the fixture `host` in a module whose tests depend on the time."""
+    with host_under_test(pair[0], is_frozen=True) as made:
+        made.set_flood()
+        yield made
 
 
 @contextmanager

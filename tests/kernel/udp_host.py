@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
@@ -87,7 +86,7 @@ class Answering(HostUnderTest):
     def converse(self, port: int) -> None:
         """Makes a client of the plain service a session, by a second exchange a second later."""
         self.answer(b"an answer", port, 6)
-        time.sleep(CONFIRM_AFTER_S)
+        self.clock.advance(CONFIRM_AFTER_S)
         self.arrives(b"a question", port, 6)
         self.answer(b"an answer", port, 6)
 
@@ -98,15 +97,15 @@ class Answering(HostUnderTest):
 
 @contextmanager
 def answering_host(namespace: Any, kinds: Mapping[int, Sessions] = KINDS) -> Iterator[Answering]:
-    """Yields a data path with a UDP service of each family, by default QUIC over IPv4."""
+    """Yields a frozen data path with a UDP service of each family, by default QUIC over IPv4."""
     services = {
         Service(VIPS[family], port, protocol, sessions=kinds[family]): slot
         for (family, protocol, port), slot in SERVICES.items()
         if protocol == "udp" and port == PORT
     }
-    with host_under_test(namespace, services=services) as made:
+    with host_under_test(namespace, is_frozen=True, services=services) as made:
         made.set_flood()
-        host = Answering(made.namespace, made.plane, made.world)
+        host = Answering(made.namespace, made.plane, made.world, made.clock)
         host.remembers_ids = host.remembers_misses = True
         host.reset()
         yield host

@@ -125,7 +125,7 @@ static __always_inline void record_opening(const struct xg_packet *packet, __u64
 
 static __always_inline int is_passed_for_reset(const struct xg_packet *packet, __u64 entry)
 {
-	__u16 age = PASSED_TIME(bpf_ktime_get_coarse_ns()) - (__u16)entry;
+	__u16 age = PASSED_TIME(coarse_ns()) - (__u16)entry;
 
 	/* The agent wrote the timestamp from its own clock, which may be one unit ahead of this
 	 * coarse clock. So an age of -1 is valid. */
@@ -269,7 +269,7 @@ find_hidden_session(struct xdp_md *ctx, const struct xg_packet *packet, int is_f
 	if (!found.meta || xg_meta_owner(found.meta) != cfg->host)
 		return XG_SOCK_NONE;
 	is_open = !(xg_meta_flags(found.meta) & XG_META_LINGER);
-	if (!is_from_router && !(is_open && xg_agent_recently_alive(cfg, bpf_ktime_get_ns())))
+	if (!is_from_router && !(is_open && xg_agent_recently_alive(cfg, monotonic_ns())))
 		return XG_SOCK_NONE;
 	return is_open && (packet->tcp_flags & XG_TCP_ACK) ? XG_SOCK_ESTABLISHED :
 							     XG_SOCK_TRANSIENT;

@@ -63,7 +63,7 @@ static __always_inline void name_source(struct xg_named_source *to, const struct
 					__u64 for_ms)
 {
 	__builtin_memcpy(to->address_be, packet->source_be, 16);
-	to->until_ns = bpf_ktime_get_coarse_ns() + for_ms * 1000000;
+	to->until_ns = coarse_ns() + for_ms * 1000000;
 }
 
 /* Returns whether a steady source has one of the few places of ignored addresses. */
@@ -74,7 +74,7 @@ static __always_inline int is_ignored(struct xg_arrivals *all, const struct sour
 
 	for (int i = 0; i < XG_CHECKERS; i++)
 		if (xg_same_address(all->ignored[i].address_be, packet->source_be) ||
-		    (!place && all->ignored[i].until_ns < bpf_ktime_get_coarse_ns()))
+		    (!place && all->ignored[i].until_ns < coarse_ns()))
 			place = &all->ignored[i];
 	if (place)
 		name_source(place, packet, source->gaps_ms[0] + source->gaps_ms[1] + 1000);

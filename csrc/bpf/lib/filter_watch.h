@@ -43,7 +43,7 @@ static __always_inline int expect_note(__u32 device)
 	if (!first_ns)
 		return 0;
 	since_ns = *(volatile __u64 *)first_ns;
-	now_ns = bpf_ktime_get_ns();
+	now_ns = monotonic_ns();
 	if (!since_ns || ((since_ns & WAS_REFUSED) && now_ns >= since_ns + NOTE_RETRY_NS)) {
 		*first_ns = now_ns & ~WAS_REFUSED;
 		return 1;
@@ -69,8 +69,8 @@ static __always_inline void expect_flood(struct generic_devices *devices)
 	const __u64 since_ns = *(volatile __u64 *)&devices->flood_ns;
 
 	if (!since_ns)
-		devices->flood_ns = bpf_ktime_get_ns();
-	else if (bpf_ktime_get_ns() >= since_ns + FILTER_TIMEOUT_NS)
+		devices->flood_ns = monotonic_ns();
+	else if (monotonic_ns() >= since_ns + FILTER_TIMEOUT_NS)
 		count_shared(XG_COUNT_filter_missed);
 }
 

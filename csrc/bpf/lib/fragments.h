@@ -73,7 +73,7 @@ __noinline int store_first_fragment(const struct xg_packet *packet, __u32 index,
 	if (!packet)
 		return 0;
 	fragment_key_of(packet, &key);
-	first.at_ns = bpf_ktime_get_ns();
+	first.at_ns = monotonic_ns();
 	first.template_index = (__u16)index;
 	first.source_port_be = packet->source_port_be;
 	first.destination_port_be = packet->destination_port_be;
@@ -100,7 +100,7 @@ static __always_inline struct first_fragment *first_fragment_of(const struct xg_
 	first = bpf_map_lookup_elem(&fragments, &key);
 	/* The age may be negative, because another CPU may write the entry after the clock is read.
 	 * So the comparison is signed. */
-	if (first && (__s64)(bpf_ktime_get_ns() - first->at_ns) < (__s64)FRAGMENTS_NS)
+	if (first && (__s64)(monotonic_ns() - first->at_ns) < (__s64)FRAGMENTS_NS)
 		return first;
 	return NULL;
 }

@@ -178,7 +178,8 @@ static __always_inline int has_recent_hand_offs(void)
 
 	if (!table || !table->handed_off_at_ms)
 		return 0;
-	if ((__s32)(coarse_ms() - table->handed_off_at_ms) < FOLLOW_QUIC_MS)
+	/* The timestamp may be just ahead of the clock. One that seems far ahead is weeks old. */
+	if (coarse_ms() - table->handed_off_at_ms + FOLLOW_QUIC_MS < 2 * FOLLOW_QUIC_MS)
 		return 1;
 	table->handed_off_at_ms = 0;
 	return 0;
@@ -285,9 +286,10 @@ __noinline enum placement choose_taker(const struct xg_packet *packet, struct fo
 	record->at_ms = coarse_ms();
 	if (!address_to(record->host, found))
 		return KEPT_NO_TAKER;
-	/* All CPUs read this word for each packet, so only changes are written. */
-	if (table->handed_off_at_ms != record->at_ms)
-		table->handed_off_at_ms = record->at_ms;
+	/* All CPUs read this word for each packet, so only changes are written. It is made odd,
+	 * because 0 stands for no recent hand-off. */
+	if (table->handed_off_at_ms != (record->at_ms | 1))
+		table->handed_off_at_ms = record->at_ms | 1;
 	count_failure(slot, record->host);
 	return HANDED_OFF;
 }

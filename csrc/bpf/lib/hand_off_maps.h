@@ -147,7 +147,7 @@ __noinline int count_failure(__u32 slot, __u32 host)
 {
 	struct xg_taker_key key = { .slot = (__u16)slot, .host = (__u16)host };
 	struct xg_taker_failures *found = bpf_map_lookup_elem(&taker_failures, &key);
-	__u64 now = bpf_ktime_get_coarse_ns();
+	__u64 now = coarse_ns();
 	struct xg_taker_failures first = { .first_ns = now, .last_ns = now, .count = 1 };
 
 	if (!found)

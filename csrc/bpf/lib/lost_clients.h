@@ -106,12 +106,12 @@ static __noinline void pass_for_reset(struct xg_lost_client *client, const struc
 		return;
 	client->is_reset = 1;
 	client->is_done =
-		client->is_retransmitted && bpf_ktime_get_ns() - client->flooded_ns < SHORT_RTO_NS;
+		client->is_retransmitted && monotonic_ns() - client->flooded_ns < SHORT_RTO_NS;
 	fill_anomaly(packet, slot, &event);
 	event.host = found->lost ? found->owner :
 		     found->meta ? xg_meta_owner(found->meta) :
 				   XG_HOST_UNOWNED;
-	event.at_ns = bpf_ktime_get_tai_ns();
+	event.at_ns = tai_ns();
 	record_anomaly(&event);
 	if (client->owner != XG_HOST_UNOWNED)
 		count_waiting(client->owner, -1);
@@ -132,7 +132,7 @@ __noinline int should_reset(struct xdp_md *ctx, const struct xg_packet *packet,
 
 	if (!cfg || !complete_ns || !packet || !found || !client)
 		return 0;
-	now = bpf_ktime_get_ns();
+	now = monotonic_ns();
 	cause = xg_miss_cause(cfg, packet, client, *complete_ns,
 			      xg_agent_recently_alive(cfg, now) || has_remote_agent(cfg), now);
 	if (!cause || lacks_data(ctx, packet) || !is_still_current(packet, found, slot))
@@ -154,7 +154,7 @@ static __always_inline void record_miss(struct xdp_md *ctx, const struct xg_pack
 		client->is_retransmitted = 1;
 		return;
 	}
-	miss.flooded_ns = bpf_ktime_get_ns();
+	miss.flooded_ns = monotonic_ns();
 	miss.seq = packet->seq;
 	bpf_map_update_elem(&lost_clients, &hash, &miss, BPF_ANY);
 }
@@ -165,7 +165,7 @@ __noinline int is_unclaimed(__u64 hash)
 {
 	struct xg_lost_client *client = bpf_map_lookup_elem(&lost_clients, &hash);
 	struct xg_lost_client first = {
-		.flooded_ns = bpf_ktime_get_ns(), .owner = XG_HOST_UNOWNED,
+		.flooded_ns = monotonic_ns(), .owner = XG_HOST_UNOWNED,
 	};
 
 	if (!client || client->owner != XG_HOST_UNOWNED) {
@@ -187,7 +187,7 @@ static __always_inline void record_first_flood(const struct xg_packet *packet,
 					       const struct found *found, __u16 slot, int data)
 {
 	struct xg_lost_client first = {
-		.flooded_ns = bpf_ktime_get_ns(), .seq = packet->seq, .owner = found->owner,
+		.flooded_ns = monotonic_ns(), .seq = packet->seq, .owner = found->owner,
 		.loss = found->lost & XG_OWNER_LOSS, .has_data = data,
 	};
 	__u64 hash = found->hash;
@@ -214,7 +214,7 @@ __noinline int classify_lost_client(struct xdp_md *ctx, const struct xg_packet *
 	client = bpf_map_lookup_elem(&lost_clients, &hash);
 	lacked_data = client && !client->has_data;
 	rule = xg_lost_rule_of(cfg, packet, data, client, found->owner, found->lost,
-			       bpf_ktime_get_ns());
+			       monotonic_ns());
 	if (rule == XG_LOST_POLICY_LAPSED || rule == XG_LOST_NEEDS_QUERY)
 		return LOST_MISS;
 	if (rule == XG_LOST_RST)

@@ -8,6 +8,7 @@
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
+#include "bpf/lib/clock.h"
 #include "bpf/lib/ordering.h"
 #include "packet/header_template.h"
 #include "packet/map_layout.h"
@@ -137,16 +138,11 @@ static __always_inline __u64 wakeup_flags(const struct xg_config *cfg, void *rin
 	return cfg && cfg->is_prompt ? 0 : BPF_RB_NO_WAKEUP;
 }
 
-static __always_inline __u32 coarse_ms(void)
-{
-	return (__u32)(bpf_ktime_get_coarse_ns() / 1000000);
-}
-
 static __always_inline int agent_alive(const struct xg_config *cfg)
 {
 	/* The age may be negative, because the agent may write the heartbeat on another CPU after
 	 * the clock is read. So the comparison is signed. */
-	return (__s64)(bpf_ktime_get_ns() - cfg->heartbeat_ns) < (__s64)XG_HEARTBEAT_LIMIT_NS;
+	return (__s64)(monotonic_ns() - cfg->heartbeat_ns) < (__s64)XG_HEARTBEAT_LIMIT_NS;
 }
 
 struct cached_clock {
@@ -162,18 +158,18 @@ struct {
 	__type(value, struct cached_clock);
 } cached_clock SEC(".maps");
 
-/* Returns the coarse clock, at most one jiffy late. The verifier turns bpf_jiffies64() into a load,
- * and from Linux 6.10 the lookup too (do_misc_fixups() in kernel/bpf/verifier.c). */
+/* Returns the coarse clock, at most one jiffy late. From Linux 6.10, the verifier turns the lookup
+ * into a load (do_misc_fixups() in kernel/bpf/verifier.c). */
 static __always_inline __u64 cached_coarse_ns(void)
 {
 	__u32 zero = 0;
 	struct cached_clock *clock = bpf_map_lookup_elem(&cached_clock, &zero);
-	const __u64 jiffies = bpf_jiffies64();
+	const __u64 jiffies = current_jiffy();
 
 	if (!clock)
 		return 0;
 	if (clock->jiffies != jiffies)
-		*clock = (struct cached_clock){ jiffies, bpf_ktime_get_coarse_ns() };
+		*clock = (struct cached_clock){ jiffies, coarse_ns() };
 	return clock->coarse_ns;
 }
 

@@ -37,7 +37,7 @@ __noinline int notify_agent(const struct xg_packet *packet, __u8 kind, __u16 slo
 	event->seq = packet->seq;
 	event->ack = packet->ack;
 	__builtin_memcpy(event->address, address_be, 16);
-	event->at_ns = bpf_ktime_get_ns();
+	event->at_ns = monotonic_ns();
 	bpf_ringbuf_submit(event, wakeup_flags(the_config(), &packet_events, is_urgent));
 	return 0;
 }

@@ -32,7 +32,7 @@ static __always_inline enum xg_verdict report_probe(__u8 kind, const struct xg_p
 	event->host = host;
 	event->probe_len = probe->ip_len;
 	event->probe_len_max = announced;
-	event->at_ns = bpf_ktime_get_ns();
+	event->at_ns = monotonic_ns();
 	bpf_ringbuf_submit(event, wakeup_flags(the_config(), &packet_events, 0));
 	return XG_COUNT_path_probed;
 }

@@ -114,7 +114,7 @@ enum retransmit {
 static __always_inline void record_probe(__u16 host)
 {
 	struct xg_owner_state *state = owner_state(host);
-	__u64 now = bpf_ktime_get_coarse_ns();
+	__u64 now = coarse_ns();
 	__u32 zero = 0;
 
 	if (state && (state->flags & XG_OWNER_ACTIVE))
@@ -126,7 +126,7 @@ static __always_inline int has_remote_agent(const struct xg_config *cfg)
 	__u32 zero = 0;
 	__u64 *at = bpf_map_lookup_elem(&probed, &zero);
 
-	return at && xg_has_remote_agent(cfg, *at, bpf_ktime_get_coarse_ns());
+	return at && xg_has_remote_agent(cfg, *at, coarse_ns());
 }
 
 /* Returns the action for a repeated segment. Healthy connections repeat keep-alives, window probes

@@ -95,7 +95,7 @@ static __always_inline void record_close(struct bpf_sock_ops *skops, struct xg_e
 	if (!mark && !is_anomaly(reason))
 		return;
 	event->kind = XG_EVENT_ENDED;
-	event->at_ns = bpf_ktime_get_tai_ns();
+	event->at_ns = tai_ns();
 	event->host = XG_HOST_UNOWNED;
 	if (mark) {
 		if (was_disowned(mark, reason, old_state))

@@ -397,14 +397,14 @@ static __always_inline struct event_dedup *dedup_entry(__u64 hash)
  * track retransmissions. */
 static __always_inline enum recent dedup_event(__u64 hash, __u64 kind)
 {
-	__u32 at_ms = (__u32)(bpf_ktime_get_ns() / 1000000);
+	__u32 at_ms = (__u32)(monotonic_ns() / 1000000);
 	__u32 tag = (__u32)((hash ^ kind) >> 32);
 	struct event_dedup *last = dedup_entry(hash ^ kind);
 	int seen;
 
 	if (!last)
 		return RECENT_HOT;
-	seen = last->tag == tag && last->at_ms != 0;
+	seen = last->tag == tag;
 	if (seen && at_ms - last->at_ms < RECENT_HOT_MS)
 		return last->packets++ < RECENT_PACKETS_MAX ? RECENT_HOT : RECENT_FLOODING;
 	last->tag = tag;
@@ -419,7 +419,7 @@ static __always_inline int had_event(__u64 hash, __u64 kind, __u32 age_max_ms)
 	struct event_dedup *last = dedup_entry(hash ^ kind);
 
 	return last && last->tag == (__u32)((hash ^ kind) >> 32) &&
-	       (__u32)(bpf_ktime_get_ns() / 1000000) - last->at_ms < age_max_ms;
+	       (__u32)(monotonic_ns() / 1000000) - last->at_ms < age_max_ms;
 }
 
 /* Records a miss and its numbers, as dedup_event() does. */
@@ -441,7 +441,7 @@ static __always_inline int rate_limit_allows_many(const struct xg_config *cfg, _
 						  __u32 packets)
 {
 	__u64 *full_at = bpf_map_lookup_elem(&rate_limits, &limit);
-	__u64 now = bpf_ktime_get_ns();
+	__u64 now = monotonic_ns();
 	__u64 start;
 
 	if (!full_at)

@@ -87,7 +87,7 @@ int xg_read_sockets(struct bpf_iter__tcp *ctx)
 		return skip_socket(ctx);
 	record_bound_device(service->slot, sk->skc_bound_dev_if);
 	event.slot = service->slot;
-	event.at_ns = bpf_ktime_get_ns();
+	event.at_ns = monotonic_ns();
 	client_of(sk, &event);
 	tcp = bpf_skc_to_tcp_sock(sk);
 	event.needs_polling = !tcp || !enable_state_callback(tcp);

@@ -68,7 +68,7 @@ __noinline int track_stray(const struct xg_packet *packet, __u32 slot,
 	if (!xg_sock_is_claimable(sock_state) ||
 	    (seen && (seen->host == from || seen->moves >= MOVES_MAX)))
 		return 0;
-	event.at_ns = bpf_ktime_get_tai_ns();
+	event.at_ns = tai_ns();
 	if (seen) {
 		event.kind = XG_EVENT_MOVED;
 		seen->host = (__u16)from;

@@ -138,7 +138,7 @@ __noinline int count_unanswered(struct xdp_md *ctx, const struct xg_packet *pack
 {
 	struct xg_udp_service *service = udp_service(slot);
 
-	if (!service || coarse_seconds(bpf_ktime_get_coarse_ns()) - service->answered_s <= 1)
+	if (!service || coarse_seconds(coarse_ns()) - service->answered_s <= 1)
 		return 0;
 	/* All CPUs share this cache line, so a flood to a closed port must not keep writing it. The
 	 * agent needs higher counts only for a server that does not speak QUIC. */

@@ -165,7 +165,7 @@ __noinline enum xg_sock_state find_udp_session(struct xdp_md *ctx, const struct 
 		return first ? XG_SOCK_OUT_OF_WINDOW : XG_SOCK_NONE;
 	if (!(first_octet(ctx, packet) & XG_QUIC_FIXED))
 		service->is_greased = 1;
-	confirm_client(&key, packet_id, bpf_ktime_get_coarse_ns());
+	confirm_client(&key, packet_id, coarse_ns());
 	return XG_SOCK_ESTABLISHED;
 }
 
@@ -212,7 +212,7 @@ static __always_inline void record_id(__u64 packet_id, __u64 hash)
 
 	if (!is_event_due(dedup_event(hash, DEDUP_QUIC_ID)))
 		return;
-	now = bpf_ktime_get_coarse_ns();
+	now = coarse_ns();
 	bpf_map_update_elem(&answered_ids, &packet_id, &now, BPF_ANY);
 }
 

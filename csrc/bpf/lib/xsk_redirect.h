@@ -38,7 +38,7 @@ static __always_inline int loop_is_consuming(struct xg_queue *queue, __u64 redir
 			queue->seen_at_ns = 0;
 		return 1;
 	}
-	now = bpf_ktime_get_ns();
+	now = monotonic_ns();
 	if (queue->seen_at_ns == 0 || queue->seen_consumed != consumed) {
 		queue->seen_consumed = consumed;
 		queue->seen_at_ns = now;

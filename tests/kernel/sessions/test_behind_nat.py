@@ -6,7 +6,6 @@ from __future__ import annotations
 import socket
 import termios
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from fcntl import ioctl
@@ -286,8 +285,8 @@ def test_conntrack_lookup_is_skipped_only_while_the_agent_is_alive(
         last = segment(4, port, "A", end.write_seq, end.rcv_nxt)
         # The value is wrong on purpose, so that the result shows whether the lookup was skipped.
         host.plane.program_config.set_tracked(False)
-        for heartbeat, view in ((0, KernelView.FULL), (time.monotonic_ns(), KernelView.TRANSIENT)):
-            host.plane.maps.heartbeat(heartbeat)
+        for is_alive, view in ((False, KernelView.FULL), (True, KernelView.TRANSIENT)):
+            host.set_agent(is_alive)
             assert host.namespace.run(host.plane.queries.kernel_view, last) is view
 
 

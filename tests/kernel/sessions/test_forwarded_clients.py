@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 
 import pytest
 from scapy.packet import Raw
@@ -13,6 +12,7 @@ from pyxdp_gossip.dataplane.maps.forwarded_clients import recently_forwarded
 from pyxdp_gossip.units import NS_PER_S
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, State, session_key
+from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.model.data_path import Entry
 
@@ -21,6 +21,8 @@ OTHERS = 100_000
 TICK_S = 0.04  # This is two ticks of the cache's clock.
 
 _ports = itertools.count(20_000)
+
+host = dataplane_fixture.frozen_host
 
 
 @pytest.fixture(params=[4, 6])
@@ -69,7 +71,7 @@ def test_only_forwarded_sessions_are_found_with_their_top_bits(
         for number in range(OTHERS)
     ]
     keys = [idle, own, *others, *(key for key, _, _ in expected)]
-    assert found(host, family, keys, time.monotonic_ns()) == expected
+    assert found(host, family, keys, host.clock.now_ns) == expected
 
 
 @pytest.mark.parametrize(("first", "last"), [(b"data", b""), (b"", b"data")])
@@ -79,14 +81,14 @@ def test_cached_numbers_are_those_of_the_last_segment(
     """Data segments and pure ACKs have separate cache entries."""
     port, key = opened(host, family)
     send(host, family, port, TOP_BIT - 4, TOP_BIT - 4, first)
-    time.sleep(TICK_S)
+    host.clock.advance(TICK_S)
     send(host, family, port, TOP_BIT, TOP_BIT, last)
-    assert found(host, family, [key], time.monotonic_ns()) == [(key, TOP_BIT, TOP_BIT)]
+    assert found(host, family, [key], host.clock.now_ns) == [(key, TOP_BIT, TOP_BIT)]
 
 
 def test_session_is_found_for_a_minute(host: HostUnderTest, family: int) -> None:
     port, key = opened(host, family)
-    before = time.monotonic_ns()
+    before = host.clock.now_ns
     send(host, family, port, 1, 2, b"data")
     assert found(host, family, [key], before + 59 * NS_PER_S) == [(key, 0, 0)]
-    assert found(host, family, [key], time.monotonic_ns() + 61 * NS_PER_S) == []
+    assert found(host, family, [key], host.clock.now_ns + 61 * NS_PER_S) == []

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import random
 import struct
-import time
 from collections.abc import Callable
 from ipaddress import IPv4Address, ip_address
 from typing import Final
@@ -224,7 +223,7 @@ def test_new_id_of_a_known_client_is_followed(answering: Answering, ending: str)
     later = SERVER_ID[::-1]
     assert not answering.has_id(later)
     frame = answering.frame(short(later), port)
-    time.sleep(ID_INTERVAL_S)
+    answering.clock.advance(ID_INTERVAL_S)
     sent = tunnelled(frame.payload) if ending == "delivered_udp" else bytes(frame)
     assert answering.run(sent).ending == ending
     assert answering.has_id(later)
@@ -233,10 +232,9 @@ def test_new_id_of_a_known_client_is_followed(answering: Answering, ending: str)
 def test_new_ids_of_one_client_are_recorded_at_a_limited_rate(answering: Answering) -> None:
     source = random.Random(8999)
     frames = [bytes(answering.frame(short(source.randbytes(20)), OWN)) for _ in range(500)]
-    time.sleep(ID_INTERVAL_S)
-    began = time.monotonic()
+    answering.clock.advance(ID_INTERVAL_S)
     answering.run_unchecked(frames)
-    assert 1 <= answering.count("answered_ids") <= 2 + (time.monotonic() - began) / 0.1
+    assert answering.count("answered_ids") == 1
 
 
 def test_evicted_id_is_recorded_again(answering: Answering) -> None:
@@ -272,7 +270,7 @@ def test_replies_that_no_later_datagram_asked_for_make_no_session(answering: Ans
     for _ in range(3):
         answering.answer(b"an answer", port, 6)
         answering.arrives(b"a question", port, 6)
-    time.sleep(CONFIRM_AFTER_S)
+    answering.clock.advance(CONFIRM_AFTER_S)
     answering.answer(b"an incoming call", port, 6)
     assert answering.claims() == []
     assert answering.count("answered_clients") == 0
@@ -293,7 +291,7 @@ def test_short_replies_make_a_session_only_if_they_repeat_an_id(
     port, source = answering.new_client(), random.Random(9000)
     for pause_s in (CONFIRM_AFTER_S, 0, 0, 0):
         answering.answer(short(source.randbytes(8) if is_reset else CLIENT_ID), port)
-        time.sleep(pause_s)
+        answering.clock.advance(pause_s)
         answering.arrives(short(SERVER_ID), port)
     assert set(answering.claims()) == (set() if is_reset else {port})
 

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -28,7 +27,7 @@ from tests.golden.world import CLIENTS, FLOOD, OWN_HOST, PEER, PORT, ROUTES, VIP
 from tests.kernel import udp_host
 from tests.kernel.dataplane_fixture import Pair, make_pair
 from tests.kernel.namespaces import Namespace, connect
-from tests.kernel.plain_sockets import PATIENCE_S, bound
+from tests.kernel.plain_sockets import bound
 from tests.kernel.sessions.conntrack_table import flush_conntrack
 from tests.kernel.udp_host import (
     CLIENT_ID,
@@ -58,13 +57,9 @@ def owned_by_peer(host: Answering) -> int:
 
 def check_fails_open(host: Answering, port: int, payload: Callable[[], bytes]) -> None:
     """Asserts that the client's datagrams are flooded for the claim delay, and then passed."""
-    began = time.monotonic()
-    assert host.arrives(payload(), port) == "miss_flooded"
-    due = time.monotonic() + CLAIM_DELAY_S
-    while time.monotonic() < due:
-        ending = host.arrives(payload(), port)
-        assert ending == "miss_flooded" or time.monotonic() - began >= CLAIM_DELAY_S
-        time.sleep(CLAIM_DELAY_S / 8)
+    for _ in range(8):
+        assert host.arrives(payload(), port) == "miss_flooded"
+        host.clock.advance(CLAIM_DELAY_S / 8)
     assert [host.arrives(payload(), port) for _ in range(3)] == ["passed_unowned"] * 3
 
 
@@ -89,14 +84,11 @@ def test_unclaimed_client_is_flooded_and_then_passed(
 def test_unclaimed_client_is_flooded_again_but_never_twice_in_a_row(answering: Answering) -> None:
     port, endings = answering.new_client(), []
     check_fails_open(answering, port, lambda: DATAGRAM)
-    began = time.monotonic()
-    while endings.count("miss_flooded") < 2:
-        assert time.monotonic() - began < PATIENCE_S
+    for _ in range(32):
+        answering.clock.advance(CLAIM_DELAY_S / 8)
         endings.append(answering.arrives(DATAGRAM, port))
-        time.sleep(CLAIM_DELAY_S / 8)
-    assert set(endings) == {"miss_flooded", "passed_unowned"}
-    assert endings[-2] == "passed_unowned"
-    assert time.monotonic() - began > 2 * CLAIM_DELAY_S, "the pauses double"
+    passed, flood = ["passed_unowned"], ["miss_flooded"]
+    assert endings == passed * 7 + flood + passed * 17 + flood + passed * 6, "the pauses double"
 
 
 def test_client_of_a_failed_owner_is_passed_with_reset_on_retransmit(answering: Answering) -> None:
@@ -114,7 +106,7 @@ def test_client_of_an_active_owner_without_a_template_stays_flooded(
     answering: Answering,
 ) -> None:
     assert answering.arrives(DATAGRAM, State.NO_TEMPLATE.client_port) == "miss_flooded"
-    time.sleep(CLAIM_DELAY_S)
+    answering.clock.advance(CLAIM_DELAY_S)
     assert answering.arrives(DATAGRAM, State.NO_TEMPLATE.client_port) == "miss_flooded"
 
 
@@ -147,7 +139,7 @@ def test_confirmed_datagram_goes_to_its_owner_and_restarts_the_wait(answering: A
     port = answering.new_client()
     frame = answering.frame(DATAGRAM, port)
     assert answering.arrives(DATAGRAM, port) == "miss_flooded"
-    time.sleep(CLAIM_DELAY_S)
+    answering.clock.advance(CLAIM_DELAY_S)
     verdict = answering.run(tunnelled(frame.payload, mark=CONFIRM_MARK))
     assert verdict.ending == "udp_returned"
     assert verdict.frame == encapsulated(bytes(frame), ROUTES[PEER])
@@ -341,7 +333,7 @@ def test_unknown_id_goes_to_the_previous_owner_first(answering: Answering, owner
     )
     assert answering.run(bytes(answering.frame(DATAGRAM, port))).action == "pass"
 
-    time.sleep(ID_INTERVAL_S)
+    answering.clock.advance(ID_INTERVAL_S)
     returned = tunnelled(frame.payload, mark=UNKNOWN_ID_MARK | HOP_MARK)
     assert answering.run(returned).ending == "delivered_udp"
     assert answering.run(bytes(frame)).action == "pass", "it is a new id of the connection here"

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from queue import Queue
 
 from pyxdp_gossip.bpf.libbpf import run_program
@@ -14,11 +13,14 @@ from pyxdp_gossip.event_records import session_key
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.tunnel import FLOOD_MARK, tunnelled
 from tests.golden.world import CLIENTS, PEER, State
+from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.model.data_path import Entry
 
 PASS_TO_STACK_NS = 2 << 30
 CPUS = os.sched_getaffinity(0)
+
+host = dataplane_fixture.frozen_host
 
 
 def test_session_passed_to_the_stack_is_not_flooded_until_it_expires(host: HostUnderTest) -> None:
@@ -27,7 +29,7 @@ def test_session_passed_to_the_stack_is_not_flooded_until_it_expires(host: HostU
     key = session_key(4, TCP_SLOTS[4], 49_999, CLIENTS[4].packed.ljust(16, b"\0"))
     assert host.run(frame).ending == "miss_flooded"
     host.remembers_syns = True
-    now, lost_clients = time.monotonic_ns(), LostClientMaps(host.plane.maps.by_name)
+    now, lost_clients = host.clock.now_ns, LostClientMaps(host.plane.maps.by_name)
     lost_clients.pass_to_stack(4, key, segment.seq, now)
     assert [host.run(frame).ending for _ in range(2)] == ["passed_known"] * 2
     flood = tunnelled(ip(4) / segment, mark=FLOOD_MARK)
@@ -40,7 +42,7 @@ def test_backed_off_retransmission_is_passed_after_the_entry_expired(host: HostU
     segment = tcp(State.ABSENT, "A", sport=49_987)
     frame = bytes(ethernet() / ip(4) / segment / b"request")
     key = session_key(4, TCP_SLOTS[4], 49_987, CLIENTS[4].packed.ljust(16, b"\0"))
-    maps, now = host.plane.maps, time.monotonic_ns()
+    maps, now = host.plane.maps, host.clock.now_ns
     host.remembers_syns = host.remembers_misses = True
     assert host.run(frame).ending == "miss_flooded"
     maps.lost_clients.pass_to_stack(4, key, segment.seq, now - PASS_TO_STACK_NS)

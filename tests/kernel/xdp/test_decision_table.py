@@ -6,7 +6,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import socket
-import time
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -26,6 +25,7 @@ from tests.golden.world import (
     VIPS,
     State,
 )
+from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest, Pair
 from tests.kernel.live_connection import FAMILIES, Connection, HalfOpen, listen, numbers, segment
 from tests.kernel.xdp.socket_state_cases import (
@@ -56,6 +56,8 @@ EVENT_INTERVAL_S = 0.1  # RECENT_HOT_MS
 MISSING_S = 0.3  # This is more than MISSING_TICKS in csrc/bpf/lib/open_sockets.h.
 
 _ports = itertools.count(41000)
+
+host = dataplane_fixture.frozen_host
 
 
 def inner_of(frame: bytes) -> bytes:
@@ -245,7 +247,7 @@ def test_segment_without_a_table_entry_is_passed_if_it_has_a_socket(
     frame = live.segment("A")
     assert host.run(frame).ending == "passed_known"
     assert host.packet_events() == [], "the sockops program has told of it"
-    time.sleep(MISSING_S)
+    host.clock.advance(MISSING_S)
     assert host.run(frame).ending == "passed_known"
     (event,) = host.packet_events()
     assert (event.kind, event.port) == ("CLAIM", live.client_port)
@@ -461,7 +463,7 @@ def test_events_of_one_flow_are_rate_limited(
     entry(Entry(PEER))
     host.packet_events()
     frame = opened.segment("A")
-    start = time.monotonic()
-    host.run_unchecked([frame] * 1000)
-    passed_s = time.monotonic() - start
-    assert 1 <= len(host.packet_events()) <= 1 + passed_s / EVENT_INTERVAL_S
+    for pause_s, events in ((0, 1), (EVENT_INTERVAL_S - 0.001, 0), (0.001, 1)):
+        host.clock.advance(pause_s)
+        host.run_unchecked([frame] * 1000)
+        assert len(host.packet_events()) == events

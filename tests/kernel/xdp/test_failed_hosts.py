@@ -8,7 +8,6 @@ stack, which resets the clients.
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from types import SimpleNamespace
@@ -23,6 +22,7 @@ from pyxdp_gossip.gossip.events import MemberState
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.tunnel import FLOOD_MARK, NO_AGENT_MARK, RETRANSMIT_MARK, flooded
 from tests.golden.world import CLIENTS, PEER, State
+from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.kernel.peer_messages import fail_peer
 from tests.model.data_path import Entry
@@ -36,6 +36,8 @@ EVENT_INTERVAL_S = 0.11  # RECENT_HOT_MS of csrc/bpf/lib/session_maps.h
 _ports = itertools.count(51_000)
 Send = Callable[..., str]
 
+host = dataplane_fixture.frozen_host
+
 
 @pytest.fixture(params=[4, 6])
 def send(host: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Send]:
@@ -44,6 +46,7 @@ def send(host: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Send]:
     before = host.plane.maps.config
     host.plane.maps.publish(before._replace(silence_s=GRACE_PERIOD_S))
     host.put(CLIENTS[family], port, TCP_SLOTS[family], Entry(PEER))
+    host.clock.advance(1)  # What earlier tests have recorded is now in the past.
     heartbeat(host)
     host.packet_events()
 
@@ -71,7 +74,7 @@ def send(host: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Send]:
 
 def heartbeat(host: HostUnderTest, after_ns: int = 0) -> None:
     """Sets the heartbeat, as if the agent had read all gossip up to now plus `after_ns`."""
-    host.plane.maps.heartbeat(time.monotonic_ns() + after_ns)
+    host.plane.maps.heartbeat(host.clock.now_ns + after_ns)
 
 
 def test_client_is_flooded_during_the_grace_period_if_the_limit_for_new_flows_allows(
@@ -99,7 +102,7 @@ def test_flooded_client_is_passed_to_the_stack_after_the_grace_period(
     assert [send(b"", flags="A") for _ in range(3)] == ["passed_lost"] * 3
     assert host.plane.owners.waiting(PEER) == 0
     assert [event.kind for event in host.packet_events()] == ["LOST_CLIENT"]
-    time.sleep(GRACE_PERIOD_S)
+    host.clock.advance(GRACE_PERIOD_S)
     # The client keeps sending if the reset was lost, or if a filter drops all resets.
     assert [send(), send()] == ["passed_lost"] * 2
     assert host.packet_events() == []
@@ -128,7 +131,7 @@ def test_exiting_agent_leaves_held_clients_to_its_peers(
     host: HostUnderTest, send: Send, policy: int
 ) -> None:
     """Without held clients, the heartbeat stays valid for the next agent's start."""
-    plane, now = host.plane, time.monotonic_ns()
+    plane, now = host.plane, host.clock.now_ns
     fail_peer(host, policy)
     plane.maps.heartbeat(now)
     context = SimpleNamespace(plane=plane, services={}, config=plane.settings.config)
@@ -199,7 +202,7 @@ def test_reset_on_retransmit_resets_only_a_client_that_retransmits(
 def test_first_data_after_an_ack_is_not_a_retransmission(host: HostUnderTest, send: Send) -> None:
     fail_peer(host, RESET_ON_RETRANSMIT)
     assert send(b"", seq=104, flags="A") == "miss_flooded"
-    time.sleep(GRACE_PERIOD_S / 2)
+    host.clock.advance(GRACE_PERIOD_S / 2)
     heartbeat(host)
     assert send(seq=104) == "miss_flooded"
     heartbeat(host, GRACE_PERIOD_S * 10**9)
@@ -255,8 +258,8 @@ def test_unknown_session_is_not_reset_while_tables_may_be_incomplete(
     host.set_agent(True)
     for pause_s in (GRACE_PERIOD_S / 2, GRACE_PERIOD_S, 0):
         assert send(seq=100, is_known=False) == "miss_flooded"
-        time.sleep(pause_s)
-    host.plane.maps.lost_clients.set_complete(time.monotonic_ns())
+        host.clock.advance(pause_s)
+    host.plane.maps.lost_clients.set_complete(host.clock.now_ns)
     assert send(b"", seq=100, flags="R") == "miss_flooded"
     assert send(b"\0", seq=100, flags="A") == "miss_flooded"
     host.packet_events()
@@ -269,11 +272,10 @@ def test_one_retransmission_is_enough_once_the_tables_are_complete(
 ) -> None:
     host.plane.maps.publish(host.plane.maps.config._replace(silence_s=60))
     lost_clients = host.plane.maps.lost_clients
-    lost_clients.set_complete(
-        time.monotonic_ns()
-    )  # The client's session may be newer than this time.
+    lost_clients.set_complete(host.clock.now_ns)
+    host.clock.advance(0.001)  # The client's session may be newer than the tables.
     assert [send(seq=100, is_known=False) for _ in range(2)] == ["miss_flooded"] * 2
-    lost_clients.set_complete(time.monotonic_ns())
+    lost_clients.set_complete(host.clock.now_ns)
     assert send(b"", seq=100, flags="A") == "miss_flooded"
     assert send(seq=100) == "passed_unowned"
     assert send(seq=104) == "miss_flooded"
@@ -292,7 +294,7 @@ def test_follow_up_is_needed_unless_the_client_will_retransmit_soon(
     assert send() == "miss_flooded"
     (waits,) = unpack_records(bytes(host.plane.packet_events.read(1)))
     assert lost_clients.needs_follow_up(waits.family, waits.key)
-    time.sleep(after_s)
+    host.clock.advance(after_s)
     heartbeat(host, CLAIM_DELAY_NS)
     assert send(second, flags="A") == "passed_lost"
     assert lost_clients.needs_follow_up(waits.family, waits.key) is needs_reminder
@@ -330,7 +332,7 @@ def test_agent_is_notified_of_missed_data_and_its_retransmissions(
     host.plane.maps.publish(host.plane.maps.config._replace(silence_s=60))
     for seq in (100, 100, 100, 104):
         assert send(seq=seq, is_known=False) == "miss_flooded"
-        time.sleep(EVENT_INTERVAL_S)
+        host.clock.advance(EVENT_INTERVAL_S)
     reported = unpack_records(host.plane.packet_events.read(9))
     assert [one.seq for one in reported] == [100, 100, 100, 104]
 
@@ -340,7 +342,7 @@ def test_client_is_not_reset_if_the_agent_finds_its_session_elsewhere(
 ) -> None:
     """This happens if the table is full and the owner's reply to the client was lost."""
     assert send(seq=100, is_known=False) == "miss_flooded"
-    host.plane.maps.lost_clients.set_complete(time.monotonic_ns())
+    host.plane.maps.lost_clients.set_complete(host.clock.now_ns)
     (lost_clients,) = unpack_records(bytes(host.plane.packet_events.read(1)))
     host.plane.maps.lost_clients.cancel_reset(lost_clients.family, lost_clients.key)
     assert send(seq=100) == "miss_flooded"
@@ -349,7 +351,7 @@ def test_client_is_not_reset_if_the_agent_finds_its_session_elsewhere(
 def test_client_whose_data_cannot_be_flooded_is_not_reset(host: HostUnderTest, send: Send) -> None:
     host.unset_flood()
     assert send(is_known=False) == "miss_no_flood"
-    time.sleep(GRACE_PERIOD_S / 2)
+    host.clock.advance(GRACE_PERIOD_S / 2)
     assert send() == "miss_no_flood"
     host.set_flood()
     assert send() == "miss_flooded"

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import struct
-import time
 from typing import Any
 
 from tests.golden.packets import patched
@@ -19,8 +18,7 @@ Pair = tuple[Any, Any]
 
 ETHERNET_BYTES = 14
 STORM = 200
-# The token bucket holds this many floods. It gains one token per second, so any one later packet
-# may pass, but not two in a row.
+# The token bucket holds this many floods.
 BURST = 5
 
 
@@ -30,14 +28,13 @@ def test_storm_of_new_misses_does_not_use_the_limit_for_seen_clients(
 ) -> None:
     limits = {"flood_rate_pps": 1, "flood_new_rate_pps": 1, "flood_burst_s": float(BURST)}
     storm = [segment(family, 20000 + number, "A", 1, 1) for number in range(STORM)]
-    with host_under_test(pair[0], **limits) as limited:
+    with host_under_test(pair[0], is_frozen=True, **limits) as limited:
         limited.set_flood()
-        began = time.monotonic()
         (first,) = limited.run_all(storm[:1])
         assert first.ending == "miss_flooded"
         endings = [verdict.ending for verdict in limited.run_all(storm[1:])]
         assert "miss_over_budget_new" in endings[-2:]
-        assert endings.count("miss_flooded") <= BURST + time.monotonic() - began
+        assert endings.count("miss_flooded") == BURST
         again = [verdict.ending for verdict in limited.run_all(storm[-1:] * STORM)]
         assert again[:BURST] == ["miss_flooded"] * BURST
         assert "miss_over_budget_seen" in again[-2:]
@@ -50,7 +47,7 @@ def test_misdirected_packet_counts_against_the_limit_for_seen_clients(
     limits = {"flood_rate_pps": 1, "flood_burst_s": float(BURST)}
     segments = (segment(family, 20000 + number, "A", 1, 1) for number in range(STORM))
     frames = [tunnelled(frame[ETHERNET_BYTES:]) for frame in segments]
-    with host_under_test(pair[0], **limits) as limited:
+    with host_under_test(pair[0], is_frozen=True, **limits) as limited:
         limited.set_flood()
         endings = [verdict.ending for verdict in limited.run_all(frames)]
     assert endings[0] == "misdirected_flooded"

@@ -33,7 +33,7 @@ ENTROPY = slice(34, 36)  # The outer UDP source port in an untagged tunnel frame
 @pytest.fixture(scope="module")
 def data_path(pair: Pair) -> Iterator[HostUnderTest]:
     """Yields a data path that keeps its cache of first fragments between frames."""
-    with host_under_test(pair[0]) as under_test:
+    with host_under_test(pair[0], is_frozen=True) as under_test:
         under_test.set_flood()
         under_test.remembers_fragments = True
         yield under_test
@@ -266,7 +266,7 @@ def test_fragments_in_any_order_get_the_models_verdict(
 def test_flooded_later_fragment_counts_against_the_rate_limit(pair: Pair) -> None:
     """The limit for new flows is one flood per second, with a small burst."""
     changes = {"flood_rate_pps": 1_000_000, "flood_new_rate_pps": 1}
-    with host_under_test(pair[0], **changes) as host:
+    with host_under_test(pair[0], is_frozen=True, **changes) as host:
         host.set_flood()
         host.remembers_fragments = True
         first, later = first_of(4, State.ABSENT, TCP), later_of(4, TCP)

@@ -2,7 +2,6 @@
 """Tests the XDP program's part of the hand-off, frame by frame and with real listeners."""
 
 import socket
-import time
 from ipaddress import IPv4Address, ip_network
 from itertools import count
 
@@ -17,7 +16,7 @@ from tests.golden.tunnel import HOP_MARK, tunnelled
 from tests.golden.world import CLIENTS, PEER, PORT, VIPS, VLAN_PEER, State, mac
 from tests.kernel import udp_host
 from tests.kernel.dataplane_fixture import TCP_SLOTS, host_under_test, make_pair
-from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tests.waiting import WAIT_TIMEOUT_S
 
 SLOT = TCP_SLOTS[4]
 HANDED_OFF_MARK = 0x10
@@ -27,7 +26,7 @@ HANDED_OFF_MARK = 0x10
 def pair(netns, veth):
     """Yields a host with the hand-off switched on, and the namespace of its client."""
     inside, outside = make_pair(netns, veth)
-    with host_under_test(inside) as host:
+    with host_under_test(inside, is_frozen=True) as host:
         host.plane.maps.hand_off.switch(True)
         yield host, outside
 
@@ -83,7 +82,7 @@ def test_host_without_an_agent_takes_nothing(host):
 
 def test_hand_off_counts_against_its_taker_until_the_handshake_completes(host):
     def state():
-        failures = read_failures(host.plane.maps.by_name["taker_failures"], time.monotonic_ns())
+        failures = read_failures(host.plane.maps.by_name["taker_failures"], host.clock.now_ns)
         return sum(one.clients for one in failures), host.plane.maps.outcomes.handed_off(SLOT)
 
     rule(host, [PEER])
@@ -124,7 +123,7 @@ def test_listener_that_accepts_nothing_keeps_its_clients(pair):
         outside.run(socket.create_connection, address, WAIT_TIMEOUT_S),
     ):
         for pause_s in (0, 2.2):
-            time.sleep(pause_s)
+            host.clock.advance(pause_s)
             assert from_router(host, "S").ending == "passed_syn"
     assert from_router(host, "S").ending == "handed_off"
 
@@ -151,13 +150,12 @@ def test_only_new_or_very_busy_addresses_make_a_taker_preferred(host):
 
 def test_a_drain_ignores_only_four_steady_addresses(host):
     def ignored():
-        return named_sources(host.plane.maps.arrivals, time.monotonic_ns())["ignored"]
+        return named_sources(host.plane.maps.arrivals, host.clock.now_ns)["ignored"]
 
-    def are_four_ignored():
+    for _ in range(5):
         assert connections(host, range(5))[1], "the fifth is a client"
-        return len(ignored()) == 4
-
-    wait_for(are_four_ignored, "the steady addresses", poll_s=0.5)
-    wait_for(lambda: not connections(host, range(4))[1], "a round without clients", poll_s=0.5)
-    time.sleep(1.5)
+        host.clock.advance(0.5)
+    assert len(ignored()) == 4
+    assert not connections(host, range(4))[1], "this round has no clients"
+    host.clock.advance(1.5)
     assert connections(host, [0])[1], "the address has left its rhythm"

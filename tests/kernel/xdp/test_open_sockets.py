@@ -10,7 +10,6 @@ from __future__ import annotations
 import itertools
 import socket
 import struct
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -19,6 +18,7 @@ import pytest
 from pyxdp_gossip._native import session_hash
 from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, session_key
+from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest, Pair, host_under_test
 from tests.kernel.live_connection import Connection, connected, numbers
 from tests.model.data_path import Entry
@@ -29,6 +29,8 @@ UNIT = 1 << 16  # A mark reaches between three and four of these units ahead.
 MISSING_S = 0.3  # This is more than MISSING_TICKS in csrc/bpf/lib/open_sockets.h.
 SLOT = struct.Struct("=4Q")  # struct flow_slot
 _ports = itertools.count(43000)
+
+host = dataplane_fixture.frozen_host
 
 
 class Session:
@@ -107,7 +109,7 @@ def test_mark_of_a_missed_close_yields_to_another_hosts_claim(live: Session) -> 
 def test_mark_of_a_missed_close_ends_with_the_table_entry(live: Session) -> None:
     live.abort()
     live.host.remove(*live.key)
-    time.sleep(MISSING_S)
+    live.host.clock.advance(MISSING_S)
     assert live.verdict(0) == "miss_flooded"
 
 

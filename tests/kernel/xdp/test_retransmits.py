@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
@@ -16,6 +15,7 @@ from pyxdp_gossip.dataplane.maps.lost_clients import hash_key
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.tunnel import FLOOD_MARK, NO_AGENT_MARK, RETRANSMIT_MARK, probe_rows, tunnelled
 from tests.golden.world import CLIENTS, PEER, State
+from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import TCP_SLOTS, HostUnderTest
 from tests.model.data_path import Entry
 
@@ -29,6 +29,8 @@ TAG_SHIFT = 40  # FLOW_SHIFT of csrc/bpf/lib/retransmits.h
 
 _ports = itertools.count(49000)
 
+host = dataplane_fixture.frozen_host
+
 
 def frame(state: State, data: bytes, seq: int = 7, flags: str = "PA", ack: int = 2) -> bytes:
     segment = tcp(state, flags)
@@ -40,6 +42,7 @@ def frame(state: State, data: bytes, seq: int = 7, flags: str = "PA", ack: int =
 def _repeats(host: HostUnderTest) -> Iterator[None]:
     before = host.plane.maps.config
     host.plane.maps.publish(before._replace(silence_s=GRACE_PERIOD_S))
+    host.clock.advance(1)  # What earlier tests have recorded is now in the past.
     host.remembers_segments = True
     host.forget_segments()
     host.packet_events()
@@ -62,9 +65,9 @@ def test_each_retransmission_takes_a_new_path_and_later_data_keeps_it(host: Host
     at_once = host.run_all([frame(State.OTHER, b"data", seq=100)] * 2)
     first, again = (verdict.frame[SOURCE_PORT] for verdict in at_once)
     assert again == first
-    time.sleep(RETRANSMIT_AFTER_S)
+    host.clock.advance(RETRANSMIT_AFTER_S)
     second = host.run(frame(State.OTHER, b"data", seq=100)).frame[SOURCE_PORT]
-    time.sleep(RETRANSMIT_AFTER_S)
+    host.clock.advance(RETRANSMIT_AFTER_S)
     third = host.run(frame(State.OTHER, b"data", seq=100)).frame[SOURCE_PORT]
     assert len({first, second, third}) == 3
     assert host.run(frame(State.OTHER, b"more", seq=104)).frame[SOURCE_PORT] == third
@@ -76,7 +79,7 @@ def test_retransmission_keeps_its_path_if_only_the_loops_can_send(host: HostUnde
     ports = set()
     for _ in range(4):
         ports.add(host.run(frame(State.OTHER, b"data", seq=150)).frame[SOURCE_PORT])
-        time.sleep(RETRANSMIT_AFTER_S)
+        host.clock.advance(RETRANSMIT_AFTER_S)
     assert len(ports) == 1
 
 
@@ -84,7 +87,7 @@ def test_second_retransmission_is_reported_to_the_agent(host: HostUnderTest) -> 
     for _ in range(3):
         assert host.packet_events() == []
         assert host.run(frame(State.OTHER, b"data", seq=200)).ending == "stray_forwarded"
-        time.sleep(RETRANSMIT_AFTER_S)
+        host.clock.advance(RETRANSMIT_AFTER_S)
     (event,) = host.packet_events()
     assert (event.kind, event.seq) == ("RETRANSMIT", 200)
 
@@ -114,7 +117,7 @@ def test_two_clients_that_collide_in_the_cache_are_both_reported(host: HostUnder
         host.put(CLIENTS[4], port, TCP_SLOTS[4], Entry(PEER))
     for _ in range(3):
         host.run_all(frames)
-        time.sleep(RETRANSMIT_AFTER_S)
+        host.clock.advance(RETRANSMIT_AFTER_S)
     for port in ports:
         host.remove(CLIENTS[4], port, TCP_SLOTS[4])
     assert [event.kind for event in host.packet_events()] == ["RETRANSMIT"] * 2
@@ -123,7 +126,7 @@ def test_two_clients_that_collide_in_the_cache_are_both_reported(host: HostUnder
 def test_retransmission_after_a_long_wait_is_reported_at_once(host: HostUnderTest) -> None:
     """The client's earlier retransmissions arrived at another host."""
     host.run(frame(State.OTHER, b"data", seq=250))
-    time.sleep(1.01)
+    host.clock.advance(1.01)
     host.run(frame(State.OTHER, b"data", seq=250))
     (event,) = host.packet_events()
     assert (event.kind, event.seq) == ("RETRANSMIT", 250)
@@ -132,7 +135,7 @@ def test_retransmission_after_a_long_wait_is_reported_at_once(host: HostUnderTes
 def test_new_data_after_a_retransmission_causes_no_event(host: HostUnderTest) -> None:
     for _ in range(3):
         host.run(frame(State.OTHER, b"data", seq=270))
-        time.sleep(RETRANSMIT_AFTER_S)
+        host.clock.advance(RETRANSMIT_AFTER_S)
     for seq in (270, 274, 278):
         host.run(frame(State.OTHER, b"", seq=seq))
         host.run(frame(State.OTHER, b"more", seq=seq + 4))
@@ -153,7 +156,7 @@ def test_repeated_probe_is_no_retransmission(
             verdict = host.run(frame(State.OTHER, data, seq=280, flags="A"))
             assert verdict.ending == "stray_forwarded"
             assert not verdict.frame[MARK] & RETRANSMIT_MARK
-            time.sleep(pause_s)
+            host.clock.advance(pause_s)
     assert host.packet_events() == []
 
 
@@ -167,7 +170,7 @@ def test_without_any_agent_probes_of_an_unknown_session_are_only_flooded(
             verdict = host.run(frame(State.ABSENT, data, seq=290, flags="A"))
             assert verdict.ending == "miss_flooded"
             assert verdict.frame[MARK] == FLOOD_MARK | NO_AGENT_MARK
-            time.sleep(pause_s)
+            host.clock.advance(pause_s)
 
 
 def test_without_an_agent_the_second_retransmission_is_flooded_with_a_mark(
@@ -176,7 +179,7 @@ def test_without_an_agent_the_second_retransmission_is_flooded_with_a_mark(
     with without_agent(host):
         for _ in range(2):
             assert host.run(frame(State.OTHER, b"data", seq=300)).ending == "stray_forwarded"
-            time.sleep(RETRANSMIT_AFTER_S)
+            host.clock.advance(RETRANSMIT_AFTER_S)
         verdict = host.run(frame(State.OTHER, b"data", seq=300))
     assert verdict.ending == "miss_flooded"
     assert verdict.frame[MARK] == FLOOD_MARK | RETRANSMIT_MARK
@@ -215,7 +218,7 @@ def test_retransmission_flooded_by_another_host_is_reported(
 
 def test_retransmitted_syn_opens_a_local_session(host: HostUnderTest) -> None:
     assert host.run(frame(State.OTHER, b"", seq=400, flags="S")).ending == "syn_forwarded"
-    time.sleep(RETRANSMIT_AFTER_S)
+    host.clock.advance(RETRANSMIT_AFTER_S)
     assert host.run(frame(State.OTHER, b"", seq=400, flags="S")).ending == "passed_syn"
 
 
@@ -228,8 +231,8 @@ def test_stray_with_a_known_owner_is_never_passed_to_the_stack(
     with nullcontext() if has_agent else without_agent(host):
         for pause_s in (RETRANSMIT_AFTER_S, UNSERVED_S, UNSERVED_S, GRACE_PERIOD_S, 0):
             endings.add(host.run(frame(State.OTHER, b"data", seq=420)).ending)
-            host.plane.maps.lost_clients.set_complete(time.monotonic_ns())
-            time.sleep(pause_s)
+            host.plane.maps.lost_clients.set_complete(host.clock.now_ns)
+            host.clock.advance(pause_s)
     assert endings == ({"stray_forwarded"} if has_agent else {"stray_forwarded", "miss_flooded"})
 
 
@@ -239,10 +242,10 @@ def test_without_any_agent_a_retransmitted_miss_is_passed_to_the_stack(
     host.remembers_misses = True
     with without_agent(host):
         assert host.run(frame(State.ABSENT, b"data")).ending == "miss_flooded"
-        time.sleep(UNSERVED_S)
+        host.clock.advance(UNSERVED_S)
         # This is new data.
         assert host.run(frame(State.ABSENT, b"more", seq=11)).ending == "miss_flooded"
-        time.sleep(UNSERVED_S)
+        host.clock.advance(UNSERVED_S)
         assert host.run(frame(State.ABSENT, b"", seq=11)).ending == "miss_flooded"
         assert host.run(frame(State.ABSENT, b"more", seq=11)).ending == "passed_unowned"
     assert host.run(frame(State.ABSENT, b"more", seq=11)).ending == "miss_flooded"
@@ -252,12 +255,12 @@ def test_miss_is_not_passed_to_the_stack_while_the_agent_may_be_alive(host: Host
     """The agent may only be starved of CPU time, and the stack would reset a live session."""
     host.remembers_misses = True
     host.run(frame(State.ABSENT, b"data", seq=450))
-    time.sleep(UNSERVED_S)
+    host.clock.advance(UNSERVED_S)
     try:
         # This heartbeat is too old for a running agent.
-        host.plane.maps.heartbeat(time.monotonic_ns() - int(1.1e9))
+        host.plane.maps.heartbeat(host.clock.now_ns - int(1.1e9))
         assert host.run(frame(State.ABSENT, b"data", seq=450)).ending == "miss_flooded"
-        host.plane.maps.heartbeat(time.monotonic_ns() - int(4e9))
+        host.plane.maps.heartbeat(host.clock.now_ns - int(4e9))
         assert host.run(frame(State.ABSENT, b"data", seq=450)).ending == "passed_unowned"
     finally:
         host.set_agent(True)
@@ -270,7 +273,7 @@ def test_probed_host_leaves_the_reset_to_the_probing_agent(
     probe = next(row.frame for row in probe_rows() if row.ending == "probe_answered")
     with without_agent(host):
         host.run(frame(State.ABSENT, b"data", seq=500))
-        time.sleep(UNSERVED_S)
+        host.clock.advance(UNSERVED_S)
         assert host.run(probe).ending == "probe_answered"
         assert host.run(frame(State.ABSENT, b"data", seq=500)).ending == "miss_flooded"
         host.forget_probes()

@@ -3,19 +3,21 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 
 import pytest
 
 from pyxdp_gossip.session import KernelView
 from tests.golden.tunnel import flooded
+from tests.kernel import dataplane_fixture
 from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.kernel.live_connection import FAMILIES, Connection, HalfOpen, numbers
 from tests.kernel.peer_messages import socket_query
 from tests.waiting import wait_for
 
 STILL_CLOSING_S = 1  # STILL_CLOSING_MS of csrc/bpf/lib/from_peer.h
+
+host = dataplane_fixture.frozen_host
 
 
 @pytest.mark.parametrize("family", FAMILIES)
@@ -67,9 +69,10 @@ def test_closed_socket_that_resets_a_flooded_request_is_still_reported(
     request = live.segment("PA", ack=numbers(live.server).write_seq + 1)
     live.server.close()
     live.wait_for_state("FIN-WAIT-2")
-    flooded_at = time.monotonic()
     assert host.run(flooded(request[14:])).ending == "delivered_flood"
     live.client.send(b"request")
     wait_for(lambda: host.view(request) is KernelView.ABSENT, "the end of the socket")
-    wait_for(lambda: socket_query(host, request, family) is KernelView.ABSENT, "a denial")
-    assert time.monotonic() - flooded_at > 0.99 * STILL_CLOSING_S
+    host.clock.advance(0.99 * STILL_CLOSING_S)
+    assert socket_query(host, request, family) is KernelView.TRANSIENT
+    host.clock.advance(0.01 * STILL_CLOSING_S)
+    assert socket_query(host, request, family) is KernelView.ABSENT

@@ -10,13 +10,14 @@ from tests.kernel.dataplane_fixture import Pair, host_under_test
 
 ROWS: Final = too_big_rows()
 TOO_BIG_FRAMES: Final = [row.frame for row in ROWS if row.ending == "too_big_answered"]
-# The token bucket holds this many errors. It gains one token per second, so any one later packet
-# may pass, but not two in a row.
+# The token bucket holds this many errors.
 BURST: Final = 5
 
 
 def test_too_big_packets_above_the_rate_limit_are_dropped(pair: Pair) -> None:
-    with host_under_test(pair[0], too_big_rate_pps=1, flood_burst_s=float(BURST)) as limited:
+    with host_under_test(
+        pair[0], is_frozen=True, too_big_rate_pps=1, flood_burst_s=float(BURST)
+    ) as limited:
         limited.set_flood()
         endings = [verdict.ending for verdict in limited.run_all(TOO_BIG_FRAMES)]
     assert endings[:BURST] == ["too_big_answered"] * BURST
@@ -28,7 +29,7 @@ def test_floods_and_icmp_errors_have_separate_rate_limits(pair: Pair) -> None:
     rates = {"flood_rate_pps": 1, "flood_new_rate_pps": 1, "flood_burst_s": 0.0}
     strays = [row.frame for row in ROWS if row.ending == "too_big_answered"
               and "flood" not in row.description]  # fmt: skip
-    with host_under_test(pair[0], **rates) as limited:
+    with host_under_test(pair[0], is_frozen=True, **rates) as limited:
         limited.set_flood()
         endings = {verdict.ending for verdict in limited.run_all(strays)}
     assert endings == {"too_big_answered"}
