@@ -30,12 +30,12 @@ NATIVE_SOURCES := $(wildcard csrc/*/*.c csrc/*/*.h csrc/bpf/lib/*.h) \
 	test-first-day quick-setup test-setup test-zerocopy guest udp-servers released sim lint \
 	stubs pictures docs bench bench-setup report scaling situations combinations chaos wheel \
 	deb image test-systems test-servers test-cluster cluster-programs manifest fuzz release \
-	clean bench-nic first-day-package first-day-disk full-variants
+	clean bench-nic first-day-package first-day-disk full-variants test-linux61
 
 ## List the targets.
 help:
 	@awk -F: '/^## / { text = substr($$0, 4) } \
-		/^[a-z-]+:/ && text { printf "%-17s %s\n", $$1, text; text = "" }' Makefile
+		/^[a-z0-9-]+:/ && text { printf "%-17s %s\n", $$1, text; text = "" }' Makefile
 
 # The bytecode is compiled here because many CI machines set PYTHONDONTWRITEBYTECODE. Each process
 # would then compile the sources again.
@@ -175,6 +175,16 @@ released: test-setup
 ## Run all tests in the emulated guests, whose drivers support zero-copy.
 test-zerocopy: guest
 	@$(RUN) -m pytest tests/vm
+
+# TESTS has folders, files or other arguments of pytest. SAMPLE=1 takes only the first test of each
+# file. RESUME=1 keeps the results in build/vm/linux61.txt, and runs what has not passed there.
+TESTS ?= tests/kernel tests/box
+## Run the tests of `make test` on Debian 12's kernel, in an emulator: TESTS=tests/box (hours).
+test-linux61: quick-setup
+	@$(NEEDS) debian
+	@$(REQUIRE) kmod
+	@$(SUDO) env EXAMPLES=$(EXAMPLES) $(PLAIN_RUN) -m tests.vm.quick \
+		$(if $(SAMPLE),--sample) $(if $(RESUME),--resume) $(TESTS)
 
 ## Download the guests' kernels and QEMU, and build their images.
 guest: test-setup

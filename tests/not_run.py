@@ -4,6 +4,8 @@
 A test needs what its folder does, unless `@pytest.mark.needs(...)` names other keys of
 `tools.needs.PROBES`. A bare mark means nothing is needed. Code that needs more, such as the
 build of a release, raises MissingError itself.
+
+`@pytest.mark.needs(linux="6.6")` adds a minimum kernel to what the test needs otherwise.
 """
 
 from __future__ import annotations
@@ -32,13 +34,17 @@ NOT_RUN = "not run"
 
 
 def needs_of(item: pytest.Item) -> tuple[str, ...]:
-    if mark := item.get_closest_marker("needs"):
-        return mark.args
+    for mark in item.iter_markers("needs"):
+        if mark.args or not mark.kwargs:
+            return mark.args
     return next((names for folder, names in FOLDERS.items() if item.nodeid.startswith(folder)), ())
 
 
 class NotRun:
-    """Counts the tests that each obstacle kept from running. With STRICT=1, any fails the run."""
+    """Counts the tests that each obstacle kept from running.
+
+    With STRICT=1, any obstacle fails the run except an old kernel, which a CI job cannot replace.
+    """
 
     def __init__(self) -> None:
         self._counts: Counter[str] = Counter()
@@ -51,6 +57,9 @@ class NotRun:
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item):
         needs.require(*needs_of(item))
+        for mark in item.iter_markers("needs"):
+            if mark.kwargs:
+                needs.require_linux(mark.kwargs["linux"])
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self, call):
@@ -77,9 +86,9 @@ class NotRun:
         yield
         if hasattr(session.config, "workerinput"):
             return
-        prefix = "FAILED because of STRICT: " if self._is_strict else ""
         for obstacle, count in self._counts.most_common():
-            line = f"{prefix}{count:,} test{'s' * (count > 1)} did not run: {obstacle}"
+            line = f"{count:,} test{'s' * (count > 1)} did not run: {obstacle}"
+            if self._is_strict and not obstacle.startswith(needs.OLD_KERNEL):
+                line = f"FAILED because of STRICT: {line}"
+                session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
             session.config.get_terminal_writer().line(line, yellow=True)
-        if self._counts and self._is_strict:
-            session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED

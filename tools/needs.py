@@ -16,9 +16,12 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Final
 
+from pyxdp_gossip.bpf.kernel_release import release, running_release
 from pyxdp_gossip.popbox import requirements
 from pyxdp_gossip.release import COMPATIBLE
 from tools.paths import ROOT
+
+OLD_KERNEL: Final = "the kernel is too old"
 
 
 class CannotRunError(Exception):
@@ -116,6 +119,12 @@ def require(*names: str) -> None:
     """Raises MissingError if the machine lacks one of these keys of PROBES."""
     if lines := missing(*names):
         raise MissingError(*lines)
+
+
+def require_linux(minimum: str) -> None:
+    """Raises MissingError if the kernel is older than a release such as "6.6"."""
+    if running_release() < release(minimum):
+        raise MissingError(f"{OLD_KERNEL}; use Linux {minimum} or newer")
 
 
 if __name__ == "__main__":

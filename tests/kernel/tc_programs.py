@@ -10,7 +10,7 @@ from pyxdp_gossip.bpf import tcx
 from pyxdp_gossip.bpf.kernel_release import running_release
 
 HAS_TCX = running_release() >= (6, 6)
-requires_tcx = pytest.mark.skipif(not HAS_TCX, reason="tcx needs Linux 6.6")
+requires_tcx = pytest.mark.needs(linux="6.6")
 
 
 def tc_programs(device: str, direction: str) -> int:

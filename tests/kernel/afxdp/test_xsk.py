@@ -154,7 +154,9 @@ def test_all_sockets_of_a_umem_must_have_the_same_settings(pair: Pair) -> None:
     pair.near.run(make)
 
 
-@pytest.mark.parametrize("several", [False, True])
+@pytest.mark.parametrize(
+    "several", [False, pytest.param(True, marks=pytest.mark.needs(linux="6.6"))]
+)
 def test_first_socket_of_a_umem_decides_on_multi_buffer(pair: Pair, several: bool) -> None:
     """The kernel uses the Umem's setting, whatever the second socket requests."""
 

@@ -15,7 +15,6 @@ from itertools import islice
 import pytest
 
 import pyxdp_gossip as xg
-from pyxdp_gossip.bpf.libxdp import lib
 from tests.kernel.namespaces import Namespace, ping
 from tests.kernel.xsk_link import FAR, NEAR, Pair, make_pair, payload
 from tests.waiting import WAIT_TIMEOUT_S
@@ -36,9 +35,7 @@ for frames in (None, None, 8 << 8, None):
         socket.send(bytes(60))
 xg.XskSocket.open(sys.argv[1], receive=False, frames=8 << 10)
 """
-needs_multi_buffer = pytest.mark.skipif(
-    lib.xg_probe_multi_buffer() != 0, reason="XDP_USE_SG needs Linux 6.6"
-)
+needs_multi_buffer = pytest.mark.needs(linux="6.6")
 
 
 @pytest.fixture

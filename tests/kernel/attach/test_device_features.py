@@ -31,6 +31,7 @@ def place(netns: MakeNamespace) -> Namespace:
     return made
 
 
+@pytest.mark.needs(linux="6.8")
 def test_veth_features_are_detected_and_nothing_is_left_behind(place: Namespace) -> None:
     before, limit = descriptors(), resource.getrlimit(resource.RLIMIT_MEMLOCK)
     found = place.run(lambda: features("veth0", bind=True))
@@ -48,6 +49,7 @@ def test_veth_features_are_detected_and_nothing_is_left_behind(place: Namespace)
     assert "xdp" not in place.ip("link show dev veth0")
 
 
+@pytest.mark.needs(linux="6.3")
 def test_loopback_has_generic_xdp_only(place: Namespace) -> None:
     found = place.run(lambda: features("lo"))
     assert (found["native-xdp"].state, found["generic-xdp"].state) == ("no", "yes")
@@ -72,6 +74,7 @@ def test_attached_program_is_seen_with_its_mode(place: Namespace) -> None:
     assert place.run(query_state, found_index).attached is None
 
 
+@pytest.mark.needs(linux="6.3")
 def test_privileged_features_are_unknown_without_privileges(place: Namespace) -> None:
     script = (
         "from pyxdp_gossip import features\nfor one in features('veth0').all: print(one.name, one)"

@@ -31,9 +31,10 @@ from tests.kernel.host_commands import detach
 from tests.kernel.namespaces import Namespace, connect
 from tests.kernel.others_program import BPF_PROG_TYPE_SCHED_CLS, OTHERS
 from tests.kernel.plain_sockets import bound
-from tests.kernel.tc_programs import HAS_TCX, tc_programs
+from tests.kernel.tc_programs import tc_programs
 from tests.kernel.udp_host import Answering, answering_host
 from tests.waiting import wait_for
+from tools.needs import require_linux
 
 # r0 = TC_ACT_OK; exit. This verdict ends the chain.
 ACCEPT_ALL: Final = struct.pack("=BBhiBBhi", 0xB7, 0, 0, 0, 0x95, 0, 0, 0)
@@ -103,9 +104,9 @@ def egress(netns: Callable[[str], Namespace]) -> Iterator[Egress]:
 
 
 @pytest.fixture
-def with_tcx(egress: Egress) -> Egress:
-    if not HAS_TCX:
-        pytest.skip("tcx needs Linux 6.6")
+def with_tcx(request: pytest.FixtureRequest) -> Egress:
+    require_linux("6.6")
+    egress: Egress = request.getfixturevalue("egress")
     return egress
 
 

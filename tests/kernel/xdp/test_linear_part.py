@@ -14,6 +14,7 @@ from tests.golden.tunnel import tunnel_rows
 from tests.kernel.dataplane_fixture import HostUnderTest
 from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.xdp.odd_buffers import run_with_layout
+from tools.needs import require_linux
 
 # The lengths of the first buffer. It is empty, or it ends after the Ethernet header, inside the IP
 # or TCP header, or after these headers.
@@ -31,8 +32,7 @@ def samples() -> list[Golden]:
 def test_headers_are_parsed_in_any_buffer(host: HostUnderTest, linear: int) -> None:
     has_kfunc = "bpf_xdp_pull_data" in Path("/proc/kallsyms").read_text()
     assert can_pull_data() == has_kfunc
-    if not has_kfunc:
-        pytest.skip("this kernel cannot bring headers into the first buffer: Linux 6.18 can")
+    require_linux("6.18")
     program = host.plane.maps.program_fd("xg_redirect")
     ifindex = host.plane.uplinks[0].link.index
     for row in samples():

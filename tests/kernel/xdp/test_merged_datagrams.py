@@ -18,7 +18,6 @@ from scapy.layers.inet import UDP
 from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
-from pyxdp_gossip.bpf.kernel_release import running_release
 from tests.golden.formats_world import flavoured_world
 from tests.golden.packets import OVERHEAD, TAGS, ethernet, udp
 from tests.golden.too_big import df
@@ -28,7 +27,7 @@ from tests.kernel.merging_device import MergingDevice, merging_device, with_part
 from tests.model.data_path import World, run
 from tests.unit.forward.tunnel_formats import name_of
 
-pytestmark = pytest.mark.skipif(running_release() < (6, 2), reason="needs Linux 6.2")
+pytestmark = pytest.mark.needs(linux="6.2")
 
 DATA: Final = random.Random(122).randbytes(65_000)
 FULL_SIZE: Final = 1452  # The payload of quinn's largest datagram.
