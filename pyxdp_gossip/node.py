@@ -425,7 +425,7 @@ class Node:
             RuntimeError: the node is not running.
         """
         expect = arguments.expected_hosts(expect)
-        self._call(lambda agent: agent.health.change_expect(expect))
+        self._call(lambda agent: agent.change_expect(expect))
 
     def stats(self) -> Statistics:
         """Returns a snapshot of the data path's counters.
@@ -477,6 +477,18 @@ class Node:
     def _drain_if_replaced(self) -> dict[str, Any]:
         """Carries out the `drain` command; see `Agent.request_drain`."""
         return self._call(Agent.request_drain).result(CALL_TIMEOUT_S)
+
+    def _reload(self, new: Config) -> dict[str, Any]:
+        """Carries out the `reload` command, and returns its reply; see `Agent.reload`."""
+        before, after = self._runner.call(lambda agent: agent.reload(new), must_finish=True)
+        kept = set(before.services).intersection(after.services)
+        return {
+            "added": [str(service) for service in after.services if service not in kept],
+            "removed": [str(service) for service in before.services if service not in kept],
+            # The agent's [host] has the id and the interface that it chose, unlike the file's.
+            "waits": replace(after, host=self.config.host).waits_for_restart(new),
+            "keys": [key.id for key in after.gossip.keys],
+        }
 
     @property
     def _decision(self) -> Decision:
@@ -627,7 +639,7 @@ class Node:
         """
         arguments.check_flag("is_on", is_on)
         prefixes = arguments.prefixes(exempt)
-        self._call(lambda agent: agent.hand_off.change(bool(is_on), prefixes))
+        self._call(lambda agent: agent.change_hand_off(bool(is_on), prefixes))
 
     def set_backends(
         self, *, gone: Iterable[Address | str], unserved: Iterable[ServiceLike] | ServiceLike
@@ -644,8 +656,7 @@ class Node:
         """
         addresses = list(map(address_of, [gone] if isinstance(gone, str) else gone))
         services = frozenset(map(service_of, service_list(unserved)))
-        self._call(lambda agent: agent.set_without_backend(services))
-        self._call(lambda agent: agent.sessions.events.set_gone_backends(addresses))
+        self._call(lambda agent: agent.set_backends(addresses, services))
 
     def events(self) -> EventStream:
         """Returns the node's events, oldest first: MemberChanged, Synced, DuplicateHost and others.

@@ -229,8 +229,8 @@ CHANGES: Final = (
     ),
     Change(
         "a reload takes no key file that would cut the host off",
-        "pyxdp_gossip/cli/run/daemon.py",
-        "if self._keys and not set(self._keys) & set(keys):",
+        "pyxdp_gossip/config/key_file.py",
+        "if old and not set(old) & set(new):",
         "if False:",
         "tests/kernel/agent/test_key_rotation.py",
     ),

@@ -72,8 +72,9 @@ LAYERS = {
     ],
     "agent": [
         {"context", "drain_file", "loop", "startup"}, {"network", "reset"},
-        {"serving", "sessions"}, {"health", "reload", "unowned_strays"},
-        {"hand_off", "missing_lookups"}, {"runtime"}, {"agent"}, {"embedding"}, {"thread"},
+        {"serving", "sessions"}, {"health", "service_changes", "unowned_strays"},
+        {"hand_off", "missing_lookups"}, {"runtime"}, {"reload"}, {"agent"}, {"embedding"},
+        {"thread"},
     ],
 }  # fmt: skip
 FILES_PER_FOLDER_MAX = 12

@@ -25,10 +25,10 @@ events to them. The parts share an `AgentContext` (`context.py`):
 * `health/` reports the host's problems.
 
 `startup.py` checks the configuration against this host and creates the core. `reload.py` changes
-the services of a running agent, and `missing_lookups.py` stops forwarding those that need a missing
-kernel module. `unowned_strays.py` detects hosts outside the POP that serve its VIPs.
-`drain_file.py` stores a drain for the next agent. `thread.py` runs an agent in a thread for a
-`Node`.
+the live settings of a running agent, and `service_changes.py` its services. `missing_lookups.py`
+stops forwarding those that need a missing kernel module. `unowned_strays.py` detects hosts outside
+the POP that serve its VIPs. `drain_file.py` stores a drain for the next agent. `thread.py` runs an
+agent in a thread for a `Node`.
 
 One thread runs the event loop (`loop.py`). Each iteration reads the pending input, handles the
 core's timer, does the housekeeping (four times a second), handles the core's events, and sends.

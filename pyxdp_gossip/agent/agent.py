@@ -10,29 +10,30 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from types import MappingProxyType
 from typing import Any, Final, Self
 
-from pyxdp_gossip.agent import startup
+from pyxdp_gossip.agent import reload, startup
 from pyxdp_gossip.agent.context import slots_of
 from pyxdp_gossip.agent.runtime.dispatcher import Dispatcher
 from pyxdp_gossip.agent.runtime.housekeeping import Housekeeper
 from pyxdp_gossip.agent.runtime.parts import Parts
 from pyxdp_gossip.agent.sessions.history import HistoryRecorder, PendingHistoryQuery
+from pyxdp_gossip.config import live
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.config.key_file import Key
+from pyxdp_gossip.config.key_file import Key, check_rotation
 from pyxdp_gossip.errors import ConfigError, DuplicateHostError
 from pyxdp_gossip.gossip.events import (
     Drain,
     ForgetMember,
-    KeysChanged,
     Leave,
     MemberState,
     Synced,
     Undrain,
 )
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Address, Prefix, Service
 from pyxdp_gossip.units import NS_PER_S
 
 # A drain is refused if the peers that it needs have not replied within this time.
@@ -53,11 +54,11 @@ class Agent:
     """
 
     def __init__(self, config: Config, *, log: Any, publish: Callable[[object], None]) -> None:
-        self.config = config
         self.log = log
         self._stay_attached = False
         self._drain_reply: Future[dict[str, Any]] = Future()
         self._drain_deadline = 0
+        self._gone_backends: Sequence[Address] = ()
         startup.warn_of_settings_without_effect(config, log)
         startup.warn_of_observed_services(config, log)
         settings = startup.dataplane_settings(config, slots_of(dict(enumerate(config.services))))
@@ -231,58 +232,68 @@ class Agent:
         """Whether this host is ready, or will be ready as soon as its proxy is."""
         return self.serving.has_joined
 
-    def change_keys(self, keys: Sequence[Key]) -> None:
-        """Changes the gossip keys. The first key encrypts, and all keys decrypt.
+    @property
+    def config(self) -> Config:
+        """The configuration in effect. Any thread may read it."""
+        return self.parts.context.config
 
-        Raises:
-            ConfigError: `keys` is empty, or this POP does not encrypt its gossip.
+    def reload(self, new: Config) -> tuple[Config, Config]:
+        """Applies all live settings of a configuration; `reload.apply` describes the errors.
+
+        Returns:
+            The configurations in effect before and afterwards.
         """
-        if not keys:
-            raise ConfigError("cannot change the keys: at least one key is required")
-        if self.config.gossip.insecure:
-            raise ConfigError("cannot change the keys, because [gossip] insecure = true is set")
-        self.core.handle_event(KeysChanged(tuple(keys)), time.monotonic_ns())
-        self.network.change_keys(keys)
-        if self.health.change_keys(tuple(keys)):
-            ids = [key.id for key in keys]
-            self.log.info("keys changed", first=keys[0].id, keys=len(keys), ids=ids)
+        before, config = self.config, live.with_live_settings(self.config, new)
+        check_rotation(before.gossip.keys, config.gossip.keys)
+        self._apply(config, config.services)
+        return before, config
+
+    def change_keys(self, keys: Sequence[Key]) -> None:
+        """Changes the gossip keys. The first key encrypts, and all keys decrypt."""
+        self._apply(live.with_keys(self.config, keys))
+
+    def change_expect(self, expect: int | None) -> None:
+        """Changes `[gossip] expect`."""
+        self._apply(replace(self.config, gossip=replace(self.config.gossip, expect=expect)))
+
+    def change_hand_off(self, is_on: bool, exempt: Sequence[Prefix]) -> None:
+        """Changes `[dataplane] hand_off` and `hand_off_exempt`."""
+        plane = replace(self.config.dataplane, hand_off=is_on, hand_off_exempt=tuple(exempt))
+        self._apply(replace(self.config, dataplane=plane))
 
     def change_announce(self, config: AnnounceConfig | None, services: Sequence[Service]) -> None:
-        """Announces the VIPs of `services` from now on, or no VIPs if `config` is None.
-
-        Raises:
-            HostError: the routing table cannot be read; nothing was changed.
-        """
-        self.serving.announcing.change(config, services)
-        self._update_serving()
+        """Announces the VIPs of `services` from now on, or no VIPs if `config` is None."""
+        self._apply(replace(self.config, announce=config), services)
 
     def change_services(self, services: Sequence[Service], *, remove: bool) -> list[Service]:
-        """Adds, updates or removes services (see `ServiceChanges.apply`), and announces the VIPs.
+        """Adds, updates or removes services, and announces the VIPs of `services`.
 
         Returns:
             The existing services that `services` does not list.
-
-        Raises:
-            ConfigError: there are too many services, or a service's connections bypass the sockets
-                of this network namespace; nothing was changed.
-            HostError: the kernel refused a request.
         """
-        unlisted = self.parts.reload.apply(services, remove=remove)
-        self.parts.lookups.check()
-        self._housekeeper.check_addresses(time.monotonic_ns())
-        self.serving.announcing.change_services(services, () if remove else set(unlisted))
-        self._update_serving()
+        listed, existing = set(services), self.parts.context.services.values()
+        unlisted = [service for service in existing if service not in listed]
+        self._apply(live.with_services(self.config, services, remove=remove), services)
         return unlisted
 
-    def set_without_backend(self, services: frozenset[Service]) -> None:
-        """Sets the services that have no ready backend here, whatever their last check found."""
-        self.serving.without_backend = services
-        self._update_serving()
+    def _apply(self, config: Config, announced: Sequence[Service] | None = None) -> None:
+        reload.apply(self.parts, config, announced, self._dispatcher.keep_alive)
 
-    def _update_serving(self) -> None:
+    def continue_from(self, before: Agent) -> None:
+        """Takes over what the caller had set on an agent that has ended, apart from `config`."""
+        if before.serving.is_draining:
+            self.drain()
+        if (announced := before.serving.announcing.services) is not None:
+            self.change_announce(self.config.announce, announced)
+        self.set_backends(before._gone_backends, before.serving.without_backend)
+
+    def set_backends(self, gone: Sequence[Address], unserved: frozenset[Service]) -> None:
+        """Sets the backends that have ended, and the services that have no ready backend here."""
+        self._gone_backends, self.serving.without_backend = gone, unserved
         now = time.monotonic_ns()
         self.serving.update(now)
         self.hand_off.housekeeping(now)
+        self.sessions.events.set_gone_backends(gone)
 
     def members(self) -> dict[int, MemberState]:
         """Returns the state of each known peer, by host id. Any thread may call it."""

@@ -13,13 +13,15 @@ from pyxdp_gossip.log.adapter import ErrorThrottle
 from pyxdp_gossip.session import Service
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class AgentContext:
     """The arguments that every part of the agent needs.
 
     Attributes:
-        services: maps each slot to its service. A reload changes this dictionary in place, so a
-            part may keep a reference to it.
+        config: the configuration in effect. `reload.apply` replaces it, so a part reads a live
+            setting from here each time, and keeps no copy.
+        services: maps each slot to its service as the programs have it, which may be only observed
+            for now. A reload changes this dictionary in place, so a part may keep a reference.
         slots: the inverse of `services`, also changed in place.
         log: a logger as returned by `log_of()`.
         errors: logs non-fatal errors, and suppresses repeats of the same error.

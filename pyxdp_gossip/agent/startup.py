@@ -15,6 +15,7 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.bpf.links import attached_names
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.dataplane.checks import faults, interface_hint
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.identity import conflict_of, underlay_address
@@ -43,7 +44,8 @@ def dataplane_settings(config: Config, services: Mapping[Service, int]) -> Datap
         HostError: the interface is missing, or has no address.
     """
     _check_interfaces(config)
-    gossip = config.gossip
+    gossip, plane = config.gossip, config.dataplane
+    check_hand_off(plane.encapsulation, plane.hand_off, plane.hand_off_exempt)
     address = underlay_address(config)
     same_family = f"must be in the same address family as this host's address, {address}"
     if gossip.group and gossip.group.version != address.version:

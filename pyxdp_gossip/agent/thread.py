@@ -20,6 +20,7 @@ import warnings
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
+from dataclasses import replace
 from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
@@ -184,8 +185,13 @@ class AgentThread:
             self._stop_requested = self.stopping = True
             self._wake()
 
-    def call(self, function: Callable[[Agent], Result]) -> Result:
-        """Runs a function in the agent's thread, and returns its result or raises its exception."""
+    def call(self, function: Callable[[Agent], Result], *, must_finish: bool = False) -> Result:
+        """Runs a function in the agent's thread, and returns its result or raises its exception.
+
+        Args:
+            must_finish: wait without a limit once the function has begun, so that a TimeoutError
+                means that it had no effect.
+        """
         if threading.current_thread() is self.thread:
             raise RuntimeError(
                 "Node methods cannot be called from the agent's thread or its logger"
@@ -194,8 +200,10 @@ class AgentThread:
         try:
             return future.result(CALL_TIMEOUT_S)
         except TimeoutError:
-            future.cancel()  # A call that has timed out must not run later.
-            raise
+            # A call that has timed out must not run later.
+            if future.cancel() or not must_finish:
+                raise
+        return future.result()
 
     def check_running(self) -> None:
         """Raises an exception unless the agent is running in this process.
@@ -251,7 +259,10 @@ class AgentThread:
             taken: the ids of other hosts. If this agent's id turns out to be taken, it is added
                 together with the ids of all members.
         """
-        config, log, before = with_identity(self._config, taken), self._log, self.agent
+        log, before = self._log, self.agent
+        # The live settings continue, and only the host's identity is chosen again.
+        config = replace(before.config, host=self._config.host) if before else self._config
+        config = with_identity(config, taken)
         if isinstance(log, KeyValueLogger):
             log = log.bind(host=config.host.id)
         is_picked = self._config.host.id == AUTO_ID
@@ -259,8 +270,8 @@ class AgentThread:
             with Agent(config, log=log, publish=self._published.append) as agent:
                 if is_picked:
                     _store_id(config, log)
-                if before and before.serving.is_draining:
-                    agent.drain()
+                if before:
+                    agent.continue_from(before)
                 self.agent = agent
                 if not started.done():
                     self._on_end.enter_context(self._companion)

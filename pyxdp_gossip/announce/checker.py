@@ -11,7 +11,7 @@ import contextlib
 import threading
 import time
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from typing import Any, Final
 
@@ -34,6 +34,7 @@ INITIAL_INTERVAL_S: Final = 0.1
 # How long `stop()` waits for the thread. The thread should end at once, because it blocks only on
 # sockets and `stop()` wakes it.
 JOIN_TIMEOUT_S: Final = 5.0
+JOIN_STEP_S: Final = 0.05
 
 
 class Checker:
@@ -110,13 +111,20 @@ class Checker:
             for client in tuple(clients)
         }
 
-    def stop(self) -> None:
-        """Stops the health checks. It is safe to call this more than once."""
+    def stop(self, pause: Callable[[], None] = lambda: None) -> None:
+        """Stops the health checks. It is safe to call this more than once.
+
+        Args:
+            pause: Is called repeatedly during the wait, as thousands of checks take long to cancel.
+        """
         if not self._is_closed:
             self._is_closed = True
             with contextlib.suppress(RuntimeError):
                 self._wake()
-            self._thread.join(JOIN_TIMEOUT_S)
+            deadline = time.monotonic() + JOIN_TIMEOUT_S
+            while self._thread.is_alive() and time.monotonic() < deadline:
+                self._thread.join(JOIN_STEP_S)
+                pause()
 
     def _wake(self) -> None:
         self._loop.call_soon_threadsafe(self._changed.set)

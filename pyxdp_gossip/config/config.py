@@ -23,7 +23,7 @@ from pyxdp_gossip.config.gossip import GossipConfig
 from pyxdp_gossip.config.host import HostConfig
 from pyxdp_gossip.config.key_file import Key, key_list, validate_keys
 from pyxdp_gossip.config.peer import PeerConfig, read_peers
-from pyxdp_gossip.config.schema import Setting, key, key_table, keys_of
+from pyxdp_gossip.config.schema import Setting, key, key_table, keys_of, live_values
 from pyxdp_gossip.config.service import SERVICES_MAX as SERVICES_MAX
 from pyxdp_gossip.config.service import read_services
 from pyxdp_gossip.config.table_reader import TableReader
@@ -211,10 +211,8 @@ class Config:
             The names of the tables that differ. Differences that a reload handles are ignored:
             reloadable keys, and the list of services.
         """
-        gossip = replace(new.gossip, keys=self.gossip.keys, expect=self.gossip.expect)
-        live = [name for name, row in config_dataplane.KEYS.items() if row.is_live]
-        current = {name: getattr(self.dataplane, name) for name in live}
-        dataplane = replace(new.dataplane, **current)
+        gossip = replace(new.gossip, keys=self.gossip.keys, **live_values(self.gossip))
+        dataplane = replace(new.dataplane, **live_values(self.dataplane))
         pairs = {
             "host": (self.host, new.host),
             "gossip": (self.gossip, gossip),

@@ -57,6 +57,18 @@ def validate_keys(keys: Iterable[Key], label: str) -> tuple[Key, ...]:
     return parse_keys("\n".join(lines), label, may_be_empty=True)
 
 
+def check_rotation(old: Sequence[Key], new: Sequence[Key]) -> None:
+    """Raises ConfigError if a host with the `new` keys would lose peers that have the `old`."""
+    if old and not set(old) & set(new):
+        known = ", ".join(str(key.id) for key in old)
+        raise ConfigError(
+            f"the key file has none of the keys in use (ids: {known}), so this host would "
+            "lose contact with the others; keep an old key until all hosts have the new key, "
+            "or restart the agent to force the change"
+        )
+    check_key_order(old, new)
+
+
 def check_key_order(old: Sequence[Key], new: Sequence[Key]) -> None:
     """Raises ConfigError if hosts with these two key files would share gossip, but no tunnel."""
     for sender, receiver, remedy in (

@@ -101,6 +101,15 @@ def keys_of(table: type, **others: Setting) -> Mapping[str, Setting]:
     return {name: settings[name] for name in order}
 
 
+def live_values(table: Any) -> dict[str, Any]:
+    """Returns the values of a `key_table` that a reload applies, by field name."""
+    return {
+        entry.name: getattr(table, entry.name)
+        for entry in fields(table)
+        if "key" in entry.metadata and entry.metadata["key"].is_live
+    }
+
+
 def toml_of(value: object) -> str:
     """Formats a value in TOML syntax."""
     if isinstance(value, bool):

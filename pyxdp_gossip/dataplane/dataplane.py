@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Self
 
@@ -33,6 +33,9 @@ from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.forwarder import unpack_services
 from pyxdp_gossip.session import Address, Service
+
+# Clearing a slot takes several system calls, after each of which another thread may hold the GIL.
+SLOTS_PER_STEP = 32
 
 
 class Dataplane:
@@ -239,23 +242,39 @@ class Dataplane:
 
     # ---- Services and tables ----
 
-    def change_services(self, services: Collection[Service]) -> None:
-        """Replaces the services without interrupting traffic. A service that stays keeps its slot.
-
-        The session tables are not changed, so the caller must remove the entries of freed slots.
+    def prepare_services(self, services: Collection[Service]) -> None:
+        """Loads the programs that these services need, but changes no service.
 
         Raises:
             HostError: The kernel rejected the programs for a first UDP service.
         """
+        settings = replace(self.settings, services=dict.fromkeys(services, 0))
+        if udp_maps.is_needed(settings) and not self.maps.tracks_udp:
+            self._enable_udp(settings)
+
+    def change_services(
+        self, services: Collection[Service], pause: Callable[[], None] = lambda: None
+    ) -> None:
+        """Replaces the services without interrupting traffic. A service that stays keeps its slot.
+
+        The session tables are not changed, so the caller must remove the entries of freed slots.
+
+        Args:
+            pause: Is called repeatedly before any service changes.
+
+        Raises:
+            HostError: The kernel rejected the programs for a first UDP service.
+        """
+        self.prepare_services(services)
         before = self.settings.services
         slots = assign_slots(services, before, self._last_slot)
         settings = replace(self.settings, services=slots)
-        if udp_maps.is_needed(settings) and not self.maps.tracks_udp:
-            self._enable_udp(settings)
         added = [slot for service, slot in slots.items() if service not in before]
         self._last_slot = added[-1] if added else self._last_slot
-        self.maps.clear_counters(added)
-        write_services(self.maps.services, settings.by_slot, self.gone_vips, self.failing)
+        for start in range(0, len(added), SLOTS_PER_STEP):
+            self.maps.clear_counters(added[start : start + SLOTS_PER_STEP])
+            pause()
+        write_services(self.maps.services, settings.by_slot, self.gone_vips, self.failing, pause)
         self.maps.outcomes.drop_marks({before[one] for one in before if one not in slots})
         self.settings = replace(self.settings, services=slots)
 

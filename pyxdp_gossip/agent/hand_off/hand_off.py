@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -19,13 +19,12 @@ from pyxdp_gossip.agent.serving.evidence import Evidence, Server
 from pyxdp_gossip.agent.serving.servers import POLL_SHARE
 from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.api.status import ServiceStatus
-from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.dataplane.maps.udp_maps import udp_services
 from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.forward.hand_off import Refusal
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.problems import Faults
-from pyxdp_gossip.session import Prefix, Service
+from pyxdp_gossip.session import Service
 from pyxdp_gossip.units import NS_PER_S
 
 RECENT_NS: Final = 60 * NS_PER_S
@@ -59,19 +58,15 @@ class HandOff:
         self._poll_at = 0
         self._handed_off: dict[int, tuple[int, int]] = {}  # By slot: a count, and when it rose.
         self._rules.clear()  # The previous agent's takers may be gone.
-        self.change(context.config.dataplane.hand_off, context.config.dataplane.hand_off_exempt)
+        self.on_config_changed()
 
     # ---- configuration ----
 
-    def change(self, is_on: bool, exempt: Sequence[Prefix]) -> None:
-        """Applies `[dataplane] hand_off` and `hand_off_exempt`.
-
-        Raises:
-            ConfigError: the tunnel format has no hand-off, or there are too many prefixes.
-        """
-        check_hand_off(self._context.config.dataplane.encapsulation, is_on, exempt)
-        self._rules.set_exempt(exempt)
-        self._rules.switch(is_on)
+    def on_config_changed(self) -> None:
+        """Applies `[dataplane] hand_off` and `hand_off_exempt`."""
+        settings = self._context.config.dataplane
+        self._rules.set_exempt(settings.hand_off_exempt)
+        self._rules.switch(settings.hand_off)
         self._followed = None
         self.housekeeping(time.monotonic_ns())
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from itertools import filterfalse
 from typing import Final
 
@@ -30,7 +29,6 @@ from pyxdp_gossip.agent.health.status import host_report
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.agent.sessions.event_reader import EventReader
-from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.dataplane.checks.default_route import DefaultRouteCheck
 from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip import GossipCore
@@ -67,7 +65,6 @@ class Health:
     ) -> None:
         config, plane = context.config, context.plane
         self._context = context
-        self._config = config  # `change_expect` replaces it.
         self._core = core
         self._network = network
         self.settings_check = HostSettingsCheck(plane, context.log)
@@ -81,7 +78,6 @@ class Health:
         self._monitor = HealthMonitor(config.host.id, [*self._checks(events), *checks], context.log)
         self._sampler = LoadSampler(plane.reports.totals(), now)
         self._load = Load(0, 0, {})
-        self._keys = config.gossip.keys
         self._synced_at: int | None = None
         self._states: Mapping[int, MemberState] = {}
         self._failed_peers: frozenset[int] = frozenset()
@@ -150,16 +146,8 @@ class Health:
             mtu = CLIENT_MTU + tunnel.overhead(plane.settings.address.version)
             self._monitor.raise_transient(problems.TOO_BIG.faults(size=mtu), now, time.time())
 
-    def change_keys(self, keys: tuple[Key, ...]) -> bool:
-        """Schedules a report of the keys to the other hosts, and returns whether they changed."""
-        self._keys, before = keys, self._keys
-        self._reported_at = 0
-        return keys != before
-
-    def change_expect(self, expect: int | None) -> None:
-        """Applies a new `[gossip] expect`."""
-        self._config = replace(self._config, gossip=replace(self._config.gossip, expect=expect))
-        self._serving.readiness.expect = expect
+    def report_soon(self) -> None:
+        """Makes the next `update` run the checks, and report to the other hosts."""
         self._reported_at = 0
 
     # ---- periodic work ----
@@ -177,7 +165,7 @@ class Health:
         removes the addresses for a moment. The other half is left for resetting the clients.
         """
         gone = self._serving.addresses.gone_before(
-            now - self._config.dataplane.silence_s * NS_PER_S // 2
+            now - self._context.config.dataplane.silence_s * NS_PER_S // 2
         )
         inputs = gone, set(self._behind_nat if gone else ())
         if inputs != self._unusable_inputs:
@@ -217,14 +205,14 @@ class Health:
 
     def run_checks(self, now: int) -> tuple[HostView, Sequence[Problem]]:
         """Runs the checks, and returns the `HostView` they examined and the current problems."""
-        config, plane = self._config, self._context.plane
+        config, plane = self._context.config, self._context.plane
         sessions_max = plane.settings.sessions_max
         view = HostView(
             now=now,
             config=config,
             members=self._core.members(),
             services=plane.settings.services,
-            keys=self._keys,
+            keys=config.gossip.keys,
             load=self._load,
             table_use=(
                 min(1000, 1000 * plane.table4.open_sessions // sessions_max[4]),

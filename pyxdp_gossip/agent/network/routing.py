@@ -139,7 +139,11 @@ class Routing:
             self._accept(host, peer.address)
         for host, address in self._dead.items():
             self._accept(host, address)
-        self.refresh()
+        try:
+            self.refresh()
+        except (HostError, OSError):
+            self._was_refused = True  # The next refresh writes the headers with the new cookies.
+            raise
 
     def add(self, host: int, address: Address, tunnel_port: int) -> None:
         """Accepts a host's tunnel packets, and looks up the path to that host.

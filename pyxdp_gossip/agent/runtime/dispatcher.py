@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Any, Final
@@ -49,6 +50,8 @@ DATAGRAMS_PER_ITERATION: Final = 256
 
 The limit is large enough for one heartbeat from each host.
 """
+# A long operation runs for at least this time between two turns of the gossip.
+KEEP_ALIVE_NS: Final = 20 * NS_PER_MS
 
 
 class Dispatcher:
@@ -66,6 +69,7 @@ class Dispatcher:
         self._log = parts.context.log
         self.synced: Synced | None = None
         self.failure: Exception | None = None
+        self._keep_alive_at = 0
         self.loop = EventLoop(
             self._read_events,
             parts.network.gossip_filenos,
@@ -114,6 +118,23 @@ class Dispatcher:
         self.handle_core_events(now)
         self.send(now)
         parts.resets.tickles.send_due(parts.network.peers.states, now)
+
+    def keep_alive(self) -> None:
+        """Runs the gossip between the steps of a long operation, so that no heartbeat is missed.
+
+        Unlike an iteration of the event loop, it neither waits nor does the housekeeping.
+        """
+        if time.monotonic_ns() < self._keep_alive_at:
+            return
+        core = self._parts.core
+        try:
+            self._read_events(now := time.monotonic_ns())
+            self._read_probes(now)
+            core.handle_timer(now := time.monotonic_ns())
+            self._end_iteration(now)
+        except Exception as error:  # It ends the agent, and is no refusal of the operation.
+            self.failure = self.failure or error
+        self._keep_alive_at = time.monotonic_ns() + KEEP_ALIVE_NS
 
     def handle_core_events(self, now: int) -> None:
         """Handles and publishes all of the core's pending events."""

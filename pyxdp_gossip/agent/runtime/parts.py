@@ -18,8 +18,8 @@ from pyxdp_gossip.agent.health.load import Arrivals
 from pyxdp_gossip.agent.health.monitor import HealthCheck
 from pyxdp_gossip.agent.missing_lookups import MissingLookups
 from pyxdp_gossip.agent.network.network import Network
-from pyxdp_gossip.agent.reload import ServiceChanges
 from pyxdp_gossip.agent.reset.resets import Resets
+from pyxdp_gossip.agent.service_changes import ServiceChanges
 from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.agent.sessions.sessions import Sessions
 from pyxdp_gossip.agent.unowned_strays import MissTotals, UnownedStraysCheck
@@ -63,8 +63,8 @@ class Parts:
         self.sessions = sessions = enter(
             closing(Sessions(context, core, ownership, network, resets.tickles, now))
         )
-        self.reload = ServiceChanges(context, sessions)
-        self.lookups = MissingLookups(context, self.reload, sessions.events.nat_sessions)
+        self.service_changes = ServiceChanges(context, sessions)
+        self.lookups = MissingLookups(context, self.service_changes, sessions.events.nat_sessions)
         self.arrivals = Arrivals(plane.reports, plane.maps.arrivals)
         self.unowned = UnownedStraysCheck(self._miss_totals)
         checks: list[HealthCheck] = [

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from pyxdp_gossip import problems
@@ -13,7 +13,7 @@ from pyxdp_gossip.announce.stale_routes import record_table, withdraw_replaced
 from pyxdp_gossip.config.announce import CHECKS_ONLY, AnnounceConfig, Target
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import foreign_routes
-from pyxdp_gossip.errors import abbreviate_list
+from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.netlink.table_routes import routes_of
 from pyxdp_gossip.problems import TRANSIENT_NS, Faults
 from pyxdp_gossip.session import Address, Service, Session
@@ -45,7 +45,7 @@ class Announcing:
         self._checker: Checker | None = None  # With [announce], this is the announcer.
         self._settings: object = None
         self.services: Sequence[Service] | None = None
-        self._served: Sequence[Service] = config.services
+        self._replaced: dict[int, Announcer] = {}  # By table, until its routes are withdrawn.
         if old := withdraw_replaced(config):
             text = f"[announce] table has changed, so the routes in table {old} were removed"
             log.warning("announce table changed", text=text, table=old)
@@ -86,28 +86,36 @@ class Announcing:
 
     # ---- configuration ----
 
-    def change(self, config: AnnounceConfig | None, services: Iterable[Service]) -> None:
+    def change(
+        self,
+        config: AnnounceConfig | None,
+        services: Iterable[Service],
+        pause: Callable[[], None] = lambda: None,
+    ) -> None:
         """Applies a new [announce] section or new services.
 
-        The announced routes stay until the new announcer's health checks have a result.
+        The announced routes stay until the new announcer's health checks have a result. Those of
+        another table stay until `withdraw_old_tables`. `pause` is passed to `Checker.stop`.
 
         Raises:
             HostError: the routing table cannot be read; nothing was changed.
         """
-        wanted = tuple(services if config else self._served)
+        wanted = tuple(services)
         before, previous = self._announcer, self._checker
         settings = config, wanted, [one.check for one in wanted]
         if settings == self._settings:
             return
+        if before and not config:
+            routes_of(before.config.table)  # Refuse now if the withdrawal's query would fail.
         # The imports are deferred because they load the asyncio and ssl modules.
         if config:
             from pyxdp_gossip.announce.announcer import Announcer
 
-            record_table(self._config, config.table)
+            self._warn_of_foreign_routes(config.table)
             self._checker = self._announcer = Announcer(
                 config, wanted, self._vrf, self._log, previous
             )
-            self._warn_of_foreign_routes(config.table)
+            record_table(self._config, config.table)
         elif any(map(CHECKS_ONLY.target, wanted)):
             from pyxdp_gossip.announce.checker import Checker
 
@@ -117,25 +125,34 @@ class Announcing:
             self._checker = self._announcer = None
         self._settings, self.services = settings, wanted if config else None
         if previous:
-            previous.stop()
+            previous.stop(pause)
         if before:
-            before.close(withdraw=not (config and config.table == before.config.table))
-        if before and not config:
-            record_table(self._config, None)
+            self._replaced[before.config.table] = before
+        if config:
+            self._replaced.pop(config.table, None)
+
+    def withdraw_old_tables(self) -> None:
+        """Removes the routes from the tables that [announce] no longer names.
+
+        Raises:
+            HostError: the kernel refused; the next call tries again.
+        """
+        for table in tuple(self._replaced):
+            try:
+                self._replaced[table].close(withdraw=True)
+            except HostError as error:
+                raise HostError(
+                    f"the settings were applied, but table {table} still has its routes: {error}; "
+                    "try again"
+                ) from error
+            del self._replaced[table]
+            if not self._announcer:
+                record_table(self._config, None)
 
     def _warn_of_foreign_routes(self, table: int) -> None:
         if foreign := routes_of(table, marked=False):
             text = "; ".join(foreign_routes(len(foreign), table))
             self._log.warning("foreign routes", text=text, table=table)
-
-    def change_services(self, services: Sequence[Service], kept: Container[Service]) -> None:
-        """Checks these services, and announces their VIPs if [announce] is configured.
-
-        Args:
-            kept: the other services that stay. Without [announce], their checks continue.
-        """
-        self._served = [*services, *(one for one in self._served if one in kept)]
-        self.change(self._announcer.config if self._announcer else None, services)
 
     def close(self, *, is_draining: bool) -> None:
         """Stops the health checks. The routes stay, even if no agent starts again."""

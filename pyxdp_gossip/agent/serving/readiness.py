@@ -28,7 +28,6 @@ class Readiness:
     """Tracks the reasons not to announce a new host. Times are in ns of CLOCK_MONOTONIC.
 
     Args:
-        expect: the number of hosts in the POP, including this one, or None if it is not configured.
         has_configured_peers: whether the configuration names other hosts.
 
     Attributes:
@@ -38,8 +37,7 @@ class Readiness:
         waits_for: describes what this host is waiting for, or is "".
     """
 
-    def __init__(self, expect: int | None, has_configured_peers: bool, now: int) -> None:
-        self.expect = expect
+    def __init__(self, has_configured_peers: bool, now: int) -> None:
         self._has_configured_peers = has_configured_peers
         self._peer_deadline = now + PEER_TIMEOUT_NS
         self._unreadable_until = 0
@@ -56,24 +54,25 @@ class Readiness:
         """Stops waiting for peers, because the operator confirms that this host is alone."""
         self._is_forced = True
 
-    def update(self, now: int, *, is_up: bool, others: int) -> None:
+    def update(self, now: int, *, is_up: bool, others: int, expect: int | None) -> None:
         """Evaluates the wait again. Call it only after the join.
 
         Args:
             is_up: whether at least one interface is up.
             others: the number of active peers.
+            expect: the configured number of hosts in the POP, including this one, or None.
         """
-        self.waits_for = self._reason(now, is_up, others)
+        self.waits_for = self._reason(now, is_up, others, expect)
         self.has_joined = not self.waits_for
 
-    def _reason(self, now: int, is_up: bool, others: int) -> str:
+    def _reason(self, now: int, is_up: bool, others: int, expect: int | None) -> str:
         if self._is_forced or self.was_announced or self.has_joined:
             return ""
         if not is_up:
             return "its interface"
         if not others and now < self._unreadable_until:
             return "hosts whose gossip it cannot read"
-        needed = (self.expect or 1 + self._has_configured_peers) - 1
+        needed = (expect or 1 + self._has_configured_peers) - 1
         if others < needed and now < self._peer_deadline:
             return format_count(needed - others, "more host")
         return ""

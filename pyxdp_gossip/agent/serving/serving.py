@@ -63,7 +63,7 @@ class Serving:
         self.without_backend: frozenset[Service] = frozenset()
         self.addresses = AddressCheck(config.host, plane.settings.address, vrf, plane.gone_vips)
         self.servers = Servers(context, vrf, behind_nat)
-        self.readiness = Readiness(config.gossip.expect, config.gossip.group is None, now)
+        self.readiness = Readiness(config.gossip.group is None, now)
         self.evidence: Mapping[int, Evidence] = {}
         self.decision = policy.Decision()
         self.observed: object = None
@@ -93,7 +93,8 @@ class Serving:
         self._observe_services(now, is_urgent=is_urgent)
         if self.is_synced and not self.readiness.has_joined:
             is_up = self._network.underlay.is_up
-            self.readiness.update(now, is_up=is_up, others=self._count_peers())
+            expect = self._context.config.gossip.expect
+            self.readiness.update(now, is_up=is_up, others=self._count_peers(), expect=expect)
         facts = Facts(
             self._context.config.host.id,
             self._services,

@@ -9,7 +9,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -20,8 +20,7 @@ from pyxdp_gossip.cli.run.ready_file import ReadyFile, write_atomically
 from pyxdp_gossip.cli.run.sd_notify import ServiceManager
 from pyxdp_gossip.cli.run.sys_admin import exit_if_conntrack_loaded
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.config.key_file import Key, check_key_order
-from pyxdp_gossip.errors import ConfigError, GossipError, format_count
+from pyxdp_gossip.errors import GossipError, format_count
 from pyxdp_gossip.node import Node
 from pyxdp_gossip.session import Address, Service
 
@@ -85,8 +84,6 @@ class Daemon:
         # The number of reloads so far. Log lines include it, because the log collapses identical
         # lines and would otherwise hide the result of a repeated reload.
         self._reloads = 0
-        self._keys = node.config.gossip.keys
-        self._served = frozenset(node.config.services)
         # The content of the configuration file that is in effect. It is None after a reload that
         # could apply only some of the changes.
         self._applied_content = _content(path)
@@ -186,7 +183,7 @@ class Daemon:
     def reload(self) -> dict[str, Any]:
         """Reads the configuration again, and applies the keys, the services and the live settings.
 
-        Changes that need a restart are reported but not applied. An invalid file changes nothing.
+        Changes that need a restart are reported but not applied. A refused file changes nothing.
 
         Returns:
             On failure, a dict with the key "error". On success, a dict in which "added" and
@@ -206,45 +203,19 @@ class Daemon:
                 self._manager.notify("READY=1")
 
     def _reload(self) -> dict[str, Any]:
-        node, content = self._node, _content(self._path)
+        content = _content(self._path)
         try:
             config = Config.load(self._path)
-            if not config.gossip.insecure:
-                self._change_keys(config.gossip.keys)
-            removed = node.change_services(config.services, remove=True)
-            node.change_announce(config.announce, config.services)
-            node.change_hand_off(config.dataplane.hand_off, config.dataplane.hand_off_exempt)
-            node.change_expect(config.gossip.expect)
+            done = self._node._reload(config)
         except (GossipError, RuntimeError, MemoryError, OSError) as error:
             reason = str(error) or "the agent is out of memory or too busy"
             self._log.error("not reloaded", reason=reason, reload=self._reloads)
             return {"error": reason}
-        added = [str(one) for one in config.services if one not in self._served]
-        self._served = frozenset(config.services)
-        waits = node.config.waits_for_restart(config)
+        waits = done["waits"]
         self._applied_content = None if waits else content
         if waits:
             self._log.warning("changed at the next start only", what=waits, reload=self._reloads)
-        keys = [key.id for key in self._keys]
-        return {"added": added, "removed": list(map(str, removed)), "waits": waits, "keys": keys}
-
-    def _change_keys(self, keys: Sequence[Key]) -> None:
-        """Applies new keys.
-
-        Raises:
-            ConfigError: `keys` contains none of the keys in use, so this host and its peers could
-                no longer decrypt each other's datagrams. Or their order would break the tunnel.
-        """
-        if self._keys and not set(self._keys) & set(keys):
-            known = ", ".join(str(key.id) for key in self._keys)
-            raise ConfigError(
-                f"the key file has none of the keys in use (ids: {known}), so this host would "
-                "lose contact with the others; keep an old key until all hosts have the new key, "
-                "or restart the agent to force the change"
-            )
-        check_key_order(self._keys, keys)
-        self._node.change_keys(keys)
-        self._keys = tuple(keys)
+        return done
 
     def status(self) -> Status:
         """Returns the node's status, plus problems of the ready file and `config_stale`."""

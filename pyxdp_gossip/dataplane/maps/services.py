@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import compress
 from mmap import mmap
 from operator import attrgetter
@@ -48,6 +48,7 @@ def write_services(
     services: Mapping[int, Service],
     gone: Collection[Address] = (),
     failing: Collection[Service] = (),
+    pause: Callable[[], None] = lambda: None,
 ) -> None:
     """Makes the shared array hold exactly these services. Unchanged services are never disturbed.
 
@@ -56,12 +57,14 @@ def write_services(
         services: Maps each slot to its service.
         gone: The VIPs that are no longer local addresses.
         failing: The UDP services whose health check fails.
+        pause: Is called repeatedly before the array changes.
     """
     rows = []
     for row in ServiceStruct.iter_unpack(pack_services(dict(sorted(services.items())))):
         service = services[row.slot]
         state = FLAG_VIP_GONE * (service.vip in gone) | FLAG_CHECK_FAILS * (service in failing)
         rows.append(row._replace(flags=row.flags | state).pack())
+        pause()
     sync_service_table(array, b"".join(rows))
 
 

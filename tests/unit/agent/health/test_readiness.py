@@ -8,13 +8,13 @@ import pytest
 from pyxdp_gossip.agent.serving.readiness import PEER_TIMEOUT_NS, UNREADABLE_PEER_NS, Readiness
 
 
-def is_ready(readiness: Readiness, now: int, *, others: int = 0) -> bool:
-    readiness.update(now, is_up=True, others=others)
+def is_ready(readiness: Readiness, now: int, *, others: int = 0, expect: int | None = None) -> bool:
+    readiness.update(now, is_up=True, others=others, expect=expect)
     return readiness.has_joined
 
 
 def test_lone_host_is_not_ready_while_it_receives_unreadable_gossip() -> None:
-    readiness = Readiness(None, False, 0)
+    readiness = Readiness(False, 0)
     readiness.saw_unreadable_peer(PEER_TIMEOUT_NS)
     assert not is_ready(readiness, PEER_TIMEOUT_NS + UNREADABLE_PEER_NS - 1)
     assert readiness.waits_for == "hosts whose gossip it cannot read"
@@ -22,14 +22,14 @@ def test_lone_host_is_not_ready_while_it_receives_unreadable_gossip() -> None:
 
 
 def test_announced_host_does_not_wait_after_a_restart() -> None:
-    readiness = Readiness(3, False, 0)
+    readiness = Readiness(False, 0)
     readiness.was_announced = True
     readiness.saw_unreadable_peer(0)
-    assert is_ready(readiness, 1)
+    assert is_ready(readiness, 1, expect=3)
 
 
 def test_unreadable_gossip_does_not_hold_back_a_host_with_a_peer() -> None:
-    readiness = Readiness(None, False, 0)
+    readiness = Readiness(False, 0)
     readiness.saw_unreadable_peer(0)
     assert is_ready(readiness, 1, others=1)
 
@@ -40,4 +40,4 @@ def test_unreadable_gossip_does_not_hold_back_a_host_with_a_peer() -> None:
 def test_host_waits_for_the_expected_peers_until_the_timeout(
     others: int, now: int, ready: bool
 ) -> None:
-    assert is_ready(Readiness(3, False, 0), now, others=others) == ready
+    assert is_ready(Readiness(False, 0), now, others=others, expect=3) == ready
