@@ -18,7 +18,7 @@ DEBIAN_DEMO := ethtool iproute2 nginx-light util-linux
 DEBIAN_TEST := haproxy bird2 procps nftables tcpdump libclang-rt-dev tshark bsdextrautils git \
 	bind9-dnsutils liblwip-dev
 DEBIAN_SLOW := wrk nghttp2-client prometheus m4 pkg-config libpcap-dev conntrackd systemd \
-	libnginx-mod-stream curl
+	libnginx-mod-stream curl iptables
 DEBIAN_SERVERS := mmdebstrap e2fsprogs openssh-client
 DEBIAN_BENCH := dpdk-dev libdpdk-dev libcuckoo-dev pkg-config valgrind
 

@@ -318,8 +318,9 @@ NO_LISTENER: Final = _declare(
     WARNING,
     "no program listens on {services}, so this host cannot serve those clients",
     "start the proxy, or remove the service and reload",
-    "A failing check of `[announce]` is reported as `proxy_down` instead. Behind NAT, reported "
-    "only after a client is refused.",
+    "A failing check of `[announce]` is reported as `proxy_down` instead. If a NAT rule may "
+    "concern the service, reported only after a client is refused or a listener has closed. Not "
+    'reported for a port with `check = "none"` beside a working proxy.',
 )
 PROXY_DOWN: Final = _declare(
     "proxy_down",

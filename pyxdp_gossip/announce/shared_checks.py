@@ -9,7 +9,7 @@ from typing import Final
 
 from pyxdp_gossip.config.announce import Target
 from pyxdp_gossip.netlink.listeners import Listeners
-from pyxdp_gossip.netlink.nat_rules import has_dnat_rules, ruleset_version
+from pyxdp_gossip.netlink.nat_rules import dnat_scope, ruleset_version
 from pyxdp_gossip.netlink.routes import local_addresses
 from pyxdp_gossip.session import Service
 
@@ -32,7 +32,7 @@ class SharedChecks:
         self._targets = targets
         self._vrf = vrf
         # The ports that have had a wildcard listener. A port stays in this set while its proxy is
-        # down, unless the NAT rules change. VIPs on other ports never share a check, because they
+        # down, unless its NAT rules change. VIPs on other ports never share a check, because they
         # may be served by NAT rules, which can lead each VIP to a different server.
         self._wildcard_ports: set[int] = set()
         self._ruleset: object = None
@@ -47,9 +47,10 @@ class SharedChecks:
         if len(plan) <= SEPARATE_MAX:
             return plan
         # In a large ruleset, a new DNAT rule may be found some time after the change.
-        ruleset = ruleset_version(), (has_rules := has_dnat_rules())
-        if has_rules and ruleset != self._ruleset:
-            self._wildcard_ports.clear()
+        ruleset = ruleset_version(), (scope := dnat_scope())
+        if scope.matches and ruleset != self._ruleset:
+            services = (Service(target.address, target.port, "tcp") for target in plan)
+            self._wildcard_ports -= {service.port for service in filter(scope.concerning, services)}
         self._ruleset = ruleset
         listeners = Listeners(target.port for target in plan)
         local = local_addresses({target.address for target in plan}, self._vrf)

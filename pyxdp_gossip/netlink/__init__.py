@@ -12,7 +12,8 @@ such as `link()` and `resolve()`, are exported here.
 * `table_routes.py` adds and removes the routes that a routing daemon announces.
 * `monitor.py` reports changes of links, addresses, routes and neighbours.
 * `sock_diag.py`, `listeners.py` and `tcp_info.py` query sockets.
-* `conntrack.py` reports closed connections behind NAT. `nat_rules.py` detects DNAT rules.
+* `conntrack.py` reports closed connections behind NAT. `nat_rules.py` detects DNAT rules, and
+  `dnat_match.py` parses them.
 * `unsupported_services.py` detects services behind IPVS or in another namespace.
 * `ipsec.py` detects IPsec policies.
 * `tc_filter.py` attaches a BPF program as a tc filter.

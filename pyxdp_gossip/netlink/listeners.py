@@ -13,11 +13,10 @@ from typing import Final
 
 from pyxdp_gossip.netlink.interfaces import Link, index_of
 from pyxdp_gossip.netlink.messages import values_of
-from pyxdp_gossip.netlink.nat_rules import has_dnat_rules
+from pyxdp_gossip.netlink.nat_rules import dnat_scope
 from pyxdp_gossip.netlink.sock_diag import NO_ADDRESS, RECORD, V4_MAPPED, dump_request, forms_of
 from pyxdp_gossip.netlink.socket import (
     NETLINK_SOCK_DIAG,
-    NetlinkError,
     host_error,
     no_module,
     query_all,
@@ -46,7 +45,7 @@ class Listeners:
     def __init__(self, ports: Iterable[int]) -> None:
         self._sockets = cache(partial(listening_sockets, ports=set(ports)))
         self._bound: dict[str, bool] = {}
-        self._has_dnat_rules = cache(has_dnat_rules)
+        self._dnat_scope = cache(dnat_scope)
 
     def serve(self, service: Service) -> bool:
         """Returns whether a socket listens for a service, on its VIP or on the wildcard address.
@@ -70,15 +69,17 @@ class Listeners:
         """Returns the index of a device whose sockets miss the strays that arrive on `link`, or 0.
 
         A connection stays bound to the device of its SYN, so a listener on each of the `uplinks`
-        does not help. On a host with NAT rules, a listener on the wildcard address may be another
-        program's, and so proves nothing.
+        does not help. If a NAT rule may concern the service, a listener on the wildcard address
+        may be another program's, and so proves nothing.
         """
         devices = self._devices(service, WILDCARDS[service.vip.version])
         if not devices.isdisjoint((0, link.vrf)):
             return 0
         if link.index in devices:
             devices &= set(map(index_of, uplinks)) - {link.index}
-        is_ours = devices and (self.are_bound_to_vip(service) or not self._has_dnat_rules())
+        is_ours = devices and (
+            self.are_bound_to_vip(service) or not self._dnat_scope().concerning(service)
+        )
         return max(devices) if is_ours else 0  # The lowest index may be that of `lo`.
 
     def _devices(self, service: Service, *addresses: bytes) -> set[int]:
@@ -124,7 +125,7 @@ def _dump(
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
             messages = query_all(dump_request(family, number, states, ports), NETLINK_SOCK_DIAG)
-        except NetlinkError as error:
+        except OSError as error:
             what = f"read the {protocol} sockets (inet_diag)"
             if error.errno == errno.ENOENT:  # See inet_diag_lock_handler() in the kernel.
                 raise no_module(what, f"{protocol}_diag") from error

@@ -7,20 +7,25 @@ datagram (nf_tables_dump_chains() in net/netfilter/nf_tables_api.c). kube-proxy 
 endpoint, and changes them every few seconds. So a caller reads at most CHAINS_MAX chains, and only
 after a change. In a larger ruleset, it looks up the known DNAT chains by name. If there is none,
 another thread searches the rest, and the last result stays until that search ends.
+
+`dnat_scope` also reads the rules, to find the services that they cannot concern.
 """
 
 from __future__ import annotations
 
+import errno
 import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.conntrack import COUNT_PATH, FAMILY, HEADERS, NETLINK_NETFILTER
+from pyxdp_gossip.netlink.dnat_match import DnatMatch, matching, may_translate, parse_rule
 from pyxdp_gossip.netlink.messages import (
     build_request,
     nested,
@@ -41,13 +46,16 @@ from pyxdp_gossip.netlink.socket import (
     query,
     query_all,
 )
+from pyxdp_gossip.session import Service
 
 GETTABLE: Final = 10 << 8 | 1  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETTABLE
 GETCHAIN: Final = 10 << 8 | 4  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETCHAIN
+GETRULE: Final = 10 << 8 | 7  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETRULE
 GETGEN: Final = 10 << 8 | 16  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN
 # linux/netfilter/nf_tables.h
 GEN_ID, TABLE_NAME = 1, 1
 CHAIN_TABLE, CHAIN_NAME, CHAIN_HOOK, CHAIN_USE, CHAIN_TYPE = 1, 3, 4, 6, 7
+RULE_TABLE, RULE_CHAIN, RULE_EXPRESSIONS = 1, 2, 4
 HOOK_NUMBER: Final = 1
 PREROUTING: Final = bytes(4)  # NF_INET_PRE_ROUTING, in network order
 IP_FAMILIES: Final = (2, 10)  # NFPROTO_IPV4 and NFPROTO_IPV6
@@ -56,12 +64,41 @@ LEGACY_TABLES: Final = ("ip_tables_names", "ip6_tables_names")
 ALL_CHAINS: Final = build_request(GETCHAIN, NLM_F_DUMP, FAMILY.pack(0))
 NAT_TYPE: Final = pack_attributes({CHAIN_TYPE: text("nat")})
 CHAINS_MAX: Final = 1024  # Reading and parsing this many chains takes about 10 ms.
+# At most this many rules are read from the tables that have a DNAT chain, and this many are parsed.
+RULES_MAX, PARSED_MAX = 2048, 256
+# These errors show nothing about the ruleset.
+SHORTAGES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN)
 # After a search, the next one waits this many times the CPU time that it took.
 SEARCH_SHARE: Final = 50
 
 Chain = tuple[int, bytes, bytes]
 """A chain's family, and the NUL-terminated names of its table and of itself."""
+RuleCounts = frozenset[tuple[bytes, bytes, bytes]]
+"""The table, name and use count of each chain that a DNAT chain may reach."""
 IPTABLES_CHAINS: Final = [(family, text("nat"), text("PREROUTING")) for family in IP_FAMILIES]
+
+
+@dataclass(frozen=True, slots=True)
+class DnatScope:
+    """The destinations that this host's rules may translate.
+
+    Attributes:
+        matches: The conditions of each rule that translates a destination.
+        context: Changes with the other rules, such as jumps, that may decide whether those apply.
+    """
+
+    matches: tuple[DnatMatch, ...] = ()
+    context: object = None
+
+    @classmethod
+    def unknown(cls, summary: frozenset[object]) -> DnatScope:
+        """Returns the scope of rules that were not read, and so may concern any service."""
+        return cls((DnatMatch(),), summary) if summary else cls()
+
+    def concerning(self, service: Service) -> DnatScope | None:
+        """Returns the part that may translate a service's connections, or None."""
+        matches = matching(self.matches, service)
+        return DnatScope(tuple(matches), self.context) if matches else None
 
 
 class Ruleset:
@@ -74,8 +111,9 @@ class Ruleset:
     def __init__(self) -> None:
         # The generation at the last read, the summary unless the ruleset was too large, and the
         # DNAT chains among those that were read.
-        self._head: tuple[bytes, frozenset[object] | None, list[Chain]] = b"", frozenset(), []
+        self._head: tuple[bytes, RuleCounts | None, list[Chain]] = b"", frozenset(), []
         self._found: list[Chain] = []  # This is the result of the last search.
+        self._scope = b"", DnatScope()  # The scope was read in this generation.
         self._has_dnat = False
         self._searched = b""  # The last search began in this generation.
         self._search_at = 0
@@ -99,6 +137,18 @@ class Ruleset:
         elif generation != self._searched:
             self._start_search(generation)
         return frozenset([generation] if self._has_dnat else ())
+
+    def scope(self) -> DnatScope:
+        """Returns the result of `dnat_scope` for a host without legacy tables."""
+        summary = self.summary()
+        generation, counts, chains = self._head
+        if not counts:
+            return DnatScope.unknown(summary)
+        if generation != self._scope[0]:
+            # kube-proxy removes a Service's rules with its last pod, but no listener replaces them.
+            scope = None if may_have_kube_proxy() else _read_scope(chains, counts)
+            self._scope = generation, scope or DnatScope.unknown(counts)
+        return self._scope[1]
 
     def _read_head(self, generation: bytes) -> None:
         chains = query_all(ALL_CHAINS, NETLINK_NETFILTER, CHAINS_MAX + 1) if generation else []
@@ -129,8 +179,7 @@ _rulesets: dict[int, Ruleset] = {}  # The key is the network namespace's cookie.
 def has_dnat_rules() -> bool:
     """Returns whether a rule may translate the destination address of incoming packets.
 
-    The affected services are not identified, because iptables and nftables rules have too many
-    forms. Returns False if this process may not read the rules.
+    Returns False if this process may not read the rules.
     """
     return bool(dnat_rules())
 
@@ -146,6 +195,41 @@ def dnat_rules() -> frozenset[object]:
     summary = _ruleset().summary()
     has_legacy_table = Path(COUNT_PATH).exists() and _has_legacy_table()
     return summary.union(LEGACY_TABLES) if has_legacy_table else summary
+
+
+def dnat_scope() -> DnatScope:
+    """Returns the destinations that such rules may translate. They are read only after a change.
+
+    The rules of iptables-legacy, of kube-proxy and of a large ruleset may translate any.
+
+    Raises:
+        HostError: The rules cannot be read at the moment.
+    """
+    try:
+        if Path(COUNT_PATH).exists() and _has_legacy_table():
+            return DnatScope.unknown(dnat_rules())
+        return _ruleset().scope()
+    except OSError as error:
+        raise host_error(error, "read the NAT rules") from error
+
+
+def _read_scope(dnat_chains: list[Chain], counts: RuleCounts) -> DnatScope | None:
+    """Reads the tables of these chains. Returns None if they have too many rules."""
+    reachable = {(table, name) for table, name, _ in counts}
+    rules, budget = [], RULES_MAX
+    for family, table in sorted({chain[:2] for chain in dnat_chains}):
+        request = build_request(GETRULE, NLM_F_DUMP, FAMILY.pack(family), {RULE_TABLE: table})
+        messages = query_all(request, NETLINK_NETFILTER, budget + 1)
+        if (budget := budget - len(messages)) < 0:
+            return None
+        for values in (values_of(message, HEADERS) for message in messages):
+            if (table, values[RULE_CHAIN]) in reachable:
+                rules.append((family, values.get(RULE_EXPRESSIONS, b"")))
+    candidates = [rule for rule in rules if may_translate(rule[1])]
+    if len(candidates) > PARSED_MAX:
+        return None
+    matches = tuple(match for rule in candidates if (match := parse_rule(*rule)))
+    return DnatScope(matches, len(rules) - len(matches))
 
 
 def _ruleset() -> Ruleset:
@@ -202,16 +286,24 @@ def _has_legacy_table() -> bool:
         try:
             if "nat" in Path("/proc/thread-self/net", name).read_text().split():
                 return True
-        except OSError:  # The module is not loaded, or only root may read the file.
-            continue
+        except OSError as error:  # The module may not be loaded, and only root may read the file.
+            _raise_if_shortage(error)
     return False
+
+
+def _raise_if_shortage(error: OSError) -> None:
+    if error.errno in SHORTAGES:
+        raise host_error(error, "read the NAT rules") from error
 
 
 def _get(kind: int, family: int, names: dict[int, bytes]) -> dict[int, bytes]:
     """Returns an object's attributes, or {} if it is missing or this process may not read it."""
     try:
         reply = query(build_request(kind, 0, FAMILY.pack(family), names), NETLINK_NETFILTER)
-    except (NoFamilyError, NetlinkError):
+    except NoFamilyError:
+        return {}
+    except OSError as error:
+        _raise_if_shortage(error)
         return {}
     return values_of(reply, HEADERS)
 
@@ -235,7 +327,7 @@ def _dnat_chains(messages: Iterable[memoryview]) -> Iterator[Chain]:
             yield message[HEADER.size], values[CHAIN_TABLE], values[CHAIN_NAME]
 
 
-def _rule_counts(messages: list[memoryview], dnat_chains: list[Chain]) -> frozenset[object]:
+def _rule_counts(messages: list[memoryview], dnat_chains: list[Chain]) -> RuleCounts:
     tables = {table for _, table, _ in dnat_chains}
     chains = (values_of(one, HEADERS) for one in messages if tables)
     return frozenset(

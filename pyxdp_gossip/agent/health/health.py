@@ -14,7 +14,6 @@ from pyxdp_gossip.agent.health import pop_checks
 from pyxdp_gossip.agent.health.host_checks import (
     HostSettingsCheck,
     IngressCheck,
-    ListenerCheck,
     UdpReplyCheck,
     bound_elsewhere,
     descriptors_exhausted,
@@ -69,7 +68,6 @@ class Health:
         self._network = network
         self.settings_check = HostSettingsCheck(plane, context.log)
         self._serving = serving
-        self._listeners = ListenerCheck(events.behind_nat, plane.maps.outcomes.kernel_resets)
         self.bound_elsewhere = bound_elsewhere(plane)
         self._behind_nat = events.behind_nat
         self._unusable: frozenset[Address] = frozenset()
@@ -86,7 +84,6 @@ class Health:
 
     def _checks(self, events: EventReader) -> list[HealthCheck]:
         context, plane, network = self._context, self._context.plane, self._network
-        listeners = self._listeners
         ingress = IngressCheck(
             plane, lambda: events.last_sockets, context.services, network.gossip.vrf
         )
@@ -99,7 +96,6 @@ class Health:
             lambda _: network.underlay.problems(),
             lambda _: network.peers.problems() if network.underlay.is_up else {},
             lambda view: network.echoes.problems(view.now),
-            lambda _: listeners.problems(context.slots, self._serving.needs_listener_check),
             lambda view: {} if view.synced_at is None else ingress.problems(view.synced_at),
             lambda view: {} if view.synced_at is None else nat_ingress.problems(view.now),
             # This check overrides the two above, which have the same code but a vaguer remedy.
@@ -107,7 +103,7 @@ class Health:
                 [one.link.name for one in plane.uplinks], view.services, network.underlay.refreshes
             ),
             lambda view: replies.problems(view.now),
-            lambda _: self._serving.addresses.problems(listeners.translated_vips(context.slots)),
+            lambda _: self._serving.addresses.problems(self._serving.servers.is_translated),
             lambda view: self._serving.problems(view.now),
         ]
 
@@ -169,8 +165,8 @@ class Health:
         )
         inputs = gone, set(self._behind_nat if gone else ())
         if inputs != self._unusable_inputs:
-            is_translated = self._listeners.translated_vips(self._context.slots)
-            self._unusable = frozenset(filterfalse(is_translated, gone))
+            self._serving.servers.poll(now, is_urgent=True)
+            self._unusable = frozenset(filterfalse(self._serving.servers.is_translated, gone))
             self._unusable_inputs = inputs
         return self._unusable
 

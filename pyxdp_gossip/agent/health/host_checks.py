@@ -4,9 +4,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import cache
 from shlex import quote
 from typing import Any, Final
 
@@ -15,7 +14,6 @@ from pyxdp_gossip.api.status import (
     WarningStatus,
 )
 from pyxdp_gossip.bpf.kfuncs import can_pull_data
-from pyxdp_gossip.dataplane.checks.faults import no_listener
 from pyxdp_gossip.dataplane.checks.host_settings import Check, SettingFault, Setup, checks_of
 from pyxdp_gossip.dataplane.checks.interface_hint import advice_to_add, name_of
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -26,7 +24,7 @@ from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.event_records import EventKind, unpack_records
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.problems import Faults
-from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Address, Service
+from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
 from pyxdp_gossip.units import NS_PER_S
 
 INTERVAL_NS: Final = 4 * NS_PER_S  # the minimum time between two checks
@@ -274,93 +272,6 @@ class HostSettingsCheck:
             with suppress(HostError, OSError, RuntimeError):
                 found += [(check, fault) for fault in check.find(setup)]
         return found
-
-
-class ListenerCheck:
-    """Checks that each service has a listening socket.
-
-    A UDP service without a socket is reported only if it had a socket earlier.
-
-    Args:
-        behind_nat: the slots of the services whose connections DNAT redirects to a proxy elsewhere.
-            The caller updates this collection in place.
-        resets: returns how many resets this kernel has sent for the service in a slot.
-    """
-
-    def __init__(self, behind_nat: Container[int], resets: Callable[[int], int]) -> None:
-        self._behind_nat = behind_nat
-        self._resets = resets
-        self._served: set[Service] = set()  # the services that had a listener at the last check
-        self._had_listener: set[Service] = set()
-        # Maps a slot to its reset count when the service was first found without a listener.
-        self._resets_before: dict[int, int] = {}
-
-    def problems(
-        self,
-        services: Mapping[Service, int],
-        is_reported: Callable[[Service], bool] = lambda _: True,
-    ) -> Faults:
-        """Returns the current faults, by problem code.
-
-        A service that had a listener at the last check is not reported yet, because its proxy may
-        be restarting.
-
-        Args:
-            is_reported: selects the services whose missing listener is a problem.
-        """
-        listeners = Listeners(one.port for one in services)
-        try:
-            served = {one for one in services if listeners.serve(one)}
-        except HostError:
-            return {}  # The query failed; the next check retries it.
-        unserved = [
-            one
-            for one, slot in services.items()
-            if one not in served
-            and one not in self._served
-            and slot not in self._behind_nat
-            and is_reported(one)
-            and (one.protocol == "tcp" or one in self._had_listener)
-        ]
-        self._served = served
-        # Earlier listeners and resets prove nothing once the service has worked without them.
-        translated = {one for one, slot in services.items() if slot in self._behind_nat}
-        self._had_listener = ((self._had_listener | served) - translated) & services.keys()
-        slots = set(map(services.__getitem__, unserved))
-        self._resets_before = {n: count for n, count in self._resets_before.items() if n in slots}
-        if unserved and netlink.has_dnat_rules():
-            unserved = [
-                one
-                for one in unserved
-                if one in self._had_listener or self._has_reset_clients(services[one])
-            ]
-        return {problems.NO_LISTENER.code: no_listener(unserved)} if unserved else {}
-
-    def translated_vips(self, services: Mapping[Service, int]) -> Callable[[Address], bool]:
-        """Returns a function that checks whether all services of a VIP are behind NAT rules."""
-        listeners = Listeners(one.port for one in services)
-        has_rules = cache(netlink.has_dnat_rules)
-
-        def is_translated(vip: Address) -> bool:
-            try:
-                return has_rules() and all(
-                    slot in self._behind_nat or not listeners.serve(one)
-                    for one, slot in services.items()
-                    if one.vip == vip
-                )
-            except HostError:
-                return False
-
-        return is_translated
-
-    def _has_reset_clients(self, slot: int) -> bool:
-        """Returns whether clients were reset since the service was found without a listener.
-
-        A service without a listener may still work, if a NAT rule redirects its connections to the
-        proxy. Only a client that connects and is reset shows that there is no such rule.
-        """
-        resets = self._resets(slot)
-        return resets > self._resets_before.setdefault(slot, resets)
 
 
 def bound_elsewhere(plane: Dataplane) -> frozenset[Service]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from pyxdp_gossip.announce.facts import CheckResult
 from pyxdp_gossip.forward.hand_off import ListenerLookup, Refusal
 
 
@@ -23,7 +24,12 @@ class Server(Enum):
     NAT = auto()
     """A NAT rule, which has redirected the recent connections."""
     MAYBE_NAT = auto()
-    """The host has NAT rules, and the service has no local VIP, or had no listener under them."""
+    """A rule may concern the service, which has no local VIP, or had no listener under it."""
+    MAYBE_NOTHING = auto()
+    """Like MAYBE_NAT, but a client was reset or a listener closed, and none was redirected since.
+
+    The strays of dead connections are reset too, so this starts no hand-off.
+    """
     NOTHING = auto()
 
 
@@ -47,7 +53,22 @@ class Evidence:
     @property
     def needs_listener(self) -> bool:
         """Whether the connections end in this network namespace."""
-        return self.server not in (Server.NAT, Server.MAYBE_NAT)
+        return self.server not in (Server.NAT, Server.MAYBE_NAT, Server.MAYBE_NOTHING)
+
+    def accepts(self, result: CheckResult | None, *, is_direct: bool) -> bool:
+        """Returns False if new connections appear to be refused.
+
+        Args:
+            result: the state of the service's health check, if it has one.
+            is_direct: whether that check connects to the service itself.
+        """
+        if is_direct and result and (result.has_passed or result.is_refused):
+            return not result.is_refused
+        if self.needs_listener:
+            return self.server is not Server.NOTHING and bool(self.has_vip)
+        if result and (result.is_down or not result.has_passed):
+            return not result.is_refused
+        return self.server is not Server.MAYBE_NOTHING
 
     @property
     def refusal(self) -> Refusal:

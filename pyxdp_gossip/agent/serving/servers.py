@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping
+from functools import cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
@@ -12,7 +13,7 @@ from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.serving.evidence import Server
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink.listeners import listener_devices
-from pyxdp_gossip.netlink.nat_rules import dnat_rules
+from pyxdp_gossip.netlink.nat_rules import DnatScope, dnat_scope
 from pyxdp_gossip.session import Address, Service
 from pyxdp_gossip.units import NS_PER_S
 
@@ -21,40 +22,52 @@ ANY4, ANY6 = IPv4Address(0), IPv6Address(0)
 # walks all UDP sockets for it, of which a proxy may have very many.
 POLL_SHARE: Final = 100
 POLL_INTERVAL_NS: Final = 2 * NS_PER_S
+LISTENING: Final = (Server.LISTENER, Server.HIDDEN_LISTENER)
+MISSING: Final = (Server.NOTHING, Server.MAYBE_NOTHING)
 
 Listeners = Mapping[tuple[Address, int], int]
 """Maps a listener's address and port to the index of the device it is bound to, or 0."""
 
 
 class Servers:
-    """Polls the listeners and the NAT rules. Times are in ns of CLOCK_MONOTONIC.
+    """Polls the listeners and the NAT rules, for the hand-off, the gossip and `status` alike.
+
+    A table that cannot be read counts as unchanged. Times are in ns of CLOCK_MONOTONIC.
 
     Args:
         vrf: index of the VRF device that has the VIPs, or 0.
         behind_nat: the slots of the services whose connections DNAT redirects.
-
-    Attributes:
-        urgent: the protocols that every `poll` reads, because the hand-off depends on them.
     """
 
     def __init__(self, context: AgentContext, vrf: int, behind_nat: set[int]) -> None:
         self._context = context
         self._vrf = vrf
         self._behind_nat = behind_nat
-        self.urgent: Collection[str] = ()
+        self._urgent: Collection[str] = ()
         self._followed: object = None
         self._ports: dict[str, set[int]] = {}
+        self._read_ports: dict[str, set[int]] = {}  # `_listeners` covers these ports.
         self._listeners: dict[str, Listeners] = {}
         self._polled: dict[str, tuple[int, int]] = {}  # By protocol: when, and at what cost.
-        self._had_listener: set[Service] = set()  # These had one under the current NAT rules.
-        self._nat_rules = dnat_rules()  # The first call may be slow, so it precedes the event loop.
+        self._found: dict[Service, Server] = {}
+        # Maps a service to the rules under which it last had a listener.
+        self._listened_under: dict[Service, DnatScope | None] = {}
+        self._were_listening: set[Service] = set()  # These had a listener at the last `missing`.
+        # Maps a service to its slot, and to its count of resets when its server became unknown.
+        self._resets_before: dict[Service, tuple[int, int]] = {}
+        self._resetting: frozenset[Service] = frozenset()
+        self._set_scope(dnat_scope())  # The first call may be slow, so it precedes the event loop.
+
+    def watch_closely(self, protocols: Collection[str]) -> None:
+        """Makes every `poll` read these protocols' listeners, on which the hand-off depends."""
+        self._urgent = protocols
 
     def poll(self, now: int, *, is_urgent: bool) -> object:
         """Reads what is due, and returns a value that stays equal while `server_of` does."""
         if self._context.plane.settings.services is not self._followed:
             self._follow_services()
         for protocol in self._ports:
-            interval = 0 if is_urgent or protocol in self.urgent else POLL_INTERVAL_NS
+            interval = 0 if is_urgent or protocol in self._urgent else POLL_INTERVAL_NS
             polled_at, cost = self._polled.get(protocol, (now - interval, 0))
             if now >= polled_at + max(interval, POLL_SHARE * cost):
                 began = time.thread_time_ns()
@@ -62,36 +75,94 @@ class Servers:
                 with self._context.errors.catch(HostError):
                     self._read(protocol)
                 self._polled[protocol] = now, time.thread_time_ns() - began
-        return self._followed, dict(self._listeners), self._nat_rules, set(self._behind_nat)
+        nat = self._scope, set(self._behind_nat), self._resetting
+        return self._followed, dict(self._listeners), nat
 
     def _follow_services(self) -> None:
         self._followed = self._context.plane.settings.services  # Each change replaces the mapping.
-        self._had_listener &= self._context.slots.keys()
+        for service in self._found.keys() - self._context.slots.keys():
+            for known in (self._found, self._listened_under, self._resets_before):
+                known.pop(service, None)
+        self._rules_of.cache_clear()
         self._ports, self._polled = {}, {}
         for service in self._context.slots:
             self._ports.setdefault(service.protocol, set()).add(service.port)
 
+    def _set_scope(self, scope: DnatScope) -> None:
+        self._scope, self._rules_of = scope, cache(scope.concerning)
+
     def _read(self, protocol: str) -> None:
-        if (rules := dnat_rules()) != self._nat_rules:
-            self._had_listener.clear()  # A new rule may lead to the proxy's successor.
-        self._nat_rules = rules
+        if (scope := dnat_scope()) != self._scope:
+            self._set_scope(scope)
         self._listeners[protocol] = listener_devices(protocol, self._ports[protocol])
+        self._read_ports[protocol] = self._ports[protocol]
+        self._resetting = frozenset(
+            service
+            for service, (slot, count) in self._resets_before.items()
+            if self._resets(slot) > count
+        )
+
+    def _resets(self, slot: int) -> int:
+        return self._context.plane.maps.outcomes.kernel_resets(slot)
+
+    def _device(self, service: Service) -> int | None:
+        """Returns the value of `Listeners` for a service, or None if it has no listener."""
+        listeners = self._listeners.get(service.protocol, {})
+        wildcard = listeners.get((ANY4 if service.vip.version == 4 else ANY6, service.port))
+        return listeners.get((service.vip, service.port), wildcard)
 
     def server_of(self, slot: int, service: Service, has_vip: bool | None) -> Server:
-        """Returns the service's server, as of the last poll."""
+        """Returns and records the service's server. Call it when the result of `poll` changes."""
+        server = self._find(slot, service, has_vip)
+        if server is not Server.MAYBE_NAT or has_vip is None:
+            self._resets_before.pop(service, None)
+        else:
+            resets = self._resets(slot)
+            _, before = self._resets_before.setdefault(service, (slot, resets))
+            if resets > before or service in self._listened_under:
+                server = Server.MAYBE_NOTHING
+        self._found[service] = server
+        return server
+
+    def _find(self, slot: int, service: Service, has_vip: bool | None) -> Server:
         if slot in self._behind_nat:
+            self._listened_under.pop(service, None)  # The service works without its listener.
             return Server.NAT
-        if has_vip is None and self._nat_rules:
+        rules = self._rules_of(service)
+        if has_vip is None and rules:
             return Server.MAYBE_NAT  # A wildcard listener on this port is another program's.
-        for address in (service.vip, ANY4 if service.vip.version == 4 else ANY6):
-            device = self._listeners.get(service.protocol, {}).get((address, service.port))
-            if device is not None:
-                self._had_listener.add(service)
-                return Server.HIDDEN_LISTENER if device or self._vrf else Server.LISTENER
-        if self._nat_rules and service not in self._had_listener:
-            return Server.MAYBE_NAT
-        return Server.NOTHING
+        if (device := self._device(service)) is not None:
+            self._listened_under[service] = rules
+            return Server.HIDDEN_LISTENER if device or self._vrf else Server.LISTENER
+        # A rule that is newer than the last listener may lead to the proxy's successor.
+        is_new = rules and rules != self._listened_under.get(service)
+        return Server.MAYBE_NAT if is_new else Server.NOTHING
 
     def had_listener(self, service: Service) -> bool:
-        """Returns whether the service has had a listener under the current NAT rules."""
-        return service in self._had_listener
+        """Returns whether the service has had a listener, and was not behind NAT since."""
+        return service in self._listened_under
+
+    def is_translated(self, vip: Address) -> bool:
+        """Returns whether NAT rules may serve a VIP, and none of its services uses a listener."""
+        slots = {service: n for service, n in self._context.slots.items() if service.vip == vip}
+        return any(map(self._rules_of, slots)) and all(
+            slot in self._behind_nat or self._device(service) is None
+            for service, slot in slots.items()
+        )
+
+    def missing(self) -> list[Service]:
+        """Returns the services that lack a server, and should have one.
+
+        A service that had a listener at the last call is left out, as its proxy may be restarting.
+        So is a UDP service that never had one, as a file often lists both protocols for all ports.
+        """
+        found, restarting = self._found.items(), self._were_listening
+        self._were_listening = {service for service, server in found if server in LISTENING}
+        return [
+            service
+            for service, server in found
+            if server in MISSING
+            and service not in restarting
+            and service.port in self._read_ports.get(service.protocol, ())
+            and (service.protocol == "tcp" or self.had_listener(service))
+        ]

@@ -11,7 +11,7 @@ from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.serving.addresses import AddressCheck
 from pyxdp_gossip.agent.serving.announcing import Announcing
-from pyxdp_gossip.agent.serving.evidence import Evidence, Server
+from pyxdp_gossip.agent.serving.evidence import Evidence
 from pyxdp_gossip.agent.serving.peer_reports import PeerReports
 from pyxdp_gossip.agent.serving.readiness import Readiness
 from pyxdp_gossip.agent.serving.servers import Servers
@@ -20,6 +20,7 @@ from pyxdp_gossip.announce.facts import Facts, Peer, ServiceFacts
 from pyxdp_gossip.api.status import (
     RouteStatus,
 )
+from pyxdp_gossip.dataplane.checks.faults import no_listener
 from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.gossip import GossipCore
 from pyxdp_gossip.gossip.events import ServingUpdated
@@ -175,17 +176,13 @@ class Serving:
     def _accepts(self, service: Service) -> bool:
         """Returns False if the service's new connections are known to be refused."""
         result, slot = self.announcing.results.get(service), self._context.slots.get(service)
-        is_refused = result is not None and result.is_refused
         if service in self.without_backend:
             return False
-        if slot is None or not self.evidence[slot].needs_listener:
-            return not is_refused
+        if slot is None:
+            return not (result and result.is_refused)
         target = self.announcing.target(service)
-        is_direct = target and service == Service(target.address, target.port, "tcp")
-        if is_direct and result and (result.has_passed or is_refused):
-            return not is_refused
-        evidence = self.evidence[slot]
-        return evidence.server is not Server.NOTHING and bool(evidence.has_vip)
+        is_direct = target is not None and service == Service(target.address, target.port, "tcp")
+        return self.evidence[slot].accepts(result, is_direct=is_direct)
 
     # ---- reports ----
 
@@ -194,11 +191,29 @@ class Serving:
         target = self.announcing.target(service)
         return self.is_draining and target is not None and target.address == service.vip
 
-    def needs_listener_check(self, service: Service) -> bool:
-        """Returns whether a missing listener is a problem that no check of [announce] reports."""
-        if not self.announcing.is_enabled:
-            return True
-        result = self.announcing.results.get(service)
+    def _without_listener(self) -> list[Service]:
+        """Returns the services whose missing server is a problem.
+
+        A port with `check = "none"` beside a working proxy is another program's, such as an
+        exporter's, whose failure must not raise the proxy's alert.
+        """
+        if not (missing := list(filter(self._is_missed, self.servers.missing()))):
+            return []
+        slots, configured = self._context.slots, self._context.config.services
+        unchecked = {service for service in configured if service.check == "none"}
+        accepting = {service.slot for service in self._services if service.accepts}
+        working = {each.vip for each in slots.keys() - unchecked if slots[each] in accepting}
+        ports = {(each.protocol, each.port) for each in unchecked if each.vip in working}
+        harmless = {each for each in unchecked if (each.protocol, each.port) in ports}
+        return [service for service in missing if service not in harmless]
+
+    def _is_missed(self, service: Service) -> bool:
+        """Returns whether no check disproves or already reports that a server is missing."""
+        result, slot = self.announcing.results.get(service), self._context.slots.get(service)
+        if slot not in self.evidence or (result and result.has_passed and self._accepts(service)):
+            return False
+        if not self.announcing.is_enabled:  # A service's NAT rule may go with its last backend.
+            return service not in self.without_backend or self.servers.had_listener(service)
         if self.is_draining or (result and not result.has_passed):
             return False
         return self.servers.had_listener(service)  # A proxy behind TPROXY never has one.
@@ -214,6 +229,8 @@ class Serving:
                 problems.PROXY_DOWN_LAST_RESORT if first.metric else problems.PROXY_DOWN_WITHDRAWN
             )
             found |= kind.faults(vips=abbreviate_list(vips), reason=first.reason)
+        if unserved := self._without_listener():
+            found[problems.NO_LISTENER.code] = no_listener(unserved)
         if self.decision.lacks_ready_host:
             found |= problems.NO_READY_HOST.faults(reason=self.decision.waits_for)
         return found

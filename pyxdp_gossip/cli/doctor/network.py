@@ -28,6 +28,7 @@ from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.netlink.device import query_state
 from pyxdp_gossip.netlink.listeners import Listeners
+from pyxdp_gossip.netlink.nat_rules import dnat_scope
 from pyxdp_gossip.netlink.table_routes import routes_of
 from pyxdp_gossip.netlink.unsupported_services import served_elsewhere
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
@@ -220,7 +221,7 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
     for one, reason in elsewhere.items():
         yield Finding("listener", "problem", *host_faults.served_elsewhere(one, reason))
     listeners = Listeners(one.port for one in config.services)
-    has_nat = cache(netlink.has_dnat_rules)
+    nat_scope = cache(dnat_scope)
     served: list[Service] = []
     behind_nat: list[Service] = []
     unserved: list[Service] = []
@@ -228,7 +229,7 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
         if one in elsewhere:
             continue
         if not listeners.serve(one):
-            (behind_nat if has_nat() else unserved).append(one)
+            (behind_nat if nat_scope().concerning(one) else unserved).append(one)
         # The `settings` check reports a listener that is bound to another device.
         elif link is None or not listeners.bound_elsewhere(one, link, config.host.uplinks):
             served.append(one)

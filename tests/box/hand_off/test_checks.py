@@ -71,6 +71,8 @@ def test_a_node_without_a_pod_gets_nothing_and_hands_off_its_own(make_box):
     pop.box.shell(1, RULES.format(nat="", drop=f"{match} ct state new drop"))
     pop.box.shell(2, RULES.format(nat="", drop=f"{match} ct state new drop"))
     pop.box.shell(3, RULES.format(nat=f"{match} dnat to {names.VIP4}:80", drop=""))
+    for host in pop.box.host_ids:
+        pop.box.shell(host, "nft add table ip kube-proxy")  # The agent recognises it by this name.
     pages[1].unlink()
     pages[2].unlink()
     pop.box.port = port

@@ -14,13 +14,12 @@ from ipaddress import ip_address
 import pytest
 
 from pyxdp_gossip._native import LINGER
-from pyxdp_gossip.agent.health.host_checks import ListenerCheck
 from pyxdp_gossip.agent.sessions.nat import NatSessions
 from pyxdp_gossip.netlink import conntrack, has_dnat_rules
 from pyxdp_gossip.netlink.conntrack import ConntrackListener, tracked_connections
 from pyxdp_gossip.netlink.nat_rules import may_have_kube_proxy
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
-from pyxdp_gossip.session import KernelView, Service
+from pyxdp_gossip.session import KernelView
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, PORT, VIPS
 from tests.kernel.dataplane_fixture import (
     TCP_SLOTS,
@@ -244,33 +243,6 @@ def test_has_dnat_rules_finds_only_nat_rules_in_prerouting(
     for rule in rules:
         host.exec(f"nft {rule}")
     assert host.run(has_dnat_rules) is found
-
-
-def test_listener_behind_nat_is_not_missing_until_a_client_is_refused(
-    published: tuple[HostUnderTest, Namespace],
-) -> None:
-    """Before the first client connects, nothing shows whether a NAT rule leads to a proxy."""
-    host, _ = published
-    resets, tracked = {0: 7, 1: 7}, {0}
-    listener_check = ListenerCheck(tracked, resets.__getitem__)
-    services = {Service(VIPS[4], port, "tcp"): slot for slot, port in enumerate((PORT, PORT + 1))}
-
-    def check() -> str:
-        return "".join(
-            wrong[0] for wrong in host.namespace.run(listener_check.problems, services).values()
-        )
-
-    assert check() == check() == ""
-    resets[1] += 1
-    assert f" on tcp {VIPS[4]}:{PORT + 1}, so" in check()
-    tracked.add(1)
-    assert check() == ""
-    proxy = host.namespace.run(socket.create_server, (str(VIPS[4]), PORT + 1))
-    tracked.clear()
-    assert check() == ""
-    proxy.close()
-    check()  # The proxy may be restarting, so the first check does not count.
-    assert f"{PORT + 1}" in check()
 
 
 def test_conntrack_lookup_is_skipped_only_while_the_agent_is_alive(

@@ -10,7 +10,6 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip._native import RESET_ON_RETRANSMIT
-from pyxdp_gossip.agent.health.host_checks import ListenerCheck
 from pyxdp_gossip.session import KernelView, Service
 from tests.golden.packets import encapsulated
 from tests.golden.quic import HANDSHAKE, INITIAL, V1, V2, ZERO_RTT, long
@@ -40,6 +39,7 @@ from tests.kernel.udp_host import (
     short,
 )
 from tests.model.data_path import Entry
+from tests.server_probe import ServerProbe
 
 loaded, answering = udp_host.loaded, udp_host.answering
 
@@ -240,18 +240,17 @@ def test_session_behind_a_nat_rule_ends_with_its_conntrack_entry(
 
 
 def test_udp_server_is_reported_missing_only_if_it_had_a_socket(pair: Pair) -> None:
-    listener_check, services = ListenerCheck((), lambda _: 0), {Service(VIPS[4], PORT, "udp"): SLOT}
+    services = [Service(VIPS[4], PORT, "udp")]
+    probe = pair[0].run(ServerProbe, services)
 
-    def check() -> str:
-        return "".join(
-            wrong[0] for wrong in pair[0].run(listener_check.problems, services).values()
-        )
+    def missing() -> list[Service]:
+        return pair[0].run(probe.missing)
 
-    assert check() == check() == ""
+    assert missing() == missing() == []
     with bound(pair[0], VIPS[4], PORT):
-        assert check() == ""
-    assert check() == ""  # The server may be restarting.
-    assert f"listens on udp {VIPS[4]}:{PORT}" in check()
+        assert not missing()
+    assert not missing()  # The server may be restarting.
+    assert missing() == services
 
 
 # ---- the health check fails ----

@@ -14,7 +14,6 @@ from pyxdp_gossip.agent.hand_off.hand_off import HandOff
 from pyxdp_gossip.agent.health.host_checks import UNANSWERED_MIN, _is_unseen
 from pyxdp_gossip.agent.serving import announcing
 from pyxdp_gossip.agent.serving.evidence import Evidence, Server
-from pyxdp_gossip.agent.serving.serving import Serving
 from pyxdp_gossip.agent.sessions import lookup
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.dataplane.maps.udp_maps import UdpService
@@ -54,13 +53,6 @@ def test_drain_without_takers_asks_for_a_check_only_behind_nat(
     hand_off._rules.takers.return_value = []
     hand_off.takers.are_all_narrow.return_value = False
     assert list(HandOff._stuck_drain(hand_off)) == codes
-
-
-@pytest.mark.parametrize("announces", [False, True])
-def test_listener_that_never_existed_is_missed_only_without_announce(announces: bool) -> None:
-    serving = Mock(is_draining=False, announcing=Mock(is_enabled=announces, results={}))
-    serving.servers.had_listener.return_value = False
-    assert Serving.needs_listener_check(serving, WEB) != announces
 
 
 @pytest.mark.parametrize("is_needed", [False, True])
