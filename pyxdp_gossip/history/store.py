@@ -84,11 +84,22 @@ class HistoryWriter:
         self._services = _service_rows(services)
         self._fd = -1
         self._size = 0
-        with _as_host_error(path):
+        with self._closing_on_error():
             self._open()
+
+    @contextmanager
+    def _closing_on_error(self) -> Iterator[None]:
+        """Closes the file after an error, so that the next `append` checks it and marks the gap."""
+        with _as_host_error(self._path):
+            try:
+                yield
+            except OSError:
+                self.close()
+                raise
 
     def _open(self) -> None:
         """Appends to the existing file after marking the gap, or else starts a new file."""
+        self.close()
         before = None
         with suppress(FileNotFoundError), self._path.open("rb") as file:
             before = _read_head(file)
@@ -98,7 +109,8 @@ class HistoryWriter:
         self._fd = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
         status = os.fstat(self._fd)
         self._size = status.st_size - (status.st_size - before.length) % EVENT.size
-        os.truncate(self._fd, self._size)  # Drop a partial record left when the machine stopped.
+        if self._size < status.st_size:  # Drop a partial record left when the machine stopped.
+            os.truncate(self._fd, self._size)
         if before.services != self._services and not self._rewrite():
             self._rotate()
         gap_s = max(0, int(time.time() - status.st_mtime))
@@ -134,7 +146,13 @@ class HistoryWriter:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         make_folder(self._path.parent)
         self._fd = os.open(self._path, flags, 0o600)
-        self._size = os.write(self._fd, _head_line(time.time_ns() // NS_PER_MS, self._services))
+        line, self._size = _head_line(time.time_ns() // NS_PER_MS, self._services), 0
+        try:
+            while self._size < len(line):
+                self._size += os.write(self._fd, line[self._size :])
+        except OSError:
+            self._path.unlink()  # Otherwise the next attempt would replace the older file with it.
+            raise
 
     def append(self, records: bytes) -> None:
         """Writes records of `struct xg_event`, with times of CLOCK_TAI.
@@ -142,7 +160,9 @@ class HistoryWriter:
         Raises:
             HostError: The records cannot be written, for example because the file system is full.
         """
-        with _as_host_error(self._path):
+        with self._closing_on_error():
+            if self._fd < 0 or not self._path.exists():
+                self._open()
             if self._size + len(records) > FILE_BYTES:
                 self._rotate()
             self._write(records)
@@ -157,7 +177,7 @@ class HistoryWriter:
     def change_services(self, services: Mapping[int, Service]) -> None:
         """Sets the slots and services of later records. Earlier records keep their services."""
         self._services = _service_rows(services)
-        with _as_host_error(self._path):
+        with self._closing_on_error():
             if not self._rewrite():
                 self._rotate()
 

@@ -64,7 +64,7 @@ class HistoryRecorder:
     """Writes the history file, and sends and answers history queries.
 
     All methods except `search` must run in the agent's thread. If the file cannot be written, the
-    agent logs the error once and keeps running.
+    agent logs the error once, and tries again with the next records.
 
     Args:
         path: the history file.
@@ -90,6 +90,7 @@ class HistoryRecorder:
         self._gone: set[int] = set()
         self._numbers = count(time.time_ns() // NS_PER_S & 0xFFFFFF)
         self._pending: dict[int, PendingHistoryQuery] = {}
+        self._services = services
         self._writer: store.HistoryWriter | None = None
         with errors.catch(HostError):
             self._writer = store.HistoryWriter(path, services)
@@ -119,9 +120,9 @@ class HistoryRecorder:
             self._append(store.event(EventKind.CHANGE, number=sessions, at=at))
 
     def _append(self, records: bytes) -> None:
-        if self._writer:
-            with self._errors.catch(HostError):
-                self._writer.append(records)
+        with self._errors.catch(HostError):
+            self._writer = self._writer or store.HistoryWriter(self._path, self._services)
+            self._writer.append(records)
 
     def record_resets(self, records: bytes) -> None:
         """Appends the agent's `struct xg_event` records of kind RESET, with the current time."""
@@ -137,6 +138,7 @@ class HistoryRecorder:
 
     def change_services(self, services: Mapping[int, Service]) -> None:
         """Sets the services to which the slots of later records refer."""
+        self._services = services
         if self._writer:
             with self._errors.catch(HostError):
                 self._writer.change_services(services)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import errno
+import shutil
 from datetime import datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
@@ -215,6 +216,28 @@ def test_unwritable_history_path_raises_host_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(HostError, match=r"1\.history: Not a directory"):
         HistoryWriter(tmp_path / "file" / "1.history", SERVICES)
+
+
+def test_history_resumes_after_its_folder_was_cleaned(tmp_path: Path) -> None:
+    path = tmp_path / "run" / "1.history"
+    writer = HistoryWriter(path, SERVICES)
+    shutil.rmtree(path.parent)
+    writer.append(record())
+    assert len(search(path, CLIENT4).events) == 1
+
+
+def test_history_resumes_after_a_start_on_a_full_file_system(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    HistoryWriter(path.with_suffix(".history.old"), SERVICES).append(record())
+    ring = SimpleNamespace(read=lambda _: record())
+    with monkeypatch.context() as full:
+        full.setattr(store.os, "write", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        recorder = HistoryRecorder(path, SERVICES, ring, ErrorThrottle(Mock()), Mock())
+        recorder.write(0)
+        recorder.change_services({0: Service(VIP4, 80, "tcp")})
+    recorder.write(0)
+    assert [event.port for event in search(path, CLIENT4).events] == [443, 80]
 
 
 def test_agent_without_a_history_file_logs_once_and_continues(tmp_path: Path) -> None:
