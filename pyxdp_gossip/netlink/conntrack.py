@@ -71,6 +71,9 @@ IPV4_TUPLE_HEADERS: Final = (
 RECEIVE_BUFFER: Final = 16 << 20
 ENTRIES_PER_PART: Final = 512  # Parsing this many entries takes a few milliseconds.
 COUNT_PATH: Final = "/proc/sys/net/netfilter/nf_conntrack_count"
+MAX_PATH: Final = "/proc/sys/net/netfilter/nf_conntrack_max"
+# The count of a full table stays a little below the limit, because entries are evicted and expire.
+FULL_PERCENT: Final = 90
 NUMBER_BYTES: Final = 32
 
 Tuple = tuple[int, bytes, bytes, bytes, bytes, bytes]
@@ -83,10 +86,25 @@ def tracked_connections() -> int:
     Raises:
         OSError: The count cannot be read at the moment, for example for lack of a descriptor.
     """
+    return _read_number(COUNT_PATH)
+
+
+def table_use_percent() -> int:
+    """Returns how full the table is, or 0 without a limit. It raises like `tracked_connections`."""
+    limit = _read_number(MAX_PATH)
+    return min(100, 100 * tracked_connections() // limit) if limit else 0
+
+
+def is_loaded() -> bool:
+    """Returns whether nf_conntrack is in the kernel, without making the kernel load it."""
+    return os.access(COUNT_PATH, os.F_OK)
+
+
+def _read_number(path: str) -> int:
     # The count is read four times a second, and `open()` would take three times as long as
     # `os.open()` and `os.read()`.
     try:
-        file = os.open(COUNT_PATH, os.O_RDONLY)
+        file = os.open(path, os.O_RDONLY)
     except FileNotFoundError:  # The module nf_conntrack is not loaded.
         return 0
     try:

@@ -33,6 +33,7 @@ from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, open_filtered, queue_numb
 from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
 from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError, KernelError
+from pyxdp_gossip.netlink import conntrack
 from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket
 
 # The default size of all queues' frames together. With the rings and the flow table, they take
@@ -89,9 +90,10 @@ class UdpFastPath:
         """Subscribes to deleted conntrack entries, and returns the descriptors to wait for.
 
         Whenever any entry of the host ends, the kernel spends 1 µs on the first subscriber, and
-        0.2 µs on each further one. So workers with their own queues do not subscribe.
+        0.2 µs on each further one. So workers with their own queues do not subscribe. Neither does
+        a host without conntrack, because nfnetlink_bind() would load the module.
         """
-        if self._has_all_queues and self.leases.deletions_fd < 0:
+        if self._has_all_queues and self.leases.deletions_fd < 0 and conntrack.is_loaded():
             with suppress(HostError):  # Without nfnetlink, no program can delete an entry.
                 self.leases.deletions_fd = self._own(subscribe_to_deletions())
         return [self.leases.deletions_fd] if self.leases.deletions_fd >= 0 else []

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from scapy.layers.l2 import Ether
 
 from pyxdp_gossip.bpf import tcx
+from pyxdp_gossip.netlink import conntrack
 from tests.kernel.afxdp import udp_link as net
 from tests.kernel.afxdp.udp_endpoint import Endpoint
 from tests.kernel.dataplane_fixture import own_namespaces
@@ -103,6 +104,16 @@ def exchange(link, endpoint):
                     seen.append(endpoint.receive())
                     endpoint.reply(bytes(size))
     return seen, endpoint.errors, [masked(one, endpoint.port) for one in link.sent_by_server()]
+
+
+@pytest.mark.parametrize("is_loaded", [True, False])
+def test_conntrack_events_are_subscribed_only_with_the_module(is_loaded, monkeypatch, tmp_path):
+    if not is_loaded:
+        monkeypatch.setattr(conntrack, "COUNT_PATH", str(tmp_path / "missing"))
+    with served() as (link, _, _):
+        rows = map(str.split, link.server.exec("cat /proc/net/netlink").splitlines())
+        groups = [int(row[3], 16) for row in rows if row[1] == str(conntrack.NETLINK_NETFILTER)]
+    assert any(groups) == is_loaded
 
 
 def compare(names, is_leased):
