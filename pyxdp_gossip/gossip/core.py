@@ -28,6 +28,7 @@ from pyxdp_gossip.gossip.events import (
     PathChanged,
     PathProbes,
     ProbeAnswered,
+    ProbeRefused,
     ReportUpdated,
     RouteChanged,
     ServicesChanged,
@@ -321,6 +322,9 @@ _EVENTS: dict[type, Callable[[GossipCore, Any, int], None]] = {
     ),
     PathProbes: lambda core, event, now: core._parts.paths.on_path_probes(event.records, now),
     ProbeAnswered: lambda core, event, now: core._parts.failure_detector.on_probe_reply(
+        event.host, event.nonce, now
+    ),
+    ProbeRefused: lambda core, event, now: core._parts.failure_detector.on_probe_refused(
         event.host, event.nonce, now
     ),
     SocketQueryAnswered: lambda core, event, now: core._parts.owner_checker.on_query_reply(

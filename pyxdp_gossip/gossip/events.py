@@ -424,6 +424,17 @@ class ProbeAnswered:
 
 
 @dataclass(frozen=True, slots=True)
+class ProbeRefused:
+    """A probe or a socket query was not sent, for lack of memory or of a conntrack entry.
+
+    A path probe has no nonce.
+    """
+
+    host: int
+    nonce: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class SocketQueryAnswered:
     """A host's XDP program has replied to the socket query with this nonce."""
 
@@ -556,6 +567,7 @@ IncomingEvent = (
     | Misdirected
     | PathProbes
     | ProbeAnswered
+    | ProbeRefused
     | SocketQueryAnswered
     | KernelAnswer
     | ServicesChanged

@@ -428,7 +428,30 @@ class FailureDetector:
         self._clear_suspicion(member)
         self._schedule_probe(member, now + self._silent_interval_ns)
 
+    def on_probe_refused(self, host: int, nonce: int | None, now: int) -> None:
+        """Discounts a probe that never left this host, as happens if its conntrack table is full.
+
+        Strays bypass netfilter, so they may well reach the member. But if its heartbeats have
+        stopped and another host's probes fail, this host follows that host. A small POP would
+        otherwise have no quorum against a dead member.
+        """
+        member = self._members.get(host)
+        if member is None or not member.state.active or member.found_dead:
+            return
+        if not member.agent_is_running and self._recent_accusers(member, now):
+            return
+        member.probe_refused_at = now
+        if nonce in member.nonces and member.unanswered:
+            member.unanswered -= 1
+            member.last_reachable_at = now  # The grace period of its clients has not begun.
+            self._schedule_probe(member, now + self._silent_interval_ns)
+
     # ---- quorum ----
+
+    def _recent_accusers(self, member: Member, now: int) -> set[int]:
+        probed = self._health.stretch(self._probe_interval_ns) * self._probe_attempts
+        fresh = now - probed - self._silent_interval_ns
+        return {host for host, at in member.accusers.items() if at >= fresh}
 
     def _on_probes_failed(self, member: Member, now: int) -> None:
         """Accuses a member that ignores this host's probes, and checks for a quorum."""
@@ -499,9 +522,7 @@ class FailureDetector:
         observers = {
             other.host for other in self._members if other.agent_is_running and other is not member
         }
-        probed = self._health.stretch(self._probe_interval_ns) * self._probe_attempts
-        fresh = now - probed - self._silent_interval_ns
-        agreeing = {host for host, at in member.accusers.items() if at >= fresh} & observers
+        agreeing = self._recent_accusers(member, now) & observers
         others = sum(other.state.active for other in self._members if other is not member)
         if not member.found_dead:
             if 2 * len(agreeing) > len(observers) + 1:

@@ -74,6 +74,7 @@ class PathProber:
         self._emit = context.emit
         self._members = members
         self._paths: dict[int, Path] = {}
+        self._interval_ns = INTERVAL_NS
         self._next_at = now
 
     def resume_after_stall(self, now: int) -> None:
@@ -101,7 +102,7 @@ class PathProber:
         if now < self._next_at:
             return
         peers = [one for one in self._members if one.agent_is_running and one.supports_path_probes]
-        interval = max(INTERVAL_NS, INTERVAL_PER_HOST_NS * len(peers))
+        interval = self._interval_ns = max(INTERVAL_NS, INTERVAL_PER_HOST_NS * len(peers))
         self._next_at = self._clock.beat_in(interval, now)
         for host in self._paths.keys() - {one.host for one in peers}:
             self._forget(host)
@@ -139,9 +140,12 @@ class PathProber:
     def on_path_loss(self, delivery: MemberDatagram, lost: PathLoss) -> None:
         """Handles a member's report of missing probes, if the missing probes are this host's."""
         path = self._paths.get(delivery.member.host)
+        covered_from = delivery.now - MISSED_INTERVALS * self._interval_ns
         for host, arrives in lost.rows:
             if host == self._host and path is not None:
                 path.reported_at = delivery.now
+                if arrives != ALL_ARRIVES and delivery.member.was_probe_refused(covered_from):
+                    continue  # The missing probes may never have entered the path.
                 # No probe arrives, but only full-size probes were sent so far. Smaller probes may
                 # still get through, so they are tried before the tunnel counts as blocked.
                 if arrives == 0 and not path.tries_sizes:

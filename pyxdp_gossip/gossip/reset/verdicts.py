@@ -129,10 +129,9 @@ class Verdicts:
             self._pending.schedule_query(check, now)
         elif not is_over and (check.is_served or not self._remaining_hosts_failed(query, now)):
             self._pending.schedule_retry(check, now)
-        elif _has_old_program(query) or (check.is_served and check.packet.at <= check.since):
-            # The client is not reset, because it may still be served. Either a host runs the XDP
-            # program of an earlier release, which accepts floods but ignores queries, or the client
-            # made progress earlier and is now just idle.
+        elif _misses_queries(query, check) or (check.is_served and check.packet.at <= check.since):
+            # The client is not reset, because it may still be served. Either a host gets floods but
+            # no queries, or the client made progress earlier and is now just idle.
             self._pending.drop(check.packet.key)
         else:
             self._reset_client(check, query)
@@ -196,8 +195,10 @@ class Verdicts:
         self._pending.drop(check.packet.key)
 
 
-def _has_old_program(query: SocketQuery) -> bool:
-    return any(host.has_old_program for host in query.waiting.values())
+def _misses_queries(query: SocketQuery, check: OwnerCheck) -> bool:
+    """Returns whether a query could not be sent, or went to an earlier release that ignores it."""
+    hosts = query.waiting.values()
+    return any(host.has_old_program or host.was_probe_refused(check.since) for host in hosts)
 
 
 _STEPS: Final[

@@ -80,6 +80,7 @@ class Member:
     # When a stall of this agent last restarted the failure detector's timeouts for the peer.
     timeouts_restarted_at: int = 0
     answered_at: int = 0  # When the peer's last probe reply arrived.
+    probe_refused_at: int | None = None  # When this host last failed to send the peer any probe.
     inactive_since: int = 0  # When the peer was declared dead, or left.
     was_draining: bool = False  # Whether the peer was draining when it sent its last heartbeat.
     # When this host last learned the peer's latest batch number, from a heartbeat or a new batch.
@@ -154,6 +155,10 @@ class Member:
     def has_old_program(self) -> bool:
         """Whether the peer's XDP program is attached, but does not support socket queries."""
         return not self.control and (self.agent_is_running or self.state is MemberState.SILENT)
+
+    def was_probe_refused(self, since: int) -> bool:
+        """Returns whether a probe or a query to the peer could not be sent since that time."""
+        return self.probe_refused_at is not None and self.probe_refused_at >= since
 
     def clear_suspicion(self) -> None:
         """Discards all evidence that the peer has failed."""
