@@ -6,7 +6,10 @@ Each message is one line that suggests a remedy, and the command line prints it 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from contextlib import contextmanager
+from errno import EMFILE, ENFILE, ENOBUFS, ENOMEM
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -88,3 +91,21 @@ def format_count(number: int, noun: str) -> str:
 def printable(text: str) -> str:
     """Escapes control characters, so that a file name or a value cannot control the terminal."""
     return "".join(one if one.isprintable() or one in "\n\t" else repr(one)[1:-1] for one in text)
+
+
+# These errors show that this process lacks descriptors or memory. They answer no query.
+SHORTAGES: Final = frozenset({EMFILE, ENFILE, ENOMEM, ENOBUFS})
+
+
+@contextmanager
+def suppress_absence(what: str) -> Iterator[None]:
+    """Suppresses an OSError that shows a file, device or feature to be unavailable.
+
+    Raises:
+        HostError: A shortage has left the answer unknown. `what` completes "cannot {what}: ...".
+    """
+    try:
+        yield
+    except OSError as error:
+        if error.errno in SHORTAGES:
+            raise HostError(f"cannot {what}: {error.strerror}") from error

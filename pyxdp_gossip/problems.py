@@ -508,6 +508,13 @@ NO_DESCRIPTORS: Final = _declare(
     "the agent cannot open more files or sockets: {reason}",
     "raise LimitNOFILE= in its systemd unit, and restart the agent",
 )
+CONNTRACK_FULL: Final = _declare(
+    "conntrack_full",
+    WARNING,
+    "the conntrack table is {percent} % full; a full table drops new clients, health checks, "
+    "gossip and probes",
+    "raise net.netfilter.nf_conntrack_max, and exempt the gossip and tunnel ports with `notrack`",
+)
 
 # ---- Kubernetes ----
 

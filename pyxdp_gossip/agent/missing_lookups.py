@@ -61,7 +61,7 @@ class MissingLookups:
     def hold_bound(self, bound: Collection[Service]) -> None:
         """Only observes the services whose listeners are bound to another device than an uplink."""
         changes = self._changes
-        with self._context.errors.catch(HostError):  # The next call retries after an error.
+        with self._context.errors.catch(HostError, OSError):  # The next call retries it.
             changes.release([one for one in self._held(BOUND) if one not in bound])
             new = [one for one in bound if one in self._context.slots and one not in changes.held]
             changes.hold(new, BOUND)
@@ -75,7 +75,7 @@ class MissingLookups:
     def check(self) -> None:
         """Examines the services. Call it as soon as the sessions of new services were read."""
         context, held = self._context, self._changes.held
-        with context.errors.catch(HostError):  # The next check retries after an error.
+        with context.errors.catch(HostError, OSError):  # The next check retries it.
             if context.plane.maps.redirect.conntrack_obstacle:
                 self._release_untranslated()
                 others = [one for one in context.slots if one not in held]

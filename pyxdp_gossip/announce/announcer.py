@@ -12,7 +12,7 @@ from pyxdp_gossip.announce.policy import Route
 from pyxdp_gossip.announce.routes import reconcile, sorted_routes, withdraw_all
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.errors import HostError, abbreviate_list
-from pyxdp_gossip.netlink.table_routes import TableRoute
+from pyxdp_gossip.netlink.table_routes import TableRoute, routes_of
 from pyxdp_gossip.session import Address, Service
 
 
@@ -41,18 +41,27 @@ class Announcer(Checker):
         log: Any,
         previous: Checker | None = None,
     ) -> None:
-        existing = {one.address: Route(one.metric) for one in reversed(sorted_routes(config.table))}
+        found = sorted_routes(config.table)
+        existing = {route.address: Route(route.metric) for route in reversed(found)}
         if isinstance(previous, Announcer):
             existing |= previous.routes
         self.routes: Mapping[Address, Route] = {
             one.vip: existing.get(one.vip, Route()) for one in services
         }
-        # The routes that were in the table after the last update.
-        self._installed: set[TableRoute] = set()
+        # The last known content of the table. It stands while the table cannot be read.
+        self._installed = set(found)
         self.route_error = ""
         self.restored: tuple[Address, ...] = ()
         self.restored_at = 0
         super().__init__(config, services, vrf, log, previous)
+
+    @property
+    def lacks_route(self) -> bool:
+        """Whether an error leaves a VIP without any route, and not just with an outdated metric."""
+        if not self.route_error:
+            return False
+        wanted = {vip for vip, route in self.routes.items() if route.metric is not None}
+        return not wanted <= {route.address for route in self._installed}
 
     def set_routes(self, routes: Mapping[Address, Route]) -> None:
         """Logs the changed routes, and lets the thread install them."""
@@ -98,13 +107,14 @@ class Announcer(Checker):
     def _update_routes(self) -> str:
         """Makes the table match `routes`, and returns why that failed, or ""."""
         wanted = {vip: one.metric for vip, one in self.routes.items() if one.metric is not None}
-        before, self._installed = self._installed, set()
+        routes = {TableRoute(vip, metric) for vip, metric in wanted.items()}
+        before = self._installed
         try:
-            added, conflict = reconcile(self.config.table, wanted)
+            self._installed = set(routes_of(self.config.table))
+            added, conflict = reconcile(self.config.table, wanted, self._installed)
         except HostError as error:
-            return str(error)
-        if not conflict:
-            self._installed = {TableRoute(vip, metric) for vip, metric in wanted.items()}
+            return "" if routes == self._installed else str(error)
+        self._installed = (self._installed & routes) | added
         if deleted := {route.address for route in added & before}:
             self.restored = tuple(vip for vip in wanted if vip in deleted)
             self.restored_at = time.monotonic_ns()

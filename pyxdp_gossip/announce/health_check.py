@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from typing import Final
 
 from pyxdp_gossip.config.announce import HTTP_PORTS, Target
+from pyxdp_gossip.errors import SHORTAGES
 from pyxdp_gossip.netlink.vrf import bind_to_vrf
 from pyxdp_gossip.session import format_endpoint
 
@@ -50,6 +51,8 @@ async def run_check(
     except ssl.SSLError as error:
         return f"{target}: TLS error ({error.reason})"
     except OSError as error:
+        if error.errno in SHORTAGES:
+            return None
         return f"{target}: {os.strerror(error.errno) if error.errno else error}"
     except ValueError:  # The status line exceeds the reader's limit.
         return f"{target}: {NO_HTTP}"

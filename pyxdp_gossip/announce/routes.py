@@ -27,7 +27,9 @@ class Reconciled(NamedTuple):
     conflict: str
 
 
-def reconcile(table: int, wanted: Mapping[Address, int]) -> Reconciled:
+def reconcile(
+    table: int, wanted: Mapping[Address, int], existing: set[TableRoute] | None = None
+) -> Reconciled:
     """Makes the table match the wanted routes.
 
     New routes are added before old ones are removed, so a VIP keeps a route while its metric
@@ -35,11 +37,12 @@ def reconcile(table: int, wanted: Mapping[Address, int]) -> Reconciled:
 
     Args:
         wanted: Maps each VIP to its metric.
+        existing: The routes in the table, if the caller has just read them.
 
     Raises:
         HostError: The kernel refused a request.
     """
-    existing = set(routes_of(table))
+    existing = set(routes_of(table)) if existing is None else existing
     routes = {TableRoute(vip, metric) for vip, metric in wanted.items()}
     added = {route for route in routes - existing if add_route(table, route)}
     for route in existing - routes:

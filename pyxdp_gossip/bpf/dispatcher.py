@@ -34,7 +34,7 @@ from pyxdp_gossip.bpf.failures import (
 )
 from pyxdp_gossip.bpf.libbpf import OBJECT_DIR, BpfObject, open_object, uses_map
 from pyxdp_gossip.bpf.libxdp import ffi, lib
-from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.errors import SHORTAGES, HostError
 
 SECTION: Final = b"xdp"
 PROGRAM: Final = b"xg_entry"
@@ -95,7 +95,7 @@ def _open_dispatcher(ifindex: int) -> Iterator[Any]:
 
     Raises:
         HostError: A dispatcher is attached but cannot be read. Either this libxdp is too old, or
-            this process lacks CAP_SYS_ADMIN.
+            this process lacks CAP_SYS_ADMIN or a free descriptor.
     """
     lib.xg_capture_libxdp()
     found = lib.xdp_multiprog__get_from_ifindex(ifindex)
@@ -104,6 +104,8 @@ def _open_dispatcher(ifindex: int) -> Iterator[Any]:
             raise HostError(NEWER_DISPATCHER)
         if -code == errno.EPERM and any(PINS.glob(f"dispatch-{ifindex}-*")):
             raise HostError(NO_PRIVILEGE)
+        if -code in SHORTAGES:
+            raise HostError(f"cannot read the XDP dispatcher: {os.strerror(-code)}")
         yield None
         return
     try:

@@ -82,8 +82,8 @@ class TableGrowth:
         return True
 
     def _begin_copying(self) -> LargerTable:
-        larger = self._loading.result()
         try:
+            larger = self._loading.result()
             self._table.begin_growth(self._buckets, larger.memory.pages)
         except OSError as error:
             raise HostError(
@@ -93,7 +93,7 @@ class TableGrowth:
 
     def close(self) -> None:
         """Frees the programs that have not been put to use. It waits for the first stage."""
-        with contextlib.suppress(HostError):
+        with contextlib.suppress(HostError, OSError):
             larger = self._loading.result()
             if not self._is_in_maps:
                 larger.close()

@@ -120,11 +120,11 @@ class ErrorThrottle:
         self._last_seen_at: dict[str, float] = {}  # when each error last occurred, oldest first
 
     @contextlib.contextmanager
-    def catch(self, kind: type[Exception]) -> Iterator[None]:
+    def catch(self, *kinds: type[Exception]) -> Iterator[None]:
         """Works like `contextlib.suppress`, but logs the error."""
         try:
             yield
-        except kind as error:
+        except kinds as error:
             self.log_once(error)
 
     def log_once(self, message: object) -> None:

@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 
-from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.errors import HostError, suppress_absence
 from pyxdp_gossip.netlink.messages import (
     ADDRESS,
     IFA_ADDRESS,
@@ -264,12 +264,10 @@ def _ethtool(name: str, command: int, size: int, argument: int = 0) -> bytes | N
     """
     reply = array.array("B", struct.pack("=II", command, argument).ljust(size, b"\0"))
     request = struct.pack("16sP", name.encode(), reply.buffer_info()[0]).ljust(40, b"\0")
-    try:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-            fcntl.ioctl(control, SIOCETHTOOL, request)
-    except OSError:
-        return None
-    return reply.tobytes()
+    with suppress_absence(f"query {name}"), socket.socket(type=socket.SOCK_DGRAM) as control:
+        fcntl.ioctl(control, SIOCETHTOOL, request)
+        return reply.tobytes()
+    return None
 
 
 def _driver(name: str) -> str | None:
@@ -313,23 +311,19 @@ def stack_tx_queues(device: Link) -> int | None:
     Returns None if sysfs lacks the device, as it does if it belongs to another network namespace.
     """
     folder = Path("/sys/class/net", device.name)
-    try:
+    with suppress_absence(f"read {folder}"):
         if (folder / "address").read_text().strip() != device.mac.hex(":"):
             return None
         return sum(name.startswith("tx-") for name in os.listdir(folder / "queues"))
-    except OSError:
-        return None
+    return None
 
 
 def current_mtu(device: Link) -> int:
-    """Returns a device's MTU faster than `link` does, or `device.mtu` if the query fails."""
+    """Returns a device's MTU faster than `link` does, or `device.mtu` if it is gone."""
     request = struct.pack("16s24x", device.name.encode())
-    try:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-            reply = fcntl.ioctl(control, SIOCGIFMTU, request)
-    except OSError:
-        return device.mtu
-    return int.from_bytes(reply[16:20], sys.byteorder)
+    with suppress_absence(f"query {device.name}"), socket.socket(type=socket.SOCK_DGRAM) as control:
+        return int.from_bytes(fcntl.ioctl(control, SIOCGIFMTU, request)[16:20], sys.byteorder)
+    return device.mtu
 
 
 def rx_ring_size(name: str) -> int:

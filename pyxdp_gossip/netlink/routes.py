@@ -11,12 +11,12 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from itertools import islice
 from operator import attrgetter
 
+from pyxdp_gossip.errors import suppress_absence
 from pyxdp_gossip.netlink.interfaces import (
     MAC_BYTES,
     link_indexes,
@@ -424,7 +424,7 @@ def default_route(version: int, vrf: int = 0, links_max: int | None = None) -> D
 
 def _names(indexes: Iterable[int]) -> Iterator[str]:
     for index in indexes:
-        with suppress(OSError):  # The interface has just been deleted.
+        with suppress_absence("read an interface's name"):  # It may just have been deleted.
             yield socket.if_indextoname(index)
 
 

@@ -16,6 +16,7 @@ from pyxdp_gossip.agent.health.host_checks import (
     IngressCheck,
     UdpReplyCheck,
     bound_elsewhere,
+    conntrack_full,
     descriptors_exhausted,
     filter_missed,
     merged_lost,
@@ -93,6 +94,7 @@ class Health:
         return [
             *pop_checks.CHECKS,
             lambda _: descriptors_exhausted(),
+            lambda _: conntrack_full(),
             lambda _: network.underlay.problems(),
             lambda _: network.peers.problems() if network.underlay.is_up else {},
             lambda view: network.echoes.problems(view.now),
@@ -189,7 +191,7 @@ class Health:
         state = self._summary()
         if state != self._reported or now - self._reported_at >= CHECK_INTERVAL_NS:
             self._reported_at, self._reported = now, state
-            self.bound_elsewhere = bound_elsewhere(self._context.plane)
+            self.bound_elsewhere = bound_elsewhere(self._context.plane, self.bound_elsewhere)
             self._load = self._sampler.sample(self._context.plane.reports.totals(), now)
             for check in (merged_lost, filter_missed):
                 faults = check(self._context.plane, self._load.increases)

@@ -22,6 +22,7 @@ from pyxdp_gossip.dataplane.programs import tc
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.event_records import EventKind, unpack_records
+from pyxdp_gossip.netlink import conntrack
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
@@ -274,7 +275,9 @@ class HostSettingsCheck:
         return found
 
 
-def bound_elsewhere(plane: Dataplane) -> frozenset[Service]:
+def bound_elsewhere(
+    plane: Dataplane, before: frozenset[Service] = frozenset()
+) -> frozenset[Service]:
     """Returns the services whose listeners do not get the packets that other hosts forward here."""
     listeners = Listeners(one.port for one in plane.settings.services)
     names = plane.settings.config.host.uplinks
@@ -286,7 +289,14 @@ def bound_elsewhere(plane: Dataplane) -> frozenset[Service]:
             and any(listeners.bound_elsewhere(one, uplink.link, names) for uplink in plane.uplinks)
         )
     except HostError:  # The next check retries the query.
-        return frozenset()
+        return before
+
+
+def conntrack_full() -> Faults:
+    """Checks that conntrack has room for new flows."""
+    if (percent := conntrack.table_use_percent()) < conntrack.FULL_PERCENT:
+        return {}
+    return problems.CONNTRACK_FULL.faults(percent=percent)
 
 
 def descriptors_exhausted() -> Faults:

@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from pyxdp_gossip.agent.health.load import Load
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
+from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
 from pyxdp_gossip.problems import TRANSIENT_NS, Faults
@@ -52,13 +54,15 @@ class HealthMonitor:
 
     Args:
         host: this host's id.
-        checks: each returns the faults that exist now, by problem code.
+        checks: each returns the faults that exist now, by problem code. If a check cannot query
+            the kernel, its last result stands.
         log: a logger as returned by `log_of()`.
     """
 
     def __init__(self, host: int, checks: Sequence[HealthCheck], log: Any) -> None:
         self._host = host
         self._checks = checks
+        self._results: dict[HealthCheck, Faults] = {}
         self._log = log
         self._problems: dict[str, Problem] = {}
         self._transient_until: dict[str, int] = {}
@@ -75,7 +79,11 @@ class HealthMonitor:
         Args:
             wall: the current time in seconds since 1970, recorded as the start of each new problem.
         """
-        faults = {code: fault for check in self._checks for code, fault in check(view).items()}
+        faults: Faults = {}
+        for check in self._checks:
+            with suppress(HostError, OSError):
+                self._results[check] = check(view)
+            faults |= self._results.get(check, {})
         for code, fault in faults.items():
             self._add(code, wall, *fault)
         for code in [code for code in self._problems if code not in faults]:

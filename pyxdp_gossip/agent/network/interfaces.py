@@ -18,14 +18,6 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.session import Address
 
 
-def _index_of(name: str) -> int:
-    """Returns the index of the interface with this name or alternative name, or 0."""
-    try:
-        return netlink.index_of(name)
-    except HostError:
-        return 0
-
-
 class InterfaceMonitor:
     """Follows one interface. The caller runs `check` whenever the network has changed.
 
@@ -91,7 +83,10 @@ class InterfaceMonitor:
         """Whether the interface exists, but the XDP program is no longer attached to it."""
         if self.state is InterfaceState.GONE or not netlink.link_exists(self._uplink.link.index):
             return False
-        return not self._dataplane.has_interface(self._uplink)
+        try:
+            return not self._dataplane.has_interface(self._uplink)
+        except HostError:  # A dispatcher cannot be read without a free descriptor.
+            return False
 
     def check(self) -> bool:
         """Reads the interface's current state, and handles any change.
@@ -146,7 +141,7 @@ class InterfaceMonitor:
         with suppress(OSError):  # The interface has just disappeared; the next check detects that.
             name = socket.if_indextoname(uplink.link.index)
             if (name, socket.if_indextoname(device.index)) != (uplink.link.name, device.name):
-                has_both = _index_of(self.name) == uplink.link.index
+                has_both = netlink.index_of(self.name) == uplink.link.index
                 uplink.name = self.name if has_both else name
                 uplink.refresh()
 
@@ -181,9 +176,9 @@ class InterfaceMonitor:
         A recreated interface gets its address only some time later, and no peer can reply to this
         host without that address.
         """
-        if _index_of(self.name):
+        if netlink.index_of(self.name):
             self._uplink.name = self.name
-        is_there = _index_of(self._uplink.name) != 0
+        is_there = netlink.index_of(self._uplink.name) != 0
         return is_there and netlink.interface_with(self._address) is not None
 
     def _on_recreated(self) -> None:

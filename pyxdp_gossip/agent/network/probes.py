@@ -26,6 +26,7 @@ from pyxdp_gossip.forward.templates import CLIENT_MTU
 from pyxdp_gossip.gossip.events import (
     MemberChanged,
     ProbeAnswered,
+    ProbeRefused,
     ProbeWanted,
     SocketQueryAnswered,
     SocketQueryWanted,
@@ -76,6 +77,7 @@ class Probes:
         self._socket = probe_socket
         self._routing = routing
         self._pending: dict[int, tuple[int, Address]] = {}
+        self._refused: list[ProbeRefused] = []
 
     def send(self, wanted: ProbeWanted) -> None:
         """Sends a liveness probe to one host."""
@@ -101,6 +103,7 @@ class Probes:
                 address, payloads = _path_probes(path, tries_sizes, echo)
                 for payload in payloads:
                     self._socket.send(address, path.tunnel_port, payload)
+                    self._note_result(host)
 
     def request_echo(self, host: int, way: Echo, flow: int, echo_len_max: int) -> bool:
         """Sends a host a probe to forward back, as large as a client's packet if the paths allow.
@@ -121,6 +124,16 @@ class Probes:
             self._pending.pop(next(iter(self._pending)))
         self._pending[wanted.nonce] = (wanted.host, wanted.address)
         self._socket.send(str(wanted.address), wanted.tunnel_port, payload)
+        self._note_result(wanted.host, wanted.nonce)
+
+    def _note_result(self, host: int, nonce: int | None = None) -> None:
+        if self._socket.has_failed_locally:
+            self._refused.append(ProbeRefused(host, nonce))
+
+    def pop_refused(self) -> list[ProbeRefused]:
+        """Returns the probes and queries that this host has dropped since the last call."""
+        refused, self._refused = self._refused, []
+        return refused
 
     def receive(self) -> Iterator[ProbeAnswered | SocketQueryAnswered]:
         """Yields the replies that come from the queried host and have a valid cookie."""

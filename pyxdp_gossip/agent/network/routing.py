@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Final, NamedTuple
@@ -30,12 +29,9 @@ def _existing_links(uplinks: Sequence[Uplink]) -> list[netlink.Link]:
     """Returns the current state of the interfaces that still exist.
 
     Raises:
-        HostError: all the interfaces are gone.
+        HostError: all the interfaces are gone, or a query has failed.
     """
-    found = []
-    for uplink in uplinks:
-        with suppress(HostError):
-            found.append(netlink.link(uplink.name))
+    found = [netlink.link(uplink.name) for uplink in uplinks if netlink.index_of(uplink.name)]
     return found or [netlink.link(uplinks[0].name)]
 
 
@@ -235,8 +231,9 @@ class Routing:
 
     def refresh(self) -> None:
         """Looks up all paths again. Call it after a network change, and while a path is missing."""
-        self.error, self._was_refused = None, False
+        self.error, self._was_refused = None, True
         self._refresh_flood()
+        self._was_refused = False
         for host in self._peers:
             self._try_refresh_peer(host)
         self._set_flood_copies()
@@ -306,7 +303,7 @@ class Routing:
         """Refreshes one host's path. A failure is retried later, and affects no other host."""
         try:
             self._refresh_peer(host)
-        except HostError as error:
+        except (HostError, OSError) as error:
             self.error, self._was_refused = str(error), True
 
     def _refresh_peer(self, host: int) -> None:

@@ -19,7 +19,8 @@ from ipaddress import IPv6Address
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import READ_BATCH, DatagramReader
 from pyxdp_gossip.descriptors.closing import Closing, closed_at_fork
-from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.errors import SHORTAGES, HostError
+from pyxdp_gossip.netlink import conntrack
 from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.netlink.vrf import bind_to_device, bind_to_vrf
 from pyxdp_gossip.session import Address, format_endpoint
@@ -43,7 +44,7 @@ IPV6_FREEBIND = 78  # include/uapi/linux/in6.h
 _TRANSIENT_ERRORS = frozenset({
     errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN, errno.ECONNREFUSED,
     errno.EPERM, errno.EACCES, errno.EAGAIN, errno.ENOBUFS, errno.EMSGSIZE,
-    errno.EADDRNOTAVAIL, errno.ENODEV, errno.EINVAL,
+    errno.EADDRNOTAVAIL, errno.ENODEV, errno.EINVAL, errno.ENOMEM,
 })  # fmt: skip
 
 
@@ -234,7 +235,7 @@ class GossipSocket(Closing):
         A network error is counted instead of raised, and the gossip treats it as packet loss.
         """
         for target in self._destinations if destination is None else (destination,):
-            if _send(self._unicast, data, target):
+            if _send(self._unicast, data, target) == 0:
                 self._sent += 1
             else:
                 self._send_failed += 1
@@ -269,15 +270,29 @@ class GossipSocket(Closing):
         self._readers.clear()
 
 
-def _send(opened: socket.socket, data: bytes, target: tuple[str, int]) -> bool:
-    """Sends one datagram, and returns False after a transient error."""
+def _send(opened: socket.socket, data: bytes, target: tuple[str, int]) -> int:
+    """Sends one datagram, and returns the errno of a transient error, or 0."""
     try:
         opened.sendto(data, target)
     except OSError as error:
         if error.errno not in _TRANSIENT_ERRORS:
             raise
-        return False
-    return True
+        return error.errno
+    return 0
+
+
+def _is_shortage(error: int) -> bool:
+    """Returns whether a send has failed for lack of a resource of this host.
+
+    A full conntrack table gives the same EPERM as a firewall that cuts this host off. EAGAIN is no
+    shortage, because the datagrams that await a dead host's ARP reply fill the socket's buffer.
+    """
+    if error != errno.EPERM:
+        return error in SHORTAGES
+    try:
+        return conntrack.table_use_percent() >= conntrack.FULL_PERCENT
+    except OSError as unread:
+        return unread.errno in SHORTAGES
 
 
 def _is_link_scoped_group(address: Address) -> bool:
@@ -332,6 +347,9 @@ class ProbeSocket(Closing):
             their cookie is derived from it.
         vrf: index of the VRF device that has the address, or 0.
 
+    Attributes:
+        has_failed_locally: whether the last `send` failed for lack of memory or conntrack entries.
+
     Raises:
         HostError: this machine does not have the address.
     """
@@ -340,6 +358,7 @@ class ProbeSocket(Closing):
         family = socket.AF_INET if address.version == 4 else socket.AF_INET6
         level, option = MTU_DISCOVER[address.version]
         self._sockets: dict[int, socket.socket] = {}
+        self.has_failed_locally = False
         self._epoll = select.epoll()
         # Each probe consumes one of these random bytes to choose its source port.
         self._random_bytes = bytearray()
@@ -371,7 +390,9 @@ class ProbeSocket(Closing):
             if not self._random_bytes:
                 self._random_bytes += os.urandom(RANDOM_BATCH)
             flow = self._random_bytes.pop()
-        return _send(self._ports[flow % PROBE_PORTS], payload, (address, port))
+        error = _send(self._ports[flow % PROBE_PORTS], payload, (address, port))
+        self.has_failed_locally = _is_shortage(error)
+        return error == 0
 
     def receive(self, limit: int = 64) -> list[tuple[bytes, tuple[str, int]]]:
         """Returns up to `limit` waiting replies from each port. ICMP errors are ignored."""

@@ -4,7 +4,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 from pyxdp_gossip import problems
@@ -56,6 +57,7 @@ class Underlay:
         self._routing = routing
         self._errors = errors
         self._refresh_at = 0
+        self._has_failed = False
         self.refreshes = 0
 
     @property
@@ -70,12 +72,12 @@ class Underlay:
 
     @property
     def needs_refresh(self) -> bool:
-        """Whether a peer's path or an interface is missing.
+        """Whether a peer's path or an interface is missing, or the last refresh has failed.
 
-        The agent must then poll, because either can return without a netlink notification.
+        The agent must then poll, because each can end without a netlink notification.
         """
         any_gone = any(one.state is InterfaceState.GONE for one in self._interfaces)
-        return not self._routing.complete or any_gone
+        return self._has_failed or not self._routing.complete or any_gone
 
     @property
     def lacks_program(self) -> bool:
@@ -97,26 +99,34 @@ class Underlay:
     def _refresh(self) -> None:
         for queues in self._queues:
             queues.poll_soon()  # The MTU may have changed.
-        any_exists = False
+        any_exists = self._has_failed = False
         for interface in self._interfaces:
             if interface.lacks_program:
                 self._errors.log_once(
                     f"the XDP program was detached from {interface.name}, so the agent reattaches "
                     "it; to remove it permanently, run `pyxdp-gossip leave`"
                 )
-            with self._errors.catch(HostError):
+            with self._retried_on_error():
                 any_exists |= interface.check()
         if not any_exists:
             return
-        with self._errors.catch(HostError):
+        with self._retried_on_error():
             self._routing.refresh()
         if self._routing.error:
             self._errors.log_once(self._routing.error)
 
+    @contextmanager
+    def _retried_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except (HostError, OSError) as error:
+            self._has_failed = True
+            self._errors.log_once(error)
+
     def check_queues(self, now: int) -> None:
         """Matches the AF_XDP loops to the current RX queues; `now` is in ns."""
         for queues in self._queues:
-            with self._errors.catch(HostError):
+            with self._errors.catch(HostError, OSError):
                 queues.check(now)
 
     def problems(self) -> Faults:

@@ -142,6 +142,8 @@ class Dispatcher:
         while (event := parts.core.next_event()) is not None:
             HANDLERS[type(event)](self, event, now)
             parts.context.publish(event)
+        for refused in parts.network.probes.pop_refused():
+            parts.core.handle_event(refused, now)
         parts.hand_off.flush()
         if records := parts.resets.flush():
             parts.sessions.history.record_resets(records)

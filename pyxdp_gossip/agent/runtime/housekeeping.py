@@ -39,7 +39,7 @@ class Housekeeper:
         parts.hand_off.housekeeping(now)
         if underlay.needs_refresh and underlay.may_refresh(now):
             self._refresh_underlay(now)
-        elif parts.serving.addresses.is_address_missing:
+        elif parts.serving.addresses.needs_check:
             self.check_addresses(now)
         underlay.check_queues(now)
         if now >= self._reattach_at:
@@ -79,7 +79,7 @@ class Housekeeper:
         parts = self._parts
         if parts.network.underlay.lacks_program:
             self._refresh_underlay(now)
-        with parts.context.errors.catch(HostError):
+        with parts.context.errors.catch(HostError, OSError):
             parts.pins_lock.refresh()
             if missing := parts.dataplane.reattach():
                 parts.sessions.events.resync_soon()

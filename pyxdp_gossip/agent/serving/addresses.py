@@ -48,9 +48,10 @@ class AddressCheck:
         self._gone_since = dict.fromkeys(were_local, 0)
         self._duplicates: set[Address] = set()
         self._lost_at: int | None = None  # when the underlay address was first found missing
+        self._failed_at: int | None = None  # the time of the last check, if its query failed
 
     def check(self, vips: Iterable[Address], now: int) -> None:
-        """Checks the addresses. Call it after each network change, and while `is_address_missing`.
+        """Checks the addresses. Call it after each network change, and while `needs_check`.
 
         Args:
             now: in ns.
@@ -61,12 +62,15 @@ class AddressCheck:
         """
         vips = frozenset(vips)
         wanted = vips | {self._address}
+        if self._failed_at is not None:
+            self._postpone(now - self._failed_at)
         try:
             local = netlink.local_addresses(wanted, self._vrf)
             self._duplicates = netlink.duplicates(wanted - local)
         except (HostError, OSError):
-            return  # A failed query is no reason to stop the agent.
-        self.local = local
+            self._failed_at = now
+            return
+        self.local, self._failed_at = local, None
         self._ever_local = (self._ever_local | local) & wanted
         gone = self._ever_local - local - {self._address} - self._duplicates
         self._gone_since = {vip: self._gone_since.get(vip, now) for vip in gone}
@@ -77,6 +81,17 @@ class AddressCheck:
             self._lost_at = now
         if self.missing(now) and self._host.address is None:
             self._raise_if_replaced(vips)
+
+    def _postpone(self, unknown_ns: int) -> None:
+        """Does not count a time without a result as missing, since an address may have returned."""
+        self._gone_since = {vip: since + unknown_ns for vip, since in self._gone_since.items()}
+        if self._lost_at is not None:
+            self._lost_at += unknown_ns
+
+    @property
+    def needs_check(self) -> bool:
+        """Whether `check` must be repeated even without a network change."""
+        return self.is_address_missing or self._failed_at is not None
 
     def is_local(self, vip: Address) -> bool | None:
         """Returns whether a VIP is local, or None if it never was."""
@@ -104,7 +119,7 @@ class AddressCheck:
         interface = self._host.interface
         try:
             address = netlink.first_address(interface, self._address.version, vips)
-        except HostError:
+        except (HostError, OSError):
             return  # The interface has no address yet.
         if address == self._address:
             # The interface still has the same address, although that address is not local. This

@@ -74,7 +74,7 @@ class Announcing:
     @property
     def missing(self) -> str:
         """Names the routes if they cannot be installed, or is ""."""
-        return "its routes" if self._announcer and self._announcer.route_error else ""
+        return "its routes" if self._announcer and self._announcer.lacks_route else ""
 
     def target(self, service: Service) -> Target | None:
         """Returns the target of a service's health check, if it has one."""

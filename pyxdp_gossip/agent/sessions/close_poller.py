@@ -75,7 +75,7 @@ class ClosePoller:
                 self._live.move_to_end(one)
             try:
                 ended = self._find_closed([close_record(one, now) for one in batch], now)
-            except HostError:
+            except (HostError, OSError):
                 if not any(found):
                     raise
                 break  # Return the closes that were already found, so that they are not lost.

@@ -65,7 +65,7 @@ class Resync:
         while self._steps is not None and time.monotonic_ns() < pause_at:
             try:
                 records = next(self._steps, None)
-            except HostError:
+            except (HostError, OSError):
                 self._steps = None
                 self.request()
                 raise

@@ -113,7 +113,7 @@ class Sessions:
             self._context.log.warning("resets not counted", text=text)
         self._core.handle_event(SocketEvents(self.udp.initial_sessions(now)), now)
         # Housekeeping retries a failed read. Until then, floods reach these sessions.
-        with self._context.errors.catch(HostError):
+        with self._context.errors.catch(HostError, OSError):
             self._core.handle_event(self.events.initial_sockets(now), now)
 
     def read(self, now: int) -> bool:
@@ -182,6 +182,6 @@ class Sessions:
             self.events.resync_soon()
 
     def _report(self, events: Iterable[IncomingEvent], now: int) -> None:
-        with self._context.errors.catch(HostError):  # A failed query is retried later.
+        with self._context.errors.catch(HostError, OSError):  # A failed query is retried later.
             for event in events:
                 self._core.handle_event(event, now)

@@ -77,13 +77,19 @@ class TableSizes:
         for family in filter(self._context.config.table.grows, plane.maps.tables):
             sessions = demand(family)
             if sessions > GROW_AT * plane.settings.sessions_max[family] and (
-                size := larger_size(family, sessions, plane.settings.buckets, memory_limit())
+                size := larger_size(family, sessions, plane.settings.buckets, self._memory_limit())
             ):
                 if not plane.growth:
                     self._family = family
                     plane.begin_growth(family, size)
                 return True
         return False
+
+    def _memory_limit(self) -> int:
+        """Returns 0 while the limit is unknown, because a growth beyond it kills the process."""
+        with self._context.errors.catch(HostError):
+            return memory_limit()
+        return 0
 
     def _expected(self, family: int, snapshot: int) -> int:
         """Estimates a table's open sessions, once it has what the other hosts have announced.
@@ -124,7 +130,7 @@ class TableSizes:
         try:
             if not plane.continue_growth():
                 return True
-        except HostError as error:
+        except (HostError, OSError) as error:
             self._paused_until = now + RETRY_NS
             self._context.errors.log_once(f"the session table cannot grow: {error}")
             return False

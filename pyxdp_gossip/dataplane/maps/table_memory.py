@@ -15,6 +15,7 @@ from typing import Final
 from pyxdp_gossip._native import map_over
 from pyxdp_gossip.bpf.failures import system_error
 from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.errors import suppress_absence
 
 BUCKET_BYTES: Final = {4: 128, 6: 192}
 """The memory for one bucket, by address family. It includes the writer's own 64 bytes."""
@@ -54,12 +55,15 @@ def memory_limit(cgroups: Path = CGROUPS, own: Path = Path("/proc/self/cgroup"))
     Args:
         cgroups: The mount point of the cgroup file systems.
         own: The file that lists this process's cgroups.
+
+    Raises:
+        HostError: The limits cannot be read at the moment.
     """
     machine = os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE
     limits = [machine * MACHINE_SHARE]
-    with contextlib.suppress(OSError):
+    with suppress_absence(f"read {own}"):
         for path in _limit_files(cgroups, own.read_text()):
-            with contextlib.suppress(OSError, ValueError):  # The file is missing, or says "max".
+            with suppress_absence(f"read {path}"), contextlib.suppress(ValueError):  # "max"
                 limits.append(int(path.read_text()) * CGROUP_SHARE)
     return int(min(limits))
 
@@ -90,7 +94,7 @@ def _find_cgroup(cgroups: Path, named: Path, pid: int) -> Path:
         return named
     everywhere = (Path(folder) for folder, _, _ in os.walk(cgroups))
     for folder in chain([cgroups / named], everywhere):
-        with contextlib.suppress(OSError):  # The cgroup is missing or threaded.
+        with suppress_absence(f"read {folder}"):  # The cgroup is missing or threaded.
             if str(pid) in (folder / "cgroup.procs").read_text().split():
                 return folder.relative_to(cgroups)
     return named

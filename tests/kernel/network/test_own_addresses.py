@@ -13,6 +13,7 @@ from pyxdp_gossip.agent.serving.addresses import LOST_AFTER_NS, AddressCheck
 from pyxdp_gossip.config.host import HostConfig
 from pyxdp_gossip.errors import HostError
 from tests.kernel.namespaces import Namespace, connect
+from tests.kernel.shortage import no_descriptors
 from tests.waiting import wait_for
 
 ADDRESS, OTHER = ip_address("10.8.0.11"), ip_address("10.8.0.51")
@@ -64,6 +65,21 @@ def test_configured_address_is_waited_for_until_it_comes_back(host: Namespace) -
     host.ip(f"addr add {ADDRESS}/24 dev eth0")
     assert run_check(host, addresses, 2 * LOST_AFTER_NS) == set()
     assert addresses.missing(2 * LOST_AFTER_NS) == ""
+
+
+def test_address_is_not_lost_while_the_routes_cannot_be_read(host: Namespace) -> None:
+    addresses = AddressCheck(HostConfig(1, "eth0"), ADDRESS, 0)
+    run_check(host, addresses, 0)
+    host.ip(f"addr del {ADDRESS}/24 dev eth0")
+    host.ip(f"addr del {VIP}/32 dev lo")
+    run_check(host, addresses, 1)
+    with no_descriptors():
+        for now in (2, 2 * LOST_AFTER_NS):
+            addresses.check([VIP], now)
+    assert not addresses.missing(now)
+    assert not addresses.gone_before(LOST_AFTER_NS)
+    run_check(host, addresses, now)
+    assert addresses.missing(now + LOST_AFTER_NS)
 
 
 def test_address_check_survives_a_netlink_error(
