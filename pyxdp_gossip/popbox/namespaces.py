@@ -51,7 +51,7 @@ def set_defaults(namespace: str) -> None:
     try:
         with inside(namespace):
             for key, value in IPV4_DEFAULTS.items():
-                for scope in ("all", "default"):
+                for scope in ("all", "default", "lo"):
                     Path(f"/proc/sys/net/ipv4/conf/{scope}/{key}").write_text(str(value))
     except OSError as error:
         raise BoxError(f"setting the sysctls of {namespace}: {error}") from None

@@ -8,6 +8,7 @@ from tests.kernel.dataplane_fixture import own_namespaces
 STOCK = (
     "all.rp_filter=2",
     "default.rp_filter=2",
+    "lo.rp_filter=2",
     "default.promote_secondaries=1",
     "all.forwarding=1",
 )
