@@ -6,6 +6,7 @@ from __future__ import annotations
 import sys
 from typing import Final
 
+from tools.locks import locked
 from tools import conda_forge
 from tools.needs import MissingError
 from tools.paths import ROOT
@@ -20,10 +21,10 @@ PACKAGES: Final = (
 
 def fetch() -> None:
     """Fetches the programs, unless they are there already."""
-    if (BIN / "helm").exists() and (BIN / "traefik").exists():
-        return
     try:
-        conda_forge.install(PREFIX, *PACKAGES)
+        with locked(PREFIX):
+            if not ((BIN / "helm").exists() and (BIN / "traefik").exists()):
+                conda_forge.install(PREFIX, *PACKAGES)
     except MissingError as error:
         sys.exit(str(error))
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from tools.locks import locked
 from tools.debian_packages import mirror
 from tools.needs import CannotRunError
 from tools.paths import ROOT
@@ -89,8 +90,11 @@ class Disk:
         Raises:
             CannotRunError: the installation failed.
         """
-        if self.image.exists():
-            return
+        with locked(WORK / f"{self.suite}-{self.architecture}"):
+            if not self.image.exists():
+                self._install()
+
+    def _install(self) -> None:
         print(f"installing Debian {self.suite} for {self.architecture} on a disk", flush=True)
         for old in WORK.glob(f"{self.suite}-{self.architecture}-*"):
             shutil.rmtree(old)
