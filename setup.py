@@ -161,7 +161,7 @@ def layout_digest(csrc: Path = ROOT / "csrc") -> int:
 # Maps the digest of these headers to that of version 0.3.0, whose pinned maps have the same shapes
 # and meaning. The two versions thus adopt each other's maps. A rollback depends on that, because
 # 0.3.0 forgets its peers when it rebuilds the maps. CONTRIBUTING.md says when to update the key.
-SAME_LAYOUT = {0x1F32333B672AB39C: 0x8254934C4D7105C3}
+SAME_LAYOUT = {0xDA34E2341A22DF83: 0x8254934C4D7105C3}
 HEADERS_DIGEST = layout_digest()
 LAYOUT_DIGEST = SAME_LAYOUT.get(HEADERS_DIGEST, HEADERS_DIGEST)
 

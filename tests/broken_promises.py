@@ -181,7 +181,7 @@ CHANGES: Final = (
     Change(
         "a table growth that fails ends no agent",
         "pyxdp_gossip/agent/sessions/table_sizes.py",
-        "except HostError as error:",
+        "except (HostError, OSError) as error:",
         "except KeyError as error:",
         GROWTH_TESTS,
     ),

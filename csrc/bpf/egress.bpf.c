@@ -86,9 +86,37 @@ static __always_inline int has_long_header(struct __sk_buff *skb, __u32 offset)
 	return first & XG_QUIC_LONG;
 }
 
+/* Returns whether a reply with a long header belongs to a protocol that would be mistaken for QUIC.
+ * Other protocols that share a port with QUIC avoid its first octets (RFC 9443 section 3). Only a
+ * Version Negotiation packet has an id of over 20 octets (RFC 9000 section 17.2). Nearly a quarter
+ * of all random replies meet this test. */
+static __always_inline int disproves_quic(const __u8 *head)
+{
+	return (head[0] & XG_QUIC_FIXED) && xg_quic_version(head) &&
+	       head[XG_QUIC_HEAD - 1] > XG_QUIC_ID_MAX;
+}
+
+static __always_inline void forget_quic(struct xg_udp_service *service)
+{
+	if (service->id_len)	/* All CPUs share this cache line. */
+		service->id_len = service->is_greased = 0;
+}
+
+/* Returns whether the token length at `offset` may be 0, as in each Initial of a server (RFC 9000
+ * section 17.2.2). Its two highest bits only give the size of the number. */
+static __always_inline int lacks_token(struct __sk_buff *skb, __u32 offset)
+{
+	__u8 first;
+
+	return !bpf_skb_load_bytes(skb, offset, &first, 1) && !(first & 0x3f);
+}
+
 /* Returns the key of the id that the server chose in a long header, and records the id's length.
  * Returns 0 for a Retry packet, which opens no connection. It also returns 0 unless the QUIC
- * version is 1 or 2, because only a known 32-bit version shows that the service uses QUIC. */
+ * version is 1 or 2, because only a known 32-bit version shows that the service uses QUIC.
+ *
+ * A busy encrypted protocol has that version by chance within days, and a server may be replaced.
+ * So a service becomes QUIC only by a server's Initial, and a later reply can undo that. */
 static __always_inline __u64 read_server_id(struct __sk_buff *skb, __u32 offset,
 					    struct xg_udp_service *service)
 {
@@ -98,6 +126,10 @@ static __always_inline __u64 read_server_id(struct __sk_buff *skb, __u32 offset,
 
 	if (bpf_skb_load_bytes(skb, offset, head, sizeof(head)))
 		return 0;
+	if (disproves_quic(head)) {
+		forget_quic(service);
+		return 0;
+	}
 	type = xg_quic_type(head[0], xg_quic_version(head));
 	if (type < 0 || type == XG_QUIC_RETRY)
 		return 0;
@@ -110,6 +142,8 @@ static __always_inline __u64 read_server_id(struct __sk_buff *skb, __u32 offset,
 	XG_BARRIER_VAR(size);
 	if (size < XG_QUIC_KEY_MIN || size > XG_QUIC_ID_MAX ||
 	    bpf_skb_load_bytes(skb, offset + 1, words, size))
+		return 0;
+	if (!service->id_len && (type != XG_QUIC_INITIAL || !lacks_token(skb, offset + 1 + size)))
 		return 0;
 	if (service->id_len != len)
 		service->id_len = len;
@@ -210,7 +244,9 @@ static __always_inline void record_datagram(struct __sk_buff *skb, struct xg_pac
 	at = bpf_map_lookup_elem(&answered_clients, &key);
 	if (at && now - *at >= RECORD_INTERVAL_NS)
 		*at = now;
-	if ((service->flags & XG_SERVICE_MAY_BE_QUIC) && has_long_header(skb, payload))
+	if (!(service->flags & XG_SERVICE_MAY_BE_QUIC))
+		forget_quic(state);	/* The map outlasts a change of `sessions`. */
+	else if (has_long_header(skb, payload))
 		id = read_server_id(skb, payload, state);
 	if (id) {
 		record_handshake(&key, id, at != NULL, is_short_initial(skb, payload), now);

@@ -17,6 +17,9 @@
 /* The time allowed for the owner's claim to arrive after a packet is flooded. The owner's agent
  * sends the claim at once, and the local agent reads it in its next iteration. */
 #define XG_CLAIM_DELAY_NS 400000000ull
+/* An older record is from an earlier failure, although the three bits that count a host's failures
+ * may have wrapped to its value. The time is twice the longest RTO of Linux (TCP_RTO_MAX). */
+#define XG_FAILURE_AGE_MAX_NS 240000000000ll
 /* The longest pause between two floods for an unclaimed UDP client. */
 #define XG_REFLOOD_MAX_MS 60000u
 /* How long after a liveness probe the probing host's agent is assumed to handle this host's
@@ -147,9 +150,11 @@ XG_INLINE int xg_failure_cause(__u16 flags)
 }
 
 /* Returns whether `client`, which may be NULL, was recorded during this failure of `owner`. */
-XG_INLINE int xg_is_same_failure(const struct xg_lost_client *client, __u16 owner, __u16 flags)
+XG_INLINE int xg_is_same_failure(const struct xg_lost_client *client, __u16 owner, __u16 flags,
+				 __u64 now)
 {
-	return client && client->owner == owner && client->loss == (flags & XG_OWNER_LOSS);
+	return client && client->owner == owner && client->loss == (flags & XG_OWNER_LOSS) &&
+	       (__s64)(now - client->flooded_ns) < XG_FAILURE_AGE_MAX_NS;
 }
 
 /* Tracks the data that the client of a lost session sends. New data restarts the client's timeout,
@@ -184,7 +189,8 @@ XG_INLINE int xg_lost_rule_of(const struct xg_config *cfg, const struct xg_packe
 		return XG_LOST_NEEDS_QUERY;
 	if (packet->tcp_flags & XG_TCP_RST)
 		return XG_LOST_RST;
-	if (!xg_is_same_failure(client, owner, flags) || !xg_is_same_session(packet, client->seq))
+	if (!xg_is_same_failure(client, owner, flags, now) ||
+	    !xg_is_same_session(packet, client->seq))
 		return XG_LOST_FIRST;
 	if (data && client->has_data && packet->seq == client->seq)
 		client->is_retransmitted = 1;

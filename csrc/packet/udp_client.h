@@ -47,7 +47,7 @@ enum xg_udp_server {
 
 /* The state of one UDP service of this host, written by the XDP and egress programs. */
 struct xg_udp_service {
-	__u8 id_len;	/* The length of the server's QUIC ids, or 0 before its first handshake. */
+	__u8 id_len;	/* The length of the server's QUIC ids, or 0 unless it speaks QUIC. */
 	__u8 is_greased;	/* A client has cleared the fixed bit (RFC 9287). */
 	__u8 server;		/* The enum xg_udp_server from the latest lookup. */
 	__u8 initials;		/* The QUIC Initials among `unanswered` that have found a server. */

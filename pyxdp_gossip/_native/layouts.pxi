@@ -171,10 +171,15 @@ def last_miss_in(entry not None, u64 hashed):
     return (miss.seq, miss.ack) if miss.tag == hashed >> 32 else None
 
 
-def lost_client_flags(entry not None):
-    """Returns `is_done`, `is_reset` and `has_data` of a `struct xg_lost_client`."""
+def lost_client_flags(entry not None, since_ns=0):
+    """Returns `is_done`, `is_reset` and `has_data` of a `struct xg_lost_client`.
+
+    All are false if the client was flooded before `since_ns`.
+    """
     cdef xg_lost_client client
     copy_in(&client, sizeof(client), "struct xg_lost_client", entry)
+    if client.flooded_ns < since_ns:
+        return False, False, False
     return client.is_done, client.is_reset, client.has_data
 
 

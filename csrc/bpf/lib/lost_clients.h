@@ -221,7 +221,8 @@ __noinline int classify_lost_client(struct xdp_md *ctx, const struct xg_packet *
 		return LOST_HOLD;
 	if (rule == XG_LOST_FIRST || !client) {
 		is_counted =
-			xg_is_same_failure(client, found->owner, found->lost) && !client->is_reset;
+			xg_is_same_failure(client, found->owner, found->lost, monotonic_ns()) &&
+			!client->is_reset;
 		if (!rate_limit_allows(cfg, XG_LIMIT_SEEN))
 			return LOST_RATE_LIMITED;
 		record_first_flood(packet, found, slot, data);

@@ -66,6 +66,7 @@ class TickleScheduler:
         # The failed hosts that await a round of tickles. That round covers the clients whose
         # packets this host has recently forwarded to the failed host.
         self._forwarded_due: set[int] = set()
+        self._failed_at: dict[int, int] = {}  # When the latest failure of each host was noticed.
         self._idle_due_at: dict[int, int] = {}  # when each host's idle clients are due for a round
         self._orphans: list[bytes] = []
         self._round_sender = PacedSender()
@@ -79,6 +80,8 @@ class TickleScheduler:
     def on_sessions_lost(self, event: SessionsLost, now: int) -> None:
         """Schedules the tickles for a failed host's clients, according to the reset policy."""
         self._follow_ups.set_policy(event.host, event.fate, now)
+        if event.fate == HOLD:
+            self._failed_at[event.host] = now
         if event.fate != HOLD:
             self._forwarded_due.add(event.host)
         elif event.was_dead and self._idle_after_s:
@@ -117,8 +120,9 @@ class TickleScheduler:
             records, self._orphans = self._orphans, []
             return self._tickle_orphans(records, tcp_rows(self._services))
         if self._forwarded_due:
-            keys = self._lost_keys(self._forwarded_due.pop())
-            return self._tickle_forwarded(keys, tcp_rows(self._services))
+            host = self._forwarded_due.pop()
+            keys, failed_at = self._lost_keys(host), self._failed_at.get(host, now)
+            return self._tickle_forwarded(keys, tcp_rows(self._services), failed_at)
         for host, due_at in self._idle_due_at.items():
             if now >= due_at and self._follow_ups.policy_of(host) == RESET:
                 del self._idle_due_at[host]
@@ -149,7 +153,9 @@ class TickleScheduler:
             clients = (one for one in each_record(records) if needs_reminder(one[1], key_in(one)))
             yield from paced(partial(send, services=services), clients, FOLLOW_UPS_PER_S)
 
-    def _tickle_forwarded(self, keys: Mapping[int, Iterator[bytes]], services: bytes) -> Job:
+    def _tickle_forwarded(
+        self, keys: Mapping[int, Iterator[bytes]], services: bytes, failed_at: int
+    ) -> Job:
         """Tickles the clients whose packets this host has recently forwarded to the failed host.
 
         A client that only receives data goes silent once its last acknowledgement has been
@@ -163,7 +169,7 @@ class TickleScheduler:
                 self._maps.by_name, family, lost, time.monotonic_ns()
             )
         ]
-        is_quiet = self._maps.lost_clients.is_quiet
+        is_quiet = partial(self._maps.lost_clients.is_quiet, since=failed_at)
         send = partial(self._packets.tickle_known, services=services)
         for pause in (DELAYS_NS[0] / NS_PER_S, 0):
             records = [one for one in records if is_quiet(one[1], key_in(one))]

@@ -77,18 +77,18 @@ class LostClientMaps:
         is_done, _, _ = self._flags(family, key)
         return not is_done
 
-    def is_quiet(self, family: int, key: bytes) -> bool:
+    def is_quiet(self, family: int, key: bytes, since: int = 0) -> bool:
         """Returns whether a client needs a tickle, because it may send nothing by itself.
 
         Returns False if the client was already reset, or if it sent data to this host and will
-        therefore retransmit.
+        therefore retransmit. The records never expire, so one from before `since` is ignored.
         """
-        _, is_reset, has_data = self._flags(family, key)
+        _, is_reset, has_data = self._flags(family, key, since)
         return not (is_reset or has_data)
 
-    def _flags(self, family: int, key: bytes) -> tuple[bool, bool, bool]:
+    def _flags(self, family: int, key: bytes, since: int = 0) -> tuple[bool, bool, bool]:
         client = self._maps["lost_clients"].lookup(self._client_key(family, key))
-        return lost_client_flags(client) if client else (False, False, False)
+        return lost_client_flags(client, since) if client else (False, False, False)
 
     def _client_key(self, family: int, key: bytes) -> bytes:
         return session_hash(self._hash_keys[family], key).to_bytes(8, "little")

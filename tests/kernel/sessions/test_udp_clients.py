@@ -329,3 +329,51 @@ def test_plain_udp_session_needs_a_second_exchange_a_second_later(answering: Ans
     assert answering.arrives(b"a question", answering.new_client(), 6) == "passed_udp_new"
     assert answering.view(bytes(answering.frame(b"a question", port, 6))) is KernelView.FULL
     assert answering.view(bytes(answering.frame(b"a question", 9, 6))) is KernelView.ABSENT
+
+
+def is_quic(answering):
+    return answering.arrives(short(bytes(20)), answering.new_client()) == "miss_flooded"
+
+
+@pytest.mark.parametrize(
+    ("reply", "is_handshake"),
+    [
+        (from_server(SERVER_ID), True),
+        (greased(from_server(SERVER_ID)), True),
+        (from_server(SERVER_ID, 1, V2), True),
+        (from_server(SERVER_ID)[:-99] + b"\x40" + bytes(98), True),
+        (from_server(SERVER_ID)[:-99] + b"\x17" * 99, False),
+        (from_server(SERVER_ID, HANDSHAKE), False),
+    ],
+    ids=["Initial", "greased", "version 2", "long token length", "token", "no Initial"],
+)
+def test_service_becomes_quic_only_by_a_servers_initial(answering, reply, is_handshake):
+    answering.reset(id_len=0)
+    answering.answer(reply, answering.new_client())
+    assert is_quic(answering) == is_handshake
+
+
+def test_random_replies_undo_quic_until_the_next_handshake(answering):
+    source = random.Random(1)
+    for _ in range(20):
+        answering.answer(source.randbytes(100), answering.new_client())
+    assert not is_quic(answering)
+    answering.answer(from_server(SERVER_ID), answering.new_client())
+    assert is_quic(answering)
+
+
+@pytest.mark.parametrize(
+    "start",
+    ["ff 00000000 ff", "c0 ff00001d 14", "7f ffffffff ff", "80 ffffffff ff"],
+    ids=["version negotiation", "draft 29", "stateless reset", "RTP"],
+)
+def test_other_replies_from_a_quic_port_do_not_undo_quic(answering, start):
+    answering.answer(bytes.fromhex(start) + bytes(300), answering.new_client())
+    assert is_quic(answering)
+
+
+def test_service_that_was_changed_to_datagrams_forgets_quic(answering):
+    maps, slot = answering.plane.maps.by_name, SERVICES[6, "udp", PORT]
+    maps["udp_services"].update(slot.to_bytes(4, "little"), b"\x08" + bytes(11))
+    answering.answer(b"an answer", answering.new_client(), 6)
+    assert answering.arrives(short(bytes(20)), answering.new_client(), 6) == "passed_udp_new"

@@ -355,3 +355,19 @@ def test_client_whose_data_cannot_be_flooded_is_not_reset(host: HostUnderTest, s
     assert send() == "miss_no_flood"
     host.set_flood()
     assert send() == "miss_flooded"
+
+
+def test_record_of_an_earlier_outage_does_not_count_in_a_later_one(host, send):
+    owners, lost_clients = host.plane.owners, host.plane.maps.lost_clients
+    owners.set_fate(PEER, HOLD, is_cut_off=True)
+    assert send() == "miss_flooded"
+    (client,) = unpack_records(host.plane.packet_events.read(9))
+    assert not lost_clients.is_quiet(client.family, client.key, host.clock.now_ns)
+    for _ in range(8):  # The count of failures wraps.
+        host.clock.advance(60)
+        owners.set_fate(PEER, 0)
+        owners.set_fate(PEER, RESET, is_cut_off=True)
+    assert lost_clients.is_quiet(client.family, client.key, host.clock.now_ns)
+    heartbeat(host)
+    assert send() == "miss_flooded"
+    assert owners.waiting(PEER) == 1

@@ -85,8 +85,8 @@ class Survivor:
         missed = SimpleNamespace(is_quiet=self._is_unanswered, needs_follow_up=self._is_unanswered)
         return SimpleNamespace(table4=table4, table6=table6, lost_clients=missed, by_name=self)
 
-    def _is_unanswered(self, _family: int, key: bytes) -> bool:
-        return key not in self.answered
+    def _is_unanswered(self, _family: int, key: bytes, since: int = 0) -> bool:
+        return key not in self.answered or since > 0  # The clients have answered at the time 0.
 
     def set_policy(self, policy: int, *, was_dead: bool = True) -> None:
         """Sets the reset policy for host 3's clients. A failure always begins with HOLD."""
@@ -301,3 +301,15 @@ def test_each_client_of_a_gone_backend_gets_three_tickles(survivor: Make) -> Non
     host.scheduler.on_orphans([record_of_key(4, KEYS[0], 0, 0), record_of_key(6, KEY6, 0, 0)])
     host.run(5)
     assert host.tickled_idle() == sorted([KEYS[0], KEY6] * 3)
+
+
+def test_client_that_sent_during_an_earlier_outage_is_tickled(survivor):
+    host = survivor()
+    host.forwarded, host.answered = {KEYS[0]}, {KEYS[0]}
+    host.scheduler.on_sessions_lost(SessionsLost(FAILED, HOLD, was_dead=True), host.now)
+    host.scheduler.on_host_returned(FAILED)
+    host.run(10)
+    host.set_policy(HOLD)
+    host.set_policy(RESET)
+    host.run(1)
+    assert host.tickled() == [KEYS[0]] * 2
