@@ -6,8 +6,8 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from tools.locks import locked
 from tools import conda_forge
+from tools.locks import locked
 from tools.needs import MissingError
 from tools.paths import ROOT
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tools.locks import locked
 from tools.debian_packages import mirror
+from tools.locks import locked
 from tools.needs import CannotRunError
 from tools.paths import ROOT
 
