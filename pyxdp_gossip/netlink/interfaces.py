@@ -86,6 +86,7 @@ ETHTOOL_GTXCSUM = 0x16
 ETHTOOL_GSTRINGS = 0x1B
 ETHTOOL_GFLAGS = 0x25
 ETHTOOL_GPFLAGS = 0x27
+ETHTOOL_GGRO = 0x2B
 ETHTOOL_GRXRINGS = 0x2D
 ETHTOOL_GCHANNELS = 0x3C
 ETH_FLAG_RXVLAN = 1 << 8
@@ -352,6 +353,12 @@ def private_flags(name: str) -> dict[str, bool]:
 def has_tx_checksum_offload(name: str) -> bool | None:
     """Returns whether TX checksum offload is enabled, or None if the driver does not report it."""
     reply = _ethtool(name, ETHTOOL_GTXCSUM, 8)
+    return None if reply is None else reply[4:8] != bytes(4)
+
+
+def has_gro(name: str) -> bool | None:
+    """Returns whether GRO is enabled, or None if the query fails."""
+    reply = _ethtool(name, ETHTOOL_GGRO, 8)
     return None if reply is None else reply[4:8] != bytes(4)
 
 

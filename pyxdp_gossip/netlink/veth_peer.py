@@ -12,7 +12,9 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from pyxdp_gossip.netlink.interfaces import RTM_GETLINK, Link, has_tx_checksum_offload
+from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.device import query_state
+from pyxdp_gossip.netlink.interfaces import RTM_GETLINK, Link, has_gro, has_tx_checksum_offload
 from pyxdp_gossip.netlink.messages import (
     IFLA_IFNAME,
     IFLA_LINK,
@@ -47,11 +49,13 @@ class VethPeer:
         command: The prefix that runs a command in the peer's namespace, such as
             "ip netns exec router ". It is "" if the peer is in this namespace.
         has_checksum_offload: Whether the peer has TX checksum offload enabled, or None if unknown.
+        has_napi: Whether the peer has GRO or a native XDP program, or None if unknown.
     """
 
     name: str
     command: str
     has_checksum_offload: bool | None
+    has_napi: bool | None = None
 
 
 UNKNOWN_PEER: Final = VethPeer("PEER", "in the network namespace of the veth's peer (PEER): ", None)
@@ -63,18 +67,17 @@ def veth_peer_of(link: Link) -> VethPeer:
     Finding a peer in another network namespace needs privileges. That namespace must also be a
     named namespace (`ip netns`) or the namespace of PID 1.
     """
-    with NetlinkSocket(NETLINK_ROUTE) as netlink, suppress(NetlinkError, OSError):
+    with NetlinkSocket(NETLINK_ROUTE) as netlink, suppress(NetlinkError, HostError, OSError):
         local = _interface(netlink, link.index, {})
         index, namespace = number(local.get(IFLA_LINK)), local.get(IFLA_LINK_NETNSID)
         if namespace is None:
-            name = socket.if_indextoname(index)
-            return VethPeer(name, "", has_tx_checksum_offload(name))
+            return _query_peer(socket.if_indextoname(index), "")
         peer_name = string(
             _interface(netlink, index, {IFLA_TARGET_NETNSID: namespace})[IFLA_IFNAME]
         )
         for path, command in _namespaces():
             if _nsid(netlink, path) == namespace:
-                return VethPeer(peer_name, command, _checksum_offload_in(path, peer_name))
+                return _query_peer_in(path, peer_name, command)
     return UNKNOWN_PEER
 
 
@@ -104,22 +107,29 @@ def _nsid(netlink: NetlinkSocket, path: Path) -> bytes | None:
     return None
 
 
-def _checksum_offload_in(path: Path, name: str) -> bool | None:
-    """Queries an interface's TX checksum offload in another network namespace.
+def _query_peer(name: str, command: str) -> VethPeer:
+    """Queries the settings of a peer in the calling thread's network namespace."""
+    program = query_state(socket.if_nametoindex(name)).attached
+    has_napi = (program is not None and program.mode == "native") or has_gro(name)
+    return VethPeer(name, command, has_tx_checksum_offload(name), has_napi)
+
+
+def _query_peer_in(path: Path, name: str, command: str) -> VethPeer:
+    """Queries the settings of a peer in another network namespace.
 
     The query runs in a temporary thread, so the calling thread stays in its own namespace.
     """
-    found: list[bool | None] = []
+    found: list[VethPeer] = []
 
     def query() -> None:
         import ctypes
 
         libc = ctypes.CDLL(None, use_errno=True)
-        with suppress(OSError), path.open("rb") as file:
+        with suppress(HostError, OSError), path.open("rb") as file:
             if libc.setns(file.fileno(), CLONE_NEWNET) == 0:
-                found.append(has_tx_checksum_offload(name))
+                found.append(_query_peer(name, command))
 
     thread = threading.Thread(target=query, name="xg-far-end")
     thread.start()
     thread.join()
-    return found[0] if found else None
+    return found[0] if found else VethPeer(name, command, None)

@@ -169,11 +169,13 @@ def veth_peer(setup: Setup) -> Iterator[SettingFault]:
 
     A peer with neither XDP nor GRO has no NAPI instance, so the kernel drops these packets
     (veth_xdp_xmit() in drivers/net/veth.c, Linux 7.3). Linux before 6.3 does not report whether the
-    peer can receive them, so the check finds no fault there.
+    peer can receive them, so the peer's own settings decide there.
     """
     name, device = setup.uplink.name, setup.uplink.device
-    if device.kind == "veth" and has_xdp_xmit(device.index) is False:
-        peer = veth_peer_of(device)
+    if device.kind != "veth" or (reported := has_xdp_xmit(device.index)):
+        return
+    peer = veth_peer_of(device)
+    if reported is False or peer.has_napi is False:
         yield SettingFault(
             f"the veth peer of {name} drops the packets that the XDP program sends, such as probe "
             "replies",

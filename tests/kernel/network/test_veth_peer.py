@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from pyxdp_gossip import netlink
+from pyxdp_gossip.afxdp.xsk import XskProgram
+from pyxdp_gossip.dataplane.checks import host_settings
 from pyxdp_gossip.dataplane.checks.host_settings import Setup, checks_of
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.netlink.veth_peer import UNKNOWN_PEER, VethPeer, veth_peer_of
@@ -54,8 +56,29 @@ def seen_from(namespace: Namespace, name: str) -> VethPeer:
 def test_peer_in_the_same_namespace_needs_no_command_prefix(far: Namespace) -> None:
     far.ip("link add x0 type veth peer name x1")
     far.exec("ethtool -K x1 tx off")
-    assert seen_from(far, "x0") == VethPeer("x1", "", False)
-    assert seen_from(far, "x1") == VethPeer("x0", "", True)
+    assert seen_from(far, "x0") == VethPeer("x1", "", False, False)
+    assert seen_from(far, "x1") == VethPeer("x0", "", True, False)
+
+
+def test_peer_that_drops_xdp_frames_is_found_as_before_linux_6_3(
+    netns: MakeNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(host_settings, "has_xdp_xmit", lambda _: None)
+    near, far = netns("n"), netns("p")
+    near.ip(f"link add x0 up type veth peer name x1 netns {far.name}")
+    far.ip("link set x1 up")
+    setup = Setup(near.run(Uplink, "x0"), "native", None, 4, ())
+
+    def is_reported() -> bool:
+        return bool(near.run(lambda: list(host_settings.veth_peer(setup))))
+
+    assert is_reported()
+    with far.run(lambda: XskProgram("x1", mode="skb")):
+        assert is_reported()
+    with far.run(lambda: XskProgram("x1", mode="native")):
+        assert not is_reported()
+    far.exec("ethtool -K x1 gro on")
+    assert not is_reported()
 
 
 def test_peer_in_an_unnamed_namespace_is_not_found(far: Namespace) -> None:
