@@ -86,8 +86,8 @@ COUNTER_ADVICE: Final = {
     "icmp_flooded": NOTHING,
     "icmp_forwarded": NOTHING,
     "icmp_unknown": NOTHING,
-    "loop_behind": "Nothing while an agent restarts, or on a virtio NIC with spare queues. "
-    f"Elsewhere, it should be rare. {LOOPS}",
+    "loop_behind": "Nothing while an agent restarts, on a virtio NIC with spare queues, or with "
+    f"jumbo frames before Linux 6.6. Elsewhere, it should be rare. {LOOPS}",
     "loop_lost": "Nothing after an agent was killed: clients retransmit. Otherwise report a bug.",
     "loop_stale": "Find out why the agent was frozen: a stopped process, or a suspended machine.",
     "filter_missed": "`pyxdp-gossip status` names the filter that is in the way "

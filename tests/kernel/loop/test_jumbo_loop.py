@@ -24,6 +24,7 @@ def link(request: pytest.FixtureRequest) -> Iterator[JumboLink]:
         yield made
 
 
+@pytest.mark.needs(linux="6.6")
 def test_loop_recycles_all_buffers_of_jumbo_frames(link: JumboLink) -> None:
     frame = long_stray(4, SIZES[-1], udp)  # A repeated TCP segment would bypass the loop.
     expected = encapsulated(frame, ROUTE)

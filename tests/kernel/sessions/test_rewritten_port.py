@@ -31,6 +31,7 @@ from tests.kernel.plain_sockets import bound
 from tests.kernel.udp_host import CLIENT_ID, SERVER_ID, answering_host, from_server, short
 from tests.model.data_path import Entry
 from tests.waiting import wait_for
+from tools.needs import require_linux
 
 SECOND_PORT, CLIENT_PORT = 8000, 20000
 
@@ -68,6 +69,8 @@ def open_from(outside: Namespace, family: int, port: int) -> socket.socket:
 @pytest.fixture(params=[4, 6])
 def direct(request: pytest.FixtureRequest) -> Iterator[Direct]:
     """Yields a direct connection from a port that also has one to the listener through DNAT."""
+    # In older kernels, early demux gives the second SYN to the first connection's socket.
+    require_linux("6.7")
     family = request.param
     with own_namespaces() as make, ExitStack() as stack:
         inside, outside = make_pair(make, connect)

@@ -21,8 +21,10 @@ from tests.kernel.live_connection import FAMILIES
 from tests.kernel.long_strays import SIZES, long_stray
 from tests.model.formats import checksum
 from tests.waiting import wait_for
+from tools.needs import require_linux
 
 ICMP = {4: 1, 6: 58}
+BUFFER_BYTES = 3520  # A page of a veth holds this much, beside the headroom and skb_shared_info.
 
 
 @pytest.fixture(scope="module", params=["native", full("skb"), WITH_LOOP, full("skb, with a loop")])
@@ -36,6 +38,12 @@ def _no_retransmission(link: JumboLink) -> None:
     link.host.forget_segments()
 
 
+def require_loop_support(link: JumboLink, frame: bytes) -> None:
+    """Ends a test if the kernel cannot pass the frame to the link's loop, so that XDP sent it."""
+    if link.has_loop and len(frame) > BUFFER_BYTES:
+        require_linux("6.6")
+
+
 @pytest.mark.parametrize("size", SIZES)
 def test_jumbo_stray_is_forwarded_to_its_owner(link: JumboLink, family: int, size: int) -> None:
     before = link.host.plane.reports.statistics()
@@ -43,6 +51,7 @@ def test_jumbo_stray_is_forwarded_to_its_owner(link: JumboLink, family: int, siz
     link.far.send(frame)
     assert link.receive_tunnelled() == encapsulated(frame, ROUTE)
     wait_for(lambda: link.count("stray_forwarded") > before.stray_forwarded, "it to be counted")
+    require_loop_support(link, frame)
     after = link.host.plane.reports.statistics().since(before)
     risen = {name: count for name, count in after.items() if count}
     assert risen == {"stray_forwarded": 1} | ({"handed_over": 1} if link.has_loop else {})
@@ -84,6 +93,7 @@ def test_jumbo_frame_that_is_too_big_causes_an_icmp_error(
     link.far.send(frame)
     answer = link.receive(ICMP[family])
     wait_for(lambda: link.count("too_big_answered") == before + 1, "it to be counted")
+    require_loop_support(link, frame)
     if link.has_loop or size == 2000:
         assert len(answer) <= 14 + 1280
     else:
