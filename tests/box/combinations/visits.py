@@ -6,6 +6,7 @@ from __future__ import annotations
 import re
 import socket
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 from tests.box.combinations.pop import Pop
@@ -33,10 +34,13 @@ def _hand_off_problems(status: dict[str, Any]) -> set[str]:
     return {one["code"] for one in status["problems"] if one["code"].startswith("hand_off")}
 
 
-def _has_settled(status: dict[str, Any]) -> bool:
-    """Returns whether the web service has a taker, or the agent reports why it has none."""
+def _has_settled(pop: Pop, status: dict[str, Any]) -> bool:
+    """Returns whether the web service has a taker, or the agent reports why it has none.
+
+    The expected problem of another port is no such report.
+    """
     service = _web_service(status)
-    is_reported = bool(_hand_off_problems(status))
+    is_reported = bool(_hand_off_problems(status) - pop.true_problems)
     return bool(service.get("takers")) or service["forward"] == "observe" or is_reported
 
 
@@ -67,7 +71,7 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
         others = filter(pop.has_agent, set(pop.next_hops) - avoided)
         settings = {_web_service(pop.box.status(one))["forward"] for one in others}
         if settings != {"observe"}:
-            expect_status(stage, host, _has_settled, "taker")
+            expect_status(stage, host, partial(_has_settled, pop), "taker")
             pop.hand_off_problems[host] = _hand_off_problems(pop.box.status(host))
     ports = [port + shift for port in FIRST_PORTS]
     with paused_proxies(stage, paused):
@@ -81,7 +85,7 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
         one.outcome.owner = None if avoided or pop.rewrites_ports else one.host
         is_refused = one.host is None and handing_off == avoided
         if is_refused or one.host in handing_off:
-            pop.misplaced[name] += 1
+            pop.misplaced[name if is_refused else f"hand-offs of {name}"] += 1
 
 
 def leave(pop: Pop) -> None:
