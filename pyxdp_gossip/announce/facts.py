@@ -132,7 +132,7 @@ class Peer:
 
     Attributes:
         report: Its last report, or None if none has arrived.
-        is_running: Whether its gossip arrives. If not, its report may be out of date.
+        is_running: Whether it gossips and checks its proxy. If not, its report may be out of date.
         is_current: False until the peer has replied to this host's pending request for a drain.
     """
 

@@ -11,9 +11,16 @@ from pyxdp_gossip.agent.serving.evidence import Evidence
 from pyxdp_gossip.announce.facts import Peer, Report, ServiceState
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.state.member import AGENT_RUNNING
+from pyxdp_gossip.problems import NO_DESCRIPTORS
 from pyxdp_gossip.session import Service
 
 SENDS_SERVING: Final = (0, 4, 0)  # The first release that has the SERVING section.
+
+
+def _is_up_to_date(member: MemberView) -> bool:
+    """Returns whether a peer would report a change. Without descriptors, it cannot notice one."""
+    codes = (problem.code for problem in (member.report and member.report.details) or ())
+    return member.state in AGENT_RUNNING and NO_DESCRIPTORS.code not in codes
 
 
 class PeerReports:
@@ -30,7 +37,7 @@ class PeerReports:
         return [self._peer(one, request) for one in members if one.state.active]
 
     def _peer(self, member: MemberView, request: int) -> Peer:
-        is_running, serving = member.state in AGENT_RUNNING, member.serving
+        is_running, serving = _is_up_to_date(member), member.serving
         if member.report.release < SENDS_SERVING if member.report else member.is_first_release:
             is_ready = not member.was_draining and (not member.report or member.report.is_ready)
             report = Report(self._older_states(member), is_available=is_ready, is_ready=is_ready)

@@ -2,6 +2,7 @@
 """Tests routes, ready files and drains while agents are stopped or unheard, or checks hang."""
 
 import os
+import resource
 import signal
 
 import pytest
@@ -68,3 +69,15 @@ def test_drain_does_not_wait_for_checks_that_hang_behind_haproxy(make_box):
     os.killpg(box.processes_on(1)[0].pid, signal.SIGSTOP)  # This is the application.
     pop.wait_metrics(None, 100)
     box.output(1, "drain", "--wait", "--deadline", "120")
+
+
+def test_drain_does_not_rely_on_a_peer_that_cannot_check_its_proxy(make_box):
+    pop = InitPop(box := make_box(hosts=2))
+    pop.start_agents()
+    limit = box.agent(2).process.pid, resource.RLIMIT_NOFILE
+    usual = resource.prlimit(*limit)
+    resource.prlimit(*limit, (10, usual[1]))
+    wait_for(lambda: "no_descriptors" in str(box.status(1)["pop_problems"]), "it", poll_s=0.2)
+    assert box.command(1, "drain").returncode == 1
+    resource.prlimit(*limit, usual)
+    wait_for(lambda: box.command(1, "drain").returncode == 0, "the drain")
