@@ -143,7 +143,7 @@ static __always_inline __u64 read_server_id(struct __sk_buff *skb, __u32 offset,
 	if (size < XG_QUIC_KEY_MIN || size > XG_QUIC_ID_MAX ||
 	    bpf_skb_load_bytes(skb, offset + 1, words, size))
 		return 0;
-	if (!service->id_len && (type != XG_QUIC_INITIAL || !lacks_token(skb, offset + 1 + size)))
+	if (!service->id_len && (type != XG_QUIC_INITIAL || !lacks_token(skb, offset + 1 + len)))
 		return 0;
 	if (service->id_len != len)
 		service->id_len = len;
