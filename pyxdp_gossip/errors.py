@@ -7,7 +7,7 @@ Each message is one line that suggests a remedy, and the command line prints it 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from errno import EMFILE, ENFILE, ENOBUFS, ENOMEM
 from typing import TYPE_CHECKING, Final
 
@@ -98,14 +98,22 @@ SHORTAGES: Final = frozenset({EMFILE, ENFILE, ENOMEM, ENOBUFS})
 
 
 @contextmanager
-def suppress_absence(what: str) -> Iterator[None]:
-    """Suppresses an OSError that shows a file, device or feature to be unavailable.
-
-    Raises:
-        HostError: A shortage has left the answer unknown. `what` completes "cannot {what}: ...".
-    """
+def shortage_as_host_error(what: str) -> Iterator[None]:
+    """Turns an OSError of SHORTAGES into a HostError, whose message has `what` after "cannot"."""
     try:
         yield
     except OSError as error:
         if error.errno in SHORTAGES:
             raise HostError(f"cannot {what}: {error.strerror}") from error
+        raise
+
+
+@contextmanager
+def suppress_absence(what: str) -> Iterator[None]:
+    """Suppresses an OSError that shows a file, device or feature to be unavailable.
+
+    Raises:
+        HostError: A shortage has left the answer unknown.
+    """
+    with suppress(OSError), shortage_as_host_error(what):
+        yield

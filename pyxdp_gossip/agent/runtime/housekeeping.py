@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Final
 
 from pyxdp_gossip.agent.runtime.parts import Parts
-from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.errors import HostError, shortage_as_host_error
 from pyxdp_gossip.gossip.events import PathChanged
 from pyxdp_gossip.units import NS_PER_S
 
@@ -79,7 +79,8 @@ class Housekeeper:
         parts = self._parts
         if parts.network.underlay.lacks_program:
             self._refresh_underlay(now)
-        with parts.context.errors.catch(HostError, OSError):
+        # Any other OSError ends the agent, as after its program has dropped its privileges.
+        with parts.context.errors.catch(HostError), shortage_as_host_error("check the programs"):
             parts.pins_lock.refresh()
             if missing := parts.dataplane.reattach():
                 parts.sessions.events.resync_soon()
