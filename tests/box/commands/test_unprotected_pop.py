@@ -72,7 +72,7 @@ def test_host_without_services_reports_it_and_stays_ready(make_box: MakeBox) -> 
 def test_two_pops_behind_one_vip_are_reported(make_box: MakeBox) -> None:
     box = make_box(hosts=4)
     box.run_in(box.router_namespace(), ["nft", "-f", "-"], TWO_RACKS)
-    box.start_agents()
+    box.start_agents(forms=False)
     box.set_next_hops([3, 4])
     with Crowd(box, connections=60, seed=1) as crowd:
         crowd.wait_ready()
