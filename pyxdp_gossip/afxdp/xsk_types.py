@@ -4,12 +4,21 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
+
+
+class NumpyArray(Protocol):
+    """A numpy array, which type checkers do not accept as a `Buffer` before Python 3.12."""
+
+    @property
+    def __array_interface__(self) -> dict[str, Any]: ...
+
 
 if TYPE_CHECKING:
-    from pyxdp_gossip._native import _Bytes
+    from typing_extensions import Buffer
 
-    Words = _Bytes
+    # pdoc executes this block, so it cannot import the same union from the stub of `_native`.
+    Words = Buffer | NumpyArray
 
 
 @dataclass(frozen=True, slots=True)
