@@ -6,13 +6,12 @@ Each message is one line that suggests a remedy, and the command line prints it 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import contextlib
 from errno import EMFILE, ENFILE, ENOBUFS, ENOMEM
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
 
 class GossipError(Exception):
@@ -97,7 +96,7 @@ def printable(text: str) -> str:
 SHORTAGES: Final = frozenset({EMFILE, ENFILE, ENOMEM, ENOBUFS})
 
 
-@contextmanager
+@contextlib.contextmanager
 def shortage_as_host_error(what: str) -> Iterator[None]:
     """Turns an OSError of SHORTAGES into a HostError, whose message has `what` after "cannot"."""
     try:
@@ -108,12 +107,12 @@ def shortage_as_host_error(what: str) -> Iterator[None]:
         raise
 
 
-@contextmanager
+@contextlib.contextmanager
 def suppress_absence(what: str) -> Iterator[None]:
     """Suppresses an OSError that shows a file, device or feature to be unavailable.
 
     Raises:
         HostError: A shortage has left the answer unknown.
     """
-    with suppress(OSError), shortage_as_host_error(what):
+    with contextlib.suppress(OSError), shortage_as_host_error(what):
         yield
