@@ -38,7 +38,7 @@ class ServiceChanges:
         Raises:
             HostError: the kernel refused the change; nothing was changed.
         """
-        self._change_forwarding([replace(one, forward="observe") for one in services])
+        self._change_forwarding([replace(service, forward="observe") for service in services])
         self.held |= dict.fromkeys(services, code)
 
     def release(self, services: Sequence[Service]) -> None:

@@ -160,8 +160,12 @@ class RequestHandlers:
         service = _service(request["service"]) if request.get("service") is not None else None
         count, sessions = self._node._list_sessions().select(client, port, service, SESSIONS_MAX)
         rows = [
-            {"client": str(one.client), "port": one.client_port, "service": str(one.service)}
-            for one in sessions
+            {
+                "client": str(session.client),
+                "port": session.client_port,
+                "service": str(session.service),
+            }
+            for session in sessions
         ]
         return {"count": count, "sessions": rows}
 

@@ -79,7 +79,9 @@ class HandOff:
             for slot, one in (services.items() if self._rules.is_on else ())
             if one.forward != "observe" and (one.protocol == "tcp" or one.sessions == "quic")
         }
-        self._serving.servers.watch_closely({one.protocol for one in self._services.values()})
+        self._serving.servers.watch_closely(
+            {service.protocol for service in self._services.values()}
+        )
         self._evidence = {
             slot: one
             for slot, one in self._evidence.items()
