@@ -176,6 +176,7 @@ class GossipCore:
                 self._receive(data, address, now)
         else:
             self._parts.fast_path.receive(received, now, self._receive)
+            self._parts.services.translate_reports()
 
     def _receive(self, data: bytes, address: Sequence[Any], now: int) -> None:
         """Handles a datagram that the fast path declined. This is the slow path."""

@@ -27,6 +27,7 @@ class SimulatedCore(GossipCore):
         fully synced, because the digests on both sides are empty and therefore equal.
         """
         service_map = self._parts.services.service_map
+        services = service_map.translate([tuple(service_map.services.items())])
         member = Member(
             host=peer.host,
             incarnation=peer.number,
@@ -38,8 +39,8 @@ class SimulatedCore(GossipCore):
             endpoint=endpoint,
             established=True,
             generation=GENERATION,
-            services=dict(service_map.services),
-            translation=service_map.translate(service_map.services),
+            services=services,
+            translation=services.translation,
         )
         self._parts.members.add(member)
         self._parts.failure_detector.schedule_check(member)

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from pyxdp_gossip.gossip.events import (
@@ -40,6 +39,7 @@ class MemberView:
     """A read-only view of another host.
 
     Attributes:
+        services: the host's services. Hosts with the same list share one object.
         key: the id of the key that encrypted the host's latest report. The id is 0 if no report has
             arrived, or if the host does not encrypt.
         report: the host's latest report. It is None if no report has arrived, or if the host runs
@@ -50,13 +50,14 @@ class MemberView:
         offered: the local slots of the services that the host offers, or None if it announces none.
         serving: the state of the host's services by local slot, or None if it has reported none.
         is_first_release: whether the host runs the release that sends no reports.
+        slots: the local slots of those of `services` that this host has too.
     """
 
     host: int
     address: Address
     state: MemberState
     sessions: int
-    services: Collection[Service]
+    services: frozenset[Service]
     key: int = 0
     report: HostReport | None = None
     clock_ms: int = 0
@@ -65,6 +66,7 @@ class MemberView:
     offered: frozenset[int] | None = None
     serving: ServingReport | None = None
     is_first_release: bool = False
+    slots: frozenset[int] = frozenset()
 
 
 class Reports:
@@ -135,7 +137,8 @@ class Reports:
                     address=member.address,
                     state=member.state,
                     sessions=member.sessions,
-                    services=member.services.values(),
+                    services=member.services.services,
+                    slots=member.services.slots,
                     key=key,
                     report=report,
                     clock_ms=min(offsets, key=abs) if len(offsets) > 1 else 0,

@@ -5,12 +5,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyxdp_gossip.event_records import NO_SLOT
 from pyxdp_gossip.gossip.events import OffersChanged, OffersUpdated
 from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.outbox import Destination
+from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import IdleOffers, Offers
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
@@ -35,19 +35,20 @@ class OfferExchange:
         self._next_at: int | None = None
         self._serial = 0
         self._own = OffersUpdated(frozenset())
-        self._sections: tuple[IdleOffers | Offers, ...] = ()
+        self._payload = b""
 
     def change(self, offers: OffersUpdated, now: int) -> None:
         """Offers these services, and no others."""
         generation = self._service_map.generation
-        slots = offers.slots & self._service_map.services.keys()
+        slots = offers.slots.intersection(self._service_map.services)
         if not (slots or self._serial or offers.has_failure):
             return
         self._serial += 1
         self._own = OffersUpdated(slots, offers.idle & slots)
         # The idle offers come first, so that the receiver has both when it applies the offers.
         idle = [IdleOffers(generation, self._serial, self._own.idle)] if self._own.idle else []
-        self._sections = (*idle, Offers(generation, self._serial, slots))
+        sections: list[IdleOffers | Offers] = [*idle, Offers(generation, self._serial, slots)]
+        self._payload = b"".join(map(encode_message, sections))
         self._interval_ns = self._interval_min_ns
         self._schedule(now)
         self.announce(None)
@@ -58,8 +59,8 @@ class OfferExchange:
 
     def announce(self, destination: Destination) -> None:
         """Sends this host's offers to one host, or to the group if `destination` is None."""
-        if self._sections:
-            self._outbox.put(destination, DatagramType.MEMBERSHIP, *self._sections)
+        if self._payload:
+            self._outbox.put_payload(destination, DatagramType.MEMBERSHIP, self._payload)
 
     def next_timer(self) -> int | None:
         """Returns when the offers are next repeated, in ns."""
@@ -70,7 +71,7 @@ class OfferExchange:
         if self._next_at is not None and now >= self._next_at:
             self._schedule(now)
             # As a LOG, it shares the heartbeat's datagram, and wakes no agent.
-            self._outbox.put(None, DatagramType.LOG, *self._sections)
+            self._outbox.put_payload(None, DatagramType.LOG, self._payload)
 
     def _schedule(self, now: int) -> None:
         self._next_at = self._clock.beat_in(self._interval_ns, now)
@@ -102,5 +103,4 @@ class OfferExchange:
 def _slots_of(member: Member, offers: Offers | IdleOffers | None) -> frozenset[int]:
     if offers is None or offers.generation != member.generation:
         return frozenset()
-    row = memoryview(member.translation).cast("H")
-    return frozenset(row[one] for one in offers.indexes if one < len(row)) - {NO_SLOT}
+    return member.services.slots_of(offers.indexes)

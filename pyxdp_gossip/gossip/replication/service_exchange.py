@@ -7,13 +7,15 @@ from collections.abc import Mapping
 
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
 from pyxdp_gossip.gossip.replication.offers import OfferExchange
-from pyxdp_gossip.gossip.replication.service_map import ServiceMap, count_known
+from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.replication.serving import ServingExchange
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MemberTable
 from pyxdp_gossip.gossip.state.outbox import Destination
+from pyxdp_gossip.gossip.state.service_list import ServiceList
+from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import Services
 from pyxdp_gossip.session import Service
@@ -41,6 +43,9 @@ class ServiceExchange:
         self._interval_max_ns = context.timing.services_most_ms * NS_PER_MS
         self._interval_ns = self._interval_min_ns
         self._next_at = now
+        self._payloads: list[bytes] = []
+        self._encoded_for: tuple[int, int] | None = None  # A generation and a datagram's capacity.
+        self._changed: set[int] = set()  # The hosts whose reports must be translated again.
         self.service_map = ServiceMap(context.local.services)
         self.offers = OfferExchange(context, self.service_map)
         self.serving = ServingExchange(context, self.service_map)
@@ -49,8 +54,12 @@ class ServiceExchange:
     def announce(self, destination: Destination) -> None:
         """Sends this host's services to one host, or to the group if `destination` is None."""
         kind = DatagramType.LOG if destination is None else DatagramType.MEMBERSHIP
-        for services in self.service_map.parts(self._outbox.capacity.services):
-            self._outbox.put(destination, kind, services)
+        generation, capacity = self.service_map.generation, self._outbox.capacity.services
+        if self._encoded_for != (generation, capacity):
+            self._encoded_for = generation, capacity
+            self._payloads = list(map(encode_message, self.service_map.parts(capacity)))
+        for payload in self._payloads:
+            self._outbox.put_payload(destination, kind, payload)
 
     def next_timer(self) -> int:
         """Returns when the services are next announced to the group, in ns."""
@@ -79,41 +88,42 @@ class ServiceExchange:
         self.handle_timer(now)  # The announcement must precede any record of a new service.
         self.offers.on_services_changed(removed, now)
         self.serving.on_services_changed(removed, now)
+        lists = {
+            old: self.service_map.translate(part.entries for part in old.parts)
+            for old in {member.services for member in self._members}
+        }
         for member in self._members:
-            self._translate(member)
+            self._set_list(member, lists[member.services])
             # The member's records for a service were skipped as long as this host did not have that
             # service. If such a service was just added, a new snapshot supplies its sessions.
-            if member.agent_is_running and not added.isdisjoint(member.services.values()):
+            if member.agent_is_running and not added.isdisjoint(member.services.services):
                 self._snapshot_client.pull(member, now)
+        self.translate_reports()
 
     def on_services(self, delivery: MemberDatagram, services: Services) -> None:
         """Handles one part of a member's service list."""
-        member = delivery.member
-        if services.generation != member.generation:
-            member.generation = services.generation
-            member.services = {}
-        known = member.services
-        if known and all(known.get(index) == one for index, one in services.entries):
+        member, before = delivery.member, delivery.member.translation
+        known = member.services if services.generation == member.generation else ServiceList()
+        member.generation = services.generation
+        merged = self.service_map.merge(known, services.entries)
+        if merged is known is member.services:
             return  # This is only a repetition of the list.
-        member.services = self.service_map.merge(known, services.entries)
-        part = [index for index, _ in services.entries if index in member.services]
-        if self._translate(member, part if known else None) and member.misses_services:
+        self._set_list(member, merged)
+        if member.misses_services and member.translation != before:
             member.misses_services = False
             self._snapshot_client.pull(member, delivery.now)
 
-    def _translate(self, member: Member, part: list[int] | None = None) -> bool:
-        """Recomputes a member's service translation, and returns whether it has changed.
+    def translate_reports(self) -> None:
+        """Translates the offers and reports of the members whose lists have changed.
 
-        Args:
-            part: the only indexes that have changed, or None to translate all services.
+        Call it after each burst of datagrams, which often has all parts of a long list.
         """
-        before, services = member.translation, member.services
-        if part is None:
-            member.translation = self.service_map.translate(services)
-        else:
-            changed = {index: services[index] for index in part}
-            member.translation = self.service_map.translate(changed, before)
-        member.all_services_known = count_known(member.translation) == len(services)
-        self.offers.translate(member)
-        self.serving.translate(member)
-        return member.translation != before
+        while self._changed:
+            if member := self._members.get(self._changed.pop()):
+                self.offers.translate(member)
+                self.serving.translate(member)
+
+    def _set_list(self, member: Member, services: ServiceList) -> None:
+        member.services = services
+        member.translation, member.all_services_known = services.translation, services.are_all_known
+        self._changed.add(member.host)

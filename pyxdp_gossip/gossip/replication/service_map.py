@@ -6,11 +6,16 @@ from __future__ import annotations
 import hashlib
 from array import array
 from collections.abc import Iterable, Mapping
+from functools import reduce
+from weakref import WeakValueDictionary
 
 from pyxdp_gossip.config.config import SERVICES_MAX
 from pyxdp_gossip.event_records import NO_SLOT
+from pyxdp_gossip.gossip.state.service_list import ListPart, ServiceList
 from pyxdp_gossip.gossip.wire.messages import Services
 from pyxdp_gossip.session import Service, packed16
+
+Entries = tuple[tuple[int, Service], ...]
 
 
 def build_row(slot: int) -> bytes:
@@ -24,20 +29,6 @@ def slot_of(translation: bytes, index: int) -> int:
     return row[index] if index < len(row) else NO_SLOT
 
 
-def serves(translation: bytes, slot: int) -> bool:
-    """Returns whether a peer has the service that is in this host's `slot`.
-
-    `translation` is the peer's table from `ServiceMap.translate`.
-    """
-    return slot in memoryview(translation).cast("H")
-
-
-def count_known(translation: bytes) -> int:
-    """Returns how many of a peer's services this host has too."""
-    row = array("H", translation)
-    return len(row) - row.count(NO_SLOT)
-
-
 def service_id(service: Service) -> int:
     """Returns a 64-bit id for a service, which is the same on all hosts."""
     name = f"{service.protocol} {service.port} ".encode() + packed16(service.vip)
@@ -47,8 +38,12 @@ def service_id(service: Service) -> int:
 class ServiceMap:
     """Holds this host's services, and builds the translations of the peers' services.
 
+    Most peers have the same services. Equal parts and equal lists therefore exist only once, for
+    as long as some member has them.
+
     Attributes:
         services: maps each slot to its service.
+        slot_count: one more than the highest slot.
         generation: counts the changes of `services`.
     """
 
@@ -60,11 +55,14 @@ class ServiceMap:
         """Replaces the services after a reload, and starts a new generation."""
         self.services = dict(services)
         self._slots = {service: slot for slot, service in services.items()}
+        self.slot_count = max(services, default=-1) + 1
+        self._parts = WeakValueDictionary[Entries, ListPart]()
+        self._lists = WeakValueDictionary[frozenset[ListPart], ServiceList]()
         self.generation += 1
 
     def ids(self) -> bytes:
         """Returns each slot's `service_id`, as an array of native u64 for the codec's digests."""
-        row = array("Q", [0]) * (max(self.services, default=-1) + 1)
+        row = array("Q", [0]) * self.slot_count
         for slot, service in self.services.items():
             row[slot] = service_id(service)
         return row.tobytes()
@@ -81,27 +79,19 @@ class ServiceMap:
             for start in range(0, max(len(rows), 1), max_services)
         ]
 
-    def translate(self, theirs: Mapping[int, Service], earlier: bytes = b"") -> bytes:
-        """Returns a translation: an array of native u16 that maps a peer's indexes to local slots.
+    def translate(self, parts: Iterable[Entries]) -> ServiceList:
+        """Returns the list of a peer that has sent these parts."""
+        return reduce(self.merge, parts, ServiceList())
 
-        A service that this host lacks maps to `NO_SLOT`.
+    def merge(self, known: ServiceList, entries: Entries) -> ServiceList:
+        """Returns a peer's list with one part added.
 
-        Args:
-            theirs: maps each of the peer's indexes to its service.
-            earlier: a translation of the peer's other services, to which these are added.
+        The result is `known` itself if the part has no new index, or would exceed `SERVICES_MAX`.
         """
-        row = array("H", earlier)
-        row += array("H", [NO_SLOT]) * (max(theirs, default=-1) + 1 - len(row))
-        for index, service in theirs.items():
-            row[index] = self._slots.get(service, NO_SLOT)
-        return row.tobytes()
-
-    def merge(
-        self, known: Mapping[int, Service], entries: Iterable[tuple[int, Service]]
-    ) -> dict[int, Service]:
-        """Returns a peer's services with `entries` added, up to `SERVICES_MAX` services."""
-        merged = dict(known)
-        for index, service in entries:
-            if index in merged or len(merged) < SERVICES_MAX:
-                merged[index] = service
-        return merged
+        if (part := self._parts.get(entries)) is None:
+            part = self._parts[entries] = ListPart(entries, self._slots, self.services)
+        indexes = known.indexes | part.indexes
+        if indexes == known.indexes or indexes.bit_count() > SERVICES_MAX:
+            return known
+        merged = known.with_part(part)
+        return self._lists.setdefault(merged.parts, merged)

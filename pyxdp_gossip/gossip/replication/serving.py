@@ -6,7 +6,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from pyxdp_gossip.event_records import NO_SLOT
 from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
@@ -89,9 +88,5 @@ class ServingExchange:
         report = member.serving
         if report is None or report.generation != member.generation:
             return
-        states = bytearray(1 + max(self._service_map.services, default=-1))
-        slots = memoryview(member.translation).cast("H")
-        for slot, state in zip(slots, report.states, strict=False):
-            if slot != NO_SLOT:
-                states[slot] = state
-        member.served_slots = replace(report, states=bytes(states))
+        states = member.services.by_slot(report.states).ljust(self._service_map.slot_count, b"\0")
+        member.served_slots = replace(report, states=states)

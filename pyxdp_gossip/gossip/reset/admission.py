@@ -16,7 +16,6 @@ from pyxdp_gossip.event_records import (
     needs_agent_in,
 )
 from pyxdp_gossip.gossip.events import ResetWanted
-from pyxdp_gossip.gossip.replication.service_map import serves
 from pyxdp_gossip.gossip.reset.cause import reset_cause
 from pyxdp_gossip.gossip.reset.completeness import Completeness
 from pyxdp_gossip.gossip.reset.overflow import QueryOverflow
@@ -160,7 +159,7 @@ class Admission:
             for member in self._members
             if member.agent_is_running
             and member is not owner
-            and serves(member.translation, record.slot)
+            and record.slot in member.services.slots
         }
         return self._host == min((hosts - {record.host}) | {self._host})
 

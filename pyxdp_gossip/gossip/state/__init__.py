@@ -11,6 +11,7 @@ The other hosts are described by:
 
 * `member.py`: the state of one peer, and the table of its state transitions.
 * `member_table.py`: all peers, and which peers' entries in the session tables are valid.
+* `service_list.py`: a peer's services, which all peers with an equal list share.
 * `batch_window.py`: which batches of a peer's log have arrived, and which are missing.
 
 `rate_limit.py` has the token buckets and once-per-interval limits that several parts use.

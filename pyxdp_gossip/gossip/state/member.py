@@ -9,8 +9,9 @@ from enum import Enum, auto
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.state.batch_window import BatchWindow
 from pyxdp_gossip.gossip.state.outbox import Endpoint
+from pyxdp_gossip.gossip.state.service_list import ServiceList
 from pyxdp_gossip.gossip.wire.messages import CONTROL, IdleOffers, Offers, ServingReport
-from pyxdp_gossip.session import Address, Service
+from pyxdp_gossip.session import Address
 
 
 class MemberSignal(Enum):
@@ -99,7 +100,7 @@ class Member:
     has_previous: bool = False  # Whether the previous incarnation's table entries are still valid.
     was_dead: bool = False  # Whether the peer was declared dead and has not been resynced since.
     generation: int | None = None  # The generation of the peer's service list, or None if unknown.
-    services: dict[int, Service] = field(default_factory=dict)
+    services: ServiceList = field(default_factory=ServiceList)
     translation: bytes = b""
     offers: Offers | None = None
     idle_offers: IdleOffers | None = None
@@ -177,5 +178,5 @@ class Member:
         self.incarnation, self.salt = incarnation.number, incarnation.salt
         self.forget_log()
         self.generation = None
-        self.services = {}
+        self.services = ServiceList()
         self.offers = self.idle_offers = self.serving = None

@@ -12,8 +12,8 @@ import struct
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
-from functools import lru_cache
-from itertools import zip_longest
+from functools import cached_property, lru_cache
+from itertools import compress
 from typing import Any
 
 from pyxdp_gossip.config.host import HOST_ID_MAX
@@ -56,8 +56,8 @@ from pyxdp_gossip.session import PROTOCOL_NUMBERS, PROTOCOLS, Service, packed16,
 # The lowest value to which the datagram size limit can be reduced, in bytes of UDP payload. It fits
 # the minimum IPv6 MTU of 1280 (RFC 8200 section 5).
 DATAGRAM_MIN = 1200
-# The number of decoded service lists that are cached. Caching saves work because each host resends
-# the same list periodically. Each list has at most 1.3 KB.
+# The number of decoded parts of service lists that are cached. Most hosts send the same rows, also
+# if their generations differ. Each part has at most 1.3 KB.
 SERVICE_LISTS_CACHED = 1024
 OFFERS_BYTES_MAX = 512  # One bit for each of the 4,096 slots.
 SERVING_BYTES_MAX = 1024  # Two bits for each slot.
@@ -80,7 +80,9 @@ _GENERATION = struct.Struct("!I4x")
 _SERVICE = struct.Struct("!HHB3x16s")
 _OFFERS = struct.Struct("!II")
 _SERVING = struct.Struct("!IIIIB3x")
-_FOUR_STATES = [bytes(byte >> shift & 3 for shift in (0, 2, 4, 6)) for byte in range(256)]
+# These tables for `bytes.translate` extract each of a byte's four states, and a digit's value.
+_STATE_AT = [bytes(byte >> shift & 3 for byte in range(256)) for shift in (0, 2, 4, 6)]
+_BIT_OF_DIGIT = bytes.maketrans(b"01", b"\0\1")
 _HELLO = struct.Struct("!IB3x")
 _WELCOME = struct.Struct("!IH2xQ")
 _MEMBER = struct.Struct("!HHIQ16s")
@@ -305,21 +307,34 @@ def _encode_services(services: Services) -> bytes:
     )
 
 
-@lru_cache(maxsize=SERVICE_LISTS_CACHED)
+class _Entries(tuple[tuple[int, Service], ...]):
+    """A tuple that computes its hash only once, because it is looked up for each datagram."""
+
+    @cached_property
+    def _hash(self) -> int:
+        return super().__hash__()
+
+    def __hash__(self) -> int:
+        return self._hash
+
+
 def _decode_services(body: bytes) -> Services:
-    """Decodes a service list.
+    (generation,) = _fixed(_GENERATION, body)
+    rows = body[_GENERATION.size :]
+    return Services(generation, _decode_entries(rows) if rows else ())
+
+
+@lru_cache(maxsize=SERVICE_LISTS_CACHED)
+def _decode_entries(rows: bytes) -> _Entries:
+    """Decodes the rows of a service list.
 
     Entries with an unknown protocol or without a port are for later versions, and are skipped.
     """
-    (generation,) = _fixed(_GENERATION, body)
-    entries: list[tuple[int, Service]] = []
-    rows = body[_GENERATION.size :]
-    if not rows:
-        return Services(generation, ())
-    for index, port, protocol, vip in _rows(_SERVICE, rows, CAPACITY_MAX.services):
-        if port and protocol in PROTOCOLS:
-            entries.append((index, Service(unpacked16(vip), port, PROTOCOLS[protocol])))
-    return Services(generation, tuple(entries))
+    return _Entries(
+        (index, Service(unpacked16(vip), port, PROTOCOLS[protocol]))
+        for index, port, protocol, vip in _rows(_SERVICE, rows, CAPACITY_MAX.services)
+        if port and protocol in PROTOCOLS
+    )
 
 
 def _encode_offers(offers: Offers | IdleOffers) -> bytes:
@@ -328,13 +343,17 @@ def _encode_offers(offers: Offers | IdleOffers) -> bytes:
     return _OFFERS.pack(offers.generation, offers.serial) + bitmap
 
 
-@lru_cache(maxsize=OFFERS_CACHED)
 def _decode_offers(body: bytes) -> Offers:
     generation, serial = _fixed(_OFFERS, body)
     if len(body) > _OFFERS.size + OFFERS_BYTES_MAX:
         raise PeerError("malformed_body")
-    bits = reversed(f"{int.from_bytes(body[_OFFERS.size :], 'little'):b}")
-    return Offers(generation, serial, frozenset(n for n, bit in enumerate(bits) if bit == "1"))
+    return Offers(generation, serial, _decode_bitmap(body[_OFFERS.size :]))
+
+
+@lru_cache(maxsize=OFFERS_CACHED)
+def _decode_bitmap(bitmap: bytes) -> frozenset[int]:
+    bits = f"{int.from_bytes(bitmap, 'little'):b}".encode()[::-1].translate(_BIT_OF_DIGIT)
+    return frozenset(compress(range(len(bits)), bits))
 
 
 def _decode_idle_offers(body: bytes) -> IdleOffers:
@@ -345,17 +364,20 @@ def _decode_idle_offers(body: bytes) -> IdleOffers:
 def _encode_serving(report: ServingReport) -> bytes:
     flags = report.is_available | report.is_ready << 1 | report.is_draining << 2
     head = _SERVING.pack(report.generation, report.serial, report.request, report.reply_to, flags)
-    fours = zip_longest(*(report.states[first::4] for first in range(4)), fillvalue=0)
-    return head + bytes(a | b << 2 | c << 4 | d << 6 for a, b, c, d in fours)
+    bits = sum(int.from_bytes(report.states[at::4], "little") << 2 * at for at in range(4))
+    return head + bits.to_bytes(-(-len(report.states) // 4), "little")
 
 
 def _decode_serving(body: bytes) -> ServingReport:
     generation, serial, request, reply_to, flags = _fixed(_SERVING, body)
     if len(body) > _SERVING.size + SERVING_BYTES_MAX:
         raise PeerError("malformed_body")
-    states = b"".join(_FOUR_STATES[byte] for byte in body[_SERVING.size :])
+    packed = body[_SERVING.size :]
+    states = bytearray(4 * len(packed))
+    for at, table in enumerate(_STATE_AT):
+        states[at::4] = packed.translate(table)
     bits = bool(flags & 1), bool(flags & 2), bool(flags & 4)
-    return ServingReport(states, *bits, request, reply_to, generation, serial)
+    return ServingReport(bytes(states), *bits, request, reply_to, generation, serial)
 
 
 def _decode_hello(body: bytes) -> Hello:
