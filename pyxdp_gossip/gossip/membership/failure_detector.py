@@ -8,14 +8,17 @@ half of the observers accuse it. The observers are the hosts whose agents are ru
 
 A member that is dead or has left is forgotten after `forget_ms`, or as soon as another member runs
 at its address.
+
+When a rack fails, every survivor accuses each of its hosts. So accusations share datagrams, and
+neither an accusation nor a change of state may walk all members.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 
 from pyxdp_gossip.gossip.events import MemberChanged, MemberState, ProbeWanted, SupportChanged
+from pyxdp_gossip.gossip.membership.accusations import AccusationSender
 from pyxdp_gossip.gossip.membership.heartbeats import Heartbeats
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
@@ -29,7 +32,6 @@ from pyxdp_gossip.gossip.state.member import (
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX, MemberTable
 from pyxdp_gossip.gossip.state.outbox import Destination, Endpoint
 from pyxdp_gossip.gossip.state.rate_limit import OncePerInterval
-from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import (
     FITS_MSS_TO_PATHS,
     RETURNS_UNKNOWN_IDS,
@@ -73,7 +75,7 @@ class FailureDetector:
         self._host = context.local.host
         self._endpoint = context.local.address, context.local.tunnel_port
         self._tunnel_format = context.local.tunnel_format
-        self._outbox = context.outbox
+        self._accusations = AccusationSender(context, members)
         self._counters = context.counters
         self._emit = context.emit
         self._members = members
@@ -100,6 +102,9 @@ class FailureDetector:
         self._confirmation_limit = OncePerInterval(self._probe_interval_ns, MEMBERS_MAX)
         # No member needs a check or a probe before this time. `handle_timer` recomputes the time.
         self._check_at = NEVER_NS
+        self._recompute_at = 0  # `handle_timer` does not recompute it early before this time.
+        # Maps each heartbeat interval in ms to the members that expect it.
+        self._expecting: dict[int, set[int]] = {}
 
     # ---- new members ----
 
@@ -173,6 +178,7 @@ class FailureDetector:
         member.last_received_at = member.last_reachable_at = now
         was_running = member.agent_is_running
         self._signal(member, MemberSignal.RESTARTED, now)
+        self._update_heartbeat_interval(member, now)
         if was_running:  # Otherwise `_signal` has already requested the snapshot.
             self._snapshot_client.pull(member, now)
 
@@ -181,7 +187,7 @@ class FailureDetector:
             self._counters.add("members_refused")
             return False
         self.schedule_check(member)
-        self._update_heartbeat_interval(now)
+        self._update_heartbeat_interval(member, now)
         self._report(member)
         if member.agent_is_running:
             self._snapshot_client.pull(member, now)
@@ -194,15 +200,15 @@ class FailureDetector:
         Otherwise, whenever the machine's agent is down, its XDP program would reply to the probes
         for a former id, and so make that id active again.
         """
-        members = [one for one in self._members if one.address == address]
+        members = self._members.at_address(address)
         if any(one.agent_is_running for one in members):
             for member in members:
                 self._members.forget(member.host)
 
     def _is_replaced(self, member: Member) -> bool:
         """Returns whether the machine at a member's address now runs under another host id."""
-        others = (one for one in self._members if one is not member)
-        return any(one.agent_is_running and one.address == member.address for one in others)
+        sharing = self._members.at_address(member.address)
+        return any(other.agent_is_running and other is not member for other in sharing)
 
     # ---- messages from members ----
 
@@ -221,7 +227,7 @@ class FailureDetector:
         """Updates a member from its heartbeat."""
         member = delivery.member
         if (beat.address, beat.tunnel_port) != (member.address, member.tunnel_port):
-            member.address, member.tunnel_port = beat.address, beat.tunnel_port
+            self._members.move(member, beat.address, beat.tunnel_port)
             self._report(member)
             if member.is_unreachable:
                 self._members.emit_reachability(member)
@@ -233,21 +239,25 @@ class FailureDetector:
             self._emit(SupportChanged(member.host, *supported))
         member.pause_ms = beat.pause_ms
         if pace != (member.pause_ms, member.established):
-            self._update_heartbeat_interval(delivery.now)
+            self._update_heartbeat_interval(member, delivery.now)
         formats = {beat.tunnel_format, self._tunnel_format} - {0}
         self._members.set_reachability(member, has_other_encapsulation=len(formats) > 1)
         member.sessions = beat.sessions
         member.was_draining = drains = beat.state is HostState.DRAINING
         self._signal(member, MemberSignal.DRAINS if drains else MemberSignal.SERVES, delivery.now)
 
-    def _update_heartbeat_interval(self, now: int) -> None:
+    def _update_heartbeat_interval(self, changed: Member, now: int) -> None:
         """Sets this host's heartbeat interval to the shortest interval that any member expects.
 
         A member that is still joining counts as expecting `DEFAULT_HEARTBEAT_MS`. Such a member
         needs frequent heartbeats, because it detects a lost datagram only from the next heartbeat.
         """
-        peers = [one for one in self._members if one.state.active and one.salt is not None]
-        intervals = [(one.established and one.pause_ms) or DEFAULT_HEARTBEAT_MS for one in peers]
+        for hosts in self._expecting.values():
+            hosts.discard(changed.host)
+        if changed.state.active and changed.salt is not None:
+            expected = (changed.established and changed.pause_ms) or DEFAULT_HEARTBEAT_MS
+            self._expecting.setdefault(expected, set()).add(changed.host)
+        intervals = (interval for interval, hosts in self._expecting.items() if hosts)
         self._heartbeats.set_interval(min(intervals, default=NEVER_NS) * NS_PER_MS, now)
 
     def on_members(self, delivery: MemberDatagram, members: Members) -> None:
@@ -268,7 +278,7 @@ class FailureDetector:
             return
         self._members.set_state(member, after)
         if before.active != after.active:
-            self._update_heartbeat_interval(now)
+            self._update_heartbeat_interval(member, now)
         if not after.active:
             member.inactive_since = now
         accusers = dict(member.accusers)
@@ -327,10 +337,12 @@ class FailureDetector:
         self._check_at = min(self._check_at, self._due(member))
 
     def next_timer(self) -> int | None:
-        """Returns when a heartbeat may be overdue or a probe is due, in ns.
+        """Returns when a heartbeat may be overdue, or a probe or an accusation is due, in ns.
 
         The returned time may be earlier than necessary.
         """
+        if (send_at := self._accusations.next_timer()) is not None:
+            return min(send_at, self._check_at)
         return None if self._check_at == NEVER_NS else self._check_at
 
     def _due(self, member: Member) -> int:
@@ -353,14 +365,19 @@ class FailureDetector:
         return received_at + min(stretched, self._suspect_after_max_ns)
 
     def handle_timer(self, now: int) -> None:
-        """Suspects the members whose heartbeats are overdue, and sends the probes that are due."""
+        """Suspects the members whose heartbeats are overdue, and sends probes and accusations."""
         # The deadlines are recomputed early, in any call within one heartbeat interval before the
         # earliest of them, because the agent is awake then anyway. A healthy member has sent
         # another heartbeat by that time, which postpones its deadline. So a healthy member never
-        # causes an extra wake-up.
-        if now + self._heartbeat_ns < self._check_at:
-            return
+        # causes an extra wake-up. A busy agent does so only once per probe interval.
+        is_near = now + self._heartbeat_ns >= self._check_at
+        if now >= self._check_at or (is_near and now >= self._recompute_at):
+            self._check_members(now)
+        self._accusations.handle_timer(now)
+
+    def _check_members(self, now: int) -> None:
         self._check_at = NEVER_NS
+        self._recompute_at = now + self._probe_interval_ns
         for member in list(self._members):
             if not member.state.active and now >= member.inactive_since + self._forget_ns:
                 self._members.forget(member.host)
@@ -469,7 +486,7 @@ class FailureDetector:
 
     def _accuse(self, destination: Destination, accusation: Accusation) -> None:
         self._counters.add("accusations_sent")
-        self._outbox.put(destination, DatagramType.MEMBERSHIP, accusation)
+        self._accusations.add(destination, accusation)
 
     def on_accusation(self, delivery: MemberDatagram, accusation: Accusation) -> None:
         """Handles a member's accusation that a host is dead. The accused may be this host."""
@@ -484,15 +501,25 @@ class FailureDetector:
             return
         if member.state.active:
             member.accusers[delivery.member.host] = delivery.now
-            self.schedule_check(member)
-            self._declare_dead_if_quorum(member, delivery.now)
-        elif not accusation.agrees and self._confirmation_limit.allow(
-            (delivery.member.host, member.host), delivery.now
-        ):
-            # The member is already dead or has left, so this host confirms the accusation. The
-            # confirmation is sent only to the accuser, which does not reply to it. Otherwise all
-            # hosts that consider the member dead would confirm that to each other forever.
-            self._accuse(delivery.endpoint, replace(accusation, agrees=True))
+            if member.agent_is_running:
+                self.schedule_check(member)
+            else:
+                self._declare_dead_if_quorum(member, delivery.now)
+        elif not accusation.agrees:
+            self._confirm(delivery, accusation, member)
+
+    def _confirm(self, delivery: MemberDatagram, accusation: Accusation, member: Member) -> None:
+        """Confirms the accusation of a member that is already dead or has left.
+
+        The confirmation is sent only to the accuser, which does not reply to it. Otherwise all
+        hosts that consider the member dead would confirm that to each other forever.
+        """
+        if delivery.now - member.inactive_since < self._probe_interval_ns // 2:
+            # The accuser is about to read the same votes. If it has lost them, it accuses again.
+            return
+        if self._confirmation_limit.allow((delivery.member.host, member.host), delivery.now):
+            confirmation = Accusation(member.host, accusation.incarnation, agrees=True)
+            self._accuse(delivery.endpoint, confirmation)
 
     def _probe_accuser(self, member: Member, now: int) -> None:
         """Starts probing a member that accuses this host of being dead.
@@ -517,21 +544,26 @@ class FailureDetector:
           that is cut off from the network. It then declares the member dead only after
           `dead_alone_ms`.
         """
-        if member.agent_is_running:
-            return
-        observers = {
-            other.host for other in self._members if other.agent_is_running and other is not member
-        }
-        agreeing = self._recent_accusers(member, now) & observers
-        others = sum(other.state.active for other in self._members if other is not member)
-        if not member.found_dead:
-            if 2 * len(agreeing) > len(observers) + 1:
-                self._signal(member, MemberSignal.DECLARED_DEAD, now)
-        elif not observers and others:
-            if now - member.last_received_at >= self._dead_alone_ns:
-                self._signal(member, MemberSignal.DECLARED_DEAD, now)
-        elif 2 * (len(agreeing) + 1) > len(observers) + 1:
+        if member.found_dead and not self._members.running and self._members.active_count > 1:
+            is_dead = now - member.last_received_at >= self._dead_alone_ns
+        else:
+            is_dead = self._has_quorum(member, now)
+        if is_dead:
             self._signal(member, MemberSignal.DECLARED_DEAD, now)
+
+    def _has_quorum(self, member: Member, now: int) -> bool:
+        """Counts the votes against a member whose agent is not running.
+
+        The votes are validated only when there are enough of them. The invalid ones are then
+        discarded, so that they do not cause another count with each further vote.
+        """
+        observers = self._members.running
+        needed = (len(observers) + 1) // 2 + 1 - member.found_dead
+        if len(member.accusers) < needed:
+            return False
+        valid = self._recent_accusers(member, now) & observers
+        member.accusers = {host: member.accusers[host] for host in valid}
+        return len(valid) >= needed
 
 
 def _is_for_other_incarnation(accusation: Accusation, member: Member) -> bool:

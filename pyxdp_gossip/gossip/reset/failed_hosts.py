@@ -53,22 +53,23 @@ class FailedHosts:
 
     def handle_timer(self, now: int) -> None:
         """Reports new failures, and ends the grace periods that are over. Runs every iteration."""
-        for host, failure in list(self._members.failures.items()):
+        failures = self._members.failures
+        if not failures:
+            return
+        if any(failure.decided_at is None for failure in failures.values()):
+            self._pending.drop_failed_hosts_clients()
+        all_running = self._all_agents_running()
+        for host, failure in list(failures.items()):
             if failure.decided_at is None:
                 failure.decided_at = now
-                self._pending.drop_failed_hosts_clients()
                 self._report(host, failure)
             if now >= failure.decided_at + RETAIN_NS and not failure.is_unreachable:
                 self._members.forget_failure(host)
             elif now >= failure.reached_at + self._grace_ns:
-                self._end_grace_period(host, failure)
+                self._end_grace_period(host, failure, all_running)
 
-    def _end_grace_period(self, host: int, failure: HostFailure) -> None:
-        policy = (
-            RESET_ON_RETRANSMIT
-            if failure.is_unreachable or not self._all_agents_running()
-            else RESET
-        )
+    def _end_grace_period(self, host: int, failure: HostFailure, all_running: bool) -> None:
+        policy = RESET if all_running and not failure.is_unreachable else RESET_ON_RETRANSMIT
         if policy != failure.reset_policy:
             failure.reset_policy = policy
             self._members.apply_reset_policy(host, failure)
@@ -76,9 +77,8 @@ class FailedHosts:
 
     def _all_agents_running(self) -> bool:
         """Returns whether every active and reachable host has a running agent."""
-        return all(
-            one.agent_is_running or one.is_unreachable for one in self._members if one.state.active
-        )
+        stopped = map(self._members.get, self._members.active() - self._members.running)
+        return all(member is None or member.is_unreachable for member in stopped)
 
     def _report(self, host: int, failure: HostFailure) -> None:
         self._emit(SessionsLost(host, failure.reset_policy, was_dead=failure.was_dead))

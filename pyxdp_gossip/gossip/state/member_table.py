@@ -15,6 +15,7 @@ from pyxdp_gossip.gossip.events import (
 )
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member import Incarnation, Member
+from pyxdp_gossip.session import Address
 from pyxdp_gossip.units import NS_PER_MS
 
 MEMBERS_MAX = 1024  # The most peers that one host tracks.
@@ -95,6 +96,7 @@ class MemberTable:
 
     Attributes:
         failures: maps each host that has lost sessions to its `HostFailure`.
+        running: the ids of the members whose agents are running.
     """
 
     def __init__(self, context: Context, owners: Ownership, now: int) -> None:
@@ -102,6 +104,9 @@ class MemberTable:
         self._emit = context.emit
         self._owners = owners
         self._members: dict[int, Member] = {}
+        self._by_address: dict[Address, dict[int, Member]] = {}
+        self._active: set[int] = set()
+        self.running: set[int] = set()
         self.failures: dict[int, HostFailure] = {}
         self._changed_at = now  # The start of the grace period that ends at `settled_at`.
 
@@ -114,12 +119,20 @@ class MemberTable:
 
     def agent_is_running(self, host: int) -> bool:
         """Returns whether a host's agent can be expected to reply."""
-        member = self._members.get(host)
-        return member is not None and member.agent_is_running
+        return host in self.running
+
+    def at_address(self, address: Address) -> list[Member]:
+        """Returns the members at an address. There are several if a machine has changed its id."""
+        return list(self._by_address.get(address, {}).values())
 
     def active(self) -> set[int]:
         """Returns the ids of the hosts that may own sessions."""
-        return {member.host for member in self if member.state.active}
+        return set(self._active)
+
+    @property
+    def active_count(self) -> int:
+        """The number of hosts that may own sessions."""
+        return len(self._active)
 
     @property
     def settled_at(self) -> int:
@@ -155,6 +168,8 @@ class MemberTable:
         if len(self._members) >= MEMBERS_MAX and not self._evict_inactive():
             return False
         self._members[member.host] = member
+        self._index_address(member)
+        self.set_state(member, member.state)
         # A host that was removed from the member list may return while its failure record still
         # exists.
         self.forget_failure(member.host)
@@ -175,11 +190,29 @@ class MemberTable:
         member = self._members.get(host)
         if member is not None and not member.state.active:
             del self._members[host]
+            self._unindex_address(member)
             self._emit(MemberForgotten(host))
 
     def set_state(self, member: Member, state: MemberState) -> None:
         """Sets a member's state."""
         member.state = state
+        (self._active.add if state.active else self._active.discard)(member.host)
+        (self.running.add if member.agent_is_running else self.running.discard)(member.host)
+
+    def move(self, member: Member, address: Address, tunnel_port: int) -> None:
+        """Sets a member's tunnel endpoint."""
+        self._unindex_address(member)
+        member.address, member.tunnel_port = address, tunnel_port
+        self._index_address(member)
+
+    def _index_address(self, member: Member) -> None:
+        self._by_address.setdefault(member.address, {})[member.host] = member
+
+    def _unindex_address(self, member: Member) -> None:
+        sharing = self._by_address.get(member.address, {})
+        sharing.pop(member.host, None)
+        if not sharing:
+            self._by_address.pop(member.address, None)
 
     def restart(self, member: Member, incarnation: Incarnation) -> None:
         """Switches a member to a new incarnation. Its old entries stay valid until `complete`."""

@@ -62,8 +62,7 @@ SERVICE_LISTS_CACHED = 1024
 OFFERS_BYTES_MAX = 512  # One bit for each of the 4,096 slots.
 SERVING_BYTES_MAX = 1024  # Two bits for each slot.
 OFFERS_CACHED = 64  # Hosts with the same services mostly send the same bytes.
-# The maximum number of sections that a received datagram may have. This version sends fewer than
-# ten.
+# The maximum number of sections that a received datagram may have.
 SECTIONS_MAX = 64
 TAG_BYTES = 16  # The tag size of both AEADs: RFC 5116 section 5.1, RFC 8439 section 2.8.
 
