@@ -70,7 +70,7 @@ COUNTER_ADVICE: Final = {
     "dropped_no_flags": "Nothing: only port scans and forged packets look like this.",
     "dropped_tiny_fragment": "Nothing: only forged packets look like this.",
     "flood_copies": "Nothing. Without multicast, each flood is copied to each host.",
-    "flood_copies_lost": LOOPS,
+    "flood_copies_lost": "If it keeps rising, check the routes and the MTU to the other hosts.",
     "flood_syn": NOTHING,
     "flood_unknown": "Nothing: all hosts but the owner drop a flood.",
     "fragment_forwarded": NOTHING,
@@ -106,7 +106,8 @@ COUNTER_ADVICE: Final = {
     "miss_over_budget_seen": "Live clients may be waiting. Raise `[dataplane] flood_rate_pps`, and "
     "`[table]` if it is full.",
     "miss_relayed": "Start this host's agent if it is down: without multicast, only the loops can "
-    "flood. Nothing on a host that runs no loops, as with several uplinks.",
+    "flood. Nothing on a host that runs no loops, as with several uplinks. Otherwise its loops "
+    "are behind with the copies of floods: use more RX queues.",
     "miss_waits": "Start the host that `pyxdp-gossip status` reports as dead, or repair the path "
     "to it. After `[dataplane] silence_s` its clients are reset.",
     "no_checksum": "If it keeps rising, set `[dataplane] udp6_zero_checksum`.",
