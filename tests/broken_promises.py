@@ -327,8 +327,8 @@ CHANGES: Final = (
     Change(
         "a draining host sends no client to a host that the router avoids",
         "pyxdp_gossip/agent/hand_off/takers.py",
-        "if left > 1}",
-        "}",
+        "(0 < cell & _ROUTED < _ROUTED)",
+        "(1 < cell & _ROUTED < _ROUTED)",
         "tests/unit/agent/test_hand_off_choices.py",
     ),
     Change(

@@ -13,7 +13,7 @@ from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.hand_off.offers import OwnOffers
 from pyxdp_gossip.agent.hand_off.suspension import Suspensions
 from pyxdp_gossip.agent.hand_off.taker_failures import clear_failures, read_failures
-from pyxdp_gossip.agent.hand_off.takers import Choice, Takers
+from pyxdp_gossip.agent.hand_off.takers import Takers
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.serving.evidence import Evidence, Server
 from pyxdp_gossip.agent.serving.servers import POLL_SHARE
@@ -52,7 +52,7 @@ class HandOff:
         self._followed: object = None
         self._evidence: dict[int, Evidence] = {}
         self._unseen: set[int] = set()
-        self._can_send = False
+        self._can_send = self._have_peers_changed = False
         self._inputs: object = None
         self._offers = OwnOffers()
         self._poll_at = 0
@@ -101,17 +101,17 @@ class HandOff:
         self._offers.on_new_clients(counts, now)
 
     def on_peers_changed(self) -> None:
-        """Notes which hosts can take connections now. `flush` applies that."""
-        if self._services:
-            self.takers.set_usable(self._network.peers.live_paths() if self._can_send else {})
+        """Makes the next `flush` find out which hosts can take connections."""
+        self._have_peers_changed = True
 
     def flush(self) -> None:
         """Writes the takers of the services for which they may have changed."""
-        while self.takers.changed:
-            slot, choice = self.takers.changed.pop(), Choice([], [])
-            if evidence := self._evidence.get(slot):
-                choice = self.takers.choose(slot, evidence, self._suspensions.current)
-            self._rules.set_takers(slot, *choice)
+        if self._have_peers_changed and self._services:
+            self._have_peers_changed = False
+            self.takers.set_usable(self._network.peers.live_paths() if self._can_send else {})
+        if self.takers.changed:
+            for slot, choice in self.takers.pop_choices(self._evidence, self._suspensions.current):
+                self._rules.set_takers(slot, *choice)
 
     # ---- periodic work ----
 

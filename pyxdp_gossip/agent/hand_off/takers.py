@@ -1,11 +1,18 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Chooses the hosts that get a service's new connections. This module does no I/O."""
+"""Chooses the hosts that get a service's new connections. This module does no I/O.
+
+The state is a matrix of bytes, with a row for each host and a column for each slot. An event
+changes one row or one column, which `bytes.translate` does in native code. Services with equal
+columns have equal takers, so most services share one choice.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping
-from itertools import islice
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from itertools import compress, islice
 from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from pyxdp_gossip._native import TAKERS_MAX
 from pyxdp_gossip.agent.hand_off.suspension import Taker
@@ -19,6 +26,37 @@ On a busy host that takes 2.5 seconds. If the router treats both hosts alike, th
 most 2 ** -AVOIDED_AFTER.
 """
 NOTHING: Final = frozenset[int]()
+
+# A cell's low bits are all set while the offer is active, and count down once it is not.
+_ROUTED: Final = 0x0F
+_OFFERED: Final = 0x10
+_PATH: Final = 0x20  # The bits from this one up hold 1 + the path's `Fit`, or 0 without a path.
+
+
+def _table(function: Callable[[int], int]) -> bytes:
+    return bytes(map(function, range(256)))
+
+
+def _with_path(path: int) -> bytes:
+    return _table(lambda cell: cell % _PATH + path * _PATH)
+
+
+def _offering(fit: Fit, *routed: bool) -> bytes:
+    return _table(
+        lambda cell: cell // _PATH > fit and cell & _OFFERED > 0 and (cell & _ROUTED > 0) in routed
+    )
+
+
+_WITHDRAW: Final = _table(lambda cell: cell - cell % _PATH + min(cell & _ROUTED, AVOIDED_AFTER))
+_COUNT_DOWN: Final = _table(lambda cell: cell - (0 < cell & _ROUTED < _ROUTED))
+_WITH_PATH: Final = {None: _with_path(0)} | {fit: _with_path(1 + fit) for fit in Fit}
+_OFFERING: Final = {fit: _offering(fit, True, False) for fit in Fit}
+_PREFERRED: Final = {fit: _offering(fit, True) for fit in Fit}
+_AVOIDED: Final = {fit: _offering(fit, False) for fit in Fit}
+# This table keeps only the part of a cell on which a choice depends.
+_RANK: Final = _table(
+    lambda cell: _OFFERING[Fit.NO][cell] and cell & ~_ROUTED | (cell & _ROUTED > 0)
+)
 
 
 class Choice(NamedTuple):
@@ -40,57 +78,114 @@ class Takers:
         host: this host's id.
 
     Attributes:
-        changed: the slots whose takers must be chosen again. The caller empties the set.
+        changed: the slots whose takers must be chosen again. `pop_choices` empties the set.
     """
 
     def __init__(self, host: int) -> None:
         self._host = host
-        self._offers: dict[int, frozenset[int]] = {}
-        self._active: dict[int, frozenset[int]] = {}  # The offers that are not idle.
-        # By slot: the hosts that have become idle, each with its countdown from AVOIDED_AFTER.
-        self._countdowns: dict[int, dict[int, int]] = {}
+        self._hosts: list[int] = []  # The host of each row.
+        # A rule holds only the first takers. The rows begin with this host's successor, so that all
+        # hosts of a large POP get a share. These are their sort keys.
+        self._places: list[tuple[bool, int]] = []
+        self._cells = bytearray()
+        self._width = 1  # It grows to cover the highest slot that was ever offered.
         self._paths: dict[int, Fit] = {}
+        # Maps each set of slots that some member has to a row with a 1 for each of them.
+        self._masks = WeakKeyDictionary[frozenset[int], int]()
         self.changed: set[int] = set()
 
     def set_offers(self, host: int, slots: frozenset[int], idle: frozenset[int] = NOTHING) -> None:
         """Sets the services that a host offers, and those for which it gets no new clients."""
-        active, was_active = slots - idle, self._active.pop(host, NOTHING)
-        self.changed |= (slots ^ self._offers.pop(host, NOTHING)) | (active ^ was_active)
-        for slot in was_active - active:
-            self._countdowns.setdefault(slot, {})[host] = AVOIDED_AFTER
-        if slots:
-            self._offers[host], self._active[host] = slots, active
+        offered = self._mask(slots)
+        self._widen(-(-offered.bit_length() // 8))
+        row = self._row(host)
+        cells = int.from_bytes(self._cells[row].translate(_WITHDRAW), "little")
+        cells |= offered * _OFFERED | (offered & ~self._mask(idle)) * _ROUTED
+        self._write(row, cells.to_bytes(self._width, "little"))
+
+    def forget(self, host: int) -> None:
+        """Removes a host that is no longer a member."""
+        self._write(row := self._row(host), bytes(self._width))
+        number = self._hosts.index(host)
+        del self._cells[row], self._hosts[number], self._places[number]
+        self._paths.pop(host, None)
 
     def on_new_clients(self, slots: Iterable[int]) -> None:
         """Notes the services that have had new clients on this host since the last housekeeping."""
-        for slot in self._countdowns.keys() & slots:
-            before = self._countdowns.pop(slot)
-            after = {host: left - 1 for host, left in before.items() if left > 1}
-            if after:
-                self._countdowns[slot] = after
-            if len(after) < len(before):
-                self.changed.add(slot)
+        for slot in slots:
+            before = self._column(slot)
+            if (after := before.translate(_COUNT_DOWN)) != before:
+                self._cells[slot :: self._width] = after
+                if after.translate(_RANK) != before.translate(_RANK):
+                    self.changed.add(slot)
 
     def set_usable(self, paths: Mapping[int, Fit]) -> None:
         """Sets the hosts that are alive and reachable, each with the size of its path."""
         for host, _ in paths.items() ^ self._paths.items():
-            self.changed |= self._offers.get(host, NOTHING)
-        # A rule holds only the first takers. Each host begins with its own successor, so that all
-        # hosts of a large POP get a share.
-        order = sorted(paths, key=lambda host: (host < self._host, host))
-        self._paths = {host: paths[host] for host in order}
+            row = self._row(host)
+            self._write(row, self._cells[row].translate(_WITH_PATH[paths.get(host)]))
+        self._paths = dict(paths)
 
-    def offering(self, slot: int, fit: Fit = Fit.NO) -> Iterator[int]:
-        """Yields the usable hosts that offer a service, and whose path is at least this good."""
-        paths, offers = self._paths.items(), self._offers
-        return (host for host, path in paths if path >= fit and slot in offers.get(host, ()))
+    def _row(self, host: int) -> slice:
+        """Returns the place of a host's row, which is added if it is missing."""
+        place = host < self._host, host
+        start = (number := bisect_left(self._places, place)) * self._width
+        if self._hosts[number : number + 1] != [host]:
+            self._hosts.insert(number, host)
+            self._places.insert(number, place)
+            self._cells[start:start] = bytes(self._width)
+        return slice(start, start + self._width)
+
+    def _column(self, slot: int) -> bytearray:
+        return self._cells[slot :: self._width] if slot < self._width else bytearray()
+
+    def _widen(self, width: int) -> None:
+        if width > self._width:
+            width = 1 << (width - 1).bit_length()
+            starts = range(0, len(self._cells), self._width)
+            rows = (self._cells[start : start + self._width] for start in starts)
+            # A new cell has only the path of its row.
+            padded = (row.ljust(width, bytes([row[0] - row[0] % _PATH])) for row in rows)
+            self._cells, self._width = bytearray().join(padded), width
+
+    def _mask(self, slots: frozenset[int]) -> int:
+        if (mask := self._masks.get(slots)) is None:
+            row = bytes(map(slots.__contains__, range(1 + max(slots, default=-1))))
+            mask = self._masks[slots] = int.from_bytes(row, "little")
+        return mask
+
+    def _write(self, row: slice, cells: bytes | bytearray) -> None:
+        before, after = self._cells[row].translate(_RANK), cells.translate(_RANK)
+        differences = (int.from_bytes(before) ^ int.from_bytes(after)).to_bytes(self._width)
+        self.changed.update(compress(range(self._width), differences))
+        self._cells[row] = cells
+
+    def _first(self, slot: int, table: bytes, suspended: Container[Taker] = ()) -> list[int]:
+        """Returns as many of the hosts that `table` selects as fit into a rule."""
+        hosts: Iterator[int] = compress(self._hosts, self._column(slot).translate(table))
+        if suspended:
+            hosts = (host for host in hosts if (slot, host) not in suspended)
+        return list(islice(hosts, TAKERS_MAX))
 
     def is_offered(self, slot: int, fit: Fit = Fit.NO) -> bool:
-        """Returns whether `offering` yields any host."""
-        return next(self.offering(slot, fit), None) is not None
+        """Returns whether a usable host offers a service, and has at least such a path."""
+        return 1 in self._column(slot).translate(_OFFERING[fit])
 
-    def _is_routed(self, slot: int, host: int) -> bool:
-        return slot in self._active[host] or host in self._countdowns.get(slot, ())
+    def pop_choices(
+        self, evidence: Mapping[int, Evidence], suspended: Collection[Taker]
+    ) -> Iterator[tuple[int, Choice]]:
+        """Yields each changed slot with its takers. A slot without evidence has none."""
+        shared: dict[tuple[bytes, Evidence], Choice] = {}
+        with_suspension = {slot for slot, _ in suspended}
+        while self.changed:
+            slot = self.changed.pop()
+            if (here := evidence.get(slot)) is None:
+                yield slot, Choice([], [])
+            elif slot in with_suspension:
+                yield slot, self.choose(slot, here, suspended)
+            else:
+                key = bytes(self._column(slot).translate(_RANK)), here
+                yield slot, shared.get(key) or shared.setdefault(key, self.choose(slot, here, ()))
 
     def choose(self, slot: int, here: Evidence, suspended: Container[Taker]) -> Choice:
         """Returns a service's takers.
@@ -99,14 +194,11 @@ class Takers:
         router avoids, then a suspended one or one behind a narrow path. So forged SYNs, whose
         hand-offs never succeed, cannot end the hand-off.
         """
-        usable = [one for one in self.offering(slot, _needed(here)) if (slot, one) not in suspended]
-        preferred = [one for one in usable if self._is_routed(slot, one)]
-        others = [one for one in usable if not self._is_routed(slot, one)]
-        if not usable:
-            others = list(islice(self.offering(slot), TAKERS_MAX))
-        if here.is_broken and not preferred:
-            return Choice(others[:TAKERS_MAX], [])
-        return Choice(preferred[:TAKERS_MAX], others[:TAKERS_MAX])
+        preferred = self._first(slot, _PREFERRED[_needed(here)], suspended)
+        others = self._first(slot, _AVOIDED[_needed(here)], suspended)
+        if not preferred and not others:
+            others = self._first(slot, _OFFERING[Fit.NO])
+        return Choice(others, []) if here.is_broken and not preferred else Choice(preferred, others)
 
     def are_all_narrow(self, slot: int, here: Evidence) -> bool:
         """Returns whether some hosts offer a service, but the paths to all are too small."""

@@ -85,7 +85,7 @@ class Peers:
 
     def on_member_changed(self, event: MemberChanged) -> None:
         """Applies a host's new state. Strays are forwarded only to active hosts."""
-        self._latest[event.host] = event
+        before, self._latest[event.host] = self._latest.get(event.host), event
         self.states = {**self.states, event.host: event.state}
         self._log.info("member", peer=event.host, state=event.state.value)
         self._inbound.on_member_changed(event)
@@ -93,7 +93,11 @@ class Peers:
             self._route(event)
         except HostError as error:  # A failure for one host must not affect the other hosts.
             self._log.error("host error", text=f"host {event.host}: {error}", peer=event.host)
-        self._update_destinations()
+        is_known = (
+            before and before.address == event.address and before.state is not MemberState.LEFT
+        )
+        if not is_known or event.state is MemberState.LEFT:
+            self._update_destinations()
 
     def on_member_forgotten(self, host: int) -> None:
         """Removes a host that was dead or had left."""

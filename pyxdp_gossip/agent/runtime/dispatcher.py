@@ -174,7 +174,7 @@ class Dispatcher:
         parts = self._parts
         parts.dataplane.maps.set_returning(event.host, False)
         parts.network.peers.on_member_forgotten(event.host)
-        parts.hand_off.takers.set_offers(event.host, frozenset())
+        parts.hand_off.takers.forget(event.host)
 
     def _on_reachability_changed(self, event: ReachabilityChanged, now: int) -> None:
         parts = self._parts

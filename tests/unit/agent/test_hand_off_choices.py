@@ -86,6 +86,22 @@ def test_host_that_never_had_a_client_is_the_last_choice():
     assert takers.choose(0, BROKEN, ()) == ([2], [])
 
 
+def test_services_share_a_choice_only_if_nothing_differs():
+    takers, slots = takers_of(5, [2, 7, 9]), frozenset({0, 1, 2, 3, 4, 4095})
+    takers.set_offers(2, slots, idle=slots - {0})
+    takers.set_offers(7, slots, idle=frozenset({1, 2}))
+    takers.forget(9)
+    evidence = dict.fromkeys(slots - {4}, WORKING) | {2: BROKEN}
+    assert dict(takers.pop_choices(evidence, {(3, 7)})) == {
+        0: ([7, 2], []),
+        1: ([], [7, 2]),
+        2: ([7, 2], []),
+        3: ([], [2]),
+        4: ([], []),
+        4095: ([7], [2]),
+    }
+
+
 def test_offer_is_idle_without_clients_and_without_a_passed_check():
     offers = OwnOffers()
     offers.change({0, 1, 2}, checked={2})
