@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 import pyxdp_gossip as xg
 from pyxdp_gossip.agent.agent import Agent
 from pyxdp_gossip.agent.runtime.reports import collect_counters
-from pyxdp_gossip.agent.runtime.status import collect_status
+from pyxdp_gossip.agent.runtime.status import BriefStatus, collect_brief_status, collect_status
 from pyxdp_gossip.agent.sessions.confirm import confirm
 from pyxdp_gossip.agent.sessions.history import as_json
 from pyxdp_gossip.agent.sessions.lookup import OwnSessions
@@ -556,6 +556,10 @@ class Node:
             RuntimeError: the node is not running.
         """
         return self._call(lambda agent: collect_status(agent.parts))
+
+    def _brief_status(self) -> BriefStatus:
+        """Queries the agent's thread for the daemon's watchdog, at almost no cost."""
+        return self._call(lambda agent: collect_brief_status(agent.parts))
 
     def change_keys(self, keys: Iterable[Key] | Key) -> None:
         """Replaces the gossip keys without a restart. The first key encrypts, and any key decrypts.

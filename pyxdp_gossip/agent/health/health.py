@@ -51,6 +51,7 @@ class Health:
 
     Attributes:
         bound_elsewhere: the services whose listeners do not get forwarded packets.
+        problems: the result of the last `run_checks`.
     """
 
     def __init__(
@@ -70,6 +71,7 @@ class Health:
         self.settings_check = HostSettingsCheck(plane, context.log)
         self._serving = serving
         self.bound_elsewhere = bound_elsewhere(plane)
+        self.problems: Sequence[Problem] = ()
         self._behind_nat = events.behind_nat
         self._unusable: frozenset[Address] = frozenset()
         self._unusable_inputs: object = None
@@ -217,8 +219,10 @@ class Health:
                 min(1000, 1000 * plane.table6.open_sessions // sessions_max[6]),
             ),
             synced_at=self._synced_at,
+            flood_copies=plane.maps.config.flood_copies,
         )
-        return view, self._monitor.run(view, time.time())
+        self.problems = self._monitor.run(view, time.time())
+        return view, self.problems
 
     def _follow_peers(self, states: Mapping[int, MemberState]) -> None:
         if states is not self._states:  # `Peers` replaces the mapping at each change.

@@ -3,10 +3,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from pyxdp_gossip.agent.health.load import Load
 from pyxdp_gossip.config.config import Config
@@ -16,6 +17,8 @@ from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
 from pyxdp_gossip.problems import TRANSIENT_NS, Faults
 from pyxdp_gossip.session import Service
+
+Item = TypeVar("Item")
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +32,7 @@ class HostView:
         keys: this host's current keys, which a reload may have changed.
         table_use: how full the session tables for IPv4 and IPv6 are, in thousandths.
         synced_at: when the join ended, or None while the join is in progress.
+        flood_copies: the number of hosts that get a unicast copy of each flood.
     """
 
     now: int
@@ -39,11 +43,20 @@ class HostView:
     load: Load
     table_use: tuple[int, int]
     synced_at: int | None
+    flood_copies: int = 0
 
     @property
     def active(self) -> list[MemberView]:
         """The other hosts that may own sessions."""
         return [member for member in self.members if member.state.active]
+
+
+def count_hosts(sets: Iterable[frozenset[Item]]) -> Counter[Item]:
+    """Counts the hosts that have each item, given each host's set. Equal sets are read once."""
+    hosts = Counter[Item]()
+    for items, count in Counter(sets).items():
+        hosts.update(items if count == 1 else dict.fromkeys(items, count))
+    return hosts
 
 
 HealthCheck = Callable[[HostView], Faults]

@@ -3,11 +3,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import Final
 
 from pyxdp_gossip import problems
-from pyxdp_gossip.agent.health.monitor import HealthCheck, HostView
+from pyxdp_gossip.agent.health.monitor import HealthCheck, HostView, count_hosts
 from pyxdp_gossip.config.key_file import TUNNEL_KEYS
 from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.gossip.events import MemberState
@@ -147,8 +146,9 @@ def missing_services(view: HostView) -> Faults:
     A service that only one host has is not reported as missing.
     """
     active, own = view.active, frozenset(view.services)
-    differing = [one for one in active if not one.all_services_known]
-    hosts = Counter(service for one in differing for service in set(one.services) - own)
+    differing = [member.services for member in active if not member.all_services_known]
+    lacking = {theirs: frozenset(theirs) - own for theirs in set(differing)}
+    hosts = count_hosts(lacking[theirs] for theirs in differing)
     missing = [
         f"{service} ({count} of {len(active) + 1} hosts serve it)"
         for service, count in hosts.most_common()

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Container, Iterator
+from typing import NamedTuple
 
-from pyxdp_gossip.agent.health.monitor import HostView
+from pyxdp_gossip.agent.health.monitor import HostView, count_hosts
 from pyxdp_gossip.agent.health.status import RELEASE_NUMBERS, flood_limit_use, pop_problems
 from pyxdp_gossip.agent.runtime.parts import Parts
 from pyxdp_gossip.api.status import MemberStatus, ProblemStatus, ServiceStatus, Status
@@ -15,6 +16,25 @@ from pyxdp_gossip.dataplane.runtime.arrivals import named_sources
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
 from pyxdp_gossip.release import VERSION
+
+
+class BriefStatus(NamedTuple):
+    """The facts for one line about this host. `others` counts the active peers."""
+
+    waits_for: str
+    sessions: int
+    others: int
+    problems: list[str]
+
+
+def collect_brief_status(parts: Parts) -> BriefStatus:
+    """Returns the state as of the last periodic checks, and runs none."""
+    return BriefStatus(
+        parts.serving.decision.waits_for,
+        _count_sessions(parts),
+        sum(state.active for state in parts.network.peers.states.values()),
+        [problem.text for problem in parts.health.problems],
+    )
 
 
 def collect_status(parts: Parts) -> Status:
@@ -86,14 +106,15 @@ def _member(parts: Parts, member: MemberView) -> MemberStatus:
 
 
 def _services(parts: Parts, view: HostView, only_here: Container[int]) -> Iterator[ServiceStatus]:
-    plane, served = parts.dataplane, [frozenset(member.services) for member in view.active]
+    plane, active = parts.dataplane, view.active
+    hosts = count_hosts(member.slots for member in active)
     outcomes, counts = plane.reports.outcomes(), plane.reports.statistics().services
     for service, slot in plane.settings.services.items():
         outcome = outcomes[service]
         keys: ServiceStatus = {
             "service": str(service),
-            "hosts": 1 + sum(service in theirs for theirs in served),
-            "of": 1 + len(served),
+            "hosts": 1 + hosts[slot],
+            "of": 1 + len(active),
             "connections_kept": outcome.connections_kept,
             "vip_resets": outcome.vip_resets,
             "connections_handed_off": outcome.connections_handed_off,

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from pyxdp_gossip.agent.runtime.status import BriefStatus
 from pyxdp_gossip.api.status import (
     Status,
 )
@@ -148,7 +149,7 @@ class Daemon:
         After the XDP program is detached, the strays of these sessions can no longer be received.
         """
         try:
-            sessions = self._node.status()["sessions"]
+            sessions = self._node._brief_status().sessions
         except (GossipError, RuntimeError, OSError):
             return
         if sessions:
@@ -174,11 +175,13 @@ class Daemon:
             self._was_ready = True
             self._manager.notify("READY=1")
         if self._manager.is_due(time.monotonic()):
-            # status() queries the agent's thread, so the watchdog also detects a hang in that
+            # The call queries the agent's thread, so the watchdog also detects a hang in that
             # thread. If the thread does not reply, no keep-alive is sent, and the watchdog treats
             # the agent as dead.
             with contextlib.suppress(OSError, RuntimeError):
-                self._manager.keep_alive(summary(self.status()))
+                status = self._node._brief_status()
+                own = self._ready_marker.problems(self._node.host_id)
+                self._manager.keep_alive(summary(status, [problem["text"] for problem in own]))
 
     def reload(self) -> dict[str, Any]:
         """Reads the configuration again, and applies the keys, the services and the live settings.
@@ -306,10 +309,8 @@ def _content(path: Path) -> bytes | None:
         return None
 
 
-def summary(status: Status) -> str:
-    """Summarizes the host's status in one line."""
-    state = "ready" if status["ready"] else f"waits for {status['waits_for']}"
-    others = sum(one["state"] not in ("dead", "left") for one in status["members"])
-    problems = [one["text"] for one in status["problems"]]
-    line = f"{state}; {status['sessions']} sessions, {others} other hosts"
-    return "; ".join([line, *problems])
+def summary(status: BriefStatus, own_problems: Iterable[str] = ()) -> str:
+    """Summarizes the host's status and the daemon's own problems in one line."""
+    state = f"waits for {status.waits_for}" if status.waits_for else "ready"
+    line = f"{state}; {status.sessions} sessions, {status.others} other hosts"
+    return "; ".join([line, *own_problems, *status.problems])

@@ -16,6 +16,7 @@ from typing import Any, cast
 
 import pytest
 
+from pyxdp_gossip.agent.runtime.status import BriefStatus
 from pyxdp_gossip.cli import fail
 from pyxdp_gossip.cli.run import command as run_command
 from pyxdp_gossip.cli.run import ready_file, sd_notify
@@ -306,13 +307,7 @@ def test_persistent_error_is_logged_once_and_again_if_it_returns() -> None:
 
 
 def test_summary_shows_readiness_sessions_hosts_and_problems() -> None:
-    status = {
-        "ready": False,
-        "waits_for": "2 more hosts",
-        "sessions": 7,
-        "members": [{"state": "dead"}, {"state": "suspect"}],
-        "problems": [{"text": "the clock is wrong"}],
-    }
+    status = BriefStatus("2 more hosts", sessions=7, others=1, problems=["the clock is wrong"])
     assert summary(status) == (
         "waits for 2 more hosts; 7 sessions, 1 other hosts; the clock is wrong"
     )
