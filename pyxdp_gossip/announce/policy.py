@@ -29,11 +29,12 @@ tests/unit/announce/test_whole_pop.py checks these rules for all states of small
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from pyxdp_gossip.announce.facts import Facts, Peer, Report, ServiceFacts, ServiceState
+from pyxdp_gossip.announce.report_table import Candidate, ReportTable
 from pyxdp_gossip.session import Address
 
 READY: Final = 100
@@ -55,8 +56,6 @@ PASSING: Final = ServiceState.NO_LISTENER
 
 Vip = Sequence[ServiceFacts]
 """The services of one VIP."""
-Candidate = tuple[Report, bool]
-"""The report of a peer that might replace this host, and whether its agent runs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,11 +134,12 @@ def decide(facts: Facts, peers: Collection[Peer], before: Decision) -> Decision:
         before: The previous decision. At the start, it has the routes that an earlier agent left.
     """
     # In a large POP, most reports are equal.
-    candidates = {(p.report, p.is_running) for p in peers if p.report and p.report.is_available}
+    available = {(p.report, p.is_running) for p in peers if p.report and p.report.is_available}
+    candidates = ReportTable(available)
     vips: dict[Address, list[ServiceFacts]] = {}
     for service in facts.services if facts.if_all_fail else ():
         vips.setdefault(service.vip, []).append(service)
-    steady = {(_without_first_failures(report), runs) for report, runs in candidates}
+    steady = ReportTable((_without_first_failures(report), runs) for report, runs in available)
     routes = {}
     for address, vip in vips.items():
         route = before.routes.get(address, Route())
@@ -181,23 +181,24 @@ def decide_drain(facts: Facts, peers: Collection[Peer]) -> DrainVerdict:
             may_change = True
         elif peer.report.wants_drain and facts.wants_drain:
             may_change |= peer.host > facts.host
-        elif _takes_clients(peer.report, facts):
+        elif peer.report.is_available and not peer.report.is_draining:
             staying[peer.host] = peer.report
-    reports, only_here = set(staying.values()), set()
-    for one in facts.services:
-        ours = one.state(is_failing=one.has_failed)
-        is_replaced = any(each.state(one.slot) in (ours, ServiceState.SERVING) for each in reports)
-        if one.accepts and one.slot is not None and not is_replaced:
-            only_here.add(one.slot)
-    return DrainVerdict(tuple(staying), frozenset(only_here), may_change)
+    takers = _taking_clients(staying, facts)
+    table, only_here = ReportTable((report, True) for report in takers.values()), set()
+    for service in facts.services:
+        ours, theirs = service.state(is_failing=service.has_failed), table.states(service)
+        is_replaced = ours in theirs or ServiceState.SERVING in theirs
+        if service.accepts and service.slot is not None and not is_replaced:
+            only_here.add(service.slot)
+    return DrainVerdict(tuple(takers), frozenset(only_here), may_change)
 
 
-def _takes_clients(report: Report, facts: Facts) -> bool:
-    """Returns whether a drain may rely on a peer. One that fails all checks may be hanging."""
-    if not report.is_available or report.is_draining:
-        return False
-    checked = (one.slot for one in facts.services if one.check)
-    return report.is_ready or any(report.state(slot) is ServiceState.SERVING for slot in checked)
+def _taking_clients(reports: dict[int, Report], facts: Facts) -> dict[int, Report]:
+    """Returns the peers on which a drain may rely. One that fails all checks may be hanging."""
+    if not (unready := [(report, True) for report in reports.values() if not report.is_ready]):
+        return reports
+    alive = ReportTable(unready).serving_any(service for service in facts.services if service.check)
+    return {host: report for host, report in reports.items() if report.is_ready or report in alive}
 
 
 def _without_first_failures(report: Report) -> Report:
@@ -210,7 +211,7 @@ def _without_first_failures(report: Report) -> Report:
     )
 
 
-def _route(facts: Facts, vip: Vip, candidates: Iterable[Candidate], before: Route) -> Route:
+def _route(facts: Facts, vip: Vip, candidates: ReportTable, before: Route) -> Route:
     is_up, failure = _health(vip)
     if facts.is_synced and facts.waits_for:
         return Route(None, f"this host is waiting for {facts.waits_for}")
@@ -228,7 +229,7 @@ def _route(facts: Facts, vip: Vip, candidates: Iterable[Candidate], before: Rout
     if (
         facts.if_all_fail == "withdraw"
         or (facts.is_draining and not _accepts(vip))
-        or any(_is_better(one, facts, [vip]) for one in candidates)
+        or any(_is_better(one, facts, [vip]) for one in candidates.distinct(vip))
     ):
         return Route(None, failure, is_failing=True)
     return Route(LAST_RESORT, f"{failure}; no other host is ready to replace it", is_failing=True)
@@ -250,9 +251,7 @@ def _waits_for(
     return ""
 
 
-def _ready_file(
-    facts: Facts, vips: Collection[Vip], candidates: Iterable[Candidate]
-) -> bool | None:
+def _ready_file(facts: Facts, vips: Collection[Vip], candidates: ReportTable) -> bool | None:
     """Decides on the ready file of a host that is not ready."""
     if facts.is_draining or facts.missing or (facts.is_synced and facts.waits_for):
         return False
@@ -260,9 +259,10 @@ def _ready_file(
         return None
     if facts.if_all_fail == "withdraw" or not any(map(_accepts, vips)):
         return False
+    up = (service for vip in vips for service in vip if not service.is_down)
     return not any(
         _is_better((report, is_running), facts, _worth_keeping(vips, report))
-        for report, is_running in candidates
+        for report, is_running in candidates.with_all(up, PASSING)
         if is_running and not report.is_draining
     )
 

@@ -29,11 +29,13 @@ class PeerReports:
     def __init__(self, services: Mapping[int, Service], evidence: Mapping[int, Evidence]) -> None:
         self._services = services
         self._evidence = evidence
-        # The states of older peers, by host, with the inputs from which they were derived.
-        self._older: dict[int, tuple[object, bytes]] = {}
+        # The states of older peers by their inputs, as of this call of `peers` and the last one.
+        self._older: dict[object, bytes] = {}
+        self._older_before: dict[object, bytes] = {}
 
     def peers(self, members: Iterable[MemberView], request: int) -> list[Peer]:
         """Returns the active members. `request` numbers this host's pending drain, or is 0."""
+        self._older_before, self._older = self._older, {}
         return [self._peer(one, request) for one in members if one.state.active]
 
     def _peer(self, member: MemberView, request: int) -> Peer:
@@ -55,18 +57,19 @@ class PeerReports:
 
     def _older_states(self, member: MemberView) -> bytes:
         problems = (member.report and member.report.details) or ()
-        inputs = problems, member.offered, tuple(member.services)
-        if self._older.get(member.host, (None,))[0] != inputs:
-            named, unnamed = unserved((one.code, one.text) for one in problems)
-            self._older[member.host] = inputs, self._derive_states(member, named, unnamed)
-        return self._older[member.host][1]
+        named, unnamed = unserved((problem.code, problem.text) for problem in problems)
+        inputs = frozenset(named), unnamed, member.offered, member.services
+        if inputs not in self._older:
+            states = self._older_before.get(inputs) or self._derive_states(member, named, unnamed)
+            self._older[inputs] = states
+        return self._older[inputs]
 
     def _derive_states(self, member: MemberView, named: set[str], unnamed: int) -> bytes:
         """Derives what an older peer serves from its offers, or else from its problems."""
         # A peer that lacks more services than it names, and than this host, may lack any.
         broken_here = sum(one.is_broken for one in self._evidence.values())
         may_lack_any = unnamed and len(named) + unnamed > broken_here
-        states, theirs = bytearray(1 + max(self._services, default=-1)), set(member.services)
+        states = bytearray(1 + max(self._services, default=-1))
         for slot, service in self._services.items():
             # A working service is not offered behind NAT without a check, or before a QUIC reply.
             would_offer = (
@@ -78,6 +81,6 @@ class PeerReports:
                 serves = slot in member.offered
             else:
                 serves = not may_lack_any and str(service) not in named
-            if service in theirs:
+            if service in member.services:
                 states[slot] = ServiceState.SERVING if serves else ServiceState.NO_LISTENER
         return bytes(states)
