@@ -95,6 +95,11 @@ class DnatScope:
         """Returns the scope of rules that were not read, and so may concern any service."""
         return cls((DnatMatch(),), summary) if summary else cls()
 
+    @property
+    def is_unknown(self) -> bool:
+        """Whether there are rules that were not read."""
+        return isinstance(self.context, frozenset)
+
     def concerning(self, service: Service) -> DnatScope | None:
         """Returns the part that may translate a service's connections, or None."""
         matches = matching(self.matches, service)

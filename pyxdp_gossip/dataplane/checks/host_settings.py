@@ -16,6 +16,7 @@ from typing import Final
 
 from pyxdp_gossip.bpf.kernel_release import running_release
 from pyxdp_gossip.bpf.mounts import OWN_MOUNTS, is_private
+from pyxdp_gossip.config.announce import CHECKS_ONLY
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import small_mtu
 from pyxdp_gossip.dataplane.checks.interface_hint import name_of
@@ -29,9 +30,11 @@ from pyxdp_gossip.drivers.quirks import (
     resets_link,
 )
 from pyxdp_gossip.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
+from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, private_flags, xdp_ports
 from pyxdp_gossip.netlink.device import has_xdp_xmit, query_state
 from pyxdp_gossip.netlink.listeners import Listeners
+from pyxdp_gossip.netlink.nat_rules import dnat_scope, may_have_kube_proxy
 from pyxdp_gossip.netlink.veth_peer import veth_peer_of
 from pyxdp_gossip.session import REPLY_TRACKED_SESSIONS, Service
 
@@ -245,6 +248,27 @@ def bound_listeners(setup: Setup) -> Iterator[SettingFault]:
             )
 
 
+def unread_nat_rules(setup: Setup) -> Iterator[SettingFault]:
+    """Checks for services that count as served only because the NAT rules are too many to read.
+
+    The rules of kube-proxy are never read, because Kubernetes reports the backends.
+    """
+    if not setup.services or not dnat_scope().is_unknown or may_have_kube_proxy():
+        return
+    checks = (setup.config.announce if setup.config else None) or CHECKS_ONLY
+    listeners = Listeners(service.port for service in setup.services)
+    if unproven := [
+        service
+        for service in setup.services
+        if service.protocol == "tcp" and not listeners.serve(service) and not checks.target(service)
+    ]:
+        yield SettingFault(
+            "the firewall has too many rules to read, so a NAT rule is assumed to serve "
+            f"{abbreviate_list(unproven)}, and other hosts may drain in favour of this one",
+            "start the proxy, or set [[service]] check if it is behind NAT",
+        )
+
+
 def reverse_path_filter(setup: Setup) -> Iterator[SettingFault]:
     """Checks for strict reverse path filtering.
 
@@ -299,6 +323,7 @@ CHECKS: Final = (
     Check("jumbo frames", hidden_headers, "packets lost", breaks_connections=True),
     Check("zero-copy", zero_copy, "no AF_XDP"),
     Check("listener", bound_listeners, "no listener", ("services",), breaks_connections=True),
+    Check("NAT rules", unread_nat_rules, "config warning", is_host_wide=True),
     Check("rp_filter", reverse_path_filter, "sysctl", ok_text="not strict"),
     Check("tcp_syncookies", syn_cookies, "sysctl", ok_text="on", is_host_wide=True),
     Check("BPF file system", private_mounts, "private mounts", is_host_wide=True),

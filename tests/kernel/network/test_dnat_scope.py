@@ -2,10 +2,13 @@
 """Tests which services the rules of real `nft` and `iptables` are found to concern."""
 
 import errno
+import socket
 import subprocess
+from dataclasses import replace
 
 import pytest
 
+from pyxdp_gossip.dataplane.checks.host_settings import CHECKS, Setup
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.netlink import nat_rules
 from pyxdp_gossip.netlink.nat_rules import CHAINS_MAX, PARSED_MAX, RULES_MAX, dnat_scope
@@ -107,6 +110,24 @@ def test_large_rulesets_and_those_of_kube_proxy_may_concern_any_service(netns):
         "add table ip nat\nadd chain ip nat KUBE-SERVICES\n",
     ):
         assert concerned(host, TABLE + UNRELATED + more) == ALL, more[:40]
+
+
+def test_limit_on_rules_is_reported_while_it_may_hide_a_missing_proxy(netns):
+    def warnings(service):
+        (check,) = (check for check in CHECKS if check.name == "NAT rules")
+        setup = Setup(None, "native", None, 4, [service])
+        return " ".join(host.run(lambda: [fault.text for fault in check.find(setup)]))
+
+    host, web = netns("host"), SERVICES["web"]
+    concerned(host, TABLE + UNRELATED * PARSED_MAX)
+    assert not warnings(web)
+    concerned(host, UNRELATED)
+    assert str(web) in warnings(web)
+    assert not warnings(replace(web, check="tcp"))
+    with host.run(socket.create_server, ("", web.port)):
+        assert not warnings(web)
+    concerned(host, "add table ip kube-proxy\n")
+    assert not warnings(web)
 
 
 def test_rules_are_read_once_and_an_error_does_not_pass_for_no_rules(netns, monkeypatch):
