@@ -33,7 +33,7 @@ OPTIMIZED: Final = (
 # The source files of each component, for the programs that link it.
 TABLE: Final = (
     "table/session_table.c", "table/session_cuckoo.c", "table/session_burst.c",
-    "table/session_write_fast.c", "table/session_growth.c",
+    "table/session_write_fast.c", "table/session_growth.c", "table/session_scan.c",
 )  # fmt: skip
 FORWARD: Final = (*TABLE, "forward/forward.c")
 CODEC: Final = (

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /*
- * Merges one ownership statement into the session table, and iterates over an owner's sessions.
+ * Merges ownership statements into the session table, and removes those that a repair omits.
  */
 #include "records/merge.h"
 
@@ -146,73 +146,37 @@ __u8 xg_announced_state(const struct xg_tables *tables, const struct xg_session_
 	return announced_by(&v, owner);
 }
 
-/* ---- Iteration ---- */
+/* ---- Repairs ---- */
 
-static bool is_wanted(const struct xg_digests *digests, __u16 owner, const __u8 *bitmap,
-		      const struct xg_session_id *session)
+bool xg_is_in_buckets(const struct xg_tables *tables, const struct xg_session_id *session,
+		      __u64 meta, const __u8 *bitmap)
 {
-	__u32 bucket = xg_digest_bucket(digests, owner, session);
+	const __u16 owner = xg_meta_owner(meta);
+	const __u32 bucket = xg_digest_bucket(tables->digests, owner, session);
 
-	return bitmap[bucket >> 3] >> (bucket & 7) & 1;
+	return (bitmap[bucket >> 3] >> (bucket & 7) & 1) && xg_digest_sums(tables->digests, owner) &&
+	       xg_session_table_is_current(xg_table_of(tables, session->family), meta);
 }
 
-/* Finds the owner's next open session in one of the digest buckets that `bitmap` selects. Entries
- * of the owner's previous epoch are skipped. Returns false at the end of the table. */
-static bool next_wanted(const struct xg_tables *tables, int family, __u64 *cursor, __u16 owner,
-			const __u8 *bitmap, struct xg_session_id *session,
-			struct xg_session_cold *cold)
+__u64 xg_prune(const struct xg_tables *tables, int family, struct xg_scan *scan,
+	       const struct xg_repair *repairs)
 {
-	const struct xg_session_table *table = xg_table_of(tables, family);
-	__u64 meta;
-
-	memset(session, 0, sizeof(*session));
-	session->family = family;
-	while (xg_session_table_next_of_owner(table, cursor, UINT64_MAX, owner, session->key, &meta,
-					      cold))
-		if (!(xg_meta_flags(meta) & XG_META_LINGER) &&
-		    xg_session_table_is_current(table, meta) &&
-		    is_wanted(tables->digests, owner, bitmap, session))
-			return true;
-	return false;
-}
-
-__u64 xg_select(const struct xg_tables *tables, __u16 owner, const __u8 *bitmap, int family,
-		__u8 *out, __u64 limit)
-{
-	const size_t record = xg_record_len(family);
+	struct xg_session_table *table = xg_table_of(tables, family);
+	struct xg_session_id session = { .family = family };
 	struct xg_session_cold cold;
-	struct xg_session_id session;
-	__u64 at = 0, found = 0;
+	__u64 meta, closed = 0;
+	__u32 slot;
 
-	if (!xg_digest_sums(tables->digests, owner))
-		return 0;
-	while (found < limit &&
-	       next_wanted(tables, family, &at, owner, bitmap, &session, &cold))
-		xg_record_write(out + found++ * record, session.key, family);
-	return found;
-}
+	while ((slot = xg_session_table_scan(table, scan, session.key, &meta)) != XG_NO_SLOT) {
+		const struct xg_repair *repair = &repairs[xg_meta_owner(meta)];
 
-static __u64 prune(const struct xg_tables *tables, int family, __u16 owner, const __u8 *bitmap,
-		   __u32 position)
-{
-	struct xg_session_cold cold;
-	struct xg_session_id session;
-	__u64 at = 0, closed = 0;
-
-	while (next_wanted(tables, family, &at, owner, bitmap, &session, &cold)) {
-		if ((__s32)(cold.position - position) >= 0)
+		if (!xg_is_in_buckets(tables, &session, meta, repair->bitmap) ||
+		    xg_session_table_get_at(table, slot, &meta, &cold) < 0 ||
+		    (__s32)(cold.position - repair->position) >= 0)
 			continue;
-		xg_digest_update(tables->digests, owner, &session, false);
-		xg_session_table_remove(xg_table_of(tables, family), session.key);
+		xg_digest_update(tables->digests, xg_meta_owner(meta), &session, false);
+		xg_session_table_remove(table, session.key);
 		closed++;
 	}
 	return closed;
-}
-
-__u64 xg_prune(const struct xg_tables *tables, __u16 owner, const __u8 *bitmap, __u32 position)
-{
-	if (!xg_digest_sums(tables->digests, owner))
-		return 0;
-	return prune(tables, 4, owner, bitmap, position) +
-	       prune(tables, 6, owner, bitmap, position);
 }

@@ -20,6 +20,7 @@
 #define XG_MERGE_H
 
 #include "records/digest.h"
+#include "table/session_scan.h"
 
 struct xg_tables {
 	struct xg_session_table *v4;
@@ -76,16 +77,20 @@ struct xg_merge_result xg_merge(const struct xg_tables *tables,
 __u8 xg_announced_state(const struct xg_tables *tables, const struct xg_session_id *session,
 			__u16 owner);
 
-/* xg_select() and xg_prune() work on an owner's open sessions in the digest buckets that `bitmap`
- * selects. Bucket b is bit (b & 7) of byte (b >> 3). Both functions do nothing if the owner has no
- * digest. */
+/* Returns whether a valid entry is in its owner's digest, and in a bucket that `bitmap` selects.
+ * Bucket b is bit (b & 7) of byte (b >> 3). Entries of the previous epoch are in no digest. */
+bool xg_is_in_buckets(const struct xg_tables *tables, const struct xg_session_id *session,
+		      __u64 meta, const __u8 *bitmap);
 
-/* Writes up to `limit` selected sessions to `out` as records, and returns their number. A limit of
- * xg_digest_sessions() is always enough. */
-__u64 xg_select(const struct xg_tables *tables, __u16 owner, const __u8 *bitmap, int family,
-		__u8 *out, __u64 limit);
+/* An owner has resent all sessions in the buckets of `bitmap`, as of its batch `position`. */
+struct xg_repair {
+	const __u8 *bitmap;
+	__u32 position;
+};
 
-/* Removes the selected sessions that were announced before `position`. Returns their number. */
-__u64 xg_prune(const struct xg_tables *tables, __u16 owner, const __u8 *bitmap, __u32 position);
+/* Does one step of a scan that removes the sessions that the repairs did not include. `repairs` is
+ * indexed by the scan's owners. Returns the number of removed sessions. */
+__u64 xg_prune(const struct xg_tables *tables, int family, struct xg_scan *scan,
+	       const struct xg_repair *repairs);
 
 #endif

@@ -412,25 +412,23 @@ size_t xg_batch_encode(struct xg_batch *batch, __u8 *out, size_t capacity)
 
 /* ---- Snapshots ---- */
 
-size_t xg_snapshot_encode(struct xg_tables tables, int family, __u16 own_host, __u64 *cursor,
-			  __u8 *out, size_t capacity)
+size_t xg_snapshot_encode(struct xg_tables tables, int family, __u16 own_host, const __u8 *bitmap,
+			  __u64 *cursor, __u8 *out, size_t capacity)
 {
 	const struct xg_session_table *table = xg_table_of(&tables, family);
 	size_t fit = xg_records_that_fit(family, capacity);
-	__u64 key[XG_KEY_WORDS_MAX], meta, left = XG_SNAPSHOT_SCAN_SLOTS;
-	struct xg_session_cold cold;
-	size_t len = 0;
+	struct xg_session_id session = { .family = family };
+	size_t len = 0, skipped = 0;
+	__u64 meta;
 
-	while (fit > 0 && left > 0) {
-		__u64 begin = *cursor;
-
-		if (!xg_session_table_next_of_owner(table, cursor, left, own_host, key, &meta,
-						    &cold))
-			break;
-		left -= *cursor - begin;
-		if (xg_meta_flags(meta) & XG_META_LINGER)
+	while (fit > 0 && skipped < XG_SNAPSHOT_SKIPPED_MAX &&
+	       xg_session_table_walk(table, cursor, own_host, session.key, &meta)) {
+		if ((xg_meta_flags(meta) & XG_META_LINGER) ||
+		    (bitmap && !xg_is_in_buckets(&tables, &session, meta, bitmap))) {
+			skipped++;
 			continue;
-		xg_record_write(out + XG_SECTION_HEADER_LEN + len, key, family);
+		}
+		xg_record_write(out + XG_SECTION_HEADER_LEN + len, session.key, family);
 		len += xg_record_len(family);
 		fit--;
 	}

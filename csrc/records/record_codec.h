@@ -27,8 +27,8 @@
 /* In a translation table, this value marks a service that this host does not have. */
 #define XG_SERVICE_UNKNOWN 0xffff
 
-/* The number of slots that one xg_snapshot_encode() call scans, which takes a few milliseconds. */
-#define XG_SNAPSHOT_SCAN_SLOTS (1u << 20)
+/* The most entries that one xg_snapshot_encode() call skips, which takes about 0.1 ms. */
+#define XG_SNAPSHOT_SKIPPED_MAX 2048
 
 /* Builds the table key for an event's session. An IPv6 key has three words. An IPv4 key has one,
  * and the other two are set to 0. */
@@ -74,14 +74,14 @@ size_t xg_batch_absorb(struct xg_batch *batch, struct xg_tables tables, __u16 ow
 size_t xg_batch_encode(struct xg_batch *batch, __u8 *out, size_t capacity);
 
 /* Encodes the next part of a snapshot of this host's open sessions as one OPEN section. Lingering
- * sessions are omitted. Start with *cursor = 0. The cursor becomes XG_SLOT_END after the last
- * session.
+ * sessions are omitted, and so are those outside the digest buckets of `bitmap`, unless that is
+ * NULL. Start with *cursor = 0. The cursor becomes XG_SLOT_END after the last session.
  *
  * Returns the number of bytes written. A result of 0 does not mean that the snapshot is complete.
- * The result is also 0 if the XG_SNAPSHOT_SCAN_SLOTS scanned slots held no session, or if
- * `capacity` is too small for one record. */
-size_t xg_snapshot_encode(struct xg_tables tables, int family, __u16 own_host, __u64 *cursor,
-			  __u8 *out, size_t capacity);
+ * The result is also 0 after XG_SNAPSHOT_SKIPPED_MAX omitted sessions, or if `capacity` is too
+ * small for one record. */
+size_t xg_snapshot_encode(struct xg_tables tables, int family, __u16 own_host, const __u8 *bitmap,
+			  __u64 *cursor, __u8 *out, size_t capacity);
 
 /* ---- Records from peers ---- */
 

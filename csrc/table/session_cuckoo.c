@@ -53,6 +53,8 @@ static void move_entry(struct xg_session_table *t, __u32 from, __u32 to)
 	set_meta(t, from, 0);
 	if (is_displaced(meta))
 		decrement_overflow(t, to / XG_BUCKET_ENTRIES);
+	if (is_indexed(t, meta))
+		t->index->moved_to[t->index->moves++ % XG_MOVES_KEPT] = to;
 	mirror_slot(t, to);	/* The entry may have moved behind the cursor of a growth. */
 }
 

@@ -3,6 +3,7 @@
  * Moves a session table into a larger one, in steps, while readers and the writer keep using it.
  */
 #include "table/session_growth.h"
+#include "table/session_scan.h"
 #include "table/session_slots.h"
 
 #include <errno.h>
@@ -24,15 +25,27 @@ static void remove_from_successor(struct xg_session_table *t, __u32 slot)
 int xg_session_table_begin_growth(struct xg_session_table *t, __u32 buckets, void *memory,
 				  size_t len)
 {
+	struct xg_session_table *larger;
+	int rc;
+
 	if (t->successor)
 		return -EBUSY;
 	/* A full table then fills at most four fifths of its successor, so no copy is refused. */
 	if ((__u64)buckets * 4 < (__u64)t->buckets * 5)
 		return -EINVAL;
+	rc = xg_session_table_create_like(&larger, t, buckets, memory, len);
+	if (rc < 0)
+		return rc;
+	if (t->index && (rc = xg_session_table_index(larger, (__u16)t->indexed_owner)) < 0) {
+		xg_session_table_destroy(larger);
+		return rc;
+	}
+	larger->growths = (__u16)(t->growths + 1);
+	t->successor = larger;
 	t->copy_cursor = 0;
 	t->on_store = copy_to_successor;
 	t->on_clear = remove_from_successor;
-	return xg_session_table_create_like(&t->successor, t, buckets, memory, len);
+	return 0;
 }
 
 int xg_session_table_continue_growth(struct xg_session_table *t, __u32 slots)

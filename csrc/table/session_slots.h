@@ -18,6 +18,16 @@
 _Static_assert(sizeof(struct xg_session_cold) * XG_BUCKET_ENTRIES == 64,
 	       "the cold parts of a bucket are one cache line");
 
+#define XG_NO_INDEX UINT32_MAX
+#define XG_MOVES_KEPT 1024
+
+/* The slots that hold one owner's entries; see session_scan.h. */
+struct xg_owner_index {
+	__u16 moves;			/* The moves of these entries, modulo 2^16. */
+	__u32 moved_to[XG_MOVES_KEPT];	/* A ring of the slots to which they last moved. */
+	__u64 bits[];
+};
+
 struct xg_session_table {
 	__u64 *memory;	/* The header followed by the buckets, shared with the readers. */
 	struct xg_table_header *header;
@@ -27,16 +37,20 @@ struct xg_session_table {
 	__u32 buckets;
 	__u32 key_words;	/* 1 for IPv4, 3 for IPv6. */
 	bool own_memory;
+	__u32 indexed_owner;	/* It is XG_NO_INDEX while `index` is NULL. */
 	__u64 used;
 	__u64 evictable;	/* The used slots that hold a lingering or unowned entry. */
 	__u64 refused;
 	__u64 evicted;
+	struct xg_owner_index *index;
+	size_t prefaulted;	/* The bytes of `cold` that xg_session_table_prefault() has passed. */
 
 	/* session_growth.h describes these fields. */
 	struct xg_session_table *successor;
 	struct xg_session_table *replaced_by;	/* Readers load it. */
 	struct xg_session_table *predecessor;
 	__u32 copy_cursor;
+	__u16 growths;	/* The number of predecessors. */
 	/* While there is a successor, these hooks apply each change of a slot to it. */
 	void (*on_store)(struct xg_session_table *t, __u32 slot);
 	void (*on_clear)(struct xg_session_table *t, __u32 slot);
@@ -81,6 +95,18 @@ static inline bool is_evictable(__u64 meta)
 	return (xg_meta_flags(meta) & XG_META_LINGER) || xg_meta_owner(meta) == XG_HOST_UNOWNED;
 }
 
+static inline bool is_indexed(const struct xg_session_table *t, __u64 meta)
+{
+	return xg_meta_owner(meta) == t->indexed_owner && (meta & USED);
+}
+
+static inline void set_index_bit(struct xg_session_table *t, __u32 slot, bool is_set)
+{
+	__u64 *word = &t->index->bits[slot / 64];
+
+	*word = (*word & ~(1ull << slot % 64)) | (__u64)is_set << slot % 64;
+}
+
 /* Sets an entry's meta word, but keeps the bucket's overflow count, which shares that word. */
 static inline void set_meta(struct xg_session_table *t, __u32 slot, __u64 meta)
 {
@@ -88,6 +114,8 @@ static inline void set_meta(struct xg_session_table *t, __u32 slot, __u64 meta)
 	const __u64 before = meta_at(t, slot);
 
 	t->evictable += (__u64)is_evictable(meta) - is_evictable(before);
+	if (is_indexed(t, meta) || is_indexed(t, before))
+		set_index_bit(t, slot, is_indexed(t, meta));
 	store_meta(t, slot, (meta & ~overflow) | (before & overflow));
 }
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: BSD-2-Clause */
 /*
- * Creates, searches, updates and iterates over the session table.
+ * Creates, searches, updates and sweeps the session table.
  *
  * The number of buckets can be any even number, and is chosen for a load factor of 0.8. Rounding it
  * up to a power of two would waste up to half of the memory. A multiply-shift maps the hash to a
@@ -104,6 +104,7 @@ static int allocate(struct xg_session_table **table, int family, __u32 buckets, 
 	t->key_words = family == 4 ? 1 : 3;
 	t->buckets = buckets;
 	t->owners = owners;
+	t->indexed_owner = XG_NO_INDEX;
 	t->own_memory = !memory;
 	t->memory_len = needed;
 	t->memory = memory ? memory : map_anonymous(needed);
@@ -156,8 +157,24 @@ int xg_session_table_create_like(struct xg_session_table **table,
 	return rc;
 }
 
+bool xg_session_table_prefault(struct xg_session_table *t)
+{
+	const size_t huge_page = 2 << 20;
+	volatile __u8 *cold = (__u8 *)t->cold;
+
+	if (t->prefaulted < cold_bytes(t)) {
+		/* A separate load would first map the shared zero page. */
+		__atomic_fetch_or(&cold[t->prefaulted], 0, __ATOMIC_RELAXED);
+		t->prefaulted += huge_page;
+	}
+	return t->prefaulted >= cold_bytes(t);
+}
+
 void xg_session_table_release_pages(struct xg_session_table *t)
 {
+	t->indexed_owner = XG_NO_INDEX;
+	free(t->index);
+	t->index = NULL;
 	(void)madvise(t->cold, cold_bytes(t), MADV_DONTNEED);
 	if (t->own_memory)
 		(void)madvise(t->memory, t->memory_len, MADV_DONTNEED);
@@ -169,6 +186,7 @@ void xg_session_table_destroy(struct xg_session_table *t)
 		return;
 	xg_session_table_destroy(t->successor);
 	xg_session_table_destroy(t->predecessor);
+	free(t->index);
 	munmap(t->cold, cold_bytes(t));
 	if (t->own_memory)
 		munmap(t->memory, t->memory_len);
@@ -380,7 +398,7 @@ int xg_session_table_remove_at(struct xg_session_table *t, __u32 slot, const __u
 	return valid;
 }
 
-/* ---- Iteration ---- */
+/* ---- Sweeps ---- */
 
 static bool is_expired(const struct xg_session_table *t, __u32 slot, __u64 meta,
 		       __u32 now_ms, __u32 linger_ms, __u32 unowned_ms)
@@ -441,46 +459,6 @@ void xg_session_table_renew(struct xg_session_table *t, __u32 now_ms)
 			set_meta(t, slot, (meta & ~epoch_mask) | epoch << XG_META_EPOCH_SHIFT);
 		mirror_slot(t, slot);
 	}
-}
-
-int xg_session_table_next_of_owner(const struct xg_session_table *t, __u64 *cursor,
-				   __u64 slots, __u16 owner, __u64 *key, __u64 *meta,
-				   struct xg_session_cold *cold)
-{
-	__u64 capacity = xg_session_table_capacity(t);
-	__u64 i = *cursor;
-
-	for (; i < capacity && slots > 0; i++, slots--) {
-		__u32 slot = (__u32)i;
-
-		*meta = meta_at(t, slot) & ~PLACEMENT_BITS;
-		if ((owner != XG_OWNER_ANY && xg_meta_owner(*meta) != owner) || !is_valid(t, *meta))
-			continue;
-		memcpy(key, entry_at(t, slot), t->key_words * sizeof(*key));
-		*cold = t->cold[slot];
-		*cursor = i + 1;
-		return 1;
-	}
-	*cursor = i < capacity ? i : XG_SLOT_END;
-	return 0;
-}
-
-__u64 xg_session_table_keys_of(const struct xg_session_table *t, __u16 owner, bool lost_only,
-			       __u64 *keys, __u64 keys_max)
-{
-	__u64 capacity = xg_session_table_capacity(t), found = 0;
-
-	for (__u64 i = 0; i < capacity && found < keys_max; i++) {
-		__u64 meta = meta_at(t, (__u32)i);
-
-		if (!is_used(meta) || xg_meta_owner(meta) != owner ||
-		    (xg_meta_flags(meta) & XG_META_LINGER) || (lost_only && !is_lost(t, meta)))
-			continue;
-		memcpy(keys + found * t->key_words, entry_at(t, (__u32)i),
-		       t->key_words * sizeof(*keys));
-		found++;
-	}
-	return found;
 }
 
 __u16 xg_session_table_lost_owner(const struct xg_session_table *t, const __u64 *key)

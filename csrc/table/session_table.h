@@ -43,6 +43,10 @@ int xg_session_table_create(struct xg_session_table **table, int family, __u32 b
 			    const __u64 hash_key[2]);
 void xg_session_table_destroy(struct xg_session_table *table);
 
+/* Faults in the next huge page of the cold data, and returns whether none is left. Otherwise each
+ * of the first few hundred puts into a large table faults in one, which takes up to 3 ms. */
+bool xg_session_table_prefault(struct xg_session_table *table);
+
 /* Inserts or overwrites an entry. The entry of an inactive host is stored, but is invalid until the
  * host becomes active.
  *
@@ -119,25 +123,6 @@ void xg_session_table_sweep_invalid(struct xg_session_table *table);
  * timers restart. Unowned and invalid entries are removed.
  */
 void xg_session_table_renew(struct xg_session_table *table, __u32 now_ms);
-
-/*
- * Finds the next valid entry of `owner`, or of any owner with XG_OWNER_ANY.
- *
- * The search starts at slot *cursor, which is initially 0, and examines at most `slots` slots.
- * If an entry is found, the function copies it, advances *cursor past it, and returns 1. Otherwise
- * it advances *cursor past the examined slots and returns 0. At the end of the table, *cursor
- * becomes XG_SLOT_END. If a put moves an entry between two calls, that entry may be returned twice
- * or not at all.
- */
-int xg_session_table_next_of_owner(const struct xg_session_table *table, __u64 *cursor,
-				   __u64 slots, __u16 owner, __u64 *key, __u64 *meta,
-				   struct xg_session_cold *cold);
-
-/* Packs the keys of the owner's open sessions into `keys`, and returns their number.
- * Invalid entries are included. With `lost_only`, only lost sessions are copied. At most
- * `keys_max` keys are written, and xg_session_table_used() is always enough. */
-__u64 xg_session_table_keys_of(const struct xg_session_table *table, __u16 owner, bool lost_only,
-			       __u64 *keys, __u64 keys_max);
 
 /* Returns the reset policy for the client of a lost session: XG_OWNER_GRACE, XG_OWNER_RESET or
  * XG_OWNER_RESET_ON_RETRANSMIT. Returns 0 if the session is not lost or has no entry. */

@@ -422,6 +422,10 @@ class SessionTable:
             bytearray, shape (n * 8,) or (n * 24,).
         """
 
+    def _scan(
+        self, owners: Iterable[int], cursor: int, lost: bool, tags: bytes | None
+    ) -> tuple[bytes, int | None]: ...
+    def _prefault(self) -> bool: ...
     def _owner_of(self, key: bytes) -> int: ...
     def find_burst(self, keys: _Bytes) -> array[int]:
         """Looks up the owners of many sessions. It releases the GIL and may run during writes.
@@ -642,23 +646,26 @@ class OwnershipLog:
         """
     def encode(self, budget: int) -> bytes:
         """Returns record sections of at most `budget` bytes. The remaining records stay pending."""
-    def shard(self, family: int, cursor: int, budget: int) -> tuple[bytes, int | None]:
+    def shard(
+        self, family: int, cursor: int, budget: int, bitmap: Buffer | None = None
+    ) -> tuple[bytes, int | None]:
         """Returns the next part of a snapshot of this host's sessions, as one OPEN section.
 
-        The snapshot covers one address family and omits lingering sessions.
+        The snapshot covers one address family and omits lingering sessions. If the table changes
+        between the calls, a session may occur twice.
 
         Args:
             family: 4 or 6.
             cursor: 0 in the first call, and then the cursor that the previous call returned.
             budget: the maximum size of the section in bytes, at least 24.
+            bitmap: limits the snapshot to some digest buckets, as in `select`.
 
         Returns:
             The section and the next cursor. The snapshot is complete only when the cursor is None.
-            The last section may be empty. An earlier section is empty if 2**20 consecutive slots
-            held none of this host's open sessions.
+            Any section may be empty.
 
         Raises:
-            ValueError: the family is invalid, or `budget` is too small.
+            ValueError: the family or the bitmap is invalid, or `budget` is too small.
         """
     def apply(
         self,
@@ -782,6 +789,9 @@ class OwnershipLog:
         Returns:
             The number of sessions closed.
         """
+    def _prune_step(
+        self, repairs: dict[int, tuple[bytes, int]], family: int, cursor: int
+    ) -> tuple[int, int | None]: ...
     def deny(self, owner: int, family: int, key: Buffer, *, keep_closed: bool = False) -> bool:
         """Removes a session's entry if it belongs to `owner`.
 

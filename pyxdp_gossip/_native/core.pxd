@@ -107,11 +107,7 @@ cdef extern from "table/session_table.h" nogil:
     int xg_session_table_remove(xg_session_table *table, const u64 *key) noexcept
     int xg_session_table_get(const xg_session_table *table, const u64 *key, u64 *meta,
                              xg_session_cold *cold) noexcept
-    int xg_session_table_next_of_owner(const xg_session_table *table, u64 *cursor, u64 slots,
-                                       u16 owner, u64 *key, u64 *meta,
-                                       xg_session_cold *cold) noexcept
-    u64 xg_session_table_keys_of(const xg_session_table *table, u16 owner, bint lost_only,
-                                 u64 *keys, u64 keys_max) noexcept
+    bint xg_session_table_prefault(xg_session_table *table) noexcept
     int xg_session_table_reset_policy(const xg_session_table *table, const u64 *key) noexcept
     int xg_session_table_find_burst(const xg_session_table *table, const void *keys,
                                     unsigned int count, u64 *metas) noexcept
@@ -126,6 +122,24 @@ cdef extern from "table/session_table.h" nogil:
     u64 xg_session_table_evicted(const xg_session_table *table) noexcept
     u64 xg_session_table_hash(const xg_session_table *table, const u64 *key) noexcept
     u64 xg_session_table_moves(const xg_session_table *table) noexcept
+
+
+cdef extern from "table/session_scan.h" nogil:
+    enum:
+        XG_SCAN_SLOTS
+        XG_SCAN_TAG_BITS
+
+    struct xg_scan:
+        u64 cursor
+        u64 end
+        const u8 *is_wanted
+
+    int xg_session_table_index(xg_session_table *table, u16 owner) noexcept
+    int xg_session_table_next_of_owner(const xg_session_table *table, u64 *cursor, u64 slots,
+                                       u16 owner, u64 *key, u64 *meta,
+                                       xg_session_cold *cold) noexcept
+    u64 xg_session_table_scan_keys(const xg_session_table *table, xg_scan *scan, bint lost_only,
+                                   const u8 *tags, u64 *keys) noexcept
 
 
 cdef extern from "table/session_growth.h" nogil:
@@ -152,6 +166,10 @@ cdef extern from "records/record_codec.h" nogil:
         u64 key[3]
         u64 hash
         int family
+
+    struct xg_repair:
+        const u8 *bitmap
+        u32 position
 
     struct xg_tables:
         xg_session_table *v4
@@ -211,9 +229,8 @@ cdef extern from "records/record_codec.h" nogil:
     u64 xg_digest_sessions(const xg_digests *digests, u16 owner) noexcept
     xg_merge_result xg_merge(const xg_tables *tables, const xg_statement *statement,
                              bint own) noexcept
-    u64 xg_select(const xg_tables *tables, u16 owner, const u8 *bitmap, int family, u8 *out,
-                  u64 most) noexcept
-    u64 xg_prune(const xg_tables *tables, u16 owner, const u8 *bitmap, u32 position) noexcept
+    u64 xg_prune(const xg_tables *tables, int family, xg_scan *scan,
+                 const xg_repair *repairs) noexcept
     int xg_batch_create(xg_batch **batch) noexcept
     void xg_batch_destroy(xg_batch *batch) noexcept
     unsigned int xg_batch_pending(const xg_batch *batch) noexcept
@@ -221,8 +238,8 @@ cdef extern from "records/record_codec.h" nogil:
     size_t xg_batch_absorb(xg_batch *batch, xg_tables tables, u16 own_host, const void *events,
                            size_t count, const xg_moment *moment) noexcept
     size_t xg_batch_encode(xg_batch *batch, u8 *out, size_t budget) noexcept
-    size_t xg_snapshot_encode(xg_tables tables, int family, u16 own_host, u64 *cursor, u8 *out,
-                           size_t budget) noexcept
+    size_t xg_snapshot_encode(xg_tables tables, int family, u16 own_host, const u8 *bitmap,
+                              u64 *cursor, u8 *out, size_t budget) noexcept
     int xg_apply(xg_tables tables, u16 own_host, const xg_section *section,
                  const xg_moment *moment, xg_apply_result *result, xg_event *rivals) noexcept
     int xg_apply_sections(xg_tables tables, u16 own_host, const xg_section *section,

@@ -41,14 +41,6 @@ cdef object apply_result(const xg_apply_result *result, const xg_event *rivals):
                        result.rivals_dropped)
 
 
-cdef bytearray flags_by_slot(object slots):
-    """Returns one byte for each possible service slot, which is 1 for those in `slots`."""
-    cdef bytearray flags = bytearray(1 << 16)
-    for slot in slots:
-        flags[slot] = 1
-    return flags
-
-
 cdef class OwnershipLog:
     """Converts between ownership records and the two session tables.
 
@@ -84,6 +76,9 @@ cdef class OwnershipLog:
         self._host = host_of(host_id)
         self._table4 = table4
         self._table6 = table6
+        self._check_not_busy()
+        check(xg_session_table_index(table4._table, self._host))
+        check(xg_session_table_index(table6._table, self._host))
         check(xg_batch_create(&self._batch))
         rc = xg_digests_create(&self._digests, digest_buckets)
         if rc == -EINVAL:
@@ -181,33 +176,36 @@ cdef class OwnershipLog:
         cdef size_t length = xg_batch_encode(self._batch, <u8 *>PyBytes_AsString(out), capacity)
         return out[:length]
 
-    def shard(self, int family, u64 cursor, budget):
+    def shard(self, int family, u64 cursor, budget, bitmap=None):
         """Returns the next part of a snapshot of this host's sessions, as one OPEN section.
 
-        The snapshot covers one address family and omits lingering sessions.
+        The snapshot covers one address family and omits lingering sessions. If the table changes
+        between the calls, a session may occur twice.
 
         Args:
             family: 4 or 6.
             cursor: 0 in the first call, and then the cursor that the previous call returned.
             budget: the maximum size of the section in bytes, at least 24.
+            bitmap: limits the snapshot to some digest buckets, as in `select`.
 
         Returns:
             The section and the next cursor. The snapshot is complete only when the cursor is None.
-            The last section may be empty. An earlier section is empty if 2**20 consecutive slots
-            held none of this host's open sessions.
+            Any section may be empty.
 
         Raises:
-            ValueError: the family is invalid, or `budget` is too small.
+            ValueError: the family or the bitmap is invalid, or `budget` is too small.
         """
         cdef Py_ssize_t capacity = max(0, min(budget, SECTION_MAX))
         cdef bytes out = PyBytes_FromStringAndSize(NULL, capacity)
+        cdef const u8[::1] view = None if bitmap is None else self._bitmap(bitmap)
         cdef size_t length
         if family not in (4, 6):
             raise ValueError(f"family is {family}, expected 4 or 6")
         if capacity < SECTION_MIN:
             raise ValueError(f"budget is {budget} bytes, expected {SECTION_MIN} or more")
-        length = xg_snapshot_encode(self._tables(), family, self._host, &cursor,
-                                 <u8 *>PyBytes_AsString(out), capacity)
+        length = xg_snapshot_encode(self._tables(), family, self._host,
+                                    NULL if bitmap is None else start(view), &cursor,
+                                    <u8 *>PyBytes_AsString(out), capacity)
         return out[:length], None if cursor == XG_SLOT_END else cursor
 
     def apply(self, sender, u8 kind, body not None, translation not None, *, u64 clock,
@@ -406,24 +404,14 @@ cdef class OwnershipLog:
         Raises:
             ValueError: the bitmap has the wrong size.
         """
-        return self._select(bitmap, 4, 8), self._select(bitmap, 6, XG_RECORD6_LEN)
+        return self._select(bitmap, 4), self._select(bitmap, 6)
 
-    cdef bytes _select(self, object bitmap, int family, Py_ssize_t record):
-        cdef const u8[::1] view = self._bitmap(bitmap)
-        cdef xg_tables tables = self._tables()
-        cdef SessionTable table = self._table4 if family == 4 else self._table6
-        # Size the output by the digest's session count. That count can be wrong if another program
-        # wrote to the table, so it is capped at the number of used slots.
-        cdef Py_ssize_t max_records = min(xg_digest_sessions(self._digests, self._host),
-                                   xg_session_table_used(table._table))
-        cdef bytes out = PyBytes_FromStringAndSize(NULL, max_records * record)
-        cdef u8 *out_start = <u8 *>PyBytes_AsString(out)
-        cdef u64 found
-        self._start_writing()
-        with nogil:
-            found = xg_select(&tables, self._host, &view[0], family, out_start, max_records)
-        self._stop_writing()
-        return out[:found * record]
+    cdef bytes _select(self, object bitmap, int family):
+        bodies, cursor = [], 0
+        while cursor is not None:
+            section, cursor = self.shard(family, cursor, SECTION_MAX, bitmap)
+            bodies.append(section[XG_SECTION_HEADER_LEN:])
+        return b"".join(bodies)
 
     def prune(self, owner, bitmap not None, position):
         """Closes the sessions that `owner` announced before log position `position`.
@@ -438,16 +426,36 @@ cdef class OwnershipLog:
         Returns:
             The number of sessions closed.
         """
-        cdef const u8[::1] view = self._bitmap(bitmap)
+        repairs, total = {owner: (content(bitmap), position)}, 0
+        for family in (4, 6):
+            cursor = 0
+            while cursor is not None:
+                closed, cursor = self._prune_step(repairs, family, cursor)
+                total += closed
+        return total
+
+    def _prune_step(self, dict repairs not None, int family, u64 cursor):
+        """Does one step of `prune` in one table, for several owners.
+
+        Args:
+            repairs: maps each owner to its bitmap, as bytes, and its position.
+            cursor: 0 at first, and then the cursor that the previous call returned.
+
+        Returns:
+            The number of closed sessions and the next cursor, which is None at the table's end.
+        """
+        cdef bytearray is_wanted = flags_of([host_of(owner) for owner in repairs])
+        cdef xg_scan scan = xg_scan(cursor, cursor + XG_SCAN_SLOTS, <const u8 *>is_wanted)
+        cdef bytearray memory = bytearray((max(repairs) + 1) * sizeof(xg_repair))
+        cdef xg_repair *by_owner = <xg_repair *><char *>memory
         cdef xg_tables tables = self._tables()
-        cdef u16 host = host_of(owner)
-        cdef u32 before = low32(position)
-        cdef u64 closed
-        self._start_writing()
-        with nogil:
-            closed = xg_prune(&tables, host, &view[0], before)
-        self._stop_writing()
-        return closed
+        cdef bytes bitmap
+        self._check_not_busy()
+        for owner, (bitmap, position) in repairs.items():
+            self._bitmap(bitmap)
+            by_owner[host_of(owner)] = xg_repair(<const u8 *>bitmap, low32(position))
+        closed = xg_prune(&tables, family, &scan, by_owner)
+        return closed, None if scan.cursor == XG_SLOT_END else scan.cursor
 
     def deny(self, owner, int family, key not None, *, bint keep_closed=False):
         """Removes a session's entry if it belongs to `owner`.
@@ -505,7 +513,7 @@ cdef class OwnershipLog:
         Args:
             skipped_slots: the services whose sessions have no sockets, and must stay open.
         """
-        cdef bytearray is_skipped = flags_by_slot(skipped_slots)
+        cdef bytearray is_skipped = flags_of(skipped_slots)
         cdef xg_tables tables = self._tables()
         self._check_not_busy()
         xg_reconcile_begin(&tables, self._host, is_skipped, len(is_skipped))
@@ -555,7 +563,7 @@ cdef class OwnershipLog:
         Returns:
             (n * 40,) bytes of CLOSE events for this host's own sessions, to pass to `absorb`.
         """
-        cdef bytearray is_removed = flags_by_slot(slots)
+        cdef bytearray is_removed = flags_of(slots)
         cdef xg_tables tables = self._tables()
         cdef size_t limit = len(self._table4) + len(self._table6)
         cdef xg_event *events = <xg_event *>malloc(max(<size_t>1, limit) * sizeof(xg_event))

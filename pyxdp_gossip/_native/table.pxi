@@ -26,6 +26,14 @@ class Entry:
     changed_at_ms: int
 
 
+cdef bytearray flags_of(object numbers):
+    """Returns a byte for each service slot or host id, which is 1 for those in `numbers`."""
+    cdef bytearray flags = bytearray(1 << 16)
+    for number in numbers:
+        flags[number] = 1
+    return flags
+
+
 cdef class SessionTable:
     """Maps each session to its owner, in memory that BPF programs may share.
 
@@ -300,16 +308,40 @@ cdef class SessionTable:
         Returns:
             bytearray, shape (n * 8,) or (n * 24,).
         """
-        cdef u16 host = host_of(owner)
-        cdef u64 count = xg_session_table_used(self._table)
-        keys = bytearray(count * self._key_len)
-        cdef unsigned char[::1] view
-        if count:
-            view = keys
-            count = xg_session_table_keys_of(self._table, host, lost, <u64 *>&view[0], count)
-            del view
-            del keys[count * self._key_len:]
+        keys, cursor = bytearray(), 0
+        while cursor is not None:
+            found, cursor = self._scan([owner], cursor, lost, None)
+            keys += found
         return keys
+
+    def _scan(self, owners not None, u64 cursor, bint lost, bytes tags):
+        """Does one step of `keys_of` for several hosts. It releases the GIL.
+
+        Args:
+            cursor: 0 at first, and then the cursor that the previous call returned.
+            tags: None, or a bitmap that selects the keys by the top 24 bits of their hash.
+
+        Returns:
+            The keys and the next cursor, which is None at the end of the table.
+        """
+        cdef bytearray is_wanted = flags_of([host_of(owner) for owner in owners])
+        cdef const xg_session_table *table = self._table
+        cdef u64 count = min(<u64>XG_SCAN_SLOTS, xg_session_table_capacity(table))
+        cdef xg_scan scan = xg_scan(cursor, cursor + count, <const u8 *>is_wanted)
+        cdef bytes keys = PyBytes_FromStringAndSize(NULL, count * self._key_len)
+        cdef u64 *out = <u64 *>PyBytes_AsString(keys)
+        cdef const u8 *tag_bits = NULL
+        if tags is not None:
+            need("tags", len(tags), (1 << XG_SCAN_TAG_BITS) // 8)
+            tag_bits = tags
+        with nogil:
+            count = xg_session_table_scan_keys(table, &scan, lost, tag_bits, out)
+        return keys[:count * self._key_len], None if scan.cursor == XG_SLOT_END else scan.cursor
+
+    def _prefault(self):
+        """Faults in one more huge page of the writer's data, and returns whether none is left."""
+        self._check_not_busy()
+        return xg_session_table_prefault(self._table)
 
     def fate_of(self, key not None):
         """Returns the reset policy for the client of a lost session.

@@ -135,7 +135,7 @@ static void test_shard_of_every_budget(void)
 		size_t records = 0;
 
 		for (int i = 0; i < 40 && cursor != XG_SLOT_END; i++) {
-			size_t len = xg_snapshot_encode(tables, 6, OWN, &cursor, out, budget);
+			size_t len = xg_snapshot_encode(tables, 6, OWN, NULL, &cursor, out, budget);
 
 			assert(len <= budget);
 			records += len ? (len - XG_SECTION_HEADER_LEN) / XG_RECORD6_LEN : 0;

@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "table/session_scan.h"
 #include "table/session_slots.h"
 #include "table/session_table.h"
 
