@@ -22,6 +22,7 @@ from pyxdp_gossip.agent.reset.follow_ups import DELAYS_NS, Due, FollowUps
 from pyxdp_gossip.agent.reset.pacer import Job, PacedSender, paced
 from pyxdp_gossip.agent.reset.packets import ClientPackets, tcp_rows
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.flood_limits import floods_per_s
 from pyxdp_gossip.dataplane.maps.forwarded_clients import recently_forwarded
 from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.event_records import each_key, each_record, key_in, record_of_key
@@ -42,8 +43,9 @@ use a fifth of the default `flood_rate_pps`.
 class TickleScheduler:
     """Sends follow-ups to a failed host's held clients, and tickles that host's other clients.
 
-    One pass over the other clients is called a round. A round may take seconds, so follow-ups have
-    their own sender and do not wait for it. Times are in ns.
+    One pass over the other clients is called a round. It scans the tables once, for all hosts that
+    have failed since the last round. A round may take seconds, so follow-ups have their own sender
+    and do not wait for it. Times are in ns.
 
     Args:
         services: maps each slot to its service; a reload may add services.
@@ -58,6 +60,7 @@ class TickleScheduler:
     ) -> None:
         self._host = config.host.id
         self._idle_after_s = config.dataplane.reset_idle_after_s
+        self._flood_limit = config.dataplane.flood_rate_pps
         self._maps = maps
         self._tables = {4: maps.table4, 6: maps.table6}
         self._services = services
@@ -120,29 +123,39 @@ class TickleScheduler:
             records, self._orphans = self._orphans, []
             return self._tickle_orphans(records, tcp_rows(self._services))
         if self._forwarded_due:
-            host = self._forwarded_due.pop()
-            keys, failed_at = self._lost_keys(host), self._failed_at.get(host, now)
-            return self._tickle_forwarded(keys, tcp_rows(self._services), failed_at)
-        for host, due_at in self._idle_due_at.items():
-            if now >= due_at and self._follow_ups.policy_of(host) == RESET:
-                del self._idle_due_at[host]
-                running = (one for one, state in states.items() if state is MemberState.ALIVE)
-                # The failed host gets no share of the clients, even if it is alive again. After a
-                # reboot, it no longer has the table keys of its earlier sessions, so it could not
-                # tickle their clients.
-                senders = sorted({*running, self._host} - {host})
-                return self._tickle_idle(self._lost_keys(host), tcp_rows(self._services), senders)
-        return None
+            hosts, self._forwarded_due = self._forwarded_due, set()
+            failed_at = max(self._failed_at.get(host, now) for host in hosts)
+            return self._tickle_forwarded(hosts, tcp_rows(self._services), failed_at)
+        return self._next_idle_round(states, now) if self._idle_due_at else None
 
-    def _lost_keys(self, host: int) -> dict[int, Iterator[bytes]]:
-        """Returns the keys of a host's lost sessions, by address family.
+    def _next_idle_round(self, states: Mapping[int, MemberState], now: int) -> Job | None:
+        due = [
+            host
+            for host, due_at in self._idle_due_at.items()
+            if now >= due_at and self._follow_ups.policy_of(host) == RESET
+        ]
+        if not due:
+            return None
+        running = {host for host, state in states.items() if state is MemberState.ALIVE}
+        # A failed host gets no share of its own clients, even if it is alive again, because a
+        # reboot has erased their keys. So only the hosts that are still down can share a round.
+        hosts = set(due) - running or {due[0]}
+        for host in hosts:
+            del self._idle_due_at[host]
+        senders = sorted({*running, self._host} - hosts)
+        return self._tickle_idle(hosts, tcp_rows(self._services), senders)
 
-        The keys are filtered lazily, so they are skipped if the host returns during the round.
+    def _lost_keys(self, hosts: set[int], family: int, tags: bytes | None) -> Iterator[bytes]:
+        """Yields the keys of some hosts' lost sessions. The round's thread runs this scan.
+
+        The keys are filtered lazily, so they are skipped if their host returns during the round.
         """
-        return {
-            family: filter(table.fate_of, each_key(table.keys_of(host, lost=True), family))
-            for family, table in self._tables.items()
-        }
+        table, found = self._tables[family], []
+        cursor: int | None = 0
+        while cursor is not None:
+            keys, cursor = table._scan(hosts, cursor, True, tags)
+            found.append(keys)
+        yield from filter(table.fate_of, each_key(b"".join(found), family))
 
     def _send_follow_ups(self, due: Due, services: bytes) -> Job:
         needs_reminder = self._maps.lost_clients.needs_follow_up
@@ -153,10 +166,8 @@ class TickleScheduler:
             clients = (one for one in each_record(records) if needs_reminder(one[1], key_in(one)))
             yield from paced(partial(send, services=services), clients, FOLLOW_UPS_PER_S)
 
-    def _tickle_forwarded(
-        self, keys: Mapping[int, Iterator[bytes]], services: bytes, failed_at: int
-    ) -> Job:
-        """Tickles the clients whose packets this host has recently forwarded to the failed host.
+    def _tickle_forwarded(self, hosts: set[int], services: bytes, failed_at: int) -> Job:
+        """Tickles the clients whose packets this host has recently forwarded to failed hosts.
 
         A client that only receives data goes silent once its last acknowledgement has been
         forwarded to the failed host, so it needs a tickle. Each client gets a second tickle in case
@@ -164,17 +175,28 @@ class TickleScheduler:
         """
         records = [
             record_of_key(family, key, seq, ack)
-            for family, lost in keys.items()
+            for family in self._tables
             for key, seq, ack in recently_forwarded(
-                self._maps.by_name, family, lost, time.monotonic_ns()
+                self._maps.by_name,
+                family,
+                partial(self._lost_keys, hosts, family),
+                time.monotonic_ns(),
             )
         ]
         is_quiet = partial(self._maps.lost_clients.is_quiet, since=failed_at)
         send = partial(self._packets.tickle_known, services=services)
         for pause in (DELAYS_NS[0] / NS_PER_S, 0):
             records = [one for one in records if is_quiet(one[1], key_in(one))]
-            yield from paced(send, records, TICKLES_PER_S)
+            yield from paced(send, records, self._forwarded_per_s())
             yield pause
+
+    def _forwarded_per_s(self) -> int:
+        """Returns the rate of the tickles whose replies all arrive at this host.
+
+        Where the copies of floods lower the limit on floods, the replies may use half of it.
+        """
+        limit = floods_per_s(self._flood_limit, self._maps.config.flood_copies)
+        return min(TICKLES_PER_S, limit // 2) if limit < self._flood_limit else TICKLES_PER_S
 
     def _tickle_orphans(self, records: list[bytes], services: bytes) -> Job:
         """Tickles each client three times.
@@ -188,13 +210,11 @@ class TickleScheduler:
                 yield from paced(send, keys, TICKLES_PER_S)
             yield pause_ns / NS_PER_S
 
-    def _tickle_idle(
-        self, keys: Mapping[int, Iterator[bytes]], services: bytes, senders: list[int]
-    ) -> Job:
+    def _tickle_idle(self, hosts: set[int], services: bytes, senders: list[int]) -> Job:
         """Tickles this host's share of the idle clients. Each host in `senders` takes one share."""
         share, shares = senders.index(self._host), len(senders)
-        for family, lost in keys.items():
+        for family in self._tables:
             send = partial(
                 self._packets.tickle_all, family, services=services, share=share, shares=shares
             )
-            yield from paced(send, lost, TICKLES_PER_S)
+            yield from paced(send, self._lost_keys(hosts, family, None), TICKLES_PER_S)

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from pyxdp_gossip._native import session_hash
@@ -26,14 +26,15 @@ A client may wait this long for the response to a forwarded request. The tick co
 
 
 def recently_forwarded(
-    maps: Mapping[str, BpfMap], family: int, keys: Iterable[bytes], now: int
+    maps: Mapping[str, BpfMap], family: int, find_keys: Callable[[bytes], Iterable[bytes]], now: int
 ) -> Iterator[tuple[bytes, int, int]]:
     """Yields the sessions that have a recent entry in the XDP program's retransmission cache.
 
     The cache has 65,536 entries of 64 bits. Any thread may call this function.
 
     Args:
-        keys: The session table keys to look up.
+        find_keys: Returns the session table keys to look up. It gets a bitmap of the entries' tags,
+            which are the top bits of the keys' hashes, and may leave out keys with other tags.
         now: CLOCK_MONOTONIC in ns.
 
     Yields:
@@ -48,8 +49,13 @@ def recently_forwarded(
         (index // ENTRIES_PER_LINE, entries[index] % (1 << TAG_BITS)): entries[index]
         for _, index in oldest_first
     }
+    if not newest:
+        return
+    tags = bytearray((1 << TAG_BITS) // 8)
+    for _line, tag in newest:
+        tags[tag >> 3] |= 1 << (tag & 7)
     secret = hash_key(maps, family)
-    for key in keys if newest else ():
+    for key in find_keys(bytes(tags)):
         hashed = session_hash(secret, key)
         if entry := newest.get(
             (hashed % len(entries) // ENTRIES_PER_LINE, hashed >> 64 - TAG_BITS)

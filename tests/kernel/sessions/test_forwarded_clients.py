@@ -9,6 +9,7 @@ import pytest
 from scapy.packet import Raw
 
 from pyxdp_gossip.dataplane.maps.forwarded_clients import recently_forwarded
+from pyxdp_gossip.event_records import each_key
 from pyxdp_gossip.units import NS_PER_S
 from tests.golden.packets import ethernet, ip, tcp
 from tests.golden.world import CLIENTS, OWN_HOST, PEER, State, session_key
@@ -51,7 +52,7 @@ def send(host: HostUnderTest, family: int, port: int, seq: int, ack: int, data: 
 def found(
     host: HostUnderTest, family: int, keys: list[bytes], now: int
 ) -> list[tuple[bytes, int, int]]:
-    return list(recently_forwarded(host.plane.maps.by_name, family, keys, now))
+    return list(recently_forwarded(host.plane.maps.by_name, family, lambda _tags: keys, now))
 
 
 def test_only_forwarded_sessions_are_found_with_their_top_bits(
@@ -92,3 +93,20 @@ def test_session_is_found_for_a_minute(host: HostUnderTest, family: int) -> None
     send(host, family, port, 1, 2, b"data")
     assert found(host, family, [key], before + 59 * NS_PER_S) == [(key, 0, 0)]
     assert found(host, family, [key], host.clock.now_ns + 61 * NS_PER_S) == []
+
+
+def test_scan_by_tags_leaves_out_the_sessions_that_were_not_forwarded(
+    host: HostUnderTest, family: int
+) -> None:
+    (port, key), (_, idle) = opened(host, family), opened(host, family)
+    send(host, family, port, 1, 2, b"data")
+    scanned: list[bytes] = []
+
+    def scan(tags: bytes) -> list[bytes]:
+        keys, _cursor = host.plane.maps.tables[family]._scan([PEER], 0, False, tags)
+        scanned.extend(each_key(keys, family))
+        return scanned
+
+    maps = host.plane.maps.by_name
+    assert (key, 0, 0) in recently_forwarded(maps, family, scan, host.clock.now_ns)
+    assert idle not in scanned

@@ -63,6 +63,7 @@ class Survivor:
         self.states = {LIVING: MemberState.ALIVE, FAILED: MemberState.DEAD}
         self.packets = Mock(spec=ClientPackets)
         self.owners = OwnerStates()
+        self.published = SimpleNamespace(flood_copies=0)
         config = Config.lan(
             host_id=host,
             interface="eth0",
@@ -83,7 +84,9 @@ class Survivor:
         table4.put(KEY_OF_LIVING_HOST, LIVING)
         table6.put(KEY6, FAILED)
         missed = SimpleNamespace(is_quiet=self._is_unanswered, needs_follow_up=self._is_unanswered)
-        return SimpleNamespace(table4=table4, table6=table6, lost_clients=missed, by_name=self)
+        return SimpleNamespace(
+            table4=table4, table6=table6, lost_clients=missed, by_name=self, config=self.published
+        )
 
     def _is_unanswered(self, _family: int, key: bytes, since: int = 0) -> bool:
         return key not in self.answered or since > 0  # The clients have answered at the time 0.
@@ -118,9 +121,9 @@ class Survivor:
 
 
 def recently_forwarded(
-    host: Survivor, _family: int, keys: Iterable[bytes], _now: int
+    host: Survivor, _family: int, find_keys: Callable[[None], Iterable[bytes]], _now: int
 ) -> Iterator[tuple[bytes, int, int]]:
-    return ((key, TOP_BIT, 0) for key in keys if key in host.forwarded)
+    return ((key, TOP_BIT, 0) for key in find_keys(None) if key in host.forwarded)
 
 
 @pytest.fixture
@@ -142,6 +145,19 @@ def survivor(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Survivor]:
 
 
 Make = Callable[..., Survivor]
+
+
+@pytest.mark.parametrize(("copies", "per_s"), [(0, 10_000), (31, 10_000), (199, 2010)])
+def test_replies_of_forwarded_clients_stay_within_the_limit_on_floods(
+    survivor: Make, monkeypatch: pytest.MonkeyPatch, copies: int, per_s: int
+) -> None:
+    monkeypatch.setattr(scheduler, "paced", paced := Mock(wraps=scheduler.paced))
+    host = survivor()
+    host.published.flood_copies = copies
+    host.set_policy(HOLD)
+    host.set_policy(RESET)
+    host.run(1)
+    assert {call.args[2] for call in paced.call_args_list} == {per_s}
 
 
 @pytest.mark.parametrize("was_dead", [True, False])
@@ -313,3 +329,20 @@ def test_client_that_sent_during_an_earlier_outage_is_tickled(survivor):
     host.set_policy(RESET)
     host.run(1)
     assert host.tickled() == [KEYS[0]] * 2
+
+
+def test_hosts_that_fail_together_share_their_scans(survivor: Make) -> None:
+    host = survivor(reset_idle_after_s=1)
+    table = host.scheduler._tables[4] = Mock(wraps=host.scheduler._tables[4])
+    keys = {failed: bytes([10, 0, 0, failed, 0, 1, 0, 0]) for failed in range(10, 50)}
+    for failed, key in keys.items():
+        host.owners.activate(failed)
+        table.put(key, failed)
+        host.owners.lose(failed)
+        host.owners.set_fate(failed, RESET)
+        for policy in (HOLD, RESET):
+            host.scheduler.on_sessions_lost(SessionsLost(failed, policy, was_dead=True), host.now)
+    host.forwarded = set(keys.values())
+    host.run(10)
+    assert set(host.tickled()) == set(host.tickled_idle()) == host.forwarded
+    assert table._scan.call_count == 2  # One is for the forwarded clients, and one for the idle.
