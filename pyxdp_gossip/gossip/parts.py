@@ -22,6 +22,7 @@ from pyxdp_gossip.gossip.replication.fast_path import FastPath
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
 from pyxdp_gossip.gossip.replication.nack import NackSender, Retransmitter
 from pyxdp_gossip.gossip.replication.peer_logs import PeerLogs
+from pyxdp_gossip.gossip.replication.pruner import Pruner
 from pyxdp_gossip.gossip.replication.service_exchange import ServiceExchange
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.replication.snapshot_server import SnapshotServer
@@ -73,6 +74,7 @@ class Parts:
             self.nack_sender,
             self.retransmitter,
             self.comparer,
+            self.pruner,
             self.digests,
             self.snapshot_server,
             self.owner_checker,
@@ -84,13 +86,14 @@ class Parts:
         self, context: Context, envelope: Envelope, hellos: HelloSender, now: int
     ) -> None:
         local_log, members = self.local_log, self.members
-        self.snapshot_client = SnapshotClient(context, members, hellos, now)
+        self.pruner = Pruner(context)
+        self.snapshot_client = SnapshotClient(context, members, hellos, self.pruner, now)
         self.services = ServiceExchange(context, local_log, members, self.snapshot_client, now)
-        self.snapshot_server = SnapshotServer(context, local_log)
+        self.snapshot_server = SnapshotServer(context, local_log, self.services)
         self.nack_sender = NackSender(context, members)
         self.retransmitter = Retransmitter(context, local_log)
         self.peer_logs = PeerLogs(context, local_log, self.snapshot_client, self.nack_sender)
-        self.comparer = DigestComparer(context, members, self.snapshot_client)
+        self.comparer = DigestComparer(context, members, self.snapshot_client, self.pruner)
         self.fast_path = FastPath(context, envelope, self.peer_logs, self.comparer)
         self.digests = DigestServer(context, local_log)
 

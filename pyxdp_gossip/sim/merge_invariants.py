@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from pyxdp_gossip._native import (
@@ -96,12 +96,15 @@ class CheckedLog:
         self._check_others(self._host, before)
         return consumed
 
-    def prune(self, owner: int, bitmap: bytes, position: int) -> int:
-        """Closes the sessions that an owner omitted when it resent some digest buckets."""
-        before = self._entries_of(self._seen)
-        closed = self._log.prune(owner, bitmap, position)
-        self._check_others(owner, before)
-        return closed
+    def _prune_step(
+        self, repairs: dict[int, tuple[bytes, int]], family: int, cursor: int
+    ) -> tuple[int, int | None]:
+        """Closes the sessions that some owners omitted when they resent digest buckets."""
+        entries = self._entries_of(self._seen)
+        before = {key: was for key, was in entries.items() if was and was.owner not in repairs}
+        result = self._log._prune_step(repairs, family, cursor)
+        self._check_others(min(repairs), before)
+        return result
 
     def deny(self, owner: int, family: int, key: bytes, **rest: bool) -> bool:
         """Removes a session's entry, after the owner in that entry denied having the session."""
@@ -115,7 +118,7 @@ class CheckedLog:
         self._seen |= shown.keys()
         return shown
 
-    def _check_others(self, sender: int, before: dict[bytes, Entry | None]) -> None:
+    def _check_others(self, sender: int, before: Mapping[bytes, Entry | None]) -> None:
         for key, was in before.items():
             if was is None or was.owner == sender:
                 continue

@@ -208,7 +208,7 @@ LOG_OPERATIONS: dict[str, Callable[[Any], None]] = {
     "absorb": lambda log: log.absorb(
         record(EventKind.CLOSE, 1).pack(), clock=1, position=1, now_ms=0
     ),
-    "prune": lambda log: log.prune(2, ALL_BUCKETS, 9),
+    "prune": lambda log: log._prune_step({2: (ALL_BUCKETS, 9)}, 4, 0),
     "deny": lambda log: log.deny(2, 4, SESSION.key),
 }
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -10,6 +11,7 @@ from pyxdp_gossip._native import buckets_for
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.config.config import SESSIONS_MAX
 from pyxdp_gossip.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
+from pyxdp_gossip.dataplane.table_growth import STEP_S
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.units import NS_PER_S
 
@@ -21,6 +23,7 @@ It can take 45 % more sessions than that before it refuses any, which leaves tim
 HEADROOM: Final = 2  # The new table is sized for this multiple of the open sessions.
 STEP_MIN: Final = 1.25  # The smallest growth that `SessionTable.begin_growth` accepts.
 RETRY_NS: Final = 30 * NS_PER_S
+PREFAULT_SLOTS_MIN: Final = 1 << 21  # A smaller table has at most 16 huge pages to fault in.
 SAMPLE_MIN: Final = 100  # This many sessions show the share of each address family.
 
 
@@ -59,11 +62,23 @@ class TableSizes:
             self._grow_for(self._demand, now)
 
     def make_room(self, snapshot: int, now: int) -> bool:
-        """Returns False while a table must grow before a snapshot of that many sessions is loaded.
+        """Returns False until the tables are prepared for a snapshot of that many sessions.
 
         The table grows for the whole POP, so that it has to do so only once.
         """
-        return not self._grow_for(lambda family: self._expected(family, snapshot), now)
+        if self._grow_for(lambda family: self._expected(family, snapshot), now):
+            return False
+        # The page faults of a large table would stop the agent for a second at the first datagrams.
+        pause_at = time.monotonic() + STEP_S
+        for family, table in self._plane.maps.tables.items():
+            if (
+                table.capacity >= PREFAULT_SLOTS_MIN
+                and self._expected(family, snapshot) >= SAMPLE_MIN
+            ):
+                while not table._prefault():
+                    if time.monotonic() >= pause_at:
+                        return False
+        return True
 
     def _grow_for(self, demand: Callable[[int], int], now: int) -> bool:
         """Returns whether a table must and can grow. It starts to, unless another one is growing.

@@ -43,6 +43,8 @@ class PendingJoin:
     beat: Heartbeat | None = None
     proven: bool = False
     replied_at: int | None = None  # When this host last sent it a challenge or a refusal.
+    challenge: int | None = None  # The request number, which a repeated challenge keeps.
+    challenges: int = 0
     snapshot_request: int | None = None  # The number of its request for this host's snapshot.
 
 
@@ -105,8 +107,7 @@ class Challenger:
             return None
         if not pending.proven:
             self._counters.add("unproven")
-            if self._may_reply(pending, now):
-                self._hellos.challenge(endpoint, now)
+            self._challenge(pending, endpoint, now)
             return None
         holder = self._failure_detector.holder_of(header.sender, pending.beat.address)
         if holder or self._failure_detector.must_wait(pending.incarnation, pending.since, now):
@@ -120,8 +121,17 @@ class Challenger:
             self._snapshot_server.start(member.host, endpoint, pending.snapshot_request, now)
         return member
 
-    def _may_reply(self, pending: PendingJoin, now: int) -> bool:
-        if pending.replied_at is not None and now - pending.replied_at < self._interval_ns:
+    def _challenge(self, pending: PendingJoin, endpoint: Endpoint, now: int) -> None:
+        """Sends the challenge, with growing pauses, because all hosts challenge a slow newcomer."""
+        if self._may_reply(pending, now, pending.challenges):
+            if pending.challenge is None:
+                pending.challenge = self._hellos.next_request()
+            pending.challenges += 1
+            self._hellos.challenge(endpoint, pending.challenge, now)
+
+    def _may_reply(self, pending: PendingJoin, now: int, intervals: int = 1) -> bool:
+        pause = intervals * self._interval_ns
+        if pending.replied_at is not None and now - pending.replied_at < pause:
             return False
         pending.replied_at = now
         return True

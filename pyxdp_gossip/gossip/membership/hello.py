@@ -35,9 +35,9 @@ class HelloSender:
         self._requests = min(self._requests + 1, REQUESTS_VALID)
         return self._request
 
-    def challenge(self, endpoint: Endpoint, now: int) -> None:
+    def challenge(self, endpoint: Endpoint, request: int, now: int) -> None:
         """Sends a HELLO that challenges an unknown incarnation to prove that it is running."""
-        self._send(endpoint, Hello(self.next_request(), pull=False), now)
+        self._send(endpoint, Hello(request, pull=False), now)
 
     def send_request(self, destination: Destination, request: int, now: int, *, pull: bool) -> None:
         """Requests the receiver's member list and, if `pull` is set, its snapshot."""

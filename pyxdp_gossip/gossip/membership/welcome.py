@@ -80,9 +80,9 @@ class HelloResponder:
             self._outbox.put(endpoint, DatagramType.MEMBERSHIP, beat, welcome, *known)
         for report in self._reports.own(now):  # The report shares the last datagram if it fits.
             self._outbox.put(endpoint, DatagramType.MEMBERSHIP, beat, report)
-        # A long list of services fills up to 70 datagrams, and only a snapshot needs it. A host
-        # that is behind repeats its HELLOs, and would fall further behind if each reply had it.
-        if hello.pull or len(self._services.service_map.services) <= self._outbox.capacity.services:
+        # Only a snapshot needs a long list, so the snapshot's stream sends it. A host that is
+        # behind repeats its HELLOs, and would fall further behind if each reply had it.
+        if not self._services.is_long:
             self._services.announce(endpoint)
         self._services.offers.announce(endpoint)
         self._services.serving.announce(endpoint)

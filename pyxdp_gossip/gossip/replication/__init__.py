@@ -21,6 +21,7 @@ A lost batch is repaired in two stages:
 2. `anti_entropy.py`: each heartbeat carries a digest of all the sender's sessions. If the digest
    differs from the receiver's table, the receiver pulls the digest buckets that differ. This
    repairs the batches that were never retransmitted, and differences with any other cause.
+   `pruner.py` then removes the sessions that the sender no longer has.
 
 The digests alone would repair every loss, but at a higher cost. Without NACKs and at 1% datagram
 loss, four hosts with 50,000 sessions each would send about twice as much gossip, and larger POPs

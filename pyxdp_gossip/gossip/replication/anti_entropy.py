@@ -12,6 +12,7 @@ import struct
 from dataclasses import dataclass, field
 
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
+from pyxdp_gossip.gossip.replication.pruner import Pruner
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
@@ -45,13 +46,18 @@ class DigestComparer:
     """Detects mismatches in heartbeats, requests the sums, and pulls the buckets that differ."""
 
     def __init__(
-        self, context: Context, members: MemberTable, snapshot_client: SnapshotClient
+        self,
+        context: Context,
+        members: MemberTable,
+        snapshot_client: SnapshotClient,
+        pruner: Pruner,
     ) -> None:
         self._log = context.log
         self._outbox = context.outbox
         self._counters = context.counters
         self._members = members
         self._snapshot_client = snapshot_client
+        self._pruner = pruner
         self._retry_ns = context.timing.digest_retry_ms * NS_PER_MS
         self._mismatches: dict[int, DigestMismatch] = {}
 
@@ -86,6 +92,7 @@ class DigestComparer:
             return
         if self._log.digest(member.host) == (beat.digest, beat.sessions):
             self._mismatches.pop(member.host, None)
+            self._pruner.cancel(member)
             member.batches.behind = member.was_refused = False
             if not member.has_snapshot:
                 self._members.complete(member)
@@ -104,7 +111,11 @@ class DigestComparer:
             self._request_repair(mismatch, member, now)
 
     def _request_repair(self, mismatch: DigestMismatch, member: Member, now: int) -> None:
-        if now < mismatch.request_at or mismatch.pull_at is not None:
+        if (
+            now < mismatch.request_at
+            or mismatch.pull_at is not None
+            or self._pruner.is_pending(member)
+        ):
             return
         mismatch.request_at = now + (self._retry_ns << min(mismatch.requests, BACKOFF_STEPS))
         mismatch.requests += 1
@@ -121,6 +132,8 @@ class DigestComparer:
         mismatch = self._mismatches.get(member.host)
         if mismatch is None or not self._is_comparable(member, sums.position):
             return
+        if self._pruner.is_pending(member):
+            return  # Another host has requested these sums.
         ours = self._log.digest_sums(member.host)
         if len(ours) != sums.buckets * _SUM_BYTES:
             return  # The sender runs another version, whose digests have a different size.
@@ -153,7 +166,7 @@ class DigestComparer:
                     and not self._snapshot_client.is_pulling(member)
                 ):
                     self._counters.add("buckets_pulled", sum(byte.bit_count() for byte in bitmap))
-                    self._snapshot_client.pull_buckets(member, bitmap, now)
+                    self._snapshot_client.pull_buckets(member, bitmap)
 
 
 class DigestServer:

@@ -3,6 +3,8 @@
 
 A host receives thousands of these each second in a large POP, so Python must not handle them. All
 other datagrams take the slow path through `GossipCore`. Both paths give the same result.
+
+If several datagrams of a snapshot are read together, only the first takes the slow path.
 """
 
 from __future__ import annotations
@@ -17,15 +19,17 @@ from pyxdp_gossip._native import FastPathPeer, FollowResult
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.replication.anti_entropy import DigestComparer
 from pyxdp_gossip.gossip.replication.peer_logs import PeerLogs
-from pyxdp_gossip.gossip.sealing import Envelope
+from pyxdp_gossip.gossip.sealing import Envelope, Opener
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX
-from pyxdp_gossip.gossip.wire.codec import HEARTBEAT_NUMBERS, encode_message
-from pyxdp_gossip.gossip.wire.header import DatagramType
+from pyxdp_gossip.gossip.wire.codec import HEARTBEAT_NUMBERS, decode_snapshot, encode_message
+from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType
 from pyxdp_gossip.gossip.wire.messages import Heartbeat, HostState, Message
 
 Received = tuple[bytes, Sequence[Any]]
+NONCE_PREFIX = bytes(4)  # The nonce is this prefix followed by the counter.
+COUNTER_AT = HEADER.size - 8  # The bytes before the counter identify the sender and its key.
 
 
 class FastPath:
@@ -43,6 +47,8 @@ class FastPath:
         # Maps each fast-path peer to one of its datagrams. `_members` looks peers up by datagram
         # header, so the datagram is needed to remove the peer.
         self._sample_datagrams: dict[int, bytes] = {}
+        # The snapshots that the current call of `receive` has seen, by the start of their header.
+        self._snapshots: dict[bytes, tuple[MemberDatagram, Opener]] = {}
 
     def forget_all(self) -> None:
         """Moves all members back to the slow path, as is needed after a key change."""
@@ -62,6 +68,8 @@ class FastPath:
     ) -> None:
         """Decides, after a slow-path datagram, whether the member may use the fast path next."""
         member = delivery.member
+        if delivery.has_snapshot_part:
+            self._snapshots[data[:COUNTER_AT]] = delivery, self._envelope.opener(delivery.header)
         if not self._is_eligible(member):
             self.forget(member.host)
             return
@@ -109,7 +117,11 @@ class FastPath:
             slow_path: handles a datagram that the fast path declines.
         """
         at, latest = 0, self._clock.limit(now)
+        self._snapshots.clear()
         while at < len(received):
+            if self._snapshots and self._continue_snapshot(*received[at]):
+                at += 1
+                continue
             run = self._members.receive(received, at, now, latest)
             at = run.end
             if run.batches:
@@ -121,6 +133,27 @@ class FastPath:
             elif at < len(received):
                 slow_path(*received[at], now)
                 at += 1
+
+    def _continue_snapshot(self, data: bytes, source: Sequence[Any]) -> bool:
+        """Applies a further datagram of a snapshot, or returns False without any effect."""
+        if not (known := self._snapshots.get(data[:COUNTER_AT])):
+            return False
+        delivery, (decrypt, accept) = known
+        member, counter = delivery.member, data[COUNTER_AT : HEADER.size]
+        is_same = member.salt == delivery.header.salt and member.endpoint == source
+        if not (is_same and member.agent_is_running):
+            return False
+        try:
+            payload = decrypt(NONCE_PREFIX + counter, data[HEADER.size :], data[: HEADER.size])
+        except InvalidTag:
+            return False
+        if not (sections := decode_snapshot(payload)) or not accept(int.from_bytes(counter)):
+            return False
+        part, records = sections
+        self._peer_logs.on_snapshot_part(delivery, part)
+        self._peer_logs.on_records(delivery, records)
+        self._peer_logs.finish(delivery)
+        return True
 
     def _handle_result(self, member: Member, result: FollowResult, now: int) -> None:
         if result.partial_result is not None:

@@ -51,6 +51,11 @@ class ServiceExchange:
         self.serving = ServingExchange(context, self.service_map)
         self._log.set_services(self.service_map.ids())
 
+    @property
+    def is_long(self) -> bool:
+        """Whether the list of services needs more than one datagram. It may need 70."""
+        return len(self.service_map.services) > self._outbox.capacity.services
+
     def announce(self, destination: Destination) -> None:
         """Sends this host's services to one host, or to the group if `destination` is None."""
         kind = DatagramType.LOG if destination is None else DatagramType.MEMBERSHIP

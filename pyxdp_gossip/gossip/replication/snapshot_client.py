@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Pulls a member's sessions: its whole snapshot, or only the digest buckets that differ."""
+"""Pulls a member's sessions: its whole snapshot, or only the digest buckets that differ.
+
+A timeout may only mean that one of the two agents is slow. So it never voids a reply: a retry has
+the same request number, and the datagrams of an abandoned request are still accepted.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from pyxdp_gossip.event_records import RECORD_BYTES
+from pyxdp_gossip.gossip.replication.pruner import Pruner
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MemberTable
@@ -22,6 +27,9 @@ RETRY_STEPS_MAX = 10  # The retry delay grows linearly, up to this multiple of t
 # The maximum number of snapshot datagrams that are requested but not yet received. That many
 # datagrams fill a third of the socket's receive buffer, and take 0.2 s to read.
 IN_FLIGHT_MAX = 2048
+# This many snapshots of any size are requested together, because a sender paces its datagrams to
+# less than half of what a receiver can read.
+STREAMS_MIN = 2
 # After the SHARD_END has arrived, this is the time to wait for reordered datagrams of the snapshot.
 REORDER_WAIT_NS = 20 * NS_PER_MS
 ROOM_POLL_NS = 20 * NS_PER_MS  # While a table grows, the next request is tried this often.
@@ -32,7 +40,7 @@ class SnapshotRequest:
     """The state of a pending request for one member's snapshot.
 
     Attributes:
-        expected: the number of datagrams, estimated from the member's announced session count.
+        expected: the estimated number of datagrams.
         bitmap: the requested buckets. It is empty if the whole snapshot was requested.
         tries: how many times the snapshot was requested.
         position: the number of the member's last batch whose changes the snapshot includes.
@@ -40,11 +48,12 @@ class SnapshotRequest:
         count: the total number of datagrams, or None until the SHARD_END has arrived.
     """
 
-    request: int
-    retry_at: int
-    expected: int = 0
+    member: Member
     bitmap: bytes = b""
-    tries: int = 1
+    request: int = 0
+    retry_at: int = 0
+    expected: int = 0
+    tries: int = 0
     position: int = 0
     numbers: set[int] = field(default_factory=set)
     count: int | None = None
@@ -70,8 +79,11 @@ class SnapshotClient:
         first_at: when the first snapshot request was queued, in ns, or None if there was none yet.
     """
 
-    def __init__(self, context: Context, members: MemberTable, hellos: Requester, now: int) -> None:
-        self._log = context.log
+    def __init__(
+        self, context: Context, members: MemberTable, hellos: Requester, pruner: Pruner, now: int
+    ) -> None:
+        self._pruner = pruner
+        self._services = len(context.local.services)
         self._outbox = context.outbox
         self._counters = context.counters
         self._make_room = context.make_room
@@ -80,7 +92,9 @@ class SnapshotClient:
         self._hellos = hellos
         self._retry_ns = context.timing.pull_retry_ms * NS_PER_MS
         self._pulls: dict[int, SnapshotRequest] = {}
-        self._waiting: dict[int, Member] = {}  # The members whose requests are queued, in order.
+        self._waiting: dict[int, SnapshotRequest] = {}  # The queued requests, in order.
+        self._abandoned: dict[int, SnapshotRequest] = {}
+        self._checked_at = now  # When `handle_timer` last looked for timeouts.
         # When the last datagram of any snapshot arrived. It starts as the core's start time.
         self._last_received_at = now
         self.first_at: int | None = None
@@ -88,70 +102,95 @@ class SnapshotClient:
     # ---- requests ----
 
     def pull(self, member: Member, now: int) -> None:
-        """Queues a request for a member's snapshot. An earlier request in flight is abandoned."""
+        """Queues a request for a member's snapshot. It replaces any earlier request."""
         if self.first_at is None:
             self.first_at = now
-        self._pulls.pop(member.host, None)
-        self._waiting[member.host] = member
-        member.is_catching_up = True
+        self._queue(SnapshotRequest(member))
 
-    def pull_buckets(self, member: Member, bitmap: bytes, now: int) -> None:
-        """Requests a member's sessions in the buckets that are set in `bitmap`."""
-        pull = SnapshotRequest(self._hellos.next_request(), now + self._retry_ns, bitmap=bitmap)
-        self._pulls[member.host] = pull
-        member.is_catching_up = True
-        message = PullBuckets(pull.request, bitmap)
-        self._outbox.put(member.endpoint, DatagramType.MEMBERSHIP, message)
+    def pull_buckets(self, member: Member, bitmap: bytes) -> None:
+        """Queues a request for a member's sessions in the buckets that are set in `bitmap`."""
+        self._queue(SnapshotRequest(member, bitmap))
+
+    def _queue(self, pull: SnapshotRequest) -> None:
+        host = pull.member.host
+        self._pulls.pop(host, None)
+        self._abandoned.pop(host, None)
+        self._waiting[host] = pull
+        pull.member.is_catching_up = True
 
     def is_pulling(self, member: Member) -> bool:
         """Returns whether a request to the member is in flight or queued."""
         return member.host in self._pulls or member.host in self._waiting
 
-    def _next_waiting(self, in_flight: int) -> Member | None:
-        """Returns the first queued member whose snapshot fits within `IN_FLIGHT_MAX`, if any."""
-        for member in self._waiting.values():
-            if member.agent_is_running and (
-                not in_flight or in_flight + self._size(member) <= IN_FLIGHT_MAX
-            ):
-                return member
+    def _next_waiting(self, in_flight: int) -> SnapshotRequest | None:
+        """Returns the first queued request to a running agent, if it may be sent now."""
+        for pull in self._waiting.values():
+            if pull.member.agent_is_running:
+                is_idle = not in_flight or len(self._pulls) < STREAMS_MIN
+                return pull if is_idle or in_flight + self._size(pull) <= IN_FLIGHT_MAX else None
         return None
 
     def _in_flight(self) -> int:
         """Estimates the number of snapshot datagrams that are requested but not yet received.
 
-        A member is left out if its request had to be retried, or if its agent is not running.
+        A member is left out if it has let its request time out, or if its agent is not running.
         """
         return sum(
             max(0, pull.expected - len(pull.numbers))
-            for host, pull in self._pulls.items()
-            if pull.tries == 1 and self._members.agent_is_running(host)
+            for pull in self._pulls.values()
+            if (pull.tries == 1 or pull.numbers) and pull.member.agent_is_running
         )
 
-    def _size(self, member: Member) -> int:
-        """Estimates the number of datagrams in a member's snapshot, assuming IPv4 sessions."""
-        return 1 + member.sessions * RECORD_BYTES[4] // self._outbox.capacity.snapshot
+    def _size(self, pull: SnapshotRequest) -> int:
+        """Estimates the datagrams of a reply, assuming IPv4 sessions and this host's services."""
+        capacity = self._outbox.capacity
+        whole = pull.member.sessions * RECORD_BYTES[4] // capacity.snapshot
+        if pull.bitmap:
+            return 1 + whole * int.from_bytes(pull.bitmap).bit_count() // (8 * len(pull.bitmap))
+        return 1 + whole + self._services // capacity.services
+
+    def _send(self, pull: SnapshotRequest, now: int) -> None:
+        pull.tries += 1
+        pull.retry_at = now + self._retry_ns * min(pull.tries, RETRY_STEPS_MAX)
+        if pull.bitmap:
+            message = PullBuckets(pull.request, pull.bitmap)
+            self._outbox.put(pull.member.endpoint, DatagramType.MEMBERSHIP, message)
+        else:
+            self._hellos.send_request(pull.member.endpoint, pull.request, now, pull=True)
 
     # ---- replies ----
 
+    def _match(self, member: Member, request: int, now: int) -> SnapshotRequest | None:
+        """Returns the request to which a datagram replies, and resumes it if it was abandoned."""
+        pull = self._pulls.get(member.host) or self._abandoned.get(member.host)
+        if pull is None or pull.request != request:
+            self._counters.add("shard_datagrams_ignored")
+            return None
+        if self._abandoned.pop(member.host, None):
+            self._pulls[member.host] = pull
+            member.is_catching_up = True
+        self._last_received_at = now
+        return pull
+
     def accept_part(self, member: Member, part: SnapshotPart, now: int) -> bool:
-        """Records a snapshot datagram. Returns False if it is unsolicited or a duplicate."""
-        pull = self._pulls.get(member.host)
-        if pull is None or pull.request != part.request or part.number >= SNAPSHOT_DATAGRAMS_MAX:
+        """Records a snapshot datagram. Returns False if it is unsolicited.
+
+        A repeated number is accepted too. It belongs to the reply to a retry, and may have other
+        sessions.
+        """
+        if part.number >= SNAPSHOT_DATAGRAMS_MAX:
             self._counters.add("shard_datagrams_ignored")
             return False
-        if part.number in pull.numbers:
+        if (pull := self._match(member, part.request, now)) is None:
             return False
         pull.numbers.add(part.number)
         pull.position = part.position
         pull.retry_at = now + self._retry_ns
-        self._last_received_at = now
         return True
 
     def on_snapshot_end(self, delivery: MemberDatagram, end: SnapshotEnd) -> None:
         """Records a snapshot's length. Reordered datagrams may still arrive after the SHARD_END."""
-        pull = self._pulls.get(delivery.member.host)
-        if pull is None or pull.request != end.request:
-            self._counters.add("shard_datagrams_ignored")
+        if (pull := self._match(delivery.member, end.request, delivery.now)) is None:
             return
         pull.count = end.count
         pull.position = max(pull.position, end.position)
@@ -165,9 +204,8 @@ class SnapshotClient:
             return
         del self._pulls[member.host]
         if pull.bitmap:
-            closed = self._log.prune(member.host, pull.bitmap, pull.position)
+            self._pruner.add(member, pull.bitmap, pull.position)
             self._counters.add("buckets_received")
-            self._counters.add("entries_pruned", closed)
         else:
             self._counters.add("shards_received")
             self._members.complete(member)
@@ -178,8 +216,7 @@ class SnapshotClient:
         """Returns when the next request or retry is due, in ns."""
         if not self._pulls and not self._waiting:
             return None
-        is_running = self._members.agent_is_running
-        times = [self._due(pull) for host, pull in self._pulls.items() if is_running(host)]
+        times = [self._due(pull) for pull in self._pulls.values() if pull.member.agent_is_running]
         if self._waiting and self._next_waiting(self._in_flight()) is not None:
             times.append(self._held_until)
         return min(times, default=None)
@@ -198,39 +235,34 @@ class SnapshotClient:
         """Handles the requests that have timed out, and then sends the queued requests that fit."""
         if not self._pulls and not self._waiting:
             return
-        for host, pull in list(self._pulls.items()):
-            member = self._members.get(host)
-            if member is None or not member.state.active:
-                del self._pulls[host]
-            elif member.agent_is_running and now >= self._due(pull):
-                self._retry_or_abandon(member, pull, now)
-        for host in [host for host, member in self._waiting.items() if not member.state.active]:
-            del self._waiting[host]
+        for pulls in (self._pulls, self._waiting, self._abandoned):
+            for host in [host for host, pull in pulls.items() if not pull.member.state.active]:
+                del pulls[host]
+        # A timeout counts only if the socket has been read since, because this agent may have
+        # stalled. The caller reads it before each call.
+        read_after, self._checked_at = self._checked_at, now
+        for pull in list(self._pulls.values()):
+            if pull.member.agent_is_running and self._due(pull) <= read_after:
+                self._retry_or_abandon(pull, now)
         in_flight = self._in_flight() if self._waiting else 0
-        while (member := self._next_waiting(in_flight)) is not None:
-            if not self._make_room(member.sessions):
+        while (queued := self._next_waiting(in_flight)) is not None:
+            if not queued.bitmap and not self._make_room(queued.member.sessions):
                 self._held_until = now + ROOM_POLL_NS
                 return
-            del self._waiting[member.host]
-            size = self._size(member)
-            in_flight += size
-            pull = SnapshotRequest(self._hellos.next_request(), now + self._retry_ns, size)
-            self._pulls[member.host] = pull
-            self._hellos.send_request(member.endpoint, pull.request, now, pull=True)
+            self._pulls[queued.member.host] = self._waiting.pop(queued.member.host)
+            queued.request, queued.expected = self._hellos.next_request(), self._size(queued)
+            in_flight += queued.expected
+            self._send(queued, now)
 
-    def _retry_or_abandon(self, member: Member, pull: SnapshotRequest, now: int) -> None:
+    def _retry_or_abandon(self, pull: SnapshotRequest, now: int) -> None:
         """Retries a timed-out snapshot request if no reply has arrived, or else abandons it.
 
         A bucket request is never retried. The digest comparison finds whatever is still missing.
         """
         if pull.bitmap or pull.numbers or pull.count is not None:
-            del self._pulls[member.host]
-            member.batches.behind = True
+            self._abandoned[pull.member.host] = self._pulls.pop(pull.member.host)
+            pull.member.batches.behind = True
             self._counters.add("pulls_cut")
-            return
-        tries = pull.tries + 1
-        retry_at = now + self._retry_ns * min(tries, RETRY_STEPS_MAX)
-        fresh = SnapshotRequest(self._hellos.next_request(), retry_at, pull.expected, tries=tries)
-        self._pulls[member.host] = fresh
-        self._counters.add("shards_retried")
-        self._hellos.send_request(member.endpoint, fresh.request, now, pull=True)
+        else:
+            self._counters.add("shards_retried")
+            self._send(pull, now)

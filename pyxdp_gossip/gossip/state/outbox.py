@@ -28,8 +28,9 @@ WAITING_MAX = 16_384
 MERGED_MAX = 4
 _BATCH = bytes([SectionKind.BATCH])
 
-# The maximum number of datagrams that one call of `pop_datagrams` returns. The limit keeps a resync
-# from overflowing the receivers' socket buffers.
+# The maximum number of datagrams for one destination that one call of `pop_datagrams` returns. The
+# limit keeps a resync from overflowing the receivers' socket buffers. Replies to many hosts leave
+# together, so that no heartbeat waits behind them.
 DATAGRAMS_PER_CALL = 64
 
 
@@ -41,6 +42,7 @@ class Outbox:
 
     Attributes:
         capacity: how much fits into one datagram. It shrinks with the network's MTU.
+        has_backlog: whether the last call of `pop_datagrams` has left datagrams in the queue.
     """
 
     def __init__(self, envelope: Envelope, counters: CounterSet) -> None:
@@ -48,6 +50,7 @@ class Outbox:
         self._counters = counters
         self._waiting: deque[tuple[Destination, DatagramType, bytes]] = deque()
         self.capacity = CAPACITY_MAX
+        self.has_backlog = False
 
     def put(
         self,
@@ -68,10 +71,12 @@ class Outbox:
         self._waiting.append((destination, kind, payload))
 
     def pop_datagrams(self) -> list[tuple[Destination, bytes]]:
-        """Removes, encrypts and returns the next datagrams, at most `DATAGRAMS_PER_CALL`."""
+        """Removes, encrypts and returns the next datagrams, until a destination has its limit."""
         datagrams: list[tuple[Destination, bytes]] = []
-        while self._waiting and len(datagrams) < DATAGRAMS_PER_CALL:
+        counts: dict[Destination, int] = {}
+        while self._waiting and (count := counts.get(self._waiting[0][0], 0)) < DATAGRAMS_PER_CALL:
             destination, kind, payload = self._waiting.popleft()
+            counts[destination] = count + 1
             if kind is DatagramType.LOG:
                 payload = self._merge_log(destination, payload)
             elif kind is DatagramType.MEMBERSHIP and destination is not None:
@@ -80,6 +85,7 @@ class Outbox:
             datagrams.append((destination, data))
             self._counters.add("datagrams_out")
             self._counters.add("bytes_out", len(data))
+        self.has_backlog = bool(self._waiting)
         return datagrams
 
     def _merge_log(self, destination: Destination, payload: bytes) -> bytes:

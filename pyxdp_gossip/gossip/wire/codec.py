@@ -86,6 +86,7 @@ _HELLO = struct.Struct("!IB3x")
 _WELCOME = struct.Struct("!IH2xQ")
 _MEMBER = struct.Struct("!HHIQ16s")
 _SNAPSHOT_PART = struct.Struct("!IIQ")
+_SNAPSHOT_START = struct.Struct("!4sIIQBxH")  # A SHARD section, and the header of the next one.
 _SNAPSHOT_END = struct.Struct("!IIQ")
 _NUMBER = struct.Struct("!I4x")
 _DUPLICATE = struct.Struct("!H6xQ")
@@ -224,6 +225,18 @@ def decode_payload(payload: bytes) -> list[Message]:
         PeerError: a section is malformed. The whole datagram is then discarded.
     """
     return [_decode(kind, body) for kind, body in split_sections(payload)]
+
+
+_SHARD_HEADER = SECTION.pack(SectionKind.SHARD, 0, _SNAPSHOT_PART.size)
+
+
+def decode_snapshot(payload: bytes) -> tuple[SnapshotPart, Records] | None:
+    """Decodes a payload of a SHARD and one section of records. Returns None for any other."""
+    if body := payload[_SNAPSHOT_START.size :]:
+        header, request, number, position, kind, length = _SNAPSHOT_START.unpack_from(payload)
+        if header == _SHARD_HEADER and kind in RECORD_KINDS and length == len(body):
+            return SnapshotPart(request, number, position), Records(kind, body)
+    return None
 
 
 def _decode(kind: int, body: bytes) -> Message:

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from pyxdp_gossip.event_records import EventKind
-from pyxdp_gossip.gossip.wire.header import HEADER, decode_header
+from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType, decode_header
 from tests.unit.gossip.scripted_pop import ScriptedPop, event
 
 
@@ -40,3 +40,26 @@ def test_fast_path_detects_a_digest_mismatch_in_unchanged_heartbeats() -> None:
     first.core._parts.peer_logs._log.begin_owner(2, second.envelope.salt)
     pop.run(1500)
     assert first.core.counters.digests_differ > 0
+
+
+def test_snapshot_that_is_read_at_once_is_checked_like_single_datagrams() -> None:
+    pop = ScriptedPop()
+    (owner,) = pop.start_all(1)
+    pop.happens(owner, *(event(EventKind.OPEN, client) for client in range(1200)))
+    pop.run(200)
+    held: list[bytes] = []
+
+    def hold(source: str, _target: str, data: bytes) -> bool:
+        if source == owner.address and decode_header(data).type is DatagramType.SNAPSHOT:
+            held.append(data)
+        return data in held
+
+    pop.loses = hold
+    newcomer = pop.start(2)
+    pop.run(200)
+    source, forged = (owner.address, 7946), held[2][:-1]
+    received = [(data, source) for data in (*held[:2], held[1], forged, *held[2:])]
+    newcomer.core.receive_datagrams(received, pop.now)
+    counters = newcomer.core.counters
+    assert (counters.records_applied, counters.shards_received) == (1200, 1)
+    assert (counters.replayed, counters.bad_seal) == (1, 1)

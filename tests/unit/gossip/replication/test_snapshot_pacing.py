@@ -18,6 +18,12 @@ SNAPSHOT = 3  # the datagram type of snapshots
 SOCKET_DELAY_MS = 40  # the time that a datagram waits in the newcomer's socket
 
 
+def limit_window(monkeypatch: pytest.MonkeyPatch, datagrams: int) -> None:
+    """Makes the window the only rule, so that a snapshot that exceeds it is requested alone."""
+    monkeypatch.setattr(snapshot_client, "IN_FLIGHT_MAX", datagrams)
+    monkeypatch.setattr(snapshot_client, "STREAMS_MIN", 1)
+
+
 def filled(*ids: int) -> tuple[ScriptedPop, list[ScriptedHost]]:
     """Returns a POP of synced hosts, each of which has `SESSIONS` sessions."""
     pop = ScriptedPop()
@@ -70,11 +76,17 @@ def joins_four() -> tuple[ScriptedHost, list[int]]:
 def test_snapshots_that_exceed_the_window_are_requested_in_sequence(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(snapshot_client, "IN_FLIGHT_MAX", 10)
+    limit_window(monkeypatch, 10)
     newcomer, between = joins_four()
     assert all(pause >= SOCKET_DELAY_MS for pause in between)
     counters = newcomer.core.counters
     assert (counters.shards_received, counters.shards_retried, counters.pulls_cut) == (4, 0, 0)
+
+
+def test_two_large_snapshots_are_requested_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_client, "IN_FLIGHT_MAX", 1)
+    _newcomer, between = joins_four()
+    assert [pause >= SOCKET_DELAY_MS // 2 for pause in between] == [False, True, False]
 
 
 def test_snapshots_that_fit_the_window_are_requested_together() -> None:
@@ -86,7 +98,7 @@ def test_next_snapshot_is_requested_before_the_previous_is_complete(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each received datagram frees capacity, even if its snapshot is not complete."""
-    monkeypatch.setattr(snapshot_client, "IN_FLIGHT_MAX", 12)
+    limit_window(monkeypatch, 12)
     pop, _hosts = filled(1, 2)
     newcomer, begins = slow_newcomer(pop)
     pop.loses = lambda source, target, data: (
@@ -114,7 +126,7 @@ def test_queued_snapshot_is_not_requested_again() -> None:
 def test_host_that_dies_before_its_snapshot_blocks_no_other(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(snapshot_client, "IN_FLIGHT_MAX", 1)
+    limit_window(monkeypatch, 1)
     pop, hosts = filled(1, 2, 3)
     newcomer, begins = slow_newcomer(pop)
     while not begins:
@@ -127,7 +139,7 @@ def test_host_that_dies_before_its_snapshot_blocks_no_other(
 
 
 def test_lost_snapshot_blocks_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_client, "IN_FLIGHT_MAX", 1)
+    limit_window(monkeypatch, 1)
     pop, _hosts = filled(1, 2, 3, 4)
     newcomer, _begins = slow_newcomer(pop)
     pop.loses = lambda source, _target, data: (
@@ -144,7 +156,7 @@ def test_lost_snapshot_blocks_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_snapshot_of_a_frozen_agent_is_requested_when_it_resumes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(snapshot_client, "IN_FLIGHT_MAX", 1)
+    limit_window(monkeypatch, 1)
     pop, hosts = filled(1, 2, 3)
     newcomer, begins = slow_newcomer(pop)
     while not begins:
