@@ -17,10 +17,12 @@
 /* `desc` must begin a frame, because the later buffers of a chain begin with a client's payload. */
 static inline bool has_stray_note(const uint8_t *umem, const struct xdp_desc *desc)
 {
-	const struct xg_stray_note *note = (const void *)(umem + desc->addr);
+	const struct xg_stray_note *note;
 
-	return !(desc->options & XDP_PKT_CONTD) && desc->len >= sizeof(*note) &&
-	       note->ethertype_be == XG_BE16(XG_STRAY_ETHERTYPE);
+	if ((desc->options & XDP_PKT_CONTD) || desc->len < sizeof(*note))
+		return false;
+	note = (const void *)(umem + desc->addr);
+	return note->ethertype_be == XG_BE16(XG_STRAY_ETHERTYPE);
 }
 
 /* Sends the noted strays at the start of `count` descriptors, and returns how many it has read.
