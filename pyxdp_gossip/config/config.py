@@ -19,6 +19,7 @@ from pyxdp_gossip.config import quic as config_quic
 from pyxdp_gossip.config import service as config_service
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.config.dataplane import DataplaneConfig
+from pyxdp_gossip.config.flood_limits import DefaultLimit
 from pyxdp_gossip.config.gossip import GossipConfig
 from pyxdp_gossip.config.host import HostConfig
 from pyxdp_gossip.config.key_file import Key, key_list, validate_keys
@@ -216,7 +217,10 @@ class Config:
         pairs = {
             "host": (self.host, new.host),
             "gossip": (self.gossip, gossip),
-            "dataplane": (self.dataplane, dataplane),
+            "dataplane": (
+                (self.dataplane, _default_limits(self.dataplane)),
+                (dataplane, _default_limits(dataplane)),
+            ),
             "table": (self.table, new.table),
             "metrics": (self.metrics_listen, new.metrics_listen),
             "control": (
@@ -458,6 +462,12 @@ def _udp_sessions(config: Config, other: Config) -> dict[Service, Sessions | Non
     """Maps each service that both configurations have to its `sessions` setting in `config`."""
     both = set(config.services).intersection(other.services)
     return {one: one.sessions for one in config.services if one in both}
+
+
+def _default_limits(plane: DataplaneConfig) -> list[bool]:
+    """Returns whether each limit on floods is a default, which its value does not show."""
+    limits = plane.flood_rate_pps, plane.flood_new_rate_pps
+    return [isinstance(limit, DefaultLimit) for limit in limits]
 
 
 def _quic_services(config: Config, other: Config) -> set[Service]:

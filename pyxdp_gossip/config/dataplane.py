@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 from pyxdp_gossip._compat.pickles import pickle_by_name
 from pyxdp_gossip._native import EXEMPT_MAX, QUEUES
+from pyxdp_gossip.config.flood_limits import FULL_RATE_COPIES, DefaultLimit
 from pyxdp_gossip.config.schema import Setting, key, key_table, keys_of
 from pyxdp_gossip.config.table_reader import TableReader
 from pyxdp_gossip.config.value_types import (
@@ -91,15 +92,17 @@ class DataplaneConfig:
     flood_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
         "Maximum packets per second sent to all hosts (flooded) because their owner is unknown, "
-        "for flows seen before.",
+        "for flows seen before. A flood counts once, however many copies it needs. If the key is "
+        f"not set and multicast misses over {FULL_RATE_COPIES} hosts, the limit is "
+        "[lower](limits.md#floods-without-multicast).",
         "Higher: more load on all hosts during an attack. Lower: clients stall longer after a "
         "routing change.",
-        default=50_000,
+        default=DefaultLimit(50_000),
     )
     flood_new_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),
         "Like `flood_rate_pps`, but for flows not seen before.",
-        default=10_000,
+        default=DefaultLimit(10_000),
     )
     too_big_rate_pps: int = key(
         integer(1, RATE_MAX_PPS),

@@ -15,6 +15,7 @@ from pyxdp_gossip._native import (
     buckets_for,
 )
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.flood_limits import floods_per_s
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.session import Address, Service, packed16
 from pyxdp_gossip.units import NS_PER_S
@@ -138,7 +139,12 @@ def config_for_programs(
     group = gossip.flood_group
     overhead = plane.tunnel.overhead(settings.address.version)
     mss4, mss6 = announced_mss(plane.mss, mtu, overhead)
-    rates_pps = plane.flood_new_rate_pps, plane.flood_rate_pps, plane.too_big_rate_pps, 0
+    rates_pps = (
+        floods_per_s(plane.flood_new_rate_pps, len(copies)),
+        floods_per_s(plane.flood_rate_pps, len(copies)),
+        plane.too_big_rate_pps,
+        0,
+    )
     return ConfigStruct(
         netns_cookie=netns_cookie,
         rate_interval_ns=tuple(NS_PER_S // rate if rate else 0 for rate in rates_pps),

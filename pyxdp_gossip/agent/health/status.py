@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from pyxdp_gossip.agent.health.monitor import HostView
+from pyxdp_gossip.config.flood_limits import floods_per_s
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.sealing import fingerprint
 from pyxdp_gossip.gossip.state.member import AGENT_RUNNING
@@ -43,7 +44,8 @@ def flood_limit_use(view: HostView) -> int:
     """Returns how much of the rate limit for floods is in use, in thousandths."""
     if view.load.rate_limited:
         return 1000
-    return min(1000, 1000 * view.load.floods_per_s // view.config.dataplane.flood_rate_pps)
+    limit = floods_per_s(view.config.dataplane.flood_rate_pps, view.flood_copies)
+    return min(1000, 1000 * view.load.floods_per_s // limit)
 
 
 def pop_problems(host: int, own: Iterable[Problem], members: Iterable[MemberView]) -> list[Problem]:
