@@ -47,6 +47,8 @@ The first size is small enough for any path. The others are typical MTUs of link
 VALID_NS: Final = MISSED_INTERVALS * INTERVAL_NS
 MTU_MAX: Final = 0xFFFF
 
+_peer_address = lru_cache(PEERS_MAX)(ip_address)
+
 
 @lru_cache(PEERS_MAX)
 def _path_probes(path: PeerPath, tries_sizes: bool, echo: Echo) -> tuple[str, list[bytes]]:
@@ -138,7 +140,7 @@ class Probes:
     def receive(self) -> Iterator[ProbeAnswered | SocketQueryAnswered]:
         """Yields the replies that come from the queried host and have a valid cookie."""
         for payload, (address, _) in self._socket.receive():
-            source = ip_address(address)
+            source = _peer_address(address)
             for cookie in self._routing.reply_cookies(source):
                 if nonce := probe_reply_nonce(payload, cookie):
                     host = self._match_reply(nonce, source)

@@ -336,6 +336,9 @@ PROBE_PORTS = 4
 Links and routers spread flows by their ports. If one path between two hosts is broken, a retry
 from another port can take a different path.
 """
+# The size of each port's buffers, which hold its share of the 4,096 socket queries in flight. With
+# the default size, the replies of 200 hosts about a few clients would displace those to probes.
+PROBE_BUFFER = 1024 * mmap.PAGESIZE
 RANDOM_BATCH = 256
 
 
@@ -367,6 +370,7 @@ class ProbeSocket(Closing):
                 one = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
                 self._sockets[one.fileno()] = one
                 one.setsockopt(level, option, PMTUDISC_PROBE)
+                set_buffers(one, receive=PROBE_BUFFER, send=PROBE_BUFFER)
                 bind_to_vrf(one, vrf)
                 bind_local(one, address, 0)
                 self._epoll.register(one, select.EPOLLIN)

@@ -40,6 +40,13 @@ ACK_QUERIES_BURST: Final = 1000
 """The rate limit on queries for the clients that the XDP program cannot reset by itself. These are
 the clients that send no data, and all clients while the tables are incomplete. At this rate, the
 queries cost about a tenth of a core."""
+RESERVE_CLIENTS_PER_S: Final = 30
+RESERVE_CLIENTS_BURST: Final = 10
+"""A reserve for those of the above clients that have sent data, and so wait for a reply. It counts
+clients, because the limit on queries admits very few in a large POP, where some agent is often
+down. A port scan carries no data, so it neither drains the reserve nor causes more queries. The
+peers' XDP programs reply, so an agent's work is the same if all hosts use their reserves."""
+RESERVE_HOSTS: Final = 200  # In a larger POP, a client counts once for each this many hosts.
 # The maximum number of concurrent owner checks. A client that is skipped because of this limit gets
 # another chance when it retransmits.
 CHECKS_MAX: Final = 4096
@@ -75,14 +82,20 @@ class Admission:
             False: TokenBucket(DATA_QUERIES_PER_S, DATA_QUERIES_BURST),
             True: TokenBucket(ACK_QUERIES_PER_S, ACK_QUERIES_BURST),
         }
+        self._reserve = TokenBucket(RESERVE_CLIENTS_PER_S, RESERVE_CLIENTS_BURST)
         self._retransmit_limit = TokenBucket(RETRANSMITS_PER_S, RETRANSMITS_BURST)
         self._overflow = QueryOverflow(completeness.as_of, context.emit)
 
-    def on_misses(self, records: bytes, now: int) -> None:
-        """Starts or updates a check for each struct xg_event record of kind MISS."""
+    def on_misses(self, records: bytes, now: int, *, arrives_locally: bool = True) -> None:
+        """Starts or updates a check for each struct xg_event record of kind MISS.
+
+        Unless they arrive locally, the packets are retransmissions at a host without an agent.
+        """
         check_records(records)
-        capacity = self._query_capacity(now)
-        is_incomplete = self._completeness.as_of(now) is None
+        others = self._pending.others()
+        capacity = self._query_capacity(others, now)
+        reserve = self._reserve.available(now) // _reserve_cost(others)
+        can_xdp_reset = self._completeness.as_of(now) is not None and arrives_locally
         deferred: list[bytes] = []
         for record in each_record(records):
             key = key_in(record)
@@ -90,10 +103,12 @@ class Admission:
             if check is not None and check.state is CheckState.NO_OWNER:
                 check.on_miss(EventRecord.unpack(record), now)
                 continue
-            needs_agent = is_incomplete or bool(needs_agent_in(record))
-            if len(self._pending.unowned) < capacity[needs_agent]:
+            has_data = not (arrives_locally and needs_agent_in(record))
+            needs_agent = not (has_data and can_xdp_reset)
+            room = capacity[needs_agent] + (reserve if needs_agent and has_data else 0)
+            if len(self._pending.unowned) < room:
                 packet = EventRecord.unpack(record).as_miss(needs_agent=needs_agent)
-                self._check_miss(packet, check.since if check else now, now)
+                self._check_miss(packet, check.since if check else now, now, has_data=has_data)
             else:
                 deferred.append(record)
                 if check is not None:
@@ -163,8 +178,9 @@ class Admission:
         }
         return self._host == min((hosts - {record.host}) | {self._host})
 
-    def _check_miss(self, packet: EventRecord, since: int, now: int) -> None:
-        check = self._pending.checks[packet.key] = OwnerCheck.for_miss(packet, since)
+    def _check_miss(self, packet: EventRecord, since: int, now: int, *, has_data: bool) -> None:
+        check = OwnerCheck.for_miss(packet, since, has_data=has_data)
+        self._pending.checks[packet.key] = check
         self._pending.unowned.add(packet.key)
         self._pending.schedule_query(check, now + QUERY_DELAY_NS)
 
@@ -184,7 +200,7 @@ class Admission:
         # that is unreachable from here. The packet is then treated as a miss too, although its
         # owner counts as failed.
         if not policy or (any_unreachable and not arrives_locally):
-            self.on_misses(packet.pack(), now)
+            self.on_misses(packet.pack(), now, arrives_locally=arrives_locally)
             return
         self._pending.drop(packet.key)
         if arrives_locally:
@@ -201,21 +217,23 @@ class Admission:
 
     # ---- rate limits ----
 
-    def _query_capacity(self, now: int) -> dict[bool, int]:
+    def _query_capacity(self, others: list[Member], now: int) -> dict[bool, int]:
         """Returns the number of misses that can be queried now, keyed by `needs_agent`.
 
         The number is derived from the tokens that are left in each rate limit. The caller must
         subtract the misses that already have a check.
         """
-        cost = _cost(self._pending.others())
+        cost = _cost(others)
         return {kind: limit.available(now) // cost for kind, limit in self._query_limits.items()}
 
     def admit_query(self, check: OwnerCheck, others: list[Member], now: int) -> bool:
         """Takes the tokens for a query to `others`, and returns False if there are too few."""
         # A check is retried while the POP is unsettled, when the XDP program cannot take it over.
         is_retry = check.retry_ns > RETRY_FIRST_NS
-        limit = self._query_limits[bool(check.packet.needs_agent) or is_retry]
-        return limit.consume(now, _cost(others))
+        needs_agent = bool(check.packet.needs_agent) or is_retry
+        if needs_agent and check.has_data and self._reserve.consume(now, _reserve_cost(others)):
+            return True
+        return self._query_limits[needs_agent].consume(now, _cost(others))
 
     def defer_to_xdp(self, records: list[bytes], now: int) -> None:
         """Leaves the misses in `records` to the XDP program, because the query limit is reached."""
@@ -230,9 +248,14 @@ class Admission:
         """Starts checks for deferred misses within the rate limit, and drops the others."""
         if not (misses := self._overflow.handle_timer(now)):
             return
-        room = max(0, self._query_capacity(now)[True] - len(self._pending.unowned))
+        capacity = self._query_capacity(self._pending.others(), now)
+        room = max(0, capacity[True] - len(self._pending.unowned))
         for record in [one for one in misses if key_in(one) not in self._pending.checks][:room]:
-            self._check_miss(EventRecord.unpack(record), now, now)
+            self._check_miss(EventRecord.unpack(record), now, now, has_data=False)
+
+
+def _reserve_cost(others: list[Member]) -> int:
+    return 1 + len(others) // RESERVE_HOSTS
 
 
 def _cost(others: list[Member]) -> int:

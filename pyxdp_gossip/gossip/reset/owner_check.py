@@ -46,6 +46,7 @@ class OwnerCheck:
             case, floods are reaching an owner that is slow, or that is wrongly considered dead.
         arrives_locally: whether the client's packets arrive at this host. If not, they arrive at a
             host without an agent.
+        has_data: whether the miss that started the check carried data.
     """
 
     packet: EventRecord
@@ -56,11 +57,12 @@ class OwnerCheck:
     retry_ns: int = RETRY_FIRST_NS
     is_served: bool = False
     arrives_locally: bool = True
+    has_data: bool = False
 
     @classmethod
-    def for_miss(cls, packet: EventRecord, since: int) -> Self:
+    def for_miss(cls, packet: EventRecord, since: int, *, has_data: bool) -> Self:
         """Starts a check for the first miss of a session."""
-        return cls(packet, since, SequenceProgress.of(packet))
+        return cls(packet, since, SequenceProgress.of(packet), has_data=has_data)
 
     @classmethod
     def for_retransmit(cls, packet: EventRecord, now: int, *, arrives_locally: bool) -> Self:

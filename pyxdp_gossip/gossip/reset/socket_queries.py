@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from pyxdp_gossip.event_records import EventRecord
 from pyxdp_gossip.gossip.events import OutgoingEvent, SocketQueryWanted
@@ -34,6 +34,7 @@ class SocketQuery:
         holder: a host whose kernel has a socket that accepts the packet.
         view: the reply of `holder`.
         unconfirmed_by: a host whose kernel has a socket that does not accept the packet.
+        nonces: maps each queried host's id to the nonces of its tries.
     """
 
     record: EventRecord
@@ -44,6 +45,7 @@ class SocketQuery:
     holder: Member | None = None
     view: KernelView = KernelView.ABSENT
     unconfirmed_by: int | None = None
+    nonces: dict[int, list[int]] = field(default_factory=dict)
 
     @property
     def is_out_of_window(self) -> bool:
@@ -62,6 +64,7 @@ class SocketQueries:
         self._emit = emit
         self._nonces = nonces
         self._waiting: dict[int, SocketQuery] = {}  # The queries in flight, by nonce.
+        self._open: dict[int, SocketQuery] = {}  # The same queries, each once, by `id()`.
         self._late: dict[int, SocketQuery] = {}  # The expired queries, by nonce, oldest first.
         self._in_flight_by_host: Counter[int] = (
             Counter()
@@ -78,6 +81,7 @@ class SocketQueries:
         if len(self._waiting) + TRIES * len(members) > IN_FLIGHT_MAX:
             return False
         query = SocketQuery(record, known, now + TIMEOUT_NS, {})
+        self._open[id(query)] = query
         self._send(query, members)
         return True
 
@@ -90,6 +94,7 @@ class SocketQueries:
         for member in members:
             nonce = next(self._nonces)
             query.waiting[nonce] = member
+            query.nonces.setdefault(member.host, []).append(nonce)
             self._waiting[nonce] = query
             self._in_flight_by_host[member.host] += 1
             self._emit(
@@ -110,7 +115,7 @@ class SocketQueries:
                 return None
             return replace(late, holder=late.waiting[nonce], view=view)
         member = query.waiting[nonce]
-        for other in [one for one, queried in query.waiting.items() if queried is member]:
+        for other in query.nonces.pop(member.host):
             del query.waiting[other], self._waiting[other]
             self._in_flight_by_host[member.host] -= 1
         if view is KernelView.UNCONFIRMED:
@@ -124,13 +129,13 @@ class SocketQueries:
 
     def next_timer(self) -> int | None:
         """Returns when the oldest query times out, in ns."""
-        return min((query.expires_at for query in self._waiting.values()), default=None)
+        return min((query.expires_at for query in self._open.values()), default=None)
 
     def pop_expired(self, now: int) -> list[SocketQuery]:
         """Returns the queries whose last try has timed out, and retries the other overdue ones."""
         expired = []
-        due = {id(one): one for one in self._waiting.values() if now >= one.expires_at}
-        for query in due.values():
+        due = [query for query in self._open.values() if now >= query.expires_at]
+        for query in due:
             if query.tries < TRIES:
                 query.tries += 1
                 query.expires_at = now + TIMEOUT_NS
@@ -144,6 +149,7 @@ class SocketQueries:
         return expired
 
     def _forget(self, query: SocketQuery) -> None:
+        del self._open[id(query)]
         for nonce, member in query.waiting.items():
             del self._waiting[nonce]
             self._in_flight_by_host[member.host] -= 1

@@ -17,6 +17,7 @@ from pyxdp_gossip._native import READ_BATCH
 from pyxdp_gossip.agent.network.sockets import PROBE_PORTS, GossipSocket, ProbeSocket
 from pyxdp_gossip.agent.network.wakeup import GossipWakeup
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.gossip.reset.socket_queries import IN_FLIGHT_MAX
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.header import DatagramType, is_urgent
 from tests.waiting import WAIT_TIMEOUT_MS
@@ -240,6 +241,22 @@ def test_repeated_probes_use_different_source_ports(netns: Callable[[str], Any])
         while len(ports) < PROBE_PORTS:
             assert probe.send(str(address), PORT, b"again")
             ports.update(source[1] for _payload, source in received(answerer))
+
+
+def test_probe_socket_holds_the_replies_to_all_queries(netns: Callable[[str], Any]) -> None:
+    namespace = netns("l")
+    with (
+        namespace.run(ProbeSocket, ip_address("127.0.0.1")) as probe,
+        namespace.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as answerer,
+    ):
+        answerer.bind(("127.0.0.1", PORT))
+        for _ in range(IN_FLIGHT_MAX):
+            assert probe.send("127.0.0.1", PORT, bytes(84))
+            answerer.sendto(*answerer.recvfrom(84))
+        replies = 0
+        while replies < IN_FLIGHT_MAX:
+            assert select.select([probe], [], [], WAIT_TIMEOUT_MS / 1000)[0], replies
+            replies += len(probe.receive())
 
 
 MEMBERSHIPS_MAX = 20  # net.ipv4.igmp_max_memberships
