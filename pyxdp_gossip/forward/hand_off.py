@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final
@@ -124,10 +124,20 @@ class HandOffRules:
         Args:
             last_choice: further takers, which only get connections that find no listener here.
         """
-        rule, both = self._rule(slot), [*hosts, *last_choice][:TAKERS_MAX]
-        # Unlike `pack_into`, the assignment does not zero the bytes first, which means host 0.
-        rule[_TAKERS : _TAKERS + 2 * len(both)] = struct.pack(f"={len(both)}H", *both)
-        rule[_COUNT], rule[_PREFERRED] = len(both), min(len(hosts), TAKERS_MAX)
+        self.set_shared_takers([slot], hosts, last_choice)
+
+    def set_shared_takers(
+        self, slots: Iterable[int], hosts: Sequence[int], last_choice: Sequence[int]
+    ) -> None:
+        """Works like `set_takers` for many services that have the same takers."""
+        memory, both = self.memory, [*hosts, *last_choice][:TAKERS_MAX]
+        packed = struct.pack(f"={len(both)}H", *both)
+        counts, end = (len(both), min(len(hosts), TAKERS_MAX)), _TAKERS + len(packed)
+        for slot in slots:
+            at = _RULES_AT + slot % SERVICE_SLOTS * _RULE_BYTES
+            # Unlike `pack_into`, the assignment does not zero the bytes first, which means host 0.
+            memory[at + _TAKERS : at + end] = packed
+            memory[at + _COUNT], memory[at + _PREFERRED] = counts
 
     def refusal(self, slot: int) -> Refusal:
         """Returns why the service's last new connection was refused, or the next one will be."""

@@ -110,8 +110,8 @@ class HandOff:
             self._have_peers_changed = False
             self.takers.set_usable(self._network.peers.live_paths() if self._can_send else {})
         if self.takers.changed:
-            for slot, choice in self.takers.pop_choices(self._evidence, self._suspensions.current):
-                self._rules.set_takers(slot, *choice)
+            for slots, choice in self.takers.pop_choices(self._evidence, self._suspensions.current):
+                self._rules.set_shared_takers(slots, *choice)
 
     # ---- periodic work ----
 

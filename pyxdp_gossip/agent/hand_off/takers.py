@@ -9,6 +9,7 @@ columns have equal takers, so most services share one choice.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from itertools import compress, islice
 from typing import Final, NamedTuple
@@ -139,13 +140,15 @@ class Takers:
     def _column(self, slot: int) -> bytearray:
         return self._cells[slot :: self._width] if slot < self._width else bytearray()
 
+    def _rows(self) -> list[bytes]:
+        starts = range(0, len(self._cells), self._width)
+        return [bytes(self._cells[start : start + self._width]) for start in starts]
+
     def _widen(self, width: int) -> None:
         if width > self._width:
             width = 1 << (width - 1).bit_length()
-            starts = range(0, len(self._cells), self._width)
-            rows = (self._cells[start : start + self._width] for start in starts)
             # A new cell has only the path of its row.
-            padded = (row.ljust(width, bytes([row[0] - row[0] % _PATH])) for row in rows)
+            padded = (row.ljust(width, bytes([row[0] - row[0] % _PATH])) for row in self._rows())
             self._cells, self._width = bytearray().join(padded), width
 
     def _mask(self, slots: frozenset[int]) -> int:
@@ -173,19 +176,19 @@ class Takers:
 
     def pop_choices(
         self, evidence: Mapping[int, Evidence], suspended: Collection[Taker]
-    ) -> Iterator[tuple[int, Choice]]:
-        """Yields each changed slot with its takers. A slot without evidence has none."""
-        shared: dict[tuple[bytes, Evidence], Choice] = {}
-        with_suspension = {slot for slot, _ in suspended}
-        while self.changed:
-            slot = self.changed.pop()
-            if (here := evidence.get(slot)) is None:
-                yield slot, Choice([], [])
-            elif slot in with_suspension:
-                yield slot, self.choose(slot, here, suspended)
-            else:
-                key = bytes(self._column(slot).translate(_RANK)), here
-                yield slot, shared.get(key) or shared.setdefault(key, self.choose(slot, here, ()))
+    ) -> Iterator[tuple[list[int], Choice]]:
+        """Yields the changed slots in groups with equal takers. Takers need evidence."""
+        changed, self.changed = self.changed, set()
+        # Most rows are equal, and one of each is enough to compare the columns.
+        ranks, width = b"".join(set(self._rows())).translate(_RANK), self._width
+        apart = {slot: slot for slot, _ in suspended}
+        groups = defaultdict[object, list[int]](list)
+        for slot in changed:
+            column = ranks[slot::width] if slot < width else b""
+            groups[column, evidence.get(slot), apart.get(slot)].append(slot)
+        for slots in groups.values():
+            here = evidence.get(slots[0])
+            yield slots, self.choose(slots[0], here, suspended) if here else Choice([], [])
 
     def choose(self, slot: int, here: Evidence, suspended: Container[Taker]) -> Choice:
         """Returns a service's takers.

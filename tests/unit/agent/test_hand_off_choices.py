@@ -92,7 +92,8 @@ def test_services_share_a_choice_only_if_nothing_differs():
     takers.set_offers(7, slots, idle=frozenset({1, 2}))
     takers.forget(9)
     evidence = dict.fromkeys(slots - {4}, WORKING) | {2: BROKEN}
-    assert dict(takers.pop_choices(evidence, {(3, 7)})) == {
+    groups = takers.pop_choices(evidence, {(3, 7)})
+    assert {slot: choice for group, choice in groups for slot in group} == {
         0: ([7, 2], []),
         1: ([], [7, 2]),
         2: ([7, 2], []),

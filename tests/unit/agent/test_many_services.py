@@ -126,7 +126,7 @@ def reading_older_peers(hosts, services):
 
 
 def choosing_takers(hosts, services):
-    takers, slots, chosen = Takers(1), frozenset(services), {}
+    takers, slots, chosen = Takers(1), frozenset(services), []
 
     def work():
         takers.set_usable(dict.fromkeys(hosts, Fit.ALWAYS))
@@ -134,10 +134,10 @@ def choosing_takers(hosts, services):
             takers.set_offers(host, slots)
             takers.set_offers(host, slots, idle=slots - {host})
         takers.on_new_clients(slots)
-        chosen.update(takers.pop_choices(dict.fromkeys(slots, WORKING), ()))
+        chosen.extend(takers.pop_choices(dict.fromkeys(slots, WORKING), ()))
 
     yield work
-    assert chosen == {slot: (list(hosts), []) for slot in slots}
+    assert chosen == [(list(services), (list(hosts), []))]
 
 
 def deciding(hosts, services):
