@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the manual's programs that embed a node, unchanged and with the manual's own pop.toml."""
+"""Runs the manual's programs that use a node, with the manual's own pop.toml."""
 
 import re
 import shutil
@@ -84,9 +84,8 @@ def host_of(client, number):
     return int(wait_for(exchange, "a reply")[1])
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/python-udp.md"])
-def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, key_file, page):
-    box = make_box(hosts=2, proxy="none")
+def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, key_file):
+    box, page = make_box(hosts=2, proxy="none"), "docs/python-udp.md"
     servers = [start_program(box, host, key_file, page, page) for host in box.host_ids]
     for host in box.host_ids:
         peer_of(box, host)
@@ -116,3 +115,12 @@ def test_node_example_prints_its_events(make_box, key_file):
     box = make_box(hosts=2, proxy="none")
     program = start_program(box, 1, key_file, "docs/python-node.md", "README.md")
     program.wait_until(lambda: "Synced(" in program.log.read_text(), "an event", WAIT_TIMEOUT_S)
+
+
+def test_readme_remote_node_prints_the_members_and_a_counter(make_box):
+    box = make_box(hosts=2, proxy="none")
+    box.start_agents()
+    _, program = code_blocks("README.md")
+    program = program.replace("/etc/pyxdp-gossip/pop.toml", str(box.agent(1).config))
+    output = box.run_in(box.host_namespace(1), [sys.executable, "-c", program])
+    assert output.splitlines() == ["host 2 is alive", "strays forwarded: 0"]

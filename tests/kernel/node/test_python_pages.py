@@ -8,7 +8,7 @@ import pytest
 
 from tests.kernel.example_programs import EXAMPLES
 from tests.pages import code_blocks
-from tests.python_pages import follow, run_script
+from tests.python_pages import Command, follow, run_script
 
 # The pages use fixed names and the default paths, so each test gets its own. The namespaces end
 # with the last process in them.
@@ -38,6 +38,21 @@ def machine(tmp_path):
 @pytest.mark.parametrize("topic", ["udp", "frames", pytest.param("node", marks=pytest.mark.slow)])
 def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic):
     assert follow(f"docs/python-{topic}.md", tmp_path, machine) > 0
+
+
+def test_readme_forwarder_tunnels_its_session(machine, tmp_path):
+    """The client is that of the page on frames."""
+    page = "docs/python-frames.md"
+    [client] = [block for block in code_blocks(page) if block.startswith("# handshake.py")]
+    [run] = [block for block in code_blocks(page, "console") if "handshake.py" in block]
+    (tmp_path / "handshake.py").write_text(client)
+    (tmp_path / "readme.py").write_text(code_blocks("README.md")[0].replace("eth0", "left0"))
+    forwarder = Command("$ ~/venv/bin/python readme.py\nmode: copy\n^C", machine, tmp_path)
+    try:
+        forwarder.expect_line()
+        Command(run, machine, tmp_path).finish()
+    finally:
+        forwarder.kill()
 
 
 @pytest.mark.slow

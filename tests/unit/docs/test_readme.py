@@ -7,8 +7,6 @@ Each example that needs no privileges must give the results that its page states
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -44,17 +42,6 @@ def test_released_snippets_give_their_documented_results(
             assert repr(eval(expression, scope)) == result, expression
     assert sum(len(results(snippet)) for snippet in others) >= 5
     assert capsys.readouterr().out.splitlines()[-1].startswith("tx: stray_forwarded. ")
-
-
-def output_of(program: str, folder: Path) -> str:
-    script = folder / "example.py"
-    script.write_text(program)
-    return subprocess.check_output([sys.executable, script], cwd=folder, text=True)
-
-
-def test_readme_table_example_prints_what_its_comment_states(tmp_path: Path) -> None:
-    _, program = code_blocks("README.md")
-    assert output_of(program, tmp_path) == program.partition("# prints ")[2]
 
 
 def test_first_python_page_shows_the_output_of_its_programs(tmp_path: Path) -> None:
