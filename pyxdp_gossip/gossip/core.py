@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from pyxdp_gossip._native import OwnershipLog, OwnerStates, SessionTable
 from pyxdp_gossip.config.timing import Timing
@@ -314,35 +314,63 @@ class GossipCore:
         self._has_left = True
 
 
-_EVENTS: dict[type, Callable[[GossipCore, Any, int], None]] = {
-    SocketEvents: lambda core, event, now: core._parts.local_log.append(event.records, now),
-    FlushNow: lambda core, _event, _now: core._parts.local_log.flush_soon(),
-    Misses: GossipCore._on_misses,
-    Misdirected: lambda core, event, now: core._parts.local_log.close_misdirected(
-        event.records, now
+_Event = TypeVar("_Event", bound=IncomingEvent)
+_Handler = Callable[[GossipCore, _Event, int], None]
+
+
+def _on(kind: type[_Event], handler: _Handler[_Event]) -> dict[type, _Handler[Any]]:
+    """Returns one entry of the table. The call lets mypy check the handler against its event."""
+    return {kind: handler}
+
+
+_EVENTS = {
+    **_on(SocketEvents, lambda core, event, now: core._parts.local_log.append(event.records, now)),
+    **_on(FlushNow, lambda core, _event, _now: core._parts.local_log.flush_soon()),
+    **_on(Misses, GossipCore._on_misses),
+    **_on(
+        Misdirected,
+        lambda core, event, now: core._parts.local_log.close_misdirected(event.records, now),
     ),
-    PathProbes: lambda core, event, now: core._parts.paths.on_path_probes(event.records, now),
-    ProbeAnswered: lambda core, event, now: core._parts.failure_detector.on_probe_reply(
-        event.host, event.nonce, now
+    **_on(
+        PathProbes, lambda core, event, now: core._parts.paths.on_path_probes(event.records, now)
     ),
-    ProbeRefused: lambda core, event, now: core._parts.failure_detector.on_probe_refused(
-        event.host, event.nonce, now
+    **_on(
+        ProbeAnswered,
+        lambda core, event, now: core._parts.failure_detector.on_probe_reply(
+            event.host, event.nonce, now
+        ),
     ),
-    SocketQueryAnswered: lambda core, event, now: core._parts.owner_checker.on_query_reply(
-        event.nonce, event.view, now
+    **_on(
+        ProbeRefused,
+        lambda core, event, now: core._parts.failure_detector.on_probe_refused(
+            event.host, event.nonce, now
+        ),
     ),
-    KernelAnswer: lambda _core, _event, _now: None,
-    ServicesChanged: lambda core, event, now: core._parts.services.change(event.services, now),
-    OffersUpdated: lambda core, event, now: core._parts.services.offers.change(event, now),
-    ServingUpdated: lambda core, event, now: core._parts.services.serving.change(event.report, now),
-    KeysChanged: GossipCore._on_keys,
-    PathChanged: GossipCore._on_path,
-    RouteChanged: GossipCore._on_route,
-    Drain: GossipCore._on_drain,
-    Undrain: GossipCore._on_drain,
-    ReportUpdated: lambda core, event, now: core._parts.reports.publish(event.report, now),
-    HistoryWanted: lambda core, event, _now: core._parts.histories.send_query(event.question),
-    HistoryFound: lambda core, event, _now: core._parts.histories.send_reply(event),
-    ForgetMember: GossipCore._on_forget,
-    Leave: GossipCore._on_leave,
+    **_on(
+        SocketQueryAnswered,
+        lambda core, event, now: core._parts.owner_checker.on_query_reply(
+            event.nonce, event.view, now
+        ),
+    ),
+    **_on(KernelAnswer, lambda _core, _event, _now: None),
+    **_on(
+        ServicesChanged, lambda core, event, now: core._parts.services.change(event.services, now)
+    ),
+    **_on(OffersUpdated, lambda core, event, now: core._parts.services.offers.change(event, now)),
+    **_on(
+        ServingUpdated,
+        lambda core, event, now: core._parts.services.serving.change(event.report, now),
+    ),
+    **_on(KeysChanged, GossipCore._on_keys),
+    **_on(PathChanged, GossipCore._on_path),
+    **_on(RouteChanged, GossipCore._on_route),
+    **_on(Drain, GossipCore._on_drain),
+    **_on(Undrain, GossipCore._on_drain),
+    **_on(ReportUpdated, lambda core, event, now: core._parts.reports.publish(event.report, now)),
+    **_on(
+        HistoryWanted, lambda core, event, _now: core._parts.histories.send_query(event.question)
+    ),
+    **_on(HistoryFound, lambda core, event, _now: core._parts.histories.send_reply(event)),
+    **_on(ForgetMember, GossipCore._on_forget),
+    **_on(Leave, GossipCore._on_leave),
 }

@@ -4,12 +4,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 from pyxdp_gossip.gossip.parts import Parts
 from pyxdp_gossip.gossip.state.context import MemberDatagram
 from pyxdp_gossip.gossip.state.counters import CounterSet
 from pyxdp_gossip.gossip.wire import messages as wire
+
+_Message = TypeVar("_Message", bound=wire.Message)
+_Handler = Callable[[MemberDatagram, _Message], None]
+
+
+def _on(kind: type[_Message], handler: _Handler[_Message]) -> dict[type, _Handler[Any]]:
+    """Returns one entry of the table. The call lets mypy check the handler against its section."""
+    return {kind: handler}
 
 
 class SectionDispatcher:
@@ -21,31 +29,31 @@ class SectionDispatcher:
 
     def __init__(self, parts: Parts, counters: CounterSet) -> None:
         self._parts = parts
-        self._handlers: dict[type[wire.Message], Callable[[MemberDatagram, Any], None]] = {
-            wire.Heartbeat: self._on_heartbeat,
-            wire.Hello: parts.hello_responder.on_hello,
-            wire.Welcome: parts.join.on_welcome,
-            wire.Members: self._on_members,
-            wire.Forget: lambda _, message: parts.members.forget(message.host),
-            wire.Leaving: parts.failure_detector.on_leave,
-            wire.Accusation: parts.failure_detector.on_accusation,
-            wire.PathLoss: parts.paths.on_path_loss,
-            wire.Services: parts.services.on_services,
-            wire.Offers: parts.services.offers.on_offers,
-            wire.IdleOffers: parts.services.offers.on_idle_offers,
-            wire.ServingReport: parts.services.serving.on_report,
-            wire.Batch: parts.peer_logs.on_batch,
-            wire.SnapshotPart: parts.peer_logs.on_snapshot_part,
-            wire.Records: parts.peer_logs.on_records,
-            wire.SnapshotEnd: parts.snapshot_client.on_snapshot_end,
-            wire.Nack: parts.retransmitter.on_nack,
-            wire.DigestRequest: parts.digests.on_digest_request,
-            wire.DigestBuckets: parts.comparer.on_digest_buckets,
-            wire.PullBuckets: parts.snapshot_server.on_pull_buckets,
-            wire.HostReport: parts.reports.on_report,
-            wire.HistoryQuery: parts.histories.on_query,
-            wire.History: parts.histories.on_reply,
-            wire.Unknown: lambda *_: counters.add("unknown_section"),
+        self._handlers = {
+            **_on(wire.Heartbeat, self._on_heartbeat),
+            **_on(wire.Hello, parts.hello_responder.on_hello),
+            **_on(wire.Welcome, parts.join.on_welcome),
+            **_on(wire.Members, self._on_members),
+            **_on(wire.Forget, lambda _, message: parts.members.forget(message.host)),
+            **_on(wire.Leaving, parts.failure_detector.on_leave),
+            **_on(wire.Accusation, parts.failure_detector.on_accusation),
+            **_on(wire.PathLoss, parts.paths.on_path_loss),
+            **_on(wire.Services, parts.services.on_services),
+            **_on(wire.Offers, parts.services.offers.on_offers),
+            **_on(wire.IdleOffers, parts.services.offers.on_idle_offers),
+            **_on(wire.ServingReport, parts.services.serving.on_report),
+            **_on(wire.Batch, parts.peer_logs.on_batch),
+            **_on(wire.SnapshotPart, parts.peer_logs.on_snapshot_part),
+            **_on(wire.Records, parts.peer_logs.on_records),
+            **_on(wire.SnapshotEnd, parts.snapshot_client.on_snapshot_end),
+            **_on(wire.Nack, parts.retransmitter.on_nack),
+            **_on(wire.DigestRequest, parts.digests.on_digest_request),
+            **_on(wire.DigestBuckets, parts.comparer.on_digest_buckets),
+            **_on(wire.PullBuckets, parts.snapshot_server.on_pull_buckets),
+            **_on(wire.HostReport, parts.reports.on_report),
+            **_on(wire.HistoryQuery, parts.histories.on_query),
+            **_on(wire.History, parts.histories.on_reply),
+            **_on(wire.Unknown, lambda *_: counters.add("unknown_section")),
         }
 
     def dispatch(self, delivery: MemberDatagram, messages: list[wire.Message]) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import busy_poll
@@ -26,6 +26,7 @@ from pyxdp_gossip.gossip.events import (
     MemberForgotten,
     MemberState,
     OffersChanged,
+    OutgoingEvent,
     OwnerFound,
     PathMtuChanged,
     PathProbesWanted,
@@ -231,39 +232,67 @@ class Dispatcher:
         )
 
 
-HANDLERS: Final[dict[type, Callable[[Dispatcher, Any, int], object]]] = {
-    MemberChanged: Dispatcher._on_member_changed,
-    SupportChanged: Dispatcher._on_support_changed,
-    MemberForgotten: Dispatcher._on_member_forgotten,
-    OffersChanged: lambda self, event, _: self._parts.hand_off.takers.set_offers(
-        event.host, event.slots, event.idle
+_Event = TypeVar("_Event", bound=OutgoingEvent)
+_Handler = Callable[[Dispatcher, _Event, int], object]
+
+
+def _on(kind: type[_Event], handler: _Handler[_Event]) -> dict[type, _Handler[Any]]:
+    """Returns one entry of the table. The call lets mypy check the handler against its event."""
+    return {kind: handler}
+
+
+HANDLERS: Final = {
+    **_on(MemberChanged, Dispatcher._on_member_changed),
+    **_on(SupportChanged, Dispatcher._on_support_changed),
+    **_on(MemberForgotten, Dispatcher._on_member_forgotten),
+    **_on(
+        OffersChanged,
+        lambda self, event, _: self._parts.hand_off.takers.set_offers(
+            event.host, event.slots, event.idle
+        ),
     ),
-    ReachabilityChanged: Dispatcher._on_reachability_changed,
-    SessionsLost: Dispatcher._on_sessions_lost,
-    PathProbesWanted: lambda self, event, _: self._parts.network.probes.send_path_probes(
-        event.hosts
+    **_on(ReachabilityChanged, Dispatcher._on_reachability_changed),
+    **_on(SessionsLost, Dispatcher._on_sessions_lost),
+    **_on(
+        PathProbesWanted,
+        lambda self, event, _: self._parts.network.probes.send_path_probes(event.hosts),
     ),
-    PathMtuChanged: lambda self, event, _: self._parts.network.peers.on_path_mtu_changed(event),
-    ProbeWanted: lambda self, event, _: self._parts.network.probes.send(event),
-    Synced: Dispatcher._on_synced,
-    SocketQueryWanted: lambda self, event, _: self._parts.network.probes.send_query(
-        event, self._parts.context.services
+    **_on(
+        PathMtuChanged, lambda self, event, _: self._parts.network.peers.on_path_mtu_changed(event)
     ),
-    ResetWanted: Dispatcher._on_reset_wanted,
-    SegmentsLost: lambda self, _, now: self._parts.health.on_segments_lost(now),
-    OwnerFound: lambda self, event, _: self._parts.resets.on_owner_found(event),
-    RetransmitWanted: lambda self, event, _: self._parts.resets.tickles.on_retransmit_wanted(event),
-    TablesComplete: lambda self, event, _: self._parts.dataplane.maps.lost_clients.set_complete(
-        event.as_of
+    **_on(ProbeWanted, lambda self, event, _: self._parts.network.probes.send(event)),
+    **_on(Synced, Dispatcher._on_synced),
+    **_on(
+        SocketQueryWanted,
+        lambda self, event, _: self._parts.network.probes.send_query(
+            event, self._parts.context.services
+        ),
     ),
-    DatagramRefused: lambda self, event, now: self._parts.health.on_datagram_refused(event, now),
-    DuplicateHost: Dispatcher._on_duplicate,
-    VmRolledBack: Dispatcher._on_rollback,
-    IncompatibleHost: Dispatcher._on_incompatible,
-    UnknownService: lambda *_: None,  # The health check `missing_services` reports this case.
-    HistoryQueryReceived: lambda self, event, now: self._parts.sessions.history.on_query(
-        event, now
+    **_on(ResetWanted, Dispatcher._on_reset_wanted),
+    **_on(SegmentsLost, lambda self, _, now: self._parts.health.on_segments_lost(now)),
+    **_on(OwnerFound, lambda self, event, _: self._parts.resets.on_owner_found(event)),
+    **_on(
+        RetransmitWanted,
+        lambda self, event, _: self._parts.resets.tickles.on_retransmit_wanted(event),
     ),
-    HistoryReplyReceived: lambda self, event, _: self._parts.sessions.history.on_reply(event),
+    **_on(
+        TablesComplete,
+        lambda self, event, _: self._parts.dataplane.maps.lost_clients.set_complete(event.as_of),
+    ),
+    **_on(
+        DatagramRefused, lambda self, event, now: self._parts.health.on_datagram_refused(event, now)
+    ),
+    **_on(DuplicateHost, Dispatcher._on_duplicate),
+    **_on(VmRolledBack, Dispatcher._on_rollback),
+    **_on(IncompatibleHost, Dispatcher._on_incompatible),
+    # The health check `missing_services` reports this case.
+    **_on(UnknownService, lambda *_: None),
+    **_on(
+        HistoryQueryReceived,
+        lambda self, event, now: self._parts.sessions.history.on_query(event, now),
+    ),
+    **_on(
+        HistoryReplyReceived, lambda self, event, _: self._parts.sessions.history.on_reply(event)
+    ),
 }
 """Maps each event type of the gossip core to its handler; `now` is in ns."""

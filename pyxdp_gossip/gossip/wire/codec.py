@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from functools import cached_property, lru_cache
 from itertools import compress
-from typing import Any
+from typing import Any, TypeVar
 
 from pyxdp_gossip.config.host import HOST_ID_MAX
 from pyxdp_gossip.errors import PeerError
@@ -598,36 +598,53 @@ _DECODERS: dict[int, Callable[[bytes], Message]] = {
     SectionKind.FORGET: lambda body: Forget(*_fixed(_FORGET, body)),
 }
 
-_ENCODERS: dict[type, tuple[SectionKind, Callable[[Any], bytes]]] = {
-    Batch: (SectionKind.BATCH, lambda m: BATCH.pack(m.number, m.clock)),
-    Heartbeat: (SectionKind.HEARTBEAT, _encode_heartbeat),
-    Services: (SectionKind.SERVICES, _encode_services),
-    Offers: (SectionKind.OFFERS, _encode_offers),
-    IdleOffers: (SectionKind.IDLE, _encode_offers),
-    ServingReport: (SectionKind.SERVING, _encode_serving),
-    Hello: (SectionKind.HELLO, lambda m: _HELLO.pack(m.request, m.pull | m.members << 1)),
-    Welcome: (SectionKind.WELCOME, lambda m: _WELCOME.pack(m.request, m.host, m.incarnation)),
-    Members: (SectionKind.MEMBERS, _encode_members),
-    SnapshotPart: (
+_Message = TypeVar("_Message", bound=Message)
+
+
+def _encoder(
+    message: type[_Message], kind: SectionKind, encode: Callable[[_Message], bytes]
+) -> dict[type, tuple[SectionKind, Callable[[Any], bytes]]]:
+    """Returns one entry of the table. The call lets mypy check the encoder against its message."""
+    return {message: (kind, encode)}
+
+
+_ENCODERS = {
+    **_encoder(Batch, SectionKind.BATCH, lambda m: BATCH.pack(m.number, m.clock)),
+    **_encoder(Heartbeat, SectionKind.HEARTBEAT, _encode_heartbeat),
+    **_encoder(Services, SectionKind.SERVICES, _encode_services),
+    **_encoder(Offers, SectionKind.OFFERS, _encode_offers),
+    **_encoder(IdleOffers, SectionKind.IDLE, _encode_offers),
+    **_encoder(ServingReport, SectionKind.SERVING, _encode_serving),
+    **_encoder(Hello, SectionKind.HELLO, lambda m: _HELLO.pack(m.request, m.pull | m.members << 1)),
+    **_encoder(
+        Welcome, SectionKind.WELCOME, lambda m: _WELCOME.pack(m.request, m.host, m.incarnation)
+    ),
+    **_encoder(Members, SectionKind.MEMBERS, _encode_members),
+    **_encoder(
+        SnapshotPart,
         SectionKind.SHARD,
         lambda m: _SNAPSHOT_PART.pack(m.request, m.number, m.position),
     ),
-    SnapshotEnd: (
+    **_encoder(
+        SnapshotEnd,
         SectionKind.SHARD_END,
         lambda m: _SNAPSHOT_END.pack(m.request, m.count, m.position),
     ),
-    Forget: (SectionKind.FORGET, lambda m: _FORGET.pack(m.host)),
-    Leaving: (SectionKind.LEAVE, lambda m: b""),
-    Duplicate: (SectionKind.DUPLICATE, lambda m: _DUPLICATE.pack(m.host, m.incarnation)),
-    Nack: (SectionKind.NACK, lambda m: b"".join(_RANGE.pack(*row) for row in m.ranges)),
-    DigestBuckets: (SectionKind.SUMS, _encode_digest_buckets),
-    DigestRequest: (SectionKind.ASK_SUMS, lambda m: b""),
-    PullBuckets: (SectionKind.PULL_BUCKETS, lambda m: _NUMBER.pack(m.request) + m.bitmap),
-    PathLoss: (SectionKind.LOST, lambda m: b"".join(_PATH_LOSS.pack(*row) for row in m.rows)),
-    HostReport: (SectionKind.REPORT, _encode_report),
-    HistoryQuery: (SectionKind.ASK_HISTORY, _encode_history_query),
-    History: (SectionKind.HISTORY, _encode_history),
-    Accusation: (
+    **_encoder(Forget, SectionKind.FORGET, lambda m: _FORGET.pack(m.host)),
+    **_encoder(Leaving, SectionKind.LEAVE, lambda m: b""),
+    **_encoder(Duplicate, SectionKind.DUPLICATE, lambda m: _DUPLICATE.pack(m.host, m.incarnation)),
+    **_encoder(Nack, SectionKind.NACK, lambda m: b"".join(_RANGE.pack(*row) for row in m.ranges)),
+    **_encoder(DigestBuckets, SectionKind.SUMS, _encode_digest_buckets),
+    **_encoder(DigestRequest, SectionKind.ASK_SUMS, lambda m: b""),
+    **_encoder(PullBuckets, SectionKind.PULL_BUCKETS, lambda m: _NUMBER.pack(m.request) + m.bitmap),
+    **_encoder(
+        PathLoss, SectionKind.LOST, lambda m: b"".join(_PATH_LOSS.pack(*row) for row in m.rows)
+    ),
+    **_encoder(HostReport, SectionKind.REPORT, _encode_report),
+    **_encoder(HistoryQuery, SectionKind.ASK_HISTORY, _encode_history_query),
+    **_encoder(History, SectionKind.HISTORY, _encode_history),
+    **_encoder(
+        Accusation,
         SectionKind.ACCUSATION,
         lambda m: _ACCUSATION.pack(m.host, m.agrees, 0, m.incarnation),
     ),
