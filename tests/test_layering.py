@@ -35,7 +35,7 @@ PYTHON = {
     "config": {"_compat", "_native", "errors", "forward", "session"},
     "gossip": {"_compat", "_native", "config", "errors", "event_records", "session", "units"},
     "api": {"_compat", "gossip", "session"},
-    "announce": {"config", "descriptors", "errors", "netlink", "session"},
+    "announce": {"config", "descriptors", "errors", "log", "netlink", "session"},
     "dataplane": {
         "_native", "afxdp", "bpf", "config", "descriptors", "drivers", "errors", "event_records",
         "forward", "netlink", "problems", "session", "units",
@@ -44,13 +44,13 @@ PYTHON = {
     "capabilities": {"_compat", "afxdp", "bpf", "dataplane", "drivers", "errors", "netlink"},
     "sim": {"_native", "config", "errors", "event_records", "gossip", "session"},
     "popbox": {"bpf", "capabilities", "config", "descriptors", "errors"},
-    "kubernetes": {"api", "config", "descriptors", "errors", "problems", "session"},
+    "kubernetes": {"api", "config", "descriptors", "errors", "log", "problems", "session"},
     "agent": {
         "_native", "afxdp", "announce", "bpf", "config", "dataplane", "descriptors", "errors",
         "event_records", "forward", "gossip", "history", "log", "netlink", "problems", "release",
         "_compat", "api", "drivers", "session", "units",
     },
-    "control": {"api", "config", "descriptors", "errors", "forward", "gossip", "session"},
+    "control": {"api", "config", "descriptors", "errors", "forward", "gossip", "log", "session"},
     "node": {
         "agent", "announce", "bpf", "config", "control", "errors", "forward", "gossip", "log",
         "api", "session",

@@ -33,6 +33,7 @@ from pyxdp_gossip.gossip.events import (
     Synced,
     Undrain,
 )
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.session import Address, Prefix, Service
 from pyxdp_gossip.units import NS_PER_S
 
@@ -53,7 +54,7 @@ class Agent:
         ConfigError, HostError: the agent cannot start; nothing is left attached.
     """
 
-    def __init__(self, config: Config, *, log: Any, publish: Callable[[object], None]) -> None:
+    def __init__(self, config: Config, *, log: Logger, publish: Callable[[object], None]) -> None:
         self.log = log
         self._stay_attached = False
         self._drain_reply: Future[dict[str, Any]] = Future()

@@ -5,11 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.dataplane import Dataplane
-from pyxdp_gossip.log.adapter import ErrorThrottle
+from pyxdp_gossip.log.adapter import ErrorThrottle, Logger
 from pyxdp_gossip.session import Service
 
 
@@ -32,7 +31,7 @@ class AgentContext:
     plane: Dataplane
     services: dict[int, Service]
     slots: dict[Service, int]
-    log: Any
+    log: Logger
     errors: ErrorThrottle
     publish: Callable[[object], None]
 

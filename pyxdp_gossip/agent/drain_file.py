@@ -14,12 +14,13 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip.bpf.libbpf import AdoptionError
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.maps.pins import pinned_map, read_stamp
 from pyxdp_gossip.descriptors.folders import make_folder
+from pyxdp_gossip.log.adapter import Logger
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 # Release aef7e266 stores no file, but its pinned hand-off rules show a drain. These are the digest
@@ -43,7 +44,7 @@ class DrainFile:
         was_draining: whether the previous agent left this host drained.
     """
 
-    def __init__(self, config: Config, log: Any) -> None:
+    def __init__(self, config: Config, log: Logger) -> None:
         self._path = drain_path(config).resolve()
         self._incarnation = config.control_socket.with_suffix(".incarnation")
         self._log = log

@@ -9,11 +9,12 @@ import sys
 import time
 from collections import deque
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip.agent.agent import Agent
 from pyxdp_gossip.agent.health.load import FLOODED, FORWARDED
 from pyxdp_gossip.errors import HostError, format_count
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 USE_REMOTE_NODE: Final = "start the agent with `pyxdp-gossip run`, and use RemoteNode instead"
@@ -35,7 +36,7 @@ def require_native_threads() -> None:
         )
 
 
-def log_end(log: Any, reason: str) -> None:
+def log_end(log: Logger, reason: str) -> None:
     """Logs an end of the agent that the program did not request."""
     text = f"the node has stopped, so this host's new sessions are not protected: {reason}"
     log.error("ended", text=text, reason=reason)

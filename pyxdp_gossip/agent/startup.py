@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
@@ -28,6 +27,7 @@ from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
 from pyxdp_gossip.gossip import GossipCore, LocalHost
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.messages import MemberEntry
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.netlink.unsupported_services import served_elsewhere
 from pyxdp_gossip.session import Service
 
@@ -146,14 +146,14 @@ def make_core(
     )
 
 
-def warn_of_settings_without_effect(config: Config, log: Any) -> None:
+def warn_of_settings_without_effect(config: Config, log: Logger) -> None:
     """Warns of the settings that this version accepts but ignores."""
     if config.peers:
         text = "[[peer]] has no effect, because the agent uses the kernel's routes"
         log.warning("config warning", text=text)
 
 
-def warn_of_observed_services(config: Config, log: Any) -> None:
+def warn_of_observed_services(config: Config, log: Logger) -> None:
     """Warns of services with `forward = "observe"`, whose sessions are not protected."""
     observed = [str(one) for one in config.services if one.forward == "observe"]
     if observed:
@@ -164,7 +164,7 @@ def warn_of_observed_services(config: Config, log: Any) -> None:
         log.warning("only observing", text=text, services=observed)
 
 
-def log_adoption(plane: Dataplane, log: Any) -> None:
+def log_adoption(plane: Dataplane, log: Logger) -> None:
     """Logs whether the data path has adopted the previous agent's maps, if there were any."""
     if plane.adopted:
         sessions = len(plane.table4) + len(plane.table6)
@@ -174,7 +174,7 @@ def log_adoption(plane: Dataplane, log: Any) -> None:
         log.info("maps rebuilt", reason=plane.rebuilt_because)
 
 
-def log_attachment(plane: Dataplane, uplink: Uplink, log: Any) -> None:
+def log_attachment(plane: Dataplane, uplink: Uplink, log: Logger) -> None:
     """Logs the XDP program's mode and the forwarding method, and why a faster one is not in use."""
     name, device, attached = uplink.name, uplink.device, plane.attachments.for_uplink(uplink)
     log.info("attached", interface=name, mode=attached.mode, forwarding=plane.forwarding)

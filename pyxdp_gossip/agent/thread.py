@@ -33,7 +33,7 @@ from pyxdp_gossip.config.host import AUTO_ID
 from pyxdp_gossip.dataplane.identity import id_file_warning, store_id, with_identity
 from pyxdp_gossip.errors import DuplicateHostError, HostError, RunningError
 from pyxdp_gossip.gossip.events import Synced
-from pyxdp_gossip.log.adapter import KeyValueLogger, log_of
+from pyxdp_gossip.log.adapter import KeyValueLogger, Logger, log_of
 
 Result = TypeVar("Result")
 
@@ -68,7 +68,7 @@ class AgentThread:
     def __init__(
         self,
         config: Config,
-        log: Any,
+        log: object,
         companion: contextlib.AbstractContextManager[object] | None = None,
     ) -> None:
         self._config = config
@@ -351,7 +351,7 @@ class AgentThread:
                     future.set_exception(self.failure or RuntimeError("the node has stopped"))
 
 
-def _store_id(config: Config, log: Any) -> None:
+def _store_id(config: Config, log: Logger) -> None:
     if warning := id_file_warning(config):
         log.warning("config warning", text=warning)
     try:

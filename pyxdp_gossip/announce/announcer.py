@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from pyxdp_gossip.announce.checker import Checker
 from pyxdp_gossip.announce.policy import Route
 from pyxdp_gossip.announce.routes import reconcile, sorted_routes, withdraw_all
 from pyxdp_gossip.config.announce import AnnounceConfig
 from pyxdp_gossip.errors import HostError, abbreviate_list
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.netlink.table_routes import TableRoute, routes_of
 from pyxdp_gossip.session import Address, Service
 
@@ -38,7 +38,7 @@ class Announcer(Checker):
         config: AnnounceConfig,
         services: Sequence[Service],
         vrf: int,
-        log: Any,
+        log: Logger,
         previous: Checker | None = None,
     ) -> None:
         found = sorted_routes(config.table)

@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip.announce.facts import CheckResult
 from pyxdp_gossip.announce.health_check import REFUSED, run_check
@@ -21,6 +21,7 @@ from pyxdp_gossip.announce.rise_fall import RiseFall
 from pyxdp_gossip.announce.shared_checks import SharedChecks
 from pyxdp_gossip.config.announce import AnnounceConfig, Target
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.session import Service, Session
 
 # The longest time between two calls of `Checker._act`.
@@ -56,7 +57,7 @@ class Checker:
         config: AnnounceConfig,
         services: Sequence[Service],
         vrf: int,
-        log: Any,
+        log: Logger,
         previous: Checker | None = None,
     ) -> None:
         self.config = config

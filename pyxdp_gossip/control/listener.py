@@ -12,12 +12,13 @@ import socket
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final, Self
 
 from pyxdp_gossip.api.status import WarningStatus
 from pyxdp_gossip.control.access import obstacle
 from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.descriptors.folders import make_folder
+from pyxdp_gossip.log.adapter import Logger
 
 MODE: Final = 0o660
 # A client that neither sends nor reads for this long is disconnected.
@@ -44,7 +45,7 @@ class Listener:
         group: str | None,
         serve: Callable[[socket.socket], None],
         clients_max: int,
-        log: Any,
+        log: Logger,
     ) -> None:
         self._path = path
         self._group = group

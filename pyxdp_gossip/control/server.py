@@ -18,6 +18,7 @@ from pyxdp_gossip.control.listener import Listener, has_hung_up, remove_stale_so
 from pyxdp_gossip.control.readers import Readers
 from pyxdp_gossip.control.turns import WORKERS_REQUESTS_MAX, Turns
 from pyxdp_gossip.errors import ConfigError, GossipError
+from pyxdp_gossip.log.adapter import Logger
 
 # The workers cannot fill all connections, so some are left for the operator. Further clients wait
 # in the backlog.
@@ -40,7 +41,7 @@ class ControlServer:
         log: The agent's logger, from `log_of()`.
     """
 
-    def __init__(self, node: xg.Node, supervisor: Supervisor | None = None, *, log: Any) -> None:
+    def __init__(self, node: xg.Node, supervisor: Supervisor | None = None, *, log: Logger) -> None:
         self._config = node.config
         self._handlers = RequestHandlers(node, supervisor)
         self._log = log

@@ -34,6 +34,7 @@ from pyxdp_gossip.kubernetes.mirror import (
     status_of,
 )
 from pyxdp_gossip.kubernetes.reports import Pod, Reports
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import SERVICE_SKIPPED, UNKNOWN_DATA_PLANE
 from pyxdp_gossip.session import Address, Service
 
@@ -89,7 +90,7 @@ class Controller:
         pod: Pod,
         files: AgentFiles,
         kernel: Kernel,
-        log: Any,
+        log: Logger,
         *,
         keep_all: bool,
     ) -> None:

@@ -27,6 +27,7 @@ from pyxdp_gossip.kubernetes.mirror import (
     retry_after_s,
     status_of,
 )
+from pyxdp_gossip.log.adapter import Logger
 
 STEP_S: Final = 1.0
 # How long `uninstall` waits for the agents' pods to end. The wait is limited, because a pod on a
@@ -34,14 +35,14 @@ STEP_S: Final = 1.0
 PODS_TIMEOUT_S: Final = 60.0
 
 
-async def run(client: AsyncClient, log: Any) -> None:
+async def run(client: AsyncClient, log: Logger) -> None:
     """Does the janitor's two jobs until it is cancelled."""
     async with asyncio.TaskGroup() as group:
         group.create_task(remove_stale_labels(client, log))
         group.create_task(expire_leases(client, log))
 
 
-async def remove_stale_labels(client: AsyncClient, log: Any) -> None:
+async def remove_stale_labels(client: AsyncClient, log: Logger) -> None:
     """Removes a node's label as soon as its kubelet reports a reboot, if another node is announced.
 
     The kubelet reports the reboot before it starts any pod, so the label is gone before the node's
@@ -63,7 +64,7 @@ async def remove_stale_labels(client: AsyncClient, log: Any) -> None:
                 changed.set()
 
 
-async def expire_leases(client: AsyncClient, log: Any) -> None:
+async def expire_leases(client: AsyncClient, log: Logger) -> None:
     """Marks each Lease as not ready that its agent has not renewed in time.
 
     The age is measured here, from the last change, because the nodes' clocks may differ.
@@ -83,7 +84,7 @@ async def expire_leases(client: AsyncClient, log: Any) -> None:
                     await _expire(client, lease.metadata, log)
 
 
-async def _expire(client: AsyncClient, lease: Any, log: Any) -> None:
+async def _expire(client: AsyncClient, lease: Any, log: Logger) -> None:
     metadata = {
         "resourceVersion": lease.resourceVersion,
         "labels": {"ready": "false", "problems": "1"},
@@ -96,7 +97,7 @@ async def _expire(client: AsyncClient, lease: Any, log: Any) -> None:
             await _pause_after(error, log)
 
 
-async def _pause_after(error: Exception, log: Any) -> None:
+async def _pause_after(error: Exception, log: Logger) -> None:
     log.warning("Kubernetes step failed", reason=describe(error))
     await asyncio.sleep(max(STEP_S, retry_after_s(error)))
 
@@ -107,7 +108,7 @@ async def is_created_by_helm(client: AsyncClient, job: str) -> bool:
     return any("helm" in one.manager.lower() for one in found.metadata.managedFields or ())
 
 
-async def uninstall(client: AsyncClient, log: Any) -> None:
+async def uninstall(client: AsyncClient, log: Logger) -> None:
     """Deletes the DaemonSet while its pods still have their permissions, and removes all labels."""
     try:
         await client.delete(DaemonSet, NAME, cascade=CascadeType.FOREGROUND)
@@ -125,7 +126,7 @@ async def uninstall(client: AsyncClient, log: Any) -> None:
             await _remove_label(client, node, log)
 
 
-async def _remove_label(client: AsyncClient, node: Any, log: Any) -> None:
+async def _remove_label(client: AsyncClient, node: Any, log: Logger) -> None:
     try:
         await labels.set_label(client, node, False)
     except ApiError as error:

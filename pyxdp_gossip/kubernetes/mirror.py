@@ -22,6 +22,7 @@ from lightkube import ConfigError as ClientConfigError
 from lightkube.core.selector import build_selector
 
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.log.adapter import Logger
 
 Object = TypeVar("Object")
 
@@ -72,7 +73,7 @@ class Mirror(Generic[Object]):
         client: AsyncClient,
         kind: type[Object],
         on_change: Callable[[], None],
-        log: Any,
+        log: Logger,
         **query: Any,
     ) -> None:
         self._client: Any = client

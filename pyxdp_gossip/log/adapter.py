@@ -12,7 +12,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from pyxdp_gossip.log.events import former_name, with_text
 
@@ -25,7 +25,23 @@ ERRORS_MAX: Final = 256
 logging.getLogger(LOGGER).addHandler(logging.NullHandler())
 
 
-def log_of(log: Any) -> Any:
+class Logger(Protocol):
+    """The logger that the agent's parts write to. A line is an event name with key-value pairs."""
+
+    def debug(self, event: str, **values: object) -> None:
+        """Logs a detail for troubleshooting."""
+
+    def info(self, event: str, **values: object) -> None:
+        """Logs an event of normal operation."""
+
+    def warning(self, event: str, **values: object) -> None:
+        """Logs a condition that the operator should change."""
+
+    def error(self, event: str, **values: object) -> None:
+        """Logs a failure."""
+
+
+def log_of(log: object) -> Logger:
     """Returns the logger that an agent writes to.
 
     Args:
@@ -36,8 +52,9 @@ def log_of(log: Any) -> Any:
         return KeyValueLogger(logging.getLogger(LOGGER))
     if isinstance(log, KeyValueLogger):
         return log
-    is_standard = isinstance(log, logging.Logger | logging.LoggerAdapter)
-    return KeyValueLogger(log) if is_standard else StructuredLog(log)
+    if isinstance(log, logging.Logger | logging.LoggerAdapter):
+        return KeyValueLogger(log)
+    return StructuredLog(log)
 
 
 class StructuredLog:
@@ -114,7 +131,7 @@ class ErrorThrottle:
         clock: returns the time in seconds.
     """
 
-    def __init__(self, log: Any, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, log: Logger, clock: Callable[[], float] = time.monotonic) -> None:
         self._log = log
         self._clock = clock
         self._last_seen_at: dict[str, float] = {}  # when each error last occurred, oldest first

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from shlex import quote
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.api.status import (
@@ -22,6 +22,7 @@ from pyxdp_gossip.dataplane.programs import tc
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.errors import HostError, abbreviate_list
 from pyxdp_gossip.event_records import EventKind, unpack_records
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.netlink import conntrack
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.problems import Faults
@@ -230,7 +231,7 @@ CACHE_TTL_NS: Final = 5 * NS_PER_S
 class HostSettingsCheck:
     """Finds the settings of this host that cause packet loss."""
 
-    def __init__(self, plane: Dataplane, log: Any) -> None:
+    def __init__(self, plane: Dataplane, log: Logger) -> None:
         self._plane = plane
         self._log = log
         self._warnings: list[WarningStatus] = []

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from pyxdp_gossip.agent.health.load import Load
 from pyxdp_gossip.config.config import Config
@@ -15,6 +15,7 @@ from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import TRANSIENT_NS, Faults
 from pyxdp_gossip.session import Service
 
@@ -72,7 +73,7 @@ class HealthMonitor:
         log: a logger as returned by `log_of()`.
     """
 
-    def __init__(self, host: int, checks: Sequence[HealthCheck], log: Any) -> None:
+    def __init__(self, host: int, checks: Sequence[HealthCheck], log: Logger) -> None:
         self._host = host
         self._checks = checks
         self._results: dict[HealthCheck, Faults] = {}

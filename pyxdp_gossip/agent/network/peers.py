@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.agent.network.probes import InboundPaths
@@ -27,6 +27,7 @@ from pyxdp_gossip.gossip.events import (
     UnreachableReason,
 )
 from pyxdp_gossip.gossip.membership.path_mtu import MTU_MIN
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import Faults
 from pyxdp_gossip.session import Address
 
@@ -64,7 +65,7 @@ class Peers:
         routing: Routing,
         gossip: GossipSocket,
         inbound: InboundPaths,
-        log: Any,
+        log: Logger,
     ) -> None:
         self._address = address
         self._config = config

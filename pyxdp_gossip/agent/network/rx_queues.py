@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.api.events import QueuesChanged
 from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import Fault
 from pyxdp_gossip.units import NS_PER_S
 
@@ -35,7 +36,7 @@ class RxQueueMonitor:
         self,
         uplink: Uplink,
         dataplane: Dataplane,
-        log: Any,
+        log: Logger,
         notify: Callable[[QueuesChanged], None],
     ) -> None:
         self._uplink = uplink

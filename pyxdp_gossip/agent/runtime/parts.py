@@ -6,7 +6,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from typing import Any
 
 from pyxdp_gossip._native import OwnershipLog
 from pyxdp_gossip.agent import startup
@@ -28,7 +27,7 @@ from pyxdp_gossip.dataplane.maps.pins import FolderLock
 from pyxdp_gossip.dataplane.programs import repin
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.log.adapter import ErrorThrottle
+from pyxdp_gossip.log.adapter import ErrorThrottle, Logger
 
 
 class Parts:
@@ -41,7 +40,7 @@ class Parts:
     def __init__(
         self,
         settings: DataplaneSettings,
-        log: Any,
+        log: Logger,
         publish: Callable[[object], None],
         stack: ExitStack,
     ) -> None:

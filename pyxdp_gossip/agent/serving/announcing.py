@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from pyxdp_gossip import problems
 from pyxdp_gossip.announce.facts import CheckResult
@@ -14,6 +14,7 @@ from pyxdp_gossip.config.announce import CHECKS_ONLY, AnnounceConfig, Target
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.checks.faults import foreign_routes
 from pyxdp_gossip.errors import HostError, abbreviate_list
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.netlink.table_routes import routes_of
 from pyxdp_gossip.problems import TRANSIENT_NS, Faults
 from pyxdp_gossip.session import Address, Service, Session
@@ -37,7 +38,7 @@ class Announcing:
         HostError: the routing table cannot be read.
     """
 
-    def __init__(self, config: Config, vrf: int, log: Any) -> None:
+    def __init__(self, config: Config, vrf: int, log: Logger) -> None:
         self._config = config
         self._vrf = vrf
         self._log = log

@@ -22,6 +22,7 @@ from pyxdp_gossip.cli.run.sd_notify import ServiceManager
 from pyxdp_gossip.cli.run.sys_admin import exit_if_conntrack_loaded
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.errors import GossipError, format_count
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.node import Node
 from pyxdp_gossip.session import Address, Service
 
@@ -69,7 +70,7 @@ class Daemon:
         node: Node,
         path: Path,
         ready_file: Path | None,
-        log: Any,
+        log: Logger,
         controller: Controller | None = None,
     ) -> None:
         self._node = node

@@ -10,7 +10,7 @@ import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.drain_file import drain_path
@@ -21,6 +21,7 @@ from pyxdp_gossip.kubernetes.controller import Controller
 from pyxdp_gossip.kubernetes.files import FOLDER, AgentFiles
 from pyxdp_gossip.kubernetes.mirror import connect
 from pyxdp_gossip.kubernetes.reports import Pod
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.netlink.nat_rules import may_have_kube_proxy
 from pyxdp_gossip.netlink.unsupported_services import served_elsewhere
@@ -53,7 +54,7 @@ class NodeKernel:
 
 
 @contextmanager
-def controlled(settings: Path | None, log: Any, *, keep_all: bool) -> Iterator[Controller]:
+def controlled(settings: Path | None, log: Logger, *, keep_all: bool) -> Iterator[Controller]:
     """Yields the running controller, once its configuration file can be loaded.
 
     A stop signal during the wait ends the process.

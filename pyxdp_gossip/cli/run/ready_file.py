@@ -6,12 +6,13 @@ from __future__ import annotations
 import os
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from pyxdp_gossip.api.status import (
     ProblemStatus,
 )
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import READY_FILE, READY_FILE_STAYS
 
 CODE: Final = READY_FILE.code
@@ -27,7 +28,7 @@ class ReadyFile:
         log: The agent's logger, from `log_of()`.
     """
 
-    def __init__(self, path: Path | None, log: Any) -> None:
+    def __init__(self, path: Path | None, log: Logger) -> None:
         self._path = path
         self._log = log
         # The state is unknown at first, because an earlier agent may have left its file.

@@ -6,7 +6,9 @@ from __future__ import annotations
 import os
 import socket
 import time
-from typing import Any, Final
+from typing import Final
+
+from pyxdp_gossip.log.adapter import Logger
 
 STATUS_INTERVAL_S: Final = 5.0
 SEND_TIMEOUT_S: Final = 1.0  # This limits the wait for a manager that does not read its socket.
@@ -22,7 +24,7 @@ class ServiceManager:
     the abstract namespace.
     """
 
-    def __init__(self, log: Any) -> None:
+    def __init__(self, log: Logger) -> None:
         self._log = log
         self._status = ""
         watchdog = os.environ.get("WATCHDOG_USEC", "")
