@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Builds the three compiled parts: the Cython extension, the cffi module and the BPF objects."""
 
-import hashlib
 import os
 import platform
 import re
@@ -111,61 +110,6 @@ class BuildAll(build_ext):
         super().copy_extensions_to_source()
 
 
-C_STRING = r'"(?:\\.|[^"\\\n])*"'
-
-
-def c_tokens(source: str) -> list[str]:
-    """Splits C source into tokens, without its comments and white space.
-
-    White space has a meaning in two places, which are kept: the newline that ends a preprocessor
-    directive, and the lack of a space between a macro's name and its parameters.
-    """
-    source = re.sub(
-        rf"({C_STRING})|/\*.*?\*/|//[^\n]*",
-        lambda found: found[1] or " ",
-        source.replace("\\\n", ""),
-        flags=re.DOTALL,
-    )
-    tokens = []
-    for line in source.splitlines():
-        tokens += re.findall(rf"{C_STRING}|define\s+\w+\(|\w+|\S", line)
-        if line.lstrip().startswith("#"):
-            tokens.append("\n")
-    return [re.sub(r"^define\s+", "define ", token) for token in tokens]
-
-
-def layout_digest(csrc: Path = ROOT / "csrc") -> int:
-    """Returns a 64-bit hash of the headers that define the layout of the BPF maps.
-
-    A build can take over the maps of another build that has the same hash. The list of headers is
-    deliberately generous, because misreading a map is worse than rebuilding it. Comments, white
-    space and the counters' descriptions are ignored.
-    """
-    shared = (
-        "xg_types.h", "map_layout.h", "stats.h", "services.h", "session_lookup.h", "siphash.h",
-        "header_template.h", "encapsulation.h", "quic_lb.h", "hand_off.h", "reset_rules.h",
-    )  # fmt: skip
-    digest = hashlib.sha256()
-    for path in (
-        *(csrc / "packet" / name for name in shared),
-        *sorted((csrc / "bpf").rglob("*.h")),
-    ):
-        tokens = c_tokens(path.read_text(encoding="utf-8"))
-        if path.name == "stats.h":
-            tokens = [token for token in tokens if not token.startswith('"')]
-        text = " ".join(tokens).encode()
-        digest.update(f"{path.name} {len(text)}\n".encode() + text)
-    return int.from_bytes(digest.digest()[:8], "big")
-
-
-# Maps the digest of these headers to that of version 0.3.0, whose pinned maps have the same shapes
-# and meaning. The two versions thus adopt each other's maps. A rollback depends on that, because
-# 0.3.0 forgets its peers when it rebuilds the maps. CONTRIBUTING.md says when to update the key.
-SAME_LAYOUT = {0xDA34E2341A22DF83: 0x8254934C4D7105C3}
-HEADERS_DIGEST = layout_digest()
-LAYOUT_DIGEST = SAME_LAYOUT.get(HEADERS_DIGEST, HEADERS_DIGEST)
-
-
 def write_struct_fields() -> None:
     """Writes XG_FIELD(struct, type, name) for each field of the structs shared by Python and C."""
     headers = (
@@ -206,7 +150,7 @@ NATIVE = Extension(
         *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("pyxdp_gossip/_native/*.pxi")),
     ],
     include_dirs=["csrc"],
-    define_macros=[("XG_LAYOUT_DIGEST", f"0x{LAYOUT_DIGEST:016x}ull"), *STABLE_ABI],
+    define_macros=STABLE_ABI,
     py_limited_api=IS_STABLE_ABI,
     extra_compile_args=[
         "-std=gnu11",

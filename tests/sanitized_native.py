@@ -19,7 +19,7 @@ NATIVE: Final = ROOT / "pyxdp_gossip" / "_native"
 # The compiler flags for the C files that Cython generates. Those files are large, so optimizing
 # them would cost more time than it saves.
 CYTHON: Final = (
-    "-O0", *c_programs.CHECKED, "-w", *c_programs.SANITIZERS, "-DXG_LAYOUT_DIGEST=1ull",
+    "-O0", *c_programs.CHECKED, "-w", *c_programs.SANITIZERS,
     f"-I{sysconfig.get_path('include')}", f"-I{NATIVE}",
 )  # fmt: skip
 EXAMPLES_MAX: Final = (

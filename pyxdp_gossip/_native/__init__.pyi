@@ -45,8 +45,6 @@ SERVICE_UNKNOWN: int
 OWNER_STATES_BYTES: int
 EVENT_BYTES: int
 HASH_KEY_BYTES: int
-LAYOUT_DIGEST: int
-"""A 64-bit hash of all C headers that define the layout of the BPF maps."""
 EPOCHS_BETWEEN_SWEEPS: int
 HOLD: int
 """The reset policy that lets the clients of lost sessions wait, because the host may return."""

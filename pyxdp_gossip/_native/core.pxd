@@ -54,12 +54,6 @@ cdef extern from "packet/xg_types.h" nogil:
         u16 slot
 
 
-# ---- setup.py ----
-
-cdef extern from * nogil:
-    u64 XG_LAYOUT_DIGEST
-
-
 # ---- session_lookup.h ----
 
 cdef extern from "packet/session_lookup.h" nogil:

@@ -44,7 +44,6 @@ SERVICE_UNKNOWN = XG_SERVICE_UNKNOWN
 OWNER_STATES_BYTES = XG_OWNERS * sizeof(xg_owner_state)
 EVENT_BYTES = sizeof(xg_event)
 HASH_KEY_BYTES = 16
-LAYOUT_DIGEST = XG_LAYOUT_DIGEST  # A hash of all C headers that define the layout of the BPF maps.
 
 # The number of changes of one owner's epoch after which every table is swept. An entry is valid
 # only while it has its owner's epoch. Epochs have 8 bits, so without the sweep a stale entry would

@@ -7,12 +7,18 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from pyxdp_gossip import netlink
-from pyxdp_gossip._native import LAYOUT_DIGEST, ConfigStruct
+from pyxdp_gossip._native import ConfigStruct
 from pyxdp_gossip.bpf.libbpf import AdoptionError
 from pyxdp_gossip.bpf.links import PinnedLink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.identity import with_interface
-from pyxdp_gossip.dataplane.maps.pins import FolderLock, pinned_map, read_stamp, remove_maps
+from pyxdp_gossip.dataplane.maps.pins import (
+    LAYOUT_ID,
+    FolderLock,
+    pinned_map,
+    read_stamp,
+    remove_maps,
+)
 from pyxdp_gossip.dataplane.programs import link_pins, next_program, repin, sent_resets, tc
 from pyxdp_gossip.errors import HostError, RunningError
 
@@ -160,7 +166,7 @@ def _namespace_of(pins: Path) -> int | None:
         pinned_map(pins, "stamp") as stamp,
         pinned_map(pins, "config") as config,
     ):
-        if read_stamp(stamp).layout == LAYOUT_DIGEST:
+        if read_stamp(stamp).layout == LAYOUT_ID:
             with config.memory() as memory:
                 return ConfigStruct.unpack(memory[: ConfigStruct.size]).netns_cookie
     return None

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyxdp_gossip._native import (
-    LAYOUT_DIGEST,
     NO_TEMPLATE,
     QUEUE_BYTES,
     QUEUES,
@@ -30,7 +29,14 @@ from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, BpfObject
 from pyxdp_gossip.dataplane.live_explain import explain_live, receiver_of
 from pyxdp_gossip.dataplane.maps.counters import read_counters, read_service_counts
 from pyxdp_gossip.dataplane.maps.outcomes import Outcomes, read_outcomes
-from pyxdp_gossip.dataplane.maps.pins import CACHES, MapPins, check_stamp, pinned_map, read_stamp
+from pyxdp_gossip.dataplane.maps.pins import (
+    CACHES,
+    LAYOUT_ID,
+    MapPins,
+    check_stamp,
+    pinned_map,
+    read_stamp,
+)
 from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.dataplane.maps.udp_maps import resolve_auto
 from pyxdp_gossip.dataplane.programs import link_pins
@@ -114,7 +120,7 @@ def _opened(pins: Path) -> Iterator[tuple[StampStruct, Mapping[str, BpfMap]]]:
     try:
         with pinned_map(pins, "stamp") as stamp_map:
             stamp = read_stamp(stamp_map)
-        check_stamp(stamp._replace(layout=LAYOUT_DIGEST, magic=STAMP_MAGIC), stamp)
+        check_stamp(stamp._replace(layout=LAYOUT_ID, magic=STAMP_MAGIC), stamp)
         with MapPins(pins, stamp).open_pinned() as maps:
             yield stamp, maps
     except AdoptionError as reason:

@@ -7,10 +7,10 @@ import json
 from contextlib import suppress
 from typing import Final
 
-from pyxdp_gossip._native import LAYOUT_DIGEST, QUEUE_BYTES, QUEUES
+from pyxdp_gossip._native import QUEUE_BYTES, QUEUES
 from pyxdp_gossip.bpf.libbpf import AdoptionError
 from pyxdp_gossip.dataplane.maps.counters import read_counters
-from pyxdp_gossip.dataplane.maps.pins import pinned_map, read_stamp
+from pyxdp_gossip.dataplane.maps.pins import LAYOUT_ID, pinned_map, read_stamp
 from pyxdp_gossip.forward.stats import NAMES, VERDICTS
 from pyxdp_gossip.popbox import Box, names
 from tests.box.host_maps import pins_of
@@ -30,7 +30,7 @@ def _sent_on_by(host: int) -> int:
         pinned_map(pins, "queues") as queues,
         queues.memory() as memory,
     ):
-        if read_stamp(stamp).layout == LAYOUT_DIGEST:
+        if read_stamp(stamp).layout == LAYOUT_ID:
             counts = read_counters(counters, bytearray(memory[: QUEUES * QUEUE_BYTES]))
             return sum(count for name, count in zip(NAMES, counts, strict=True) if name in SENT_ON)
     return 0

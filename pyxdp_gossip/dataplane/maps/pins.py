@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip._native import LAYOUT_DIGEST, StampStruct
+from pyxdp_gossip._native import StampStruct
 from pyxdp_gossip.bpf import libbpf, mounts
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap, MapShape
 from pyxdp_gossip.dataplane.maps import udp_maps
@@ -24,6 +24,11 @@ from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.descriptors.closing import closed_at_fork
 from pyxdp_gossip.errors import RunningError
+
+LAYOUT_ID: Final = 0x8254934C4D7105C3
+"""Identifies the layout in tests/released/map_layout.txt, which all versions since 0.3.0 share.
+
+The number is arbitrary. CONTRIBUTING.md says when it must change."""
 
 MAPS: Final = (
     "sessions4", "sessions6", "owners", "templates", "peers", "services", "config", "counters",
@@ -44,7 +49,7 @@ STAMP_SHAPE: Final = MapShape(2, 4, StampStruct.size, 1, 0)  # BPF_MAP_TYPE_ARRA
 def stamp_of(settings: DataplaneSettings) -> StampStruct:
     """Returns the stamp for this build and these settings. Maps with that stamp can be adopted."""
     return StampStruct(
-        layout=LAYOUT_DIGEST,
+        layout=LAYOUT_ID,
         buckets4=settings.buckets[4],
         buckets6=settings.buckets[6],
         host=settings.config.host.id,

@@ -135,7 +135,7 @@ def test_dumped_state_matches_the_golden_world(attached: HostUnderTest, tmp_path
 def test_pins_of_another_version_are_refused_in_a_line(
     attached: HostUnderTest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyxdp_gossip.dataplane.live_tables.LAYOUT_DIGEST", 1)
+    monkeypatch.setattr("pyxdp_gossip.dataplane.live_tables.LAYOUT_ID", 1)
 
     def explained() -> None:
         with live_snapshot(attached.plane.settings.pins):
