@@ -17,18 +17,13 @@
 #include <rte_hash.h>
 #include <rte_hash_crc.h>
 
+#include "five_tuple.h"
 #include "packet/header_template.h"
 
 #define BURST 64 /* This is the AF_XDP loop's burst, and the limit of a bulk lookup. */
 #define RING 2048
 #define MBUFS 16384 /* testpmd gets as many. */
 #define MBUF_CACHE 250 /* This is testpmd's default. */
-
-struct five_tuple {
-	uint32_t client_be, vip_be;
-	uint16_t client_port_be, port_be;
-	uint32_t protocol;
-};
 
 /* A record of the file KEYS. */
 struct session {
@@ -101,21 +96,12 @@ static void start_port(void)
 		rte_exit(EXIT_FAILURE, "cannot start the port\n");
 }
 
-/* A frame that is not valid IPv4 gets a key of zeros, which is not in the table. */
 static struct five_tuple parse(struct rte_mbuf *frame, struct xg_packet *packet)
 {
-	char *data = rte_pktmbuf_mtod(frame, char *);
+	uint8_t *data = rte_pktmbuf_mtod(frame, uint8_t *);
 
 	rte_prefetch0(data - 1); /* The outer headers will be written there. */
-	if (xg_parse_frame(data, data + frame->data_len, packet) || packet->family != 4)
-		return (struct five_tuple){ 0 };
-	return (struct five_tuple){
-		.client_be = packet->source_be[3],
-		.vip_be = packet->destination_be[3],
-		.client_port_be = packet->source_port_be,
-		.port_be = packet->destination_port_be,
-		.protocol = packet->protocol,
-	};
+	return parse_five_tuple(data, frame->data_len, packet);
 }
 
 static bool encapsulate(struct rte_mbuf *frame, const struct xg_packet *packet,

@@ -12,7 +12,8 @@
  * The candidate `floor` is the lower bound: one independent load from a random cache line, in a
  * region as large as our table. `huge` requests 2 MiB pages for all memory, and `small` forces
  * 4 KiB pages. For IPv4 at 100 percent hits, the whole forwarding pipeline is measured as well
- * (lookup_pipeline.h). TEMPLATE is a file that holds a header template of 128 bytes.
+ * (lookup_pipeline.h), beside the same job on rte_hash. TEMPLATE is a file that holds a
+ * header template of 128 bytes.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -30,7 +31,7 @@
 #include "measuring.h"
 #include "table/session_table.h"
 
-#define CANDIDATES_MAX 9
+#define CANDIDATES_MAX 10
 /* Above this many sessions, libcuckoo is left out, because all tables together would need too much
  * memory. */
 #define CUCKOO_MAX 10000000u
@@ -92,6 +93,12 @@ static void lookup_rte(struct contest *c)
 	c->found = rte_ask(c->rte, c->queries.theirs, c->queries.their_len,
 			   c->queries.count);
 }
+
+static void forward_rte(struct contest *c)
+{
+	c->found = pipeline_run_by(c->pipeline, rte_forward, c->rte, &c->queries, 64,
+				   &c->untimed_ns);
+}
 #endif
 
 #ifdef WITH_CUCKOO
@@ -132,6 +139,11 @@ static void touch_floors(struct contest *c)
 	c->found = c->queries.hits;
 }
 
+static bool can_forward(const struct contest *c)
+{
+	return c->pipeline && c->queries.hits == c->queries.count;
+}
+
 struct candidate {
 	const char *name;
 	void (*run)(struct contest *c);
@@ -153,8 +165,11 @@ static unsigned int list_candidates(const struct contest *c, struct candidate *l
 		list[count++] = (struct candidate){ "libcuckoo", lookup_cuckoo };
 #endif
 	list[count++] = (struct candidate){ "floor", lookup_floor };
-	if (c->pipeline && c->queries.hits == c->queries.count) {
+	if (can_forward(c)) {
 		list[count++] = (struct candidate){ "pipeline", forward_short };
+#ifdef WITH_DPDK
+		list[count++] = (struct candidate){ "forwarder on rte_hash", forward_rte };
+#endif
 		list[count++] = (struct candidate){ "pipeline_1500", forward_long };
 		list[count++] = (struct candidate){ "pipeline_floors", touch_floors };
 	}
@@ -302,6 +317,11 @@ int main(int argc, char **argv)
 	for (unsigned int i = 0; i < 3; i++) {
 		queries_make(&c.queries, family, entries, (unsigned int)atoi(hits[i]),
 			     strtoull(argv[5], NULL, 10));
+#ifdef WITH_DPDK
+		if (can_forward(&c) &&
+		    !pipeline_matches(c.pipeline, rte_forward, c.rte, &c.queries))
+			fail("forwarder on rte_hash", "its frames differ from ours");
+#endif
 		for (unsigned int round = 0; round < rounds; round++)
 			run_round(&c, hits[i], round);
 		queries_free(&c.queries);

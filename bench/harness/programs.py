@@ -24,7 +24,9 @@ BUILD: Final = HERE / "build"
 
 # These flags match how setup.py compiles the package's own C code.
 C: Final = ("cc", "-O2", "-std=gnu11", "-Wall", "-Wextra", "-fno-strict-aliasing", f"-I{CSRC}")
-TABLE: Final = tuple(f"table/session_{name}" for name in ("table", "cuckoo", "burst", "growth"))
+TABLE: Final = tuple(
+    f"table/session_{name}" for name in ("table", "cuckoo", "burst", "growth", "scan")
+)
 
 CHURN_OPEN_MAX: Final = 9000  # OPEN_MAX of csrc/churn.c
 RTE_LIBRARIES: Final = ("-lrte_hash", "-lrte_eal")
@@ -175,7 +177,8 @@ def lookup_peers() -> Path:
     defines: list[str] = []
     libraries: list[str] = []
     if rte := _rte():
-        objects.append(rte)
+        argv = [*C, "-O3", *dpdk_flags("--cflags")]
+        objects += [rte, _object(HERE / "csrc" / "lookup_rte_forward.c", argv)]
         defines.append("-DWITH_DPDK")
         libraries += RTE_LIBRARIES
     if Path("/usr/include/libcuckoo").is_dir():

@@ -33,13 +33,14 @@ SIZES: Final = {
 BUCKET_ENTRIES: Final = 4
 LOAD_FACTOR: Final = 0.8  # The load factor for which tables are sized.
 OURS, PIPELINE, PEER = "ours", "pipeline", "rte_hash"
+SAME_JOB: Final = "forwarder on rte_hash"
+COMPARISONS: Final = (OURS, PEER), (PIPELINE, PEER), (PIPELINE, SAME_JOB)
 OTHERS: Final = {
     OURS: ("libcuckoo", "ours_avx2", "ours_any", "floor"),
     PIPELINE: ("pipeline_1500", "pipeline_floors"),
 }
 # Maps (what is measured, address family, entries, hit percentage) to the highest acceptable ratio
-# of our time to the time of an rte_hash lookup. The target for PIPELINE means that all work on a
-# stray should cost no more than one rte_hash lookup.
+# of our time to the peer's.
 TARGETS: Final = {
     (OURS, 4, 1_000_000, 50): 0.5,
     (OURS, 4, 10_000_000, 50): 0.5,
@@ -90,7 +91,7 @@ def measure(
             "hit_percent": percent,
             "pages": pages,
             "unit": "ns per frame" if ours == PIPELINE else "ns per key",
-            **_figures(ones, ours),
+            **_figures(ones, ours, peer),
             **_target(family, entries, percent, ours),
             "bytes_per_session": round(bytes_used / entries, 1),
             "bytes_when_full": round(bytes_used / (buckets * BUCKET_ENTRIES * LOAD_FACTOR), 1),
@@ -98,7 +99,7 @@ def measure(
             "bound_by": BOUND_BY,
         }
         for percent, ones in results.items()
-        for ours in (OURS, PIPELINE)
+        for ours, peer in COMPARISONS
         if ours in ones[0]
     ]
 
@@ -120,17 +121,17 @@ def template_file() -> Iterator[str]:
         yield file.name
 
 
-def _figures(results: Sequence[dict[str, Any]], ours_is: str) -> dict[str, Any]:
-    """Returns our figures paired with rte_hash's, and the median of each candidate in `OTHERS`."""
+def _figures(results: Sequence[dict[str, Any]], ours_is: str, peer: str) -> dict[str, Any]:
+    """Returns our figures paired with the peer's, and the median of each candidate in `OTHERS`."""
     ours = [one[ours_is] for one in results]
     others = {
         name: round(statistics.median(one[name] for one in results), 2)
         for name in OTHERS[ours_is]
         if name in results[0]
     }
-    if PEER not in results[0]:
-        return alone(ours) | others | {"peer": PEER, "ratio": None, "note": NO_PEER}
-    return paired(ours, PEER, [one[PEER] for one in results]) | others
+    if peer not in results[0]:
+        return alone(ours) | others | {"peer": peer, "ratio": None, "note": NO_PEER}
+    return paired(ours, peer, [result[peer] for result in results]) | others
 
 
 def _target(family: int, entries: int, percent: int, ours: str) -> dict[str, Any]:
