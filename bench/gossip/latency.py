@@ -25,8 +25,8 @@ HOW: Final = (
     "process that looks every poll_p50 ms; host_*: of any other host; window_p99: the median over "
     "100 ms windows of a window's p99, which a machine that stands still now and then does not "
     "change. All agents share this machine's cores with the watcher and the opener, which comes "
-    "first (SCHED_FIFO): opener_late_p99 ms is the machine's own delay, and slowed_p999 how often "
-    "over its time a piece of arithmetic took that has no memory to wait for."
+    "first (SCHED_FIFO): opener_late_p99 ms is the machine's own delay, and slowed_p999 the "
+    "slowdown of a fixed calculation."
 )
 WINDOW_NS: Final = 100_000_000
 SLOWER: Final = 10

@@ -46,7 +46,7 @@ BOUND_BY: Final = (
     "others'. Compared is the CPU time of one request, connection or MiB, by the cgroups' clocks: "
     "client, nginx, veth, programs and agent. added_us: what ours adds to it. Native XDP on a veth "
     "switches GSO off at the peer and linearises what arrives: the driver's cost, so the fair peer "
-    "is XDP_PASS. The figures include the tc filter that ours needs on a veth only. The POP has "
+    "is XDP_PASS. The figures include the tc filters that a UDP service needs. The POP has "
     "one host, so no other agent's gossip is counted."
 )
 IRQ_TIME: Final = (

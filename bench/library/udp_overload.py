@@ -13,9 +13,10 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from itertools import cycle, islice
+from itertools import cycle, islice, product
 from typing import Any, Final
 
+from bench.harness.machine import alone, interleaved_order
 from bench.harness.world import World
 from bench.library.udp_clients import ETHERNET, FIRST_REMOTE, HEADERS_LEN, QUERY, frame_of
 from bench.library.udp_echo import ORDINARY, SHORT, TRANSPORTS
@@ -25,6 +26,7 @@ from bench.veth.link import HOST, SENDER
 
 LOAD_PERCENTS: Final = 50, 80, 110, 150, 200
 WINDOW_S: Final = 1.25  # The window and its warm-up each last one lease.
+ROUNDS: Final = 5  # Each round measures one window of every point.
 DEADLINE_MS: Final = 1000  # Many DNS and RADIUS clients retransmit after a second or more.
 QUIET_S: Final = 0.2  # A server that is silent for this long has emptied its queue.
 CLIENTS: Final = 500
@@ -106,12 +108,11 @@ def capacity_of(host: Host, payload: bytes, window_s: float) -> float:
 
 
 def figures_of(host: Host, payload: bytes, rate_pps: float, window_s: float) -> dict[str, Any]:
-    """Measures one point. The offered rate is the one that the clients have reached."""
+    """Measures one window. The offered rate is the one that the clients have reached."""
     with on_separate_cores(host):
         step = Step(host, payload, rate_pps, window_s)
     in_time = sum(one <= DEADLINE_MS for one in step.delays_ms)
     return {
-        "unit": "answers in time per second",
         "value": round(in_time / window_s),
         "offered_pps": round(step.sent / window_s),
         "sent": step.sent,
@@ -121,10 +122,20 @@ def figures_of(host: Host, payload: bytes, rate_pps: float, window_s: float) -> 
     }
 
 
+def medians_of(windows: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Returns the median of each figure, and the spread of the answers in time."""
+    point = alone([window["value"] for window in windows])
+    for key in windows[0]:
+        known = [window[key] for window in windows if window[key] is not None]
+        point[key] = statistics.median_low(known) if known else None
+    return {"unit": "answers in time per second", **point, "rounds": len(windows)}
+
+
 def run(
     window_s: float = WINDOW_S,
     percents: Sequence[int] = LOAD_PERCENTS,
     pairs: Sequence[Pair] = PAIRS,
+    rounds: int = ROUNDS,
 ) -> list[dict[str, Any]]:
     """Returns a row for each server and load. 100 % is the capacity of a pair's faster server."""
     rows = []
@@ -137,10 +148,14 @@ def run(
                 for number, name in enumerate(pair.servers)
             }
             capacity = max(capacity_of(one, pair.payload, window_s / 3) for one in hosts.values())
-            rows += [
-                {"what": pair.name, "case": name, "load_percent": percent}
-                | figures_of(host, pair.payload, capacity * percent / 100, window_s)
-                for percent in percents
-                for name, host in hosts.items()
-            ]
+            points: dict[tuple[int, str], list[dict[str, Any]]] = {
+                point: [] for point in product(percents, hosts)
+            }
+            for percent, name in interleaved_order(list(points), rounds):
+                window = figures_of(hosts[name], pair.payload, capacity * percent / 100, window_s)
+                points[percent, name].append(window)
+        rows += [
+            {"what": pair.name, "case": name, "load_percent": percent} | medians_of(windows)
+            for (percent, name), windows in points.items()
+        ]
     return rows

@@ -14,6 +14,7 @@ from bench.harness.result_file import Row, is_number
 # Values from this one up are rounded to integers. Smaller values have one or two decimals.
 WHOLE_FROM: Final = 100
 TENTH: Final = 0.1  # Values below this are shown with two significant digits.
+NS_PER_MS: Final = 1e6
 
 COLUMNS: Final = ("what", "ours", "unit", "compared with", "theirs", "ratio", "quartiles")
 """The columns of every table, on a page or in a terminal. Other keys appear only in the file."""
@@ -111,7 +112,10 @@ def cells(name: str, row: Row) -> tuple[str, ...]:
     """Returns the cells of one table row, in the order of `COLUMNS`."""
     peer = display_name(str(row["peer"])) if row.get("peer") else ""
     figures, unit = comparison(row), str(row.get("unit", ""))
-    if budget := row.get("budget_ns"):
+    if unit.startswith("ns ") and (figures[0] or 0) >= NS_PER_MS:
+        unit = unit.replace("ns", "ms", 1)
+        figures = (*(ns and ns / NS_PER_MS for ns in figures[:2]), *figures[2:])
+    elif budget := row.get("budget_ns"):
         unit += f" ({100 * figures[0] / budget:.0f} % of {budget:.0f} ns)"
     if "late" in row:
         unit += f" ({row['late']:,} late and {row['lost']:,} lost of {row['sent']:,})"

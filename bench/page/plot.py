@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import matplotlib
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
@@ -59,8 +60,20 @@ def save(rows: Sequence[Row], path: Path) -> None:
         figure.savefig(path, format="svg", metadata={"Date": None, "Creator": None})
 
 
+def draw_server(axes: Axes, name: str, rows: Sequence[Row], colour: str) -> None:
+    """Draws a server's curves by the target load, since the clients' own rate may fall with it."""
+    loads = [row["load_percent"] for row in rows]
+    in_time, low, high = (
+        [row.get(key, row["value"]) / 1000 for row in rows] for key in ("value", "min", "max")
+    )
+    lost = [row["offered_pps"] / 1000 * row["lost"] / row["sent"] for row in rows]
+    axes.fill_between(loads, low, high, color=colour, alpha=0.15, linewidth=0)
+    axes.plot(loads, in_time, ".-", color=colour, label=f"{name}: in time")
+    axes.plot(loads, lost, ".--", color=colour, label=f"{name}: lost")
+
+
 def save_overload(rows: Sequence[Row], path: Path) -> None:
-    """Plots the answers in time and the losses by the offered load, for each pair of servers."""
+    """Plots the answers in time and the losses by the load, for each pair of servers."""
     pairs: dict[str, dict[str, list[Row]]] = {}
     for row in rows:
         pairs.setdefault(row["what"], {}).setdefault(row["case"], []).append(row)
@@ -69,12 +82,8 @@ def save_overload(rows: Sequence[Row], path: Path) -> None:
         for number, (title, servers) in enumerate(pairs.items(), 1):
             axes = figure.add_subplot(1, len(pairs), number, title=title)
             for (name, some), (_, _, colour) in zip(servers.items(), SIDES, strict=True):
-                offered = [row["offered_pps"] / 1000 for row in some]
-                in_time = [row["value"] / 1000 for row in some]
-                lost = [row["offered_pps"] / 1000 * row["lost"] / row["sent"] for row in some]
-                axes.plot(offered, in_time, ".-", color=colour, label=f"{name}: in time")
-                axes.plot(offered, lost, ".--", color=colour, label=f"{name}: lost")
-            axes.set(xlabel="offered requests, kpps", ylabel="answers, kpps")
+                draw_server(axes, name, some, colour)
+            axes.set(xlabel="target load, % of the capacity", ylabel="answers, kpps")
             axes.set(xlim=(0, None), ylim=(0, None))
             axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.2))
         figure.savefig(path, format="svg", metadata={"Date": None, "Creator": None})

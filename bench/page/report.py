@@ -24,8 +24,11 @@ OVERLOAD_COLUMNS: Final = {
     "what": "what",
     "server": "case",
     "load, %": "load_percent",
+    "windows": "rounds",
     "offered a second": "offered_pps",
     "in time a second": "value",
+    "lowest": "min",
+    "highest": "max",
     "requests": "sent",
     "late": "late",
     "lost": "lost",
@@ -152,7 +155,8 @@ def overload_rows(results: Results) -> list[Row]:
 def overload_lines(rows: Sequence[Row]) -> Iterator[str]:
     """Yields the subsection on those rows."""
     yield "\n### UDP servers in overload\n"
-    yield f"![The answers in time and the losses, by the offered load]({OVERLOAD_PLOT})\n"
+    yield f"![The answers in time and the losses, by the load]({OVERLOAD_PLOT})\n"
+    rows = [{"rounds": 1} | row for row in rows]  # Older files have one window for a point.
     lines = [[short(row.get(key)) for key in OVERLOAD_COLUMNS.values()] for row in rows]
     yield from table(list(OVERLOAD_COLUMNS), lines)
     yield f"\n{OVERLOAD_METHOD}"

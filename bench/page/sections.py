@@ -61,6 +61,7 @@ OWN_TRAFFIC: Final = Section(
     "overhead",
     {
         "requests on open connections": _load("requests"),
+        "requests, compared with no XDP program": _load("requests", peer="nothing"),
         "requests, beside 100,000 idle connections": _load("requests", "ours-xsk-crowded"),
         "HTTP/2 requests": _load("HTTP/2 requests"),
         "HTTP/3 requests": _load("HTTP/3 requests"),
@@ -77,10 +78,14 @@ OWN_TRAFFIC: Final = Section(
     },
     "A higher ratio is better. Each rate is what one core would reach, computed from the CPU time "
     "of client, nginx, agent and veth together. Connections that close at once are never "
-    "announced, so they cost no table entry and no gossip. About a quarter of the cost of a new "
-    "connection is a tc filter that only a veth needs, and not a real NIC. The agent has the file "
-    "that `init` writes. The POP has one host: [scaling.md](scaling.md) has what each further host "
-    "adds.",
+    "announced, so they cost no table entry and no gossip. The agent has the file that `init` "
+    "writes. The POP has one host: [scaling.md](scaling.md) has what each further host adds.\n\n"
+    "The comparison with an empty XDP program shows this project's own cost. The one with no "
+    "program adds the driver's cost of XDP, which on a veth includes a copy of each packet.\n\n"
+    "A separate run of 0.4.0, with one part removed at a time, divided the own cost of a new "
+    "connection: about a third is the XDP program, a quarter the sockops program, and a fifth the "
+    "agent. Each of the two tc filters is at most an eighth. This host has a UDP service, so it "
+    "would have both filters on a real NIC too.",
 )
 PACKETS: Final = Section(
     "One packet in the XDP program",
@@ -229,13 +234,13 @@ LOOKUPS: Final = Section(
             for family, size in ((4, MILLION), (6, MILLION), (4, 100 * MILLION))
             for percent in (100, 0)
         },
-        "the forwarder in C, 1,000,000 sessions": _lookup(4, MILLION, 100) | {"what": "forward"},
+        "the forwarder in C, 1,000,000 sessions": _lookup(4, MILLION, 100)
+        | {"what": "forward", "peer": "rte_hash"},
     },
     "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is "
     "the BPF array that an agent has, with small pages, whereas rte_hash has huge ones. Memory "
     "limits them: each lookup reads a cache line at a random place. The forwarder, which "
-    "`Forwarder` and `replay` use, also parses and encapsulates each frame. It misses its target, "
-    "which is a ratio of 1: all of that in the time of one lookup in rte_hash.",
+    "`Forwarder` and `replay` use, also parses and encapsulates each frame.",
 )
 CALLS: Final = Section(
     "Single calls from Python",
@@ -326,11 +331,13 @@ PYTHON: Final = Section(
 OVERLOAD_METHOD: Final = (
     "500 clients send at a fixed rate from another core, which also plays the proxies' backend. An "
     "answer is in time within one second. A load of 100 % is the capacity of the faster server "
-    "of a pair, and the offered rate is the one that the clients reached. Each line is a single "
-    "window of 1.25 s, after a warm-up of the same length. Both servers of a pair request the same "
-    "receive buffer, and both proxies run beside a node. Slightly above the capacity, that "
-    "buffer is still filling, which hides some losses. On a shared machine, a server's capacity "
-    "varies by a factor of two between windows, so only a collapse would be significant."
+    "of a pair. The offered rate is the one that the clients reached, which may be below that "
+    "target. Each figure is the median of its line's windows. A window lasts 1.25 s, after a "
+    "warm-up of the same length, and the loads and servers take turns. Both servers of a pair "
+    "request the same receive buffer, and both proxies run beside a node. Slightly above the "
+    "capacity, that buffer is still filling, which hides some losses. On a shared machine, a "
+    "server's capacity varies by up to a factor of two between windows. Where there are several, "
+    "the plot's bands span their lowest and highest rate of answers in time."
 )
 SECTIONS: Final = (
     OWN_TRAFFIC,

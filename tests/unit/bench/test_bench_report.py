@@ -11,10 +11,12 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
+from matplotlib.figure import Figure
 from rich.console import Console
 
 from bench.__main__ import TABLE_COLUMNS_MAX, main, show
 from bench.harness.result_file import ResultError
+from bench.library import udp_overload
 from bench.page import nic, plot, report
 from bench.page.cells import cells, display_name, short
 from bench.page.sections import SECTIONS
@@ -115,8 +117,30 @@ def test_overload_has_a_plot_and_a_table_with_the_losses(tmp_path: Path) -> None
     point = {"what": "proxy", "load_percent": 200, "offered_pps": 2000, "sent": 4000, "late": 0}
     rows = [{**point, "case": name, "value": 900, "lost": 2200} for name in ("ours", "nginx")]
     write(tmp_path / "results" / "python.json", "python", rows)
-    assert "| proxy | nginx | 200 | 2,000 | 900 | 4,000 | 0 | 2,200 |" in report_page(tmp_path)
+    assert "| proxy | nginx | 200 | 1 | 2,000 | 900 | 4,000 | 0 | 2,200 |" in report_page(tmp_path)
     assert "nginx: lost" in (tmp_path / "docs" / report.OVERLOAD_PLOT).read_text()
+
+
+def test_overload_line_has_the_medians_and_the_range_of_its_windows() -> None:
+    keys = "value", "lost", "median_ms"
+    figures = (0, 2000, None), (900, 1100, 7), (1500, 500, 7)
+    point = udp_overload.medians_of([dict(zip(keys, window, strict=True)) for window in figures])
+    assert "| 3 | 900 | 0 | 1,500 | 1,100 | 7 |" in report.overload_lines([point])
+
+
+def test_overload_curves_run_forwards_although_the_clients_fall_behind() -> None:
+    rows = [
+        {"load_percent": percent, "offered_pps": sent, "sent": sent, "value": 40, "lost": sent - 40}
+        for percent, sent in ((110, 56), (150, 79), (200, 67))
+    ]
+    axes = Figure().add_subplot()
+    plot.draw_server(axes, "nginx", rows, "grey")
+    assert [list(line.get_xdata()) for line in axes.lines] == [[110, 150, 200]] * 2
+
+
+def test_millions_of_nanoseconds_are_shown_as_milliseconds() -> None:
+    row = {"unit": "ns per call", "samples": [1_502_168], "theirs_samples": [79_479]}
+    assert cells("stats", row) == ("stats", "1.50", "ms per call", "", "0.079", "18.9", "")
 
 
 def test_missing_and_unknown_results_are_marked_as_not_measured(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from tests.vm.nic_bench import guest, host
 from tools.needs import CannotRunError
 from tools.paths import ROOT
 
-ROUNDS: Final = 4
+ROUNDS: Final = 8  # The quartiles then leave out two rounds at each end.
 
 
 def main() -> str | None:
