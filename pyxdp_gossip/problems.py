@@ -106,8 +106,8 @@ CLIENTS_UNSEEN: Final = _declare(
     "client packets bypass the XDP program on {interfaces}, so connections break when next hops "
     "change",
     'set [host] interface = "{name}" if it also reaches the other hosts; otherwise {advice}',
-    "The usual advice is to [name both](network.md#several-uplinks). Also reported if the default "
-    "route uses a further interface.",
+    "See [several uplinks](network.md#several-uplinks). Also reported if the default route uses a "
+    "further interface.",
 )
 CLIENTS_UNSEEN_AMONG_SEVERAL: Final = CLIENTS_UNSEEN.variant(remedy="{advice}")
 CLIENTS_UNSEEN_BY_ROUTE: Final = CLIENTS_UNSEEN_AMONG_SEVERAL.variant(

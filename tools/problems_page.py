@@ -6,23 +6,24 @@ Its source is pyxdp_gossip/problems.py. `make docs` runs this module.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
 from pyxdp_gossip.problems import KINDS
 from tools.paths import ROOT
+from tools.problem_samples import BY_CODE, COMMON
 
 PAGE = ROOT / "docs" / "reference.md"
 PROBLEMS_HEAD = "| code | severity | what is wrong, and what to do |\n|---|---|---|\n"
 
 
 def problem_rows() -> Iterator[str]:
-    """Yields a row for each problem. Placeholders appear in capitals, and a host's id as N."""
+    """Yields a row for each problem, with sample values in its message."""
     for kind in KINDS:
-        sentences = [kind.text] if kind.remedy == "{remedy}" else [kind.text, kind.remedy]
-        text = " ".join([*(f"{one[0].upper()}{one[1:]}." for one in sentences), kind.note])
-        row = f"| `{kind.code}` | {kind.severity.value} | {text.strip()} |\n"
-        yield re.sub(r"\{(\w+)\}", lambda name: name[1].upper(), row.replace("{host}", "N"))
+        text, remedy = kind.describe(**COMMON | BY_CODE.get(kind.code, {}))
+        if not kind.text.startswith("{"):  # A value, such as a service, keeps its spelling.
+            text = text[0].upper() + text[1:]
+        cell = f"{text}. {remedy[0].upper()}{remedy[1:]}. {kind.note}".strip()
+        yield f"| `{kind.code.format(host='N')}` | {kind.severity.value} | {cell} |\n"
 
 
 def page() -> str:

@@ -12,6 +12,7 @@ from pyxdp_gossip.forward.stats import NAMES
 from pyxdp_gossip.gossip.wire.codec import PROBLEM_LINE, PROBLEMS_BYTES
 from pyxdp_gossip.problems import KINDS, ProblemKind, kind_of
 from tools.paths import ROOT
+from tools.problem_samples import BY_CODE, COMMON
 
 TABLE = Path(problems.__file__)
 SOURCES = [path for path in TABLE.parent.rglob("*.py") if path != TABLE]
@@ -72,6 +73,15 @@ def test_each_use_supplies_the_placeholders_of_its_problem() -> None:
                 getattr(kind, use[2])(*[1] * len(call.args), **values)
                 checked += 1
     assert checked > len(KINDS) // 2
+
+
+def test_each_placeholder_has_a_sample_and_each_sample_is_used() -> None:
+    needed = {kind.code: set(re.findall(r"\{(\w+)", kind.text + kind.remedy)) for kind in KINDS}
+    for code, names in needed.items():
+        samples = set(BY_CODE.get(code, ()))
+        assert names - set(COMMON) <= samples <= names, f"see {code} in tools/problem_samples.py"
+    assert set(BY_CODE) <= set(needed)
+    assert set(COMMON) <= set().union(*needed.values())
 
 
 def test_agent_has_no_code_as_a_literal() -> None:
