@@ -128,7 +128,10 @@ def _members_error(path: Path) -> str:
 @click.argument("path", type=FILE, metavar="FILE")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(path: Path, as_json: bool) -> None:
-    """Shows the host's settings, each from the file or a default, and lists the services."""
+    """Shows the host's settings and services.
+
+    Each value is marked as coming from the file or from a default.
+    """
     config = Config.load(path, with_keys=False)
     services = map(str, config.services) if as_json else summarize(config.services)
     rows = [*_values(config, read_toml(path)), *(("service", "", one, "file") for one in services)]

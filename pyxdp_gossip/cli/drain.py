@@ -53,7 +53,8 @@ def drain_command(
     `undrain` reverses this.
 
     Use --wait before you stop the proxy, and --wait-router before you stop the routing daemon or
-    the machine. It ignores `hand_off_exempt`, and up to four steady health checkers.
+    the machine. --wait-router does not count the clients in `hand_off_exempt`, or up to four other
+    health checkers that connect in a steady rhythm.
 
     Exit status 1: only this host serves some service, so it is not drained; or the --deadline has
     passed, and it stays drained.

@@ -24,6 +24,7 @@ config_option = click.option(
     default=DEFAULT_CONFIG,
     show_default=True,
     envvar=CONFIG_VARIABLE,
+    show_envvar=True,
     help="The agent's configuration file.",
 )
 

@@ -123,7 +123,7 @@ class AnnounceConfig:
     )
     if_all_fail: str = key(
         choice("stay", "withdraw"),
-        'What happens to the VIP if its check fails while no other host is ready: "stay" keeps it '
+        'What happens to the VIP if its check fails while no other host is better: "stay" keeps it '
         'announced, "withdraw" does not.',
         '"stay" keeps clients from failing over to other POPs; "withdraw" takes the service down '
         "if the check itself is wrong.",

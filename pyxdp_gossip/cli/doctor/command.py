@@ -35,6 +35,7 @@ NO_CONFIG = (
     "--config",
     type=FILE,
     envvar=CONFIG_VARIABLE,
+    show_envvar=True,
     help=f"The agent's configuration. Without --interface, the default is {DEFAULT_CONFIG}. "
     "The agent need not be running.",
 )

@@ -9,7 +9,7 @@ import signal
 import sys
 import time
 from pathlib import Path
-from typing import Any, Final, TextIO, cast
+from typing import Final, TextIO, cast
 
 import click
 
@@ -23,6 +23,7 @@ from pyxdp_gossip.config.host import AUTO_ID
 from pyxdp_gossip.control.server import ControlServer
 from pyxdp_gossip.descriptors.limit import raise_file_limit
 from pyxdp_gossip.errors import ConfigError, DuplicateHostError, HostError
+from pyxdp_gossip.log.adapter import KeyValueLogger
 from pyxdp_gossip.log.handler import Log
 from pyxdp_gossip.log.journal import PRIORITIES
 from pyxdp_gossip.log.writer import LogWriter
@@ -52,7 +53,8 @@ WRONG_CONFIG: Final = 78  # This is EX_CONFIG from sysexits.h, which systemd dis
 @click.option(
     "--ready-file",
     type=click.Path(path_type=Path),
-    help="Create this file while the host is ready to be announced, and remove it otherwise.",
+    help="Keep this file while the host may be announced. It can outlast a failed health check if "
+    "no other host is better.",
 )
 @click.option("--log-level", default="info", show_default=True, type=click.Choice(list(PRIORITIES)))
 @click.option(
@@ -105,7 +107,7 @@ def run_command(
 def _run(
     path: Path,
     ready_file: Path | None,
-    log: Any,
+    log: KeyValueLogger,
     controller: Controller | None,
     awaits_conntrack: bool,
 ) -> None:
