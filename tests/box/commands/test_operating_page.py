@@ -385,7 +385,6 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("systemctl enable --now pyxdp-gossip", Operator.enable),
     ("pyxdp-gossip status", Operator.status),
     ("pyxdp-gossip ready", Operator.type_on_all),
-    ("systemctl restart", "tests/box/agents/test_restart_at_once.py"),
     ("pyxdp-gossip history ", Operator.history),
     ("203.0.113.9:51000 -> ", Operator.history_answer),
     ("pyxdp-gossip support", Operator.support),
@@ -415,7 +414,9 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("journalctl -u pyxdp-gossip -p warning", "tests/unit/cli/test_daemon.py"),
     ("pyxdp-gossip top", Operator.top),
     ("pyxdp-gossip export", Operator.export),
+    ("systemctl restart", "tests/box/agents/test_restart_at_once.py"),
     ("kill -9", Operator.signals),
+    ("systemctl stop", "tests/servers/steps.py"),
 )
 """The start of each piece of code, in order, with the method or other test file that runs it."""
 
