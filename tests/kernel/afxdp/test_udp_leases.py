@@ -108,8 +108,9 @@ def exchange(link, endpoint):
 
 @pytest.mark.parametrize("is_loaded", [True, False])
 def test_conntrack_events_are_subscribed_only_with_the_module(is_loaded, monkeypatch, tmp_path):
-    if not is_loaded:
-        monkeypatch.setattr(conntrack, "COUNT_PATH", str(tmp_path / "missing"))
+    monkeypatch.setattr(conntrack, "COUNT_PATH", str(count := tmp_path / "count"))
+    if is_loaded:
+        count.write_text("0\n")
     with served() as (link, _, _):
         rows = map(str.split, link.server.exec("cat /proc/net/netlink").splitlines())
         groups = [int(row[3], 16) for row in rows if row[1] == str(conntrack.NETLINK_NETFILTER)]

@@ -14,6 +14,7 @@ from pyxdp_gossip.session import Service
 from tests.kernel.namespaces import Namespace
 
 
+@pytest.mark.needs(linux="6.3")
 @pytest.mark.parametrize(
     ("mode", "is_one_of_several", "is_named"),
     [("native", True, True), ("native", False, False), ("skb", True, False)],
