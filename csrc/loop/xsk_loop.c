@@ -10,6 +10,7 @@
 
 #include <xdp/xsk.h>
 
+#include "loop/flood_backlog.h"
 #include "loop/noted_strays.h"
 #include "loop/xsk_chain.h"
 
@@ -24,6 +25,8 @@
 /* The maximum number of sendto() calls per iteration. One call may not be enough, because in copy
  * mode, kernels before 6.17 send only 32 frames per call. */
 #define KICKS_PER_ITERATION 8
+/* The maximum number of flood copies per iteration, which bounds their delay of the next strays. */
+#define COPIES_PER_ITERATION 256
 
 /* ---- Lifecycle ---- */
 
@@ -53,8 +56,10 @@ static bool rings_are_valid(const struct xg_loop_rings *rings)
 {
 	uint32_t receive_max = receive_max_of(rings);
 
+	/* A waiting chain and one copy of it must fit beside the frames for RX. */
 	if (rings->buffers > 1 &&
-	    (rings->buffers > XG_BUFFERS_MAX || rings->buffers >= rings->tx->size))
+	    (rings->buffers > XG_BUFFERS_MAX || rings->buffers >= rings->tx->size ||
+	     rings->frames < receive_max + 2 * rings->buffers))
 		return false;
 	return rings->frame_size && !(rings->frame_size & (rings->frame_size - 1)) &&
 	       rings->frames > receive_max && rings->driver_frames < receive_max &&
@@ -75,10 +80,13 @@ int xg_xsk_loop_create(struct xg_xsk_loop **out, const struct xg_loop_rings *rin
 	loop->free = calloc(rings->frames, sizeof(*loop->free));
 	if (!loop->free)
 		goto free_loop;
+	loop->backlog.floods = malloc(rings->frames * sizeof(*loop->backlog.floods));
+	if (!loop->backlog.floods)
+		goto free_stack;
 	loop->stop_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
 	if (loop->stop_fd < 0) {
 		rc = -errno;
-		goto free_stack;
+		goto free_backlog;
 	}
 	loop->rings = *rings;
 	if (!loop->rings.burst)
@@ -103,6 +111,8 @@ int xg_xsk_loop_create(struct xg_xsk_loop **out, const struct xg_loop_rings *rin
 	raise_tx_budget(rings);
 	*out = loop;
 	return 0;
+free_backlog:
+	free(loop->backlog.floods);
 free_stack:
 	free(loop->free);
 free_loop:
@@ -115,6 +125,7 @@ void xg_xsk_loop_destroy(struct xg_xsk_loop *loop)
 	if (!loop)
 		return;
 	close(loop->stop_fd);
+	free(loop->backlog.floods);
 	free(loop->free);
 	free(loop);
 }
@@ -170,8 +181,8 @@ void xg_loop_publish_credit(struct xg_xsk_loop *loop)
 void xg_xsk_loop_refill(struct xg_xsk_loop *loop)
 {
 	struct xsk_ring_prod *fill = loop->rings.fill;
-	uint32_t receiving = (uint32_t)(loop->filled - loop->received);
-	uint32_t count = min_u32(loop->receive_max - receiving, loop->free_count);
+	uint32_t room = loop->receive_max - (uint32_t)(loop->filled - loop->received);
+	uint32_t count = min_u32(room - min_u32(room, loop->backlog.buffers), loop->free_count);
 	uint32_t index = 0;
 
 	count = min_u32(count, xsk_prod_nb_free(fill, count));
@@ -272,9 +283,8 @@ static bool can_send_derived(const struct xg_xsk_loop *loop, uint32_t buffers)
 	       xsk_prod_nb_free(loop->rings.tx, buffers) >= buffers;
 }
 
-/* Sends the fragments that replace a frame. The forwarder checks in advance that there are enough
- * free frames, but it makes no such check for the fragments of a flood copy. This function
- * therefore checks before each fragment, and counts the unsent fragments as lost. */
+/* Sends the fragments that replace a frame. The forwarder has checked in advance that there are
+ * enough free frames. Should they run out nevertheless, the unsent fragments count as lost. */
 static uint32_t send_fragments(struct xg_xsk_loop *loop, struct xg_frame *frame)
 {
 	uint32_t sent = 0;
@@ -286,21 +296,58 @@ static uint32_t send_fragments(struct xg_xsk_loop *loop, struct xg_frame *frame)
 	return sent;
 }
 
-/* Sends the remaining copies of a flood, each in its own buffer or chain of buffers. */
-static uint32_t send_copies(struct xg_xsk_loop *loop, struct xg_frame *frame,
-			    const struct xg_buffer *rest, uint32_t count)
+/* Sends a waiting flood as the forwarder has encapsulated it. It leaves in other buffers, because
+ * its own are the source of the copies. */
+static uint32_t send_duplicate(struct xg_xsk_loop *loop, const struct xg_waiting_flood *flood)
 {
+	const uint64_t address = (uintptr_t)flood->frame.data - (uintptr_t)loop->rings.umem;
+	struct xg_frame duplicate = { .len = flood->frame.len };
+	struct xg_buffer copied[XG_BUFFERS_MAX];
+	uint64_t chunk;
+
+	if (!xg_is_within_chunk(flood->chunk, loop->rings.frame_size, address, duplicate.len)) {
+		loop->queue->counters[XG_COUNT_tx_refused]++;
+		return 0;
+	}
+	chunk = loop->free[--loop->free_count];
+	duplicate.data = loop->rings.umem + chunk + (address - flood->chunk);
+	memcpy(duplicate.data, flood->frame.data, duplicate.len);
+	xg_copy_rest(loop, copied, flood->rest, flood->rest_count);
+	return xg_send_chain(loop, chunk, &duplicate, copied, flood->rest_count);
+}
+
+/* Sends the next packet of a waiting flood. Returns the number of descriptors written. */
+static uint32_t send_next_copy(struct xg_xsk_loop *loop, struct xg_waiting_flood *flood)
+{
+	if (!flood->is_sent) {
+		flood->is_sent = true;
+		return send_duplicate(loop, flood);
+	}
+	if (flood->frame.result.fragments)
+		return send_derived(loop, &flood->frame, NULL, 0, xg_forward_fragment);
+	loop->backlog.copies--;
+	return send_derived(loop, &flood->frame, flood->rest, flood->rest_count, xg_forward_copy);
+}
+
+/* Sends copies of the oldest floods. A quarter of the TX ring is left to the strays. */
+static void send_backlog(struct xg_xsk_loop *loop)
+{
+	const uint32_t in_flight_max = loop->rings.tx->size - loop->rings.tx->size / 4;
+	struct xg_backlog *backlog = &loop->backlog;
 	uint32_t sent = 0;
 
-	while (frame->result.copies) {
-		if (!can_send_derived(loop, 1 + count)) {
-			loop->queue->counters[XG_COUNT_flood_copies_lost] += frame->result.copies;
+	for (uint32_t i = 0; i < COPIES_PER_ITERATION && backlog->count; i++) {
+		struct xg_waiting_flood *flood = &backlog->floods[backlog->first];
+
+		if (loop->sent + sent >= loop->completed + in_flight_max ||
+		    !can_send_derived(loop, 1 + flood->rest_count))
 			break;
-		}
-		sent += send_derived(loop, frame, rest, count, xg_forward_copy);
-		sent += send_fragments(loop, frame);
+		sent += send_next_copy(loop, flood);
+		if (!flood->frame.result.copies && !flood->frame.result.fragments)
+			xg_backlog_pop(loop);
 	}
-	return sent;
+	submit(loop, sent);
+	xg_backlog_publish(loop);
 }
 
 /* Returns how many free frames are available for fragments, after reserving TX ring entries for the
@@ -311,35 +358,29 @@ static uint32_t spare_frames(const struct xg_xsk_loop *loop, uint32_t count)
 						 count);
 }
 
-/* Sends or frees each frame of a burst according to the forwarder's verdict. */
+/* Sends, queues or frees each frame of a burst according to the forwarder's verdict. */
 static uint32_t send_burst(struct xg_xsk_loop *loop, struct xg_loop_burst *burst)
 {
 	const struct xg_buffer *rest = burst->rest;
-	bool is_fragmented[XG_BURST];
 	uint32_t sent = 0;
 
 	for (uint32_t i = 0; i < burst->count; rest += burst->rest_count[i++]) {
 		struct xg_frame *frame = &burst->frames[i];
+		const bool is_fragmented = frame->result.fragments > 0;
 		/* An ICMP reply uses only the first buffer of the frame that it replaces. */
 		uint32_t more = frame->beyond ? burst->rest_count[i] : 0;
 
-		xg_free_buffers(loop, rest + more, burst->rest_count[i] - more);
-		is_fragmented[i] = frame->result.fragments > 0;
-		if (!is_fragmented[i] && is_sent(frame->result.verdict)) {
-			sent += xg_send_chain(loop, burst->chunks[i], frame, rest, more);
-			continue;
-		}
-		xg_free_buffers(loop, rest, more);
-		if (is_fragmented[i])
+		if (is_fragmented)
 			sent += send_fragments(loop, frame);
-		else
+		if (frame->result.copies) {
+			xg_backlog_push(loop, burst, i, rest, is_fragmented);
+		} else if (!is_fragmented && is_sent(frame->result.verdict)) {
+			xg_free_buffers(loop, rest + more, burst->rest_count[i] - more);
+			sent += xg_send_chain(loop, burst->chunks[i], frame, rest, more);
+		} else {
+			xg_free_buffers(loop, rest, burst->rest_count[i]);
 			put_free(loop, burst->chunks[i]);
-	}
-	rest = burst->rest;
-	for (uint32_t i = 0; i < burst->count; rest += burst->rest_count[i++]) {
-		sent += send_copies(loop, &burst->frames[i], rest, burst->rest_count[i]);
-		if (is_fragmented[i])
-			put_free(loop, burst->chunks[i]);
+		}
 	}
 	return sent;
 }
@@ -417,7 +458,10 @@ uint32_t xg_xsk_loop_iterate(struct xg_xsk_loop *loop)
 		count += more;
 	if (count)
 		publish((uint64_t *)&loop->queue->consumed, consumed(loop));
-	if (loop->sent != sent_before || loop->kick_pending)
+	if (loop->backlog.count)
+		send_backlog(loop);
+	/* A backlog may be waiting for completions, which some drivers report only when woken. */
+	if (loop->sent != sent_before || loop->kick_pending || loop->backlog.count)
 		xg_loop_kick(loop);
 	return count;
 }
@@ -427,7 +471,8 @@ int xg_xsk_loop_frames(const struct xg_xsk_loop *loop, struct xg_loop_frames *fr
 	const struct xg_loop_rings *rings = &loop->rings;
 
 	frames->free = loop->free_count;
-	frames->receiving = (uint32_t)(loop->filled - loop->received) + loop->chain.count;
+	frames->receiving = (uint32_t)(loop->filled - loop->received) + loop->chain.count +
+			    loop->backlog.buffers;
 	frames->sending = (uint32_t)(loop->sent - loop->completed);
 	if (frames->free + frames->receiving + frames->sending != rings->frames ||
 	    *rings->fill->producer != (uint32_t)loop->filled ||

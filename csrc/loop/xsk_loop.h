@@ -14,7 +14,8 @@
  * publishes that number as the credit. As long as the XDP program stays within the credit, no
  * redirected frame is dropped because of an empty fill ring or a full RX ring. A multi-buffer frame
  * uses one unit of credit per buffer. A loop that cannot send stops receiving. Its credit then runs
- * out, and the XDP program forwards frames without the loop.
+ * out, and the XDP program forwards frames without the loop. A loop that is behind with the copies
+ * of floods refuses only further floods (flood_backlog.h).
  */
 #ifndef XG_XSK_LOOP_H
 #define XG_XSK_LOOP_H
@@ -57,7 +58,7 @@ struct xg_loop_rings {
 /* The number of the loop's UMEM frames in each state. */
 struct xg_loop_frames {
 	uint32_t free;
-	uint32_t receiving;	/* Includes the buffers of a partially received chain. */
+	uint32_t receiving;	/* Includes a partially received chain, and waiting floods. */
 	uint32_t sending;
 };
 
@@ -79,6 +80,7 @@ static inline void xg_queue_abandon(struct xg_queue *queue)
 	uint64_t redirect_count;
 
 	__atomic_store_n(&queue->credit, 0, __ATOMIC_RELEASE);
+	__atomic_store_n(&queue->backlog, XG_BACKLOG_SHORT, __ATOMIC_RELEASE);
 	redirect_count = __atomic_load_n(&queue->redirected, __ATOMIC_ACQUIRE);
 	queue->counters[XG_COUNT_loop_lost] += redirect_count - queue->consumed;
 	__atomic_store_n(&queue->consumed, redirect_count, __ATOMIC_RELEASE);

@@ -9,6 +9,7 @@
 
 #include <xdp/xsk.h>
 
+#include "loop/flood_backlog.h"
 #include "loop/xsk_chain.h"
 
 #define IDLE_MS 1000		/* An idle loop wakes up this often to check for drops. */
@@ -106,7 +107,7 @@ void xg_xsk_loop_account(struct xg_xsk_loop *loop)
 	detect_silent_loss(loop);
 }
 
-/* Drops all frames in the RX ring after this thread was suspended for seconds. The frames are
+/* Drops all waiting frames after this thread was suspended for seconds. The frames are
  * stale, and their senders have retransmitted them by now. */
 static void drop_stale(struct xg_xsk_loop *loop)
 {
@@ -121,6 +122,7 @@ static void drop_stale(struct xg_xsk_loop *loop)
 	if (count)
 		xsk_ring_cons__release(rx, count);
 	loop->received += count;
+	xg_backlog_drop(loop);
 	publish((uint64_t *)&loop->queue->consumed, consumed(loop));
 }
 
@@ -130,7 +132,7 @@ static int timeout_ms(const struct xg_xsk_loop *loop)
 		return DOWN_MS;
 	if (loop->rings.busy_poll)
 		return 0;	/* Busy polling has no interrupt that would wake up poll(). */
-	return loop->kick_pending ? PENDING_MS : IDLE_MS;
+	return loop->kick_pending || loop->backlog.count ? PENDING_MS : IDLE_MS;
 }
 
 /* Sleeps until a frame arrives, the loop is stopped or the timeout expires. If the TX ring is full,
@@ -179,13 +181,15 @@ static void finish(struct xg_xsk_loop *loop)
 		uint32_t count = xg_xsk_loop_iterate(loop);
 
 		read_statistics(loop);
-		if (redirected(loop) == consumed(loop) && loop->sent == loop->completed)
+		if (redirected(loop) == consumed(loop) && loop->sent == loop->completed &&
+		    !loop->backlog.count)
 			break;
 		if (!count)
 			nanosleep(&pause, NULL);
 		if (loop->sent != loop->completed)
 			xg_loop_kick(loop);
 	} while (now_ns() < deadline && !loop->is_down);
+	xg_backlog_drop(loop);
 	count_lost(loop, (int64_t)(redirected(loop) - consumed(loop)));
 }
 
@@ -195,6 +199,7 @@ int xg_xsk_loop_run(struct xg_xsk_loop *loop)
 	int rc = 0;
 
 	while (!rc && !__atomic_load_n(&loop->is_stopping, __ATOMIC_SEQ_CST)) {
+		const uint64_t sent_before = loop->sent;
 		uint64_t now = now_ns();
 		uint32_t count;
 
@@ -208,7 +213,7 @@ int xg_xsk_loop_run(struct xg_xsk_loop *loop)
 		count = xg_xsk_loop_iterate(loop);
 		if (loop->silent_losses >= SILENT_LOSSES_MAX)
 			rc = -ENODATA;
-		else if (!count)
+		else if (!count && loop->sent == sent_before)
 			rc = wait_moderated(loop, &is_dense);
 	}
 	xg_xsk_loop_revoke_credit(loop);

@@ -33,6 +33,24 @@ struct xg_chain {
 	bool is_bad;		/* The chain is invalid, so all its buffers are freed. */
 };
 
+/* A flood that has yet to be copied to some hosts. */
+struct xg_waiting_flood {
+	struct xg_frame frame;
+	uint64_t chunk;
+	bool is_sent;		/* The frame's own destination has been sent the packet. */
+	uint32_t rest_count;
+	struct xg_buffer rest[XG_BUFFERS_MAX - 1];	/* The frame's buffers after its first. */
+};
+
+/* The waiting floods, oldest first (flood_backlog.h). */
+struct xg_backlog {
+	struct xg_waiting_flood *floods;	/* A ring with an entry for each UMEM frame. */
+	uint32_t first;
+	uint32_t count;
+	uint32_t buffers;	/* The number of UMEM frames that the floods occupy. */
+	uint32_t copies;	/* The number of their unsent copies. */
+};
+
 struct xg_xsk_loop {
 	struct xg_loop_rings rings;
 	struct xg_forwarder forwarder;
@@ -52,6 +70,7 @@ struct xg_xsk_loop {
 	uint64_t received_credit;		/* The credit that the received frames used. */
 	uint64_t lost_credit;	/* The credit that the lost frames used. */
 	struct xg_chain chain;
+	struct xg_backlog backlog;
 	uint64_t seen_used;	/* The used credit at the last check for unreported losses. */
 	uint64_t seen_frames_received;	/* `frames_received` at the last unreported loss. */
 	/* The number of unreported losses in a row, with no frame received between them. */

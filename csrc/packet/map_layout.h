@@ -115,6 +115,11 @@ static inline void xg_config_set_heartbeat(struct xg_config *live, __u64 now_ns)
 }
 #endif
 
+/* How far a loop is behind with the copies of floods (loop/flood_backlog.h). */
+#define XG_BACKLOG_SHORT 0
+#define XG_BACKLOG_LONG 1	/* The loop takes no floods of new flows. */
+#define XG_BACKLOG_FULL 2	/* The loop takes no floods at all. */
+
 /*
  * The state of one RX queue that the XDP program and the AF_XDP loop share. Each side writes only
  * its own cache lines, except that revoking the credit also clears `granted`. The counts only
@@ -143,7 +148,8 @@ struct xg_queue {
 	__u64 frame_max;	/* The largest frame that fits one buffer, in bytes. */
 	/* The largest multi-buffer frame, or 0 if the socket has no multi-buffer support. */
 	__u64 chain_max;
-	__u64 reserved1[4];
+	__u64 backlog;		/* XG_BACKLOG_* */
+	__u64 reserved1[3];
 	/* The verdicts of the loop's frames, indexed by enum xg_verdict. */
 	__u64 counters[XG_QUEUE_COUNTERS];
 };
@@ -230,7 +236,7 @@ struct xg_peer {
  * use. */
 struct xg_stamp {
 	__u64 magic;		/* XG_STAMP_MAGIC */
-	__u64 layout;		/* A digest of the header files, computed at build time. */
+	__u64 layout;		/* LAYOUT_ID of dataplane/maps/pins.py. */
 	/* Padding that keeps `host` at the offset where the agents of all releases read it. */
 	__u64 unused;
 	__u32 buckets4;

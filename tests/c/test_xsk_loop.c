@@ -33,7 +33,7 @@ struct kernel {
 	struct xsk_ring_cons completion_user, rx_user;
 	uint8_t *umem;
 	struct xg_queue queue;
-	uint64_t handed, sent;
+	uint64_t handed, sent, tagged;
 };
 
 static uint64_t random_state = 0x853c49e6748fea9bull;
@@ -120,6 +120,7 @@ static void transmit(struct kernel *k, uint32_t count)
 		       (frame[12] == 0x86 && frame[20] == 58));
 		((uint64_t *)k->completion.descs)[k->completion.producer++ % RING] = desc.addr;
 		k->sent++;
+		k->tagged += frame[12] == 0x81;
 	}
 }
 
@@ -190,6 +191,7 @@ static void test_any_order_of_events_loses_nothing(uint32_t driver_frames, uint1
 	assert(k->queue.counters[XG_COUNT_too_big_answered] > 0);
 	assert(k->queue.counters[XG_COUNT_tx_refused] == 0);
 	assert(!copies == !k->queue.counters[XG_COUNT_flood_copies]);
+	assert(k->queue.counters[XG_COUNT_fragments_lost] == 0);
 	/* A flood copy that is sent as fragments is also counted as a copy. */
 	assert(k->queue.counters[XG_COUNT_fragmented] > 0);
 	assert(k->queue.counters[XG_COUNT_fragment_no_frames] > 0);
@@ -322,6 +324,89 @@ static void test_each_host_of_the_flood_list_gets_one_copy(uint32_t group)
 	end(loop, k, &forwarder);
 }
 
+/* Lists `hosts` hosts without a group. Only the last one's frames have a VLAN tag. */
+static void list_hosts(uint16_t hosts)
+{
+	flood_list = (struct xg_flood){ .group = XG_NO_TEMPLATE, .copies = hosts };
+	for (uint16_t i = 0; i < hosts; i++)
+		flood_list.to[i] = i + 1 < hosts ? TO_2 : TO_3_TAGGED;
+}
+
+static void send_all(struct xg_xsk_loop *loop, struct kernel *k)
+{
+	do {
+		transmit(k, 1 + below(RING));
+		xg_xsk_loop_iterate(loop);
+		assert_frames_add_up(loop);
+	} while (k->tx.consumer != k->tx.producer);
+}
+
+/* Each flood has more copies than the loop has frames, and the floods use the whole credit. */
+static void test_burst_of_floods_reaches_every_host(uint16_t hosts)
+{
+	struct xg_forwarder forwarder = make();
+	struct kernel *k = make_kernel();
+	struct xg_xsk_loop *loop = make_loop(k, &forwarder, 0);
+	struct recipe s = tcp(4, 999, ACK);
+	uint8_t bytes[FRAME_MAX];
+	uint32_t len = build(&s, bytes);
+
+	list_hosts(hosts);
+	for (uint32_t i = 0; k->handed < 2 * FRAMES; i++) {
+		assert(i < 2 * FRAMES * hosts);
+		while (hand_over(k, bytes, len))
+			;
+		xg_xsk_loop_iterate(loop);
+		transmit(k, RING);
+	}
+	send_all(loop, k);
+	assert(k->sent == k->handed * hosts && k->tagged == k->handed);
+	assert(k->queue.counters[XG_COUNT_flood_copies_lost] == 0);
+	assert(k->queue.credit == k->queue.redirected + RING);
+	end(loop, k, &forwarder);
+}
+
+static void test_full_backlog_refuses_floods_and_delays_no_stray(void)
+{
+	struct xg_forwarder forwarder = make();
+	struct kernel *k = make_kernel();
+	struct xg_xsk_loop *loop = make_loop(k, &forwarder, 0);
+	struct recipe miss = tcp(4, 999, ACK), stray = tcp(4, OWNER_2, ACK);
+	uint8_t bytes[FRAME_MAX];
+
+	list_hosts(199);
+	while (k->queue.backlog == XG_BACKLOG_SHORT)	/* The driver transmits nothing yet. */
+		assert(hand_over(k, bytes, build(&miss, bytes)) && xg_xsk_loop_iterate(loop));
+	assert(k->handed == RING / 4);
+	while (k->queue.backlog == XG_BACKLOG_LONG)
+		assert(hand_over(k, bytes, build(&miss, bytes)) && xg_xsk_loop_iterate(loop));
+	assert(k->handed == RING / 2);
+	assert(hand_over(k, bytes, build(&stray, bytes)) && xg_xsk_loop_iterate(loop));
+	assert(k->queue.counters[XG_COUNT_stray_forwarded] == 1);
+	send_all(loop, k);
+	assert(k->sent == RING / 2 * 199 + 1 && k->queue.backlog == XG_BACKLOG_SHORT);
+	end(loop, k, &forwarder);
+}
+
+static void test_stopped_loop_counts_its_unsent_copies(void)
+{
+	struct xg_forwarder forwarder = make();
+	struct kernel *k = make_kernel();
+	struct xg_xsk_loop *loop = make_loop(k, &forwarder, 0);
+	struct recipe s = tcp(4, 999, ACK);
+	uint8_t bytes[FRAME_MAX];
+
+	list_hosts(199);
+	for (int i = 0; i < 2; i++)
+		assert(hand_over(k, bytes, build(&s, bytes)));
+	loop->is_down = true;
+	xg_xsk_loop_stop(loop);
+	assert(xg_xsk_loop_run(loop) == 0);
+	assert(k->tx.producer + k->queue.counters[XG_COUNT_flood_copies_lost] == 2 * 199);
+	assert_frames_add_up(loop);
+	end(loop, k, &forwarder);
+}
+
 /* A smaller burst size, as the benchmark sets it, limits the frames handled per iteration. */
 static void test_a_smaller_burst_is_taken_turn_by_turn(void)
 {
@@ -410,6 +495,10 @@ int main(void)
 	test_a_loop_that_cannot_send_lets_the_credit_end();
 	test_each_host_of_the_flood_list_gets_one_copy(FLOOD);
 	test_each_host_of_the_flood_list_gets_one_copy(XG_NO_TEMPLATE);
+	test_burst_of_floods_reaches_every_host(199);
+	test_burst_of_floods_reaches_every_host(XG_FLOOD_COPIES);
+	test_full_backlog_refuses_floods_and_delays_no_stray();
+	test_stopped_loop_counts_its_unsent_copies();
 	test_what_vanishes_on_its_way_is_counted_as_lost();
 	test_a_smaller_burst_is_taken_turn_by_turn();
 	test_what_waited_for_seconds_before_the_first_turn_is_stale();

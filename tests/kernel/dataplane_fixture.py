@@ -18,6 +18,7 @@ from typing import Any, Final
 import pytest
 
 from pyxdp_gossip._native import session_hash
+from pyxdp_gossip._native.structs import offset_of
 from pyxdp_gossip.bpf.libbpf import ProgramRun, run_program
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.dataplane.dataplane import Dataplane
@@ -258,6 +259,11 @@ class HostUnderTest:
         """Sets the agent's heartbeat so that it is always fresh (`alive`) or always stale."""
         now_ns = self._clock.now_ns if self._clock else time.monotonic_ns()
         self.plane.maps.heartbeat(now_ns + HOUR_NS if alive else 0)
+
+    def set_backlog(self, level: str) -> None:
+        """Sets the backlog of floods of queue 0, as its loop would."""
+        levels = "short", "long", "full"  # XG_BACKLOG_* of csrc/packet/map_layout.h
+        self.plane.maps.queues[offset_of("xg_queue", "backlog")] = levels.index(level)
 
     def forget_probes(self) -> None:
         """Resets the state to that of a host that no other agent has probed."""

@@ -37,7 +37,7 @@ static __always_inline enum xg_verdict flood(struct xdp_md *ctx, const struct xg
 {
 	/* Only the loop can send copies to the hosts that the flood group does not reach. */
 	if (cfg->flood_copies && !packet->fragment && !is_merged(ctx, packet) &&
-	    redirect_to_xsk(ctx))
+	    redirect_flood(ctx))
 		return XG_REDIRECTED;
 	if (cfg->flood_template == XG_NO_TEMPLATE)
 		return relay(ctx, cfg, packet, mark);
@@ -98,9 +98,14 @@ flood_miss(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
 		mark |= XG_MARK_NO_AGENT |
 			(retransmit == RETRANSMIT_QUERY ? XG_MARK_RETRANSMIT : 0);
 	}
+	/* A scan must not use up the loop either, which may be slower than the rate limit. */
+	if (is_new && loop_backlog(ctx) != XG_BACKLOG_SHORT)
+		return XG_COUNT_miss_over_budget_new;
 	if (!may_flood(ctx, cfg, packet, is_new ? XG_LIMIT_NEW : XG_LIMIT_SEEN))
 		return is_new ? XG_COUNT_miss_over_budget_new : XG_COUNT_miss_over_budget_seen;
-	record_miss(ctx, packet, hash);
+	/* A relay may be as overloaded as this host, so its flood is no evidence for a reset. */
+	if (loop_backlog(ctx) != XG_BACKLOG_FULL)
+		record_miss(ctx, packet, hash);
 	/* The agent is not notified of a TCP reset, because a reset needs no reply. */
 	if (is_event_due(seen) && !(packet->tcp_flags & XG_TCP_RST))
 		notify_miss(packet, service->slot, lacks_data(ctx, packet));

@@ -44,7 +44,7 @@ RESERVE_CLIENTS_PER_S: Final = 30
 RESERVE_CLIENTS_BURST: Final = 10
 """A reserve for those of the above clients that have sent data, and so wait for a reply. It counts
 clients, because the limit on queries admits very few in a large POP, where some agent is often
-down. A port scan carries no data, so it neither drains the reserve nor causes more queries. The
+down. An ACK scan carries no data, so it neither drains the reserve nor causes more queries. The
 peers' XDP programs reply, so an agent's work is the same if all hosts use their reserves."""
 RESERVE_HOSTS: Final = 200  # In a larger POP, a client counts once for each this many hosts.
 # The maximum number of concurrent owner checks. A client that is skipped because of this limit gets

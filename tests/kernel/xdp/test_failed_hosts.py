@@ -267,6 +267,19 @@ def test_unknown_session_is_not_reset_while_tables_may_be_incomplete(
     assert host.packet_events() == []
 
 
+def test_flood_that_the_loop_refuses_is_no_evidence_for_a_reset(
+    host: HostUnderTest, send: Send
+) -> None:
+    host.set_backlog("full")
+    try:
+        assert send(is_known=False) == "miss_over_budget_new"
+        host.plane.maps.lost_clients.set_complete(host.clock.now_ns)
+        assert [send(), send()] == ["miss_flooded"] * 2
+    finally:
+        host.set_backlog("short")
+    assert [send(), send()] == ["miss_flooded", "passed_unowned"]
+
+
 def test_one_retransmission_is_enough_once_the_tables_are_complete(
     host: HostUnderTest, send: Send
 ) -> None:
