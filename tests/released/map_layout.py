@@ -31,7 +31,7 @@ TYPES = (
     "enum xg_encapsulation", "enum xg_refusal", "enum xg_listener", "enum xg_udp_server",
 )  # fmt: skip
 MACROS = (
-    r"XG_(OWNER|META|SERVICE|TEMPLATE|LIMIT|STAMP)_\w+", r"XG_TABLE_(MAGIC|LAYOUT)",
+    r"XG_(OWNER|META|SERVICE|TEMPLATE|LIMIT|STAMP|BACKLOG)_\w+", r"XG_TABLE_(MAGIC|LAYOUT)",
     "XG_HOST_UNOWNED", "XG_NO_TEMPLATE", "NO_FORWARDER", r"SYN_\w+", "PASSED_SEQ", r"DEDUP_\w+",
 )  # fmt: skip
 # These calls show the hash functions, the choice of an array's element, and the units of time.
