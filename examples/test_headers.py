@@ -48,9 +48,9 @@ def test_outer_length_and_checksum_are_correct(packet: bytes) -> None:
 
 @given(st.ip_addresses(v=4), st.integers(1, 65535), st.binary(max_size=99), st.binary(max_size=99))
 def test_all_packets_of_a_session_take_one_path(
-    client: IPv4Address, port: int, one: bytes, other: bytes
+    client: IPv4Address, port: int, payload: bytes, other: bytes
 ) -> None:
     """Routers between the hosts choose the path by the outer source port."""
     ports = slice(TO_HOST.offsets.source_port, TO_HOST.offsets.udp_length)
-    first, second = (TO_HOST.apply(ETHERNET + udp(client, port, data)) for data in (one, other))
+    first, second = (TO_HOST.apply(ETHERNET + udp(client, port, data)) for data in (payload, other))
     assert first[ports] == second[ports]

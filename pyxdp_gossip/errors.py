@@ -89,7 +89,9 @@ def format_count(number: int, noun: str) -> str:
 
 def printable(text: str) -> str:
     """Escapes control characters, so that a file name or a value cannot control the terminal."""
-    return "".join(one if one.isprintable() or one in "\n\t" else repr(one)[1:-1] for one in text)
+    return "".join(
+        char if char.isprintable() or char in "\n\t" else repr(char)[1:-1] for char in text
+    )
 
 
 # These errors show that this process lacks descriptors or memory. They answer no query.

@@ -23,7 +23,7 @@ def pickle_by_name(*added: str) -> Callable[[type[Value]], type[Value]]:
 
     def decorate(cls: type[Value]) -> type[Value]:
         all_fields = fields(cls)  # type: ignore[arg-type]
-        names = [one.name for one in all_fields]
+        names = [field.name for field in all_fields]
         original_names = [name for name in names if name not in added]
 
         def write(self: Value) -> dict[str, Any]:
@@ -33,9 +33,9 @@ def pickle_by_name(*added: str) -> Callable[[type[Value]], type[Value]]:
             if not isinstance(state, dict):
                 order = original_names if len(state) <= len(original_names) else names
                 state = dict(zip(order, state, strict=False))
-            for one in all_fields:
-                value = state[one.name] if one.name in state else _default(one)
-                object.__setattr__(self, one.name, value)
+            for field in all_fields:
+                value = state[field.name] if field.name in state else _default(field)
+                object.__setattr__(self, field.name, value)
 
         cls.__getstate__ = write  # type: ignore[assignment, method-assign]
         cls.__setstate__ = read  # type: ignore[attr-defined]

@@ -145,17 +145,18 @@ def explain_steps(Forwarder forwarder not None, frame not None, kernel_knows=Non
     """
     cdef xg_kernel_lookup answer = XG_KERNEL_NOT_QUERIED
     cdef xg_explanation found
-    cdef xg_frame one
+    cdef xg_frame described
     cdef bytes given = bytes(frame)
     cdef _ExactBuffer block = exact_copy(given, 128)
     if kernel_knows is not None:
         answer = XG_KERNEL_HAS_SESSION if kernel_knows else XG_KERNEL_NO_SESSION
-    block.describe(&one)
+    block.describe(&described)
     forwarder._forwarder.spare_frames = FRAMES_UNLIMITED
-    xg_explain(&forwarder._forwarder, &one, answer, &found)
+    xg_explain(&forwarder._forwarder, &described, answer, &found)
     return (
-        xg_counter_names[one.result.verdict].name.decode(),
-        bytes(frame) if one.result.fragments else <bytes>one.data[:one.len],
+        xg_counter_names[described.result.verdict].name.decode(),
+        bytes(frame) if described.result.fragments
+        else <bytes>described.data[:described.len],
         parsed_fields(&found.packet) if found.has_packet else None,
         [
             (xg_step_names[found.steps[index].code].decode(), found.steps[index].value,

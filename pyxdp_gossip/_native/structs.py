@@ -128,7 +128,7 @@ def _bytes_of(name: str, value: Any, size: int, element_size: int) -> bytes:
     if isinstance(value, Struct):
         return value.pack()
     if isinstance(value, tuple):
-        is_numbers = all(isinstance(one, int) for one in value)
+        is_numbers = all(isinstance(item, int) for item in value)
         value = array(TYPE_CODES[element_size], value).tobytes() if is_numbers else b"".join(value)
     if len(value) != size:
         raise ValueError(f"{name} has {len(value)} bytes, expected {size}")

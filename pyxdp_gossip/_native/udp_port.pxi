@@ -195,8 +195,9 @@ cdef class UdpPort:
         self._queues, self._leases = queues, leases
         self.number, self.send_error = number, send_error
         self._prefixes = b"".join([
-            bytes([one.max_prefixlen // 8, one.prefixlen]) + one[0].packed.ljust(16, b"\0")
-            for one in prefixes
+            bytes([prefix.max_prefixlen // 8, prefix.prefixlen])
+            + prefix[0].packed.ljust(16, b"\0")
+            for prefix in prefixes
         ])
         self._epoll_fd, self._event_fd = epoll_fd, event_fd
         self._receivers = frozenset(receivers)
@@ -208,7 +209,7 @@ cdef class UdpPort:
         if self._batch == NULL:
             raise MemoryError()
         self._is_open = True
-        self._queues.add(self, not all([one.prefixlen for one in prefixes]))
+        self._queues.add(self, not all([prefix.prefixlen for prefix in prefixes]))
 
     def __dealloc__(self):
         free(self._batch)

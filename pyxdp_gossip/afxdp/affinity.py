@@ -22,12 +22,12 @@ def device_numa_node(interface: str, sys: Path = SYS) -> int | None:
     Args:
         sys: the mount point of sysfs. Tests pass their own directory.
     """
-    nodes = [one for one in sys.glob("devices/system/node/node*") if one.name[4:].isdigit()]
+    nodes = [node for node in sys.glob("devices/system/node/node*") if node.name[4:].isdigit()]
     if len(nodes) < 2:
         return None
     with contextlib.suppress(OSError, ValueError):
         node = int((sys / "class/net" / interface / "device/numa_node").read_text())
-        if node in (int(one.name[4:]) for one in nodes):
+        if node in (int(node.name[4:]) for node in nodes):
             return node
     return None
 

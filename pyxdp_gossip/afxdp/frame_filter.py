@@ -90,7 +90,7 @@ def prefixes_of(address: Addresses) -> list[IpPrefix]:
     # A prefix is iterable too, and ip_network() would take a number for an address.
     if isinstance(address, str | IpPrefix) or not isinstance(address, Iterable):
         return [ip_network(str(address))]
-    if not (prefixes := [ip_network(str(one)) for one in address]):
+    if not (prefixes := [ip_network(str(item)) for item in address]):
         raise ValueError("address= is empty, so the socket would receive nothing")
     return prefixes
 

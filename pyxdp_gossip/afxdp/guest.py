@@ -56,9 +56,9 @@ def _is_trusted(connection: socket.socket) -> bool:
     return CREDENTIALS.unpack(peer)[1] in (0, os.geteuid())
 
 
-def _is_readable(one: socket.socket, timeout_s: float | None) -> bool:
+def _is_readable(sock: socket.socket, timeout_s: float | None) -> bool:
     poll = select.poll()
-    poll.register(one, select.POLLIN)
+    poll.register(sock, select.POLLIN)
     return bool(poll.poll(timeout_s and 1000 * timeout_s))
 
 
@@ -202,10 +202,10 @@ class Guest:
     def close(self) -> None:
         """Gives the interface back to the agent. Close the AF_XDP sockets first."""
         self._closed.set()
-        for one in filter(None, (self._listener, self._connection)):
+        for sock in filter(None, (self._listener, self._connection)):
             with contextlib.suppress(OSError):
                 # The shutdown wakes the thread if it is blocked in accept() or recv().
-                one.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         # The garbage collector may call `close` in the guest's thread, which cannot join itself.
         if threading.current_thread() is not self._thread:
             self._thread.join(AGENT_WAIT_S)

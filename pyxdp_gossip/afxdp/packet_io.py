@@ -173,7 +173,7 @@ class PacketIo(WaitableSocket):
 
 def make_waiter(sockets: Sequence[PacketIo]) -> LoopWaiter:
     """Returns a waiter for these sockets, which is closed with the first of them."""
-    waiter = LoopWaiter(sockets, PacketReader([one._rx_frame_pool() for one in sockets]))
-    for one in sockets:
-        one._waiters += (waiter,)
+    waiter = LoopWaiter(sockets, PacketReader([sock._rx_frame_pool() for sock in sockets]))
+    for sock in sockets:
+        sock._waiters += (waiter,)
     return waiter

@@ -127,7 +127,7 @@ class XskSockets(tuple[XskSocket, ...], Closing):
             timeout_s: the loop ends after this many seconds without a packet. With None it never
                 ends.
         """
-        return PacketStream([one._rx_frame_pool() for one in self], self, timeout_s, self._waiter)
+        return PacketStream([sock._rx_frame_pool() for sock in self], self, timeout_s, self._waiter)
 
     def receive_into(self, places: Words, timeout_s: float | None = None) -> int:
         """Receives a burst of one queue, like `XskSocket.receive_into`. The queues take turns.
@@ -173,9 +173,9 @@ class XskSockets(tuple[XskSocket, ...], Closing):
 
     def statistics(self) -> XskStatistics:
         """Returns the kernel's counters, summed over the sockets."""
-        each = [one.statistics() for one in self]
+        each = [sock.statistics() for sock in self]
         names = (field.name for field in fields(XskStatistics))
-        return XskStatistics(*(sum(getattr(one, name) for one in each) for name in names))
+        return XskStatistics(*(sum(getattr(counters, name) for counters in each) for name in names))
 
     def _waiter(self) -> LoopWaiter:
         if self._own_waiter is None:
@@ -205,7 +205,7 @@ class XskSockets(tuple[XskSocket, ...], Closing):
     def __repr__(self) -> str:
         if not self or self[0].fd < 0:
             return "<XskSockets, closed>"
-        return f"<XskSockets {self.interface}, queues {[one.queue for one in self]}, {self.mode}>"
+        return f"<XskSockets {self.interface}, queues {[sock.queue for sock in self]}, {self.mode}>"
 
 
 def open_filtered(

@@ -175,7 +175,9 @@ class Agent:
         self.serving.update(now)
         self._dispatcher.send(now)
         services = self.parts.context.services
-        only_here = [str(one) for slot, one in services.items() if slot in verdict.only_here]
+        only_here = [
+            str(service) for slot, service in services.items() if slot in verdict.only_here
+        ]
         self._drain_reply.set_result({"takers": list(verdict.takers), "only_here": only_here})
 
     def undrain(self) -> None:

@@ -44,11 +44,11 @@ def log_end(log: Logger, reason: str) -> None:
 
 def warn_before_detach(agent: Agent) -> None:
     """Logs a warning if connections of this host or of a peer may depend on the XDP program."""
-    peers = [one for one in agent.core.members() if one.state.active]
+    peers = [member for member in agent.core.members() if member.state.active]
     sessions, has_forwarded = agent.sessions.count, True
     with suppress(HostError, OSError):  # The program may have dropped its privileges.
         has_forwarded = agent.dataplane.reports.total((*FORWARDED, *FLOODED)) > 0
-    if peers and (sessions or (has_forwarded and any(one.sessions for one in peers))):
+    if peers and (sessions or (has_forwarded and any(peer.sessions for peer in peers))):
         text = (
             f"the node is leaving the POP with {format_count(sessions, 'session')} of its own: "
             "connections that are forwarded to this host or by it will break; to keep them during "

@@ -143,7 +143,7 @@ class EventLoop:
         if self._coalesce(due):
             ready = self._poll(0)
         self._last_iteration_at = time.monotonic_ns()
-        return [self._readers[one] for one in ready if one in self._readers]
+        return [self._readers[descriptor] for descriptor in ready if descriptor in self._readers]
 
     def _poll(self, timeout_ns: int) -> list[int]:
         """Waits for at most `timeout_ns`, and returns the readable descriptors."""

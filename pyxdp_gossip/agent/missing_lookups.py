@@ -62,8 +62,12 @@ class MissingLookups:
         """Only observes the services whose listeners are bound to another device than an uplink."""
         changes = self._changes
         with self._context.errors.catch(HostError, OSError):  # The next call retries it.
-            changes.release([one for one in self._held(BOUND) if one not in bound])
-            new = [one for one in bound if one in self._context.slots and one not in changes.held]
+            changes.release([service for service in self._held(BOUND) if service not in bound])
+            new = [
+                service
+                for service in bound
+                if service in self._context.slots and service not in changes.held
+            ]
             changes.hold(new, BOUND)
 
     def check_if_due(self, now: int) -> None:
@@ -78,20 +82,22 @@ class MissingLookups:
         with context.errors.catch(HostError, OSError):  # The next check retries it.
             if context.plane.maps.redirect.conntrack_obstacle:
                 self._release_untranslated()
-                others = [one for one in context.slots if one not in held]
+                others = [service for service in context.slots if service not in held]
                 self._changes.hold(self._translated(others), NO_CONNTRACK)
             self._check_bridges()
             if self._missing_modules():
                 udp = context.services.values()
-                tracked = [one for one in udp if one.sessions in REPLY_TRACKED_SESSIONS]
+                tracked = [service for service in udp if service.sessions in REPLY_TRACKED_SESSIONS]
                 self._changes.hold(tracked, NO_MODULE)
 
     def _check_bridges(self) -> None:
         """A translated packet looks like a client of its target, whose owner cannot answer it."""
-        has_bridge = any(one.device.kind == "bridge" for one in self._context.plane.uplinks)
+        has_bridge = any(uplink.device.kind == "bridge" for uplink in self._context.plane.uplinks)
         self._is_bridged = has_bridge and bridges_translate()
         if self._is_bridged:
-            others = [one for one in self._context.slots if one not in self._changes.held]
+            others = [
+                service for service in self._context.slots if service not in self._changes.held
+            ]
             self._changes.hold(list(translation_targets(others, SAMPLE_ENTRIES)), ON_BRIDGE)
         else:
             self._changes.release(self._held(ON_BRIDGE))
@@ -102,7 +108,7 @@ class MissingLookups:
         with suppress(NoModuleError):  # The connections cannot be listed.
             if held and not netlink.has_dnat_rules():
                 remaining = translated_services(held, SAMPLE_ENTRIES)
-                self._changes.release([one for one in held if one not in remaining])
+                self._changes.release([service for service in held if service not in remaining])
 
     def _translated(self, services: list[Service]) -> list[Service]:
         """Returns the services whose connections a NAT rule translates, or may translate."""
@@ -113,12 +119,12 @@ class MissingLookups:
         except NoModuleError:
             return services
         found = set(map(slot_of, self._nat_sessions())) if services else ()
-        return [one for one in services if one in sampled or slots[one] in found]
+        return [service for service in services if service in sampled or slots[service] in found]
 
     def _missing_modules(self) -> str:
         """Returns the missing modules that the tc programs need before Linux 6.6, or ""."""
         plane = self._context.plane
-        return max(plane.attachments.for_uplink(one).missing_modules for one in plane.uplinks)
+        return max(plane.attachments.for_uplink(uplink).missing_modules for uplink in plane.uplinks)
 
     def problems(self) -> Faults:
         """Returns the current faults, by problem code."""
@@ -138,4 +144,4 @@ class MissingLookups:
         return found
 
     def _held(self, code: str) -> list[Service]:
-        return [one for one, why in self._changes.held.items() if why == code]
+        return [service for service, why in self._changes.held.items() if why == code]

@@ -139,7 +139,8 @@ def make_core(
         wall_offset=wall - now,
         now=now,
         adopted=[
-            MemberEntry(one.host, one.tunnel_port, 0, one.address) for one in plane.adopted_hosts
+            MemberEntry(adopted.host, adopted.tunnel_port, 0, adopted.address)
+            for adopted in plane.adopted_hosts
         ],
         has_group=config.gossip.group is not None,
         make_room=make_room,
@@ -155,7 +156,7 @@ def warn_of_settings_without_effect(config: Config, log: Logger) -> None:
 
 def warn_of_observed_services(config: Config, log: Logger) -> None:
     """Warns of services with `forward = "observe"`, whose sessions are not protected."""
-    observed = [str(one) for one in config.services if one.forward == "observe"]
+    observed = [str(service) for service in config.services if service.forward == "observe"]
     if observed:
         text = (
             f"{len(observed)} of {len(config.services)} services are only observed: their strays "

@@ -46,7 +46,7 @@ class Announcer(Checker):
         if isinstance(previous, Announcer):
             existing |= previous.routes
         self.routes: Mapping[Address, Route] = {
-            one.vip: existing.get(one.vip, Route()) for one in services
+            service.vip: existing.get(service.vip, Route()) for service in services
         }
         # The last known content of the table. It stands while the table cannot be read.
         self._installed = set(found)
@@ -106,7 +106,9 @@ class Announcer(Checker):
 
     def _update_routes(self) -> str:
         """Makes the table match `routes`, and returns why that failed, or ""."""
-        wanted = {vip: one.metric for vip, one in self.routes.items() if one.metric is not None}
+        wanted = {
+            vip: route.metric for vip, route in self.routes.items() if route.metric is not None
+        }
         routes = {TableRoute(vip, metric) for vip, metric in wanted.items()}
         before = self._installed
         try:

@@ -63,7 +63,9 @@ class Checker:
         self.config = config
         self._vrf = vrf
         self._log = log
-        self.targets = {one: target for one in services if (target := config.target(one))}
+        self.targets = {
+            service: target for service in services if (target := config.target(service))
+        }
         # Targets that share a check also share one `RiseFall`.
         self._target_health = {
             target: RiseFall(config.rise, config.fall, config.hold_down_s)
@@ -73,11 +75,13 @@ class Checker:
         self._plan: dict[Target, Target] = {}
         self._last: dict[Target, CheckResult] = {}
         if previous:
-            self._last = {previous.targets[one]: last for one, last in previous.results.items()}
+            self._last = {
+                previous.targets[service]: last for service, last in previous.results.items()
+            }
             for target in self._target_health.keys() & previous._target_health.keys():
                 self._target_health[target].resume(previous._target_health[target])
         # The client ends of each target's last two checks. The earlier one may still be closing.
-        self._clients = {one: deque[tuple[str, int]](maxlen=2) for one in self._target_health}
+        self._clients = {target: deque[tuple[str, int]](maxlen=2) for target in self._target_health}
         self._must_recheck = False
         self.results: Mapping[Service, CheckResult] = {}
         self._publish()
@@ -179,16 +183,18 @@ class Checker:
         except HostError:  # The kernel has no inet_diag, or is short of memory.
             self._plan = self._plan or {target: target for target in self._target_health}
         wanted = dict.fromkeys(self._plan.values())
-        for target in [one for one in checks if one not in wanted]:
+        for target in [target for target in checks if target not in wanted]:
             checks.pop(target).cancel()
         stagger_s = min(self.config.interval_s / max(1, len(wanted)), INITIAL_INTERVAL_S)
-        for number, target in enumerate([one for one in wanted if one not in checks]):
+        for number, target in enumerate([target for target in wanted if target not in checks]):
             # A target that has shared a check so far continues from that check's result.
             health = self._target_health[target] = copy(self._target_health[target])
             monitor = self._monitor_target(target, health, number * stagger_s)
             checks[target] = group.create_task(monitor)
-        self._last = {one: self._result(one) for one in self._plan}
-        self._target_health = {one: self._target_health[by] for one, by in self._plan.items()}
+        self._last = {service: self._result(service) for service in self._plan}
+        self._target_health = {
+            service: self._target_health[by] for service, by in self._plan.items()
+        }
 
     async def _monitor_target(self, target: Target, health: RiseFall, delay_s: float) -> None:
         """Checks one target periodically."""

@@ -158,7 +158,7 @@ def decide(facts: Facts, peers: Collection[Peer], before: Decision) -> Decision:
         label=False if facts.is_draining else ready_file or None,
         report=report if facts.is_synced or facts.wants_drain else None,
         is_confirmed=not waits_for
-        and all(report.state(one.slot) >= PASSING for vip in vips.values() for one in vip),
+        and all(report.state(service.slot) >= PASSING for vip in vips.values() for service in vip),
         lacks_ready_host=is_out
         and all(peer.report and not peer.report.is_ready for peer in peers if peer.is_running),
     )
@@ -176,7 +176,7 @@ def decide_drain(facts: Facts, peers: Collection[Peer]) -> DrainVerdict:
     """Returns whether the peers can replace this host."""
     staying: dict[int, Report] = {}
     may_change = False
-    for peer in (one for one in peers if one.is_running):
+    for peer in (peer for peer in peers if peer.is_running):
         if peer.report is None or not peer.is_current:
             may_change = True
         elif peer.report.wants_drain and facts.wants_drain:
@@ -224,12 +224,12 @@ def _route(facts: Facts, vip: Vip, candidates: ReportTable, before: Route) -> Ro
         return Route(DRAINING, "this host is draining")
     if is_up:
         # The end of a drain attracts no clients to a proxy that has just begun to fail.
-        is_suspect = before.metric == DRAINING and any(one.has_failed for one in vip)
+        is_suspect = before.metric == DRAINING and any(service.has_failed for service in vip)
         return Route(DRAINING, "its last health check failed") if is_suspect else Route(READY)
     if (
         facts.if_all_fail == "withdraw"
         or (facts.is_draining and not _accepts(vip))
-        or any(_is_better(one, facts, [vip]) for one in candidates.distinct(vip))
+        or any(_is_better(peer, facts, [vip]) for peer in candidates.distinct(vip))
     ):
         return Route(None, failure, is_failing=True)
     return Route(LAST_RESORT, f"{failure}; no other host is ready to replace it", is_failing=True)
@@ -255,7 +255,7 @@ def _ready_file(facts: Facts, vips: Collection[Vip], candidates: ReportTable) ->
     """Decides on the ready file of a host that is not ready."""
     if facts.is_draining or facts.missing or (facts.is_synced and facts.waits_for):
         return False
-    if not facts.is_synced or not any(one.is_down for one in facts.services):
+    if not facts.is_synced or not any(service.is_down for service in facts.services):
         return None
     if facts.if_all_fail == "withdraw" or not any(map(_accepts, vips)):
         return False
@@ -288,14 +288,17 @@ def _is_better(candidate: Candidate, facts: Facts, vips: Collection[Vip]) -> boo
     if not is_running and any(service.accepts for vip in vips for service in vip):
         return False
     ranks = {
-        (min(one.state(is_failing=one.is_down), PASSING), min(report.state(one.slot), PASSING))
+        (
+            min(service.state(is_failing=service.is_down), PASSING),
+            min(report.state(service.slot), PASSING),
+        )
         for vip in vips
-        for one in vip
+        for service in vip
     }
     if any(theirs < ours for ours, theirs in ranks):
         return False
     served = [vip for vip in vips if _accepts(vip)]
-    if not all(any(report.state(one.slot).accepts for one in vip) for vip in served):
+    if not all(any(report.state(service.slot).accepts for service in vip) for vip in served):
         return False
     if report.is_draining:  # Its proxy is about to stop, so it only replaces one that has stopped.
         return any(theirs > ours == ServiceState.REFUSING for ours, theirs in ranks)
@@ -304,7 +307,7 @@ def _is_better(candidate: Candidate, facts: Facts, vips: Collection[Vip]) -> boo
 
 def _accepts(vip: Vip) -> bool:
     """Returns whether a VIP has a server here. Beside checked services, the others do not count."""
-    return any(one.accepts for one in [one for one in vip if one.check] or vip)
+    return any(counted.accepts for counted in [service for service in vip if service.check] or vip)
 
 
 def _health(vip: Vip) -> tuple[bool | None, str]:
@@ -313,16 +316,19 @@ def _health(vip: Vip) -> tuple[bool | None, str]:
     The first value is None if no service is down, but the health of one is still unknown.
     """
     for verdict in (False, None):
-        for one in vip:
-            if one.check and one.check.is_up is verdict:
-                return verdict, one.check.failure
+        for service in vip:
+            if service.check and service.check.is_up is verdict:
+                return verdict, service.check.failure
     return True, ""
 
 
 def _report(
     facts: Facts, routes: Mapping[Address, Route], *, has_joined: bool, is_ready: bool
 ) -> Report:
-    states = {one.slot: _reported_state(one, routes.get(one.vip)) for one in facts.services}
+    states = {
+        service.slot: _reported_state(service, routes.get(service.vip))
+        for service in facts.services
+    }
     slots = range(1 + max((slot for slot in states if slot is not None), default=-1))
     return Report(
         bytes(states.get(slot, ServiceState.REFUSING) for slot in slots),

@@ -12,7 +12,7 @@ from pyxdp_gossip.session import Address
 
 def sorted_routes(table: int) -> list[TableRoute]:
     """Returns this program's routes in the table, with the preferred (lowest) metric first."""
-    return sorted(routes_of(table), key=lambda one: one.metric)
+    return sorted(routes_of(table), key=lambda route: route.metric)
 
 
 class Reconciled(NamedTuple):

@@ -55,14 +55,16 @@ class SharedChecks:
         listeners = Listeners(target.port for target in plan)
         local = local_addresses({target.address for target in plan}, self._vrf)
         groups: defaultdict[object, list[Target]] = defaultdict(list)
-        for one in plan:
-            service = Service(one.address, one.port, "tcp")
-            if one.address not in local or listeners.are_bound_to_vip(service):
+        for target in plan:
+            service = Service(target.address, target.port, "tcp")
+            if target.address not in local or listeners.are_bound_to_vip(service):
                 continue
             if listeners.serve(service):
-                self._wildcard_ports.add(one.port)
-            if one.port in self._wildcard_ports:
-                groups[one.address.version, one.port, one.scheme, one.name, one.path].append(one)
+                self._wildcard_ports.add(target.port)
+            if target.port in self._wildcard_ports:
+                groups[
+                    target.address.version, target.port, target.scheme, target.name, target.path
+                ].append(target)
         for group in groups.values():
             if len(group) > SEPARATE_MAX:
                 plan |= dict.fromkeys(group, group[0])

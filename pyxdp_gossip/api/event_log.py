@@ -21,7 +21,7 @@ from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.wire.messages import Versions
 from pyxdp_gossip.session import Address
 
-KINDS: Final[Mapping[str, type[NodeEvent]]] = {one.__name__: one for one in get_args(NodeEvent)}
+KINDS: Final[Mapping[str, type[NodeEvent]]] = {kind.__name__: kind for kind in get_args(NodeEvent)}
 # Restores the fields that JSON has no type for, by their annotation.
 READERS: Final[Mapping[object, Callable[[Any], object]]] = {
     "Address": ip_address,
@@ -89,7 +89,7 @@ def decode(values: Mapping[str, Any]) -> NodeEvent | None:
     if (kind := KINDS.get(values["event"])) is None:
         return None
     arguments: list[Any] = [
-        READERS[one.type](values[one.name]) if one.type in READERS else values[one.name]
-        for one in fields(kind)
+        READERS[field.type](values[field.name]) if field.type in READERS else values[field.name]
+        for field in fields(kind)
     ]
     return kind(*arguments)

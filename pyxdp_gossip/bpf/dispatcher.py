@@ -124,12 +124,14 @@ def entries(ifindex: int, array: int) -> list[AttachedEntry]:
     """Returns the entries in an interface's dispatcher that tail-call through the given array."""
     with _open_dispatcher(ifindex) as found:
         programs = []
-        one = lib.xdp_multiprog__next_prog(ffi.NULL, found) if found else ffi.NULL
-        while one != ffi.NULL:
-            if uses_map(lib.xdp_program__fd(one), array):
-                entry = AttachedEntry(lib.xdp_program__id(one), lib.xdp_program__run_prio(one))
+        program = lib.xdp_multiprog__next_prog(ffi.NULL, found) if found else ffi.NULL
+        while program != ffi.NULL:
+            if uses_map(lib.xdp_program__fd(program), array):
+                entry = AttachedEntry(
+                    lib.xdp_program__id(program), lib.xdp_program__run_prio(program)
+                )
                 programs.append(entry)
-            one = lib.xdp_multiprog__next_prog(one, found)
+            program = lib.xdp_multiprog__next_prog(program, found)
         return programs
 
 

@@ -117,9 +117,9 @@ def load_failure(warnings: str) -> str:
     because each of libbpf's callers adds a less specific one.
     """
     log, has_log, rest = warnings.partition(END_OF_LOG)
-    lines = [one for one in log.splitlines() if one.strip() and not INCIDENTAL.search(one)]
+    lines = [line for line in log.splitlines() if line.strip() and not INCIDENTAL.search(line)]
     if has_log:
-        reasons = [one for one in lines if not one.startswith((*STATISTICS, "libbpf: "))]
+        reasons = [line for line in lines if not line.startswith((*STATISTICS, "libbpf: "))]
         if reasons and (program := re.search(r"prog '(\w+)'", rest)):
             return f"the kernel's verifier refused {program[1]}: {reasons[-1]}"
     return lines[0] if lines else ""

@@ -53,7 +53,7 @@ def has_tcp_lookup() -> ProbeResult:
         return found
     kind, helpers = lib.BPF_PROG_TYPE_XDP, (lib.BPF_FUNC_skc_lookup_tcp,
                                             lib.BPF_FUNC_tcp_check_syncookie)  # fmt: skip
-    return all(lib.libbpf_probe_bpf_helper(kind, one, ffi.NULL) == 1 for one in helpers)
+    return all(lib.libbpf_probe_bpf_helper(kind, helper, ffi.NULL) == 1 for helper in helpers)
 
 
 def has_sockops() -> ProbeResult:

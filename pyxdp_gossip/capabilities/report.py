@@ -89,14 +89,14 @@ class Features:
 
     def __getitem__(self, name: str) -> Feature:
         """Returns the feature with this `name`, or raises KeyError if there is none."""
-        for one in self.all:
-            if one.name == name:
-                return one
+        for feature in self.all:
+            if feature.name == name:
+                return feature
         raise KeyError(name)
 
     def as_dict(self) -> dict[str, Any]:
         """Returns the attributes as JSON values, with the features keyed by name."""
-        by_name = {one.name: asdict(one) for one in self.all}
+        by_name = {feature.name: asdict(feature) for feature in self.all}
         return {
             "interface": self.interface, "driver": self.driver, "kernel": self.kernel,
             "auto": self.auto, "auto_because": self.auto_because, "features": by_name,
@@ -336,7 +336,7 @@ def threaded_napi(facts: DeviceFacts) -> Feature:
         )
     if None in facts.napi:
         return Feature(name, "unknown", "Linux before 6.17 reports this only if it is enabled")
-    count = sum(bool(one) for one in facts.napi)
+    count = sum(bool(napi_id) for napi_id in facts.napi)
     return Feature(name, "yes", f"on for {count} of {len(facts.napi)} NAPI instances")
 
 
@@ -366,7 +366,7 @@ DEVICE_FEATURES: Final[tuple[Callable[[DeviceFacts], Feature], ...]] = (
 
 def _auto(facts: DeviceFacts, found: tuple[Feature, ...]) -> tuple[str, str]:
     """Returns the mode that `mode = "auto"` selects, and the reason."""
-    state = {one.name: one.state for one in found}
+    state = {feature.name: feature.state for feature in found}
     if state["native-xdp"] == "unknown":
         return "", "it is unknown whether the driver has native XDP"
     if state["native-xdp"] == "no":

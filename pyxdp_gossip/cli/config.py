@@ -134,7 +134,10 @@ def show(path: Path, as_json: bool) -> None:
     """
     config = Config.load(path, with_keys=False)
     services = map(str, config.services) if as_json else summarize(config.services)
-    rows = [*_values(config, read_toml(path)), *(("service", "", one, "file") for one in services)]
+    rows = [
+        *_values(config, read_toml(path)),
+        *(("service", "", service, "file") for service in services),
+    ]
     if as_json:
         keys = ("table", "key", "value", "from")
         click.echo(json.dumps([dict(zip(keys, row, strict=True)) for row in rows], indent=1))

@@ -77,9 +77,9 @@ def status_command(config: Path | None, socket: Path | None, as_json: bool, watc
 def members_command(config: Path | None, socket: Path | None, as_json: bool) -> None:
     """Exit status 1: no other host is alive."""
     members = read_status(find_socket(socket, config))["members"]
-    lines = [f"{one['host']} {one['address']} {one['state']}" for one in members]
+    lines = [f"{member['host']} {member['address']} {member['state']}" for member in members]
     show(members, "\n".join(lines) or "no other host is known", as_json)
-    sys.exit(0 if any(one["state"] in ("alive", "draining") for one in members) else 1)
+    sys.exit(0 if any(member["state"] in ("alive", "draining") for member in members) else 1)
 
 
 @click.command()
@@ -107,10 +107,10 @@ def owner_command(client: str, config: Path | None, socket: Path | None, as_json
     address, port = parse_client(client)
     found = send_request(find_socket(socket, config), "owner", client=address, port=port)
     lines = [
-        f"{_session(one)}: host {one['owner']}"
-        + ", closed" * one["closed"]
-        + CONFIRMATIONS[one["confirmed"]]
-        for one in found
+        f"{_session(owner)}: host {owner['owner']}"
+        + ", closed" * owner["closed"]
+        + CONFIRMATIONS[owner["confirmed"]]
+        for owner in found
     ]
     show(found, "\n".join(lines) or f"no session of {client} is known", as_json)
     sys.exit(0 if found else 1)
@@ -125,7 +125,7 @@ def sessions_command(
     config: Path | None, socket: Path | None, as_json: bool, client: str | None, service: str | None
 ) -> None:
     found = send_request(find_socket(socket, config), "sessions", client=client, service=service)
-    lines = [_session(one) for one in found["sessions"]]
+    lines = [_session(session) for session in found["sessions"]]
     more = found["count"] - len(lines)
     show(
         found,
@@ -137,12 +137,16 @@ def sessions_command(
 def ready_hosts(status: Status) -> list[int]:
     """Returns the ids of the other hosts that are ready."""
     members = status["members"]
-    return [one["host"] for one in members if one["state"] == "alive" and one["ready"] is not False]
+    return [
+        member["host"]
+        for member in members
+        if member["state"] == "alive" and member["ready"] is not False
+    ]
 
 
 def served_only_here(status: Status) -> list[str]:
     """Returns the services that no other undrained host serves as well as this one."""
-    return [one["service"] for one in status["services"] if one.get("only_here")]
+    return [service["service"] for service in status["services"] if service.get("only_here")]
 
 
 def _simple_request(name: str, done: str) -> click.Command:
@@ -206,8 +210,8 @@ def reload_command(config: Path | None, socket: Path | None, as_json: bool) -> N
         text += f"; no longer served: {abbreviate_list(removed)}"
     # "waits" lists the changes that need a restart. Besides table names such as "[host]", it may
     # contain services, because agents of earlier releases cannot remove a service while they run.
-    tables = [one for one in done["waits"] if one.startswith("[")]
-    services = [one for one in done["waits"] if one not in tables]
+    tables = [key for key in done["waits"] if key.startswith("[")]
+    services = [key for key in done["waits"] if key not in tables]
     if tables:
         text += f"; restart the agent to apply: {', '.join(tables)}"
     if services:

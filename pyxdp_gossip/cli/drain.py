@@ -112,9 +112,9 @@ def fate_of_new_connections(status: Status) -> str:
             f"new connections are still served here until {until}; set `hand_off = true` to send "
             "them to other hosts"
         )
-    eligible = [one for one in status["services"] if "takers" in one]
+    eligible = [service for service in status["services"] if "takers" in service]
     lines = [_fate_with_hand_off(eligible)] if eligible else []
-    if never := [one["service"] for one in status["services"] if "takers" not in one]:
+    if never := [service["service"] for service in status["services"] if "takers" not in service]:
         lines.append(
             f"new clients of {abbreviate_list(never)} are not handed off, so they are served "
             "here until the router moves away"
@@ -123,7 +123,7 @@ def fate_of_new_connections(status: Status) -> str:
 
 
 def _fate_with_hand_off(services: Sequence[ServiceStatus]) -> str:
-    staying = [one["service"] for one in services if not one["takers"]]
+    staying = [service["service"] for service in services if not service["takers"]]
     handed = "new connections that still arrive here are handed to other hosts"
     if not staying:
         return handed
@@ -180,7 +180,7 @@ VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
 
 def _advice(clients: list[str], ignored: list[str]) -> str:
     """Names the addresses that count as clients or as health checkers only by their traffic."""
-    clients = [one for one in clients if one not in ignored]
+    clients = [client for client in clients if client not in ignored]
     text = f"; packets still come from {abbreviate_list(clients)}" * bool(clients)
     text += f"; ignored as health checkers: {', '.join(ignored)}" * bool(ignored)
     return text and f"{text}; list health checkers in [dataplane] hand_off_exempt"
@@ -211,7 +211,7 @@ def _wait(
         arrivals.update(status.get("arrivals"), now)
         verdict, sources = arrivals.verdict(now), status.get("sources", {})
         clients |= dict.fromkeys(sources.get("clients", ()), now)
-        clients = {one: at for one, at in clients.items() if now - at < PROGRESS_INTERVAL_S}
+        clients = {client: at for client, at in clients.items() if now - at < PROGRESS_INTERVAL_S}
         advice = _advice([] if verdict == (True, True) else [*clients], sources.get("ignored", []))
         is_done = not sessions and (verdict == (True, True) or not for_router)
         is_late = ends_at is not None and now >= ends_at

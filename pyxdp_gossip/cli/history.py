@@ -68,7 +68,9 @@ def history_command(
         hint = "run `pyxdp-gossip owner` to see which host has its open sessions"
         lines = [f"no events are recorded for {client}; {hint}", ""]
     show(found, "\n".join([*lines, *coverage_lines(found, since_s)]), as_json)
-    sys.exit(0 if any("client" in one for host in found["hosts"] for one in host["events"]) else 1)
+    sys.exit(
+        0 if any("client" in event for host in found["hosts"] for event in host["events"]) else 1
+    )
 
 
 def format_time(seconds: float) -> str:

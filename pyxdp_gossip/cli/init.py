@@ -78,7 +78,9 @@ def init_command(folder: Path) -> None:
     version = 6 if default_interface(6) and not default_interface(4) else 4
     route = default_route(version)
     address = _unnumbered_address(route, version)
-    prefixes = [one for one in loopback_prefixes() if not address or one != ip_network(address)]
+    prefixes = [
+        prefix for prefix in loopback_prefixes() if not address or prefix != ip_network(address)
+    ]
     listeners = {
         listener: processes
         for listener, processes in find_listeners().items()
@@ -190,9 +192,9 @@ def service_lines(
     """
     vips_of: defaultdict[tuple[str, int], list[Any]] = defaultdict(list)
     room = SERVICES_MAX
-    for prefix in sorted(prefixes, key=lambda one: one.num_addresses):
+    for prefix in sorted(prefixes, key=lambda prefix: prefix.num_addresses):
         served = dict(_served(prefix, listeners))
-        count = sum(one.num_addresses for vips in served.values() for one in vips)
+        count = sum(prefix.num_addresses for vips in served.values() for prefix in vips)
         if count > room:
             notes.append(
                 f"{prefix} is too large and was left out: the limit is {SERVICES_MAX:,} services."

@@ -76,15 +76,16 @@ def guessed_ports(
     certain: set[Port] = set()
     for (protocol, address, number), processes in listeners.items():
         holders[protocol, number].update(processes)
-        is_named = any(one.name in PROXIES for one in processes)
+        is_named = any(process.name in PROXIES for process in processes)
         if is_named or number in WEB_PORTS or not address.is_unspecified:
             certain.add((protocol, number))
-    proxies = {one for port in certain for one in holders[port]}
+    proxies = {process for port in certain for process in holders[port]}
     if holders and not has_nat:
         proxies |= set.intersection(*holders.values())
-    proxies = {one for one in proxies if one.name not in SUPERVISORS}
+    proxies = {process for process in proxies if process.name not in SUPERVISORS}
     return {
-        port: ", ".join(sorted({ascii(one.name) for one in processes})) or "an unknown program"
+        port: ", ".join(sorted({ascii(process.name) for process in processes}))
+        or "an unknown program"
         for port, processes in holders.items()
         if port not in certain and proxies.isdisjoint(processes)
     }

@@ -76,8 +76,8 @@ def format_status(status: Status) -> str:
             f"host {problem['host']}: {problem['code']}, since {since}: {problem['text']}",
             f"  {problem['remedy']}",
         ]
-    for one in status.get("warnings", ()):  # Agents of earlier releases omit this key.
-        lines += ["", f"warning, {one['check']}: {one['text']}", f"  {one['remedy']}"]
+    for warning in status.get("warnings", ()):  # Agents of earlier releases omit this key.
+        lines += ["", f"warning, {warning['check']}: {warning['text']}", f"  {warning['remedy']}"]
     return "\n".join(lines)
 
 
@@ -86,11 +86,11 @@ def _waiting(members: Sequence[MemberStatus]) -> list[str]:
 
     A client is waiting if its packets arrive at this host and it has not been reset yet.
     """
-    lost = [one for one in members if one.get("waiting")]
+    lost = [member for member in members if member.get("waiting")]
     lines = [
-        f"host {one['host']}: {format_count(one['waiting'], 'client')} waiting for that host to "
-        "return, and not reset yet"
-        for one in lost
+        f"host {member['host']}: {format_count(member['waiting'], 'client')} waiting for that "
+        "host to return, and not reset yet"
+        for member in lost
     ]
     return ["", *lines] if lost else []
 
@@ -100,7 +100,7 @@ def problems_of(status: Status) -> Sequence[Mapping[str, Any]]:
 
     An agent of an earlier release reports only its own problems.
     """
-    own = [{"host": status["host"], **one} for one in status["problems"]]
+    own = [{"host": status["host"], **problem} for problem in status["problems"]]
     return list(status.get("pop_problems", own))
 
 
@@ -108,13 +108,13 @@ def _announced(vips: Sequence[RouteStatus]) -> list[str]:
     """Returns one line for all normally announced VIPs, and one line for each other VIP."""
     if not vips:  # Without [announce], another program announces the VIPs.
         return []
-    good = [one["vip"] for one in vips if one["metric"] is not None and not one["reason"]]
+    good = [vip["vip"] for vip in vips if vip["metric"] is not None and not vip["reason"]]
     lines = [""]
     if good:
         lines.append(f"Announced: {abbreviate_list(good, VIPS_SHOWN)}")
-    for one in [one for one in vips if one["reason"]][:VIPS_SHOWN]:
-        how = "not announced" if one["metric"] is None else f"announced with metric {one['metric']}"
-        lines.append(f"{one['vip']} is {how}: {one['reason']}")
+    for vip in [vip for vip in vips if vip["reason"]][:VIPS_SHOWN]:
+        how = "not announced" if vip["metric"] is None else f"announced with metric {vip['metric']}"
+        lines.append(f"{vip['vip']} is {how}: {vip['reason']}")
     return lines
 
 
@@ -127,10 +127,10 @@ def _summarized(
         key: the field to group by. All services of a group have the same value in it.
     """
     if len(services) <= SERVICES_SHOWN:
-        return [(one["service"], [one]) for one in services]
+        return [(service["service"], [service]) for service in services]
     by_value: defaultdict[object, dict[Service, Mapping[str, Any]]] = defaultdict(dict)
-    for one in services:
-        by_value[one.get(key)][Service.parse(one["service"])] = one
+    for row in services:
+        by_value[row.get(key)][Service.parse(row["service"])] = row
     return [
         (name, [rows[service] for service in group])
         for rows in by_value.values()
@@ -140,8 +140,12 @@ def _summarized(
 
 def _lacking(services: Sequence[ServiceStatus]) -> list[str]:
     """Lists the services that some hosts do not have."""
-    groups = _summarized([one for one in services if one["hosts"] < one["of"]], "hosts")
-    lines = [f"{name}: {one['hosts']} of {one['of']} hosts serve it" for name, (one, *_) in groups]
+    groups = _summarized(
+        [service for service in services if service["hosts"] < service["of"]], "hosts"
+    )
+    lines = [
+        f"{name}: {first['hosts']} of {first['of']} hosts serve it" for name, (first, *_) in groups
+    ]
     more = [f"and {len(lines) - SERVICES_SHOWN} more"] if len(lines) > SERVICES_SHOWN else []
     return ["", *lines[:SERVICES_SHOWN], *more] if lines else []
 
@@ -152,13 +156,13 @@ def _service_table(services: Sequence[ServiceStatus]) -> list[str]:
     The busiest service comes first.
     """
     active = [
-        one
-        for one in services
-        if any(one.get(name) for name in SERVICE_COUNTS) or one.get("forward") == "observe"
+        service
+        for service in services
+        if any(service.get(name) for name in SERVICE_COUNTS) or service.get("forward") == "observe"
     ]
     rows = []
     for name, group in _summarized(active, "forward"):
-        counts = [sum(one.get(count, 0) for one in group) for count in SERVICE_COUNTS]
+        counts = [sum(service.get(count, 0) for service in group) for count in SERVICE_COUNTS]
         cells = [name, group[0].get("forward", "on"), *(f"{count:,}" for count in counts)]
         rows.append((-sum(counts), cells))
     if not rows:
@@ -172,12 +176,12 @@ def _hand_off(services: Sequence[Mapping[str, Any]]) -> list[str]:
     """Lists the services whose new connections are being handed off, and the totals so far."""
     lines = []
     refused = [
-        {**one, "state": (one["refusal"], len(one["takers"]))}
-        for one in services
-        if one.get("refusal")
+        {**service, "state": (service["refusal"], len(service["takers"]))}
+        for service in services
+        if service.get("refusal")
     ]
-    for name, (one, *_) in _summarized(refused, "state")[:SERVICES_SHOWN]:
-        reason, takers = REFUSALS.get(one["refusal"], one["refusal"]), len(one["takers"])
+    for name, (first, *_) in _summarized(refused, "state")[:SERVICES_SHOWN]:
+        reason, takers = REFUSALS.get(first["refusal"], first["refusal"]), len(first["takers"])
         fate = (
             f"go to {format_count(takers, 'other host')}"
             if takers
@@ -185,7 +189,7 @@ def _hand_off(services: Sequence[Mapping[str, Any]]) -> list[str]:
         )
         lines.append(f"{name}: {reason}; new connections {fate}")
     sent, taken = (
-        sum(one.get(f"connections_{name}", 0) for one in services)
+        sum(service.get(f"connections_{name}", 0) for service in services)
         for name in ("handed_off", "taken")
     )
     if sent or taken:

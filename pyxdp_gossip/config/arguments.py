@@ -66,12 +66,14 @@ def keys(given: Iterable[Key] | Key) -> tuple[Key, ...]:
 
 def prefixes(given: Iterable[Prefix | str] | Prefix) -> list[Prefix]:
     """Returns a list of prefixes. A single prefix is not expanded into its addresses."""
-    return [ip_network(one) for one in ([given] if isinstance(given, Prefix | str) else given)]
+    return [
+        ip_network(prefix) for prefix in ([given] if isinstance(given, Prefix | str) else given)
+    ]
 
 
 def services(given: Iterable[ServiceLike] | ServiceLike) -> list[Service]:
     """Returns a list of services with valid settings, or raises ValueError or ConfigError."""
-    found = [service_of(one) for one in service_list(given)]
+    found = [service_of(entry) for entry in service_list(given)]
     for service in found:
         for name, words in (("forward", get_args(Forward)), ("sessions", get_args(Sessions))):
             if (value := getattr(service, name)) not in (None, *words):
@@ -94,7 +96,9 @@ def check_announce(config: announce.AnnounceConfig | None) -> None:
         _check_setting(name, value, setting)
     if config.table in announce.RESERVED_TABLES:
         raise ConfigError(f"table {config.table} is reserved by the kernel; use an unused table")
-    announce.validate_checks(replace(one, check=check) for one, check in config.checks.items())
+    announce.validate_checks(
+        replace(service, check=check) for service, check in config.checks.items()
+    )
 
 
 def _check_setting(name: str, value: object, setting: Setting) -> None:

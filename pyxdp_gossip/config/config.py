@@ -353,12 +353,12 @@ class Config:
             "host": host,
             "gossip": {**gossip, "preset": preset},
             "service": [
-                {"vip": str(one.vip), "port": one.port, "protocol": one.protocol}
-                | ({"quic": True} if one.quic else {})
-                | ({"forward": one.forward} if one.forward else {})
-                | ({"sessions": one.sessions} if one.sessions else {})
-                | ({"check": one.check} if one.check else {})
-                for one in map(service_of, service_list(services))
+                {"vip": str(service.vip), "port": service.port, "protocol": service.protocol}
+                | ({"quic": True} if service.quic else {})
+                | ({"forward": service.forward} if service.forward else {})
+                | ({"sessions": service.sessions} if service.sessions else {})
+                | ({"check": service.check} if service.check else {})
+                for service in map(service_of, service_list(services))
             ],
         }
         keys = key_list(keys)
@@ -461,7 +461,7 @@ def config_of(config: Config | Mapping[str, Any] | str | os.PathLike[str]) -> Co
 def _udp_sessions(config: Config, other: Config) -> dict[Service, Sessions | None]:
     """Maps each service that both configurations have to its `sessions` setting in `config`."""
     both = set(config.services).intersection(other.services)
-    return {one: one.sessions for one in config.services if one in both}
+    return {service: service.sessions for service in config.services if service in both}
 
 
 def _default_limits(plane: DataplaneConfig) -> list[bool]:
@@ -472,4 +472,4 @@ def _default_limits(plane: DataplaneConfig) -> list[bool]:
 
 def _quic_services(config: Config, other: Config) -> set[Service]:
     """Returns the services that have `quic` set in `config` and are also in `other`."""
-    return {one for one in config.services if one.quic}.intersection(other.services)
+    return {service for service in config.services if service.quic}.intersection(other.services)

@@ -43,7 +43,7 @@ def key_list(keys: Iterable[Key] | Key) -> list[Key]:
             because that may be a secret.
     """
     found = list(keys) if isinstance(keys, Iterable) else [keys]
-    if not all(isinstance(one, Key) and not isinstance(one.secret, str) for one in found):
+    if not all(isinstance(key, Key) and not isinstance(key.secret, str) for key in found):
         raise TypeError(
             f"keys: expected Key(id, secret) or a list of them, with an id in 1..{KEY_ID_MAX} and "
             f"a secret of {KEY_BYTES} bytes"

@@ -73,7 +73,7 @@ class MemberSource:
         addresses = [*self._configured.addresses, *self._in_file.addresses]
         for name in names:
             addresses += self._resolved[name]
-        of_version = (one for one in addresses if one.version == self._version)
+        of_version = (address for address in addresses if address.version == self._version)
         return ResolvedMembers(tuple(dict.fromkeys(of_version)), tuple(errors), file_error)
 
     def _resolve(self, name: str) -> None:

@@ -76,7 +76,7 @@ def salvage(path: Path, needed: Place, error: ConfigError) -> Config:
     """
     statements = list(_statements(read_text(path)))
     for place in (needed, ID):
-        if found := [one for one in statements if one.may_set(place)]:
+        if found := [statement for statement in statements if statement.may_set(place)]:
             first = found[0]
             if len(found) > 1 or (first.table, first.key) != place or first.value is None:
                 raise error
@@ -84,14 +84,16 @@ def salvage(path: Path, needed: Place, error: ConfigError) -> Config:
             break
     else:
         # An empty or unrelated file does not describe the agent with the default paths.
-        if not any(one.table == "gossip" or one.key == "key_file" for one in statements):
+        if not any(
+            statement.table == "gossip" or statement.key == "key_file" for statement in statements
+        ):
             raise error
         values = {}
     try:
         config = _config_of(values)
     except ConfigError:
         raise error from None
-    written = {(one.table, one.key): one.value for one in statements}
+    written = {(statement.table, statement.key): statement.value for statement in statements}
     for place in (ID, SOCKET, *NETWORK):
         with suppress(ConfigError, KeyError):
             config = _config_of({**values, place: written[place]})

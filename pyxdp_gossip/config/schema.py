@@ -93,7 +93,9 @@ def keys_of(table: type, **others: Setting) -> Mapping[str, Setting]:
         table: a dataclass whose configuration keys are declared with `key`.
         others: further keys of the table that are not fields of the dataclass.
     """
-    settings = {one.name: one.metadata["key"] for one in fields(table) if "key" in one.metadata}
+    settings = {
+        field.name: field.metadata["key"] for field in fields(table) if "key" in field.metadata
+    }
     settings |= others
     order: list[str] = []
     for name, setting in settings.items():

@@ -43,7 +43,9 @@ OPTIONS: Final = ("quic", "sessions", "forward", "check")
 
 def _ports(value: object) -> range:
     match = PORT_RANGE.fullmatch(value) if isinstance(value, str) else None
-    first, last = (PORT.read(one) for one in (map(int, match.groups()) if match else [value] * 2))
+    first, last = (
+        PORT.read(bound) for bound in (map(int, match.groups()) if match else [value] * 2)
+    )
     if first > last:
         raise ExplainedError(f'the range {value!r} is reversed; write "{last}-{first}"')
     return range(first, last + 1)
@@ -173,9 +175,9 @@ def _numbers_of(prefix: Prefix) -> range:
 def _count(ranges: Iterable[range]) -> int:
     """Returns how many numbers are in any of the ranges, which may overlap."""
     count = end = 0
-    for one in sorted(ranges, key=attrgetter("start")):
-        count += max(0, one.stop - max(one.start, end))
-        end = max(end, one.stop)
+    for ports in sorted(ranges, key=attrgetter("start")):
+        count += max(0, ports.stop - max(ports.start, end))
+        end = max(end, ports.stop)
     return count
 
 

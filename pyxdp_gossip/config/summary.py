@@ -30,7 +30,7 @@ def summarize(services: Collection[Service]) -> dict[str, list[Service]]:
     groups: defaultdict[tuple[str, str], list[Service]] = defaultdict(list)
     for own in by_vip.values():
         ports = {
-            protocol: format_ports(one.port for one in own if one.protocol == protocol)
+            protocol: format_ports(service.port for service in own if service.protocol == protocol)
             for protocol in ("tcp", "udp")
         }
         for service in own:
@@ -38,7 +38,7 @@ def summarize(services: Collection[Service]) -> dict[str, list[Service]]:
             groups[protocols, ports[service.protocol]].append(service)
     lines = {}
     for (label, numbers), group in groups.items():
-        vips = abbreviate_list(prefixes_of({one.vip for one in group}), LISTED_MAX)
+        vips = abbreviate_list(prefixes_of({service.vip for service in group}), LISTED_MAX)
         lines[f"{label} {vips} port {numbers}" if group[1:] else str(group[0])] = group
     return lines
 

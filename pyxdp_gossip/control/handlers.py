@@ -97,24 +97,24 @@ class RequestHandlers:
         runner = self._node._runner
         runner.check_running()
         states = runner.agent.members() if runner.agent else {}
-        return {"members": [{"host": host, "state": one.value} for host, one in states.items()]}
+        return {"members": [{"host": host, "state": state.value} for host, state in states.items()]}
 
     def _stats(self, _request: Mapping[str, Any]) -> dict[str, Any]:
         stats = self._node.stats()
         services = [
             {
                 "service": [
-                    format_address(one.vip),
-                    one.port,
-                    one.protocol,
-                    one.quic,
-                    one.forward,
-                    one.sessions,
+                    format_address(service.vip),
+                    service.port,
+                    service.protocol,
+                    service.quic,
+                    service.forward,
+                    service.sessions,
                 ],
                 "strays": counts.strays,
                 "misses": counts.misses,
             }
-            for one, counts in stats.services.items()
+            for service, counts in stats.services.items()
         ]
         return {"counters": stats.as_dict(), "services": services}
 

@@ -123,7 +123,7 @@ class RemoteNode(RemoteClaims):
     def members(self) -> dict[int, MemberState]:
         """Returns the state of each other known host, by host id."""
         members = self._part_of_status("members")["members"]
-        return {one["host"]: MemberState(one["state"]) for one in members}
+        return {member["host"]: MemberState(member["state"]) for member in members}
 
     def status(self) -> Status:
         """Runs the agent's health checks, and returns the status of this host and of the POP."""
@@ -137,8 +137,8 @@ class RemoteNode(RemoteClaims):
         counters = {name: count for name, count in reply["counters"].items() if name in SENTENCES}
         counts_of = cache(ServiceCounts)
         services = {
-            _service_of(*one["service"]): counts_of(one["strays"], one["misses"])
-            for one in reply["services"]
+            _service_of(*service["service"]): counts_of(service["strays"], service["misses"])
+            for service in reply["services"]
         }
         return Statistics(counters, services)
 
@@ -181,7 +181,9 @@ class RemoteNode(RemoteClaims):
         try:
             owner: int | None = self._request("session_owner", session=str(parsed))
         except OldAgentError:
-            if all(one["service"] != str(parsed.service) for one in self.status()["services"]):
+            if all(
+                service["service"] != str(parsed.service) for service in self.status()["services"]
+            ):
                 raise ConfigError(f"{parsed.service} is not a service of this host") from None
             found = dict(self.find(parsed.client, parsed.client_port)).get(parsed)
             owner = found.owner if found else None

@@ -60,7 +60,7 @@ class Attached:
     @property
     def links(self) -> list[XdpAttachment | PinnedLink]:
         """The open links of the XDP and tc programs."""
-        return [one for one in (self.xdp, *self.tc_links.values()) if one]
+        return [link for link in (self.xdp, *self.tc_links.values()) if link]
 
     @property
     def is_dispatched(self) -> bool:
@@ -84,7 +84,7 @@ class Attachments:
         self._program = XdpProgram(settings, maps)
         self._sockops: PinnedLink | None = None
         self.uncounted_resets = ""
-        self._has_udp = any(one.protocol == "udp" for one in settings.services)
+        self._has_udp = any(service.protocol == "udp" for service in settings.services)
         self._split_secret = os.urandom(8)
         self._attached: dict[int, Attached] = {}  # The key is the device's interface index.
 
@@ -165,18 +165,18 @@ class Attachments:
             with contextlib.suppress(HostError):
                 self._attach_tc(index, tc.INGRESS)
         devices = self._maps.by_name["generic_devices"]
-        generic = [key for key, one in self._attached.items() if one.mode == "skb"]
+        generic = [key for key, attached in self._attached.items() if attached.mode == "skb"]
         bridges = [key for key in generic if self._attached[key].kind == "bridge"]
-        lists = (array("I", one).tobytes() for one in (generic, bridges))
-        may_split = all(tc.INGRESS in one.tc_links for one in self._attached.values())
+        lists = (array("I", indexes).tobytes() for indexes in (generic, bridges))
+        may_split = all(tc.INGRESS in attached.tc_links for attached in self._attached.values())
         secret = self._split_secret if may_split else bytes(8)
         has_flooded_veth = any(
-            one.kind == "veth" and one.mode == "native" and one.flood_group
-            for one in self._attached.values()
+            attached.kind == "veth" and attached.mode == "native" and attached.flood_group
+            for attached in self._attached.values()
         )
         rest = secret + array("Q", (has_flooded_veth, 0)).tobytes()
         size = (devices.value_size - len(rest)) // 2
-        devices.update(bytes(4), b"".join(one.ljust(size, b"\0") for one in lists) + rest)
+        devices.update(bytes(4), b"".join(packed.ljust(size, b"\0") for packed in lists) + rest)
 
     def _attach_tc(self, index: int, hook: tc.Hook) -> None:
         """Attaches a tc program. If no setting needs the egress program, detaches it instead."""
@@ -248,9 +248,9 @@ class Attachments:
         """
         found = []
         held = self._links()
-        arrays = [one.array for one in held if isinstance(one, EntryLink)]
-        pinned = [(one, one.pin) for one in (*arrays, *held) if one and one.pin]
-        missing = [(one, pin) for one, pin in pinned if not pin.exists()]
+        arrays = [link.array for link in held if isinstance(link, EntryLink)]
+        pinned = [(holder, holder.pin) for holder in (*arrays, *held) if holder and holder.pin]
+        missing = [(holder, pin) for holder, pin in pinned if not pin.exists()]
         for link, pin in missing:
             link.pin_at(pin)
         if missing:

@@ -87,7 +87,7 @@ class Dataplane:
             self.failing: frozenset[Service] = frozenset()
             self.attachments = Attachments(settings, self.maps)
             maps, uplinks = self.maps, self.uplinks
-            addresses = {one.host: one.address for one in adoption.hosts}
+            addresses = {adopted.host: adopted.address for adopted in adoption.hosts}
             self.program_config = config = ProgramConfig(settings, maps, uplinks, addresses)
             self.peers = Peers(maps, config, addresses)
             self.xsk = XskControl(settings, maps, uplinks, self.attachments, config)
@@ -110,7 +110,9 @@ class Dataplane:
             write_services(self.maps.services, self.settings.by_slot)
             return
         self._last_slot = max(before)
-        self.settings = replace(self.settings, services={one: n for n, one in before.items()})
+        self.settings = replace(
+            self.settings, services={service: n for n, service in before.items()}
+        )
         self.change_services(wanted)
 
     def __enter__(self) -> Self:
@@ -140,8 +142,8 @@ class Dataplane:
         Returns:
             The attach mode of the first uplink, "native" or "skb".
         """
-        for one in (uplink,) if uplink else self.uplinks:
-            self.xsk.prepare_attach(one)
+        for target in (uplink,) if uplink else self.uplinks:
+            self.xsk.prepare_attach(target)
         self.attach_program(uplink)
         if self.xsk.is_wanted:
             self.xsk.start(is_stepwise=is_stepwise)
@@ -149,8 +151,8 @@ class Dataplane:
 
     def attach_program(self, uplink: Uplink | None = None) -> str:
         """Attaches the XDP program, but starts no AF_XDP loops. The program forwards by itself."""
-        for one in (uplink,) if uplink else self.uplinks:
-            self.attachments.attach_packets(one)
+        for target in (uplink,) if uplink else self.uplinks:
+            self.attachments.attach_packets(target)
         self.attachments.detach_stale(self.uplinks)
         self._pins.write_stamp(self.maps.by_name)
         self._pin_next_program()
@@ -226,7 +228,7 @@ class Dataplane:
 
     def uplink_at(self, index: int) -> Uplink | None:
         """Returns the uplink whose interface has this index, or None."""
-        return next((one for one in self.uplinks if one.link.index == index), None)
+        return next((uplink for uplink in self.uplinks if uplink.link.index == index), None)
 
     def has_interface(self, uplink: Uplink) -> bool:
         """Returns whether the interface exists and was not replaced by one with the same index."""
@@ -275,7 +277,9 @@ class Dataplane:
             self.maps.clear_counters(added[start : start + SLOTS_PER_STEP])
             pause()
         write_services(self.maps.services, settings.by_slot, self.gone_vips, self.failing, pause)
-        self.maps.outcomes.drop_marks({before[one] for one in before if one not in slots})
+        self.maps.outcomes.drop_marks(
+            {before[service] for service in before if service not in slots}
+        )
         self.settings = replace(self.settings, services=slots)
 
     def set_unusable(self, gone_vips: frozenset[Address], failing: frozenset[Service]) -> None:

@@ -96,11 +96,11 @@ def why_not_together(names: Sequence[str]) -> str:
 
 def conflict_of(links: Sequence[netlink.Link]) -> str:
     """Returns why the agent refuses to start on these interfaces together, or ""."""
-    for one, other in combinations(links, 2):
-        if (device := netlink.device_of(one).name) == netlink.device_of(other).name:
-            return f"{one.name} and {other.name} use the same device, {device}"
-        if one.vrf != other.vrf:
-            return f"{one.name} and {other.name} are not in the same VRF"
+    for link, other in combinations(links, 2):
+        if (device := netlink.device_of(link).name) == netlink.device_of(other).name:
+            return f"{link.name} and {other.name} use the same device, {device}"
+        if link.vrf != other.vrf:
+            return f"{link.name} and {other.name} are not in the same VRF"
     return ""
 
 

@@ -189,7 +189,9 @@ def _read(
     quic = bytes(maps["quic_lb"].contents()[: QUIC_LAYOUTS * QUIC_LAYOUT_BYTES])
     templates = bytes(maps["templates"].contents())
     slots = unpack_services(read_services(maps["services"].contents()))
-    services = pack_services({slot: resolve_auto(maps, slot, one) for slot, one in slots.items()})
+    services = pack_services(
+        {slot: resolve_auto(maps, slot, service) for slot, service in slots.items()}
+    )
     hand_off = HandOffRules(maps["hand_off"].contents())
     return LiveTables(
         host=stamp.host,

@@ -31,5 +31,5 @@ class Closer:
         """Waits until all sockets are closed, and returns whether they are."""
         for thread in self._threads:
             thread.join(timeout_s)
-        self._threads = [one for one in self._threads if one.is_alive()]
+        self._threads = [thread for thread in self._threads if thread.is_alive()]
         return not self._threads

@@ -38,5 +38,5 @@ class Closing:
 def closed_at_fork(close: Callable[[Item], object]) -> weakref.WeakSet[Item]:
     """Returns an empty set. A forked child calls `close` for each object that is in it then."""
     items: weakref.WeakSet[Item] = weakref.WeakSet()
-    os.register_at_fork(after_in_child=lambda: [close(one) for one in list(items)])
+    os.register_at_fork(after_in_child=lambda: [close(item) for item in list(items)])
     return items

@@ -94,7 +94,7 @@ def needed_for(feature: str, driver: str | None, remedy: str = "") -> str:
         return remedy or (
             f"the {driver} driver of Linux {since} or newer, or different device settings"
         )
-    have = sorted(name for name, one in DRIVERS.items() if getattr(one, feature))
+    have = sorted(name for name, driver in DRIVERS.items() if getattr(driver, feature))
     return (
         f"one of these drivers: {', '.join(have)}" if feature == "zero_copy" else "another driver"
     )

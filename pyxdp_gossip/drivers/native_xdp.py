@@ -121,10 +121,12 @@ def obstacles(
     found = []
     if 0 < (mtu := largest_mtu(devices, was_refused=was_refused)) < link.mtu:
         found.append(f"ip link set dev {quote(link.name)} mtu {mtu}")
-    for one in devices:
-        limits, half = LIMITS.get(one.kind or ""), one.max_queues // 2
-        if limits and limits.half_of_queues and 0 < half < max(one.rx_queues, one.tx_queues):
-            found.append(f"ethtool -L {quote(one.name)} {limits.half_of_queues.format(count=half)}")
+    for device in devices:
+        limits, half = LIMITS.get(device.kind or ""), device.max_queues // 2
+        if limits and limits.half_of_queues and 0 < half < max(device.rx_queues, device.tx_queues):
+            found.append(
+                f"ethtool -L {quote(device.name)} {limits.half_of_queues.format(count=half)}"
+            )
     return tuple(found)
 
 
@@ -137,22 +139,26 @@ def would_crash(devices: Sequence[Link], cpus: int) -> str:
     Args:
         devices: Devices without a program, because the extra queues would count as used.
     """
-    for one in devices:
-        if one.kind == "virtio_net" and (most := max(cpus, one.max_queues - cpus)) < one.rx_queues:
+    for device in devices:
+        if (
+            device.kind == "virtio_net"
+            and (most := max(cpus, device.max_queues - cpus)) < device.rx_queues
+        ):
             return (
-                f"virtio_net would crash the kernel in native mode, because {one.name} has no "
-                f"queues left for XDP; to enable it: ethtool -L {quote(one.name)} combined {most}"
+                f"virtio_net would crash the kernel in native mode, because {device.name} has no "
+                "queues left for XDP; to enable it: "
+                f"ethtool -L {quote(device.name)} combined {most}"
             )
     return ""
 
 
 def largest_mtu(devices: Sequence[Link], *, was_refused: bool = False) -> int:
     """Returns the largest MTU with which all devices accept native XDP, or 0 for no known limit."""
-    kinds = {one.kind or "" for one in devices}
+    kinds = {device.kind or "" for device in devices}
     if mmap.PAGESIZE > SMALL_PAGE:
         kinds -= MTU_FOLLOWS_PAGE_SIZE
     rows = [LIMITS[kind] for kind in kinds & LIMITS.keys()]
-    mtus = [one.mtu for one in rows if one.mtu and (was_refused or not one.is_mtu_lifted)]
+    mtus = [row.mtu for row in rows if row.mtu and (was_refused or not row.is_mtu_lifted)]
     return min(mtus, default=0)
 
 
@@ -171,17 +177,22 @@ def remedy(link: Link, code: int = 0, ports: Sequence[Link] = ()) -> str:
         ports: The result of `xdp_ports`.
     """
     devices = (link, *ports)
-    short = [one for one in devices if code == errno.ENOMEM and one.kind in QUEUE_FOR_EACH_CPU]
+    short = [
+        device for device in devices if code == errno.ENOMEM and device.kind in QUEUE_FOR_EACH_CPU
+    ]
     if short:
         commands = [
-            QUEUE_FOR_EACH_CPU[one.kind or ""].format(name=quote(one.name)) for one in short
+            QUEUE_FOR_EACH_CPU[device.kind or ""].format(name=quote(device.name))
+            for device in short
         ]
     elif link.kind == "veth":
         peer = veth_peer_of(link)
         commands = [f"{peer.command}ethtool -L {quote(peer.name)} tx {link.rx_queues}"]
     else:
         commands = list(obstacles(link, ports, was_refused=True)) or [
-            command for one in devices for command in (disable_striding(one), _undetectable(one))
+            command
+            for device in devices
+            for command in (disable_striding(device), _undetectable(device))
         ]
     return ", and ".join(filter(None, commands))
 
@@ -197,8 +208,8 @@ def first_start_warnings(interface: Link) -> list[str]:
     ports = xdp_ports(device)
     return [
         f"Start the agent on one host at a time: {warning}."
-        for one in (() if obstacles(device, ports) else (device, *ports))
-        if (warning := resets_link(one))
+        for link in (() if obstacles(device, ports) else (device, *ports))
+        if (warning := resets_link(link))
     ]
 
 

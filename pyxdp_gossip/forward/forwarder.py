@@ -263,15 +263,15 @@ def pack_services(services: Services) -> bytes:
 def unpack_services(packed: bytes) -> dict[int, Service]:
     """Unpacks the result of `pack_services` into a mapping from slot to service."""
     return {
-        one.slot: Service(
-            unpacked16(one.vip_be),
-            int.from_bytes(one.port_be),
-            PROTOCOLS[one.protocol],
-            quic=bool(one.flags & FLAG_QUIC),
-            forward="observe" if one.flags & FLAG_OBSERVE else "on",
-            sessions=_sessions_of(one),
+        row.slot: Service(
+            unpacked16(row.vip_be),
+            int.from_bytes(row.port_be),
+            PROTOCOLS[row.protocol],
+            quic=bool(row.flags & FLAG_QUIC),
+            forward="observe" if row.flags & FLAG_OBSERVE else "on",
+            sessions=_sessions_of(row),
         )
-        for one in _native.ServiceStruct.iter_unpack(packed)
+        for row in _native.ServiceStruct.iter_unpack(packed)
     }
 
 
@@ -287,8 +287,10 @@ def _sessions_of(packed: ServiceStruct) -> Sessions | None:
 def pack_layouts(layouts: Iterable[QuicLb]) -> bytes:
     """Packs the layouts into (8 * 184,) bytes of `struct xg_quic_lb`, indexed by `config_id`."""
     packed = {
-        one.config_id: _native.pack_quic_layout(one.server_id_length, one.nonce_length, one.key)
-        for one in layouts
+        layout.config_id: _native.pack_quic_layout(
+            layout.server_id_length, layout.nonce_length, layout.key
+        )
+        for layout in layouts
     }
     empty = bytes(_native.QUIC_LAYOUT_BYTES)
     return b"".join(packed.get(config_id, empty) for config_id in range(_native.QUIC_LAYOUTS))

@@ -83,8 +83,8 @@ class TunnelReceiver:
             ENCAPSULATIONS[encapsulation].number,
             mac_of(mac),
             b"".join(
-                SenderStruct(packed16(address_of(one)), peer_struct(host, cookies)).pack()
-                for host, (one, cookies) in senders.items()
+                SenderStruct(packed16(address_of(address)), peer_struct(host, cookies)).pack()
+                for host, (address, cookies) in senders.items()
             ),
         )
 

@@ -282,8 +282,8 @@ def _open_files(path: Path) -> Iterator[tuple[_Head, BinaryIO]]:
 
     Each file is opened only once, because the writer may replace it during a search.
     """
-    for one in (_older(path), path):
-        with suppress(FileNotFoundError), one.open("rb") as file:
+    for candidate in (_older(path), path):
+        with suppress(FileNotFoundError), candidate.open("rb") as file:
             if head := _read_head(file):
                 yield head, file
 
@@ -303,7 +303,10 @@ def _head_line(begins_ms: int, services: Mapping[str, Any]) -> bytes:
 
 
 def _service_rows(services: Mapping[int, Service]) -> dict[str, Any]:
-    return {str(slot): [str(one.vip), one.port, one.protocol] for slot, one in services.items()}
+    return {
+        str(slot): [str(service.vip), service.port, service.protocol]
+        for slot, service in services.items()
+    }
 
 
 def _service(row: list[Any]) -> Service:

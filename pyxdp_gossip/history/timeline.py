@@ -57,16 +57,16 @@ def format_timeline(found: Mapping[str, Any], clock: Clock) -> list[str]:
     """
     events = merged(found["hosts"])
     sessions: dict[tuple[str, str], list[Event]] = {}
-    for one in events:
-        if "client" in one:
-            sessions.setdefault((one["client"], one["service"]), []).append(one)
-    common = [one for one in events if "client" not in one]
+    for event in events:
+        if "client" in event:
+            sessions.setdefault((event["client"], event["service"]), []).append(event)
+    common = [event for event in events if "client" not in event]
     lines = []
     for (client, service), own in sessions.items():
         near = _around(common, own)
         lines.append(f"{client} -> {service}")
         rows = sorted([*own, *near], key=_at)
-        lines += [f"  {clock(one['at'])}  {text}" for one in rows if (text := _line(one))]
+        lines += [f"  {clock(row['at'])}  {text}" for row in rows if (text := _line(row))]
         lines += [f"  {verdict(own, common)}", ""]
     return lines
 
@@ -77,17 +77,17 @@ def merged(hosts: Iterable[Mapping[str, Any]]) -> Sequence[Event]:
     Reports of the same ECMP change, or of the same host going down or up, become one event. The
     session counts of a merged ECMP change are added up.
     """
-    events = [{**one, "host": host["host"]} for host in hosts for one in host["events"]]
+    events = [{**event, "host": host["host"]} for host in hosts for event in host["events"]]
     found: list[dict[str, Any]] = []
     noticed: dict[tuple[str, int | None], dict[str, Any]] = {}
-    for one in sorted(events, key=_at):
-        if one["event"] in POP_WIDE_EVENTS:
-            before = noticed.get((one["event"], one.get("by")))
-            if before and one["at"] - before["at"] <= SAME_EVENT_WINDOW_S:
-                before["sessions"] = before.get("sessions", 0) + one.get("sessions", 0)
+    for event in sorted(events, key=_at):
+        if event["event"] in POP_WIDE_EVENTS:
+            before = noticed.get((event["event"], event.get("by")))
+            if before and event["at"] - before["at"] <= SAME_EVENT_WINDOW_S:
+                before["sessions"] = before.get("sessions", 0) + event.get("sessions", 0)
                 continue
-            noticed[one["event"], one.get("by")] = one
-        found.append(one)
+            noticed[event["event"], event.get("by")] = event
+        found.append(event)
     return found
 
 
@@ -98,7 +98,7 @@ def _at(event: Event) -> float:
 def _around(common: Sequence[Event], own: Sequence[Event]) -> list[Event]:
     """Returns the POP-wide events that occurred around the time of a session's own events."""
     begin, end = own[0]["at"] - SAME_EVENT_WINDOW_S, own[-1]["at"] + SAME_EVENT_WINDOW_S
-    return [one for one in common if begin <= one["at"] <= end]
+    return [event for event in common if begin <= event["at"] <= end]
 
 
 def _line(event: Event) -> str:
@@ -175,7 +175,9 @@ def _reset_before(own: Sequence[Event]) -> Event | None:
     if end["how"] not in RESET_CLOSE_REASONS:
         return None
     resets = [
-        one for one in own if one["event"] == "told" and end["at"] - one["at"] <= CAUSE_WINDOW_S
+        event
+        for event in own
+        if event["event"] == "told" and end["at"] - event["at"] <= CAUSE_WINDOW_S
     ]
     return resets[-1] if resets else None
 
@@ -195,9 +197,9 @@ def _reset_summary(reset: Event, common: Sequence[Event]) -> str:
     if advice := RESET_ADVICE.get(reset.get("cause", "")):
         return f"{summary} {_filled(advice, reset)}"
     gone = [
-        one["by"]
-        for one in common
-        if one["event"] == "host_gone" and 0 <= reset["at"] - one["at"] <= CAUSE_WINDOW_S
+        event["by"]
+        for event in common
+        if event["event"] == "host_gone" and 0 <= reset["at"] - event["at"] <= CAUSE_WINDOW_S
     ]
     if gone and reset.get("cause") not in FAILED_OWNER_CAUSES:
         return f"{summary} Host {gone[-1]} had gone down or left shortly before."

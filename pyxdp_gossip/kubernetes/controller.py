@@ -233,12 +233,14 @@ class Controller:
         mirrors: list[Mirror[Any]] = [self._services, self._slices, self._secret]
         if now < self._recheck_at or not files.key or self._is_stopping:
             return
-        if any(one.objects is None for one in mirrors):
+        if any(mirror.objects is None for mirror in mirrors):
             return
         selected = desired.select(self._services.all, files.address, keep_all=self._keep_all)
-        added = {one for each in selected for one in each.services} - self._applied
+        added = {service for each in selected for service in each.services} - self._applied
         self._selected = desired.admit(selected, self._applied, self._kernel.unreachable(added))
-        files.services = sorted({one for each in self._selected for one in each.services}, key=str)
+        files.services = sorted(
+            {service for each in self._selected for service in each.services}, key=str
+        )
         files.members = desired.members_of(self._slices.all, files.address, serving=False)
         self._needs_reload |= files.write()
         self.is_current.set()
@@ -258,7 +260,7 @@ class Controller:
 
     def _watch_pods(self) -> None:
         """Watches only the EndpointSlices of the kept Services, since a cluster has many others."""
-        names = {one.name for one in self._selected if one.services}
+        names = {selected.name for selected in self._selected if selected.services}
         if names != self._names:
             if self._pods_task:
                 self._pods_task.cancel()
@@ -317,9 +319,13 @@ class Controller:
 
     async def _update_lease(self) -> None:
         status = self._status
-        problems = [f"{one['code']}: {one['text']}" for one in status["problems"]] if status else []
+        problems = (
+            [f"{problem['code']}: {problem['text']}" for problem in status["problems"]]
+            if status
+            else []
+        )
         problems += [text for step, text in self._problems.items() if step != "_update_lease"]
-        if skipped := [one for one in self._selected if one.obstacle]:
+        if skipped := [selected for selected in self._selected if selected.obstacle]:
             text, _ = SERVICE_SKIPPED.describe(name=skipped[0], reason=skipped[0].obstacle)
             if skipped[1:]:
                 text += f" (also skipped: {abbreviate_list(skipped[1:])})"
@@ -333,7 +339,9 @@ class Controller:
         )
 
     async def _update_events(self) -> None:
-        await self._reports.update_events(one for one in self._selected if one.obstacle)
+        await self._reports.update_events(
+            selected for selected in self._selected if selected.obstacle
+        )
 
     async def _leave_if_removed(self) -> bool:
         """Retries, since a wrong "no" leaves the programs attached with no agent to follow."""

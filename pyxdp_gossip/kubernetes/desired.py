@@ -51,19 +51,21 @@ def select(objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool)
         keep_all: whether to select the LoadBalancer Services that have no annotation.
     """
     found = []
-    for one in objects:
-        if one.spec is None or (metadata := one.metadata) is None:
+    for resource in objects:
+        if resource.spec is None or (metadata := resource.metadata) is None:
             continue
-        default = "true" if keep_all and one.spec.type == "LoadBalancer" else "false"
+        default = "true" if keep_all and resource.spec.type == "LoadBalancer" else "false"
         keep = (metadata.annotations or {}).get(KEEP, default).strip().lower()
         if keep == "false":
             continue
         check = None
-        if one.spec.healthCheckNodePort:
-            check = f"http://{format_endpoint(node, one.spec.healthCheckNodePort)}/healthz"
-        vips = set(_unicast(_external_addresses(one)))
-        ports = [port for port in one.spec.ports or () if (port.protocol or "TCP") in PROTOCOLS]
-        obstacle = _obstacle(one, keep, len(vips) * len(ports))
+        if resource.spec.healthCheckNodePort:
+            check = f"http://{format_endpoint(node, resource.spec.healthCheckNodePort)}/healthz"
+        vips = set(_unicast(_external_addresses(resource)))
+        ports = [
+            port for port in resource.spec.ports or () if (port.protocol or "TCP") in PROTOCOLS
+        ]
+        obstacle = _obstacle(resource, keep, len(vips) * len(ports))
         services = frozenset(
             Service(vip, port.port, PROTOCOLS[port.protocol or "TCP"], check=check)
             for vip in (() if obstacle else vips)
@@ -71,7 +73,7 @@ def select(objects: Iterable[core_v1.Service], node: Address, *, keep_all: bool)
         )
         names = metadata.namespace or "", metadata.name or "", metadata.uid or ""
         found.append(
-            Selected(*names, services, one.spec.externalTrafficPolicy == "Local", obstacle)
+            Selected(*names, services, resource.spec.externalTrafficPolicy == "Local", obstacle)
         )
     return found
 
@@ -129,30 +131,41 @@ def admit(
         unreachable: maps the services that the agent would refuse to the reason.
     """
     found = []
-    kept = {service for one in selected for service in one.services}.intersection(present)
-    for one in sorted(
-        selected, key=lambda one: (one.services.isdisjoint(present), len(one.services), one.uid)
+    kept = {service for selection in selected for service in selection.services}.intersection(
+        present
+    )
+    for selection in sorted(
+        selected,
+        key=lambda selection: (
+            selection.services.isdisjoint(present),
+            len(selection.services),
+            selection.uid,
+        ),
     ):
-        obstacle = one.obstacle or min(filter(None, map(unreachable.get, one.services)), default="")
-        if not obstacle and len(kept) + len(one.services - kept) > SERVICES_MAX:
+        obstacle = selection.obstacle or min(
+            filter(None, map(unreachable.get, selection.services)), default=""
+        )
+        if not obstacle and len(kept) + len(selection.services - kept) > SERVICES_MAX:
             obstacle = f"it would exceed the total limit of {SERVICES_MAX:,} addresses and ports"
         # A Service that has grown beyond what can be kept stays kept as far as it was.
-        services = one.services.intersection(present) if obstacle else one.services
+        services = selection.services.intersection(present) if obstacle else selection.services
         kept |= services
-        found.append(replace(one, services=services, obstacle=obstacle))
+        found.append(replace(selection, services=services, obstacle=obstacle))
     return found
 
 
 def members_of(slices: Iterable[EndpointSlice], own: Address, *, serving: bool) -> list[Address]:
     """Returns the addresses of the other agents' pods: all, or only those that are `serving`."""
-    ends = (end for one in slices for end in one.endpoints or ())
+    ends = (end for endpoint_slice in slices for end in endpoint_slice.endpoints or ())
     texts = (
         text
         for end in ends
         if not serving or (end.conditions and end.conditions.serving)
         for text in end.addresses
     )
-    found = {one for one in _unicast(texts) if one.version == own.version and one != own}
+    found = {
+        address for address in _unicast(texts) if address.version == own.version and address != own
+    }
     return sorted(found, key=int)
 
 
@@ -164,15 +177,18 @@ class Backends:
     """
 
     def __init__(self, kept: Iterable[Selected], slices: Iterable[Any]) -> None:
-        by_name = {(one.namespace, one.name): one for one in kept}
+        by_name = {(selection.namespace, selection.name): selection for selection in kept}
         self.addresses: set[Address] = set()
         # Maps each Service with the policy Local to the nodes that have a ready pod for it.
         self._nodes: dict[Selected, set[str]] = {}
-        for one in slices:
-            name = one.metadata.namespace, (one.metadata.labels or {}).get(SERVICE_NAME, "")
+        for endpoint_slice in slices:
+            name = (
+                endpoint_slice.metadata.namespace,
+                (endpoint_slice.metadata.labels or {}).get(SERVICE_NAME, ""),
+            )
             if (service := by_name.get(name)) is None:
                 continue
-            ends = one.endpoints or ()
+            ends = endpoint_slice.endpoints or ()
             self.addresses.update(_unicast(text for end in ends for text in end.addresses))
             if service.is_local:
                 # An unknown condition counts as ready (discovery.k8s.io/v1, EndpointConditions).
@@ -183,15 +199,17 @@ class Backends:
 
     def unserved_on(self, node: str) -> frozenset[Service]:
         """Returns the services for which a node would need a ready pod, and has none."""
-        lacking = (one.services for one, nodes in self._nodes.items() if node not in nodes)
+        lacking = (
+            selection.services for selection, nodes in self._nodes.items() if node not in nodes
+        )
         return frozenset().union(*lacking)
 
     def are_served_by(self, nodes: Collection[str]) -> bool:
         """Returns whether these nodes are enough to serve all Services that have a ready pod."""
         return bool(nodes) and all(
-            not one or one.intersection(nodes) for one in self._nodes.values()
+            not ready or ready.intersection(nodes) for ready in self._nodes.values()
         )
 
     def gone_of(self, earlier: Sequence[Address]) -> list[Address]:
         """Returns the last GONE_MAX of the earlier addresses that no pod has any more."""
-        return [one for one in earlier if one not in self.addresses][-GONE_MAX:]
+        return [address for address in earlier if address not in self.addresses][-GONE_MAX:]

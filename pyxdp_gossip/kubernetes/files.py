@@ -84,20 +84,20 @@ class AgentFiles:
         self.config.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         # An agent that reaches one member learns all others by gossip, so the file need not list
         # all members of a very large cluster.
-        _update(self._members_file, "".join(f"{one}\n" for one in self.members[:MEMBERS_MAX]))
+        _update(self._members_file, "".join(f"{member}\n" for member in self.members[:MEMBERS_MAX]))
         tables = self._tables | {
             "gossip": self._tables["gossip"] | ({} if self.members else {"expect": 1}),
             "service": [
-                {"vip": str(one.vip), "port": one.port, "protocol": one.protocol}
-                | ({"check": one.check} if one.check and self._uses_checks else {})
-                for one in self.services
+                {"vip": str(service.vip), "port": service.port, "protocol": service.protocol}
+                | ({"check": service.check} if service.check and self._uses_checks else {})
+                for service in self.services
             ],
         }
         return _update(self._key_file, self.key) | _update(self.config, HEAD + to_toml(tables))
 
     def write_backends(self, addresses: Sequence[Address]) -> None:
         """Stores the pods' addresses, so that the next agent notices which have gone meanwhile."""
-        _update(self._backends_file, "".join(f"{one}\n" for one in addresses))
+        _update(self._backends_file, "".join(f"{address}\n" for address in addresses))
         self.backends = addresses
 
     def link_drain_file(self, path: Path) -> None:
@@ -115,7 +115,7 @@ class AgentFiles:
         Raises:
             ConfigError: a setting is invalid.
         """
-        gossip = {key: one for key, one in self._tables["gossip"].items() if key != "key_file"}
+        gossip = {key: value for key, value in self._tables["gossip"].items() if key != "key_file"}
         tables = self._tables | {"gossip": gossip | {"insecure": True}}
         return Config.from_dict(tables, label="config", folder=self.config.parent)
 
@@ -141,7 +141,9 @@ def _check_settings(settings: Mapping[str, Any]) -> None:
             "and keys itself; remove it from the chart's `config` value"
         )
     for name, table in settings.items():
-        if not all(isinstance(one, dict) for one in (table if type(table) is list else [table])):
+        if not all(
+            isinstance(entry, dict) for entry in (table if type(table) is list else [table])
+        ):
             raise ConfigError(f"{name} is {table!r}, expected a table")
 
 

@@ -76,7 +76,7 @@ async def expire_leases(client: AsyncClient, log: Logger) -> None:
         while True:
             await asyncio.sleep(STEP_S)
             now = time.monotonic()
-            by_version = {one.metadata.resourceVersion: one for one in leases.all}
+            by_version = {lease.metadata.resourceVersion: lease for lease in leases.all}
             seen_at = {version: seen_at.get(version, now) for version in by_version}
             for version, lease in by_version.items():
                 duration_s = lease.spec and lease.spec.leaseDurationSeconds
@@ -105,7 +105,7 @@ async def _pause_after(error: Exception, log: Logger) -> None:
 async def is_created_by_helm(client: AsyncClient, job: str) -> bool:
     """Returns whether Helm has created a Job, rather than a tool that applies Helm's output."""
     found: Any = await client.get(Job, job)
-    return any("helm" in one.manager.lower() for one in found.metadata.managedFields or ())
+    return any("helm" in entry.manager.lower() for entry in found.metadata.managedFields or ())
 
 
 async def uninstall(client: AsyncClient, log: Logger) -> None:

@@ -39,14 +39,14 @@ def is_stale(node: Node) -> bool:
 def is_announced(node: Node) -> bool:
     """Returns whether the node is up, and has the label of its present boot."""
     conditions = (node.status and node.status.conditions) or ()
-    is_up = any((one.type, one.status) == ("Ready", "True") for one in conditions)
+    is_up = any((condition.type, condition.status) == ("Ready", "True") for condition in conditions)
     return is_up and has_label(node) and not is_stale(node)
 
 
 async def announced_nodes(client: AsyncClient) -> list[Node]:
     """Lists the nodes for which `is_announced` holds."""
     nodes = client.list(Node, labels=LABELLED, chunk_size=PAGE)
-    return [one async for one in nodes if is_announced(one)]
+    return [node async for node in nodes if is_announced(node)]
 
 
 async def set_label(client: AsyncClient, node: Node, is_set: bool) -> None:

@@ -109,21 +109,21 @@ class Mirror(Generic[Object]):
 
     async def _list_and_watch(self) -> None:
         listing = self._client.list(self._kind, chunk_size=PAGE, **self._query)
-        self.objects = objects = {one.metadata.uid: one async for one in listing}
+        self.objects = objects = {resource.metadata.uid: resource async for resource in listing}
         version = listing.resourceVersion
         self._on_change()
         while True:
             watch = self._watch(version)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(WATCH_S), contextlib.aclosing(watch):
-                    async for change, one in watch:
-                        version = one.metadata.resourceVersion
+                    async for change, resource in watch:
+                        version = resource.metadata.resourceVersion
                         if change == "BOOKMARK":
                             continue
                         if change == "DELETED":
-                            objects.pop(one.metadata.uid, None)
+                            objects.pop(resource.metadata.uid, None)
                         else:
-                            objects[one.metadata.uid] = one
+                            objects[resource.metadata.uid] = resource
                         self._on_change()
             self._retry_s = RETRY_MIN_S
 

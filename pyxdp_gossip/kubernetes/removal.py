@@ -43,7 +43,7 @@ async def check(
     if selects(pod, node):
         return False, False
     announced: Any = await labels.announced_nodes(client)
-    remaining = [one.metadata.name for one in announced if selects(pod, one)]
+    remaining = [node.metadata.name for node in announced if selects(pod, node)]
     return True, backends is not None and backends.are_served_by(remaining)
 
 
@@ -63,7 +63,9 @@ def selects(pod: Any, node: Any) -> bool:
 
 
 def _matches(requirements: Iterable[Any] | None, values: Mapping[str, str]) -> bool:
-    return all(_holds(one, values.get(one.key)) for one in requirements or ())
+    return all(
+        _holds(requirement, values.get(requirement.key)) for requirement in requirements or ()
+    )
 
 
 def _holds(requirement: Any, value: str | None) -> bool:

@@ -42,7 +42,7 @@ class Pod:
     def from_environment(cls, variables: Mapping[str, str]) -> Self:
         """Reads the variables that the chart sets. Raises HostError if one is missing."""
         try:
-            name, uid, node = (variables[one] for one in ("POD_NAME", "POD_UID", "NODE_NAME"))
+            name, uid, node = (variables[name] for name in ("POD_NAME", "POD_UID", "NODE_NAME"))
             return cls(name, uid, node, ip_address(variables["NODE_IP"]))
         except (KeyError, ValueError) as error:
             raise HostError(
@@ -89,11 +89,11 @@ class Reports:
         """Makes sure that each skipped Service has an Event with its obstacle."""
         now = time.monotonic()
         self._event_at = {k: at for k, at in self._event_at.items() if now - at < EVENT_INTERVAL_S}
-        for one in skipped:
-            if (one.uid, one.obstacle) not in self._event_at:
-                self._event_at[one.uid, one.obstacle] = now
+        for selection in skipped:
+            if (selection.uid, selection.obstacle) not in self._event_at:
+                self._event_at[selection.uid, selection.obstacle] = now
                 try:
-                    await self._client.create(self._event(one))
+                    await self._client.create(self._event(selection))
                 except ApiError as error:
                     if error.status.code != CONFLICT:
                         raise

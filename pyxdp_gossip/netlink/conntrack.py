@@ -129,14 +129,14 @@ def translated_services(services: Iterable[Service], entries_max: int) -> set[Se
 def translation_targets(services: Iterable[Service], entries_max: int) -> set[Service]:
     """Like `translated_services`, for the services to whose address and port DNAT leads."""
     entries = islice(_entries(DST_NAT, DST_NAT), entries_max)
-    return _among(services, {_tuple(one, TUPLE_REPLY)[1:4] for one in entries})
+    return _among(services, {_tuple(entry, TUPLE_REPLY)[1:4] for entry in entries})
 
 
 def _among(services: Iterable[Service], ends: set[tuple[bytes, bytes, bytes]]) -> set[Service]:
     return {
-        one
-        for one in services
-        if (PROTOCOLS[one.protocol], one.vip.packed, one.port.to_bytes(2)) in ends
+        service
+        for service in services
+        if (PROTOCOLS[service.protocol], service.vip.packed, service.port.to_bytes(2)) in ends
     }
 
 
@@ -274,9 +274,9 @@ class ConntrackListener:
         endpoints = {slot: end for end, slot in reversed(self._slots.items())}
         events = []
         with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-            for one in records:
-                family, slot = one[1], int.from_bytes(one[2:4], sys.byteorder)
-                port, client = one[4:6], one[16:32]
+            for record in records:
+                family, slot = record[1], int.from_bytes(record[2:4], sys.byteorder)
+                port, client = record[4:6], record[16:32]
                 if slot not in endpoints:
                     continue
                 state = _look_up(netlink, family, client, port, *endpoints[slot])

@@ -119,8 +119,8 @@ def parse_netdev_features(message: bytes | memoryview) -> NetdevFeatures:
 def napi_threads(messages: Iterable[memoryview], index: int) -> list[bool | None]:
     """Returns whether each of a device's NAPI instances is threaded, with None for unknown."""
     found: list[bool | None] = []
-    for one in messages:
-        _, values = read(one, GENERIC)
+    for message in messages:
+        _, values = read(message, GENERIC)
         if number(values.get(NAPI_IFINDEX)) == index:
             threaded = values.get(NAPI_THREADED)
             found.append((NAPI_PID in values) or None if threaded is None else any(threaded))

@@ -387,9 +387,9 @@ def link_indexes(limit: int | None) -> list[int]:
 def has_vlans(interface_index: int) -> bool:
     """Returns whether a VLAN device is on top of an interface."""
     return any(
-        number(one.get(IFLA_LINK)) == interface_index
-        and string(nested(one.get(IFLA_LINKINFO)).get(IFLA_INFO_KIND)) == "vlan"
-        for one in _links().values()
+        number(attributes.get(IFLA_LINK)) == interface_index
+        and string(nested(attributes.get(IFLA_LINKINFO)).get(IFLA_INFO_KIND)) == "vlan"
+        for attributes in _links().values()
     )
 
 
@@ -500,7 +500,11 @@ def duplicates(addresses: Collection[Address]) -> set[Address]:
 
     Such an address is configured, but the kernel does not use it, because another host has it.
     """
-    return {one for one in addresses if one.version == 6 and _ipv6_flags(one) & IFA_F_DADFAILED}
+    return {
+        address
+        for address in addresses
+        if address.version == 6 and _ipv6_flags(address) & IFA_F_DADFAILED
+    }
 
 
 def _ipv6_flags(address: Address) -> int:

@@ -86,7 +86,7 @@ class Listeners:
         """Returns the devices of the listeners on the VIP or on `addresses`; 0 means any device."""
         sockets, port = self._sockets(service.protocol), service.port.to_bytes(2)
         forms = *forms_of(service.vip), *addresses
-        return {device for one in forms for device in sockets.get((port, one), ())}
+        return {device for form in forms for device in sockets.get((port, form), ())}
 
 
 def listening_sockets(protocol: str, ports: Collection[int]) -> dict[Endpoint, set[int]]:

@@ -108,7 +108,7 @@ class Destinations:
         host_bits = ADDRESS_BITS[family] - length
         prefixes = self._prefixes.get((family, length))
         if prefixes is None:
-            prefixes = frozenset(one >> host_bits for one in self._bits[family])
+            prefixes = frozenset(bits >> host_bits for bits in self._bits[family])
             self._prefixes[family, length] = prefixes
         return int.from_bytes(values.get(RTA_DST, b""), "big") >> host_bits in prefixes
 
@@ -150,8 +150,8 @@ class NetlinkMonitor(Closing):
         method before querying the route to a new destination, so that no change is missed.
         """
         bits: dict[int, list[int]] = {socket.AF_INET: [], socket.AF_INET6: []}
-        for one in destinations:
-            bits[family_of(one)].append(int(one))
+        for address in destinations:
+            bits[family_of(address)].append(int(address))
         self._destinations = Destinations(bits)
 
     def drain(self) -> frozenset[str]:

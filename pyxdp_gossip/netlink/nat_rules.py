@@ -134,7 +134,9 @@ class Ruleset:
         if summary is not None:
             self._has_dnat = bool(summary)
             return summary
-        if any(_is_dnat_chain(_look_up(*one)) for one in (*first, *self._found, *IPTABLES_CHAINS)):
+        if any(
+            _is_dnat_chain(_look_up(*chain)) for chain in (*first, *self._found, *IPTABLES_CHAINS)
+        ):
             self._has_dnat = True
             return frozenset([generation])
         if may_wait:
@@ -255,7 +257,7 @@ def bridges_translate() -> bool:
     """
     switches = Path("/proc/sys/net/bridge").glob("bridge-nf-call-ip*tables")
     try:
-        return any(one.read_text().strip() == "1" for one in switches) and has_dnat_rules()
+        return any(switch.read_text().strip() == "1" for switch in switches) and has_dnat_rules()
     except OSError as error:
         raise host_error(error, "read the settings of br_netfilter") from error
 
@@ -334,11 +336,11 @@ def _dnat_chains(messages: Iterable[memoryview]) -> Iterator[Chain]:
 
 def _rule_counts(messages: list[memoryview], dnat_chains: list[Chain]) -> RuleCounts:
     tables = {table for _, table, _ in dnat_chains}
-    chains = (values_of(one, HEADERS) for one in messages if tables)
+    chains = (values_of(message, HEADERS) for message in messages if tables)
     return frozenset(
-        (one[CHAIN_TABLE], one[CHAIN_NAME], one[CHAIN_USE])
-        for one in chains
-        if one[CHAIN_TABLE] in tables and (CHAIN_HOOK not in one or _is_dnat_chain(one))
+        (chain[CHAIN_TABLE], chain[CHAIN_NAME], chain[CHAIN_USE])
+        for chain in chains
+        if chain[CHAIN_TABLE] in tables and (CHAIN_HOOK not in chain or _is_dnat_chain(chain))
     )
 
 

@@ -415,10 +415,12 @@ def default_route(version: int, vrf: int = 0, links_max: int | None = None) -> D
         address, best, first = found
         links = dict.fromkeys([first, *sorted({*best.hop_indexes, *link_indexes(links_max)})])
         matches = {index: _match(netlink, address, index) for index in links if index != vrf}
-        routes = {index: one for index, one in matches.items() if one and RANK(one) == RANK(best)}
+        routes = {
+            index: match for index, match in matches.items() if match and RANK(match) == RANK(best)
+        }
         if version == 4 and len(equal := set(routes.values())) > 1:
             best = _first_in_table(netlink, equal, best)
-            routes = {index: one for index, one in routes.items() if one == best}
+            routes = {index: route for index, route in routes.items() if route == best}
     return DefaultRoute(tuple(_names(routes)), best.source)
 
 
@@ -437,7 +439,7 @@ def _first_in_table(netlink: NetlinkSocket, equal: set[RouteReply], best: RouteR
     netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
     entries = islice(netlink.dump(table_request(socket.AF_INET, best.table)), FIRST_ROUTES)
     try:
-        return next((one for _, data in entries if (one := parse_route(data)) in equal), best)
+        return next((route for _, data in entries if (route := parse_route(data)) in equal), best)
     except (NetlinkError, InterruptedDumpError):  # The routes have just changed.
         return best
 

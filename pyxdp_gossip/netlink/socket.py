@@ -126,7 +126,7 @@ def attributes(message: memoryview, offset: int) -> Iterator[tuple[int, memoryvi
 
 def attach_filter(events: socket.socket, program: Sequence[tuple[int, int, int, int]]) -> None:
     """Attaches a classic BPF program, which drops unwanted notifications in the kernel."""
-    code = array("B", b"".join(struct.pack("=HBBI", *one) for one in program))
+    code = array("B", b"".join(struct.pack("=HBBI", *instruction) for instruction in program))
     fprog = struct.pack("HP", len(program), code.buffer_info()[0])
     events.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, fprog)
 

@@ -80,7 +80,7 @@ def routes_of(table: int, *, marked: bool = True) -> list[TableRoute]:
         HostError: The kernel rejected the query.
     """
     found = map(_read, _dump(table))
-    return [one for one in found if (one.protocol == ROUTE_PROTOCOL) == marked]
+    return [route for route in found if (route.protocol == ROUTE_PROTOCOL) == marked]
 
 
 class LocalRoute(NamedTuple):
@@ -112,10 +112,10 @@ def loopback_prefixes() -> list[Prefix]:
     Raises:
         HostError: The kernel rejected the query.
     """
-    on_loopback = (one for one in local_routes() if one.ifindex == LOOPBACK_IFINDEX)
-    found: set[Any] = {one.prefix for one in on_loopback if not one.is_broadcast}
-    wanted = [one for one in found if not (one.is_loopback or one.is_link_local)]
-    by_version = ([one for one in wanted if one.version == version] for version in (4, 6))
+    on_loopback = (route for route in local_routes() if route.ifindex == LOOPBACK_IFINDEX)
+    found: set[Any] = {route.prefix for route in on_loopback if not route.is_broadcast}
+    wanted = [route for route in found if not (route.is_loopback or route.is_link_local)]
+    by_version = ([prefix for prefix in wanted if prefix.version == version] for version in (4, 6))
     return [prefix for some in by_version for prefix in collapse_addresses(some)]
 
 

@@ -123,7 +123,10 @@ class Filter(NamedTuple):
             try:
                 kind = {TCA_KIND: text("bpf")}
                 netlink.request(build_request(RTM_DELTFILTER, NLM_F_ACK, self._header(index), kind))
-                if not (has_ingress_qdisc(index) or any(_filters(index, one) for one in PARENTS)):
+                if not (
+                    has_ingress_qdisc(index)
+                    or any(_filters(index, direction) for direction in PARENTS)
+                ):
                     netlink.request(_clsact(RTM_DELQDISC, 0, index))
             except NetlinkError as error:
                 if error.errno not in NOT_FOUND_ERRNOS:
@@ -138,7 +141,9 @@ class Filter(NamedTuple):
     def _installed_name(self, index: int) -> str | None:
         """Returns the name of the filter with our priority and handle, or None if there is none."""
         filters = _filters(index, self.direction, FILTER_PRIORITY)
-        return next((one.name for one in filters if one.handle == self.handle), None)
+        return next(
+            (tc_filter.name for tc_filter in filters if tc_filter.handle == self.handle), None
+        )
 
 
 def has_ingress_qdisc(interface_index: int) -> bool:
@@ -163,20 +168,27 @@ def has_ingress_qdisc(interface_index: int) -> bool:
 def earlier_filters(interface_index: int, direction: Direction) -> list[str]:
     """Describes the filters that run before this program's filter."""
     earlier = (
-        one
+        tc_filter
         for priority in range(1, FILTER_PRIORITY)
-        for one in _filters(interface_index, direction, priority)
-        if one.handle  # Each priority begins with a header entry, whose handle is 0.
+        for tc_filter in _filters(interface_index, direction, priority)
+        if tc_filter.handle  # Each priority begins with a header entry, whose handle is 0.
     )
-    return sorted({f"{one.name or one.kind} (priority {one.priority})" for one in earlier})
+    return sorted(
+        {
+            f"{tc_filter.name or tc_filter.kind} (priority {tc_filter.priority})"
+            for tc_filter in earlier
+        }
+    )
 
 
 def egress_programs(interface_index: int, name: str) -> dict[int, Filter]:
     """Returns the egress filters with this name, by the ids of their programs."""
     found = (
-        one for one in _filters(interface_index, "egress", FILTER_PRIORITY) if one.name == name
+        tc_filter
+        for tc_filter in _filters(interface_index, "egress", FILTER_PRIORITY)
+        if tc_filter.name == name
     )
-    return {one.program_id: Filter(name, "egress", one.handle) for one in found}
+    return {tc_filter.program_id: Filter(name, "egress", tc_filter.handle) for tc_filter in found}
 
 
 def _clsact(kind: int, flags: int, index: int) -> bytes:
@@ -217,7 +229,10 @@ def _filters(index: int, direction: str, priority: int = 0) -> list[Entry]:
     """
     header = TRAFFIC_CONTROL.pack(0, index, 0, PARENTS[direction], priority << 16)
     try:
-        return [_entry(one) for one in query_all(build_request(RTM_GETTFILTER, NLM_F_DUMP, header))]
+        return [
+            _entry(message)
+            for message in query_all(build_request(RTM_GETTFILTER, NLM_F_DUMP, header))
+        ]
     except NetlinkError as error:
         if error.errno in NOT_FOUND_ERRNOS:
             return []

@@ -117,7 +117,9 @@ class Bgp:
         hops = [hop for route in routes for hop in route.get("nexthops", [route])]
         gateways = {hop.get("gateway") for hop in hops}
         addresses = {host: names.host_address(host) for host in self._box.host_ids}
-        return {host for host, one in addresses.items() if gateways & {one.ipv4, one.ipv6}}
+        return {
+            host for host, address in addresses.items() if gateways & {address.ipv4, address.ipv6}
+        }
 
     def wait_next_hops(self, hosts: Collection[int], vip: str | None = None) -> None:
         """Waits until exactly these hosts are the router's next hops for a VIP.

@@ -158,7 +158,7 @@ class _Counters:
     def add(self, stats: dict[str, Any]) -> None:
         self.strays += int(stats["dataplane"].get("stray_forwarded", 0))
         self.flooded += int(stats["dataplane"].get("miss_flooded", 0))
-        self.kept += sum(one["connections_kept"] for one in stats["services"].values())
+        self.kept += sum(service["connections_kept"] for service in stats["services"].values())
         self.modes.add(str(stats["mode"]))
 
 

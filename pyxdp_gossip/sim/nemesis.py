@@ -68,7 +68,9 @@ class Nemesis:
     def partition(self) -> None:
         hosts = list(self.pop.hosts)
         left = set(self._random.sample(hosts, self._random.randint(1, len(hosts) // 2)))
-        pairs = {(one, two) for one in hosts for two in hosts if (one in left) != (two in left)}
+        pairs = {
+            (first, two) for first in hosts for two in hosts if (first in left) != (two in left)
+        }
         self._block(pairs)
 
     def one_way(self) -> None:
@@ -140,7 +142,7 @@ class Nemesis:
     def leave(self) -> None:
         host = self._some_host(others_min=5)
         if host is not None:
-            for client in [one for one, owner in self.pop.live.items() if owner == host.id]:
+            for client in [client for client, owner in self.pop.live.items() if owner == host.id]:
                 self.pop.close(client, linger=False)
             self.pop.leave(host)
             host.up = False

@@ -444,7 +444,7 @@ class Simulation(VirtualAgents):
 
     def end_sessions(self, host: Host) -> None:
         """Ends all sessions of a crashed host, without any CLOSE event."""
-        for client in [one for one, owner in self.live.items() if owner == host.id]:
+        for client in [client for client, owner in self.live.items() if owner == host.id]:
             del self.live[client]
             self.free_at[client] = self.now + PORT_REUSE_NS
         host.sockets.clear()

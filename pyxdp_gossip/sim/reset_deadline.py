@@ -65,7 +65,7 @@ class ResetDeadline:
             return
         now = self._agents.now
         if not waiting.host.up:  # If no host is up, the client waits until one is.
-            waiting.host = next((one for one in self._hosts.values() if one.up), waiting.host)
+            waiting.host = next((host for host in self._hosts.values() if host.up), waiting.host)
             waiting.since = now
         if not waiting.host.runs or waiting.since < waiting.host.runs_since:
             waiting.since = now  # The deadline counts from the first packet that an agent can see.

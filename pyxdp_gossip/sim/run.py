@@ -107,7 +107,7 @@ class Clients:
             if random.random() < 0.1:
                 pop.packet(client, host)  # This packet belongs to a session that has ended.
             elif client not in pop.reset_deadline and pop.now >= pop.free_at.get(client, 0):
-                self._open(client, [one for one in up if pop.hand_off or not one.draining])
+                self._open(client, [host for host in up if pop.hand_off or not host.draining])
         elif random.random() < 0.2:
             pop.close(client, linger=random.random() < 0.5)
         else:

@@ -207,7 +207,9 @@ def _open_port(
         if not path.sockets:  # There has been a warning.
             return None
         report_destinations(sock)
-        prefixes = [ip_network(f"{one}/0" if one.is_unspecified else one) for one in sources]
+        prefixes = [
+            ip_network(f"{source}/0" if source.is_unspecified else source) for source in sources
+        ]
         return Port(link, sock.getsockname()[1], prefixes, path, sock)
 
 
@@ -215,7 +217,7 @@ def _interface_of(sources: list[IpAddress]) -> str | None:
     own = netlink.interface_with(sources[0])
     if own and own != "lo":
         return own
-    return next(filter(None, (default_interface(one.version) for one in sources)), None)
+    return next(filter(None, (default_interface(source.version) for source in sources)), None)
 
 
 async def _in_thread(open_port: Callable[[], Port | None]) -> Port | None:

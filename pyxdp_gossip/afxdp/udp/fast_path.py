@@ -62,11 +62,11 @@ class UdpFastPath:
 
     def __init__(self, sockets: XskSockets, *, has_all_queues: bool = False) -> None:
         self.sockets, self._has_all_queues = sockets, has_all_queues
-        parts = {one.queue: parts_of(one) for one in sockets}
+        parts = {sock.queue: parts_of(sock) for sock in sockets}
         first = next(iter(parts.values()), None)
         self._receive_path = first.receive_path if first else None
         self.queue_watch = first.queue_watch if first else None
-        self.queues = UdpQueues({queue: one.frame_pool for queue, one in parts.items()})
+        self.queues = UdpQueues({queue: part.frame_pool for queue, part in parts.items()})
         self.leases = self._open_leases(first.link, first.receive_path) if first else UdpLeases()
         self._addresses: BpfMap | None = None
         self._keys: set[bytes] = set()
@@ -130,17 +130,17 @@ class UdpFastPath:
     @property
     def is_open(self) -> bool:
         """Whether another port can use the sockets."""
-        return bool(self.sockets) and all(one.fd >= 0 for one in self.sockets)
+        return bool(self.sockets) and all(sock.fd >= 0 for sock in self.sockets)
 
     def adopt_filter(self) -> None:
         """Makes `serving` maintain the XDP program's filter, which must be a `UdpFilter`.
 
         It removes the ports that a killed process has left on these queues of a shared filter.
         """
-        path, queues = self._receive_path, {one.queue for one in self.sockets}
+        path, queues = self._receive_path, {sock.queue for sock in self.sockets}
         assert path is not None
         self._addresses = addresses = path.maps["addresses"]
-        for key in [one for one in addresses.each_key() if queue_of(one) in queues]:
+        for key in [key for key in addresses.each_key() if queue_of(key) in queues]:
             addresses.delete(key)
 
     @contextmanager
@@ -150,7 +150,7 @@ class UdpFastPath:
         Raises:
             HostError: this process already serves the port, or the kernel refused.
         """
-        keys = address_keys([one.queue for one in self.sockets], port, prefixes)
+        keys = address_keys([sock.queue for sock in self.sockets], port, prefixes)
         with _lock:
             if keys & self._keys:
                 text = f"cannot serve UDP port {port} twice on a queue of {self.sockets.interface}"
@@ -194,7 +194,7 @@ class UdpFastPath:
         with path, LIBXDP:  # The program outlasts the sockets, and no fork inherits a copy.
             try:
                 with sockets, suppress(OSError):
-                    copies.extend(os.dup(one.fd) for one in sockets)
+                    copies.extend(os.dup(sock.fd) for sock in sockets)
             finally:
                 for fd in copies:
                     closer.start(partial(os.close, fd))

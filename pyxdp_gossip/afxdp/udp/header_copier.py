@@ -49,7 +49,7 @@ def _share_link(loaded: BpfObject, ifindex: int, chain: list[int], path: Receive
     """
     if found := _find_copier(loaded, chain):
         program_id, memory = found
-        for _, link in links.links_of(lambda one: one == program_id):
+        for _, link in links.links_of(lambda attached: attached == program_id):
             path.on_exit(link.close, link.close)
             return memory
     link = tcx.attach(None, loaded.program_fd(PROGRAM), ifindex, "egress", tcx.AT_TAIL)

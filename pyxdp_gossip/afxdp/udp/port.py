@@ -57,7 +57,7 @@ class Port:
         self._name = f"{link.name}, UDP port {number}"
         if isinstance(ordinary, StackSockets):
             stack, refusal, senders = ordinary, ordinary.refusal, ordinary.senders
-            receivers = [] if refusal else [one.fileno() for one in ordinary.sockets]
+            receivers = [] if refusal else [sock.fileno() for sock in ordinary.sockets]
         else:
             stack, refusal, senders = None, None, (ordinary.fileno(), ordinary.fileno())
             receivers = [ordinary.fileno()]
@@ -74,7 +74,7 @@ class Port:
             undo.callback(os.close, event_fd)
             self._epoll = undo.enter_context(select.epoll())
             deletions = [] if stack else path.watch_deletions()
-            for fd in (event_fd, *receivers, *deletions, *(one.fileno() for one in self.sockets)):
+            for fd in (event_fd, *receivers, *deletions, *(sock.fileno() for sock in self.sockets)):
                 self._epoll.register(fd, select.EPOLLIN)
             self.native = (UdpPort if stack else UdpEndpoint)(
                 path.queues, path.leases, number, prefixes,
@@ -114,8 +114,8 @@ class Port:
     def check_bound(self) -> None:
         """Raises ValueError if the port is closed, and HostError if the interface was removed."""
         self.fileno()
-        for one in self.sockets:
-            one.check_bound()
+        for sock in self.sockets:
+            sock.check_bound()
 
     def close(self) -> None:
         """Gives the port back to the host. It is safe to call more than once."""

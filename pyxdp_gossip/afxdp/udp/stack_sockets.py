@@ -37,7 +37,11 @@ BIND_HINTS: Final = {
 
 def broadcasts_of(link: netlink.Link) -> list[IpPrefix]:
     """Returns the broadcast addresses that reach an interface."""
-    own = [one.prefix for one in local_routes() if one.is_broadcast and one.ifindex == link.index]
+    own = [
+        route.prefix
+        for route in local_routes()
+        if route.is_broadcast and route.ifindex == link.index
+    ]
     return [*own, ip_network("255.255.255.255")]
 
 
@@ -75,7 +79,7 @@ class StackSockets:
         self.refusal: KernelError | None = None
         with ExitStack() as undo:
             undo.callback(self.close)
-            four, six = ([one for one in prefixes if one.version == n] for n in (4, 6))
+            four, six = ([prefix for prefix in prefixes if prefix.version == n] for n in (4, 6))
             try:
                 self.senders = self._bind_all(four, broadcasts), self._bind_all(six, ())
             except KernelError as error:
@@ -94,11 +98,11 @@ class StackSockets:
         """Binds the addresses of one IP version, and returns a descriptor to send with."""
         if not prefixes:
             return -1
-        if sum(one.num_addresses for one in prefixes) > SOCKETS_MAX:
+        if sum(prefix.num_addresses for prefix in prefixes) > SOCKETS_MAX:
             return self._bind(WILDCARDS[prefixes[0].version])
-        addresses = {address for one in prefixes for address in one}
+        addresses = {address for prefix in prefixes for address in prefix}
         # A link-local socket is bound to its device, so it comes last.
-        sender, *_ = map(self._bind, sorted(addresses, key=lambda one: one.is_link_local))
+        sender, *_ = map(self._bind, sorted(addresses, key=lambda address: address.is_link_local))
         for broadcast in broadcasts:
             self._bind(broadcast[0], self._link.index)
         return sender
@@ -137,17 +141,19 @@ class StackSockets:
     def _on_other_uplink(self, address: IpAddress) -> socket.socket | None:
         """Returns the socket with which this process serves the same VIP on another interface."""
         own = self._namespace, self._link.vrf, self._port
-        others = [one for one in _all if (one._namespace, one._link.vrf, one._port) == own]
-        serving = [one for one in others if address in one._by_address]
-        if serving and all(one._link.index != self._link.index for one in serving):
+        others = [
+            other for other in _all if (other._namespace, other._link.vrf, other._port) == own
+        ]
+        serving = [other for other in others if address in other._by_address]
+        if serving and all(other._link.index != self._link.index for other in serving):
             return serving[0]._by_address[address]
         return None
 
     def close(self) -> None:
         """Closes the sockets."""
         _all.discard(self)
-        for one in self.sockets:
-            one.close()
+        for sock in self.sockets:
+            sock.close()
 
 
 _all: weakref.WeakSet[StackSockets] = weakref.WeakSet()

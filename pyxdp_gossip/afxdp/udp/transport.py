@@ -202,8 +202,8 @@ class XskTransport(asyncio.DatagramTransport, asyncio.Transport):
         self._buffer.clear()
         self._buffered = 0
         self._endpoint.flush()
-        for one in (self._ipsec, self._port, self._sock):
-            one.close()
+        for resource in (self._ipsec, self._port, self._sock):
+            resource.close()
         self._loop.call_soon(self._protocol.connection_lost, None)
 
     def pause_reading(self) -> None:

@@ -50,7 +50,7 @@ class UdpFilter:
 
 def make_udp_filter(link: netlink.Link) -> UdpFilter:
     """Returns an interface's filter. The host's own and broadcast addresses are unusual sources."""
-    sources = [*map(ip_network, UNUSUAL_SOURCES), *(one.prefix for one in local_routes())]
+    sources = [*map(ip_network, UNUSUAL_SOURCES), *(route.prefix for route in local_routes())]
     frame_max = min(link.mtu + ETH_LEN, frame_capacity(frame_size_for(link.mtu)))
     return UdpFilter(link.mac, frame_max, tuple(address_keys([0], 0, sources)))
 
@@ -58,8 +58,8 @@ def make_udp_filter(link: netlink.Link) -> UdpFilter:
 def address_keys(queues: Iterable[int], port: int, prefixes: Iterable[IpPrefix]) -> set[bytes]:
     """Returns the keys that send the datagrams to a port to the sockets of these queues."""
     rows = [
-        (64 + 128 - one.max_prefixlen + one.prefixlen, one.version, _packed(one))
-        for one in prefixes
+        (64 + 128 - prefix.max_prefixlen + prefix.prefixlen, prefix.version, _packed(prefix))
+        for prefix in prefixes
     ]
     return {
         ADDRESS_KEY.pack(length, queue, port, version, address)

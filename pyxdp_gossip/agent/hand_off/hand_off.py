@@ -75,16 +75,17 @@ class HandOff:
         self._followed = self._context.plane.settings.services
         before, services = self._services, self._context.services
         self._services = {
-            slot: one
-            for slot, one in (services.items() if self._rules.is_on else ())
-            if one.forward != "observe" and (one.protocol == "tcp" or one.sessions == "quic")
+            slot: service
+            for slot, service in (services.items() if self._rules.is_on else ())
+            if service.forward != "observe"
+            and (service.protocol == "tcp" or service.sessions == "quic")
         }
         self._serving.servers.watch_closely(
             {service.protocol for service in self._services.values()}
         )
         self._evidence = {
-            slot: one
-            for slot, one in self._evidence.items()
+            slot: evidence
+            for slot, evidence in self._evidence.items()
             if self._services.get(slot) == before[slot]
         }
         self.takers.changed.update(before, self._services)
@@ -135,10 +136,10 @@ class HandOff:
             self._inputs = inputs
             self._write_rules()
             evidence = self._evidence.items()
-            self._offers.has_failure = may_offer and any(one.is_broken for _, one in evidence)
+            self._offers.has_failure = may_offer and any(found.is_broken for _, found in evidence)
             self._offers.change(
-                (slot for slot, one in evidence if may_offer and one.is_working),
-                checked=(slot for slot, one in evidence if one.passes_check),
+                (slot for slot, found in evidence if may_offer and found.is_working),
+                checked=(slot for slot, found in evidence if found.passes_check),
             )
         self._announce_offers(now)
         self.flush()
@@ -148,9 +149,9 @@ class HandOff:
         if now < self._poll_at:
             return
         began = time.thread_time_ns()
-        quic = [slot for slot, one in self._services.items() if one.protocol == "udp"]
+        quic = [slot for slot, service in self._services.items() if service.protocol == "udp"]
         found = udp_services(self._context.plane.maps.by_name, quic)
-        self._unseen = {slot for slot, one in found.items() if not one.answers_quic}
+        self._unseen = {slot for slot, evidence in found.items() if not evidence.answers_quic}
         self._poll_at = now + POLL_SHARE * (time.thread_time_ns() - began)
 
     def _write_rules(self) -> None:
@@ -218,7 +219,7 @@ class HandOff:
         return problems.PROXY_DOWN.faults(services=abbreviate_list(list(down)), reason=reason)
 
     def _failing_takers(self) -> Faults:
-        suspended = [one for one in self._suspensions.current if one[0] in self._services]
+        suspended = [taker for taker in self._suspensions.current if taker[0] in self._services]
         if not suspended:
             return {}
         hosts = abbreviate_list(sorted({f"host {host}" for _, host in suspended}))

@@ -46,7 +46,11 @@ class OwnOffers:
 
     def on_new_clients(self, counts: Mapping[int, int], now: int) -> None:
         """Adds the services' new clients, by slot."""
-        recent = {slot: one for slot, one in self._clients.items() if now - one[1] < IDLE_AFTER_NS}
+        recent = {
+            slot: clients
+            for slot, clients in self._clients.items()
+            if now - clients[1] < IDLE_AFTER_NS
+        }
         added = {slot: (recent.get(slot, (0, 0))[0] + n, now) for slot, n in counts.items()}
         self._clients = recent | added
 

@@ -42,8 +42,14 @@ class Suspensions:
         changed = {taker for taker, end in self.current.items() if now >= end}
         for taker in changed:
             del self.current[taker]
-        self._last = {one: last for one, last in self._last.items() if now < last[1] + LONGEST_NS}
-        failing = [((one.slot, one.host), one.first_ns) for one in failures if _is_failing(one)]
+        self._last = {
+            taker: last for taker, last in self._last.items() if now < last[1] + LONGEST_NS
+        }
+        failing = [
+            ((failure.slot, failure.host), failure.first_ns)
+            for failure in failures
+            if _is_failing(failure)
+        ]
         self._due = {key: self._due.get(key, now + HANDSHAKE_NS) for key in failing}
         for (taker, _), due in self._due.items():
             if now >= due and taker not in self.current and taker not in changed:

@@ -36,9 +36,9 @@ def read_failures(failures: BpfMap, now: int) -> list[TakerFailures]:
     found = []
     for key in set(failures.each_key()):
         value = failures.lookup(key) or bytes(_VALUE.size)
-        one = TakerFailures(*_KEY.unpack(key), *_VALUE.unpack(value))
-        if one.clients and now - one.last_ns < _LIFETIME_NS:
-            found.append(one)
+        entry = TakerFailures(*_KEY.unpack(key), *_VALUE.unpack(value))
+        if entry.clients and now - entry.last_ns < _LIFETIME_NS:
+            found.append(entry)
         else:
             failures.delete(key)
     return found

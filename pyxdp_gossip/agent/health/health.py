@@ -104,7 +104,9 @@ class Health:
             lambda view: {} if view.synced_at is None else nat_ingress.problems(view.now),
             # This check overrides the two above, which have the same code but a vaguer remedy.
             lambda view: default_route.problems(
-                [one.link.name for one in plane.uplinks], view.services, network.underlay.refreshes
+                [uplink.link.name for uplink in plane.uplinks],
+                view.services,
+                network.underlay.refreshes,
             ),
             lambda view: replies.problems(view.now),
             lambda _: self._serving.addresses.problems(self._serving.servers.is_translated),
@@ -176,8 +178,14 @@ class Health:
 
     def failing_udp(self) -> frozenset[Service]:
         """Returns the UDP services whose forwarded datagrams would get no reply here."""
-        down = (one for one, result in self._serving.announcing.results.items() if result.is_down)
-        return frozenset(one for one in (*down, *self.bound_elsewhere) if one.protocol == "udp")
+        down = (
+            service
+            for service, result in self._serving.announcing.results.items()
+            if result.is_down
+        )
+        return frozenset(
+            service for service in (*down, *self.bound_elsewhere) if service.protocol == "udp"
+        )
 
     def update(self, now: int) -> None:
         """Updates the readiness. If a report is due, also runs the checks and sends the report.
@@ -227,7 +235,7 @@ class Health:
     def _follow_peers(self, states: Mapping[int, MemberState]) -> None:
         if states is not self._states:  # `Peers` replaces the mapping at each change.
             self._states = states
-            self._failed_peers = frozenset(one for one in states if states[one] in FAILED_STATES)
+            self._failed_peers = frozenset(host for host in states if states[host] in FAILED_STATES)
 
     def _summary(self) -> object:
         """Returns the state whose changes are reported at once."""

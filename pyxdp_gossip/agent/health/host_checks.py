@@ -153,14 +153,14 @@ class IngressCheck:
         as health checks and containers, are left out.
         """
         opened = (
-            one
-            for one in unpack_records(self._sockets())
-            if one.kind == EventKind.OPEN and one.at > since and one.slot in self._services
+            record
+            for record in unpack_records(self._sockets())
+            if record.kind == EventKind.OPEN and record.at > since and record.slot in self._services
         )
         try:
             indexes = [
-                netlink.gateway_ifindex(one.client, self._services[one.slot].vip, self._vrf)
-                for one in opened
+                netlink.gateway_ifindex(record.client, self._services[record.slot].vip, self._vrf)
+                for record in opened
             ]
         except HostError:  # The route lookup failed; the next check retries it.
             return []
@@ -169,7 +169,7 @@ class IngressCheck:
 
 def clients_unseen(plane: Dataplane, index: int) -> Faults:
     """Describes clients that the XDP program does not see. `index` is their route's interface."""
-    names = " or ".join(one.name for one in plane.uplinks)
+    names = " or ".join(uplink.name for uplink in plane.uplinks)
     if uplink := plane.uplink_at(index):
         if uplink.device.kind == "bridge":
             return problems.CLIENTS_UNSEEN_ON_BRIDGE.faults(interfaces=names)
@@ -190,9 +190,13 @@ def merged_lost(plane: Dataplane, increases: Mapping[str, int]) -> Faults:
     """Describes the loss of merged packets, if the increases of the counters show it."""
     if increases.get("merged_lost", 0) < MERGED_LOST_MIN:
         return {}
-    generic = [one for one in plane.uplinks if plane.attachments.for_uplink(one).mode == "skb"]
-    names = [name for one in generic for name in merging_devices(one.device)]
-    commands = "; ".join(f"ethtool -K {quote(one)} gro off lro off rx-gro-hw off" for one in names)
+    generic = [
+        uplink for uplink in plane.uplinks if plane.attachments.for_uplink(uplink).mode == "skb"
+    ]
+    names = [name for uplink in generic for name in merging_devices(uplink.device)]
+    commands = "; ".join(
+        f"ethtool -K {quote(name)} gro off lro off rx-gro-hw off" for name in names
+    )
     if remedy := _clear_way_to(tc.INGRESS, plane):
         return problems.MERGED_LOST_BEHIND_FILTER.faults(remedy=remedy, commands=commands)
     return problems.MERGED_LOST.faults(commands=commands)
@@ -280,14 +284,16 @@ def bound_elsewhere(
     plane: Dataplane, before: frozenset[Service] = frozenset()
 ) -> frozenset[Service]:
     """Returns the services whose listeners do not get the packets that other hosts forward here."""
-    listeners = Listeners(one.port for one in plane.settings.services)
+    listeners = Listeners(service.port for service in plane.settings.services)
     names = plane.settings.config.host.uplinks
     try:
         return frozenset(
-            one
-            for one in plane.settings.services
-            if listeners.has_bound(one.protocol)
-            and any(listeners.bound_elsewhere(one, uplink.link, names) for uplink in plane.uplinks)
+            service
+            for service in plane.settings.services
+            if listeners.has_bound(service.protocol)
+            and any(
+                listeners.bound_elsewhere(service, uplink.link, names) for uplink in plane.uplinks
+            )
         )
     except HostError:  # The next check retries the query.
         return before

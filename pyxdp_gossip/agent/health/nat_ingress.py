@@ -56,12 +56,18 @@ class NatIngressCheck:
         """Returns the slot and the interface index of each client that XDP cannot see."""
         records, before = self._sample(now), self._last
         self._last = set(map(session_in, records))
-        lasting = (EventRecord.unpack(one) for one in records if session_in(one) in before)
+        lasting = (EventRecord.unpack(record) for record in records if session_in(record) in before)
         services, plane = self._context.services, self._context.plane
         routes = [
-            (one.slot, netlink.gateway_ifindex(one.client, services[one.slot].vip, self._vrf))
-            for one in islice(lasting, ROUTE_LOOKUPS_MAX)
+            (
+                record.slot,
+                netlink.gateway_ifindex(record.client, services[record.slot].vip, self._vrf),
+            )
+            for record in islice(lasting, ROUTE_LOOKUPS_MAX)
         ]
         # br_netfilter translates a packet before the bridge's XDP program runs.
-        seen = {0, *(one.link.index for one in plane.uplinks if one.device.kind != "bridge")}
+        seen = {
+            0,
+            *(uplink.link.index for uplink in plane.uplinks if uplink.device.kind != "bridge"),
+        }
         return [(slot, index) for slot, index in routes if index not in seen]

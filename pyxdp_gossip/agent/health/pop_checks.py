@@ -37,18 +37,20 @@ def _gossip_path(view: HostView) -> str:
 
 
 def _undrained(view: HostView, state: MemberState) -> list[MemberView]:
-    return [one for one in view.members if one.state is state and not one.was_draining]
+    return [member for member in view.members if member.state is state and not member.was_draining]
 
 
 def silent_agents(view: HostView) -> Faults:
     """Finds the hosts that answer probes but send no gossip, unless they were drained."""
     path = _gossip_path(view)
     silent = _undrained(view, MemberState.SILENT)
-    if len(silent) > 1 and not any(one.state in AGENT_RUNNING for one in view.members):
+    if len(silent) > 1 and not any(member.state in AGENT_RUNNING for member in view.members):
         return problems.UNHEARD.faults(count=len(silent), gossip_traffic=path)
     found: Faults = {}
-    for one in silent:
-        found |= problems.AGENT_DOWN.faults_of(one.host, address=one.address, gossip_traffic=path)
+    for member in silent:
+        found |= problems.AGENT_DOWN.faults_of(
+            member.host, address=member.address, gossip_traffic=path
+        )
     return found
 
 
@@ -59,8 +61,8 @@ def dead_hosts(view: HostView) -> Faults:
     """
     found: Faults = {}
     if view.config.gossip.expect is None or 1 + len(view.active) < view.config.gossip.expect:
-        for one in _undrained(view, MemberState.DEAD):
-            found |= problems.HOST_DEAD.faults_of(one.host, address=one.address)
+        for member in _undrained(view, MemberState.DEAD):
+            found |= problems.HOST_DEAD.faults_of(member.host, address=member.address)
     return found
 
 
@@ -76,8 +78,8 @@ def missing_hosts(view: HostView) -> Faults:
 
 def clock_skew(view: HostView) -> Faults:
     """Reports this host's clock as wrong, unless most hosts' clocks agree with it."""
-    ahead_ms = [one.clock_ms for one in view.active if one.report]
-    skewed = [one for one in ahead_ms if abs(one) > CLOCK_SKEW_MAX_MS]
+    ahead_ms = [member.clock_ms for member in view.active if member.report]
+    skewed = [offset for offset in ahead_ms if abs(offset) > CLOCK_SKEW_MAX_MS]
     if not skewed or 2 * len(skewed) < 1 + len(ahead_ms):
         return {}
     smallest = min(skewed, key=abs)
@@ -99,7 +101,11 @@ def too_many_keys(view: HostView) -> Faults:
 def other_keys(view: HostView) -> Faults:
     """Finds the hosts whose keys differ from this host's keys, in content or in order."""
     own = fingerprint(view.keys)
-    hosts = [str(one.host) for one in view.active if one.report and one.report.keys not in (0, own)]
+    hosts = [
+        str(member.host)
+        for member in view.active
+        if member.report and member.report.keys not in (0, own)
+    ]
     return problems.KEYS_DIFFER.faults(ids=", ".join(hosts)) if hosts else {}
 
 
@@ -126,9 +132,9 @@ def other_flood_groups(view: HostView) -> Faults:
     """Finds the hosts whose flood group differs from this host's, so that they miss its floods."""
     own = str(view.config.gossip.flood_group or "")
     hosts = [
-        str(one.host)
-        for one in view.active
-        if one.report and one.report.flood_group not in ("", own)
+        str(member.host)
+        for member in view.active
+        if member.report and member.report.flood_group not in ("", own)
     ]
     if not own or not hosts:
         return {}

@@ -56,16 +56,16 @@ def pop_problems(host: int, own: Iterable[Problem], members: Iterable[MemberView
             running. Such a report is reworded to say that the peer receives no gossip from here.
     """
     missed = [kind.code.format(host=host) for kind in (AGENT_DOWN, HOST_DEAD)]
-    found = {(one.host, one.code): one for one in own}
+    found = {(problem.host, problem.code): problem for problem in own}
     for member in members:
         if member.report is None or member.state not in AGENT_RUNNING:
             continue
         report = member.report
-        for one in report.details or ():
-            if one.code in missed:
+        for detail in report.details or ():
+            if detail.code in missed:
                 text, remedy = AGENT_DOWN_ABOUT_THIS_HOST.describe(peer=member.host)
-                one = replace(one, text=text, remedy=remedy)
-            found.setdefault((one.host, one.code), one)
+                detail = replace(detail, text=text, remedy=remedy)
+            found.setdefault((detail.host, detail.code), detail)
         if report.details is None and report.problems:
             text, remedy = UNNAMED.describe(count=report.problems)
             unnamed = Problem(UNNAMED.code, text, remedy, report.wall_ms / 1000, member.host)

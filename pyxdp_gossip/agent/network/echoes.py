@@ -95,7 +95,7 @@ class Echoes:
     def problems(self, now: int) -> Faults:
         """Describes the hosts whose forwarded packets do not arrive here."""
         tests = self._tests.items()
-        self._tests = {host: one for host, one in tests if now - one.tried_at < EXPIRY_NS}
+        self._tests = {host: test for host, test in tests if now - test.tried_at < EXPIRY_NS}
         found: Faults = {}
         for host, test in self._tests.items():
             if test.tries > TRIES:

@@ -127,7 +127,7 @@ class InterfaceMonitor:
         """
         device = self._uplink.device
         devices = (device, *netlink.xdp_ports(device))
-        names = [one.name for one in devices if one.kind in LOSES_PROGRAM_ON_RESET]
+        names = [device.name for device in devices if device.kind in LOSES_PROGRAM_ON_RESET]
         if not names:
             return
         changes = sum(netlink.link(name).carrier_changes for name in names)

@@ -62,7 +62,9 @@ class Network:
                 InterfaceMonitor(uplink, address, plane, self.gossip, self._interface_changed)
                 for uplink in plane.uplinks
             ]
-            queues = [RxQueueMonitor(one, plane, log, context.publish) for one in plane.uplinks]
+            queues = [
+                RxQueueMonitor(uplink, plane, log, context.publish) for uplink in plane.uplinks
+            ]
             secrets = [key.secret for key in gossip.keys] or [INSECURE_SECRET]
             self._routing = enter(
                 closing(Routing(plane, address, secrets, self.changes.set_destinations))
@@ -74,7 +76,10 @@ class Network:
             overhead = config.dataplane.tunnel.overhead(address.version)
             self.probes = Probes(self.probe_socket, self._routing, overhead)
             self.echoes = Echoes(self.probes.request_echo)
-            programs, adopted = plane.program_config, (one.host for one in plane.adopted_hosts)
+            programs, adopted = (
+                plane.program_config,
+                (adopted.host for adopted in plane.adopted_hosts),
+            )
             self.inbound = InboundPaths(programs.set_path_mtu, programs.path_mtu, adopted)
             self.peers = Peers(config, address, self._routing, self.gossip, self.inbound, log)
             self.discovery = enter(MemberDiscovery(MemberSource(gossip, address.version)))

@@ -106,7 +106,7 @@ class Peers:
         self._inbound.forget(host)
         self._fits_mss_to_paths.pop(host, None)
         self._unreachable.pop(host, None)
-        self.states = {one: state for one, state in self.states.items() if one != host}
+        self.states = {other: state for other, state in self.states.items() if other != host}
         self._log.info("member forgotten", peer=host)
         self._routing.remove(host)
         self._update_destinations()
@@ -217,8 +217,12 @@ class Peers:
         the configured members, even if nothing has been received from them yet.
         """
         if self._configured is not None:
-            known = [one for one in self._latest.values() if one.state is not MemberState.LEFT]
-            self._gossip.set_destinations([*self._configured, *[one.address for one in known]])
+            known = [
+                member for member in self._latest.values() if member.state is not MemberState.LEFT
+            ]
+            self._gossip.set_destinations(
+                [*self._configured, *[member.address for member in known]]
+            )
 
     def reachable(self, host: int) -> MemberChanged | None:
         """Returns a host's latest event if the host is active, and None otherwise.

@@ -53,7 +53,7 @@ _peer_address = lru_cache(PEERS_MAX)(ip_address)
 @lru_cache(PEERS_MAX)
 def _path_probes(path: PeerPath, tries_sizes: bool, echo: Echo) -> tuple[str, list[bytes]]:
     """Returns the address of a host, and the payloads of its path probes."""
-    smaller = (one for one in PATH_SIZES if one < path.mtu) if tries_sizes else ()
+    smaller = (size for size in PATH_SIZES if size < path.mtu) if tries_sizes else ()
     sizes = [*smaller, path.mtu] if path.mtu else []
     version = path.address.version
     return str(path.address), [

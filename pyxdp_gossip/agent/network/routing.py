@@ -152,12 +152,14 @@ class Routing:
         if peer:
             self.remove(host)
         # A dead machine may have returned with a different host id.
-        self._dead = {one: at for one, at in self._dead.items() if one != host and at != address}
+        self._dead = {
+            other: at for other, at in self._dead.items() if other != host and at != address
+        }
         if len(self._peers) + len(self._dead) >= PEERS_MAX and self._dead:
             self.remove(next(iter(self._dead)))
         self._accept(host, address)
         self._peers[host] = _Peer(address, tunnel_port, self.probe_cookie(address))
-        self._watch(one.address for one in self._peers.values())
+        self._watch(peer.address for peer in self._peers.values())
         self._update_path(host)
 
     def _accept(self, host: int, address: Address) -> None:
@@ -184,9 +186,9 @@ class Routing:
             return
         self._dataplane.peers.set_template(host, None)
         self._release(peer.neighbour)
-        for other, one in self._peers.items():
-            if one.address == peer.address:  # The machine has returned with a different host id.
-                self._accept(other, one.address)
+        for other, known in self._peers.items():
+            if known.address == peer.address:  # The machine has returned with a different host id.
+                self._accept(other, known.address)
                 return
         self._dead[host] = peer.address
         if len(self._dead) > DEAD_PEERS_MAX:
@@ -250,7 +252,7 @@ class Routing:
         group = config.gossip.flood_group
         links = _existing_links(self._dataplane.uplinks)
         link = links[0]
-        self.mtu, self._vrf = min(one.mtu for one in links), link.vrf
+        self.mtu, self._vrf = min(link.mtu for link in links), link.vrf
         if group is None:
             if link.mac != self._mac:
                 self._dataplane.program_config.set_own_mac(link.mac)
@@ -296,7 +298,7 @@ class Routing:
 
     def _set_flood_copies(self) -> None:
         self._dataplane.peers.set_flood_copies(
-            one for one, peer in self._peers.items() if peer.needs_flood_copy
+            host for host, peer in self._peers.items() if peer.needs_flood_copy
         )
 
     def _try_refresh_peer(self, host: int) -> None:
@@ -317,7 +319,7 @@ class Routing:
         template = None
         uplink = self._dataplane.uplink_at(hop.interface_index) if hop else None
         if hop is not None and uplink is None:
-            names = " or ".join(one.name for one in self._dataplane.uplinks)
+            names = " or ".join(uplink.name for uplink in self._dataplane.uplinks)
             advice = advice_for_route(self._dataplane.settings.config, hop.interface_index)
             self.error = (
                 f"the route to host {host} at {peer.address} does not use {names}, so only the "

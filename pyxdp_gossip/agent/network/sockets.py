@@ -367,13 +367,13 @@ class ProbeSocket(Closing):
         self._random_bytes = bytearray()
         try:
             for _ in range(PROBE_PORTS):
-                one = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-                self._sockets[one.fileno()] = one
-                one.setsockopt(level, option, PMTUDISC_PROBE)
-                set_buffers(one, receive=PROBE_BUFFER, send=PROBE_BUFFER)
-                bind_to_vrf(one, vrf)
-                bind_local(one, address, 0)
-                self._epoll.register(one, select.EPOLLIN)
+                sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+                self._sockets[sock.fileno()] = sock
+                sock.setsockopt(level, option, PMTUDISC_PROBE)
+                set_buffers(sock, receive=PROBE_BUFFER, send=PROBE_BUFFER)
+                bind_to_vrf(sock, vrf)
+                bind_local(sock, address, 0)
+                self._epoll.register(sock, select.EPOLLIN)
             self._ports = tuple(self._sockets.values())
         except OSError as error:
             self.close()
@@ -417,8 +417,8 @@ class ProbeSocket(Closing):
     def close(self) -> None:
         """Closes the sockets."""
         self._epoll.close()
-        for one in self._sockets.values():
-            one.close()
+        for sock in self._sockets.values():
+            sock.close()
 
 
 # A forked child has no agent, and must not keep the port bound.

@@ -68,7 +68,7 @@ class Underlay:
     @property
     def is_up(self) -> bool:
         """Whether at least one interface is up."""
-        return any(one.state is InterfaceState.UP for one in self._interfaces)
+        return any(interface.state is InterfaceState.UP for interface in self._interfaces)
 
     @property
     def needs_refresh(self) -> bool:
@@ -76,13 +76,13 @@ class Underlay:
 
         The agent must then poll, because each can end without a netlink notification.
         """
-        any_gone = any(one.state is InterfaceState.GONE for one in self._interfaces)
+        any_gone = any(interface.state is InterfaceState.GONE for interface in self._interfaces)
         return self._has_failed or not self._routing.complete or any_gone
 
     @property
     def lacks_program(self) -> bool:
         """Whether another tool has detached an XDP program. Netlink does not report this change."""
-        return any(one.lacks_program for one in self._interfaces)
+        return any(interface.lacks_program for interface in self._interfaces)
 
     def may_refresh(self, now: int) -> bool:
         """Returns whether the rate limit allows another refresh; `now` is in ns."""
@@ -132,17 +132,17 @@ class Underlay:
     def problems(self) -> Faults:
         """Returns the current faults, by problem code."""
         found: Faults = {}
-        misconfigured = [one.fault for one in self._interfaces if any(one.fault)]
-        others = [one for one in self._interfaces if not any(one.fault)]
-        down = [one.name for one in others if one.state is InterfaceState.DOWN]
-        gone = [one.name for one in others if one.state is InterfaceState.GONE]
+        misconfigured = [interface.fault for interface in self._interfaces if any(interface.fault)]
+        others = [interface for interface in self._interfaces if not any(interface.fault)]
+        down = [other.name for other in others if other.state is InterfaceState.DOWN]
+        gone = [other.name for other in others if other.state is InterfaceState.GONE]
         if misconfigured:
             found[problems.INTERFACE_WRONG.code] = misconfigured[0]
         if gone:
             found |= problems.INTERFACE_DELETED.faults(interfaces=" and ".join(gone))
         elif down:
             found[problems.INTERFACE_DOWN.code] = interfaces_down(down)
-        elif fault := next(filter(None, (one.fault for one in self._queues)), None):
+        elif fault := next(filter(None, (monitor.fault for monitor in self._queues)), None):
             found[problems.NO_AF_XDP.code] = fault
         return found
 
@@ -153,8 +153,8 @@ class Underlay:
         """
         return {
             "interface": self._interfaces[0].state.value,
-            "interfaces": {one.name: one.state.value for one in self._interfaces},
-            "interface_lost": sum(one.losses for one in self._interfaces),
-            "interface_downs": sum(one.downs for one in self._interfaces),
-            "interface_queue_changes": sum(one.changes for one in self._queues),
+            "interfaces": {interface.name: interface.state.value for interface in self._interfaces},
+            "interface_lost": sum(interface.losses for interface in self._interfaces),
+            "interface_downs": sum(interface.downs for interface in self._interfaces),
+            "interface_queue_changes": sum(monitor.changes for monitor in self._queues),
         }

@@ -163,7 +163,11 @@ class TickleScheduler:
             (self._packets.tickle_known, due.to_tickle),
             (self._packets.revert_backoff_many, due.to_retransmit),
         ):
-            clients = (one for one in each_record(records) if needs_reminder(one[1], key_in(one)))
+            clients = (
+                record
+                for record in each_record(records)
+                if needs_reminder(record[1], key_in(record))
+            )
             yield from paced(partial(send, services=services), clients, FOLLOW_UPS_PER_S)
 
     def _tickle_forwarded(self, hosts: set[int], services: bytes, failed_at: int) -> Job:
@@ -186,7 +190,7 @@ class TickleScheduler:
         is_quiet = partial(self._maps.lost_clients.is_quiet, since=failed_at)
         send = partial(self._packets.tickle_known, services=services)
         for pause in (DELAYS_NS[0] / NS_PER_S, 0):
-            records = [one for one in records if is_quiet(one[1], key_in(one))]
+            records = [record for record in records if is_quiet(record[1], key_in(record))]
             yield from paced(send, records, self._forwarded_per_s())
             yield pause
 
@@ -206,7 +210,7 @@ class TickleScheduler:
         for pause_ns in (*DELAYS_NS, 0):
             for family in self._tables:
                 send = partial(self._packets.tickle_all, family, services=services)
-                keys = (key_in(one) for one in records if one[1] == family)
+                keys = (key_in(record) for record in records if record[1] == family)
                 yield from paced(send, keys, TICKLES_PER_S)
             yield pause_ns / NS_PER_S
 

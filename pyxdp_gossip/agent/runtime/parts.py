@@ -47,7 +47,7 @@ class Parts:
         config, enter = settings.config, stack.enter_context
         self.pins_lock = enter(closing(FolderLock(config.dataplane.pins)))
         self.drain_file = DrainFile(config, log)
-        repin.repin(config, [Uplink(one).device.index for one in config.host.uplinks])
+        repin.repin(config, [Uplink(name).device.index for name in config.host.uplinks])
         self.dataplane = plane = enter(Dataplane(settings))
         startup.log_adoption(plane, log)
         services = plane.settings.by_slot

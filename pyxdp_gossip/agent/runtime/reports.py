@@ -24,5 +24,7 @@ def collect_counters(parts: Parts, synced: Synced | None) -> dict[str, Any]:
         "gossip": asdict(parts.core.counters),
         "socket": asdict(parts.network.gossip.counters),
         "table": {"v4": len(plane.table4), "v6": len(plane.table6)},
-        "services": {str(one): asdict(found) for one, found in plane.reports.outcomes().items()},
+        "services": {
+            str(service): asdict(found) for service, found in plane.reports.outcomes().items()
+        },
     }

@@ -61,7 +61,7 @@ def collect_status(parts: Parts) -> Status:
         "attached": plane.mode,
         "forwarding": plane.forwarding,
         "pins": str(view.config.dataplane.pins),
-        "members": [_member(parts, one) for one in view.members],
+        "members": [_member(parts, member) for member in view.members],
         "services": list(_services(parts, view, verdict.only_here)),
         "problems": list(map(_problem, problems)),
         "pop_problems": list(map(_problem, pop_problems(host, problems, view.members))),
@@ -130,11 +130,11 @@ def _services(parts: Parts, view: HostView, only_here: Container[int]) -> Iterat
         yield keys
 
 
-def _problem(one: Problem) -> ProblemStatus:
+def _problem(problem: Problem) -> ProblemStatus:
     return {
-        "code": one.code,
-        "text": one.text,
-        "remedy": one.remedy,
-        "since": one.since,
-        "host": one.host,
+        "code": problem.code,
+        "text": problem.text,
+        "remedy": problem.remedy,
+        "since": problem.since,
+        "host": problem.host,
     }

@@ -103,7 +103,7 @@ class Announcing:
         """
         wanted = tuple(services)
         before, previous = self._announcer, self._checker
-        settings = config, wanted, [one.check for one in wanted]
+        settings = config, wanted, [service.check for service in wanted]
         if settings == self._settings:
             return
         if before and not config:

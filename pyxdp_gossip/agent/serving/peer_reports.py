@@ -36,7 +36,7 @@ class PeerReports:
     def peers(self, members: Iterable[MemberView], request: int) -> list[Peer]:
         """Returns the active members. `request` numbers this host's pending drain, or is 0."""
         self._older_before, self._older = self._older, {}
-        return [self._peer(one, request) for one in members if one.state.active]
+        return [self._peer(member, request) for member in members if member.state.active]
 
     def _peer(self, member: MemberView, request: int) -> Peer:
         is_running, serving = _is_up_to_date(member), member.serving
@@ -67,7 +67,7 @@ class PeerReports:
     def _derive_states(self, member: MemberView, named: set[str], unnamed: int) -> bytes:
         """Derives what an older peer serves from its offers, or else from its problems."""
         # A peer that lacks more services than it names, and than this host, may lack any.
-        broken_here = sum(one.is_broken for one in self._evidence.values())
+        broken_here = sum(evidence.is_broken for evidence in self._evidence.values())
         may_lack_any = unnamed and len(named) + unnamed > broken_here
         states = bytearray(1 + max(self._services, default=-1))
         for slot, service in self._services.items():

@@ -74,7 +74,9 @@ class Serving:
         self._inputs: object = None
         # `Announcing` starts a thread, so it is created after everything else that can fail.
         self.announcing = Announcing(config, vrf, context.log)
-        self.readiness.was_announced = any(one.metric for one in self.announcing.routes.values())
+        self.readiness.was_announced = any(
+            route.metric for route in self.announcing.routes.values()
+        )
 
     def close(self) -> None:
         """Ends the proxy's health checks. The announced routes stay."""
@@ -156,11 +158,13 @@ class Serving:
         if observed == self.observed:
             return
         self.observed = observed
-        self.evidence = {slot: self._evidence_of(slot, one) for one, slot in slots.items()}
+        self.evidence = {slot: self._evidence_of(slot, service) for service, slot in slots.items()}
         self._reports = PeerReports(dict(self._context.services), self.evidence)
         self._services = tuple(
-            ServiceFacts(slots.get(one), one.vip, self._accepts(one), results.get(one))
-            for one in (slots if announcing.services is None else announcing.services)
+            ServiceFacts(
+                slots.get(service), service.vip, self._accepts(service), results.get(service)
+            )
+            for service in (slots if announcing.services is None else announcing.services)
         )
 
     def _evidence_of(self, slot: int, service: Service) -> Evidence:
@@ -221,8 +225,8 @@ class Serving:
     def problems(self, now: int) -> Faults:
         """Returns the current faults, by problem code."""
         found, routes = self.announcing.problems(now), self.decision.routes
-        down = (one for one, result in self.announcing.results.items() if result.is_down)
-        unexpected = {one.vip for one in down if not self.is_in_maintenance(one)}
+        down = (service for service, result in self.announcing.results.items() if result.is_down)
+        unexpected = {service.vip for service in down if not self.is_in_maintenance(service)}
         if vips := [vip for vip, route in routes.items() if route.is_failing and vip in unexpected]:
             first = routes[vips[0]]
             kind = (

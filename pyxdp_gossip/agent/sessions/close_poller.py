@@ -44,8 +44,8 @@ class ClosePoller:
     def forget(self, records: bytes) -> None:
         """Stops polling the sessions of these records, because their close was reported."""
         if self._live:
-            for one in each_record(records):
-                self._live.pop(session_in(one), None)
+            for record in each_record(records):
+                self._live.pop(session_in(record), None)
 
     def has(self, record: bytes) -> bool:
         """Returns whether the session of a record is being polled."""
@@ -57,7 +57,7 @@ class ClosePoller:
 
     def drop_slots(self, slots: Collection[int]) -> None:
         """Stops polling the sessions of removed services."""
-        for session in [one for one in self._live if slot_of(one) in slots]:
+        for session in [session for session in self._live if slot_of(session) in slots]:
             del self._live[session]
 
     def poll(self, now: int) -> bytes:
@@ -71,10 +71,10 @@ class ClosePoller:
             batch = list(islice(self._live, POLL_BATCH))
             if not batch:
                 break
-            for one in batch:
-                self._live.move_to_end(one)
+            for session in batch:
+                self._live.move_to_end(session)
             try:
-                ended = self._find_closed([close_record(one, now) for one in batch], now)
+                ended = self._find_closed([close_record(session, now) for session in batch], now)
             except (HostError, OSError):
                 if not any(found):
                     raise

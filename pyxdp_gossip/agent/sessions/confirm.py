@@ -99,11 +99,11 @@ def confirm(
     # The hosts that failed to reply. Later batches skip them, to avoid a timeout in every batch.
     unresponsive: set[int] = set()
     for start in range(0, len(queries), BATCH):
-        batch = [one for one in queries[start : start + BATCH] if one[0] not in unresponsive]
+        batch = [query for query in queries[start : start + BATCH] if query[0] not in unresponsive]
         for _ in range(TRIES):
-            left = [one for one in batch if one not in answers]
+            left = [query for query in batch if query not in answers]
             waiting = dict(zip(left, send(left), strict=True))
             wait(waiting.values(), TIMEOUT_NS / NS_PER_S)
-            answers.update((one, got.result()) for one, got in waiting.items() if got.done())
+            answers.update((query, got.result()) for query, got in waiting.items() if got.done())
         unresponsive.update(host for host, record in batch if (host, record) not in answers)
-    return [answers.get(one) for one in queries]
+    return [answers.get(query) for query in queries]

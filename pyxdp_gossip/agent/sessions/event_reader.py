@@ -134,7 +134,9 @@ class EventReader:
             ]
         claims = by_kind.get(EventKind.CLAIM, b"")
         if claims and self._udp.is_drained(now):
-            claims = b"".join(one for one in each_record(claims) if slot_in(one) in self._tcp)
+            claims = b"".join(
+                record for record in each_record(claims) if slot_in(record) in self._tcp
+            )
         for record in each_record(claims):
             if is_nat_in(record):
                 self._nat.add(record)
@@ -217,9 +219,13 @@ class EventReader:
 
     def change_services(self, services: Mapping[int, Service]) -> None:
         """Sets the services, by slot."""
-        self._tcp = {slot: one for slot, one in services.items() if one.protocol == "tcp"}
+        self._tcp = {
+            slot: service for slot, service in services.items() if service.protocol == "tcp"
+        }
         self._udp_slots = services.keys() - self._tcp.keys()
-        self._nat.change_services({(one.vip, one.port): slot for slot, one in self._tcp.items()})
+        self._nat.change_services(
+            {(service.vip, service.port): slot for slot, service in self._tcp.items()}
+        )
 
     def drop_slots(self, slots: Collection[int]) -> None:
         """Stops following the sessions of removed services."""
@@ -234,7 +240,7 @@ class EventReader:
 
         Their conntrack entries stay, so a packet from the router is still delivered.
         """
-        gone = frozenset(one.packed for one in addresses)
+        gone = frozenset(address.packed for address in addresses)
         if gone != self._nat.gone:
             self._dataplane.maps.set_gone_backends(addresses)
             self._nat.gone = gone
@@ -274,7 +280,9 @@ class EventReader:
             if self._dataplane.reports.is_limited_to_cgroup:
                 self._close_poller.add(each_record(records))
             elif any(records[NEEDS_POLLING_AT::RECORD]):
-                self._close_poller.add(one for one in each_record(records) if needs_polling_in(one))
+                self._close_poller.add(
+                    record for record in each_record(records) if needs_polling_in(record)
+                )
             yield ownership.reconcile_sockets(records)
         has_rules = cache(netlink.has_dnat_rules)  # A session may have outlived its rule.
         for records in self._nat.read_all(now, self._on_orphans):

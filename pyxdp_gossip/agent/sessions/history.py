@@ -127,7 +127,7 @@ class HistoryRecorder:
     def record_resets(self, records: bytes) -> None:
         """Appends the agent's `struct xg_event` records of kind RESET, with the current time."""
         at = store.tai_ns()
-        self._append(b"".join(one._replace(at=at).pack() for one in unpack_records(records)))
+        self._append(b"".join(record._replace(at=at).pack() for record in unpack_records(records)))
 
     def on_member_changed(self, event: MemberChanged) -> None:
         """Records that another host has died, left or returned."""
@@ -210,7 +210,7 @@ def as_json(own_host: int, own: store.SearchResult, pending: PendingHistoryQuery
             {
                 "host": host,
                 "begins": begins_ms / 1000,
-                "events": [anomaly_dict(one) for one in events],
+                "events": [anomaly_dict(event) for event in events],
             }
             for host, (begins_ms, events) in sorted(found.items())
         ],

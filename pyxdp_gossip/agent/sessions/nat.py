@@ -75,10 +75,12 @@ class NatSessions:
         for records in chain(
             self._listener.dump(now, self.gone), self._listener.dump_rewritten(now)
         ):
-            opened = [one for one in each_record(records) if one[0] == EventKind.OPEN]
+            opened = [record for record in each_record(records) if record[0] == EventKind.OPEN]
             for record in opened:
                 self.add(record)
-            if orphans := b"".join(one for one in each_record(records) if one[0] != EventKind.OPEN):
+            if orphans := b"".join(
+                record for record in each_record(records) if record[0] != EventKind.OPEN
+            ):
                 self._close_poller.forget(orphans)
                 on_orphans(orphans)
             yield b"".join(opened)
@@ -91,9 +93,9 @@ class NatSessions:
         """
         parts = islice(self._listener.dump(now, self.gone), SAMPLE_PARTS)
         return [
-            one
-            for one in each_record(b"".join(parts))
-            if one[0] == EventKind.OPEN and not self._close_poller.has(one)
+            record
+            for record in each_record(b"".join(parts))
+            if record[0] == EventKind.OPEN and not self._close_poller.has(record)
         ]
 
     def read(self, now: int) -> bytes:

@@ -52,9 +52,9 @@ class UdpSessions:
     def initial_sessions(self, now: int) -> bytes:
         """Returns OPEN records for the sessions that began before this agent started."""
         slots = {
-            (one.port.to_bytes(2, "big"), _folded(one)): slot
-            for slot, one in self._services.items()
-            if one.sessions in REPLY_TRACKED_SESSIONS
+            (service.port.to_bytes(2, "big"), _folded(service)): slot
+            for slot, service in self._services.items()
+            if service.sessions in REPLY_TRACKED_SESSIONS
         }
         records = []
         for key in self._answered().each_key() if slots else ():
@@ -104,7 +104,7 @@ class UdpSessions:
 
     def drop_slots(self, slots: Collection[int]) -> None:
         """Stops following the sessions of removed services."""
-        for session in [one for one in self._check_at if slot_of(one) in slots]:
+        for session in [session for session in self._check_at if slot_of(session) in slots]:
             del self._check_at[session]
 
     def poll(self, now: int) -> bytes:

@@ -85,10 +85,10 @@ def assess_command(
                 else min(POLL_INTERVAL_S, begin + seconds - time.monotonic())
             )
             is_over = timeout_s <= 0 or signal.sigtimedwait(signals, timeout_s) is not None
-            for one in capture.read():
-                if selected_services[one.slot].protocol == "udp" and one.at < quic_since:
+            for reset in capture.read():
+                if selected_services[reset.slot].protocol == "udp" and reset.at < quic_since:
                     continue
-                assessment.add((one.address, one.client_port, one.slot), one.at)
+                assessment.add((reset.address, reset.client_port, reset.slot), reset.at)
             assessment.close_burst(None if is_over else time.monotonic_ns())
             for change in () if as_json else assessment.changes[printed:]:
                 print_change(change)
@@ -123,7 +123,7 @@ def select_targets(
     if config is not None:
         loaded = Config.load(config, with_keys=False)
         interfaces = interfaces or with_interface(loaded).host.uplinks
-        found += [one for one in loaded.services if has_connections(one)]
+        found += [service for service in loaded.services if has_connections(service)]
     if not interfaces or not found:
         raise click.UsageError("Specify either --config, or --interface and VIP:PORT.")
     return interfaces, found
@@ -170,8 +170,8 @@ def result_dict(assessment: Assessment, elapsed_s: float, lost: int) -> dict[str
         "connections": assessment.at_changes,
         "others": assessment.others,
         "changes": [
-            {"at": wall_time(one.began_at).isoformat(), "connections": one.connections}
-            for one in assessment.changes
+            {"at": wall_time(change.began_at).isoformat(), "connections": change.connections}
+            for change in assessment.changes
         ],
         "lost": lost,
     }

@@ -69,8 +69,8 @@ def examine(context: CheckContext) -> list[Finding]:
     for name in context.other_interfaces:
         uplink_context = build_context(context.path, name)
         found += [
-            replace(one, check=f"{one.check} ({name})")
-            for one in _findings(uplink_context, UPLINK_CHECKS)
+            replace(finding, check=f"{finding.check} ({name})")
+            for finding in _findings(uplink_context, UPLINK_CHECKS)
         ]
     return found
 

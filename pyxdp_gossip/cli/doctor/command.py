@@ -51,18 +51,18 @@ def doctor_command(config: Path | None, interface: str | None, json_path: Path |
     check_outputs(json_file(json_path), config=config)
     context = build_context(config, interface)
     findings = examine(context)
-    states = Counter(one.state for one in findings)
+    states = Counter(finding.state for finding in findings)
     worst = next(name for name in ("problem", "warning", "ok") if states[name])
     if json_path != STDOUT:
         if config is None and interface is None:
             click.echo(NO_CONFIG)
-        for one in findings:
-            click.echo(printable(str(one)))
+        for finding in findings:
+            click.echo(printable(str(finding)))
         click.echo(", ".join(format_count(states[name], name) for name in ("problem", "warning")))
     if json_path:
         report = {
             "status": worst,
-            "findings": [asdict(one) for one in findings],
+            "findings": [asdict(finding) for finding in findings],
             **context.features.as_dict(),
         }
         write_json(json_path, report)

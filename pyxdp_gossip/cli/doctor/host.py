@@ -46,8 +46,8 @@ def kernel(context: CheckContext) -> Iterator[Finding]:
 
 def features(context: CheckContext) -> Iterator[Finding]:
     """Reports each kernel feature. The configuration decides how severe a missing feature is."""
-    for one in context.features.all:
-        yield _feature(context, one)
+    for feature in context.features.all:
+        yield _feature(context, feature)
     found = context.features
     if context.link is not None:
         mode = found.auto or "a mode that cannot be predicted"

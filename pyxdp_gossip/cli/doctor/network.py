@@ -47,7 +47,7 @@ def interface(context: CheckContext) -> Iterator[Finding]:
             yield Finding("interface", "problem", text, remedy)
         return
     if link is None:
-        existing = ", ".join(one for _index, one in socket.if_nameindex())
+        existing = ", ".join(name for _index, name in socket.if_nameindex())
         new_name = interface_hint.find_renamed(context.config) if context.config else ""
         remedy = (
             interface_hint.advice_to_use(new_name, uplinks)
@@ -103,7 +103,7 @@ def paths(context: CheckContext) -> Iterator[Finding]:
     config, link, own = context.config, context.link, context.address
     if config is None or link is None or own is None:
         return
-    peers = [one.address for one in config.peers]
+    peers = [peer.address for peer in config.peers]
     for other in dict.fromkeys([*context.members.addresses, *peers]):
         if other == own:
             continue
@@ -176,16 +176,16 @@ def services(context: CheckContext) -> Iterator[Finding]:
         yield Finding("services", "problem", *NO_SERVICES.describe())
     link = context.link
     vrf = link.vrf if link else 0
-    vips = dict.fromkeys(one.vip for one in context.config.services)
+    vips = dict.fromkeys(service.vip for service in context.config.services)
     local = netlink.local_addresses(vips, vrf)
     duplicates = netlink.duplicates(vips.keys() - local)
-    yield from _vip_findings([one for one in vips if one in local], "ok", "is local")
+    yield from _vip_findings([vip for vip in vips if vip in local], "ok", "is local")
     if duplicates:
         yield Finding(
             "vip", "problem", *host_faults.duplicate([v for v in vips if v in duplicates])
         )
     device = socket.if_indextoname(vrf) if vrf else "lo"
-    missing = [one for one in vips if one not in local and one not in duplicates]
+    missing = [vip for vip in vips if vip not in local and vip not in duplicates]
     if missing and netlink.has_dnat_rules():
         yield from _vip_findings(
             missing, "ok", "is not a local address, so a NAT rule must translate it"
@@ -218,21 +218,21 @@ def _vip_findings(
 
 def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Finding]:
     elsewhere = served_elsewhere(config.services, config.host.uplinks, link.vrf if link else 0)
-    for one, reason in elsewhere.items():
-        yield Finding("listener", "problem", *host_faults.served_elsewhere(one, reason))
-    listeners = Listeners(one.port for one in config.services)
+    for service, reason in elsewhere.items():
+        yield Finding("listener", "problem", *host_faults.served_elsewhere(service, reason))
+    listeners = Listeners(service.port for service in config.services)
     nat_scope = cache(dnat_scope)
     served: list[Service] = []
     behind_nat: list[Service] = []
     unserved: list[Service] = []
-    for one in config.services:
-        if one in elsewhere:
+    for service in config.services:
+        if service in elsewhere:
             continue
-        if not listeners.serve(one):
-            (behind_nat if nat_scope().concerning(one) else unserved).append(one)
+        if not listeners.serve(service):
+            (behind_nat if nat_scope().concerning(service) else unserved).append(service)
         # The `settings` check reports a listener that is bound to another device.
-        elif link is None or not listeners.bound_elsewhere(one, link, config.host.uplinks):
-            served.append(one)
+        elif link is None or not listeners.bound_elsewhere(service, link, config.host.uplinks):
+            served.append(service)
     for line in summarize(served):
         yield Finding("listener", "ok", f"{line} has a listener")
     for line in summarize(behind_nat):
@@ -240,13 +240,13 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
         yield Finding("listener", "ok", text)
     unattended = _unattended_vips(config, link) if unserved and link else set()
     # One table often lists TCP and UDP for all its ports, although only some have a UDP server.
-    working = {one.vip for one in served}
+    working = {service.vip for service in served}
     refused = dict.fromkeys(
-        one
-        for one in unserved
-        if one.vip in unattended
-        and one.check != "none"
-        and (one.protocol == "tcp" or one.vip not in working)
+        service
+        for service in unserved
+        if service.vip in unattended
+        and service.check != "none"
+        and (service.protocol == "tcp" or service.vip not in working)
     )
     for line in summarize(list(refused)):
         text = (
@@ -254,7 +254,7 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
             "off or withdraw the VIP"
         )
         yield Finding("listener", "problem", text, "start the proxy and the agent")
-    for line in summarize([one for one in unserved if one not in refused]):
+    for line in summarize([service for service in unserved if service not in refused]):
         yield Finding("listener", "warning", *host_faults.no_listener([line]))
 
 
@@ -268,7 +268,7 @@ def _unattended_vips(config: Config, link: netlink.Link) -> set[Address]:
         return set()
     if config.announce:
         return {route.address for route in routes_of(config.announce.table)}
-    return {one.vip for one in config.services} if has_pins else set()
+    return {service.vip for service in config.services} if has_pins else set()
 
 
 def settings(context: CheckContext) -> Iterator[Finding]:
@@ -298,7 +298,7 @@ def _findings_of(check: Check, setup: Setup) -> list[Finding]:
     if not faults and check.ok_text and (setup.config or not check.needs_config):
         return [Finding(check.name, "ok", check.ok_text)]
     state: State = "problem" if check.breaks_connections else "warning"
-    return [Finding(check.name, state, one.text, one.remedy) for one in faults]
+    return [Finding(check.name, state, fault.text, fault.remedy) for fault in faults]
 
 
 def program(context: CheckContext) -> Iterator[Finding]:

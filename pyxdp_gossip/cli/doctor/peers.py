@@ -101,7 +101,9 @@ def others(context: CheckContext) -> Iterator[Finding]:
         yield _evaluate_peer(config, host, reply, link.vrf, link.mtu, own)
     replied = {reply.address for reply in replies.hosts.values()} | set(replies.refused)
     silent = [
-        str(one) for one in context.members.addresses if str(one) not in replied and one != own
+        str(address)
+        for address in context.members.addresses
+        if str(address) not in replied and address != own
     ]
     port = config.gossip.port
     if silent:
@@ -124,9 +126,11 @@ def others(context: CheckContext) -> Iterator[Finding]:
 def _replies_from_status(status: Status) -> PeerReplies:
     """Extracts the alive and draining members from the agent's status."""
     return PeerReplies({
-        one["host"]: PeerReply(one["address"], one["key"], answered=True, clock_ms=one["clock_ms"])
-        for one in status["members"]
-        if one["state"] in ("alive", "draining")
+        member["host"]: PeerReply(
+            member["address"], member["key"], answered=True, clock_ms=member["clock_ms"]
+        )
+        for member in status["members"]
+        if member["state"] in ("alive", "draining")
     })  # fmt: skip
 
 

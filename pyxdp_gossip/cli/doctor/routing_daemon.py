@@ -52,14 +52,14 @@ def announced(context: CheckContext) -> Iterator[Finding]:
         yield Finding("announce", "warning", text, f"start a routing daemon; {EXAMPLES}")
         return
     routes = routes_of(table)
-    names = " and ".join(sorted({NAMES[one.name] for one in daemons}))
+    names = " and ".join(sorted({NAMES[daemon.name] for daemon in daemons}))
     if not routes:
         text = (
             f"{names} is running; whether it imports routing table {table} cannot be checked while "
             "the table has no VIP"
         )
         yield Finding("announce", "ok", text)
-    elif any(_has_route(one, routes[0]) for one in daemons):
+    elif any(_has_route(daemon, routes[0]) for daemon in daemons):
         text = f"{names} imports routing table {table}: {format_count(len(routes), 'VIP')}"
         yield Finding("announce", "ok", text)
     else:

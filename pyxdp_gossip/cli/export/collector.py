@@ -151,11 +151,15 @@ def _status_metrics(status: Status) -> Iterator[Metric]:
         "Clients whose host is dead or unreachable, and that have not been reset yet. Zero values "
         "are omitted."
     )
-    waiting = ((one["host"], one["waiting"]) for one in status["members"] if one.get("waiting"))
+    waiting = (
+        (member["host"], member["waiting"]) for member in status["members"] if member.get("waiting")
+    )
     yield _gauges("clients_waiting", text, "peer", waiting)
-    clocks = [one["clock_ms"] for one in status["members"] if one.get("clock_ms") is not None]
+    clocks = [
+        member["clock_ms"] for member in status["members"] if member.get("clock_ms") is not None
+    ]
     if clocks:
         text = "How far this host's clock is ahead of the median of the others."
         yield _gauge("clock_offset_seconds", text, -median(clocks) / 1000)
     text = "Problems of this host, as `pyxdp-gossip status` shows them."
-    yield _gauges("problem", text, "code", ((one["code"], 1) for one in status["problems"]))
+    yield _gauges("problem", text, "code", ((problem["code"], 1) for problem in status["problems"]))

@@ -42,7 +42,7 @@ class FilteredCollector(Collector):
         for family in self._metrics():
             if not self._names or family.name in self._names:
                 yield family
-            elif samples := [one for one in family.samples if one.name in self._names]:
+            elif samples := [sample for sample in family.samples if sample.name in self._names]:
                 part = Metric(family.name, family.documentation, family.type)
                 part.samples = samples
                 yield part

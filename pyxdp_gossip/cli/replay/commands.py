@@ -131,12 +131,13 @@ def explain_command(
         found = [(packet, explain_frame(first_segment(packet, mtu))) for packet in packets]
     if as_json:
         rows = [
-            explanation_dict(one) | {"by": by, "cut": packet.is_truncated} for packet, one in found
+            explanation_dict(explanation) | {"by": by, "cut": packet.is_truncated}
+            for packet, explanation in found
         ]
         click.echo(json.dumps(rows[0] if len(rows) == 1 else rows))
         return
     click.echo(f"Based on {by.replace(OFFLINE, ', not on a live host')}.")
-    for index, (packet, one) in enumerate(found, 1):
+    for index, (packet, explained) in enumerate(found, 1):
         if len(found) > 1:
             click.echo(f"\nPacket {index} of {len(found)}:")
         if packet.is_truncated:
@@ -145,7 +146,7 @@ def explain_command(
             )
         if first_segment(packet, mtu) is not packet:
             click.echo(f"The frame was merged by an offload such as GRO. It {FIRST_SEGMENT}.")
-        click.echo(str(one))
+        click.echo(str(explained))
 
 
 def read_standard_input() -> str:

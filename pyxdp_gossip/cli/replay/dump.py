@@ -49,21 +49,21 @@ def state_of(live: LiveTables, sessions_max: int) -> dict[str, Any]:
         "host": {"id": live.host, "address": own, "mac": mac.hex(":")} | _hand_off(live.hand_off),
         "tunnel": tunnel,
         "service": [
-            {"vip": str(one.vip), "port": one.port, "protocol": one.protocol}
-            | ({"quic": True} if one.quic else {})
-            | ({"forward": "observe"} if one.forward == "observe" else {})
-            | ({"sessions": one.sessions} if one.sessions else {})
+            {"vip": str(service.vip), "port": service.port, "protocol": service.protocol}
+            | ({"quic": True} if service.quic else {})
+            | ({"forward": "observe"} if service.forward == "observe" else {})
+            | ({"sessions": service.sessions} if service.sessions else {})
             | _rule(live.hand_off, slot)
-            for slot, one in services.items()
+            for slot, service in services.items()
         ],
         "quic": [
             {
-                "config_id": one.config_id,
-                "server_id_length": one.server_id_length,
-                "nonce_length": one.nonce_length,
+                "config_id": layout.config_id,
+                "server_id_length": layout.server_id_length,
+                "nonce_length": layout.nonce_length,
             }
-            | ({"key": one.key.hex()} if one.key else {})
-            for one in live.quic
+            | ({"key": layout.key.hex()} if layout.key else {})
+            for layout in live.quic
         ],
         "peer": peers,
         "session": list(_sessions(live, services, sessions_max)),
@@ -72,7 +72,7 @@ def state_of(live: LiveTables, sessions_max: int) -> dict[str, Any]:
 
 def _hand_off(rules: HandOffRules) -> dict[str, Any]:
     """Returns the [host] keys of the hand-off."""
-    keys = {"hand_off": True, "hand_off_exempt": [str(one) for one in rules.exempt]}
+    keys = {"hand_off": True, "hand_off_exempt": [str(prefix) for prefix in rules.exempt]}
     return {key: value for key, value in keys.items() if value and rules.is_on}
 
 

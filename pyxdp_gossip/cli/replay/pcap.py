@@ -134,8 +134,8 @@ class Capture(Closing):
         """Returns up to `limit` more frames. The list is empty at the end or after an error."""
         found: list[Captured] = []
         try:
-            for one in self._frames:
-                found.append(one)
+            for frame in self._frames:
+                found.append(frame)
                 if len(found) >= limit:
                     break
         except _DamagedError as error:
@@ -250,8 +250,13 @@ def _packet(
     number, *_, high, low, captured_len, wire_len = struct.unpack_from(f"{order}{layout}IIII", body)
     if 20 + captured_len > len(body):
         raise IndexError
-    one = interfaces[number]
-    return one.link, body[20 : 20 + captured_len], wire_len, one.since_1970(high << 32 | low)
+    interface = interfaces[number]
+    return (
+        interface.link,
+        body[20 : 20 + captured_len],
+        wire_len,
+        interface.since_1970(high << 32 | low),
+    )
 
 
 def _peek(file: IO[bytes]) -> bytes:

@@ -305,10 +305,10 @@ def state_of_config(config: Config, address: Address) -> PopState:
         )
 
     peers = []
-    for one in config.peers:
-        to = source.same_family("[peer] address", one.address)
-        headers = source.headers(to, one.mac, source.mtu, cookie(address, to))
-        peers.append(Peer(one.id, to, headers, accepted(to)))
+    for listed in config.peers:
+        to = source.same_family("[peer] address", listed.address)
+        headers = source.headers(to, listed.mac, source.mtu, cookie(address, to))
+        peers.append(Peer(listed.id, to, headers, accepted(to)))
     group = flood = None
     if config.gossip.flood_group is not None:
         group = source.same_family("[gossip] flood_group", config.gossip.flood_group)
@@ -402,7 +402,7 @@ def _hand_off(host: TableReader, services: Iterable[TableReader]) -> HandOffRule
     if len(exempt) > EXEMPT_MAX:
         raise host.error("hand_off_exempt", f"{len(exempt)} prefixes", f"at most {EXEMPT_MAX}")
     rules.set_exempt(exempt)
-    refusals = choice(*(one.name.lower() for one in Refusal))
+    refusals = choice(*(refusal.name.lower() for refusal in Refusal))
     for slot, table in enumerate(services):
         rules.set_refusal(slot, Refusal[table.get("refusal", refusals, "none").upper()])
         rules.set_takers(slot, table.get("takers", integers(0, HOST_ID_MAX, TAKERS_MAX), ()))

@@ -49,7 +49,7 @@ class NodeKernel:
 
     def has_unknown_data_plane(self, services: Collection[Service]) -> bool:
         """Returns whether neither kube-proxy nor a listener serves one of the services."""
-        listeners = Listeners(one.port for one in services)
+        listeners = Listeners(service.port for service in services)
         return not all(map(listeners.serve, services)) and not may_have_kube_proxy()
 
 
@@ -79,7 +79,7 @@ def controlled(settings: Path | None, log: Logger, *, keep_all: bool) -> Iterato
         # Write the previous pod's files again, because the operator's settings and the node's
         # routes may have changed.
         refused = kernel.unreachable(files.services)
-        files.services = [one for one in files.services if one not in refused]
+        files.services = [service for service in files.services if service not in refused]
         try:
             files.write()
         except OSError as error:

@@ -118,7 +118,9 @@ def _head(now: Sample, delta: Statistics | None, seconds: float) -> list[str]:
 
 
 def _hosts(status: Status, order: str) -> Table:
-    return Table(HOST_COLUMNS, [_host(one) for one in sorted(hosts_of(status), key=ORDERS[order])])
+    return Table(
+        HOST_COLUMNS, [_host(member) for member in sorted(hosts_of(status), key=ORDERS[order])]
+    )
 
 
 def _host(host: Row) -> Sequence[str]:
@@ -131,12 +133,15 @@ def _services(now: Sample, counters: Statistics, delta: Statistics, seconds: flo
 
     The column "kept" counts the connections whose packets other hosts have forwarded.
     """
-    kept = {one["service"]: one.get("connections_kept") for one in now.status.get("services", ())}
+    kept = {
+        service["service"]: service.get("connections_kept")
+        for service in now.status.get("services", ())
+    }
     rows = [
         (delta.services.get(service, counts), counts, service)
         for service, counts in counters.services.items()
     ]
-    rows.sort(key=lambda row: [-one.strays - one.misses for one in row[:2]])
+    rows.sort(key=lambda row: [-counts.strays - counts.misses for counts in row[:2]])
     return Table(
         SERVICE_COLUMNS,
         [

@@ -81,7 +81,7 @@ def _take_over(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHost
     """Prepares adopted maps for this agent, and returns the hosts whose templates stay in use."""
     peers = maps.by_name["peers"]
     hosts = active_hosts(peers, maps.owners, maps.slots, settings)
-    slots = {one.host: one.template for one in hosts if one.template is not None}
+    slots = {adopted.host: adopted.template for adopted in hosts if adopted.template is not None}
     flood = maps.config.flood_template
     if settings.config.gossip.flood_group is not None and flood != NO_TEMPLATE:
         slots[FLOOD] = flood
@@ -99,8 +99,8 @@ def _remove_other_hosts(
 
     This host's sockets are scanned again later. Until then, each packet causes a socket lookup.
     """
-    known = {one.host for one in kept}
-    addresses = {one.address for one in kept}
+    known = {adopted.host for adopted in kept}
+    addresses = {adopted.address for adopted in kept}
     for host in range(HOST_MAX + 1):
         _, flags, index = owners.state(host)
         if flags:

@@ -50,9 +50,9 @@ def copy_pinned(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHos
         peers, owners = pinned("peers"), OwnerStates(memory=pinned("owners").contents())
         templates = TemplateSlots(memoryview(pinned("templates").contents()))
         hosts = active_hosts(peers, owners, templates, settings)
-        maps.by_name["peers"].copy_from(peers, (packed16(one.address) for one in hosts))
-        for one in hosts:
-            maps.owners.activate(one.host)
+        maps.by_name["peers"].copy_from(peers, (packed16(adopted.address) for adopted in hosts))
+        for adopted in hosts:
+            maps.owners.activate(adopted.host)
 
         # A session's key has the slot of its service, so the services must keep their slots.
         services = read_services(pinned("services").contents())
@@ -63,9 +63,9 @@ def copy_pinned(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHos
                 copy_sessions(old, table, settings.sessions_max[family])
 
         # Without its row, a server would not count as a QUIC server until its next handshake.
-        slots = (one.slot.to_bytes(4, sys.byteorder) for one in ServiceStruct.iter_unpack(services))
+        slots = (row.slot.to_bytes(4, sys.byteorder) for row in ServiceStruct.iter_unpack(services))
         maps.by_name["udp_services"].copy_from(pinned("udp_services"), slots)
-    return tuple(replace(one, template=None) for one in hosts)
+    return tuple(replace(adopted, template=None) for adopted in hosts)
 
 
 def _open_table(array: BpfMap, family: int, owners: OwnerStates) -> SessionTable:

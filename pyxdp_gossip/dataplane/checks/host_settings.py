@@ -108,7 +108,7 @@ def mtu(setup: Setup) -> Iterator[SettingFault]:
         return
     name, size = setup.uplink.name, setup.uplink.link.mtu
     plane, devices = setup.config.dataplane, _native_devices(setup)
-    advice = max((mtu_advice(one, setup.mode) for one in devices), default="")
+    advice = max((mtu_advice(device, setup.mode) for device in devices), default="")
     limit = largest_mtu(devices)
     if fault := small_mtu(plane, name, size, size, setup.version, advice, mtu_max=limit):
         yield SettingFault(*fault, {"mtu": size})
@@ -117,7 +117,9 @@ def mtu(setup: Setup) -> Iterator[SettingFault]:
 def egress_hook(setup: Setup) -> Iterator[SettingFault]:
     """Checks for a qdisc or a filter that is in the way of the egress program, before Linux 6.6."""
     has_mss = setup.config is not None and setup.config.dataplane.mss is not None
-    is_needed = has_mss or any(one.sessions in REPLY_TRACKED_SESSIONS for one in setup.services)
+    is_needed = has_mss or any(
+        service.sessions in REPLY_TRACKED_SESSIONS for service in setup.services
+    )
     if is_needed and (remedy := tc.EGRESS.obstacle(setup.uplink.device.index)):
         what = "[dataplane] mss" if has_mss else "the tracking of UDP sessions"
         yield SettingFault(f"{what} may not work on {setup.uplink.device.name}", remedy)
@@ -235,7 +237,7 @@ def zero_copy(setup: Setup) -> Iterator[SettingFault]:
 
 def bound_listeners(setup: Setup) -> Iterator[SettingFault]:
     """Checks for listeners that are bound to a device on which not all strays arrive."""
-    listeners, name = Listeners(one.port for one in setup.services), setup.uplink.name
+    listeners, name = Listeners(service.port for service in setup.services), setup.uplink.name
     uplinks = setup.config.host.uplinks if setup.config else ()
     for service in setup.services:
         if index := listeners.bound_elsewhere(service, setup.uplink.link, uplinks):
@@ -276,7 +278,7 @@ def reverse_path_filter(setup: Setup) -> Iterator[SettingFault]:
     (Documentation/networking/ip-sysctl.rst).
     """
     name = setup.uplink.name
-    if max(_sysctl(f"conf/{one}/rp_filter") or 0 for one in ("all", name)) == 1:
+    if max(_sysctl(f"conf/{scope}/rp_filter") or 0 for scope in ("all", name)) == 1:
         yield SettingFault(
             "strict reverse path filtering drops a client's packets unless the route back to the "
             f"client uses {name}",
@@ -332,4 +334,4 @@ CHECKS: Final = (
 
 def checks_of(*, is_first: bool) -> list[Check]:
     """Returns the checks for an interface. Only the first interface gets the host-wide checks."""
-    return [one for one in CHECKS if is_first or not one.is_host_wide]
+    return [check for check in CHECKS if is_first or not check.is_host_wide]

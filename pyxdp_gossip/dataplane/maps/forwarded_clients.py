@@ -44,7 +44,7 @@ def recently_forwarded(
     with maps["retransmits"].memory() as memory:
         entries = memoryview(memory[:]).cast("Q")
     ages = ((_age(entry, now), index) for index, entry in enumerate(entries) if entry)
-    oldest_first = sorted((one for one in ages if one[0] <= RECENT_TICKS), reverse=True)
+    oldest_first = sorted((aged for aged in ages if aged[0] <= RECENT_TICKS), reverse=True)
     newest = {
         (index // ENTRIES_PER_LINE, entries[index] % (1 << TAG_BITS)): entries[index]
         for _, index in oldest_first

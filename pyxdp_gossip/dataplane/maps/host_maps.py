@@ -158,22 +158,24 @@ class HostMaps:
     @staticmethod
     def _load_egress(maps: Mapping[str, BpfMap]) -> BpfObject:
         # The program reads no session table, so it gets none that it would keep alive.
-        shared = {name: one for name, one in maps.items() if not name.startswith("sessions")}
+        shared = {
+            name: bpf_map for name, bpf_map in maps.items() if not name.startswith("sessions")
+        }
         return BpfObject("egress", shared=shared)
 
     def _keep_maps(self, maps: Iterable[BpfMap]) -> None:
         """Enters maps into `by_name`, with descriptors that do not depend on their BPF object."""
-        for one in maps:
-            if old := self.by_name.get(one.name):
-                os.dup2(one.fd, old.fd, inheritable=False)
-            fd = old.fd if old else os.dup(one.fd)
-            self.by_name[one.name] = BpfMap(
-                one.name, fd, one.max_entries, one.value_size, one.key_size
+        for bpf_map in maps:
+            if old := self.by_name.get(bpf_map.name):
+                os.dup2(bpf_map.fd, old.fd, inheritable=False)
+            fd = old.fd if old else os.dup(bpf_map.fd)
+            self.by_name[bpf_map.name] = BpfMap(
+                bpf_map.name, fd, bpf_map.max_entries, bpf_map.value_size, bpf_map.key_size
             )
 
     def _close_objects(self) -> None:
-        for one in self.by_name.values():
-            os.close(one.fd)
+        for bpf_map in self.by_name.values():
+            os.close(bpf_map.fd)
         for loaded in filter(None, (self.egress, self.redirect)):
             loaded.close()
 
@@ -197,7 +199,9 @@ class HostMaps:
         service needs them. The new XDP object gets new UDP maps, and shares all other maps.
         """
         self._capacities |= udp_maps.capacities(settings)
-        kept = {name: one for name, one in self.by_name.items() if name not in udp_maps.NAMES}
+        kept = {
+            name: bpf_map for name, bpf_map in self.by_name.items() if name not in udp_maps.NAMES
+        }
         with contextlib.ExitStack() as unused:
             redirect = self._load_redirect(NO_MAPS, kept)
             unused.callback(redirect.close)
@@ -214,7 +218,7 @@ class HostMaps:
         Another thread may call this method, as long as no map is replaced meanwhile.
         """
         name = f"sessions{family}"
-        kept = {one.name: one for one in self.by_name.values() if one.name != name}
+        kept = {bpf_map.name: bpf_map for bpf_map in self.by_name.values() if bpf_map.name != name}
         with contextlib.ExitStack() as unused:
             redirect = self._load_redirect(NO_MAPS, kept, sizes={name: buckets + 1})
             unused.callback(redirect.close)
@@ -261,7 +265,7 @@ class HostMaps:
         an extension nor the target of its tail call has that flag. The dispatcher alone decides
         whether the program gets multi-buffer frames.
         """
-        own = {name: one for name, one in self.by_name.items() if name != next_program.NAME}
+        own = {name: bpf_map for name, bpf_map in self.by_name.items() if name != next_program.NAME}
         return self._load_redirect(
             NO_MAPS, own, for_dispatcher=True, clears_attach_type=clears_attach_type
         )
@@ -294,7 +298,9 @@ class HostMaps:
     def set_gone_backends(self, addresses: Collection[Address]) -> None:
         """Makes the programs refuse the strays whose conntrack entries lead to these addresses."""
         gone = self.by_name["gone_backends"]
-        wanted = {one.packed.ljust(16, b"\0") for one in islice(addresses, gone.max_entries)}
+        wanted = {
+            address.packed.ljust(16, b"\0") for address in islice(addresses, gone.max_entries)
+        }
         present = set(gone.each_key())
         for key in present - wanted:
             gone.delete(key)

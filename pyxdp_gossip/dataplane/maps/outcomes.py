@@ -115,8 +115,8 @@ class OutcomeCounter:
         # If the map is empty, return early, which saves one system call for each closed session.
         if next(self._strayed.each_key(), None) is None:
             return
-        for one in EventStruct.iter_unpack(records):
-            self._strayed.delete(_key_of(one))
+        for event in EventStruct.iter_unpack(records):
+            self._strayed.delete(_key_of(event))
 
 
 def _key_of(event: EventStruct) -> bytes:

@@ -92,7 +92,7 @@ def assign_slots(
     Free slots are taken round robin, starting after the slot `last`. A freed slot is thus reused as
     late as possible, when no queued event or delayed datagram refers to it any more.
     """
-    used = {present[one] for one in services if one in present}
+    used = {present[service] for service in services if service in present}
     order = ((last + step) % SERVICES_MAX for step in range(1, SERVICES_MAX + 1))
     free = (slot for slot in order if slot not in used)
-    return {one: present[one] if one in present else next(free) for one in services}
+    return {service: present[service] if service in present else next(free) for service in services}

@@ -46,7 +46,7 @@ class UdpService(NamedTuple):
 
 def is_needed(settings: DataplaneSettings) -> bool:
     """Returns whether any service has sessions that can only be learned from its replies."""
-    return any(one.sessions in REPLY_TRACKED_SESSIONS for one in settings.services)
+    return any(service.sessions in REPLY_TRACKED_SESSIONS for service in settings.services)
 
 
 def capacities(settings: DataplaneSettings) -> dict[str, int]:

@@ -47,4 +47,4 @@ def _records(reader: io.FileIO) -> Iterator[bytes]:
         # `read` then returns None, and the next read continues from there.
         while (part := reader.read(READ_BYTES)) != b"":
             # Empty records stand for other sockets (csrc/bpf/lib/socket_iter.h).
-            yield b"".join([one for one in each_record(part or b"") if one[0]])
+            yield b"".join([record for record in each_record(part or b"") if record[0]])

@@ -21,7 +21,7 @@ def pop_arrivals(memory: memoryview) -> tuple[dict[int, int], bool, bool]:
     clients, has_opening, has_other = _RESULTS.unpack_from(memory)
     memory[:_RESULTS_BYTES] = bytes(_RESULTS_BYTES)
     counts = re.finditer(rb"[^\0]", clients) if has_opening else ()
-    return {one.start(): one[0][0] for one in counts}, bool(has_opening), bool(has_other)
+    return {match.start(): match[0][0] for match in counts}, bool(has_opening), bool(has_other)
 
 
 def named_sources(memory: memoryview, now: int) -> dict[str, list[str]]:

@@ -71,7 +71,7 @@ class Peers:
             self.drop_peer(host)
         self._maps.by_name["peers"].update(packed16(address), peer_struct(host, cookies).pack())
         # The machine at this address may have had a different host id before.
-        self._addresses = {one: at for one, at in self._addresses.items() if at != address}
+        self._addresses = {host: at for host, at in self._addresses.items() if at != address}
         self._addresses[host] = address
 
     def drop_peer(self, host: int) -> None:

@@ -201,7 +201,7 @@ class FailureDetector:
         for a former id, and so make that id active again.
         """
         members = self._members.at_address(address)
-        if any(one.agent_is_running for one in members):
+        if any(member.agent_is_running for member in members):
             for member in members:
                 self._members.forget(member.host)
 

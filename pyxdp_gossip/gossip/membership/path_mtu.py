@@ -101,10 +101,14 @@ class PathProber:
         """Probes each member, and reports the members whose probes are missing."""
         if now < self._next_at:
             return
-        peers = [one for one in self._members if one.agent_is_running and one.supports_path_probes]
+        peers = [
+            member
+            for member in self._members
+            if member.agent_is_running and member.supports_path_probes
+        ]
         interval = self._interval_ns = max(INTERVAL_NS, INTERVAL_PER_HOST_NS * len(peers))
         self._next_at = self._clock.beat_in(interval, now)
-        for host in self._paths.keys() - {one.host for one in peers}:
+        for host in self._paths.keys() - {peer.host for peer in peers}:
             self._forget(host)
         rows, probed = [], []
         for member in peers:
@@ -133,7 +137,7 @@ class PathProber:
             if path.announced != largest:
                 path.announced = largest
                 path.received_at = {
-                    one: at for one, at in path.received_at.items() if one <= largest
+                    size: at for size, at in path.received_at.items() if size <= largest
                 }
             path.received_at[size] = now
 

@@ -128,8 +128,10 @@ class Reports:
     def members(self) -> list[MemberView]:
         """Returns a view of every known member, sorted by host id."""
         views = []
-        self._latest = {host: one for host, one in self._latest.items() if self._members.get(host)}
-        for member in sorted(self._members, key=lambda one: one.host):
+        self._latest = {
+            host: latest for host, latest in self._latest.items() if self._members.get(host)
+        }
+        for member in sorted(self._members, key=lambda view: view.host):
             report, key, offsets = self._latest.get(member.host, (None, 0, ()))
             views.append(
                 MemberView(

@@ -152,7 +152,9 @@ class DuplicateIdDetector:
         for entry in members.entries:
             if entry.host != self._local.host or entry.address == self._local.address:
                 continue
-            if not (self._heartbeats.joined and any(one.has_snapshot for one in self._members)):
+            if not (
+                self._heartbeats.joined and any(member.has_snapshot for member in self._members)
+            ):
                 self._stop((str(entry.address), entry.tunnel_port))
 
     def _stop(self, other: Endpoint) -> None:

@@ -80,12 +80,12 @@ class ServiceExchange:
     def change(self, services: Mapping[int, Service], now: int) -> None:
         """Replaces and announces this host's services. Sessions of removed ones are dropped."""
         before = self.service_map.services
-        if removed := [slot for slot, one in before.items() if services.get(slot) != one]:
+        if removed := [slot for slot, service in before.items() if services.get(slot) != service]:
             # The CLOSE records for the removed services are sent before the new service list,
             # because the peers need the old list to translate the records.
             self._local_log.append(self._log.drop_services(removed, now), now)
         self._local_log.flush(now)
-        added = {one for slot, one in services.items() if before.get(slot) != one}
+        added = {service for slot, service in services.items() if before.get(slot) != service}
         self.service_map.change(services)
         self._log.set_services(self.service_map.ids())
         self._interval_ns = self._interval_min_ns

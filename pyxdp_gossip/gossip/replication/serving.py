@@ -46,7 +46,7 @@ class ServingExchange:
         """Repeats the report for the new service list, without the `removed` slots."""
         if self._own:
             gone = set(removed)
-            states = (0 if slot in gone else one for slot, one in enumerate(self._own.states))
+            states = (0 if slot in gone else state for slot, state in enumerate(self._own.states))
             self.change(replace(self._own, states=bytes(states)), now)
 
     def announce(self, destination: Destination, reply_to: int = 0) -> None:

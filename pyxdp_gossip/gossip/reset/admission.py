@@ -250,7 +250,9 @@ class Admission:
             return
         capacity = self._query_capacity(self._pending.others(), now)
         room = max(0, capacity[True] - len(self._pending.unowned))
-        for record in [one for one in misses if key_in(one) not in self._pending.checks][:room]:
+        for record in [record for record in misses if key_in(record) not in self._pending.checks][
+            :room
+        ]:
             self._check_miss(EventRecord.unpack(record), now, now, has_data=False)
 
 

@@ -48,8 +48,10 @@ class FailedHosts:
         The default grace period of 3 s ends just before the fourth retransmission of a client whose
         retransmission timeout starts at 200 ms and doubles each time.
         """
-        waiting = [one for one in self._members.failures.values() if one.reset_policy == HOLD]
-        return min((one.reached_at + self._grace_ns for one in waiting), default=None)
+        waiting = [
+            failure for failure in self._members.failures.values() if failure.reset_policy == HOLD
+        ]
+        return min((failure.reached_at + self._grace_ns for failure in waiting), default=None)
 
     def handle_timer(self, now: int) -> None:
         """Reports new failures, and ends the grace periods that are over. Runs every iteration."""

@@ -107,8 +107,8 @@ def _is_same_connection(later: EventRecord, earlier: EventRecord) -> bool:
     )
 
 
-def _distance(one: int, other: int) -> int:
-    ahead = (one - other) % SEQUENCE_SPACE
+def _distance(seq: int, other: int) -> int:
+    ahead = (seq - other) % SEQUENCE_SPACE
     return min(ahead, SEQUENCE_SPACE - ahead)
 
 
@@ -154,6 +154,6 @@ class SequenceProgress:
         return is_served
 
 
-def seq_after(one: int, other: int) -> bool:
+def seq_after(seq: int, other: int) -> bool:
     """Returns whether sequence number `one` is after `other`, allowing for wraparound."""
-    return 0 < (one - other) % SEQUENCE_SPACE < SEQUENCE_SPACE // 2
+    return 0 < (seq - other) % SEQUENCE_SPACE < SEQUENCE_SPACE // 2

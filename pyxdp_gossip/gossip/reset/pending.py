@@ -49,7 +49,7 @@ class PendingChecks:
 
     def others(self) -> list[Member]:
         """Returns the hosts that may own a session, and to which a stray can be tunnelled."""
-        return [one for one in self._members if one.state.active and one.has_tunnel]
+        return [member for member in self._members if member.state.active and member.has_tunnel]
 
     def owner(self, packet: EventRecord) -> Member | None:
         """Returns the session's owner according to the table, or None if it is unreachable.
@@ -95,7 +95,8 @@ class PendingChecks:
         ends = [check.since + self._grace_ns]
         if check.state is CheckState.NO_OWNER:
             unreachable_at = max(
-                (one.last_reachable_at for one in self._members if one.is_unreachable), default=0
+                (member.last_reachable_at for member in self._members if member.is_unreachable),
+                default=0,
             )
             ends += [self._members.settled_at, unreachable_at + self._grace_ns]
         self.schedule_query(

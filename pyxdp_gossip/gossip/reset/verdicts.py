@@ -139,8 +139,8 @@ class Verdicts:
     def _remaining_hosts_failed(self, query: SocketQuery, now: int) -> bool:
         """Returns whether all hosts that did not reply were unreachable for the grace period."""
         reached_at = [
-            one.tunnel_blocked_at if one.is_tunnel_blocked else one.last_reachable_at
-            for one in query.waiting.values()
+            member.tunnel_blocked_at if member.is_tunnel_blocked else member.last_reachable_at
+            for member in query.waiting.values()
         ]
         return bool(reached_at) and now - max(reached_at) >= self._grace_ns
 

@@ -142,16 +142,16 @@ class Capacity:
 def capacity_of(datagram_max: int) -> Capacity:
     """Returns the capacity for a UDP payload of `datagram_max` bytes, at least `DATAGRAM_MIN`."""
     payload = min(datagram_max, DATAGRAM_MAX) - HEADER.size - TAG_BYTES
-    one = payload - SECTION.size
+    body = payload - SECTION.size
     # The member list shares its datagram with a heartbeat, a WELCOME and a HELLO.
     greeting = 3 * SECTION.size + _HEARTBEAT.size + _WELCOME.size + _HELLO.size
     return Capacity(
         payload=payload,
-        batch=one - BATCH.size,
-        snapshot=one - _SNAPSHOT_PART.size,
-        services=(one - _GENERATION.size) // _SERVICE.size,
-        members=(one - greeting) // _MEMBER.size,
-        sums=(one - _SUMS.size) // _SUM.size,
+        batch=body - BATCH.size,
+        snapshot=body - _SNAPSHOT_PART.size,
+        services=(body - _GENERATION.size) // _SERVICE.size,
+        members=(body - greeting) // _MEMBER.size,
+        sums=(body - _SUMS.size) // _SUM.size,
     )
 
 
@@ -449,8 +449,8 @@ def _facts(report: HostReport) -> bytes:
 def _problem_lines(problems: tuple[Problem, ...]) -> bytes:
     """Encodes as many problems as fit. The report's `problems` field has the total number."""
     lines = b""
-    for one in problems:
-        words = (one.host, int(one.since), one.code, one.text, one.remedy)
+    for problem in problems:
+        words = (problem.host, int(problem.since), problem.code, problem.text, problem.remedy)
         text = "\t".join(" ".join(str(word).split()) for word in words)
         line = text.encode(errors="replace") + b"\n"
         if len(lines) + len(line) <= PROBLEMS_BYTES:
@@ -504,18 +504,18 @@ def _encode_history(history: History) -> bytes:
     head = _HISTORY.pack(history.number, history.part, history.parts, history.begins_ms)
     return head + b"".join(
         _ANOMALY.pack(
-            one.at_ms,
-            one.number,
-            one.kind,
-            one.detail,
-            one.host,
-            one.client_port,
-            one.port,
-            one.protocol,
-            packed16(one.client),
-            packed16(one.vip),
+            event.at_ms,
+            event.number,
+            event.kind,
+            event.detail,
+            event.host,
+            event.client_port,
+            event.port,
+            event.protocol,
+            packed16(event.client),
+            packed16(event.vip),
         )
-        for one in history.events
+        for event in history.events
     )
 
 

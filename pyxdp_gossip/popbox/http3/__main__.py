@@ -149,17 +149,23 @@ class Client:
 
 def report(connections: Sequence[Client]) -> Report:
     """Returns a summary of the connections, and resets their worst response times."""
-    broken = Counter(one.broken for one in connections if one.broken)
-    worst = max((one.worst for one in connections if not one.broken), default=0.0)
-    for one in connections:
-        one.worst = 0.0
+    broken = Counter(connection.broken for connection in connections if connection.broken)
+    worst = max(
+        (connection.worst for connection in connections if not connection.broken), default=0.0
+    )
+    for connection in connections:
+        connection.worst = 0.0
     return Report(
         connections=len(connections),
         broken=broken.total(),
         reasons=dict(broken),
-        owners=dict(Counter(str(one.owner or "none") for one in connections)),
-        broken_of=dict(Counter(str(one.owner or "none") for one in connections if one.broken)),
-        answers=sum(one.answers for one in connections),
+        owners=dict(Counter(str(connection.owner or "none") for connection in connections)),
+        broken_of=dict(
+            Counter(
+                str(connection.owner or "none") for connection in connections if connection.broken
+            )
+        ),
+        answers=sum(connection.answers for connection in connections),
         worst_answer_s=round(worst, 3),
     )
 
@@ -192,8 +198,8 @@ class Crowd:
             elif not key.data.broken:
                 key.data.read()
         now = time.monotonic()
-        for one in self._connections:
-            one.turn(now)
+        for connection in self._connections:
+            connection.turn(now)
         return keep_running and not self._has_finished()
 
     def _has_finished(self) -> bool:
@@ -201,14 +207,16 @@ class Crowd:
             return False
         # has_settled() also sends the final request. A list is built so that it is called for every
         # connection at once, whereas `all` would stop a generator at the first False.
-        settled = [one.has_settled(since) for one in self._connections]
+        settled = [connection.has_settled(since) for connection in self._connections]
         if not all(settled):
             return False
         self._emit("result")
         return True
 
     def _open_next(self) -> None:
-        opening = sum(not (one.owner or one.broken) for one in self._connections)
+        opening = sum(
+            not (connection.owner or connection.broken) for connection in self._connections
+        )
         if len(self._connections) < self._plan.connections:
             if opening < PARALLEL_OPENS:
                 self._connections.append(Client(self._plan, self._random, self._selector))
@@ -226,8 +234,8 @@ class Crowd:
             if command == "finish":
                 self._finish_at = time.monotonic()
                 continue
-            for one in self._connections:
-                one.rebind(new_id=command == "migrate")
+            for connection in self._connections:
+                connection.rebind(new_id=command == "migrate")
         return bool(data)
 
 

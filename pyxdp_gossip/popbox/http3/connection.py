@@ -117,7 +117,11 @@ class Connection:
 
     def _is_reset(self, data: bytes) -> bool:
         known = (self.quic._peer_cid, *self.quic._peer_cid_available)
-        tokens = [one.stateless_reset_token for one in known if one.stateless_reset_token]
+        tokens = [
+            connection_id.stateless_reset_token
+            for connection_id in known
+            if connection_id.stateless_reset_token
+        ]
         return len(data) >= RESET_MIN and data[-TOKEN_BYTES:] in tokens
 
     def _handle_events(self) -> None:
@@ -125,8 +129,8 @@ class Connection:
             self.is_connected |= isinstance(event, HandshakeCompleted)
             if isinstance(event, ConnectionTerminated):
                 self.ended = f"closed {event.error_code:#x} {event.reason_phrase}".strip()
-            for one in self._http.handle_event(event):
-                self._on_http_event(one)
+            for http_event in self._http.handle_event(event):
+                self._on_http_event(http_event)
 
     def _on_http_event(self, event: H3Event) -> None:
         if isinstance(event, HeadersReceived | DataReceived) and event.stream_id in self._pending:

@@ -38,13 +38,13 @@ class Echo(QuicConnectionProtocol):
             self._http = H3Connection(self._quic)
         if self._http is None:
             return
-        for one in self._http.handle_event(event):
-            if isinstance(one, DataReceived):
-                self._bodies[one.stream_id] += one.data
-            if isinstance(one, HeadersReceived | DataReceived) and one.stream_ended:
-                body = self._bodies.pop(one.stream_id, b"")
-                self._http.send_headers(one.stream_id, self._headers)
-                self._http.send_data(one.stream_id, body, end_stream=True)
+        for http_event in self._http.handle_event(event):
+            if isinstance(http_event, DataReceived):
+                self._bodies[http_event.stream_id] += http_event.data
+            if isinstance(http_event, HeadersReceived | DataReceived) and http_event.stream_ended:
+                body = self._bodies.pop(http_event.stream_id, b"")
+                self._http.send_headers(http_event.stream_id, self._headers)
+                self._http.send_data(http_event.stream_id, body, end_stream=True)
 
 
 async def listen(vip: str, port: int, host: int, folder: Path, **options: Any) -> QuicServer:
