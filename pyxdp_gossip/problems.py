@@ -53,11 +53,11 @@ class ProblemKind:
         return self.text.format(**values), self.remedy.format(**values)
 
     def faults(self, **values: object) -> Faults:
-        """Returns the result of a health check that has found this problem on this host."""
+        """Returns the result of a self-check that has found this problem on this host."""
         return {self.code.format(**values): self.describe(**values)}
 
     def faults_of(self, host: int, **values: object) -> Faults:
-        """Returns the result of a health check that has found this problem on another host."""
+        """Returns the result of a self-check that has found this problem on another host."""
         return {self.code.format(host=host): (*self.describe(host=host, **values), host)}
 
     def variant(self, text: str = "", remedy: str = "") -> Self:

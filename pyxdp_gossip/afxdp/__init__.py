@@ -26,7 +26,7 @@ program, the program holds the map, and the map drops a socket when that socket 
     packet_io.py      receives and sends whole packets on it
     receive_path.py   brings an interface's frames to the sockets of `open()`
     frame_filter.py   packs the ports, addresses and EtherTypes that such a socket receives
-    guest.py          shares an interface between such sockets and a running agent
+    borrower.py       shares an interface between such sockets and a running agent
     xsk_sockets.py    opens one socket for each RX queue
     shared_filter.py  lets several processes use one filter
     queue_watch.py    warns of RX queues that were added later

@@ -16,8 +16,8 @@ from typing import Final, Self
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.afxdp import shared_filter
+from pyxdp_gossip.afxdp.borrower import Borrower
 from pyxdp_gossip.afxdp.frame_filter import XskFilter
-from pyxdp_gossip.afxdp.guest import Guest
 from pyxdp_gossip.afxdp.multi_buffer import fits_one_buffer
 from pyxdp_gossip.afxdp.umem import FRAME_SIZES, HINTS, PROGRAM_HINTS
 from pyxdp_gossip.bpf import failures, libbpf, links
@@ -102,8 +102,10 @@ class ReceivePath:
                 self.xskmap = self._open_map(xskmap)
             elif wanted and self._has_agent():
                 is_optional = wanted.HAS_FALLBACK and mode == "auto"
-                guest = Guest(link.name, link.index, self._load(wanted), is_optional=is_optional)
-                self.on_exit(guest.close, guest.disown)
+                borrower = Borrower(
+                    link.name, link.index, self._load(wanted), is_optional=is_optional
+                )
+                self.on_exit(borrower.close, borrower.disown)
             else:
                 self._attach(wanted, mode)
             if promiscuous:
@@ -179,8 +181,8 @@ class ReceivePath:
         self._hook = LinkHook(link, fd, device.index, mode)
         # Detaching a program while zero-copy sockets are bound has crashed kernels.
         if wanted and socket_mode != "zero-copy":
-            guest = Guest(device.name, device.index, fd, self._hook)
-            self.on_exit(guest.close, guest.disown)
+            borrower = Borrower(device.name, device.index, fd, self._hook)
+            self.on_exit(borrower.close, borrower.disown)
 
     def _set_promiscuous(self) -> None:
         """Makes the interface promiscuous for as long as a packet socket stays open.

@@ -18,7 +18,7 @@ from pyxdp_gossip.agent import reload, startup
 from pyxdp_gossip.agent.context import slots_of
 from pyxdp_gossip.agent.runtime.dispatcher import Dispatcher
 from pyxdp_gossip.agent.runtime.housekeeping import Housekeeper
-from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.agent.runtime.parts import AgentParts
 from pyxdp_gossip.agent.sessions.history import HistoryRecorder, PendingHistoryQuery
 from pyxdp_gossip.config import live
 from pyxdp_gossip.config.announce import AnnounceConfig
@@ -64,7 +64,7 @@ class Agent:
         startup.warn_of_observed_services(config, log)
         settings = startup.dataplane_settings(config, slots_of(dict(enumerate(config.services))))
         with ExitStack() as stack:
-            self.parts = parts = Parts(settings, log, publish, stack)
+            self.parts = parts = AgentParts(settings, log, publish, stack)
             self.dataplane, self.network, self.core = parts.dataplane, parts.network, parts.core
             self.sessions, self.health, self.hand_off = parts.sessions, parts.health, parts.hand_off
             self.serving = parts.serving

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.agent.runtime.parts import AgentParts
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.dataplane import check_hand_off
 from pyxdp_gossip.config.key_file import Key
@@ -20,7 +20,10 @@ from pyxdp_gossip.session import Service
 
 
 def apply(
-    parts: Parts, config: Config, announced: Sequence[Service] | None, pause: Callable[[], None]
+    parts: AgentParts,
+    config: Config,
+    announced: Sequence[Service] | None,
+    pause: Callable[[], None],
 ) -> None:
     """Puts a configuration into effect, which differs from the present one only in live settings.
 
@@ -55,7 +58,7 @@ def apply(
         announcing.withdraw_old_tables()
 
 
-def _change_services(parts: Parts, pause: Callable[[], None]) -> None:
+def _change_services(parts: AgentParts, pause: Callable[[], None]) -> None:
     pause()
     parts.service_changes.apply(pause)
     parts.lookups.check()
@@ -67,7 +70,7 @@ def _change_services(parts: Parts, pause: Callable[[], None]) -> None:
     pause()
 
 
-def _change_keys(parts: Parts, keys: Sequence[Key]) -> None:
+def _change_keys(parts: AgentParts, keys: Sequence[Key]) -> None:
     parts.core.handle_event(KeysChanged(tuple(keys)), time.monotonic_ns())
     try:
         parts.network.change_keys(keys)

@@ -104,7 +104,7 @@ class Facts:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class ServingFacts:
     """The part of a host's state on which its peers may rely.
 
     Attributes:
@@ -137,6 +137,6 @@ class Peer:
     """
 
     host: int
-    report: Report | None
+    report: ServingFacts | None
     is_running: bool = True
     is_current: bool = True

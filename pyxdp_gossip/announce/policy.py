@@ -33,7 +33,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from pyxdp_gossip.announce.facts import Facts, Peer, Report, ServiceFacts, ServiceState
+from pyxdp_gossip.announce.facts import Facts, Peer, ServiceFacts, ServiceState, ServingFacts
 from pyxdp_gossip.announce.report_table import Candidate, ReportTable
 from pyxdp_gossip.session import Address
 
@@ -97,7 +97,7 @@ class Decision:
     waits_for: str = JOINING
     ready_file: bool | None = None
     label: bool | None = None
-    report: Report | None = None
+    report: ServingFacts | None = None
     is_confirmed: bool = False
     lacks_ready_host: bool = False
 
@@ -174,7 +174,7 @@ def routes_at_exit(
 
 def decide_drain(facts: Facts, peers: Collection[Peer]) -> DrainVerdict:
     """Returns whether the peers can replace this host."""
-    staying: dict[int, Report] = {}
+    staying: dict[int, ServingFacts] = {}
     may_change = False
     for peer in (peer for peer in peers if peer.is_running):
         if peer.report is None or not peer.is_current:
@@ -193,7 +193,7 @@ def decide_drain(facts: Facts, peers: Collection[Peer]) -> DrainVerdict:
     return DrainVerdict(tuple(takers), frozenset(only_here), may_change)
 
 
-def _taking_clients(reports: dict[int, Report], facts: Facts) -> dict[int, Report]:
+def _taking_clients(reports: dict[int, ServingFacts], facts: Facts) -> dict[int, ServingFacts]:
     """Returns the peers on which a drain may rely. One that fails all checks may be hanging."""
     if not (unready := [(report, True) for report in reports.values() if not report.is_ready]):
         return reports
@@ -201,7 +201,7 @@ def _taking_clients(reports: dict[int, Report], facts: Facts) -> dict[int, Repor
     return {host: report for host, report in reports.items() if report.is_ready or report in alive}
 
 
-def _without_first_failures(report: Report) -> Report:
+def _without_first_failures(report: ServingFacts) -> ServingFacts:
     """Returns a report without the failures that have not yet ended its host's readiness."""
     failing, serving = bytes([ServiceState.FAILING]), bytes([ServiceState.SERVING])
     return (
@@ -267,7 +267,7 @@ def _ready_file(facts: Facts, vips: Collection[Vip], candidates: ReportTable) ->
     )
 
 
-def _worth_keeping(vips: Collection[Vip], report: Report) -> Collection[Vip]:
+def _worth_keeping(vips: Collection[Vip], report: ServingFacts) -> Collection[Vip]:
     """Leaves out the services that are down here, and that a ready peer does not have.
 
     Otherwise a broken host that is the first to get a new VIP would keep the clients of all VIPs.
@@ -324,13 +324,13 @@ def _health(vip: Vip) -> tuple[bool | None, str]:
 
 def _report(
     facts: Facts, routes: Mapping[Address, Route], *, has_joined: bool, is_ready: bool
-) -> Report:
+) -> ServingFacts:
     states = {
         service.slot: _reported_state(service, routes.get(service.vip))
         for service in facts.services
     }
     slots = range(1 + max((slot for slot in states if slot is not None), default=-1))
-    return Report(
+    return ServingFacts(
         bytes(states.get(slot, ServiceState.REFUSING) for slot in slots),
         is_available=has_joined and not facts.missing,
         is_ready=is_ready,

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from functools import cached_property
 
-from pyxdp_gossip.announce.facts import Report, ServiceFacts, ServiceState
+from pyxdp_gossip.announce.facts import ServiceFacts, ServiceState, ServingFacts
 
-Candidate = tuple[Report, bool]
+Candidate = tuple[ServingFacts, bool]
 """The report of a peer that might replace this host, and whether its agent runs."""
 
 
@@ -51,7 +51,7 @@ class ReportTable:
         rows = zip(self._candidates, *set(map(self.states, services)), strict=True)
         return [row[0] for row in rows if min(row[1:], default=least) >= least]
 
-    def serving_any(self, services: Iterable[ServiceFacts]) -> set[Report]:
+    def serving_any(self, services: Iterable[ServiceFacts]) -> set[ServingFacts]:
         """Returns the reports in which one of these services is SERVING."""
         rows = zip(self._candidates, *set(map(self.states, services)), strict=True)
         return {row[0][0] for row in rows if ServiceState.SERVING in row[1:]}

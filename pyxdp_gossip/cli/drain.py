@@ -134,7 +134,7 @@ def _fate_with_hand_off(services: Sequence[ServiceStatus]) -> str:
 
 
 @dataclass(slots=True)
-class Arrivals:
+class ArrivalWatch:
     """Watches the packets that the router sends here. Times are in seconds.
 
     Attributes:
@@ -201,7 +201,7 @@ def _wait(
         undo: whether to end the drain if the other hosts have stopped serving during the wait.
     """
     printed_at, status = 0.0, read_status(path)
-    arrivals = Arrivals(status.get("arrivals"), time.monotonic())
+    arrivals = ArrivalWatch(status.get("arrivals"), time.monotonic())
     if for_router and arrivals.counts is None:
         raise click.UsageError("the running agent is too old for --wait-router: upgrade it first")
     clients: dict[str, float] = {}

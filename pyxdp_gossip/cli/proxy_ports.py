@@ -28,27 +28,27 @@ Port = tuple[str, int]
 """A protocol and a port number."""
 
 
-class Process(NamedTuple):
+class ListeningProcess(NamedTuple):
     """A process that holds a listener. It chooses its own `name`, which may have any character."""
 
     pid: int
     name: str
 
 
-def find_listeners() -> dict[Listener, set[Process]]:
+def find_listeners() -> dict[Listener, set[ListeningProcess]]:
     """Maps each listener to its processes, as far as this user may inspect them."""
     sockets = {
         (f"socket:[{inode}]", (protocol, address, port))
         for protocol in ("tcp", "udp")
         for address, port, inode in listener_inodes(protocol)
     }
-    holders: dict[str, set[Process]] = {target: set() for target, _ in sockets}
+    holders: dict[str, set[ListeningProcess]] = {target: set() for target, _ in sockets}
     for folder in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # The process has exited, or belongs to another user.
             name = (folder / "comm").read_bytes()[:-1].decode(errors="replace")
             for target in holders.keys() & _open_files(folder):
-                holders[target].add(Process(int(folder.name), name))
-    found: dict[Listener, set[Process]] = {}
+                holders[target].add(ListeningProcess(int(folder.name), name))
+    found: dict[Listener, set[ListeningProcess]] = {}
     for target, listener in sockets:
         found.setdefault(listener, set()).update(holders[target])
     return found
@@ -61,7 +61,7 @@ def _open_files(process: Path) -> Iterator[str]:
 
 
 def guessed_ports(
-    listeners: Mapping[Listener, Collection[Process]], *, has_nat: bool
+    listeners: Mapping[Listener, Collection[ListeningProcess]], *, has_nat: bool
 ) -> dict[Port, str]:
     """Maps each port that may not be the proxy's to the names of its programs, quoted in ASCII.
 
@@ -72,7 +72,7 @@ def guessed_ports(
         listeners: the listeners that accept connections to a VIP.
         has_nat: whether the host has DNAT rules, behind which the proxy needs no listener here.
     """
-    holders: defaultdict[Port, set[Process]] = defaultdict(set)
+    holders: defaultdict[Port, set[ListeningProcess]] = defaultdict(set)
     certain: set[Port] = set()
     for (protocol, address, number), processes in listeners.items():
         holders[protocol, number].update(processes)

@@ -99,7 +99,7 @@ class RemoteNode(RemoteClaims):
         self.__exit__()
 
     def _part_of_status(self, request: str, timeout_s: float | None = None) -> Any:
-        """Returns some keys of the status, for which the agent runs no health check."""
+        """Returns some keys of the status, for which the agent runs no self-check."""
         try:
             return self._request(request, timeout_s)
         except OldAgentError:
@@ -126,7 +126,7 @@ class RemoteNode(RemoteClaims):
         return {member["host"]: MemberState(member["state"]) for member in members}
 
     def status(self) -> Status:
-        """Runs the agent's health checks, and returns the status of this host and of the POP."""
+        """Runs the agent's self-checks, and returns the status of this host and of the POP."""
         status: Status = self._request("status")
         return status
 

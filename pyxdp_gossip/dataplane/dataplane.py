@@ -22,10 +22,10 @@ from pyxdp_gossip.dataplane.maps.services import (
     write_services,
 )
 from pyxdp_gossip.dataplane.programs import link_pins, next_program
-from pyxdp_gossip.dataplane.runtime.peers import Peers
+from pyxdp_gossip.dataplane.runtime.peers import PeerMaps
 from pyxdp_gossip.dataplane.runtime.program_config import ProgramConfig
 from pyxdp_gossip.dataplane.runtime.queries import Queries
-from pyxdp_gossip.dataplane.runtime.reports import Reports
+from pyxdp_gossip.dataplane.runtime.reports import ProgramReports
 from pyxdp_gossip.dataplane.runtime.xsk_control import XskControl
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.dataplane.table_growth import TableGrowth
@@ -89,9 +89,9 @@ class Dataplane:
             maps, uplinks = self.maps, self.uplinks
             addresses = {adopted.host: adopted.address for adopted in adoption.hosts}
             self.program_config = config = ProgramConfig(settings, maps, uplinks, addresses)
-            self.peers = Peers(maps, config, addresses)
+            self.peers = PeerMaps(maps, config, addresses)
             self.xsk = XskControl(settings, maps, uplinks, self.attachments, config)
-            self.reports = Reports(lambda: self.settings, maps)
+            self.reports = ProgramReports(lambda: self.settings, maps)
             self.queries = Queries(lambda: self.settings, maps, uplinks, config)
             self._last_slot = max(settings.services.values(), default=-1)
             self._write_services()

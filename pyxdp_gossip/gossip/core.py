@@ -38,7 +38,7 @@ from pyxdp_gossip.gossip.events import (
     Undrain,
 )
 from pyxdp_gossip.gossip.membership.reports import MemberView
-from pyxdp_gossip.gossip.parts import Parts
+from pyxdp_gossip.gossip.parts import CoreParts
 from pyxdp_gossip.gossip.sealing import (
     Envelope,
     ReplayedError,
@@ -142,7 +142,7 @@ class GossipCore:
         ownership = Ownership(owners, log)
         ownership.begin(local.host, envelope.salt)
 
-        self._parts = parts = Parts(context, envelope, ownership, tables, now)
+        self._parts = parts = CoreParts(context, envelope, ownership, tables, now)
         self._sections = SectionDispatcher(parts, self._counters)
         self._stalls = StallDetector(context, parts.resume_after_stall, now)
         self._timers = tuple(part.next_timer for part in parts.timed)

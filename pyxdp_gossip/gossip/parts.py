@@ -12,7 +12,7 @@ from pyxdp_gossip.gossip.membership.heartbeats import Heartbeats
 from pyxdp_gossip.gossip.membership.hello import HelloSender
 from pyxdp_gossip.gossip.membership.join import Join
 from pyxdp_gossip.gossip.membership.path_mtu import PathProber
-from pyxdp_gossip.gossip.membership.reports import Histories, Reports
+from pyxdp_gossip.gossip.membership.reports import Histories, ReportExchange
 from pyxdp_gossip.gossip.membership.senders import DuplicateIdDetector, Senders
 from pyxdp_gossip.gossip.membership.version_mismatch import VersionMismatches
 from pyxdp_gossip.gossip.membership.vm_rollback import RollbackDetector
@@ -38,7 +38,7 @@ from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member_table import MemberTable, Ownership
 
 
-class Parts:
+class CoreParts:
     """The parts of the protocol.
 
     Each part's constructor is given the parts that it calls. A part never calls back into a part
@@ -107,7 +107,7 @@ class Parts:
             context, members, self.snapshot_client, heartbeats, probe_nonces
         )
         self.version_mismatches = VersionMismatches(context, members, self.join)
-        self.reports = Reports(context, members)
+        self.reports = ReportExchange(context, members)
         self.hello_responder = HelloResponder(
             context, members, heartbeats, self.services, self.snapshot_server, self.reports
         )

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from pyxdp_gossip.gossip.parts import Parts
+from pyxdp_gossip.gossip.parts import CoreParts
 from pyxdp_gossip.gossip.state.context import MemberDatagram
 from pyxdp_gossip.gossip.state.counters import CounterSet
 from pyxdp_gossip.gossip.wire import messages as wire
@@ -27,7 +27,7 @@ class SectionDispatcher:
     DUPLICATE is accepted from any host. `DuplicateIdDetector` and `RollbackDetector` handle it.
     """
 
-    def __init__(self, parts: Parts, counters: CounterSet) -> None:
+    def __init__(self, parts: CoreParts, counters: CounterSet) -> None:
         self._parts = parts
         self._handlers = {
             **_on(wire.Heartbeat, self._on_heartbeat),

@@ -33,7 +33,7 @@ from pyxdp_gossip.kubernetes.mirror import (
     retry_after_s,
     status_of,
 )
-from pyxdp_gossip.kubernetes.reports import Pod, Reports
+from pyxdp_gossip.kubernetes.reports import Pod, ReportWriter
 from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import SERVICE_SKIPPED, UNKNOWN_DATA_PLANE
 from pyxdp_gossip.session import Address, Service
@@ -48,7 +48,7 @@ REMOVAL_TIMEOUT_S: Final = 20.0
 STEP_ERRORS: Final = (*API_ERRORS, GossipError, RuntimeError)
 
 
-class Agent(Protocol):
+class ControlledAgent(Protocol):
     """The running agent. Each method may block, and may raise GossipError or RuntimeError."""
 
     @property
@@ -100,7 +100,7 @@ class Controller:
         self._kernel = kernel
         self._log = log
         self._keep_all = keep_all
-        self._reports = Reports(client, pod)
+        self._reports = ReportWriter(client, pod)
         self._changed, self._pods_changed = asyncio.Event(), asyncio.Event()
         changed, of_agents = self._changed.set, {desired.SERVICE_NAME: NAME}
         self._services = Mirror(client, core_v1.Service, changed, log, namespace="*")
@@ -126,7 +126,7 @@ class Controller:
         self._thread = threading.Thread(target=self._loop.run_forever, name="xg-kube", daemon=True)
         self.is_current = threading.Event()
         self.config = files.config
-        self.agent: Agent | None = None
+        self.agent: ControlledAgent | None = None
 
     def __enter__(self) -> Self:
         self._thread.start()

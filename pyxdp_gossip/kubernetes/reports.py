@@ -51,7 +51,7 @@ class Pod:
             ) from None
 
 
-class Reports:
+class ReportWriter:
     """Writes a report when it has changed, or is due to be renewed."""
 
     def __init__(self, client: AsyncClient, pod: Pod) -> None:

@@ -15,11 +15,11 @@ from pyxdp_gossip._native import (
 )
 from pyxdp_gossip.event_records import EventKind, each_key
 from pyxdp_gossip.sim.host import Host, key_of
-from pyxdp_gossip.sim.network import RECOVERY_NS, Network
+from pyxdp_gossip.sim.network import RECOVERY_NS, SimulatedNetwork
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class PacketOutcome:
     """The result of delivering one packet.
 
     Attributes:
@@ -46,37 +46,39 @@ class Datapath:
     """
 
     hosts: Mapping[int, Host]
-    network: Network
+    network: SimulatedNetwork
     notify: Callable[[Host, EventKind, int, int], None]
     clock: Callable[[], int]
     grace_period_ns: int
 
-    def arrive(self, host: Host, client: int, *, syn: bool, is_retransmit: bool = False) -> Outcome:
+    def arrive(
+        self, host: Host, client: int, *, syn: bool, is_retransmit: bool = False
+    ) -> PacketOutcome:
         """Handles a client's packet at the host that the router chose.
 
         `is_retransmit` marks a packet that retransmits data.
         """
         owner, is_closed = host.entry(client) or (None, False)
         if syn and is_closed:
-            return Outcome(host.id, "local")
+            return PacketOutcome(host.id, "local")
         if owner not in (None, host.id, *host.unreachable):
             assert owner is not None
             if not syn and host.has_socket(client):
                 # The local socket wins over the table. No claim is reported, because the sockops
                 # program has already reported this session. Claims are only for sessions that it
                 # missed.
-                return Outcome(host.id, "local")
+                return PacketOutcome(host.id, "local")
             if is_retransmit:
                 self.notify(host, EventKind.RETRANSMIT, client, 0)
             return self._forward(host, owner, client, syn=syn)
         if syn or host.has_socket(client):
-            return Outcome(host.id, "local")
+            return PacketOutcome(host.id, "local")
         if (policy := host.reset_policy(client)) and (
             found := self._classify_lost_client(host, client, policy, is_retransmit)
         ):
             return found
         if is_retransmit and self._should_reset(host, client):
-            return Outcome(host.id, "over")
+            return PacketOutcome(host.id, "over")
         self.notify(host, EventKind.MISS, client, 0)
         return self._flood(host, client, "flood")
 
@@ -114,7 +116,7 @@ class Datapath:
 
     def _classify_lost_client(
         self, host: Host, client: int, policy: int, is_retransmit: bool
-    ) -> Outcome | None:
+    ) -> PacketOutcome | None:
         """Handles a packet of a lost session, as csrc/bpf/lib/lost_clients.h does.
 
         Returns None if the packet must be treated as an ordinary miss for the agent to resolve.
@@ -133,30 +135,30 @@ class Datapath:
             for other in self._others(host)
         )
         if is_lost:
-            return Outcome(None, "waits", lost=True)
+            return PacketOutcome(None, "waits", lost=True)
         del host.first_miss_at[client]
-        return Outcome(host.id, "over")
+        return PacketOutcome(host.id, "over")
 
     def _claim(self, host: Host, client: int) -> None:
         """Reports a claim for an established socket. A half-open socket is not claimed."""
         if client in host.sockets:
             self.notify(host, EventKind.CLAIM, client, 0)
 
-    def _forward(self, source: Host, owner: int, client: int, *, syn: bool) -> Outcome:
+    def _forward(self, source: Host, owner: int, client: int, *, syn: bool) -> PacketOutcome:
         target = self.hosts.get(owner)
         if target is None or not target.up or not self.network.is_reachable(source.id, owner):
-            return Outcome(None, "table", lost=True)
+            return PacketOutcome(None, "table", lost=True)
         if not target.accepts(source.id):
-            return Outcome(None, "table", lost=True, refused=True)
+            return PacketOutcome(None, "table", lost=True, refused=True)
         if target.has_socket(client):
-            return Outcome(owner, "table")
+            return PacketOutcome(owner, "table")
         self.notify(target, EventKind.MISDIRECTED, client, source.id)
         if syn:  # The SYN is sent back.
             is_back = self.network.is_reachable(owner, source.id) and source.accepts(owner)
-            return Outcome(source.id if is_back else None, "table", lost=not is_back)
+            return PacketOutcome(source.id if is_back else None, "table", lost=not is_back)
         return self._flood(target, client, "table")
 
-    def _flood(self, source: Host, client: int, path: str) -> Outcome:
+    def _flood(self, source: Host, client: int, path: str) -> PacketOutcome:
         lost = refused = False
         for host in self._others(source):
             if not host.has_socket(client):
@@ -167,8 +169,8 @@ class Datapath:
                 lost = refused = True
             else:
                 self._claim(host, client)
-                return Outcome(host.id, path)
-        return Outcome(None, path, lost=lost, refused=refused)
+                return PacketOutcome(host.id, path)
+        return PacketOutcome(None, path, lost=lost, refused=refused)
 
     def _others(self, source: Host) -> Iterable[Host]:
         return (host for host in self.hosts.values() if host.up and host is not source)

@@ -15,18 +15,22 @@ from pyxdp_gossip._native import HEARTBEAT_LIMIT_NS
 from pyxdp_gossip.gossip.events import MemberChanged, MemberState, OffersChanged, OffersUpdated
 from pyxdp_gossip.sim.agents import VirtualAgents
 from pyxdp_gossip.sim.host import MS, Host
-from pyxdp_gossip.sim.network import Network
+from pyxdp_gossip.sim.network import SimulatedNetwork
 
 HOUSEKEEPING_NS = 300 * MS
 TRIES_MAX = 3  # The same as in csrc/bpf/lib/hand_off.h.
 STOPS_MAX = 4
 
 
-class HandOff:
+class SimulatedHandOff:
     """Stops proxies, lets the agents offer their service, and places the new connections."""
 
     def __init__(
-        self, agents: VirtualAgents, hosts: Mapping[int, Host], network: Network, random: Random
+        self,
+        agents: VirtualAgents,
+        hosts: Mapping[int, Host],
+        network: SimulatedNetwork,
+        random: Random,
     ) -> None:
         self._agents = agents
         self._hosts = hosts

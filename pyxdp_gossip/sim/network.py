@@ -20,7 +20,7 @@ CLOGGED_DATAGRAMS_MAX = 400
 
 
 @dataclass
-class Network:
+class SimulatedNetwork:
     """Decides whether and when a datagram from one host arrives at another.
 
     Each rate is a probability that applies to every receiver separately. `blocked` holds the

@@ -38,8 +38,8 @@ from pyxdp_gossip.gossip.wire.header import is_urgent
 from pyxdp_gossip.session import KernelView
 from pyxdp_gossip.sim.agents import GOSSIP_PORT, ITERATION_NS, VirtualAgents
 from pyxdp_gossip.sim.core import SimulatedCore
-from pyxdp_gossip.sim.datapath import Datapath, Outcome
-from pyxdp_gossip.sim.hand_off import HandOff
+from pyxdp_gossip.sim.datapath import Datapath, PacketOutcome
+from pyxdp_gossip.sim.hand_off import SimulatedHandOff
 from pyxdp_gossip.sim.host import (
     WALL_OFFSET_NS,
     Host,
@@ -50,7 +50,7 @@ from pyxdp_gossip.sim.host import (
     name_of,
     record,
 )
-from pyxdp_gossip.sim.network import MS, Network
+from pyxdp_gossip.sim.network import MS, SimulatedNetwork
 from pyxdp_gossip.sim.reset_deadline import ResetDeadline
 from pyxdp_gossip.sim.shared_envelope import DatagramCache, SharedEnvelope
 
@@ -98,7 +98,7 @@ class Simulation(VirtualAgents):
         self.recorded: list[bytes] = []
         self.convergence: list[int] = []
         self.reached: int | None = None  # The host that received the last packet.
-        self.network = Network(random)
+        self.network = SimulatedNetwork(random)
         self.datapath = Datapath(
             self.hosts,
             self.network,
@@ -107,7 +107,7 @@ class Simulation(VirtualAgents):
             self.timing.silence_ms * MS,
         )
         self.reset_deadline = ResetDeadline(self, self.hosts, self._deliver_retransmit)
-        self.hand_off: HandOff | None = None
+        self.hand_off: SimulatedHandOff | None = None
         self._datagram_cache = DatagramCache()
         self._opened: Counter[int] = Counter()  # The number of sessions that each client opened.
         self._last_open: dict[int, tuple[int, int]] = {}  # Each client's last host and time.
@@ -117,7 +117,7 @@ class Simulation(VirtualAgents):
         # The (host id, client, initial sequence number) of each stray that arrived at a host.
         self._strays: set[tuple[int, int, int]] = set()
 
-    def _arrive(self, client: int, host: Host, *, is_retransmit: bool) -> Outcome:
+    def _arrive(self, client: int, host: Host, *, is_retransmit: bool) -> PacketOutcome:
         outcome = self.datapath.arrive(host, client, syn=False, is_retransmit=is_retransmit)
         if outcome.path in ("table", "flood", "waits"):
             self._strays.add((host.id, client, initial_seq(self._opened[client])))

@@ -11,7 +11,7 @@ from typing import Any
 
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.config.timing import Timing
-from pyxdp_gossip.sim.hand_off import HandOff
+from pyxdp_gossip.sim.hand_off import SimulatedHandOff
 from pyxdp_gossip.sim.host import Host
 from pyxdp_gossip.sim.nemesis import Nemesis
 from pyxdp_gossip.sim.network import MS
@@ -180,7 +180,7 @@ def simulate(
         for _ in range(random.randint(1, FAULTS_MAX)):
             pop.at(random.randint(START_MS, faults_end // MS - 100) * MS, nemesis.strike)
     if not calm and seed % HAND_OFF_EVERY == 0:
-        pop.hand_off = HandOff(pop, pop.hosts, pop.network, random)
+        pop.hand_off = SimulatedHandOff(pop, pop.hosts, pop.network, random)
         pop.hand_off.stop_proxies(START_MS * MS, faults_end)
     pop.at(faults_end, nemesis.heal)
     for time in (*range(MS, end, MS), end):

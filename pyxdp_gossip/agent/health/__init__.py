@@ -8,7 +8,7 @@
   `nat_ingress.py` and `lost_replies.py` have the checks that query the kernel.
 * Reports: `load.py` turns counters into rates, and `status.py` builds the report for the peers.
 
-To add a health check, declare its problem in `pyxdp_gossip/problems.py`, and write a function that
+To add a self-check, declare its problem in `pyxdp_gossip/problems.py`, and write a function that
 takes a `HostView` and returns the faults it finds. List the function in `pop_checks.CHECKS`, or in
 `Health._checks` if it needs another part of the agent. Then run `make docs`.
 """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Ties together this host's health checks and its reports."""
+"""Ties together this host's self-checks and its reports."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from pyxdp_gossip.agent.health.host_checks import (
 )
 from pyxdp_gossip.agent.health.load import Load, LoadSampler
 from pyxdp_gossip.agent.health.lost_replies import LostRepliesCheck
-from pyxdp_gossip.agent.health.monitor import HealthCheck, HealthMonitor, HostView
+from pyxdp_gossip.agent.health.monitor import HealthMonitor, HostView, SelfCheck
 from pyxdp_gossip.agent.health.nat_ingress import NatIngressCheck
 from pyxdp_gossip.agent.health.status import host_report
 from pyxdp_gossip.agent.network.network import Network
@@ -61,7 +61,7 @@ class Health:
         network: Network,
         serving: Serving,
         events: EventReader,
-        checks: Sequence[HealthCheck],
+        checks: Sequence[SelfCheck],
         now: int,
     ) -> None:
         config, plane = context.config, context.plane
@@ -85,7 +85,7 @@ class Health:
         self._reported_at = now
         self._reported = self._summary()
 
-    def _checks(self, events: EventReader) -> list[HealthCheck]:
+    def _checks(self, events: EventReader) -> list[SelfCheck]:
         context, plane, network = self._context, self._context.plane, self._network
         ingress = IngressCheck(
             plane, lambda: events.last_sockets, context.services, network.gossip.vrf

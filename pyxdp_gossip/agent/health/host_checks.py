@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Implements the health checks that query this host's kernel."""
+"""Implements the self-checks that query this host's kernel."""
 
 from __future__ import annotations
 

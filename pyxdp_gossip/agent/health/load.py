@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from pyxdp_gossip.dataplane.runtime.arrivals import pop_arrivals
-from pyxdp_gossip.dataplane.runtime.reports import Reports
+from pyxdp_gossip.dataplane.runtime.reports import ProgramReports
 from pyxdp_gossip.units import NS_PER_S
 
 FORWARDED: Final = (
@@ -21,7 +21,7 @@ RATE_LIMITED: Final = ("miss_over_budget_new", "miss_over_budget_seen", "fragmen
 OPENING: Final = ("passed_syn", "passed_no_taker", "passed_udp_new", "delivered_syn")
 
 
-class Arrivals:
+class ArrivalCounter:
     """Counts the packets that the router has sent here, apart from those of local sessions.
 
     Attributes:
@@ -29,7 +29,7 @@ class Arrivals:
             other hosts. They stand still while only health checks arrive.
     """
 
-    def __init__(self, reports: Reports, memory: memoryview) -> None:
+    def __init__(self, reports: ProgramReports, memory: memoryview) -> None:
         self._reports, self._memory = reports, memory
         self.counts = {"new": 0, "forwarded": 0}
 

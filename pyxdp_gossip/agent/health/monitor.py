@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the health checks, and tracks the problems that they find."""
+"""Runs the self-checks, and tracks the problems that they find."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def count_hosts(sets: Iterable[frozenset[Item]]) -> Counter[Item]:
     return hosts
 
 
-HealthCheck = Callable[[HostView], Faults]
+SelfCheck = Callable[[HostView], Faults]
 
 
 class HealthMonitor:
@@ -73,10 +73,10 @@ class HealthMonitor:
         log: a logger as returned by `log_of()`.
     """
 
-    def __init__(self, host: int, checks: Sequence[HealthCheck], log: Logger) -> None:
+    def __init__(self, host: int, checks: Sequence[SelfCheck], log: Logger) -> None:
         self._host = host
         self._checks = checks
-        self._results: dict[HealthCheck, Faults] = {}
+        self._results: dict[SelfCheck, Faults] = {}
         self._log = log
         self._problems: dict[str, Problem] = {}
         self._transient_until: dict[str, int] = {}

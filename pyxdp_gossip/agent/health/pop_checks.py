@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Implements the health checks that are pure functions of a `HostView`."""
+"""Implements the self-checks that are pure functions of a `HostView`."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from pyxdp_gossip import problems
-from pyxdp_gossip.agent.health.monitor import HealthCheck, HostView, count_hosts
+from pyxdp_gossip.agent.health.monitor import HostView, SelfCheck, count_hosts
 from pyxdp_gossip.config.key_file import TUNNEL_KEYS
 from pyxdp_gossip.errors import abbreviate_list
 from pyxdp_gossip.gossip.events import MemberState
@@ -163,7 +163,7 @@ def missing_services(view: HostView) -> Faults:
     return problems.SERVICE_MISSING.faults(services=abbreviate_list(missing)) if missing else {}
 
 
-CHECKS: Final[tuple[HealthCheck, ...]] = (
+CHECKS: Final[tuple[SelfCheck, ...]] = (
     silent_agents,
     dead_hosts,
     missing_hosts,

@@ -45,7 +45,7 @@ class PeerPath(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Peer:
+class _RoutedPeer:
     address: Address
     tunnel_port: int
     cookie: bytes = b""  # the cookie in packets to this peer
@@ -83,7 +83,7 @@ class Routing:
         self._dataplane = dataplane
         self._address = address
         self._secrets = secrets
-        self._peers: dict[int, _Peer] = {}
+        self._peers: dict[int, _RoutedPeer] = {}
         # The dead hosts, oldest first. This host accepts their packets, but forwards none to them.
         self._dead: dict[int, Address] = {}
         self._flood: HeaderTemplate | None = None
@@ -158,7 +158,7 @@ class Routing:
         if len(self._peers) + len(self._dead) >= PEERS_MAX and self._dead:
             self.remove(next(iter(self._dead)))
         self._accept(host, address)
-        self._peers[host] = _Peer(address, tunnel_port, self.probe_cookie(address))
+        self._peers[host] = _RoutedPeer(address, tunnel_port, self.probe_cookie(address))
         self._watch(peer.address for peer in self._peers.values())
         self._update_path(host)
 

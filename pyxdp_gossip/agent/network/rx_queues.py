@@ -85,7 +85,7 @@ class RxQueueMonitor:
         if found is None:
             return None
         rx_queues, tx_queues = found
-        if (is_lent := self._dataplane.xsk.follow_guest(self._uplink)) is not None:
+        if (is_lent := self._dataplane.xsk.follow_borrower(self._uplink)) is not None:
             self._log.info("queues lent", interface=self._name, is_lent=is_lent)
         if rx_queues != self._queues:
             self._queues = rx_queues

@@ -13,7 +13,7 @@ from pyxdp_gossip.afxdp import busy_poll
 from pyxdp_gossip.agent import startup
 from pyxdp_gossip.agent.loop import EventLoop
 from pyxdp_gossip.agent.runtime.housekeeping import Housekeeper
-from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.agent.runtime.parts import AgentParts
 from pyxdp_gossip.errors import DuplicateHostError, HostError
 from pyxdp_gossip.gossip.events import (
     DatagramRefused,
@@ -64,7 +64,7 @@ class Dispatcher:
         failure: the error with which the agent must end, or None.
     """
 
-    def __init__(self, parts: Parts, housekeeper: Housekeeper) -> None:
+    def __init__(self, parts: AgentParts, housekeeper: Housekeeper) -> None:
         self._parts = parts
         self._config = parts.context.config
         self._log = parts.context.log
@@ -285,7 +285,7 @@ HANDLERS: Final = {
     **_on(DuplicateHost, Dispatcher._on_duplicate),
     **_on(VmRolledBack, Dispatcher._on_rollback),
     **_on(IncompatibleHost, Dispatcher._on_incompatible),
-    # The health check `missing_services` reports this case.
+    # The self-check `missing_services` reports this case.
     **_on(UnknownService, lambda *_: None),
     **_on(
         HistoryQueryReceived,

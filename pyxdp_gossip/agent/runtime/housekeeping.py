@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.agent.runtime.parts import AgentParts
 from pyxdp_gossip.errors import HostError, shortage_as_host_error
 from pyxdp_gossip.gossip.events import PathChanged
 from pyxdp_gossip.units import NS_PER_S
@@ -16,7 +16,7 @@ REATTACH_INTERVAL_NS: Final = 5 * NS_PER_S
 class Housekeeper:
     """Keeps the parts in step with the host. `now` is CLOCK_MONOTONIC in ns."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: AgentParts) -> None:
         self._parts = parts
         self._reattach_at = 0
 

@@ -13,8 +13,8 @@ from pyxdp_gossip.agent.context import AgentContext, slots_of
 from pyxdp_gossip.agent.drain_file import DrainFile
 from pyxdp_gossip.agent.hand_off.hand_off import HandOff
 from pyxdp_gossip.agent.health.health import Health
-from pyxdp_gossip.agent.health.load import Arrivals
-from pyxdp_gossip.agent.health.monitor import HealthCheck
+from pyxdp_gossip.agent.health.load import ArrivalCounter
+from pyxdp_gossip.agent.health.monitor import SelfCheck
 from pyxdp_gossip.agent.missing_lookups import MissingLookups
 from pyxdp_gossip.agent.network.network import Network
 from pyxdp_gossip.agent.reset.resets import Resets
@@ -30,7 +30,7 @@ from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.log.adapter import ErrorThrottle, Logger
 
 
-class Parts:
+class AgentParts:
     """The parts of one agent, whose BPF programs are loaded but not yet attached.
 
     Args:
@@ -64,9 +64,9 @@ class Parts:
         )
         self.service_changes = ServiceChanges(context, sessions)
         self.lookups = MissingLookups(context, self.service_changes, sessions.events.nat_sessions)
-        self.arrivals = Arrivals(plane.reports, plane.maps.arrivals)
+        self.arrivals = ArrivalCounter(plane.reports, plane.maps.arrivals)
         self.unowned = UnownedStraysCheck(self._miss_totals)
-        checks: list[HealthCheck] = [
+        checks: list[SelfCheck] = [
             lambda _: network.discovery.problems(),
             lambda _: self.lookups.problems(),
             lambda view: self.hand_off.problems(view.now),

@@ -6,11 +6,11 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
-from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.agent.runtime.parts import AgentParts
 from pyxdp_gossip.gossip.events import Synced
 
 
-def collect_counters(parts: Parts, synced: Synced | None) -> dict[str, Any]:
+def collect_counters(parts: AgentParts, synced: Synced | None) -> dict[str, Any]:
     """Returns all counters, as JSON values."""
     plane, states = parts.dataplane, parts.network.peers.states
     return {

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from pyxdp_gossip.agent.health.monitor import HostView, count_hosts
 from pyxdp_gossip.agent.health.status import RELEASE_NUMBERS, flood_limit_use, pop_problems
-from pyxdp_gossip.agent.runtime.parts import Parts
+from pyxdp_gossip.agent.runtime.parts import AgentParts
 from pyxdp_gossip.api.status import MemberStatus, ProblemStatus, ServiceStatus, Status
 from pyxdp_gossip.dataplane.maps import udp_maps
 from pyxdp_gossip.dataplane.runtime.arrivals import named_sources
@@ -27,7 +27,7 @@ class BriefStatus(NamedTuple):
     problems: list[str]
 
 
-def collect_brief_status(parts: Parts) -> BriefStatus:
+def collect_brief_status(parts: AgentParts) -> BriefStatus:
     """Returns the state as of the last periodic checks, and runs none."""
     return BriefStatus(
         parts.serving.decision.waits_for,
@@ -37,8 +37,8 @@ def collect_brief_status(parts: Parts) -> BriefStatus:
     )
 
 
-def collect_status(parts: Parts) -> Status:
-    """Runs the health checks, and returns the status."""
+def collect_status(parts: AgentParts) -> Status:
+    """Runs the self-checks, and returns the status."""
     now, plane, serving = time.monotonic_ns(), parts.dataplane, parts.serving
     serving.update(now, is_urgent=True)
     view, problems = parts.health.run_checks(now)
@@ -76,13 +76,13 @@ def collect_status(parts: Parts) -> Status:
     }
 
 
-def _count_sessions(parts: Parts) -> int:
+def _count_sessions(parts: AgentParts) -> int:
     """Counts this host's sessions, without those of the checks, for which no drain must wait."""
     checks = parts.serving.announcing.sessions() if parts.serving.is_draining else ()
     return parts.sessions.count - sum(map(parts.sessions.lookup.is_open_here, checks))
 
 
-def _member(parts: Parts, member: MemberView) -> MemberStatus:
+def _member(parts: AgentParts, member: MemberView) -> MemberStatus:
     report = member.report
     # A live host has lost sessions too: those that ended while its agent restarted. Their clients'
     # last packets are counted, but those clients do not wait for anything.
@@ -105,7 +105,9 @@ def _member(parts: Parts, member: MemberView) -> MemberStatus:
     }
 
 
-def _services(parts: Parts, view: HostView, only_here: Container[int]) -> Iterator[ServiceStatus]:
+def _services(
+    parts: AgentParts, view: HostView, only_here: Container[int]
+) -> Iterator[ServiceStatus]:
     plane, active = parts.dataplane, view.active
     hosts = count_hosts(member.slots for member in active)
     outcomes, counts = plane.reports.outcomes(), plane.reports.statistics().services

@@ -8,7 +8,7 @@ from typing import Final
 
 from pyxdp_gossip._compat.peer_problems import unserved
 from pyxdp_gossip.agent.serving.evidence import Evidence
-from pyxdp_gossip.announce.facts import Peer, Report, ServiceState
+from pyxdp_gossip.announce.facts import Peer, ServiceState, ServingFacts
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.state.member import AGENT_RUNNING
 from pyxdp_gossip.problems import NO_DESCRIPTORS
@@ -42,11 +42,13 @@ class PeerReports:
         is_running, serving = _is_up_to_date(member), member.serving
         if member.report.release < SENDS_SERVING if member.report else member.is_first_release:
             is_ready = not member.was_draining and (not member.report or member.report.is_ready)
-            report = Report(self._older_states(member), is_available=is_ready, is_ready=is_ready)
+            report = ServingFacts(
+                self._older_states(member), is_available=is_ready, is_ready=is_ready
+            )
             return Peer(member.host, report, is_running)
         if serving is None:
             return Peer(member.host, None, is_running)
-        report = Report(
+        report = ServingFacts(
             serving.states,
             is_available=serving.is_available,
             is_ready=serving.is_ready,

@@ -20,7 +20,7 @@ from pyxdp_gossip.cli.options import STDOUT, config_option, json_file, json_opti
 from pyxdp_gossip.cli.output_files import check_outputs
 from pyxdp_gossip.cli.replay.normalize import first_segment, link_mtu, pad_truncated
 from pyxdp_gossip.cli.replay.pcap import Capture, Captured, CaptureWriter, is_capture
-from pyxdp_gossip.cli.replay.replay import Outcome, Replay, replay
+from pyxdp_gossip.cli.replay.replay import FrameOutcome, Replay, replay
 from pyxdp_gossip.cli.replay.session_file import SESSIONS_MAX, read_sessions
 from pyxdp_gossip.cli.replay.state_file import PopState, load_state, state_of_config
 from pyxdp_gossip.cli.replay.text_input import frames_of
@@ -330,7 +330,7 @@ def replay_command(
         if pop.flood_group is not None:
             names[pop.flood_group] = "the flood group"
 
-        def on_outcome(outcome: Outcome) -> None:
+        def on_outcome(outcome: FrameOutcome) -> None:
             if all_out and outcome.action != "drop":
                 all_out.write(outcome.output, outcome.captured.at, outcome.missing)
             if sent_out and outcome.action == "tx":

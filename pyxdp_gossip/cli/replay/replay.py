@@ -36,7 +36,7 @@ class Source(Protocol):
     def read(self, limit: int) -> list[Captured]: ...
 
 
-class Outcome(NamedTuple):
+class FrameOutcome(NamedTuple):
     """The result of forwarding one frame.
 
     Attributes:
@@ -102,7 +102,10 @@ class Replay:
 
 
 def replay(
-    source: Source, forwarder: Forwarder, state: PopState, on_outcome: Callable[[Outcome], None]
+    source: Source,
+    forwarder: Forwarder,
+    state: PopState,
+    on_outcome: Callable[[FrameOutcome], None],
 ) -> Replay:
     """Runs all frames through the forwarder in bursts, and returns the totals.
 
@@ -125,7 +128,7 @@ def replay(
             verdicts[verdict] += 1
             total.truncated += captured.is_truncated
             to = destination_of(output) if VERDICTS[verdict] == "tx" else None
-            outcome = Outcome(captured.number, captured, verdict, output, to, missing)
+            outcome = FrameOutcome(captured.number, captured, verdict, output, to, missing)
             report_outcome(total, outcome, on_outcome)
             if copies and verdict in FLOODED:
                 for copy in flood_copies(outcome, copies):
@@ -148,14 +151,16 @@ def forward_burst(
         yield verdict, kept, len(output) - len(kept)
 
 
-def report_outcome(total: Replay, outcome: Outcome, on_outcome: Callable[[Outcome], None]) -> None:
+def report_outcome(
+    total: Replay, outcome: FrameOutcome, on_outcome: Callable[[FrameOutcome], None]
+) -> None:
     """Counts the frame for its destination, and passes the outcome to the callback."""
     if outcome.to is not None:
         total.sent_to[outcome.to] += 1
     on_outcome(outcome)
 
 
-def flood_copies(sent: Outcome, headers: Sequence[HeaderTemplate]) -> Iterable[Outcome]:
+def flood_copies(sent: FrameOutcome, headers: Sequence[HeaderTemplate]) -> Iterable[FrameOutcome]:
     """Yields a flood's unicast copies for all peers except the first, which `sent` already covers.
 
     A copy that exceeds the path MTU is skipped.

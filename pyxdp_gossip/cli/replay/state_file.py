@@ -87,7 +87,7 @@ The tables [[service]] and [[peer]] use the same key names as in the configurati
 
 
 @dataclass(frozen=True, slots=True)
-class Peer:
+class StatePeer:
     """Another host of the POP.
 
     Attributes:
@@ -123,7 +123,7 @@ class PopState:
     mac: bytes
     tunnel: Tunnel
     services: tuple[Service, ...]
-    peers: tuple[Peer, ...]
+    peers: tuple[StatePeer, ...]
     flood_group: Address | None
     flood: HeaderTemplate | None
     quic: tuple[QuicLb, ...] = ()
@@ -308,7 +308,7 @@ def state_of_config(config: Config, address: Address) -> PopState:
     for listed in config.peers:
         to = source.same_family("[peer] address", listed.address)
         headers = source.headers(to, listed.mac, source.mtu, cookie(address, to))
-        peers.append(Peer(listed.id, to, headers, accepted(to)))
+        peers.append(StatePeer(listed.id, to, headers, accepted(to)))
     group = flood = None
     if config.gossip.flood_group is not None:
         group = source.same_family("[gossip] flood_group", config.gossip.flood_group)
@@ -445,7 +445,7 @@ def _cookies(table: TableReader, key: str) -> list[bytes]:
     return cookies or [bytes(8)]
 
 
-def _peer(table: TableReader, source: _LocalEndpoint, mtu: int) -> Peer:
+def _peer(table: TableReader, source: _LocalEndpoint, mtu: int) -> StatePeer:
     number = table.get("id", integer(0, HOST_ID_MAX))
     address = source.underlay(table, "address")
     own, gateway = table.get("mac", MAC, None), table.get("gateway_mac", MAC, None)
@@ -461,4 +461,4 @@ def _peer(table: TableReader, source: _LocalEndpoint, mtu: int) -> Peer:
         headers = source.headers(address, mac, mtu, cookie, vlan=vlan)
     here, flood = (_cookies(table, key) for key in COOKIE_KEYS)
     cookies = PeerCookies(here[0], flood[0], cookie, here[-1], flood[-1])
-    return Peer(number, address, headers, cookies, is_active)
+    return StatePeer(number, address, headers, cookies, is_active)

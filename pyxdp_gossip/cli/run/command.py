@@ -16,7 +16,7 @@ import click
 from pyxdp_gossip.cli import hardening
 from pyxdp_gossip.cli.output_files import check_outputs
 from pyxdp_gossip.cli.run import sys_admin
-from pyxdp_gossip.cli.run.daemon import SIGNALS, Controller, Daemon
+from pyxdp_gossip.cli.run.daemon import SIGNALS, ConfigWriter, Daemon
 from pyxdp_gossip.cli.run.ready_file import ReadyFile
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID
@@ -108,7 +108,7 @@ def _run(
     path: Path,
     ready_file: Path | None,
     log: KeyValueLogger,
-    controller: Controller | None,
+    controller: ConfigWriter | None,
     awaits_conntrack: bool,
 ) -> None:
     # Exclude the imported objects from garbage collection. They are never freed, and scanning them

@@ -39,7 +39,7 @@ POLL_S: Final = 0.2
 WITHDRAW_GRACE_S: Final = 1.0
 
 
-class Controller(Protocol):
+class ConfigWriter(Protocol):
     """A thread that writes the configuration and reloads `agent`, as on Kubernetes."""
 
     agent: Any
@@ -71,7 +71,7 @@ class Daemon:
         path: Path,
         ready_file: Path | None,
         log: Logger,
-        controller: Controller | None = None,
+        controller: ConfigWriter | None = None,
     ) -> None:
         self._node = node
         self._controller = controller

@@ -42,7 +42,7 @@ ORDERS: Final[Mapping[str, Callable[[Row], Any]]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class ScreenTable:
     """A table that can be shortened to fit the screen."""
 
     headings: Sequence[str]
@@ -87,7 +87,7 @@ def page(before: Sample, now: Sample, order: str, width: int, height: int) -> li
     return [printable(line)[:width] for line in lines]
 
 
-def _allocate_lines(tables: Sequence[Table], max_lines: int) -> list[int]:
+def _allocate_lines(tables: Sequence[ScreenTable], max_lines: int) -> list[int]:
     """Divides the available lines among the tables, shortening the longest table first.
 
     The result has the height of each table. A height excludes the blank line above the table, but
@@ -117,8 +117,8 @@ def _head(now: Sample, delta: Statistics | None, seconds: float) -> list[str]:
     return lines
 
 
-def _hosts(status: Status, order: str) -> Table:
-    return Table(
+def _hosts(status: Status, order: str) -> ScreenTable:
+    return ScreenTable(
         HOST_COLUMNS, [_host(member) for member in sorted(hosts_of(status), key=ORDERS[order])]
     )
 
@@ -128,7 +128,7 @@ def _host(host: Row) -> Sequence[str]:
     return str(host["host"]), host["state"], *load_cells(host), problems, host["address"]
 
 
-def _services(now: Sample, counters: Statistics, delta: Statistics, seconds: float) -> Table:
+def _services(now: Sample, counters: Statistics, delta: Statistics, seconds: float) -> ScreenTable:
     """Returns the table of each service's strays and misses, with the busiest service first.
 
     The column "kept" counts the connections whose packets other hosts have forwarded.
@@ -142,7 +142,7 @@ def _services(now: Sample, counters: Statistics, delta: Statistics, seconds: flo
         for service, counts in counters.services.items()
     ]
     rows.sort(key=lambda row: [-counts.strays - counts.misses for counts in row[:2]])
-    return Table(
+    return ScreenTable(
         SERVICE_COLUMNS,
         [
             (
@@ -159,23 +159,23 @@ def _services(now: Sample, counters: Statistics, delta: Statistics, seconds: flo
     )
 
 
-def _drops(counters: Statistics, delta: Statistics, seconds: float) -> Table:
+def _drops(counters: Statistics, delta: Statistics, seconds: float) -> ScreenTable:
     """Returns the table of drops on this host, with a row for each cause that has ever occurred."""
     causes = [name for name in DROP_CAUSES if counters[name]]
     causes.sort(key=lambda name: (-delta[name], -counters[name]))
-    return Table(
+    return ScreenTable(
         ("dropped/s", "dropped", " cause"),
         [(_rate(delta[name], seconds), count_cell(counters[name]), name) for name in causes],
     )
 
 
-def _queues(before: Sample, now: Sample, seconds: float) -> Table:
+def _queues(before: Sample, now: Sample, seconds: float) -> ScreenTable:
     """Returns a table with one row for each AF_XDP loop.
 
     A row shows the rates of redirected and consumed frames, and the number of waiting frames.
     """
     earlier = [*before.queues, *[(0, 0)] * (len(now.queues) - len(before.queues))]
-    return Table(
+    return ScreenTable(
         ("queue", "to its loop/s", "taken/s", "waiting"),
         [
             (

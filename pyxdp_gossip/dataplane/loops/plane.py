@@ -55,7 +55,7 @@ class NoRedirectError(Exception):
         return "its AF_XDP socket receives no frames"
 
 
-class _Queue:
+class _QueueLoop:
     """The UMEM, socket and loop of one RX queue, and the thread that runs the loop."""
 
     def __init__(
@@ -129,7 +129,7 @@ class XskPlane:
         self.pending = list(range(self._queue_count))
         self._xsks, self._closer = xsks, closer
         self._make_loop = make_loop
-        self._queues: list[_Queue] = []
+        self._queues: list[_QueueLoop] = []
         self._pid = os.getpid()
 
     @property
@@ -175,7 +175,7 @@ class XskPlane:
             loop = self._make_loop(number, socket, umem, self.plan.driver_frames)
             stack.callback(loop.close)
             cpu = self._cpus[number % len(self._cpus)] if self._cpus else None
-            queue = _Queue(f"xg-{self.interface}-{number}", umem, socket, loop, cpu)
+            queue = _QueueLoop(f"xg-{self.interface}-{number}", umem, socket, loop, cpu)
             queue.thread.start()
             stack.pop_all()
         try:
@@ -213,7 +213,7 @@ class XskPlane:
             return  # A forked child has neither the threads nor the rings.
         self._stop_queues(queues)
 
-    def _stop_queues(self, queues: Sequence[_Queue]) -> None:
+    def _stop_queues(self, queues: Sequence[_QueueLoop]) -> None:
         if not queues:
             return
         sockets = contextlib.ExitStack()

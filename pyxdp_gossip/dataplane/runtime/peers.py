@@ -13,7 +13,7 @@ from pyxdp_gossip.forward.tunnel_receiver import PeerCookies, peer_struct
 from pyxdp_gossip.session import Address, packed16
 
 
-class Peers:
+class PeerMaps:
     """Writes the header templates, the accepted peers and the destinations of floods.
 
     Args:

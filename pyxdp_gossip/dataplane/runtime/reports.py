@@ -14,7 +14,7 @@ from pyxdp_gossip.forward.stats import NAMES, Statistics
 from pyxdp_gossip.session import Service
 
 
-class Reports:
+class ProgramReports:
     """The programs' counters, and the descriptors that signal their events.
 
     Args:

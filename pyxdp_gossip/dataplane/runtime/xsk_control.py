@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Assigns the interface's AF_XDP queues to the agent's loops, or to another program (a guest)."""
+"""Assigns the interface's AF_XDP queues to the agent's loops, or lends them to another program."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from pyxdp_gossip.afxdp.guest import AGENT_WAIT_S, SLOT, GuestConnection
+from pyxdp_gossip.afxdp.borrower import AGENT_WAIT_S, SLOT, BorrowerConnection
 from pyxdp_gossip.bpf import links
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
@@ -19,7 +19,7 @@ from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError
 
-PROOF_WAIT_S: Final = 0.5  # How long an attaching agent waits for another user's guest.
+PROOF_WAIT_S: Final = 0.5  # How long an attaching agent waits for another user's borrower.
 
 
 class XskControl:
@@ -40,17 +40,17 @@ class XskControl:
         self._settings, self._maps, self._uplinks = settings, maps, uplinks
         self._attachments, self._config = attachments, config
         self.loops: XskLoops | None = None
-        self._guest: GuestConnection | None = None
+        self._borrower: BorrowerConnection | None = None
         self._lent_index = 0
-        self._applicants: dict[int, GuestConnection] = {}  # The key is the interface index.
+        self._applicants: dict[int, BorrowerConnection] = {}  # The key is the interface index.
         self._closer = Closer()
         self._is_granted = False
 
     def close(self) -> None:
         """Stops the loops, and disconnects any program that borrows the queues. Idempotent."""
         self.stop()
-        for guest in filter(None, (self._guest, *self._applicants.values())):
-            guest.close()
+        for borrower in filter(None, (self._borrower, *self._applicants.values())):
+            borrower.close()
 
     @property
     def mode(self) -> str:
@@ -65,7 +65,7 @@ class XskControl:
         device, and with several uplinks the route to a host may use another device.
         """
         is_wanted = self._settings.config.dataplane.plane == "xsk" and len(self._uplinks) == 1
-        return is_wanted and not self._guest
+        return is_wanted and not self._borrower
 
     def start(self, *, is_stepwise: bool = False) -> None:
         """Starts the AF_XDP loops. The XDP program must already be attached.
@@ -120,27 +120,27 @@ class XskControl:
         self.loops.open()
         self._config.set_forwarding(self.mode)
 
-    def follow_guest(self, uplink: Uplink) -> bool | None:
+    def follow_borrower(self, uplink: Uplink) -> bool | None:
         """Releases the queues for a program that opens AF_XDP sockets, or binds them again.
 
-        afxdp/guest.py describes the protocol.
+        afxdp/borrower.py describes the protocol.
 
         Returns:
-            True if a guest has taken the queues, False if it has released them, and else None.
+            True if a borrower has taken the queues, False if it has released them, and else None.
         """
-        if self._guest is None:
+        if self._borrower is None:
             return self._lend(uplink) or None
-        if not self._guest.has_ended:
+        if not self._borrower.has_ended:
             return None
-        self._guest.close()
-        self._guest = None
+        self._borrower.close()
+        self._borrower = None
         self._maps.by_name[next_program.NAME].delete(SLOT)
         if not self._lend(uplink) and self.is_wanted:
             self.start(is_stepwise=True)
         return False
 
     def prepare_attach(self, uplink: Uplink) -> None:
-        """Lends the queues to a guest that started earlier, and waits until it leaves the hook."""
+        """Lends the queues to an earlier borrower, and waits until it leaves the hook."""
         index, deadline = uplink.device.index, time.monotonic() + AGENT_WAIT_S
         if self._lend(uplink, PROOF_WAIT_S) is None or self._attachments.has_predecessor([uplink]):
             return
@@ -149,24 +149,24 @@ class XskControl:
             time.sleep(0.01)
 
     def _lend(self, uplink: Uplink, wait_s: float = 0) -> bool | None:
-        """Lends the queues to a guest. Returns False if it is refused, and None without one."""
+        """Lends the queues to a borrower. Returns False if it is refused, and None without one."""
         index = uplink.device.index
-        if self._guest and index == self._lent_index:
+        if self._borrower and index == self._lent_index:
             return True
-        guest = self._applicants.pop(index, None) or GuestConnection.requested_on(index)
-        if guest is None:
+        borrower = self._applicants.pop(index, None) or BorrowerConnection.requested_on(index)
+        if borrower is None:
             return None
         if refusal := self._refusal(uplink):
-            guest.refuse(refusal)
+            borrower.refuse(refusal)
             return False
-        match guest.is_privileged(self._maps.by_name[next_program.NAME], wait_s):
+        match borrower.is_privileged(self._maps.by_name[next_program.NAME], wait_s):
             case None:
-                self._applicants[index] = guest
+                self._applicants[index] = borrower
                 return None
             case False:
-                guest.close()
+                borrower.close()
                 return None
-        self._guest, self._lent_index, self._is_granted = guest, index, False
+        self._borrower, self._lent_index, self._is_granted = borrower, index, False
         self.stop(waits=False)
         self._grant_when_free()
         return True
@@ -180,9 +180,9 @@ class XskControl:
                 "redirect the frames, pass its socket map as xskmap=, and set [dataplane] plane = "
                 '"xdp"'
             )
-        return "the agent lends the queues of only one interface" if self._guest else ""
+        return "the agent lends the queues of only one interface" if self._borrower else ""
 
     def _grant_when_free(self) -> None:
-        if self._guest and not self._is_granted and self._closer.wait(STEP_S):
-            self._guest.grant(self._maps.by_name[next_program.NAME])
+        if self._borrower and not self._is_granted and self._closer.wait(STEP_S):
+            self._borrower.grant(self._maps.by_name[next_program.NAME])
             self._is_granted = True

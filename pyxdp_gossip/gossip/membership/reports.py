@@ -69,7 +69,7 @@ class MemberView:
     slots: frozenset[int] = frozenset()
 
 
-class Reports:
+class ReportExchange:
     """Sends this host's reports, and keeps the latest report of each member."""
 
     def __init__(self, context: Context, members: MemberTable) -> None:

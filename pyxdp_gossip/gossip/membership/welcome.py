@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Final
 
 from pyxdp_gossip.gossip.membership.heartbeats import Heartbeats
-from pyxdp_gossip.gossip.membership.reports import Reports
+from pyxdp_gossip.gossip.membership.reports import ReportExchange
 from pyxdp_gossip.gossip.replication.service_exchange import ServiceExchange
 from pyxdp_gossip.gossip.replication.snapshot_server import SnapshotServer
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
@@ -33,7 +33,7 @@ class HelloResponder:
         heartbeats: Heartbeats,
         services: ServiceExchange,
         snapshot_server: SnapshotServer,
-        reports: Reports,
+        reports: ReportExchange,
     ) -> None:
         self._outbox = context.outbox
         self._counters = context.counters

@@ -20,7 +20,7 @@ from pyxdp_gossip.units import NS_PER_MS
 
 
 @dataclass(slots=True)
-class Stream:
+class SnapshotStream:
     """The state of a snapshot that is being sent to one host.
 
     Attributes:
@@ -54,7 +54,7 @@ class SnapshotServer:
         self._services = services
         self._tick_ns = timing.shard_tick_ms * NS_PER_MS
         self._burst = timing.shard_burst
-        self._streams: dict[int, Stream] = {}
+        self._streams: dict[int, SnapshotStream] = {}
         self._tick_at = 0
         rate = timing.bucket_pulls_per_s
         self._bucket_pulls = KeyedTokenBucket(rate, 2 * rate, MEMBERS_MAX)
@@ -62,7 +62,9 @@ class SnapshotServer:
     def start(self, host: int, endpoint: Endpoint, request: int, now: int) -> None:
         """Starts sending the whole snapshot to a member, unless this request is being served."""
         if host not in self._streams or self._streams[host].request != request:
-            self._begin(host, Stream(endpoint, request, needs_services=self._services.is_long), now)
+            self._begin(
+                host, SnapshotStream(endpoint, request, needs_services=self._services.is_long), now
+            )
 
     def on_pull_buckets(self, delivery: MemberDatagram, pull: PullBuckets) -> None:
         """Starts sending a member this host's current sessions in the requested digest buckets."""
@@ -72,9 +74,9 @@ class SnapshotServer:
         elif not self._bucket_pulls.consume(host, now):
             self._counters.add("pulls_limited")
         else:
-            self._begin(host, Stream(delivery.endpoint, pull.request, pull.bitmap), now)
+            self._begin(host, SnapshotStream(delivery.endpoint, pull.request, pull.bitmap), now)
 
-    def _begin(self, host: int, stream: Stream, now: int) -> None:
+    def _begin(self, host: int, stream: SnapshotStream, now: int) -> None:
         if not self._streams:
             self._tick_at = max(self._tick_at, now)
         self._streams[host] = stream
@@ -110,7 +112,7 @@ class SnapshotServer:
                     break
         return len(self._outbox) - before
 
-    def _advance(self, stream: Stream) -> bool:
+    def _advance(self, stream: SnapshotStream) -> bool:
         """Queues the stream's next datagram. Returns False when the stream has ended."""
         if stream.bitmap is None or not stream.number:
             stream.position = self._local_log.last_batch

@@ -14,7 +14,7 @@ import uvloop
 from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
-from pyxdp_gossip.afxdp import guest
+from pyxdp_gossip.afxdp import borrower
 from pyxdp_gossip.afxdp.udp.transport import BUFFER_MARGIN
 from tests.kernel.afxdp import udp_link as net
 from tests.kernel.xsk_link import FAR, make_pair
@@ -520,15 +520,15 @@ def test_many_queues_share_their_memory_and_are_free_after_the_close(netns):
 
 
 def test_close_does_not_wait_for_an_agent(netns, monkeypatch):
-    monkeypatch.setattr(guest, "RESTORE_S", 2 * WAIT_TIMEOUT_S)
-    monkeypatch.setattr(guest, "AGENT_WAIT_S", WAIT_TIMEOUT_S)
-    far, disown, was_waiting = make_pair(netns).far, guest.Guest.disown, []
+    monkeypatch.setattr(borrower, "RESTORE_S", 2 * WAIT_TIMEOUT_S)
+    monkeypatch.setattr(borrower, "AGENT_WAIT_S", WAIT_TIMEOUT_S)
+    far, disown, was_waiting = make_pair(netns).far, borrower.Borrower.disown, []
 
     def note_and_disown(self):
         was_waiting.append(self._thread.is_alive())
         disown(self)
 
-    monkeypatch.setattr(guest.Guest, "disown", note_and_disown)
+    monkeypatch.setattr(borrower.Borrower, "disown", note_and_disown)
     with far.run(lambda: xg.UdpSocket.open(FAR, PORT, address=net.SERVER[4])):
-        assert "xg-guest" in [one.name for one in threading.enumerate()]
+        assert "xg-borrower" in [one.name for one in threading.enumerate()]
     assert was_waiting == [False]

@@ -12,7 +12,7 @@ from tests.kernel.agent_host import DEVICE
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 
-@pytest.mark.parametrize("cause", ["MTU", "guest", "interface"])
+@pytest.mark.parametrize("cause", ["MTU", "borrower", "interface"])
 def test_agent_gossips_while_its_sockets_close(lone_agent, monkeypatch, cause):
     """A close that does not end stands for those of very many queues."""
     space, close = lone_agent.namespace, LoopSocket.close
@@ -24,10 +24,10 @@ def test_agent_gossips_while_its_sockets_close(lone_agent, monkeypatch, cause):
         close(self)
 
     monkeypatch.setattr(LoopSocket, "close", close_slowly)
-    monkeypatch.setattr("pyxdp_gossip.afxdp.guest.AGENT_WAIT_S", WAIT_TIMEOUT_S)
+    monkeypatch.setattr("pyxdp_gossip.afxdp.borrower.AGENT_WAIT_S", WAIT_TIMEOUT_S)
     change = {
         "MTU": lambda: space.ip(f"link set {DEVICE} mtu 3000"),
-        "guest": lambda: space.run(lambda: XskSockets.open(DEVICE, udp=9).close()),
+        "borrower": lambda: space.run(lambda: XskSockets.open(DEVICE, udp=9).close()),
         "interface": lambda: space.ip(f"link del {DEVICE}"),
     }[cause]
     node = Node(lone_agent.config)

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from pyxdp_gossip.dataplane.runtime.reports import Reports
+from pyxdp_gossip.dataplane.runtime.reports import ProgramReports
 from pyxdp_gossip.errors import HostError
 from tests.kernel import nodes
 from tests.kernel.agent_host import AgentHost
@@ -61,6 +61,6 @@ def test_failure_to_list_tcp_sockets_is_logged_and_the_node_starts(
     def refuse(_plane: object) -> bytes:
         raise HostError(refused)
 
-    monkeypatch.setattr(Reports, "read_sockets", refuse)
+    monkeypatch.setattr(ProgramReports, "read_sockets", refuse)
     with nodes.running(host):
         assert caplog.text.count(refused) == 1

@@ -15,7 +15,7 @@ from pyxdp_gossip.agent.network.peers import Fit
 from pyxdp_gossip.agent.serving.evidence import Evidence, Server
 from pyxdp_gossip.agent.serving.peer_reports import PeerReports
 from pyxdp_gossip.announce import policy
-from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, Report, ServiceFacts
+from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, ServiceFacts, ServingFacts
 from pyxdp_gossip.gossip.events import OffersUpdated, ServicesChanged, ServingUpdated
 from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.sealing import Envelope
@@ -149,7 +149,7 @@ def deciding(hosts, services):
     ]
     facts = Facts(1, tuple(own), "announce", is_synced=True)
     states = {host: (b"\1" * host + b"\0").ljust(len(own), b"\1") for host in hosts}
-    peers = [Peer(host, Report(states[host], is_available=True)) for host in hosts]
+    peers = [Peer(host, ServingFacts(states[host], is_available=True)) for host in hosts]
     before = policy.Decision()
     yield lambda: results.extend(
         [policy.decide(facts, peers, before).ready_file, policy.decide_drain(facts, peers).takers]

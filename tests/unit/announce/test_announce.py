@@ -9,7 +9,14 @@ from typing import Any
 
 import pytest
 
-from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, Report, ServiceFacts, ServiceState
+from pyxdp_gossip.announce.facts import (
+    CheckResult,
+    Facts,
+    Peer,
+    ServiceFacts,
+    ServiceState,
+    ServingFacts,
+)
 from pyxdp_gossip.announce.policy import Decision, Route, decide
 from pyxdp_gossip.announce.rise_fall import RiseFall
 from pyxdp_gossip.cli.status_view import format_status
@@ -55,7 +62,9 @@ def test_metric_depends_on_stage_service_health_and_other_hosts(
 ) -> None:
     service = ServiceFacts(0, VIP, True, CheckResult(is_up, is_up, "" if is_up else "status 503"))
     facts = Facts(1, (service,), "stay" if last_resort else "withdraw", **stage)
-    peer = Peer(2, Report(bytes([ServiceState.SERVING]), is_available=others, is_ready=others))
+    peer = Peer(
+        2, ServingFacts(bytes([ServiceState.SERVING]), is_available=others, is_ready=others)
+    )
     now = decide(facts, [peer], Decision({VIP: Route(before)})).routes[VIP]
     assert now.metric == after
     assert (now.reason == "") == (after == 100 and stage is READY and is_up is True)

@@ -14,7 +14,7 @@ from types import ModuleType
 import pytest
 
 from pyxdp_gossip.announce import policy
-from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, Report, ServiceFacts
+from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, ServiceFacts, ServingFacts
 from tests.released import build
 from tests.unit.announce import pop_model as model
 from tests.unit.announce.pop_model import ABSENT, FAILS, SERVES, STATES, STOPPED, VIPS, State
@@ -301,7 +301,9 @@ def test_policy_of_version_0_3_breaks_the_rules(monkeypatch):
             routes[one.vip] = old.announcement(last, inputs, is_up, "", has_last_resort=True)
         ready = not (facts.is_draining or any(one.is_failing for one in routes.values()))
         label = not facts.is_draining
-        return policy.Decision(routes, "" if ready else "?", ready, label, Report(is_ready=ready))
+        return policy.Decision(
+            routes, "" if ready else "?", ready, label, ServingFacts(is_ready=ready)
+        )
 
     assert not [*model.violations(model.start([HEALTHY] * 2, decide=decide))]
     found = {rule for one in pops(2) for rule in model.violations(model.start(one, decide=decide))}

@@ -7,11 +7,11 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip.cli.proxy_ports import Process, guessed_ports
+from pyxdp_gossip.cli.proxy_ports import ListeningProcess, guessed_ports
 
 ANY, VIP = ip_address("0.0.0.0"), ip_address("198.51.100.1")
-SYSTEMD, NGINX = Process(1, "systemd"), Process(2, "nginx")
-PROXY, EXPORTER = Process(3, "python3"), Process(4, "python3")
+SYSTEMD, NGINX = ListeningProcess(1, "systemd"), ListeningProcess(2, "nginx")
+PROXY, EXPORTER = ListeningProcess(3, "python3"), ListeningProcess(4, "python3")
 CASES = {
     "web port": ({443: [PROXY], 8443: [PROXY], 9113: [EXPORTER]}, {9113}),
     "common proxy": ({8443: [NGINX], 9113: [EXPORTER]}, {9113}),

@@ -21,7 +21,7 @@ from scapy.layers.l2 import Ether
 from scapy.utils import RawPcapReader
 
 from pyxdp_gossip.cli.replay.pcap import Capture, Captured
-from pyxdp_gossip.cli.replay.replay import Outcome, Replay, replay
+from pyxdp_gossip.cli.replay.replay import FrameOutcome, Replay, replay
 from pyxdp_gossip.cli.replay.state_file import state_of_config
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.key_file import Key
@@ -72,9 +72,9 @@ class Frames:
 
 def replayed(
     frames: list[bytes], *, group: bool = True, sockets: bool = False
-) -> tuple[Replay, list[Outcome]]:
+) -> tuple[Replay, list[FrameOutcome]]:
     state = golden_state(group=group)
-    seen: list[Outcome] = []
+    seen: list[FrameOutcome] = []
     forwarder = state.forwarder(golden_sessions(), sockets=sockets)
     return replay(Frames(frames), forwarder, state, seen.append), seen
 

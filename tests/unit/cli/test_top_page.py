@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyxdp_gossip.cli import status_view
-from pyxdp_gossip.cli.top.page import HOST_COLUMNS, KEYS, ORDERS, SERVICE_COLUMNS, Table, page
+from pyxdp_gossip.cli.top.page import HOST_COLUMNS, KEYS, ORDERS, SERVICE_COLUMNS, ScreenTable, page
 from pyxdp_gossip.cli.top.sample import Sample
 from pyxdp_gossip.forward.stats import NAMES, ServiceCounts, Statistics
 from pyxdp_gossip.session import Service
@@ -84,7 +84,7 @@ def test_long_table_is_truncated_with_a_note() -> None:
     lines = page(sample(1), sample(2, hosts=40), "h", 79, 24)
     assert any(line.startswith("and ") for line in lines)
     assert any("too_big" in line for line in lines)
-    table = Table(("n", " name"), [(str(number), "x") for number in range(9)])
+    table = ScreenTable(("n", " name"), [(str(number), "x") for number in range(9)])
     assert table.lines(4) == ["n  name", "0  x", "1  x", "and 7 more"]
     assert len(table.lines(10)) == 10
 

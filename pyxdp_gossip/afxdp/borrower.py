@@ -1,23 +1,23 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Lets a program (the *guest*) open AF_XDP sockets on an interface that an agent uses.
+"""Lets a program (the *borrower*) open AF_XDP sockets on an interface that an agent uses.
 
 The kernel allows one XDP program on an interface, and one AF_XDP socket on a queue. So the agent
-lends the guest its queues, and runs the guest's XDP program after its own. The guest listens on an
-abstract Unix socket that is named after the interface, and the agent tries to connect to it once a
-second. Then:
+lends the borrower its queues, and runs the borrower's XDP program after its own. The borrower
+listens on an abstract Unix socket that is named after the interface, and the agent tries to connect
+to it once a second. Then:
 
 1. The agent stops its AF_XDP loops, which frees the queues. Its XDP program forwards by itself.
 2. The agent sends the program array that its XDP program tail-calls for each frame that it passes.
-3. The guest puts its filter into that array, and binds its sockets.
-4. The connection ends when the guest closes its sockets or dies. The agent then empties the array
-   and starts its loops again.
+3. The borrower puts its filter into that array, and binds its sockets.
+4. The connection ends when the borrower closes its sockets or dies. The agent then empties the
+   array and starts its loops again.
 
-Because the guest is the listener, an agent that starts finds it before binding any queue. A guest
-that started first has attached its filter itself. It detaches that for the agent, and attaches it
-again once the agent has detached.
+Because the borrower is the listener, an agent that starts finds it before binding any queue. A
+borrower that started first has attached its filter itself. It detaches that for the agent, and
+attaches it again once the agent has detached.
 
-Any user can bind an abstract address. So a guest that is neither root nor the agent's user proves
-its privileges first: it sends its XDP program, which only a privileged process can load.
+Any user can bind an abstract address. So a borrower that is neither root nor the agent's user
+proves its privileges first: it sends its XDP program, which only a privileged process can load.
 """
 
 from __future__ import annotations
@@ -39,16 +39,16 @@ from pyxdp_gossip.errors import HostError, KernelError
 SLOT: Final = bytes(4)  # The key of the only element of the agent's program array.
 AGENT_WAIT_S: Final = 4.0
 RETRY_S: Final = 0.5
-# A guest takes the hook back after this time without an agent, which would connect each second.
+# A borrower takes the hook back after this time without an agent, which would connect each second.
 RESTORE_S: Final = 2.0
-# The request for a guest's proof. Guests of earlier releases show it as a refusal.
+# The request for a borrower's proof. Borrowers of earlier releases show it as a refusal.
 SEND_PROOF: Final = b"run this process as root or as the agent's user"
 MESSAGE_MAX: Final = 256
 CREDENTIALS: Final = struct.Struct("3i")  # The pid, uid and gid in struct ucred.
 
 
 def _address(ifindex: int) -> str:
-    return f"\0pyxdp-gossip/guest/{ifindex}"
+    return f"\0pyxdp-gossip/guest/{ifindex}"  # All releases must use the same address.
 
 
 def _is_trusted(connection: socket.socket) -> bool:
@@ -63,17 +63,17 @@ def _is_readable(sock: socket.socket, timeout_s: float | None) -> bool:
 
 
 class OwnHook(Protocol):
-    """The attachment of a guest that started before the agent."""
+    """The attachment of a borrower that started before the agent."""
 
     def release(self) -> None:
-        """Detaches the guest's program, if it is attached."""
+        """Detaches the borrower's program, if it is attached."""
 
     def restore(self) -> None:
         """Attaches the program again."""
 
 
-class Guest:
-    """The guest's side: puts the guest's XDP program into each connecting agent's program array.
+class Borrower:
+    """The borrower's side: puts its XDP program into each connecting agent's program array.
 
     Args:
         program_fd: an XDP program that was loaded with multi-buffer support, like the agent's.
@@ -81,7 +81,7 @@ class Guest:
         is_optional: whether a missing agent causes only a warning, because the stack serves too.
 
     Raises:
-        HostError: the interface already has a guest, or no agent grants access to it.
+        HostError: the interface already has a borrower, or no agent grants access to it.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class Guest:
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._connection: socket.socket | None = None
         # The descriptor of the agent's program array. The kernel empties a program array once no
-        # descriptor refers to it, so the guest keeps this one open while the agent is down.
+        # descriptor refers to it, so the borrower keeps this one open while the agent is down.
         self._array_fd = -1
         self._closed = threading.Event()
         try:
@@ -109,11 +109,11 @@ class Guest:
         except BaseException:
             self.disown()
             raise
-        self._thread = threading.Thread(target=self._follow, name="xg-guest", daemon=True)
+        self._thread = threading.Thread(target=self._follow, name="xg-borrower", daemon=True)
         self._thread.start()
 
     def _listen(self) -> bool:
-        """Returns whether this guest is the interface's listener."""
+        """Returns whether this borrower is the interface's listener."""
         with contextlib.suppress(OSError):
             if not self._listener.getsockname():
                 self._listener.bind(_address(self._ifindex))
@@ -136,7 +136,7 @@ class Guest:
             warnings.warn(f"only an ordinary socket receives: {reason}", RuntimeWarning, 1)
 
     def _accept(self, timeout_s: float | None) -> None:
-        """Waits for an agent to connect, and puts the guest's program into its program array."""
+        """Waits for an agent to connect, and puts the borrower's program into its program array."""
         if self._connection:
             self._connection.close()
         # After a shutdown, only a blocking accept() fails. With a timeout, Python would spin on
@@ -206,7 +206,7 @@ class Guest:
             with contextlib.suppress(OSError):
                 # The shutdown wakes the thread if it is blocked in accept() or recv().
                 sock.shutdown(socket.SHUT_RDWR)
-        # The garbage collector may call `close` in the guest's thread, which cannot join itself.
+        # The garbage collector may call `close` in the borrower's thread, which cannot join itself.
         if threading.current_thread() is not self._thread:
             self._thread.join(AGENT_WAIT_S)
         self.disown()
@@ -225,8 +225,8 @@ class Guest:
             os.close(array_fd)
 
 
-class GuestConnection:
-    """The agent's connection to a guest."""
+class BorrowerConnection:
+    """The agent's connection to a borrower."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
@@ -236,8 +236,8 @@ class GuestConnection:
                 connection.send(SEND_PROOF, socket.MSG_NOSIGNAL)
 
     @classmethod
-    def requested_on(cls, ifindex: int) -> GuestConnection | None:
-        """Connects to an interface's guest, or returns None if it has none. It does not block."""
+    def requested_on(cls, ifindex: int) -> BorrowerConnection | None:
+        """Connects to an interface's borrower without blocking. Returns None if it has none."""
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         if connection.connect_ex(_address(ifindex)) == 0:
             return cls(connection)
@@ -245,7 +245,7 @@ class GuestConnection:
         return None
 
     def is_privileged(self, array: BpfMap, wait_s: float) -> bool | None:
-        """Returns whether the guest may have the queues, or None while its proof is awaited.
+        """Returns whether the borrower may have the queues, or None while its proof is awaited.
 
         The proof is valid if the kernel accepts it as an element of the program array.
         """
@@ -261,24 +261,24 @@ class GuestConnection:
         return self._is_privileged
 
     def grant(self, array: BpfMap) -> None:
-        """Sends the program array to the guest."""
-        # If the guest has already disconnected, `has_ended` reports that later.
+        """Sends the program array to the borrower."""
+        # If the borrower has already disconnected, `has_ended` reports that later.
         with contextlib.suppress(OSError):
             socket.send_fds(self._connection, [b"granted"], [array.fd], socket.MSG_NOSIGNAL)
 
     def refuse(self, reason: str) -> None:
-        """Makes the guest raise an error with this reason, and ends the connection."""
+        """Makes the borrower raise an error with this reason, and ends the connection."""
         with self._connection, contextlib.suppress(OSError):
             self._connection.send(reason.encode(), socket.MSG_NOSIGNAL)
 
     @property
     def has_ended(self) -> bool:
-        """Whether the guest has closed its sockets, or has died."""
+        """Whether the borrower has closed its sockets, or has died."""
         try:
             return not self._connection.recv(1)
         except OSError as error:
             return not isinstance(error, BlockingIOError)
 
     def close(self) -> None:
-        """Ends the connection. The guest then waits for the next agent."""
+        """Ends the connection. The borrower then waits for the next agent."""
         self._connection.close()
