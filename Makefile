@@ -215,14 +215,14 @@ manifest: cluster-programs
 bench-setup: udp-servers
 	@$(REQUIRE) $(DEBIAN_BENCH)
 
-## Run the benchmarks, and write their results to bench/results/ (80 minutes).
+## Run the benchmarks, and write their results to bench/results/ (85 minutes).
 bench: bench-setup
 	for name in overhead xdp backlog loop forward planes formats gossip lookup python; do \
 		$(RUN) -m bench $$name --json bench/results/$$name.json || exit 1; \
 	done
 	$(RUN) -m pytest -q bench/micro --benchmark-json=bench/results/micro.json
 
-## Measure zero-copy on the guest's emulated NICs, into bench/results/nic.json (8 minutes).
+## Measure zero-copy on the guest's emulated NICs, into bench/results/nic.json (15 minutes).
 bench-nic: setup
 	$(RUN) -m tests.vm.nic_bench
 
