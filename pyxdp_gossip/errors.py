@@ -78,7 +78,7 @@ class PeerError(GossipError):
 
 def abbreviate_list(names: Sequence[object], limit: int = 3) -> str:
     """Joins the first `limit` names and counts the others, so that a message stays readable."""
-    more = f" and {len(names) - limit} more" * (len(names) > limit)
+    more = f" and {len(names) - limit} more" if len(names) > limit else ""
     return ", ".join(map(str, names[:limit])) + more
 
 

@@ -18,10 +18,21 @@ from pyxdp_gossip.units import NS_PER_S
 TRANSIENT_NS: Final = 60 * NS_PER_S
 """A transient problem stays listed for this long after it last occurred."""
 
-Fault = tuple[str, str]
-"""A description of what is wrong, and its remedy."""
-Faults = dict[str, Fault | tuple[str, str, int]]
-"""Faults by problem code. A fault of another host has that host's id as its third element."""
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """A description of what is wrong, and its remedy. `host` is None for a fault of this host."""
+
+    text: str
+    remedy: str
+    host: int | None = None
+
+    def __str__(self) -> str:
+        return f"{self.text}; {self.remedy}"
+
+
+Faults = dict[str, Fault]
+"""Faults by problem code."""
 
 
 class Severity(Enum):
@@ -50,7 +61,7 @@ class ProblemKind:
 
     def describe(self, **values: object) -> Fault:
         """Returns the text and the remedy."""
-        return self.text.format(**values), self.remedy.format(**values)
+        return Fault(self.text.format(**values), self.remedy.format(**values))
 
     def faults(self, **values: object) -> Faults:
         """Returns the result of a self-check that has found this problem on this host."""
@@ -58,7 +69,7 @@ class ProblemKind:
 
     def faults_of(self, host: int, **values: object) -> Faults:
         """Returns the result of a self-check that has found this problem on another host."""
-        return {self.code.format(host=host): (*self.describe(host=host, **values), host)}
+        return {self.code.format(host=host): replace(self.describe(host=host, **values), host=host)}
 
     def variant(self, text: str = "", remedy: str = "") -> Self:
         """Returns the same problem with the wording for a special case."""

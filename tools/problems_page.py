@@ -19,7 +19,8 @@ PROBLEMS_HEAD = "| code | severity | what is wrong, and what to do |\n|---|---|-
 def problem_rows() -> Iterator[str]:
     """Yields a row for each problem, with sample values in its message."""
     for kind in KINDS:
-        text, remedy = kind.describe(**COMMON | BY_CODE.get(kind.code, {}))
+        fault = kind.describe(**COMMON | BY_CODE.get(kind.code, {}))
+        text, remedy = fault.text, fault.remedy
         if not kind.text.startswith("{"):  # A value, such as a service, keeps its spelling.
             text = text[0].upper() + text[1:]
         cell = f"{text}. {remedy[0].upper()}{remedy[1:]}. {kind.note}".strip()

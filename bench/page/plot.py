@@ -64,7 +64,8 @@ def draw_server(axes: Axes, name: str, rows: Sequence[Row], colour: str) -> None
     """Draws a server's curves by the target load, since the clients' own rate may fall with it."""
     loads = [row["load_percent"] for row in rows]
     in_time, low, high = (
-        [row.get(key, row["value"]) / 1000 for row in rows] for key in ("value", "min", "max")
+        [row[key if key in row else "value"] / 1000 for row in rows]
+        for key in ("value", "min", "max")
     )
     lost = [row["offered_pps"] / 1000 * row["lost"] / row["sent"] for row in rows]
     axes.fill_between(loads, low, high, color=colour, alpha=0.15, linewidth=0)

@@ -30,6 +30,7 @@ import socket
 import struct
 import threading
 import warnings
+from enum import Enum, auto
 from typing import Final, Protocol
 
 from pyxdp_gossip.bpf import links
@@ -225,6 +226,14 @@ class Borrower:
             os.close(array_fd)
 
 
+class Proof(Enum):
+    """The state of a borrower's proof of its privileges."""
+
+    AWAITED = auto()
+    VALID = auto()
+    INVALID = auto()
+
+
 class BorrowerConnection:
     """The agent's connection to a borrower."""
 
@@ -244,21 +253,21 @@ class BorrowerConnection:
         connection.close()
         return None
 
-    def is_privileged(self, array: BpfMap, wait_s: float) -> bool | None:
-        """Returns whether the borrower may have the queues, or None while its proof is awaited.
+    def check_proof(self, array: BpfMap, wait_s: float) -> Proof:
+        """Checks whether the borrower may have the queues.
 
         The proof is valid if the kernel accepts it as an element of the program array.
         """
         if not self._is_privileged:
             if not _is_readable(self._connection, wait_s):
-                return None
+                return Proof.AWAITED
             with contextlib.suppress(OSError, HostError), contextlib.ExitStack() as received:
                 fds = socket.recv_fds(self._connection, MESSAGE_MAX, 1)[1]
                 for fd in fds:
                     received.callback(os.close, fd)
                     array.update(SLOT, fd.to_bytes(4, "little"))
                     self._is_privileged = True
-        return self._is_privileged
+        return Proof.VALID if self._is_privileged else Proof.INVALID
 
     def grant(self, array: BpfMap) -> None:
         """Sends the program array to the borrower."""

@@ -70,7 +70,7 @@ def check_services(config: Config, services: Collection[Service]) -> None:
     if elsewhere := served_elsewhere(services, config.host.uplinks, vrf):
         service, reason = next(iter(elsewhere.items()))
         fault = faults.served_elsewhere(service, reason)
-        raise ConfigError(f"[[service]] {'; '.join(fault)}")
+        raise ConfigError(f"[[service]] {fault}")
 
 
 def _check_interfaces(config: Config) -> None:

@@ -144,7 +144,7 @@ def show(path: Path, as_json: bool) -> None:
         return
     for table, key, value, source in rows:
         line = f"{table}{key and '.'}{key} = {printable(value)}"
-        click.echo(line + "  # default" * (source == "default"))
+        click.echo(f"{line}  # default" if source == "default" else line)
 
 
 def _values(config: Config, written: dict[str, Any]) -> Iterator[tuple[str, str, str, str]]:

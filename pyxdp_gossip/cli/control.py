@@ -129,7 +129,7 @@ def sessions_command(
     more = found["count"] - len(lines)
     show(
         found,
-        "\n".join([*lines, f"{found['count']} sessions" + f", {more} not shown" * bool(more)]),
+        "\n".join([*lines, f"{found['count']} sessions" + (f", {more} not shown" if more else "")]),
         as_json,
     )
 

@@ -181,8 +181,8 @@ VERDICTS: Final[Mapping[tuple[bool, bool] | None, str]] = {
 def _advice(clients: list[str], ignored: list[str]) -> str:
     """Names the addresses that count as clients or as health checkers only by their traffic."""
     clients = [client for client in clients if client not in ignored]
-    text = f"; packets still come from {abbreviate_list(clients)}" * bool(clients)
-    text += f"; ignored as health checkers: {', '.join(ignored)}" * bool(ignored)
+    text = f"; packets still come from {abbreviate_list(clients)}" if clients else ""
+    text += f"; ignored as health checkers: {', '.join(ignored)}" if ignored else ""
     return text and f"{text}; list health checkers in [dataplane] hand_off_exempt"
 
 

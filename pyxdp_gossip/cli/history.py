@@ -82,7 +82,7 @@ def coverage_lines(found: Mapping[str, Any], since_s: float) -> list[str]:
     """Returns one line per host, which states when its history begins or that it did not reply."""
     lines = [
         f"the history of host {host['host']} begins at {local_time(host['begins'])}"
-        + ", which is later than --since" * (since_s > 0 and host["begins"] > since_s)
+        + (", which is later than --since" if 0 < since_s < host["begins"] else "")
         for host in found["hosts"]
     ]
     return lines + [

@@ -101,7 +101,11 @@ def init_command(folder: Path) -> None:
             _create(key_path, generate_key_line(os.urandom, 1) + "\n", 0o600)
         _create(path, "\n".join(lines) + "\n", 0o644)
     except OSError as error:
-        remedy = "; run as root, or choose another --folder" * isinstance(error, PermissionError)
+        remedy = (
+            "; run as root, or choose another --folder"
+            if isinstance(error, PermissionError)
+            else ""
+        )
         raise HostError(f"{error.filename or folder}: {error.strerror}{remedy}") from None
     click.echo(printable("\n".join(_instructions(path, key_path, notes))))
 

@@ -55,7 +55,7 @@ class MemberList:
                 names[entry.rstrip(".").lower()] = None
             else:
                 explain_address(entry)
-                hint = "; list each host's address without a prefix length" * ("/" in entry)
+                hint = "; list each host's address without a prefix length" if "/" in entry else ""
                 raise ValueError(f"{entry!r} is not an IP address or a host name{hint}")
         if (count := len(addresses) + len(names)) > MEMBERS_MAX:
             raise ValueError(

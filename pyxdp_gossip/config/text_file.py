@@ -69,7 +69,7 @@ def read_text(path: Path, max_bytes: int = CONFIG_MAX) -> str:
         with path.open("rb") as file:
             return _read_limited(file, path, max_bytes)
     except OSError as error:
-        remedy = "; run as root" * isinstance(error, PermissionError)
+        remedy = "; run as root" if isinstance(error, PermissionError) else ""
         raise ConfigError(f"{path}: cannot be read: {error.strerror}{remedy}") from None
 
 

@@ -105,7 +105,7 @@ def send_request(path: Path, do: str, *, timeout_s: float = TIMEOUT_S, **values:
             raise HostError(f"{path}: {FOLDER_CLOSED}") from None
         if do in READS and os.path.exists(readers_socket(path)):
             return send_request(readers_socket(path), do, timeout_s=timeout_s, **values)
-        groups = "[control] group" + " or readers" * (do in READS)
+        groups = "[control] group or readers" if do in READS else "[control] group"
         raise HostError(
             f"{path}: permission denied; run as root, or as a member of {groups}"
         ) from None

@@ -47,7 +47,7 @@ def anomaly_dict(event: Anomaly) -> dict[str, Any]:
     if event.port:
         found["client"] = format_endpoint(event.client, event.client_port)
         is_udp = event.protocol == PROTOCOL_NUMBERS["udp"]
-        found["service"] = "udp " * is_udp + format_endpoint(event.vip, event.port)
+        found["service"] = ("udp " if is_udp else "") + format_endpoint(event.vip, event.port)
     if event.host != NO_HOST and kind != EventKind.RESET:
         found["by"] = event.host
     if kind == EventKind.STRAYED:

@@ -326,7 +326,7 @@ class Controller:
         )
         problems += [text for step, text in self._problems.items() if step != "_update_lease"]
         if skipped := [selected for selected in self._selected if selected.obstacle]:
-            text, _ = SERVICE_SKIPPED.describe(name=skipped[0], reason=skipped[0].obstacle)
+            text = SERVICE_SKIPPED.describe(name=skipped[0], reason=skipped[0].obstacle).text
             if skipped[1:]:
                 text += f" (also skipped: {abbreviate_list(skipped[1:])})"
             problems.append(f"{SERVICE_SKIPPED.code}: {text}")

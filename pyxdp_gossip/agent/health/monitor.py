@@ -16,7 +16,7 @@ from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.messages import Problem
 from pyxdp_gossip.log.adapter import Logger
-from pyxdp_gossip.problems import TRANSIENT_NS, Faults
+from pyxdp_gossip.problems import TRANSIENT_NS, Fault, Faults
 from pyxdp_gossip.session import Service
 
 Item = TypeVar("Item")
@@ -85,7 +85,7 @@ class HealthMonitor:
         """Adds a problem that an event revealed, and that the periodic checks cannot detect."""
         for code, fault in faults.items():
             self._transient_until[code] = now + TRANSIENT_NS
-            self._add(code, wall, *fault)
+            self._add(code, wall, fault)
 
     def run(self, view: HostView, wall: float) -> list[Problem]:
         """Runs all checks, and returns the current problems, oldest first.
@@ -99,24 +99,26 @@ class HealthMonitor:
                 self._results[check] = check(view)
             faults |= self._results.get(check, {})
         for code, fault in faults.items():
-            self._add(code, wall, *fault)
+            self._add(code, wall, fault)
         for code in [code for code in self._problems if code not in faults]:
             if view.now >= self._transient_until.get(code, 0):
                 self._remove(code)
         return sorted(self._problems.values(), key=lambda problem: problem.since)
 
-    def _add(self, code: str, wall: float, text: str, remedy: str, host: int | None = None) -> None:
+    def _add(self, code: str, wall: float, fault: Fault) -> None:
         known = self._problems.get(code)
-        about = self._host if host is None else host
+        about = self._host if fault.host is None else fault.host
         if known is None:
             self._log.warning(
                 "problem",
-                text=f"{text}; {remedy}",
+                text=str(fault),
                 code=code,
                 problem=code,
                 **({"peer": about} if about != self._host else {}),
             )
-        self._problems[code] = Problem(code, text, remedy, known.since if known else wall, about)
+        self._problems[code] = Problem(
+            code, fault.text, fault.remedy, known.since if known else wall, about
+        )
 
     def _remove(self, code: str) -> None:
         self._transient_until.pop(code, None)

@@ -63,11 +63,13 @@ def pop_problems(host: int, own: Iterable[Problem], members: Iterable[MemberView
         report = member.report
         for detail in report.details or ():
             if detail.code in missed:
-                text, remedy = AGENT_DOWN_ABOUT_THIS_HOST.describe(peer=member.host)
-                detail = replace(detail, text=text, remedy=remedy)
+                fault = AGENT_DOWN_ABOUT_THIS_HOST.describe(peer=member.host)
+                detail = replace(detail, text=fault.text, remedy=fault.remedy)
             found.setdefault((detail.host, detail.code), detail)
         if report.details is None and report.problems:
-            text, remedy = UNNAMED.describe(count=report.problems)
-            unnamed = Problem(UNNAMED.code, text, remedy, report.wall_ms / 1000, member.host)
+            fault = UNNAMED.describe(count=report.problems)
+            unnamed = Problem(
+                UNNAMED.code, fault.text, fault.remedy, report.wall_ms / 1000, member.host
+            )
             found[member.host, unnamed.code] = unnamed
     return list(found.values())

@@ -15,6 +15,7 @@ from pyxdp_gossip.dataplane.dataplane import Dataplane
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.drivers.quirks import LOSES_PROGRAM_ON_RESET
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.problems import Fault
 from pyxdp_gossip.session import Address
 
 
@@ -29,8 +30,7 @@ class InterfaceMonitor:
 
     Attributes:
         name: the interface's name in the configuration.
-        fault: the description and the remedy if the interface is misconfigured, and two empty
-            strings otherwise.
+        fault: how the interface is misconfigured, or None.
         losses: how many times the interface has disappeared.
         downs: how many times the interface has gone down.
     """
@@ -51,7 +51,7 @@ class InterfaceMonitor:
         self._notify = notify
         self._should_attach = False
         self._carrier_changes = 0
-        self.fault = "", ""
+        self.fault: Fault | None = None
         self.losses = self.downs = 0
         self.state = InterfaceState.UP if uplink.link.up else InterfaceState.DOWN
 
@@ -145,7 +145,7 @@ class InterfaceMonitor:
                 uplink.name = self.name if has_both else name
                 uplink.refresh()
 
-    def _find_fault(self, link: netlink.Link) -> tuple[str, str]:
+    def _find_fault(self, link: netlink.Link) -> Fault | None:
         """Returns the description and remedy of a setting that would make the next start fail."""
         uplinks = self._dataplane.settings.config.host.uplinks
         if self._uplink.name != self.name:
@@ -155,7 +155,7 @@ class InterfaceMonitor:
             )
         reason, advice = interface_hint.why_unusable(link, uplinks)
         if not reason:
-            return "", ""
+            return None
         return problems.INTERFACE_IS_PORT.describe(reason=reason, advice=advice)
 
     def _set_state(self, state: InterfaceState) -> None:
@@ -166,7 +166,7 @@ class InterfaceMonitor:
 
     def _on_gone(self) -> None:
         self.losses += 1
-        self.fault = "", ""
+        self.fault = None
         self._dataplane.release_interface(self._uplink)
         self._set_state(InterfaceState.GONE)
 

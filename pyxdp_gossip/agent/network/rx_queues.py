@@ -9,6 +9,7 @@ from typing import Final
 from pyxdp_gossip import netlink, problems
 from pyxdp_gossip.api.events import QueuesChanged
 from pyxdp_gossip.dataplane.dataplane import Dataplane
+from pyxdp_gossip.dataplane.runtime.xsk_control import Loan
 from pyxdp_gossip.dataplane.uplink import Uplink
 from pyxdp_gossip.log.adapter import Logger
 from pyxdp_gossip.problems import Fault
@@ -85,8 +86,9 @@ class RxQueueMonitor:
         if found is None:
             return None
         rx_queues, tx_queues = found
-        if (is_lent := self._dataplane.xsk.follow_borrower(self._uplink)) is not None:
-            self._log.info("queues lent", interface=self._name, is_lent=is_lent)
+        loan = self._dataplane.xsk.follow_borrower(self._uplink)
+        if loan in (Loan.LENT, Loan.RETURNED):
+            self._log.info("queues lent", interface=self._name, is_lent=loan is Loan.LENT)
         if rx_queues != self._queues:
             self._queues = rx_queues
             self.changes += 1

@@ -132,8 +132,8 @@ class Underlay:
     def problems(self) -> Faults:
         """Returns the current faults, by problem code."""
         found: Faults = {}
-        misconfigured = [interface.fault for interface in self._interfaces if any(interface.fault)]
-        others = [interface for interface in self._interfaces if not any(interface.fault)]
+        misconfigured = [interface.fault for interface in self._interfaces if interface.fault]
+        others = [interface for interface in self._interfaces if not interface.fault]
         down = [other.name for other in others if other.state is InterfaceState.DOWN]
         gone = [other.name for other in others if other.state is InterfaceState.GONE]
         if misconfigured:

@@ -152,7 +152,7 @@ class Announcing:
 
     def _warn_of_foreign_routes(self, table: int) -> None:
         if foreign := routes_of(table, marked=False):
-            text = "; ".join(foreign_routes(len(foreign), table))
+            text = str(foreign_routes(len(foreign), table))
             self._log.warning("foreign routes", text=text, table=table)
 
     def close(self, *, is_draining: bool) -> None:

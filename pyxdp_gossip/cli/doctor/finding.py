@@ -11,6 +11,7 @@ from pyxdp_gossip.capabilities.report import Features
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.member_source import ResolvedMembers
 from pyxdp_gossip.netlink import Link
+from pyxdp_gossip.problems import Fault
 from pyxdp_gossip.session import Address
 
 State = Literal["ok", "warning", "problem"]
@@ -31,6 +32,11 @@ class Finding:
     state: State
     text: str
     remedy: str = ""
+
+    @classmethod
+    def of(cls, check: str, state: State, fault: Fault) -> Finding:
+        """Returns the finding for a fault that the agent reports in the same words."""
+        return cls(check, state, fault.text, fault.remedy)
 
     def __str__(self) -> str:
         return f"{self.state:<8} {self.check}: {self.text}" + (

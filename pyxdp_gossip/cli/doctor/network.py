@@ -60,7 +60,7 @@ def interface(context: CheckContext) -> Iterator[Finding]:
     if problem:
         yield Finding("interface", "problem", problem, remedy)
     elif not link.up:
-        yield Finding("interface", "problem", *host_faults.interfaces_down([name]))
+        yield Finding.of("interface", "problem", host_faults.interfaces_down([name]))
     else:
         yield Finding("interface", "ok", f"{name} is up ({link.kind or 'no driver'})")
 
@@ -75,7 +75,7 @@ def default_route(context: CheckContext) -> Iterator[Finding]:
     except HostError:  # The `interface` check reports a missing interface.
         return
     for fault in DefaultRouteCheck(config, link.vrf).problems(uplinks, config.services).values():
-        yield Finding("default route", "warning", fault[0], fault[1])
+        yield Finding.of("default route", "warning", fault)
 
 
 def address(context: CheckContext) -> Iterator[Finding]:
@@ -89,7 +89,7 @@ def address(context: CheckContext) -> Iterator[Finding]:
         text = f"{link.name} has no global IPv{version} address"
         yield Finding("address", "problem", text, remedy)
     elif netlink.interface_with(own) is None:
-        yield Finding("address", "problem", *host_faults.no_address(own, link.name))
+        yield Finding.of("address", "problem", host_faults.no_address(own, link.name))
     elif config.gossip.version not in (None, own.version):
         remedy = f"set [host] address to an IPv{version} address"
         text = f"{own} is an IPv{own.version} address, but the gossip uses IPv{version}"
@@ -117,7 +117,7 @@ def paths(context: CheckContext) -> Iterator[Finding]:
 
 def _mtu_finding(config: Config, label: str, path_mtu: int, own_mtu: int, version: int) -> Finding:
     if problem := host_faults.small_mtu(config.dataplane, label, path_mtu, own_mtu, version):
-        return Finding("mtu", "warning", *problem)
+        return Finding.of("mtu", "warning", problem)
     text = (
         f"{label} has MTU {path_mtu}, enough for full-size client packets plus the tunnel headers"
     )
@@ -173,7 +173,7 @@ def services(context: CheckContext) -> Iterator[Finding]:
     if context.config is None:
         return
     if not context.config.services:
-        yield Finding("services", "problem", *NO_SERVICES.describe())
+        yield Finding.of("services", "problem", NO_SERVICES.describe())
     link = context.link
     vrf = link.vrf if link else 0
     vips = dict.fromkeys(service.vip for service in context.config.services)
@@ -181,8 +181,8 @@ def services(context: CheckContext) -> Iterator[Finding]:
     duplicates = netlink.duplicates(vips.keys() - local)
     yield from _vip_findings([vip for vip in vips if vip in local], "ok", "is local")
     if duplicates:
-        yield Finding(
-            "vip", "problem", *host_faults.duplicate([v for v in vips if v in duplicates])
+        yield Finding.of(
+            "vip", "problem", host_faults.duplicate([v for v in vips if v in duplicates])
         )
     device = socket.if_indextoname(vrf) if vrf else "lo"
     missing = [vip for vip in vips if vip not in local and vip not in duplicates]
@@ -205,9 +205,9 @@ def _vip_findings(
     """
     if len(vips) > LISTED_MAX:
         prefixes = prefixes_of(vips)
-        remedy = f"ip route add local {prefixes[0]} dev {add_to}" + ", and so on" * bool(
-            prefixes[1:]
-        )
+        remedy = f"ip route add local {prefixes[0]} dev {add_to}"
+        if len(prefixes) > 1:
+            remedy += ", and so on"
         named = abbreviate_list(prefixes, LISTED_MAX)
         yield Finding("vip", state, f"each of {named} {text}", remedy if add_to else "")
         return
@@ -219,7 +219,7 @@ def _vip_findings(
 def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Finding]:
     elsewhere = served_elsewhere(config.services, config.host.uplinks, link.vrf if link else 0)
     for service, reason in elsewhere.items():
-        yield Finding("listener", "problem", *host_faults.served_elsewhere(service, reason))
+        yield Finding.of("listener", "problem", host_faults.served_elsewhere(service, reason))
     listeners = Listeners(service.port for service in config.services)
     nat_scope = cache(dnat_scope)
     served: list[Service] = []
@@ -255,7 +255,7 @@ def _listener_findings(config: Config, link: netlink.Link | None) -> Iterator[Fi
         )
         yield Finding("listener", "problem", text, "start the proxy and the agent")
     for line in summarize([service for service in unserved if service not in refused]):
-        yield Finding("listener", "warning", *host_faults.no_listener([line]))
+        yield Finding.of("listener", "warning", host_faults.no_listener([line]))
 
 
 def _unattended_vips(config: Config, link: netlink.Link) -> set[Address]:

@@ -96,7 +96,7 @@ def others(context: CheckContext) -> Iterator[Finding]:
                 if kind is not NO_SERVICES or config.services:  # Otherwise `services` reports it.
                     yield Finding("agent says", state, problem["text"], problem["remedy"])
     for address, reason in replies.refused.items():
-        yield Finding("others", "problem", *REFUSALS[reason].describe(address=address))
+        yield Finding.of("others", "problem", REFUSALS[reason].describe(address=address))
     for host, reply in sorted(replies.hosts.items()):
         yield _evaluate_peer(config, host, reply, link.vrf, link.mtu, own)
     replied = {reply.address for reply in replies.hosts.values()} | set(replies.refused)

@@ -45,7 +45,7 @@ def announced(context: CheckContext) -> Iterator[Finding]:
         return
     table = context.config.announce.table
     if foreign := routes_of(table, marked=False):
-        yield Finding("announce", "warning", *foreign_routes(len(foreign), table))
+        yield Finding.of("announce", "warning", foreign_routes(len(foreign), table))
     daemons = list(_daemons())
     if not daemons:
         text = f"neither BIRD nor FRR is running to announce the VIPs in routing table {table}"

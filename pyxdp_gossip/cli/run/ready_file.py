@@ -81,7 +81,7 @@ def announce(ready_file: Path) -> None:
             ready_file.touch()
     except OSError as error:
         fault = READY_FILE.describe(path=ready_file, reason=error.strerror)
-        raise HostError("; ".join(fault)) from None
+        raise HostError(str(fault)) from None
 
 
 def withdraw(ready_file: Path) -> None:
@@ -90,7 +90,7 @@ def withdraw(ready_file: Path) -> None:
         ready_file.unlink(missing_ok=True)
     except OSError as error:
         fault = READY_FILE_STAYS.describe(path=ready_file, reason=error.strerror)
-        raise HostError("; ".join(fault)) from None
+        raise HostError(str(fault)) from None
 
 
 def write_atomically(path: Path, text: str) -> None:

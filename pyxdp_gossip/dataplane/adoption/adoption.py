@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from typing import Final
 
 from pyxdp_gossip._native import HOST_MAX, NO_TEMPLATE, OwnerStates
 from pyxdp_gossip.bpf.libbpf import AdoptionError, BpfMap
@@ -32,8 +31,7 @@ from pyxdp_gossip.dataplane.maps.pins import MapPins
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
 from pyxdp_gossip.session import unpacked16
-
-NS_PER_MS: Final = 1_000_000
+from pyxdp_gossip.units import NS_PER_MS
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,7 +35,7 @@ def small_mtu(
     mss4, mss6 = announced_mss("auto", mtu, overhead)
     mss = f"{min(mss4, mss6)}" if mtu < own_mtu else f'"auto" ({mss4} over IPv4, {mss6} over IPv6)'
     larger = "" if 0 < mtu_max < needed else f"set its MTU to {needed} or more{advice}, or "
-    return (
+    return Fault(
         f"{what} has an MTU of {mtu}, so strays of more than {mtu - overhead} bytes do not fit "
         "into the tunnel",
         f"{larger}set [dataplane] mss = {mss}; see docs/network.md",
@@ -63,7 +63,7 @@ def served_elsewhere(service: Service, reason: str) -> Fault:
 
     `netlink.unsupported_services` detects such services.
     """
-    return (
+    return Fault(
         f"the sockets of {service} are not in this network namespace: {reason}",
         "remove the service from the configuration, or run the agent in the proxy's namespace",
     )
@@ -73,7 +73,7 @@ def foreign_routes(count: int, table: int) -> Fault:
     """Describes routes that other programs added to the routing table of [announce]."""
     routes = format_count(count, "route")
     text = f"table {table} has {routes} from other programs, which may be announced too"
-    return text, problems.NOT_ANNOUNCED.remedy
+    return Fault(text, problems.NOT_ANNOUNCED.remedy)
 
 
 def no_listener(services: Collection[Service | str]) -> Fault:

@@ -111,7 +111,7 @@ def mtu(setup: Setup) -> Iterator[SettingFault]:
     advice = max((mtu_advice(device, setup.mode) for device in devices), default="")
     limit = largest_mtu(devices)
     if fault := small_mtu(plane, name, size, size, setup.version, advice, mtu_max=limit):
-        yield SettingFault(*fault, {"mtu": size})
+        yield SettingFault(fault.text, fault.remedy, {"mtu": size})
 
 
 def egress_hook(setup: Setup) -> Iterator[SettingFault]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from enum import Enum, auto
 from typing import Final
 
-from pyxdp_gossip.afxdp.borrower import AGENT_WAIT_S, SLOT, BorrowerConnection
+from pyxdp_gossip.afxdp.borrower import AGENT_WAIT_S, SLOT, BorrowerConnection, Proof
 from pyxdp_gossip.bpf import links
 from pyxdp_gossip.dataplane.attachments import Attachments
 from pyxdp_gossip.dataplane.loops.xsk_loops import STEP_S, XskLoops
@@ -20,6 +21,15 @@ from pyxdp_gossip.descriptors.closer import Closer
 from pyxdp_gossip.errors import HostError
 
 PROOF_WAIT_S: Final = 0.5  # How long an attaching agent waits for another user's borrower.
+
+
+class Loan(Enum):
+    """What has just happened to the queues of an interface."""
+
+    UNCHANGED = auto()
+    LENT = auto()
+    REFUSED = auto()
+    RETURNED = auto()
 
 
 class XskControl:
@@ -120,56 +130,54 @@ class XskControl:
         self.loops.open()
         self._config.set_forwarding(self.mode)
 
-    def follow_borrower(self, uplink: Uplink) -> bool | None:
+    def follow_borrower(self, uplink: Uplink) -> Loan:
         """Releases the queues for a program that opens AF_XDP sockets, or binds them again.
 
         afxdp/borrower.py describes the protocol.
-
-        Returns:
-            True if a borrower has taken the queues, False if it has released them, and else None.
         """
         if self._borrower is None:
-            return self._lend(uplink) or None
+            return self._lend(uplink)
         if not self._borrower.has_ended:
-            return None
+            return Loan.UNCHANGED
         self._borrower.close()
         self._borrower = None
         self._maps.by_name[next_program.NAME].delete(SLOT)
-        if not self._lend(uplink) and self.is_wanted:
+        if self._lend(uplink) is not Loan.LENT and self.is_wanted:
             self.start(is_stepwise=True)
-        return False
+        return Loan.RETURNED
 
     def prepare_attach(self, uplink: Uplink) -> None:
         """Lends the queues to an earlier borrower, and waits until it leaves the hook."""
         index, deadline = uplink.device.index, time.monotonic() + AGENT_WAIT_S
-        if self._lend(uplink, PROOF_WAIT_S) is None or self._attachments.has_predecessor([uplink]):
+        loan = self._lend(uplink, PROOF_WAIT_S)
+        if loan is Loan.UNCHANGED or self._attachments.has_predecessor([uplink]):
             return
         while links.attached_mode(index) and time.monotonic() < deadline:
             self._grant_when_free()
             time.sleep(0.01)
 
-    def _lend(self, uplink: Uplink, wait_s: float = 0) -> bool | None:
-        """Lends the queues to a borrower. Returns False if it is refused, and None without one."""
+    def _lend(self, uplink: Uplink, wait_s: float = 0) -> Loan:
+        """Lends the queues to a borrower, if there is one."""
         index = uplink.device.index
         if self._borrower and index == self._lent_index:
-            return True
+            return Loan.LENT
         borrower = self._applicants.pop(index, None) or BorrowerConnection.requested_on(index)
         if borrower is None:
-            return None
+            return Loan.UNCHANGED
         if refusal := self._refusal(uplink):
             borrower.refuse(refusal)
-            return False
-        match borrower.is_privileged(self._maps.by_name[next_program.NAME], wait_s):
-            case None:
+            return Loan.REFUSED
+        match borrower.check_proof(self._maps.by_name[next_program.NAME], wait_s):
+            case Proof.AWAITED:
                 self._applicants[index] = borrower
-                return None
-            case False:
+                return Loan.UNCHANGED
+            case Proof.INVALID:
                 borrower.close()
-                return None
+                return Loan.UNCHANGED
         self._borrower, self._lent_index, self._is_granted = borrower, index, False
         self.stop(waits=False)
         self._grant_when_free()
-        return True
+        return Loan.LENT
 
     def _refusal(self, uplink: Uplink) -> str:
         plane = self._settings.config.dataplane

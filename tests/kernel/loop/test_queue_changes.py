@@ -248,7 +248,7 @@ def test_new_queue_that_cannot_get_a_loop_stays_with_xdp_until_it_is_free(
         with Umem(64) as umem, inside.run(XskSocket, umem, DEVICE, 1):
             inside.run(monitor.check, POLL_INTERVAL_NS)
             assert monitor.fault
-            assert re.search(r"queue 1 .*resource busy", monitor.fault[0])
+            assert re.search(r"queue 1 .*resource busy", monitor.fault.text)
             assert "loop_behind" in send_stray(host, far, 1)
             assert "handed_over" in send_stray(host, far, 0)
 

@@ -129,7 +129,7 @@ def config_of(host: dict[str, Any], gossip: dict[str, Any], **tables: Any) -> Co
 
 def remedy_of(host: Namespace, config: Config) -> str:
     found = host.run(DefaultRouteCheck(config, 0).problems, config.host.uplinks, config.services)
-    return found["clients_unseen"][1] if found else ""
+    return found["clients_unseen"].remedy if found else ""
 
 
 @pytest.mark.parametrize(

@@ -115,7 +115,7 @@ def checking(hosts, services):
     crowd.receive(crowd.announcements(services))
     view = SimpleNamespace(active=crowd.core.members(), services=())
     yield lambda: faults.update(missing_services(view))
-    assert f"({len(hosts)} of {len(hosts) + 1} hosts" in faults["service_missing"][0]
+    assert f"({len(hosts)} of {len(hosts) + 1} hosts" in faults["service_missing"].text
 
 
 def reading_older_peers(hosts, services):

@@ -109,7 +109,7 @@ def advice_for(host: Host, patch: pytest.MonkeyPatch) -> Iterator[str]:
     log_attachment(plane, uplink, log)
     yield from (call.kwargs["text"] for call in log.warning.call_args_list)
     if fault := RxQueueMonitor(uplink, plane, log, Mock()).fault:
-        yield fault[1]
+        yield fault.remedy
     setup = host_settings.Setup(uplink, host.attached, config, 4, ())
     for check in (host_settings.mtu, host_settings.driver, host_settings.hidden_headers):
         yield from (one.remedy for one in check(setup))

@@ -23,7 +23,7 @@ from pyxdp_gossip.gossip.membership.reports import MemberView
 from pyxdp_gossip.gossip.wire.codec import PROBLEMS_BYTES, decode_payload, encode_message
 from pyxdp_gossip.gossip.wire.messages import HostReport, Problem
 from pyxdp_gossip.log.adapter import log_of
-from pyxdp_gossip.problems import AGENT_DOWN_ABOUT_THIS_HOST
+from pyxdp_gossip.problems import AGENT_DOWN_ABOUT_THIS_HOST, Fault
 from tests.unit.gossip.scripted_pop import HTTP, HTTPS, ScriptedPop
 
 ALIVE, SILENT, DEAD = MemberState.ALIVE, MemberState.SILENT, MemberState.DEAD
@@ -108,7 +108,7 @@ def test_the_clock_of_a_host_is_wrong_only_if_most_others_differ(
 ) -> None:
     members = [replace(pop(ALIVE)[0], report=REPORT, clock_ms=ahead) for ahead in ahead_ms]
     faults = pop_checks.clock_skew(view(members)).values()
-    assert [text in fault[0] for fault in faults] == [True] * bool(text)
+    assert [text in fault.text for fault in faults] == [True] * bool(text)
 
 
 def test_service_of_a_single_host_is_not_missing_on_the_others() -> None:
@@ -162,7 +162,7 @@ def test_agent_down_report_about_this_host_is_shown_as_lost_gossip() -> None:
         1, [], [replace(second, report=replace(REPORT, problems=1, details=(missed,)))]
     )
     assert (found.host, found.code, found.since) == (1, "agent_down_1", 7)
-    assert (found.text, found.remedy) == AGENT_DOWN_ABOUT_THIS_HOST.describe(peer=2)
+    assert Fault(found.text, found.remedy) == AGENT_DOWN_ABOUT_THIS_HOST.describe(peer=2)
 
 
 def test_report_carries_only_the_problem_texts_that_fit() -> None:

@@ -25,7 +25,7 @@ class FakeNetwork:
         self.refreshes = 0
         self.complete = True
         self.error = None
-        self.name, self.fault = "eth0", ("", "")
+        self.name, self.fault = "eth0", None
         self.state = InterfaceState.UP
         self.lacks_program = False
 
@@ -80,6 +80,6 @@ def test_deleted_interface_is_reported_as_deleted_not_down(
 ) -> None:
     assert underlay.problems() == {}
     ways.state = InterfaceState.DOWN
-    assert "down on eth0" in underlay.problems()["interface_down"][0]
+    assert "down on eth0" in underlay.problems()["interface_down"].text
     ways.state = InterfaceState.GONE
-    assert "eth0 was deleted" in underlay.problems()["interface_down"][0]
+    assert "eth0 was deleted" in underlay.problems()["interface_down"].text
