@@ -8,7 +8,7 @@ import os
 from typing import Final
 
 from pyxdp_gossip.bpf.kfuncs import Obstacle
-from pyxdp_gossip.dataplane.loops.xsk_loops import USE_COPY_MODE
+from pyxdp_gossip.drivers.zero_copy_faults import USE_COPY_MODE
 from pyxdp_gossip.gossip.events import UnreachableReason
 
 VIP: Final = "198.51.100.1"

@@ -15,7 +15,7 @@ from pyxdp_gossip._native import (
     SessionTable,
 )
 from pyxdp_gossip.event_records import NO_SLOT, RECORD_BYTES, EventKind, session_key, unpack_records
-from pyxdp_gossip.gossip.replication.service_map import slot_of
+from pyxdp_gossip.gossip.state.service_map import slot_of
 from pyxdp_gossip.gossip.wire.codec import RECORD_KINDS, SectionKind, split_sections
 
 HALF = 1 << 31  # Half the range of log positions, which wrap around and are compared modulo 2**32.

@@ -18,9 +18,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from pyxdp_gossip.gossip.events import MemberChanged, MemberState, ProbeWanted, SupportChanged
-from pyxdp_gossip.gossip.membership.accusations import AccusationSender
 from pyxdp_gossip.gossip.membership.heartbeats import Heartbeats
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
+from pyxdp_gossip.gossip.state.accusations import AccusationSender
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import (
     AGENT_RUNNING,

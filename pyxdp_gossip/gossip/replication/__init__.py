@@ -10,9 +10,8 @@ entry points are `LocalLog` for sending and `PeerLogs` for receiving.
   does the same in native code for the in-order batches of fully synced members.
 * `snapshot_client.py` requests a snapshot of all sessions from each new member, and
   `snapshot_server.py` sends it. The wire format and the counters call a snapshot a "shard".
-* `service_exchange.py` exchanges the hosts' service lists, and `service_map.py` translates a peer's
-  service indexes to local slots. `offers.py` exchanges which services the hosts take new
-  connections for, and `serving.py` the state of each service.
+* `service_exchange.py` exchanges the hosts' service lists. `offers.py` exchanges which services
+  the hosts take new connections for, and `serving.py` the state of each service.
 
 A lost batch is repaired in two stages:
 

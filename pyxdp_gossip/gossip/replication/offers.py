@@ -6,10 +6,10 @@ from __future__ import annotations
 from typing import Final
 
 from pyxdp_gossip.gossip.events import OffersChanged, OffersUpdated
-from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.outbox import Destination
+from pyxdp_gossip.gossip.state.service_map import ServiceMap
 from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import IdleOffers, Offers

@@ -10,13 +10,13 @@ from pyxdp_gossip.event_records import EVENT, OPEN_KINDS, POSITION_MASK, EventRe
 from pyxdp_gossip.gossip.events import UnknownService
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
 from pyxdp_gossip.gossip.replication.nack import NackSender
-from pyxdp_gossip.gossip.replication.service_map import build_row
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.batch_window import Arrival
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX
 from pyxdp_gossip.gossip.state.rate_limit import OncePerInterval
+from pyxdp_gossip.gossip.state.service_map import build_row
 from pyxdp_gossip.gossip.wire.messages import Batch, Heartbeat, Records, SnapshotPart
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 

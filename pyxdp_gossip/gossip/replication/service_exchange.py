@@ -7,14 +7,13 @@ from collections.abc import Mapping
 
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
 from pyxdp_gossip.gossip.replication.offers import OfferExchange
-from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.replication.serving import ServingExchange
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MemberTable
 from pyxdp_gossip.gossip.state.outbox import Destination
-from pyxdp_gossip.gossip.state.service_list import ServiceList
+from pyxdp_gossip.gossip.state.service_map import ServiceList, ServiceMap
 from pyxdp_gossip.gossip.wire.codec import encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import Services

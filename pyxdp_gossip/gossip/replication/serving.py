@@ -6,10 +6,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.outbox import Destination
+from pyxdp_gossip.gossip.state.service_map import ServiceMap
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import ServingReport
 from pyxdp_gossip.units import NS_PER_MS, NS_PER_S

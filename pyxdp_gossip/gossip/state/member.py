@@ -9,7 +9,7 @@ from enum import Enum, auto
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.state.batch_window import BatchWindow
 from pyxdp_gossip.gossip.state.outbox import Endpoint
-from pyxdp_gossip.gossip.state.service_list import ServiceList
+from pyxdp_gossip.gossip.state.service_map import ServiceList
 from pyxdp_gossip.gossip.wire.messages import CONTROL, IdleOffers, Offers, ServingReport
 from pyxdp_gossip.session import Address
 

@@ -17,9 +17,9 @@ from pyxdp_gossip.agent.serving.peer_reports import PeerReports
 from pyxdp_gossip.announce import policy
 from pyxdp_gossip.announce.facts import CheckResult, Facts, Peer, ServiceFacts, ServingFacts
 from pyxdp_gossip.gossip.events import OffersUpdated, ServicesChanged, ServingUpdated
-from pyxdp_gossip.gossip.replication.service_map import ServiceMap
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.state.member import Incarnation
+from pyxdp_gossip.gossip.state.service_map import ServiceMap
 from pyxdp_gossip.gossip.wire.codec import CAPACITY_MAX, encode_message
 from pyxdp_gossip.gossip.wire.header import DatagramType
 from pyxdp_gossip.gossip.wire.messages import Hello, Offers, Services, ServingReport

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyxdp_gossip import _native
-from pyxdp_gossip.gossip.replication.service_map import ServiceMap
+from pyxdp_gossip.gossip.state.service_map import ServiceMap
 from pyxdp_gossip.session import Service
 from tests.unit.gossip.wire.second_decoder import write_records
 
