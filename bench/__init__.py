@@ -14,7 +14,7 @@ names that system; it does not mean another host. A "floor" is the cost of the l
 | `nic/` | nic | forwarding between two ports that are cabled together, also in zero-copy mode |
 | `table/` | lookup, loop, sharing, instructions | the session table, and the loop without a NIC |
 | `gossip/` | gossip | the protocol, and conntrackd |
-| `scaling/` | scaling | joins and gossip traffic by the size of the POP |
+| `scaling/` | scaling | an agent's costs by the size of the POP, among stand-ins |
 | `library/` | python | AF_XDP from Python |
 | `micro/` | | single calls, measured by pytest-benchmark |
 

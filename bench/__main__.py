@@ -59,7 +59,7 @@ HELP: Final = {
     "overhead": "What we cost the host's own traffic, through nginx.",
     "planes": 'CPU time for each stray of the planes "xsk" and "xdp", at several rates.',
     "python": "AF_XDP packets a second from Python, beside a plain C loop over libxdp.",
-    "scaling": "Joins of real agents, and a host's gossip traffic by the size of the POP.",
+    "scaling": "An agent among 10 to 200 hosts: its join, its load, and the loss of hosts.",
     "sharing": "A look-up beside a writer, beside another reader, and in a BPF map.",
     "sweep": "Frames a second of the AF_XDP loop by burst, busy polling and wake-ups.",
     "xdp": "One packet in the XDP program; strays beside a look-up in an LRU_HASH map.",

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from bench.harness.result_file import Result, Row
+from bench.scaling import clients, large_pop, phases
 
 NAME: Final = "scaling"
 PAGE: Final = "scaling.md"
@@ -20,46 +21,82 @@ Every host learns about every session in the POP. So three costs of a host grow 
 time that it needs to join, the gossip that it reads, and its session table.
 
 The design aims at POPs of up to 200 hosts that each open 1,000 connections a second. The data
-path's [limit](../limits.md#sizes) is 767 hosts. No POP of separate machines was measured. The
-times on this page come from a few real agents on one machine. Larger POPs ran only in the
-simulator, which counts datagrams but no CPU time. `make scaling` measures and writes this page."""
-JOIN_TEXT: Final = """\
+path's [limit](../limits.md#sizes) is 767 hosts. No POP of separate machines was measured. Here one
+real agent runs on a core of its own, with the file that `init` writes and the default tables. One
+of its peers is a real host too. The others are *stand-ins*: the real gossip code with made-up
+sessions, all in one process. They [leave some costs out](#what-the-stand-ins-leave-out).
+
+```sh
+make scaling                                            # measures, and writes this page
+sudo .venv/bin/python -m bench scaling --hosts 50       # one size; --json FILE has all figures
+sudo .venv/bin/python -m bench scaling --throttled 50   # one join on a third of a core
+```"""
+COLUMNS_TEXT: Final = f"""\
+Each row is one run. The router sends all clients to the measured host, from the start of its join.
+{large_pop.MOVED_CONNECTIONS} of them have a connection to the other real host, and \
+{clients.NEW_CLIENTS} open one for each request.
+
+| column | meaning |
+|---|---|
+| found down | how often a stand-in found the agent silent or dead |
+| live peers down | how often the agent found a running peer silent or dead |
+| clients failed | clients that were reset, or had no response for 15 s |
+| stand-ins, % | their share of the other core; near 100, they may limit the result |
+| their stalls | how often a stand-in did not run for 0.5 s, which distorts both counts of *down* |"""
+JOIN_TEXT: Final = f"""\
 ## A host joins
 
 A new host loads all sessions of the POP from the other hosts. If that takes more than 10 s, its
 join is reported as *partial*, and floods find the sessions that are still missing.
 
-Here a real agent joins other real agents, while one of those accepts 500 connections a second. The
-time runs from the new agent's first greeting until it has all sessions. It excludes the start of
-the process and the loading of the BPF programs. Each row is one run."""
-JOIN_NOTE: Final = """\
-All agents share the machine's processors with the programs that measure them. Each sender scans
-its whole table for its own sessions, and that work delays the new agent here, but not on separate
-hosts. The new agent works on one core, so its CPU time shows about how short the join could be
-there. [benchmarks.md](benchmarks.md#gossip) has the same join with a million sessions."""
+The time runs until the agent has all sessions, and every stand-in has the agent's own \
+{large_pop.OWN_CONNECTIONS:,}. It
+includes the growth of the tables, but not the start of the process or the loading of the BPF
+programs."""
+THROTTLED_TEXT: Final = """\
+On a third of a core, the agent and its AF_XDP loop are stopped for 67 of every 100 ms:"""
+CONTROL_TEXT: Final = """\
+As a control, an agent joins only real agents. They all share the machine's processors, and their
+tables are large enough from the start:"""
 NO_JOINS: Final = """\
-The last run measured no join. [benchmarks.md](benchmarks.md#gossip) has one with a million
-sessions."""
-COST_TEXT: Final = """\
+The last run measured no agent among stand-ins. [benchmarks.md](benchmarks.md#gossip) has a join
+with a million sessions."""
+LOAD_TEXT: Final = """\
 ## What the others cost a host
 
 While connections open and end, a host sends its changes ten times a second, up to 166 in a
-datagram. In this table, each host opens and closes {opens:,} connections a second, and has
-{sessions:,} open sessions over IPv4. The figures are what one host receives and stores. Without
-multicast, a host also sends as many datagrams as it receives."""
-COST_NOTE: Final = """\
-These figures are computed by `bench/scaling/formulas.py`. The table's size is the smallest that
-holds the open sessions; closed ones linger only in its spare slots. A table that grows by itself
-can be [twice as large](resources.md#memory).
+datagram. Here the stand-ins close a session for each that they open. The agent reads the gossip on
+one core, and misses batches if that core cannot keep up. The memory is its resident set with the
+session tables, but without the [other BPF maps](resources.md#memory). The peak includes the
+join."""
+LOSS_TEXT: Final = """\
+## A fifth of the hosts fail
 
-The agent reads the gossip on one core, and datagrams are lost if that core cannot keep up.
-[benchmarks.md](benchmarks.md#gossip) has the measured CPU time for a received session, and that of
-an idle agent among 100 hosts."""
+These stand-ins stop at the same moment, as in a rack without power. The time runs until the agent
+has declared the last of them dead."""
+LEFT_OUT: Final = """\
+## What the stand-ins leave out
+
+* **Gossip with each other.** Each has the measured agent as its only peer, and sends no member
+  list. So these figures show neither a cold start nor a partition.
+* **Large tables.** A stand-in stores only its own sessions and the agent's. A real peer scans the
+  whole POP's table for its snapshot, and sends it more slowly.
+* **Failure detection among themselves.** Each survivor accuses each lost host once, after 1.1 s.
+  Real agents repeat that until they have a quorum.
+* **Sockets and a data path.** Their sessions have no packets, so no client of a lost host is reset.
+  The other real host's small snapshot arrives early, so few strays are flooded during a join.
+* **Their own processors.** They take turns on one core, so their bursts arrive more slowly. A
+  stand-in that runs late also waits longer before it finds the agent down.
+* **A network.** The veth links have no delay or loss, and the sender's core does the kernel's work
+  of receiving. Multicast is on; without it, a host also sends each batch to each peer.
+* **Other loads.** The POP has two TCP services, and only IPv4 sessions. The stand-ins open none
+  during the join or the loss."""
 SIMULATED_TEXT: Final = """\
-The simulator checks the formulas by running the real gossip code. The deviation is the larger of
-those in datagrams and in bytes. The last column is the longest time until a new session had reached
-every host, among a sample of the sessions. A record waits up to 100 ms for its batch, and as long
-again for the receiver's next iteration."""
+## Until every host has a new session
+
+The simulator runs the real gossip code of all hosts in virtual time. The delay is the longest among
+a sample of the sessions. A record waits up to 100 ms for its batch, and as long again for the
+receiver's next iteration."""
 BUSY_TEXT: Final = """\
 ## A busy POP, measured
 
@@ -94,20 +131,35 @@ sizes | `make scaling` |"""
 MACHINE_TEXT: Final = """\
 ## Machine
 
-The joins and the simulation are from version {release}. {date}
+Except for the busy POP, the figures are from version {release}. {date}
 The command was `{command}`."""
+HEALTH: Final[Columns] = {
+    "found down": "found_down", "live peers down": "live_peers_found_down",
+    "requests served": "requests", "clients failed": "clients_failed",
+    "longest wait, ms": "longest_wait_ms", "stand-ins, %": "stand_ins_core_percent",
+    "their stalls": "stand_ins_stalls",
+}  # fmt: skip
 JOIN: Final[Columns] = {
+    "hosts": "hosts", "sessions": "sessions", "join, s": "value", "partial": "partial",
+    "CPU time, s": "cpu_s", "us for each session": "cpu_us_a_session", **HEALTH,
+}  # fmt: skip
+CONTROL: Final[Columns] = {
     "hosts, with the new one": "hosts", "sessions": "sessions", "join, s": "value",
     "CPU time of the new agent, s": "cpu_s", "bytes received for each session": "bytes_a_session",
     "partial": "partial",
 }  # fmt: skip
-COST: Final[Columns] = {
-    "hosts": "hosts", "datagrams in a second": "datagrams_a_s", "Mbit/s in": "mbit",
-    "sessions": "sessions", "table, GB": "table_gb",
+LOAD: Final[Columns] = {
+    "hosts": "hosts", "opens a second": "opens_a_s", "datagrams in a second": "datagrams_a_s",
+    "Mbit/s in": "mbit", "% of a core": "value", "MiB": "resident_mib", "peak MiB": "peak_mib",
+    "batches missed": "batches_missed", "entries refused": "records_refused", **HEALTH,
+}  # fmt: skip
+LOSS: Final[Columns] = {
+    "hosts": "hosts", "lost": "lost_hosts", "all dead after, s": "value",
+    "measured for, s": "seconds", "CPU time, s": "cpu_s", **HEALTH,
 }  # fmt: skip
 SIMULATED: Final[Columns] = {
     "hosts": "hosts", "opens a second on each": "opens", "datagrams in a second": "value",
-    "computed": "computed", "deviation, %": "deviation_percent", "delay, ms": "window_most_ms",
+    "delay, ms": "window_most_ms",
 }  # fmt: skip
 BUSY: Final[Columns] = {
     "load": "what", "hosts": "hosts", "opens a second": "opens_a_s", "open": "open_sessions",
@@ -166,20 +218,23 @@ def page(result: Result, machine: Iterable[str], busy: Result | None = None) -> 
     """
     rows: dict[str, list[Row]] = defaultdict(list)
     for row in result.rows:
-        rows[row["what"]].append(row)
-    first, date = rows["cost"][0], rows["measured"][0]["note"]
-    counts = [
-        {**row, "value": round(row["value"]), "computed": round(row["computed"])}
-        for row in rows["simulated"]
-    ]
+        shown = {**row, "value": "timed out"} if row["value"] is None else row
+        rows[row["what"]].append(shown)
+
+    def section(text: str, what: str, columns: Columns) -> tuple[str, ...]:
+        return (text, table(rows[what], columns)) if rows[what] else ()
+
+    date = rows["measured"][0]["note"]
     paragraphs = [
         INTRODUCTION,
-        JOIN_TEXT,
-        *((table(rows["join"], JOIN), JOIN_NOTE) if rows["join"] else (NO_JOINS,)),
-        COST_TEXT.format(opens=first["opens"], sessions=first["sessions"] // first["hosts"]),
-        table(rows["cost"], COST),
-        COST_NOTE,
-        *((SIMULATED_TEXT, table(counts, SIMULATED)) if counts else ()),
+        COLUMNS_TEXT,
+        *(section(JOIN_TEXT, phases.JOIN, JOIN) or (JOIN_TEXT, NO_JOINS)),
+        *section(THROTTLED_TEXT, phases.THROTTLED_JOIN, JOIN),
+        *section(CONTROL_TEXT, "join", CONTROL),
+        *section(LOAD_TEXT, phases.LOAD, LOAD),
+        *section(LOSS_TEXT, phases.LOSS, LOSS),
+        LEFT_OUT,
+        *section(SIMULATED_TEXT, "simulated", SIMULATED),
         *(busy_paragraphs(busy) if busy else ()),
         LARGE_TESTS,
         MACHINE_TEXT.format(command=result.command, release=release_of(result), date=date),

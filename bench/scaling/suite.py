@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Shows what grows with a POP: the time of a join, the gossip traffic and the session table.
+"""Shows what grows with a POP: the time of a join, and an agent's CPU time, traffic and memory.
 
-The joins are measured with real agents. The traffic is computed by formulas, and a few POPs run in
-the simulator to check those.
+A real agent is measured among stand-ins. As controls, one joins real agents, formulas compute the
+traffic, and a few POPs run in the simulator. Only the last two work without root.
 """
 
 from __future__ import annotations
@@ -18,19 +18,22 @@ import click
 
 from bench.gossip import join
 from bench.gossip.figures import QUICK, Effort, Row, row
+from bench.scaling import phases
 from bench.scaling.formulas import PopSize, received_flow, table_bytes
+from bench.scaling.large_pop import large_pop
 from bench.scaling.sim import Case, computed, deviation_percent, simulated
+from bench.scaling.stand_ins import LAST_MAX
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX
+from pyxdp_gossip.popbox.failures import BoxError
 
 NAME: Final = "scaling"
-HOSTS: Final = (10, 30, 100, 200)  # The largest is the largest that `make scaling` simulates.
+MEASURED_HOSTS: Final = (10, 50, 100, 200)
+THROTTLED_SHARE: Final = 1 / 3
+HOSTS: Final = (10, 30, 100, 200)  # The traffic of these POPs is computed.
 HOSTS_MAX: Final = MEMBERS_MAX + 1  # The most peers that a host tracks, plus the host itself.
 MBIT: Final = 1e6
 GB: Final = 1e9
-# The hosts of the two measured POPs have these multiples of `--sessions`. Their number is the same,
-# because further agents would only compete for the machine's cores.
-JOIN_FACTORS: Final = (1, 4)
 # The simulator's work grows with the square of the hosts. So the large POPs get this light load,
 # and only a POP of `BUSY_HOSTS` gets the load of `--opens`.
 SIMULATED_EVENTS_PER_S: Final = 50.0
@@ -44,11 +47,14 @@ SIMULATE: Final = "20,50,100"
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The load of each host, and the POP sizes to simulate."""
+    """The load of each host, the POP sizes of each part, and the duration of a phase."""
 
     sessions: int = 100_000
     opens: int = 1000
     simulate: Sequence[int] = ()
+    hosts: Sequence[int] = MEASURED_HOSTS
+    throttled: Sequence[int] = MEASURED_HOSTS[-1:]
+    phase_s: float = 10
 
     def of_size(self, hosts: int) -> PopSize:
         """Returns a POP of `hosts` hosts with this load each."""
@@ -72,16 +78,26 @@ def table_gb(sessions: int) -> float:
     return round(table_bytes(sessions) / GB, 2)
 
 
-def joins(effort: Effort, seed: int) -> Iterator[Row]:
-    """Yields a row for each multiple of `effort.joined` sessions that a real agent has loaded."""
-    if os.geteuid():
-        sys.stderr.write("scaling: the joins are left out, because network namespaces need root\n")
-        return
-    for factor in JOIN_FACTORS:
-        sessions = factor * effort.joined
-        sys.stderr.write(f"scaling: a join with {sessions:,} sessions ...\n")
-        measured, *_memory = join.join(replace(effort, joined=sessions), seed)
-        yield {**measured, "target": "<= 10", "table_gb": table_gb(sessions)}
+def among_stand_ins(options: Options) -> Iterator[Row]:
+    """Yields the rows of a real agent in each POP of stand-ins."""
+    for hosts in options.hosts:
+        sys.stderr.write(f"scaling: an agent among {hosts} hosts ...\n")
+        with large_pop(hosts, options.sessions) as pop:
+            yield (joined := phases.join(pop))
+            if joined["value"] is not None:
+                yield phases.load(pop, options.opens, options.phase_s)
+                yield phases.loss(pop, options.phase_s)
+    for hosts in options.throttled:
+        sys.stderr.write(f"scaling: a throttled agent among {hosts} hosts ...\n")
+        with large_pop(hosts, options.sessions) as pop:
+            yield phases.join(pop, THROTTLED_SHARE)
+
+
+def join_of_real_agents(effort: Effort, seed: int) -> Row:
+    """Returns the row of a join without stand-ins."""
+    sys.stderr.write(f"scaling: a join of real agents with {effort.joined:,} sessions ...\n")
+    measured, *_memory = join.join(effort, seed)
+    return {**measured, "target": "<= 10", "table_gb": table_gb(effort.joined)}
 
 
 def busy_case(opens: int, seed: int) -> Case:
@@ -104,33 +120,59 @@ def simulated_row(case: Case) -> Row:
 
 
 def run(seed: int, options: Options, effort: Effort) -> list[Row]:
-    """Measures the joins, runs the simulations, and returns all rows."""
+    """Measures the agents, runs the simulations, and returns their rows."""
     cases = [Case(hosts, SIMULATED_EVENTS_PER_S, seed=seed) for hosts in options.simulate]
     if cases:
         cases.insert(0, busy_case(options.opens, seed))
-    return [
-        row("measured", None, "", "", note=f"Measured on {date.today().isoformat()}."),
-        *joins(effort, seed),
-        *(cost(options, hosts) for hosts in HOSTS),
-        *map(simulated_row, cases),
-    ]
+    if os.geteuid():
+        sys.stderr.write("scaling: the joins are left out, because network namespaces need root\n")
+        measured = []
+    else:
+        measured = [*among_stand_ins(options), join_of_real_agents(effort, seed)]
+    return [*measured, *(cost(options, hosts) for hosts in HOSTS), *map(simulated_row, cases)]
 
 
 OPTIONS: Final[tuple[click.Parameter, ...]] = (
     click.Option(["--sessions"], default=100_000, show_default=True, type=click.IntRange(1),
-                 help="Sessions per host. The second join has four times as many."),
+                 help="Sessions per host."),
     click.Option(["--opens"], default=1000, show_default=True, type=click.IntRange(0),
                  help="New sessions per host and second."),
     click.Option(["--simulate"], default=SIMULATE, show_default=True,
                  help="POP sizes to simulate."),
+    click.Option(["--hosts"], help="Measure only these POP sizes with stand-ins, such as 10,50."),
+    click.Option(["--throttled"], help="Measure only joins on a third of a core, at these sizes."),
     click.Option(["--quick"], is_flag=True, help="Measure the smallest size, and simulate none."),
 )  # fmt: skip
 
 
-def run_command(seed: int, sessions: int, opens: int, simulate: str, quick: bool) -> list[Row]:
+def sizes_in(text: str | None, least: int, most: int) -> tuple[int, ...]:
+    """Parses an option's list of POP sizes."""
+    words = [] if text is None else text.split(",")
+    if not all(word.isdecimal() and least <= int(word) <= most for word in words):
+        raise click.BadParameter(f"{text!r} is no list of {least}..{most}, like 20,50")
+    return tuple(map(int, words))
+
+
+def run_command(
+    seed: int,
+    sessions: int,
+    opens: int,
+    simulate: str,
+    quick: bool,
+    hosts: str | None = None,
+    throttled: str | None = None,
+) -> list[Row]:
     """Runs the benchmark with the command-line options, and returns its rows."""
-    words = [] if quick else simulate.split(",")
-    if not all(word.isdecimal() and 2 <= int(word) <= HOSTS_MAX for word in words):
-        raise click.BadParameter(f"{simulate!r} is no list of 2..{HOSTS_MAX}, like 20,50")
+    whole, third = (sizes_in(text, phases.LOST_ONE_IN, LAST_MAX) for text in (hosts, throttled))
+    if quick:
+        options = Options(sessions, opens, hosts=MEASURED_HOSTS[:1], throttled=(), phase_s=1)
+    else:
+        options = Options(sessions, opens, sizes_in(simulate, 2, HOSTS_MAX))
     effort = QUICK if quick else Effort(joined=Effort().hosts * sessions)
-    return run(seed, Options(sessions, opens, tuple(map(int, words))), effort)
+    dated = row("measured", None, "", "", note=f"Measured on {date.today().isoformat()}.")
+    try:
+        if whole or third:
+            return [dated, *among_stand_ins(replace(options, hosts=whole, throttled=third))]
+        return [dated, *run(seed, options, effort)]
+    except BoxError as error:
+        raise click.ClickException(str(error)) from None

@@ -22,6 +22,7 @@ from bench.library import python, udp_clients, udp_echo, udp_overload
 from bench.page import report
 from bench.page.sections import PYTHON
 from bench.scaling import page as scaling_page
+from bench.scaling import phases
 from bench.table import instructions, lookup, sharing
 from bench.veth import formats, forward, rounds
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
@@ -49,8 +50,9 @@ def assert_compared(row: dict[str, Any]) -> None:
 def test_lookup_rows_describe_what_was_measured(family: int) -> None:
     rows = lookup.measure(family, 1000, 1, rounds=2)  # This also verifies each lookup result.
     kinds = [(row["what"], row["hit_percent"]) for row in rows]
-    whole = [("forward", 100)] if family == 4 else []
+    whole = [("forward", 100)] * 2 if family == 4 else []
     assert kinds == [("look up", 100), *whole, ("look up", 50), ("look up", 0)]
+    assert (rows[2]["peer"] == lookup.SAME_JOB) == (family == 4)
     for row in rows:
         assert (row["entries"], row["pages"], len(row["samples"])) == (1000, "huge", 2)
         assert 0 < row["min"] <= row["value"] <= row["max"]
@@ -208,14 +210,18 @@ def test_udp_client_accepts_only_the_losses_that_the_link_has_counted(monkeypatc
         next(client)
 
 
-@pytest.mark.parametrize("pair", [udp_overload.PAIRS[0], full(udp_overload.PAIRS[1])])
-def test_overloaded_udp_servers_answer_and_no_request_is_counted_twice(pair):
+@pytest.mark.parametrize(
+    ("pair", "count"),
+    [(udp_overload.PAIRS[0], 1), pytest.param(udp_overload.PAIRS[1], 3, marks=pytest.mark.full)],
+)
+def test_overloaded_udp_servers_answer_and_no_request_is_counted_twice(pair, count):
     cpus = os.sched_getaffinity(0)
-    rows = udp_overload.run(0.6, [200], [pair])
+    rows = udp_overload.run(0.6, [200], [pair], count)
     assert os.sched_getaffinity(0) == cpus
     assert tuple(row["case"] for row in rows) == pair.servers
     for row in rows:
         assert 0 <= row["lost"] < row["sent"]
+        assert len(row["samples"]) == count
 
 
 @pytest.mark.parametrize("part", only(("apply", "encode"), gossip.PARTS))
@@ -239,16 +245,22 @@ def test_each_part_of_the_gossip_benchmark_has_its_rows(part: str) -> None:
 
 
 @pytest.mark.full
-def test_scaling_page_has_the_joins_of_real_agents_at_two_sizes(tmp_path: Path) -> None:
+def test_scaling_page_has_the_figures_of_each_measured_part(tmp_path: Path) -> None:
     path = tmp_path / "scaling.json"
     argv = [sys.executable, "-m", "bench", "scaling", "--quick", "--json", str(path)]
     subprocess.run(argv, cwd=ROOT, check=True)
-    small, large = joins = [row for row in result_file.read(path).rows if row["what"] == "join"]
-    assert small["sessions"] < large["sessions"]
-    assert all(row["partial"] or row["known"] >= row["sessions"] for row in joins)
+    rows = {row["what"]: row for row in result_file.read(path).rows}
+    assert rows["join"]["partial"] or rows["join"]["known"] >= rows["join"]["sessions"]
     report.write(tmp_path, tmp_path)
     page = (tmp_path / scaling_page.PAGE).read_text()
-    assert scaling_page.table(joins, scaling_page.JOIN) in page
+    for what, columns in (
+        ("join", scaling_page.CONTROL),
+        (phases.JOIN, scaling_page.JOIN),
+        (phases.LOAD, scaling_page.LOAD),
+        (phases.LOSS, scaling_page.LOSS),
+    ):
+        assert rows[what].keys() >= set(columns.values())
+        assert scaling_page.table([rows[what]], columns) in page
 
 
 @pytest.mark.needs

@@ -125,24 +125,17 @@ def test_scaling_without_root_computes_the_traffic_and_claims_no_join(
     page = (tmp_path / scaling_page.PAGE).read_text()
     result = result_file.read(results / "scaling.json")
     assert result.command in page
-    for row in result.rows:
-        assert scaling_page.format_value(row["value"]) in page
+    assert result.rows[1:] == [cost(Options(), hosts) for hosts in HOSTS]
     assert f"from version {RELEASE}." in page
     assert scaling_page.NO_JOINS in page
     assert "scaling" not in (tmp_path / report.PAGE).read_text()
 
 
-def test_invalid_list_of_sizes_is_refused() -> None:
-    done = CliRunner().invoke(main, ["scaling", "--simulate", "20,x"])
+@pytest.mark.parametrize("option", ["--simulate=20,x", "--hosts=4", "--throttled=245"])
+def test_invalid_list_of_sizes_is_refused(option: str) -> None:
+    done = CliRunner().invoke(main, ["scaling", option])
     assert done.exit_code == 2
     assert "is no list of" in done.output
-
-
-def test_scaling_page_matches_the_current_formulas() -> None:
-    """The traffic does not depend on the machine, so a stale page is detected without results."""
-    made = [cost(Options(), hosts) for hosts in HOSTS]
-    page = (report.DOCS / scaling_page.PAGE).read_text()
-    assert scaling_page.table(made, scaling_page.COST) in page, "run `make scaling`"
 
 
 def test_committed_scaling_page_matches_the_committed_results(tmp_path: Path) -> None:
