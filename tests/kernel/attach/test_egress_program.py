@@ -239,6 +239,9 @@ def test_answers_unseen_names_only_the_service_that_has_the_problem(egress: Egre
     assert str(VIPS[6]) in fault.text
     assert str(VIPS[4]) not in fault.text
     assert 'sessions = "none"' in fault.remedy
+    send_unanswered(host, 6, UNANSWERED_MIN)
+    host.answer(b"an answer", host.new_client(), 6)
+    assert egress.run(reply_check.problems, 2 * INTERVAL_NS) == {}
 
 
 def test_replies_are_checked_while_the_process_has_no_descriptor_left(egress: Egress) -> None:
