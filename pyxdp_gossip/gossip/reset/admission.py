@@ -250,9 +250,8 @@ class Admission:
             return
         capacity = self._query_capacity(self._pending.others(), now)
         room = max(0, capacity[True] - len(self._pending.unowned))
-        for record in [record for record in misses if key_in(record) not in self._pending.checks][
-            :room
-        ]:
+        unchecked = [record for record in misses if key_in(record) not in self._pending.checks]
+        for record in unchecked[:room]:
             self._check_miss(EventRecord.unpack(record), now, now, has_data=False)
 
 
