@@ -101,6 +101,16 @@ def test_a_drain_behind_nat_without_a_check_is_reported(make_box):
     wait_for(lambda: "hand_off_unchecked" in pop.box.problems(1), "the problem", poll_s=0.1)
 
 
+def test_drain_without_takers_asks_for_no_check_of_a_listener(make_box):
+    pop = Pop(make_box(hosts=2))
+    pop.start_agents([1], gossip={"expect": 1})
+    wait_for(lambda: pop.service(1)["offered"], "the listener")
+    pop.drain(1)
+    wait_for(lambda: "no_ready_host" in pop.box.problems(1), "the drain", poll_s=0.1)
+    assert pop.service(1)["takers"] == []
+    assert "hand_off_unchecked" not in pop.box.problems(1)
+
+
 def test_a_proxy_that_moves_behind_nat_gets_its_connections_again(make_box):
     pop = Pop(make_box(hosts=2))
     pop.box.shell(1, RULES.format(nat="", drop=""))

@@ -162,6 +162,16 @@ def test_long_reload_neither_times_out_nor_silences_the_agent(hosts, monkeypatch
         assert seen - {MemberState.SUSPECT} == {MemberState.ALIVE}
 
 
+def test_keys_are_refused_in_a_pop_without_encryption(hosts):
+    host, _ = hosts
+    host.configure({"gossip": {"key_file": None, "insecure": True}})
+    with nodes.running(host) as node:
+        before = effects(node)["key"]
+        with pytest.raises(ConfigError, match="insecure = true"):
+            node.change_keys(Key(2, bytes(range(32))))
+        assert effects(node)["key"] == before
+
+
 @pytest.mark.slow
 def test_live_settings_survive_the_choice_of_another_id(hosts):
     first, second = hosts

@@ -9,26 +9,13 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from pyxdp_gossip.agent import startup
-from pyxdp_gossip.agent.agent import Agent
-from pyxdp_gossip.agent.hand_off.hand_off import HandOff
 from pyxdp_gossip.agent.health.host_checks import UNANSWERED_MIN, _is_unseen
 from pyxdp_gossip.agent.serving import announcing
-from pyxdp_gossip.agent.serving.evidence import Evidence, Server
 from pyxdp_gossip.agent.sessions import lookup
-from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.dataplane.maps.udp_maps import UdpService
-from pyxdp_gossip.errors import ConfigError
 from pyxdp_gossip.session import Service, Session
 
 VIP = ip_address("198.51.100.1")
-WEB = Service(VIP, 80, "tcp")
-
-
-def test_keys_are_refused_in_a_pop_without_encryption() -> None:
-    agent = Mock(**{"config.gossip.insecure": True})
-    with pytest.raises(ConfigError, match="insecure = true"):
-        Agent.change_keys(agent, [Key(1, bytes(32))])
-    agent.core.handle_event.assert_not_called()
 
 
 @pytest.mark.parametrize(
@@ -41,18 +28,6 @@ def test_unanswered_datagrams_count_only_at_a_server_that_would_reply(
 ) -> None:
     before = UdpService(id_len, server, initials=0, unanswered=0)
     assert _is_unseen(before, before._replace(unanswered=UNANSWERED_MIN)) == is_unseen
-
-
-@pytest.mark.parametrize(
-    ("server", "codes"), [(Server.NAT, ["hand_off_unchecked"]), (Server.LISTENER, [])]
-)
-def test_drain_without_takers_asks_for_a_check_only_behind_nat(
-    server: Server, codes: list[str]
-) -> None:
-    hand_off = Mock(_evidence={0: Evidence(server)}, _services={0: WEB})
-    hand_off._rules.takers.return_value = []
-    hand_off.takers.are_all_narrow.return_value = False
-    assert list(HandOff._stuck_drain(hand_off)) == codes
 
 
 @pytest.mark.parametrize("is_needed", [False, True])
