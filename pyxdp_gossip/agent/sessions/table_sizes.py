@@ -55,6 +55,8 @@ class TableSizes:
         self._refused = dict.fromkeys(context.plane.maps.tables, 0)
         self._paused_until = 0
         self._family = 0
+        self._families: set[int] = set()
+        self._followed: object = None
 
     def check(self, now: int) -> None:
         """Starts a growth if a table needs one, and none is in progress."""
@@ -118,10 +120,16 @@ class TableSizes:
         missing = max(0, self._announced() - known)
         if known >= SAMPLE_MIN:
             return here + missing * here // known
-        families = {one.vip.version for one in self._context.services.values()}
+        families = self._families_of_services()
         if family not in families:
             return here
         return here + (missing if len(families) == 1 else min(snapshot, missing))
+
+    def _families_of_services(self) -> set[int]:
+        if self._plane.settings.services is not self._followed:  # Each change replaces the mapping.
+            self._followed = self._plane.settings.services
+            self._families = {service.vip.version for service in self._plane.settings.services}
+        return self._families
 
     def _demand(self, family: int) -> int:
         """Returns a table's open sessions, including those that it has refused.
