@@ -42,7 +42,7 @@ Each row is one run. The router sends all clients to the measured host, from the
 | live peers down | how often the agent found a running peer silent or dead |
 | clients failed | clients that were reset, or had no response for 15 s |
 | stand-ins, % | their share of the other core; near 100, they may limit the result |
-| their stalls | how often a stand-in did not run for 0.5 s, which distorts both counts of *down* |"""
+| their stalls | how often a stand-in did not run for 0.5 s, which distorts the counts above |"""
 JOIN_TEXT: Final = f"""\
 ## A host joins
 
