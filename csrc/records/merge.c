@@ -154,7 +154,8 @@ bool xg_is_in_buckets(const struct xg_tables *tables, const struct xg_session_id
 	const __u16 owner = xg_meta_owner(meta);
 	const __u32 bucket = xg_digest_bucket(tables->digests, owner, session);
 
-	return (bitmap[bucket >> 3] >> (bucket & 7) & 1) && xg_digest_sums(tables->digests, owner) &&
+	return (bitmap[bucket >> 3] >> (bucket & 7) & 1) &&
+	       xg_digest_sums(tables->digests, owner) &&
 	       xg_session_table_is_current(xg_table_of(tables, session->family), meta);
 }
 

@@ -43,7 +43,7 @@ struct xg_session_table {
 	__u64 refused;
 	__u64 evicted;
 	struct xg_owner_index *index;
-	size_t prefaulted;	/* The bytes of `cold` that xg_session_table_prefault() has passed. */
+	size_t prefaulted;	/* The offset in `cold` of the next page to fault in. */
 
 	/* session_growth.h describes these fields. */
 	struct xg_session_table *successor;
