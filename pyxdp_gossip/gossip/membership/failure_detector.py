@@ -176,11 +176,9 @@ class FailureDetector:
         self._members.restart(member, incarnation)
         member.endpoint = endpoint
         member.last_received_at = member.last_reachable_at = now
-        was_running = member.agent_is_running
         self._signal(member, MemberSignal.RESTARTED, now)
         self._update_heartbeat_interval(member, now)
-        if was_running:  # Otherwise `_signal` has already requested the snapshot.
-            self._snapshot_client.pull(member, now)
+        self._snapshot_client.pull(member, now)
 
     def _add(self, member: Member, now: int) -> bool:
         if not self._members.add(member):
@@ -293,13 +291,21 @@ class FailureDetector:
         self._report(member)
         if after.active and not before.active and member.is_unreachable:
             self._members.emit_reachability(member)
-        if member.agent_is_running and before not in AGENT_RUNNING and not member.has_snapshot:
+        if self._needs_new_pull(member, before):
             # A new request would void the reply of a peer that was only slow.
             was_slow = before.active and signal is not MemberSignal.RESTARTED
             if not (was_slow and self._snapshot_client.is_pulling(member)):
                 self._snapshot_client.pull(member, now)
         if before.active != after.active:
             self._forget_replaced(member.address)
+
+    def _needs_new_pull(self, member: Member, before: MemberState) -> bool:
+        """Returns whether a change of state calls for a new request for the member's snapshot."""
+        if not before.active:  # The parts that arrived before its death are void.
+            return member.salt is not None
+        has_resumed = member.agent_is_running and before not in AGENT_RUNNING
+        # An overloaded member is suspected again and again. A new request would void its reply.
+        return has_resumed and not (member.has_snapshot or self._snapshot_client.is_pulling(member))
 
     def _report(self, member: Member) -> None:
         self._emit(MemberChanged(member.host, member.state, member.address, member.tunnel_port))
