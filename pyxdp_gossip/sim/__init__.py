@@ -7,6 +7,7 @@ models. The entry point is `run.simulate`, which the `sim` command calls once fo
 * `run.py` runs one seed and generates the client load.
 * `pop.py` holds a simulation's state and checks its invariants.
 * `agents.py` runs the gossip cores on the virtual clock.
+* `costs.py` charges the agents CPU time for their work.
 * `core.py` extends the gossip core with hooks for the simulator.
 * `host.py` models one host and its sockets.
 * `datapath.py` models the XDP program, and `hand_off.py` its hand-off of new connections.

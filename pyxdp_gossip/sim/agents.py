@@ -5,21 +5,14 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 
 from pyxdp_gossip.config.timing import Timing
-from pyxdp_gossip.gossip.events import (
-    FlushNow,
-    Misses,
-    OutgoingEvent,
-    ProbeWanted,
-    ResetWanted,
-    SocketEvents,
-    SocketQueryWanted,
-)
+from pyxdp_gossip.gossip.events import FlushNow, Misses, OutgoingEvent, SocketEvents
 from pyxdp_gossip.gossip.state.batch_window import MISSING_MAX
-from pyxdp_gossip.gossip.state.outbox import WAITING_MAX
+from pyxdp_gossip.gossip.state.outbox import WAITING_MAX, Destination
+from pyxdp_gossip.sim import costs
 from pyxdp_gossip.sim.core import SimulatedCore
 from pyxdp_gossip.sim.host import MS, Host, name_of
 
@@ -35,17 +28,7 @@ RING_EVENTS: tuple[Callable[[bytes], SocketEvents | Misses], ...] = (
     Misses,
     partial(Misses, are_repeated=True),
 )
-DATAGRAM_COST_NS = 15_000
-EVENT_COSTS_NS: Mapping[type, int] = {
-    ProbeWanted: 100_000,
-    SocketQueryWanted: 200_000,
-    ResetWanted: 500_000,
-}
-"""The CPU time in ns that an agent spends on each type of event from its core.
-
-These costs and `DATAGRAM_COST_NS` were measured on an EPYC CPU, while an agent handled 25,000
-clients of a dead host. The costs make an overloaded agent start its next iteration late.
-"""
+DATAGRAMS_PER_ITERATION = 256  # The real agent reads this many, and then runs its timers.
 
 
 class VirtualAgents:
@@ -105,11 +88,34 @@ class VirtualAgents:
         host.next_iteration_at = None
         if not host.runs:
             return
-        host.busy_until = self.now
+        if host.busy_until > self.now:
+            self.wake(host, self.now)
+            return
         host.heartbeat_at = self.now
         core = host.core
         assert core is not None
+        host.cpu.used_ns += costs.ITERATION_COST_NS
         self._read(host, core)
+        self._after_work(host, partial(self._end_iteration, host, core))
+        if host.inbox:
+            self.wake(host, self.now)
+
+    def _after_work(self, host: Host, action: Callable[[], None]) -> None:
+        """Runs an action when the agent has done the work that it has been charged for.
+
+        Brief work delays only the next iteration, which saves most steps of a simulation.
+        """
+        host.busy_until = max(host.busy_until, self.now) + host.cpu.pop_duration_ns()
+        if host.busy_until - self.now <= ITERATION_NS:
+            action()
+        else:
+            self.at(host.busy_until, action)
+
+    def _end_iteration(self, host: Host, core: SimulatedCore) -> None:
+        if not host.runs or host.core is not core:
+            return
+        while host.replies:
+            core.handle_event(host.replies.popleft(), self.now)
         if host.has_urgent_wakeup:
             host.has_urgent_wakeup = False
             core.handle_event(FlushNow(), self.now)
@@ -131,25 +137,28 @@ class VirtualAgents:
         ):
             if ring:
                 core.handle_event(event(b"".join(row.pack() for row in ring)), self.now)
+                host.cpu.used_ns += len(ring) * costs.RECORD_COST_NS
                 ring.clear()
-        inbox, host.inbox = host.inbox, []
+        inbox = host.inbox[:DATAGRAMS_PER_ITERATION]
+        del host.inbox[:DATAGRAMS_PER_ITERATION]
         self.counts["deliveries"] += len(inbox)
-        host.busy_until += len(inbox) * DATAGRAM_COST_NS
+        host.cpu.used_ns += sum([costs.datagram_cost_ns(data) for data, _ in inbox])
         core.receive_datagrams(
             [(data, (name_of(source), GOSSIP_PORT)) for data, source in inbox], self.now
         )
 
     def drain_core(self, host: Host, core: SimulatedCore) -> None:
-        """Handles a core's events and sends its datagrams, until the core produces no more."""
-        while True:
-            while (event := core.next_event()) is not None:
-                host.busy_until += EVENT_COSTS_NS.get(type(event), 0)
-                self.on_event(host, core, event)
-            datagrams = core.datagrams_to_send(self.now)
-            for destination, data in datagrams:
-                self.send(host, destination, data)
-            if not datagrams:
-                return
+        """Handles a core's events, and sends one burst of its datagrams."""
+        while (event := core.next_event()) is not None:
+            host.cpu.used_ns += costs.EVENT_COSTS_NS.get(type(event), 0)
+            self.on_event(host, core, event)
+        datagrams = core.datagrams_to_send(self.now)
+        host.cpu.used_ns += sum([costs.datagram_cost_ns(data) for _, data in datagrams])
+        self._after_work(host, partial(self._send_all, host, datagrams))
+
+    def _send_all(self, host: Host, datagrams: list[tuple[Destination, bytes]]) -> None:
+        for destination, data in datagrams:
+            self.send(host, destination, data)
 
     def _check_bounds(self, host: Host) -> None:
         core = host.core

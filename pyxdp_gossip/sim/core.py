@@ -8,6 +8,7 @@ from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.state.member import Incarnation, Member
 from pyxdp_gossip.gossip.state.outbox import Endpoint
 from pyxdp_gossip.session import Address
+from pyxdp_gossip.sim.costs import Cpu, MeteredMembers
 
 GENERATION = 1  # The generation of the first service list that a host announces.
 
@@ -27,7 +28,8 @@ class SimulatedCore(GossipCore):
         fully synced, because the digests on both sides are empty and therefore equal.
         """
         service_map = self._parts.services.service_map
-        services = service_map.translate([tuple(service_map.services.items())])
+        parts = service_map.parts(self._outbox.capacity.services)
+        services = service_map.translate(part.entries for part in parts)
         member = Member(
             host=peer.host,
             incarnation=peer.number,
@@ -44,6 +46,11 @@ class SimulatedCore(GossipCore):
         )
         self._parts.members.add(member)
         self._parts.failure_detector.schedule_check(member)
+
+    def meter(self, cpu: Cpu) -> None:
+        """Charges the loops over the members to `cpu`."""
+        members = self._parts.members
+        members._members = MeteredMembers(members._members, cpu)
 
     def end_join(self) -> None:
         """Stops sending hellos to the group, and announces this host as active."""

@@ -14,10 +14,12 @@ from pyxdp_gossip._native import LINGER, OwnershipLog, OwnerStates, SessionTable
 from pyxdp_gossip.config.timing import Timing
 from pyxdp_gossip.event_records import EventKind, EventRecord, session_key
 from pyxdp_gossip.gossip import LocalHost
+from pyxdp_gossip.gossip.events import IncomingEvent
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.messages import MemberEntry
 from pyxdp_gossip.session import Service
 from pyxdp_gossip.sim.core import SimulatedCore
+from pyxdp_gossip.sim.costs import Cpu, MeteredLog
 from pyxdp_gossip.sim.merge_invariants import CheckedLog
 
 MS = 1_000_000
@@ -150,6 +152,8 @@ class Host:
     misses: deque[EventRecord] = field(default_factory=deque)
     retransmits: deque[EventRecord] = field(default_factory=deque)
     inbox: list[tuple[bytes, int]] = field(default_factory=list)
+    # The unread probes and replies from other hosts.
+    replies: deque[IncomingEvent] = field(default_factory=deque)
     next_iteration_at: int | None = None
     timer_at: int = 0
     # The end of the coalescing delay, which is the pause between two iterations (agent/loop.py).
@@ -163,6 +167,7 @@ class Host:
     wall_skew: int = 0
     # The summed counters of this host's earlier incarnations.
     past_counters: Counter[str] = field(default_factory=Counter)
+    cpu: Cpu = field(default_factory=Cpu)
 
     def __post_init__(self) -> None:
         self.address = self.address or name_of(self.id)
@@ -224,6 +229,7 @@ class Host:
         self.log = OwnershipLog(
             self.table, table6, self.id, digest_buckets=self.size.digest_buckets
         )
+        metered = cast(OwnershipLog, MeteredLog(self.log, self.table, self.cpu))
         self.core = SimulatedCore(
             LocalHost(
                 self.id,
@@ -234,7 +240,7 @@ class Host:
                 self.was_serving,
             ),
             envelope,
-            log=cast(OwnershipLog, CheckedLog(self.log, self.table, self.id, violated)),
+            log=cast(OwnershipLog, CheckedLog(metered, self.table, self.id, violated)),
             owners=self.owners,
             tables={4: self.table, 6: table6},
             timing=timing,
@@ -243,11 +249,13 @@ class Host:
             adopted=members,
             has_group=has_group,
         )
+        self.core.meter(self.cpu)
         self.frozen = self.is_offered = False
         self.offering, self.alive = set(), set()
         self.unreachable.clear()
         self.runs_since = self.timer_at = now
         self.inbox.clear()
+        self.replies.clear()
         self.misses.clear()
         self.retransmits.clear()
         self.ring = deque(record(EventKind.OPEN, client) for client in sorted(self.sockets))

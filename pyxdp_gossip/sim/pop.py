@@ -38,6 +38,7 @@ from pyxdp_gossip.gossip.wire.header import is_urgent
 from pyxdp_gossip.session import KernelView
 from pyxdp_gossip.sim.agents import GOSSIP_PORT, ITERATION_NS, VirtualAgents
 from pyxdp_gossip.sim.core import SimulatedCore
+from pyxdp_gossip.sim.costs import COPY_COST_NS
 from pyxdp_gossip.sim.datapath import Datapath, PacketOutcome
 from pyxdp_gossip.sim.hand_off import SimulatedHandOff
 from pyxdp_gossip.sim.host import (
@@ -271,7 +272,7 @@ class Simulation(VirtualAgents):
 
     def _on_path_probe(self, host: Host, data: bytes) -> None:
         if host.runs and host.core is not None:
-            host.core.handle_event(PathProbes(data), self.now)
+            host.replies.append(PathProbes(data))
 
     def _send_query(self, host: Host, wanted: SocketQueryWanted) -> None:
         """Sends a socket query to a host's XDP program, which replies even without its agent."""
@@ -287,12 +288,13 @@ class Simulation(VirtualAgents):
 
     def _on_reply(self, host: Host, answer: ProbeAnswered | SocketQueryAnswered) -> None:
         if host.runs and host.core is not None:
-            host.core.handle_event(answer, self.now)
+            host.replies.append(answer)
             self.wake(host, self.now + ITERATION_NS)
 
     def send(self, source: Host, destination: tuple[str, int] | None, data: bytes) -> None:
         receivers = self._receivers(source, destination)
         copies = 1 if self.seed_hosts is None else len(receivers)
+        source.cpu.used_ns += copies * COPY_COST_NS
         self.counts["datagrams"] += copies
         self.counts["bytes"] += len(data) * copies
         if len(self.recorded) < RECORDED_MAX:
@@ -347,6 +349,8 @@ class Simulation(VirtualAgents):
         if host.runs and host.core is not None:
             host.core.handle_event(Leave(), self.now)
             self.drain_core(host, host.core)
+            while host.core.datagrams_waiting:
+                self.drain_core(host, host.core)
         host.kill_agent()
         host.gone = True
 

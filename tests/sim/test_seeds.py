@@ -14,7 +14,7 @@ from pyxdp_gossip.sim.nemesis import FAULTS
 from pyxdp_gossip.sim.run import Result, simulate
 
 SEEDS = 100  # This takes two minutes on two cores. `make sim` runs a thousand seeds.
-FEW_SEEDS = range(3)
+FEW_SEEDS = range(1, 4)
 HOSTS = 20
 SECONDS = 6.0
 # The counters that stay at zero without faults, and that the faults must raise. Abandoned batches,

@@ -305,7 +305,7 @@ def test_dead_hosts_clients_at_an_agentless_host_are_all_reset_at_once() -> None
     owner.runs = owner.up = False
     pop.run(pop.timing.silence_ms + 500)
     all_retransmit(pop, first, EventKind.RETRANSMIT_REMOTE)
-    pop.run(1)
+    pop.run(10)  # The simulator charges a few milliseconds for reading that many records.
     assert [row.is_lost for row in first.events if isinstance(row, ResetWanted)] == [True] * MANY
 
 
