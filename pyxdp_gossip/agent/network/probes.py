@@ -48,6 +48,7 @@ VALID_NS: Final = MISSED_INTERVALS * INTERVAL_NS
 MTU_MAX: Final = 0xFFFF
 
 _peer_address = lru_cache(PEERS_MAX)(ip_address)
+_peer_text = lru_cache(PEERS_MAX)(str)
 
 
 @lru_cache(PEERS_MAX)
@@ -125,7 +126,7 @@ class Probes:
         while len(self._pending) >= PENDING_MAX:
             self._pending.pop(next(iter(self._pending)))
         self._pending[wanted.nonce] = (wanted.host, wanted.address)
-        self._socket.send(str(wanted.address), wanted.tunnel_port, payload)
+        self._socket.send(_peer_text(wanted.address), wanted.tunnel_port, payload)
         self._note_result(wanted.host, wanted.nonce)
 
     def _note_result(self, host: int, nonce: int | None = None) -> None:

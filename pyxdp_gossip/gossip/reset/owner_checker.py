@@ -11,6 +11,9 @@ from pyxdp_gossip.gossip.reset.verdicts import Verdicts
 from pyxdp_gossip.gossip.state.context import Context
 from pyxdp_gossip.gossip.state.member_table import MemberTable
 from pyxdp_gossip.session import KernelView
+from pyxdp_gossip.units import NS_PER_MS
+
+CONGESTED_DELAY_NS = 5 * NS_PER_MS  # About the time that it takes to read the replies of 200 hosts.
 
 
 class OwnerChecker:
@@ -70,6 +73,9 @@ class OwnerChecker:
 
     def _query_all(self, check: OwnerCheck, now: int) -> None:
         """Queries all hosts that may have the session, if the rate limit allows it."""
+        if self._queries.is_congested:
+            self._pending.schedule_query(check, now + CONGESTED_DELAY_NS)
+            return
         others, known = self._pending.others(), frozenset(self._members.active())
         if not others or self._pending.owner(check.packet):
             self._verdicts.evaluate(SocketQuery(check.packet, known, now, {}), now)

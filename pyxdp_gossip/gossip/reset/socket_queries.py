@@ -19,6 +19,10 @@ TIMEOUT_NS = 200 * NS_PER_MS
 # The maximum number of times that a query is sent. The second try covers the loss of a packet.
 TRIES = 2
 IN_FLIGHT_MAX = 4096  # The most queries in flight, to all hosts together.
+# At most WIDE_MAX queries may each await more than WIDE_HOSTS hosts. With more, a busy agent would
+# read the replies after the timeout, and the retries would keep every query from ending.
+WIDE_HOSTS = 64
+WIDE_MAX = 2
 # The number of expired queries that are remembered, because a slow host may still reply.
 LATE_MAX = 1024
 HAS_SESSION = (KernelView.TRANSIENT, KernelView.FULL)
@@ -65,6 +69,7 @@ class SocketQueries:
         self._nonces = nonces
         self._waiting: dict[int, SocketQuery] = {}  # The queries in flight, by nonce.
         self._open: dict[int, SocketQuery] = {}  # The same queries, each once, by `id()`.
+        self._wide: set[int] = set()  # The ids of those that await over WIDE_HOSTS hosts.
         self._late: dict[int, SocketQuery] = {}  # The expired queries, by nonce, oldest first.
         self._in_flight_by_host: Counter[int] = (
             Counter()
@@ -82,8 +87,15 @@ class SocketQueries:
             return False
         query = SocketQuery(record, known, now + TIMEOUT_NS, {})
         self._open[id(query)] = query
+        if len(members) > WIDE_HOSTS:
+            self._wide.add(id(query))
         self._send(query, members)
         return True
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether a query to all hosts must wait for the replies to earlier ones."""
+        return len(self._wide) >= WIDE_MAX
 
     def in_flight(self, host: int) -> int:
         """Returns the number of queries to which a host has not replied yet."""
@@ -118,6 +130,8 @@ class SocketQueries:
         for other in query.nonces.pop(member.host):
             del query.waiting[other], self._waiting[other]
             self._in_flight_by_host[member.host] -= 1
+        if len(query.nonces) <= WIDE_HOSTS:
+            self._wide.discard(id(query))
         if view is KernelView.UNCONFIRMED:
             query.unconfirmed_by = member.host
         if view in HAS_SESSION:
@@ -150,6 +164,7 @@ class SocketQueries:
 
     def _forget(self, query: SocketQuery) -> None:
         del self._open[id(query)]
+        self._wide.discard(id(query))
         for nonce, member in query.waiting.items():
             del self._waiting[nonce]
             self._in_flight_by_host[member.host] -= 1
