@@ -11,8 +11,8 @@ from pyxdp_gossip.sim.run import simulate
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (*range(5), 86, 110, 118, 127, 170)
-"""With the last five seeds, the first datagram after lost batches does not reveal the gap."""
+SEEDS = (*range(5), 35, 38, 47, 55, 99)
+"""The last five seeds lose batches. With the last three, the next datagram does not reveal that."""
 
 
 def missing_session_flags(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
