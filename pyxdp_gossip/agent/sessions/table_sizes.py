@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from pyxdp_gossip._native import buckets_for
@@ -13,7 +14,7 @@ from pyxdp_gossip.config.config import SESSIONS_MAX
 from pyxdp_gossip.dataplane.maps.table_memory import BUCKET_BYTES, memory_limit
 from pyxdp_gossip.dataplane.table_growth import STEP_S
 from pyxdp_gossip.errors import HostError
-from pyxdp_gossip.units import NS_PER_S
+from pyxdp_gossip.units import NS_PER_MS, NS_PER_S
 
 GROW_AT: Final = 0.8
 """A table grows when the open sessions exceed this share of the number that it is sized for.
@@ -23,6 +24,10 @@ It can take 45 % more sessions than that before it refuses any, which leaves tim
 HEADROOM: Final = 2  # The new table is sized for this multiple of the open sessions.
 STEP_MIN: Final = 1.25  # The smallest growth that `SessionTable.begin_growth` accepts.
 RETRY_NS: Final = 30 * NS_PER_S
+# A growth for a join waits until the announced sessions have stopped rising, because a large POP's
+# members appear over a second. They count as steady after this time within this factor.
+STEADY_NS: Final = 150 * NS_PER_MS
+STEADY_FACTOR: Final = 1.05
 PREFAULT_SLOTS_MIN: Final = 1 << 21  # A smaller table has at most 16 huge pages to fault in.
 SAMPLE_MIN: Final = 100  # This many sessions show the share of each address family.
 
@@ -35,7 +40,7 @@ def larger_size(family: int, sessions: int, buckets: Mapping[int, int], limit: i
         buckets: the present size of each table, by address family.
         limit: the bytes that all tables together may use.
     """
-    others = sum(count * BUCKET_BYTES[one] for one, count in buckets.items() if one != family)
+    others = sum(count * BUCKET_BYTES[other] for other, count in buckets.items() if other != family)
     allowed = (limit - others) // BUCKET_BYTES[family] & ~1
     size = min(buckets_for(min(HEADROOM * sessions, SESSIONS_MAX)), allowed)
     return size if size >= STEP_MIN * buckets[family] else None
@@ -55,6 +60,7 @@ class TableSizes:
         self._refused = dict.fromkeys(context.plane.maps.tables, 0)
         self._paused_until = 0
         self._family = 0
+        self._level = self._steady_at = 0
         self._families: set[int] = set()
         self._followed: object = None
 
@@ -68,7 +74,7 @@ class TableSizes:
 
         The table grows for the whole POP, so that it has to do so only once.
         """
-        if self._grow_for(lambda family: self._expected(family, snapshot), now):
+        if self._grow_for(partial(self._expected, snapshot=snapshot), now, self._is_steady(now)):
             return False
         # The page faults of a large table would stop the agent for a second at the first datagrams.
         pause_at = time.monotonic() + STEP_S
@@ -82,11 +88,18 @@ class TableSizes:
                         return False
         return True
 
-    def _grow_for(self, demand: Callable[[int], int], now: int) -> bool:
+    def _is_steady(self, now: int) -> bool:
+        """Returns whether the announced sessions have stopped rising."""
+        if (announced := self._announced()) > STEADY_FACTOR * self._level:
+            self._level, self._steady_at = announced, now + STEADY_NS
+        return now >= self._steady_at
+
+    def _grow_for(self, demand: Callable[[int], int], now: int, may_begin: bool = True) -> bool:
         """Returns whether a table must and can grow. It starts to, unless another one is growing.
 
         Args:
             demand: returns the number of open sessions that an address family's table should hold.
+            may_begin: False postpones the start.
         """
         plane = self._plane
         if now < self._paused_until:
@@ -96,7 +109,7 @@ class TableSizes:
             if sessions > GROW_AT * plane.settings.sessions_max[family] and (
                 size := larger_size(family, sessions, plane.settings.buckets, self._memory_limit())
             ):
-                if not plane.growth:
+                if may_begin and not plane.growth:
                     self._family = family
                     plane.begin_growth(family, size)
                 return True
@@ -116,7 +129,7 @@ class TableSizes:
         """
         tables = self._plane.maps.tables
         here = tables[family].open_sessions
-        known = sum(one.open_sessions for one in tables.values())
+        known = sum(other.open_sessions for other in tables.values())
         missing = max(0, self._announced() - known)
         if known >= SAMPLE_MIN:
             return here + missing * here // known
@@ -142,7 +155,7 @@ class TableSizes:
         self._refused[family], before = table.refused, self._refused[family]
         if table.refused == before:
             return table.open_sessions
-        missing = self._announced() - sum(one.open_sessions for one in tables.values())
+        missing = self._announced() - sum(other.open_sessions for other in tables.values())
         return table.open_sessions + max(0, missing)
 
     def advance(self, now: int) -> bool:

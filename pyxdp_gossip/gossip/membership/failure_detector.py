@@ -292,10 +292,7 @@ class FailureDetector:
         if after.active and not before.active and member.is_unreachable:
             self._members.emit_reachability(member)
         if self._needs_new_pull(member, before):
-            # A new request would void the reply of a peer that was only slow.
-            was_slow = before.active and signal is not MemberSignal.RESTARTED
-            if not (was_slow and self._snapshot_client.is_pulling(member)):
-                self._snapshot_client.pull(member, now)
+            self._snapshot_client.pull(member, now)
         if before.active != after.active:
             self._forget_replaced(member.address)
 

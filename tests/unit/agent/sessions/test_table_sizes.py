@@ -3,11 +3,12 @@
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from pyxdp_gossip._native import buckets_for
-from pyxdp_gossip.agent.sessions.table_sizes import larger_size
+from pyxdp_gossip.agent.sessions.table_sizes import TableSizes, larger_size
 from pyxdp_gossip.config.config import INITIAL_SESSIONS, Config
 from pyxdp_gossip.dataplane.maps.table_memory import memory_limit
 
@@ -55,3 +56,16 @@ def test_only_a_table_without_a_configured_size_grows() -> None:
     as_default = table(sessions_v4=INITIAL_SESSIONS[4])
     assert [as_default.grows(family) for family in (4, 6)] == [False, True]
     assert not replace(table(), sessions_v6=1000).grows(6)
+
+
+def test_table_grows_once_for_members_that_appear_one_after_another(monkeypatch) -> None:
+    monkeypatch.setattr(TableSizes, "_memory_limit", lambda _self: 4096 * MIB)
+    context, announced = Mock(), [0]
+    context.plane.growth = None
+    context.plane.maps.tables = {4: Mock(open_sessions=1000)}
+    context.plane.settings = Mock(sessions_max=INITIAL_SESSIONS, buckets=BUCKETS)
+    sizes = TableSizes(context, lambda: announced[0])
+    for tick in range(1, 13):
+        announced[0] = min(tick, 10) * 2_000_000
+        assert not sizes.make_room(100_000, tick * 100_000_000)
+    context.plane.begin_growth.assert_called_once_with(4, buckets_for(40_000_000))
