@@ -235,12 +235,16 @@ LOOKUPS: Final = Section(
             for percent in (100, 0)
         },
         "the forwarder in C, 1,000,000 sessions": _lookup(4, MILLION, 100)
+        | {"what": "forward", "peer": "forwarder on rte_hash"},
+        "the same, compared with a lookup alone": _lookup(4, MILLION, 100)
         | {"what": "forward", "peer": "rte_hash"},
     },
     "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is "
     "the BPF array that an agent has, with small pages, whereas rte_hash has huge ones. Memory "
     "limits them: each lookup reads a cache line at a random place. The forwarder, which "
-    "`Forwarder` and `replay` use, also parses and encapsulates each frame.",
+    "`Forwarder` and `replay` use, also parses and encapsulates each frame. The "
+    "[forwarder on rte_hash](../../bench/csrc/lookup_rte_forward.c) writes the same bytes with "
+    "this project's parser and templates, but handles nothing except IPv4 strays.",
 )
 CALLS: Final = Section(
     "Single calls from Python",

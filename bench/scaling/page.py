@@ -52,7 +52,11 @@ join is reported as *partial*, and floods find the sessions that are still missi
 The time runs until the agent has all sessions, and every stand-in has the agent's own \
 {large_pop.OWN_CONNECTIONS:,}. It
 includes the growth of the tables, but not the start of the process or the loading of the BPF
-programs."""
+programs.
+
+The kernel keeps its CPU while it allocates a larger table. For 200 hosts that took 0.14 s, but up
+to 2 s where the hypervisor first had to supply the memory. An agent that is confined to one CPU, as
+here, is silent for that long, and its peers may find it down. Its XDP program keeps forwarding."""
 THROTTLED_TEXT: Final = """\
 On a third of a core, the agent and its AF_XDP loop are stopped for 67 of every 100 ms:"""
 CONTROL_TEXT: Final = """\
@@ -68,7 +72,7 @@ While connections open and end, a host sends its changes ten times a second, up 
 datagram. Here the stand-ins close a session for each that they open. The agent reads the gossip on
 one core, and misses batches if that core cannot keep up. The memory is its resident set with the
 session tables, but without the [other BPF maps](resources.md#memory). The peak includes the
-join."""
+join. Stand-ins that stall look like failing hosts, which costs the agent much more CPU time."""
 LOSS_TEXT: Final = """\
 ## A fifth of the hosts fail
 
@@ -79,8 +83,8 @@ LEFT_OUT: Final = """\
 
 * **Gossip with each other.** Each has the measured agent as its only peer, and sends no member
   list. So these figures show neither a cold start nor a partition.
-* **Large tables.** A stand-in stores only its own sessions and the agent's. A real peer scans the
-  whole POP's table for its snapshot, and sends it more slowly.
+* **Large tables.** A stand-in stores only its own sessions and the agent's. In a real peer's
+  table they lie further apart, so its snapshot costs more cache misses.
 * **Failure detection among themselves.** Each survivor accuses each lost host once, after 1.1 s.
   Real agents repeat that until they have a quorum.
 * **Sockets and a data path.** Their sessions have no packets, so no client of a lost host is reset.
