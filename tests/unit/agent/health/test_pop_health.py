@@ -61,7 +61,10 @@ def test_a_dead_host_is_a_problem_until_no_more_hosts_are_expected() -> None:
 
 
 def test_a_problem_about_host_0_is_not_this_hosts_own() -> None:
-    checks = [pop_checks.dead_hosts, lambda _: {"clock": ("it is behind", "run an NTP client")}]
+    checks = [
+        pop_checks.dead_hosts,
+        lambda _: {"clock": Fault("it is behind", "run an NTP client")},
+    ]
     found = HealthMonitor(5, checks, log_of(None)).run(view([replace(pop(DEAD)[0], host=0)]), 7)
     assert {one.code: one.host for one in found} == {"host_dead_0": 0, "clock": 5}
 
@@ -114,8 +117,8 @@ def test_the_clock_of_a_host_is_wrong_only_if_most_others_differ(
 def test_service_of_a_single_host_is_not_missing_on_the_others() -> None:
     members = [replace(one, services=(HTTP,)) for one in pop(ALIVE, ALIVE, ALIVE)]
     members[0] = replace(members[0], services=(HTTP, HTTPS))
-    ((text, *_),) = pop_checks.missing_services(replace(view(members), services=())).values()
-    assert text == f"this host does not serve {HTTP} (3 of 4 hosts serve it)"
+    (fault,) = pop_checks.missing_services(replace(view(members), services=())).values()
+    assert fault.text == f"this host does not serve {HTTP} (3 of 4 hosts serve it)"
     assert not pop_checks.missing_services(replace(view(members), services=(HTTP,)))
     assert not pop_checks.missing_services(replace(view(members[:1]), services=(HTTP,)))
 
@@ -134,8 +137,8 @@ def test_a_host_with_another_flood_group_is_named() -> None:
         replace(one, report=replace(REPORT, flood_group=group))
         for one, group in zip(pop(ALIVE, ALIVE, ALIVE, DEAD), groups, strict=True)
     ]
-    ((text, *_),) = pop_checks.other_flood_groups(view(members, flood_group=own)).values()
-    assert "do not reach host 3," in text
+    (fault,) = pop_checks.other_flood_groups(view(members, flood_group=own)).values()
+    assert "do not reach host 3," in fault.text
     assert not pop_checks.other_flood_groups(view(members[:1], flood_group=own))
     assert not pop_checks.other_flood_groups(view(members, members=["10.8.0.2"], port=7946))
 
