@@ -197,14 +197,17 @@ cdef class OwnershipLog:
         """
         cdef Py_ssize_t capacity = max(0, min(budget, SECTION_MAX))
         cdef bytes out = PyBytes_FromStringAndSize(NULL, capacity)
-        cdef const u8[::1] view = None if bitmap is None else self._bitmap(bitmap)
+        cdef const u8[::1] view
+        cdef const u8 *buckets = NULL
         cdef size_t length
         if family not in (4, 6):
             raise ValueError(f"family is {family}, expected 4 or 6")
         if capacity < SECTION_MIN:
             raise ValueError(f"budget is {budget} bytes, expected {SECTION_MIN} or more")
-        length = xg_snapshot_encode(self._tables(), family, self._host,
-                                    NULL if bitmap is None else start(view), &cursor,
+        if bitmap is not None:
+            view = self._bitmap(bitmap)
+            buckets = &view[0]
+        length = xg_snapshot_encode(self._tables(), family, self._host, buckets, &cursor,
                                     <u8 *>PyBytes_AsString(out), capacity)
         return out[:length], None if cursor == XG_SLOT_END else cursor
 
