@@ -107,7 +107,7 @@ class CoreParts:
             context, members, self.snapshot_client, heartbeats, probe_nonces
         )
         self.version_mismatches = VersionMismatches(context, members, self.join)
-        self.reports = ReportExchange(context, members)
+        self.reports = ReportExchange(context, members, heartbeats.health)
         self.hello_responder = HelloResponder(
             context, members, heartbeats, self.services, self.snapshot_server, self.reports
         )

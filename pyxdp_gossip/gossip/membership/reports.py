@@ -11,6 +11,7 @@ from pyxdp_gossip.gossip.events import (
     HistoryReplyReceived,
     MemberState,
 )
+from pyxdp_gossip.gossip.membership.heartbeats import LocalHealth
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX, MemberTable
 from pyxdp_gossip.gossip.state.rate_limit import KeyedTokenBucket
@@ -72,8 +73,9 @@ class MemberView:
 class ReportExchange:
     """Sends this host's reports, and keeps the latest report of each member."""
 
-    def __init__(self, context: Context, members: MemberTable) -> None:
+    def __init__(self, context: Context, members: MemberTable, health: LocalHealth) -> None:
         self._clock = context.clock
+        self._health = health
         self._outbox = context.outbox
         self._members = members
         timing = context.timing
@@ -120,7 +122,9 @@ class ReportExchange:
             ahead = min(0, ahead + self._read_delay_ms)
         host = delivery.member.host
         before = self._latest.get(host)
-        offsets = (*(before[2] if before else ()), ahead)[-OFFSET_SAMPLES:]
+        offsets = before[2] if before else ()
+        if ahead >= 0 or not self._health.score:  # While this agent is late, the delay is unknown.
+            offsets = (*offsets, ahead)[-OFFSET_SAMPLES:]
         if before and report.details == () and report.problems == before[0].problems:
             report = replace(report, details=before[0].details)
         self._latest[host] = (report, delivery.header.key_id, offsets)

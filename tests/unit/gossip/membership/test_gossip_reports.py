@@ -176,3 +176,15 @@ def test_newcomer_gets_the_problem_texts_with_the_next_report() -> None:
         received = {one.host: one.report for one in host.core.members()}[1]
         assert received is not None
         assert received.details == wrong
+
+
+def test_agent_that_reads_every_report_late_does_not_blame_its_clock() -> None:
+    pop = ScriptedPop()
+    first, second = pop.start_all(1, 2)
+    for number in range(6):
+        second.runs = False
+        publish_report(pop, first, second, replace(REPORT, problems=number))
+        pop.run(1500)
+        second.runs = True
+        pop.run(20)
+        assert second.core.members()[0].clock_ms == 0
