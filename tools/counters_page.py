@@ -109,7 +109,8 @@ COUNTER_ADVICE: Final = {
     "flood. Nothing on a host that runs no loops, as with several uplinks. Otherwise its loops "
     "are behind with the copies of floods: use more RX queues.",
     "miss_waits": "Start the host that `pyxdp-gossip status` reports as dead, or repair the path "
-    "to it. After `[dataplane] silence_s` its clients are reset.",
+    "to it. After `[dataplane] silence_s` its clients are reset. Nothing if a peer's agent has "
+    "just restarted: connections that closed meanwhile count too.",
     "no_checksum": "If it keeps rising, set `[dataplane] udp6_zero_checksum`.",
     "no_headroom": 'Set `[dataplane] mode = "skb"` ([network.md](network.md#nic-drivers)).',
     "observed_drop": OBSERVED,
@@ -127,7 +128,7 @@ COUNTER_ADVICE: Final = {
     "passed_icmp_own": NOTHING,
     "passed_known": NOTHING,
     "passed_lost": "The client is reset. If `pyxdp-gossip status` reports its host as "
-    "dead or unreachable, repair that.",
+    "dead or unreachable, repair that. Otherwise the connection ended while its agent was down.",
     "passed_no_service": "If it counts a service that the POP should protect, add its "
     "`[[service]]`.",
     "passed_not_ip": NOTHING,

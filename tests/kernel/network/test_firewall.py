@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests that a firewall with the rules of docs/network.md admits a switch's IGMP queries."""
+"""Tests that a firewall with the rules of docs/network.md admits IGMP queries and IPv6 clients."""
 
 import re
 import socket
@@ -7,6 +7,7 @@ import socket
 import pytest
 
 from tests.kernel.namespaces import connect
+from tests.pages import code_blocks
 from tests.servers.disks import FILES
 from tests.waiting import WAIT_TIMEOUT_S
 from tools.paths import ROOT
@@ -38,3 +39,18 @@ def test_igmp_query_arrives_only_with_the_manuals_rule(netns, tmp_path, has_rule
         assert gossip.recv(64)
     # A host changes to the IGMP version of the query that it has received.
     assert bool(re.search(r"eth0 .* V2", host.exec("cat /proc/net/igmp"))) == has_rule
+
+
+def test_manuals_firewall_admits_ipv6_clients(netns, tmp_path):
+    [rules] = code_blocks("docs/network.md", "nft")
+    (tmp_path / "rules").write_text(rules)
+    host, client = netns("h"), netns("c")
+    host.exec(f"nft -f {tmp_path / 'rules'}")
+    connect(host, "eth0", client, "eth0")
+    host.ip("address add 2001:db8::1/64 dev eth0 nodad")
+    client.ip("address add 2001:db8::2/64 dev eth0 nodad")
+    with (
+        host.run(lambda: socket.create_server(("::", 80), family=socket.AF_INET6)),
+        client.run(socket.socket, socket.AF_INET6) as connection,
+    ):
+        assert connection.connect_ex(("2001:db8::1", 80)) == 0
