@@ -271,6 +271,7 @@ def test_drains_of_all_hosts_at_once_leave_each_vip_its_best_proxy(hosts):
 def released_policy(release, monkeypatch):
     argv = ["git", "show", f"{release}:pyxdp_gossip/announce/policy.py"]
     monkeypatch.setitem(sys.modules, "old", old := ModuleType("old"))
+    monkeypatch.setattr("pyxdp_gossip.announce.facts.Report", ServingFacts, raising=False)
     exec(subprocess.check_output(argv, cwd=ROOT), vars(old))
     return old
 
