@@ -345,7 +345,7 @@ class Envelope:
         )
         if self._sealing is None:
             return header + payload
-        return header + self._sealing.encrypt(_nonce(counter), payload, header)
+        return header + self._sealing.encrypt(nonce_of(counter), payload, header)
 
     def open(self, data: bytes) -> tuple[Header, bytes]:
         """Verifies and decrypts a peer's datagram, and returns its header and payload.
@@ -394,7 +394,7 @@ class Envelope:
         aead = self._aead_of(header)
         ciphertext, clear = data[HEADER.size :], data[: HEADER.size]
         try:
-            payload = aead.decrypt(_nonce(header.counter), ciphertext, clear)
+            payload = aead.decrypt(nonce_of(header.counter), ciphertext, clear)
         except InvalidTag:
             raise PeerError("bad_seal") from None
         name = (header.key_id, header.sender, header.incarnation, header.salt)
@@ -410,7 +410,7 @@ def _no_decryption(_nonce: bytes, payload: bytes, _clear: bytes) -> bytes:
     return payload
 
 
-def _nonce(counter: int) -> bytes:
+def nonce_of(counter: int) -> bytes:
     """Returns the (12,) byte nonce of RFC 5116 section 3.2.
 
     The RFC's fixed part is left at zero, because each sender already has its own sub-key.

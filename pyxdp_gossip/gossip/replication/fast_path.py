@@ -19,7 +19,7 @@ from pyxdp_gossip._native import FastPathPeer, FollowResult
 from pyxdp_gossip.gossip.events import MemberState
 from pyxdp_gossip.gossip.replication.anti_entropy import DigestComparer
 from pyxdp_gossip.gossip.replication.peer_logs import PeerLogs
-from pyxdp_gossip.gossip.sealing import Envelope, Opener
+from pyxdp_gossip.gossip.sealing import Envelope, Opener, nonce_of
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
 from pyxdp_gossip.gossip.state.member import Member
 from pyxdp_gossip.gossip.state.member_table import MEMBERS_MAX
@@ -28,7 +28,6 @@ from pyxdp_gossip.gossip.wire.header import HEADER, DatagramType
 from pyxdp_gossip.gossip.wire.messages import Heartbeat, HostState, Message
 
 Received = tuple[bytes, Sequence[Any]]
-NONCE_PREFIX = bytes(4)  # The nonce is this prefix followed by the counter.
 COUNTER_AT = HEADER.size - 8  # The bytes before the counter identify the sender and its key.
 
 
@@ -139,15 +138,15 @@ class FastPath:
         if not (known := self._snapshots.get(data[:COUNTER_AT])):
             return False
         delivery, (decrypt, accept) = known
-        member, counter = delivery.member, data[COUNTER_AT : HEADER.size]
+        member, counter = delivery.member, int.from_bytes(data[COUNTER_AT : HEADER.size])
         is_same = member.salt == delivery.header.salt and member.endpoint == source
         if not (is_same and member.agent_is_running):
             return False
         try:
-            payload = decrypt(NONCE_PREFIX + counter, data[HEADER.size :], data[: HEADER.size])
+            payload = decrypt(nonce_of(counter), data[HEADER.size :], data[: HEADER.size])
         except InvalidTag:
             return False
-        if not (sections := decode_snapshot(payload)) or not accept(int.from_bytes(counter)):
+        if not (sections := decode_snapshot(payload)) or not accept(counter):
             return False
         part, records = sections
         self._peer_logs.on_snapshot_part(delivery, part)
