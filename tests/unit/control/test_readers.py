@@ -3,7 +3,9 @@
 
 import json
 import socket
+from collections import defaultdict
 from contextlib import ExitStack
+from threading import get_ident
 from types import SimpleNamespace
 
 import pytest
@@ -30,9 +32,16 @@ def test_readers_with_all_their_connections_lock_out_nobody_else(tmp_path, monke
 
 @pytest.fixture
 def clock(monkeypatch):
-    """A clock that only `sleep` advances."""
-    slept = []
-    fake = SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept), thread_time=lambda: 0)
+    """A clock that only `sleep` advances.
+
+    Each thread has its own, because the threads of an earlier test's clients may still be ending.
+    """
+    slept = defaultdict(list)
+    fake = SimpleNamespace(
+        sleep=lambda seconds: slept[get_ident()].append(seconds),
+        monotonic=lambda: sum(slept[get_ident()]),
+        thread_time=lambda: 0,
+    )
     monkeypatch.setattr(readers, "time", fake)
     return fake
 
