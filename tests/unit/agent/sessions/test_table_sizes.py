@@ -7,10 +7,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from pyxdp_gossip._native import buckets_for
+from pyxdp_gossip._native import SessionTable, buckets_for
+from pyxdp_gossip.agent.sessions import table_sizes
 from pyxdp_gossip.agent.sessions.table_sizes import TableSizes, larger_size
 from pyxdp_gossip.config.config import INITIAL_SESSIONS, Config
 from pyxdp_gossip.dataplane.maps.table_memory import memory_limit
+from pyxdp_gossip.session import Service
 
 MIB = 1 << 20
 BUCKETS = {family: buckets_for(sessions) for family, sessions in INITIAL_SESSIONS.items()}
@@ -69,3 +71,14 @@ def test_table_grows_once_for_members_that_appear_one_after_another(monkeypatch)
         announced[0] = min(tick, 10) * 2_000_000
         assert not sizes.make_room(100_000, tick * 100_000_000)
     context.plane.begin_growth.assert_called_once_with(4, buckets_for(40_000_000))
+
+
+@pytest.mark.parametrize("announced", [0, 1_000_000])
+def test_large_table_is_faulted_in_by_steps_only_for_a_busy_pop(monkeypatch, announced) -> None:
+    monkeypatch.setattr(table_sizes, "STEP_S", 0)
+    context = Mock(**{"config.table.grows.return_value": False})
+    context.plane.maps.tables = {4: SessionTable(sessions=table_sizes.PREFAULT_SLOTS_MIN)}
+    context.plane.settings.services = {Service.parse("198.51.100.1:443"): 0}
+    sizes = TableSizes(context, lambda: announced)
+    steps = next(step for step in range(100) if sizes.make_room(announced, 0))
+    assert steps >= 15 if announced else steps == 0
