@@ -129,33 +129,37 @@ size_t xg_reconcile_stale(const struct xg_tables *tables, uint16_t own_host, str
 	return found;
 }
 
-/* Removes another host's entry. The merge also takes the entry out of that host's digest. */
-static void drop_entry(const struct walk *walk)
-{
-	struct xg_statement closed = {
-		.session = walk->session,
-		.owner = xg_meta_owner(walk->meta),
-		.kind = XG_STATE_CLOSED,
-	};
-
-	xg_session_prepare(walk->tables, &closed.session);
-	xg_merge(walk->tables, &closed, true);
-	xg_session_table_remove(table_of(walk), walk->session.key);
-}
-
-size_t xg_drop_services(const struct xg_tables *tables, uint16_t own_host,
-			const uint8_t *is_removed, size_t slots, struct xg_event *out, size_t limit,
-			uint64_t now_ns)
+size_t xg_close_services(const struct xg_tables *tables, uint16_t own_host,
+			 const uint8_t *is_removed, size_t slots, struct xg_event *out, size_t limit,
+			 uint64_t now_ns)
 {
 	size_t found = 0;
 
-	for (struct walk walk = begin_walk(tables, XG_OWNER_ANY); next_entry(&walk);) {
-		if (!is_listed(&walk.session, is_removed, slots))
-			continue;
-		if (xg_meta_owner(walk.meta) != own_host)
-			drop_entry(&walk);
-		else if (found < limit)
+	for (struct walk walk = begin_walk(tables, own_host); found < limit && next_entry(&walk);)
+		if (is_listed(&walk.session, is_removed, slots))
 			out[found++] = close_event(&walk.session, now_ns);
-	}
 	return found;
+}
+
+size_t xg_drop_services(const struct xg_tables *tables, uint16_t own_host,
+			const uint8_t *is_removed, size_t slots, int family, __u64 *cursor)
+{
+	struct xg_statement closed = { .session.family = family, .kind = XG_STATE_CLOSED };
+	struct xg_session_table *table = xg_table_of(tables, family);
+	const __u64 end = *cursor + XG_SCAN_SLOTS;
+	size_t dropped = 0;
+	__u64 meta;
+
+	while (dropped < XG_DROPS_PER_STEP &&
+	       xg_session_table_next_of_owner(table, cursor, end - *cursor, XG_OWNER_ANY,
+					      closed.session.key, &meta, NULL)) {
+		closed.owner = xg_meta_owner(meta);
+		if (closed.owner == own_host || !is_listed(&closed.session, is_removed, slots))
+			continue;
+		xg_session_prepare(tables, &closed.session);
+		xg_merge(tables, &closed, true);	/* This updates the owner's digest. */
+		xg_session_table_remove(table, closed.session.key);
+		dropped++;
+	}
+	return dropped;
 }

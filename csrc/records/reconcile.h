@@ -35,15 +35,18 @@ size_t xg_reconcile_sockets(const struct xg_tables *tables, uint16_t own_host,
 size_t xg_reconcile_stale(const struct xg_tables *tables, uint16_t own_host, struct xg_event *out,
 			  size_t limit, uint64_t now_ns);
 
-/*
- * Removes the other hosts' entries of the services for which is_removed[slot] is set. The array has
- * `slots` elements.
- *
- * This host's own entries must be announced as closed. For up to `limit` of them, the function
- * writes a CLOSE event to `out`, and it returns the number of these events.
- */
+/* Writes a CLOSE event for up to `limit` of this host's entries in the services for which
+ * is_removed[slot] is set, and returns their number. The array has `slots` elements. */
+size_t xg_close_services(const struct xg_tables *tables, uint16_t own_host,
+			 const uint8_t *is_removed, size_t slots, struct xg_event *out, size_t limit,
+			 uint64_t now_ns);
+
+/* A step ends after this many removals, which take a few milliseconds. */
+#define XG_DROPS_PER_STEP 16384u
+
+/* Does one step of a scan (session_scan.h) that removes the other hosts' entries of such services
+ * from one table. Returns the number of removed entries. */
 size_t xg_drop_services(const struct xg_tables *tables, uint16_t own_host,
-			const uint8_t *is_removed, size_t slots, struct xg_event *out, size_t limit,
-			uint64_t now_ns);
+			const uint8_t *is_removed, size_t slots, int family, __u64 *cursor);
 
 #endif

@@ -815,7 +815,10 @@ class OwnershipLog:
         Returns:
             (n * 40,) bytes of CLOSE events for this host's own sessions, to pass to `absorb`.
         """
-
+    def _drop_step(
+        self, slots: Iterable[int], family: int, cursor: int
+    ) -> tuple[int, int | None]: ...
+    def _close_services(self, slots: Iterable[int], now: int) -> bytes: ...
     def reconcile(self, dump: Buffer, now: int) -> bytes:
         """Returns the events that bring this host's entries in line with the kernel's sockets.
 

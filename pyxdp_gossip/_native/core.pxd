@@ -409,8 +409,10 @@ cdef extern from "records/reconcile.h" nogil:
                                 size_t count, xg_event *out) noexcept
     size_t xg_reconcile_stale(const xg_tables *tables, u16 own_host, xg_event *out, size_t limit,
                               u64 now_ns) noexcept
+    size_t xg_close_services(const xg_tables *tables, u16 own_host, const u8 *is_removed,
+                             size_t slots, xg_event *out, size_t limit, u64 now_ns) noexcept
     size_t xg_drop_services(const xg_tables *tables, u16 own_host, const u8 *is_removed,
-                            size_t slots, xg_event *out, size_t limit, u64 now_ns) noexcept
+                            size_t slots, int family, u64 *cursor) noexcept
 
 
 # ---- datagram_reader.h ----

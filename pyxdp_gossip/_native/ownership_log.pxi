@@ -566,6 +566,23 @@ cdef class OwnershipLog:
         Returns:
             (n * 40,) bytes of CLOSE events for this host's own sessions, to pass to `absorb`.
         """
+        slots = list(slots)
+        for family in (4, 6):
+            cursor = 0
+            while cursor is not None:
+                _, cursor = self._drop_step(slots, family, cursor)
+        return self._close_services(slots, now)
+
+    def _drop_step(self, slots not None, int family, u64 cursor):
+        """Does one step of the removal in `drop_services`. It returns the same as `_prune_step`."""
+        cdef bytearray is_removed = flags_of(slots)
+        cdef xg_tables tables = self._tables()
+        self._check_not_busy()
+        count = xg_drop_services(&tables, self._host, is_removed, len(is_removed), family, &cursor)
+        return count, None if cursor == XG_SLOT_END else cursor
+
+    def _close_services(self, slots not None, u64 now):
+        """Returns the events of `drop_services`, which needs no scan."""
         cdef bytearray is_removed = flags_of(slots)
         cdef xg_tables tables = self._tables()
         cdef size_t limit = len(self._table4) + len(self._table6)
@@ -575,8 +592,8 @@ cdef class OwnershipLog:
             raise MemoryError
         try:
             self._check_not_busy()
-            found = xg_drop_services(&tables, self._host, is_removed, len(is_removed), events,
-                                     limit, now)
+            found = xg_close_services(&tables, self._host, is_removed, len(is_removed), events,
+                                      limit, now)
             return (<char *>events)[:found * sizeof(xg_event)]
         finally:
             free(events)

@@ -88,7 +88,9 @@ class CoreParts:
         local_log, members = self.local_log, self.members
         self.pruner = Pruner(context)
         self.snapshot_client = SnapshotClient(context, members, hellos, self.pruner, now)
-        self.services = ServiceExchange(context, local_log, members, self.snapshot_client, now)
+        self.services = ServiceExchange(
+            context, local_log, members, self.snapshot_client, self.pruner, now
+        )
         self.snapshot_server = SnapshotServer(context, local_log, self.services)
         self.nack_sender = NackSender(context, members)
         self.retransmitter = Retransmitter(context, local_log)

@@ -147,23 +147,26 @@ class ServiceMap:
 
     def __init__(self, services: Mapping[int, Service]) -> None:
         self.generation = 0
+        self._ids: dict[int, int] = {}
         self.change(services)
 
     def change(self, services: Mapping[int, Service]) -> None:
         """Replaces the services after a reload, and starts a new generation."""
         self.services = dict(services)
         self._slots = {service: slot for slot, service in services.items()}
+        self._ids.update((slot, service_id(service)) for slot, service in services.items())
         self.slot_count = max(services, default=-1) + 1
         self._parts = WeakValueDictionary[Entries, ListPart]()
         self._lists = WeakValueDictionary[frozenset[ListPart], ServiceList]()
         self.generation += 1
 
     def ids(self) -> bytes:
-        """Returns each slot's `service_id`, as an array of native u64 for the codec's digests."""
-        row = array("Q", [0]) * self.slot_count
-        for slot, service in self.services.items():
-            row[slot] = service_id(service)
-        return row.tobytes()
+        """Returns each slot's `service_id`, as an array of native u64 for the codec's digests.
+
+        A free slot keeps its last id, which is needed to take its entries out of the digests.
+        """
+        slots = range(max(self._ids, default=-1) + 1)
+        return array("Q", map(self._ids.get, slots, repeat(0))).tobytes()
 
     def parts(self, max_services: int) -> list[Services]:
         """Returns the sections that announce the services: one per datagram, and at least one.

@@ -113,14 +113,14 @@ def test_repairs_share_their_scans(peers: int, monkeypatch: pytest.MonkeyPatch) 
     pop = ScriptedPop()
     observer = pop.start(99, size=LARGE._replace(buckets=1 << 17))  # Two steps, and one for IPv6.
     hosts = pop.start_all(*range(1, 1 + peers))
-    steps, step = [], pruner.Pruner._step
+    steps, step = [], pruner.Pruner._prune_step
 
     def count(self: pruner.Pruner) -> None:
         if self is observer.core._parts.pruner:
             steps.append(pop.now)
         step(self)
 
-    monkeypatch.setattr(pruner.Pruner, "_step", count)
+    monkeypatch.setattr(pruner.Pruner, "_prune_step", count)
     for host in hosts:
         pop.happens(host, event(EventKind.OPEN, host.id))
     pop.run(100)
