@@ -102,7 +102,8 @@ COUNTER_ADVICE: Final = {
     "miss_no_flood": "If it keeps rising, look for missing hosts in `pyxdp-gossip status`.",
     "miss_over_budget_new": "Nothing during an attack with random packets: a live client "
     "retransmits, which has a separate rate limit. If it rises after next hops changed, raise "
-    "`[dataplane] flood_new_rate_pps`, and `[table]` if it is full.",
+    "`[dataplane] flood_new_rate_pps`, and `[table]` if it is full. Without multicast, the loops "
+    "may also be behind with the copies of floods: use more RX queues.",
     "miss_over_budget_seen": "Live clients may be waiting. Raise `[dataplane] flood_rate_pps`, and "
     "`[table]` if it is full.",
     "miss_relayed": "Start this host's agent if it is down: without multicast, only the loops can "

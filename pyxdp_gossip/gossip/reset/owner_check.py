@@ -155,5 +155,5 @@ class SequenceProgress:
 
 
 def seq_after(seq: int, other: int) -> bool:
-    """Returns whether sequence number `one` is after `other`, allowing for wraparound."""
+    """Returns whether sequence number `seq` is after `other`, allowing for wraparound."""
     return 0 < (seq - other) % SEQUENCE_SPACE < SEQUENCE_SPACE // 2
