@@ -89,7 +89,7 @@ class CoreParts:
         self.pruner = Pruner(context)
         self.snapshot_client = SnapshotClient(context, members, hellos, self.pruner, now)
         self.services = ServiceExchange(
-            context, local_log, members, self.snapshot_client, self.pruner, now
+            context, local_log, members, self.snapshot_client, self.pruner.removal, now
         )
         self.snapshot_server = SnapshotServer(context, local_log, self.services)
         self.nack_sender = NackSender(context, members)

@@ -105,6 +105,12 @@ class MeteredLog:
             self._charge(cursor, end)
         return closed, end
 
+    def _drop_step(self, slots: set[int], family: int, cursor: int) -> tuple[int, int | None]:
+        dropped, end = self._log._drop_step(slots, family, cursor)
+        if family == 4:
+            self._charge(cursor, end)
+        return dropped, end
+
     def _charge(self, start: int, end: int | None) -> None:
         slots = (self._table.capacity if end is None else end) - start
         self._cpu.used_ns += slots * SLOT_COST_NS

@@ -115,7 +115,7 @@ class Resets:
         These clients arrive at a host without an agent. The table shows that their sessions were on
         the failed host, so no other stack could serve them.
         """
-        slots = [slot for slot in map(slot_in, each_record(records)) if slot in self._services]
+        slots = [slot_in(record) for record in each_record(records)]
         services = {slot: self._services[slot] for slot in set(slots)}
         self._packets.reset_known(records, tcp_rows(services))
         for slot in slots:

@@ -30,18 +30,71 @@ class Repair(NamedTuple):
     position: int
 
 
+class Scan:
+    """A place in the two tables."""
+
+    def __init__(self) -> None:
+        self.family, self.cursor = 4, 0
+
+    def advance(self, cursor: int | None) -> bool:
+        """Takes a step's cursor. Returns True, and starts again, after the end of both tables."""
+        self.cursor = cursor or 0
+        if cursor is None:
+            self.family = 6 if self.family == 4 else 4
+        return cursor is None and self.family == 4
+
+
+class ServiceRemoval:
+    """Removes all members' entries of some services.
+
+    It scans until a whole pass finds nothing, because entries may move behind the cursor.
+
+    Attributes:
+        slots: the removed services that may still have entries.
+        spoils_digests: whether such entries are likely to be the reason for a differing digest.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._log = context.log
+        self._scan = Scan()
+        self._needs_another_pass = False
+        self.slots: set[int] = set()
+        self.spoils_digests = False
+
+    def add(self, slots: Iterable[int]) -> None:
+        """Adds services. A running pass goes on, so that frequent removals do not stop repairs."""
+        self.spoils_digests |= not self.slots
+        self._needs_another_pass = True
+        self.slots.update(slots)
+
+    def vacate(self, slots: Iterable[int]) -> None:
+        """Finishes the removal at once if one of its slots is about to get another service."""
+        if not self.slots.isdisjoint(slots):
+            while self.slots:
+                self.step()
+
+    def step(self) -> None:
+        """Scans the next part of the tables."""
+        dropped, cursor = self._log._drop_step(self.slots, self._scan.family, self._scan.cursor)
+        if dropped:
+            self.spoils_digests = self._needs_another_pass = True
+        if self._scan.advance(cursor):
+            if not self._needs_another_pass:
+                self.slots.clear()
+            self.spoils_digests = self._needs_another_pass = False
+
+
 class Pruner:
-    """Runs one scan at a time."""
+    """Runs one scan at a time for the repairs, and the steps of `removal` beside it."""
 
     def __init__(self, context: Context) -> None:
         self._log = context.log
         self._counters = context.counters
         self._waiting: dict[int, Repair] = {}
         self._scanning: dict[int, Repair] = {}
-        self._removed: set[int] = set()  # The slots of removed services that may have entries.
-        self._has_dropped = False  # Whether this scan has found such entries.
-        self._family, self._cursor = 4, 0
+        self._scan = Scan()
         self._tick_at = 0
+        self.removal = ServiceRemoval(context)
 
     def add(self, member: Member, bitmap: bytes, position: int) -> None:
         """Schedules the removal of a member's older entries in the buckets of `bitmap`."""
@@ -52,63 +105,36 @@ class Pruner:
         self._waiting.pop(member.host, None)
         self._scanning.pop(member.host, None)
 
-    def drop_services(self, slots: Iterable[int]) -> None:
-        """Schedules the removal of all members' entries of these services, before any repair."""
-        self._removed.update(slots)
-        self._family, self._cursor = 4, 0
-
-    def vacate(self, slots: Iterable[int]) -> None:
-        """Finishes that removal at once if one of its slots is about to get another service."""
-        if not self._removed.isdisjoint(slots):
-            while self._removed:
-                self._drop_step()
-
     def is_pending(self, member: Member) -> bool:
         """Returns whether a scan has yet to remove entries that may be this member's."""
-        return bool(self._removed) or member.host in self._waiting or member.host in self._scanning
+        host = member.host
+        return host in self._waiting or host in self._scanning or self.removal.spoils_digests
 
     def next_timer(self) -> int | None:
         """Returns when the next steps are due, in ns."""
-        return self._tick_at if self._waiting or self._scanning or self._removed else None
+        return self._tick_at if self._waiting or self._scanning or self.removal.slots else None
 
     def handle_timer(self, now: int) -> None:
         """Does the next steps of the scan, or begins a scan."""
         if self.next_timer() is None or now < self._tick_at:
             return
         self._tick_at = now + TICK_NS
-        if not (self._scanning or self._removed):
+        if not self._scanning:
             self._scanning, self._waiting = self._waiting, {}
-            self._family, self._cursor = 4, 0
+            self._scan = Scan()
         for host, repair in list(self._scanning.items()):
             # A position means nothing in the log that follows a restart or a death.
             if repair.member.batches is not repair.batches:
                 del self._scanning[host]
         for _ in range(STEPS_PER_TICK):
-            if self._removed:
-                self._drop_step()
-            elif self._scanning:
-                self._prune_step()
+            if self._scanning:
+                self._step()
+            if self.removal.slots:
+                self.removal.step()
 
-    def _prune_step(self) -> None:
+    def _step(self) -> None:
         repairs = {host: (row.bitmap, row.position) for host, row in self._scanning.items()}
-        closed, cursor = self._log._prune_step(repairs, self._family, self._cursor)
+        closed, cursor = self._log._prune_step(repairs, self._scan.family, self._scan.cursor)
         self._counters.add("entries_pruned", closed)
-        if self._advance(cursor):
+        if self._scan.advance(cursor):
             self._scanning = {}
-
-    def _drop_step(self) -> None:
-        """Scans again until nothing is found, because entries may move behind the cursor."""
-        dropped, cursor = self._log._drop_step(self._removed, self._family, self._cursor)
-        self._has_dropped |= dropped > 0
-        if self._advance(cursor):
-            if not self._has_dropped:
-                self._removed.clear()
-            self._has_dropped = False
-
-    def _advance(self, cursor: int | None) -> bool:
-        """Takes a step's cursor, and returns whether the scan has passed both tables."""
-        if cursor is not None:
-            self._cursor = cursor
-            return False
-        self._family, self._cursor = 6 if self._family == 4 else 4, 0
-        return self._family == 4

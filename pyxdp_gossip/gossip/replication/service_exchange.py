@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from pyxdp_gossip.gossip.replication.local_log import LocalLog
 from pyxdp_gossip.gossip.replication.offers import OfferExchange
-from pyxdp_gossip.gossip.replication.pruner import Pruner
+from pyxdp_gossip.gossip.replication.pruner import ServiceRemoval
 from pyxdp_gossip.gossip.replication.serving import ServingExchange
 from pyxdp_gossip.gossip.replication.snapshot_client import SnapshotClient
 from pyxdp_gossip.gossip.state.context import Context, MemberDatagram
@@ -31,7 +31,7 @@ class ServiceExchange:
         local_log: LocalLog,
         members: MemberTable,
         snapshot_client: SnapshotClient,
-        pruner: Pruner,
+        removal: ServiceRemoval,
         now: int,
     ) -> None:
         self._log = context.log
@@ -39,7 +39,7 @@ class ServiceExchange:
         self._local_log = local_log
         self._members = members
         self._snapshot_client = snapshot_client
-        self._pruner = pruner
+        self._removal = removal
         self._clock = context.clock
         self._interval_min_ns = context.timing.services_ms * NS_PER_MS
         self._interval_max_ns = context.timing.services_most_ms * NS_PER_MS
@@ -86,8 +86,8 @@ class ServiceExchange:
             # The CLOSE records for the removed services are sent before the new service list,
             # because the peers need the old list to translate the records.
             self._local_log.append(self._log._close_services(removed, now), now)
-            self._pruner.drop_services(removed)
-        self._pruner.vacate(services)
+            self._removal.add(removed)
+        self._removal.vacate(services)
         self._local_log.flush(now)
         added = {service for slot, service in services.items() if before.get(slot) != service}
         self.service_map.change(services)

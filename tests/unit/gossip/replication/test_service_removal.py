@@ -84,3 +84,17 @@ def test_slot_that_is_reused_during_a_removal_has_only_the_new_sessions(removing
     pop.run(5000)
     assert (len(first.table), first.owner(9, slot=1)) == (2, 2)
     assert first.core.counters.digests_differ == 0
+
+
+def test_frequent_removals_do_not_stop_repairs(removing):
+    pop, first, second = removing
+    services = {0: HTTPS} | {slot: Service(HTTP.vip, slot, "tcp") for slot in range(2, 12)}
+    for host in (first, second):
+        host.core.handle_event(ServicesChanged(services), pop.now)
+    pop.run(500)
+    first.log.deny(2, 4, event(EventKind.OPEN, 1).key)
+    while services.popitem()[0]:
+        for host in (first, second):
+            host.core.handle_event(ServicesChanged(services), pop.now)
+        pop.run(500)
+    assert first.owner(1) == 2
