@@ -152,9 +152,12 @@ class TickleScheduler:
         """
         table, found = self._tables[family], []
         cursor: int | None = 0
+        capacity = table.capacity
         while cursor is not None:
             keys, cursor = table._scan(hosts, cursor, True, tags)
             found.append(keys)
+            if table.capacity != capacity:  # A larger table has its entries in another order.
+                capacity, cursor, found = table.capacity, 0, []
         yield from filter(table.fate_of, each_key(b"".join(found), family))
 
     def _send_follow_ups(self, due: Due, services: bytes) -> Job:

@@ -346,3 +346,19 @@ def test_hosts_that_fail_together_share_their_scans(survivor: Make) -> None:
     host.run(10)
     assert set(host.tickled()) == set(host.tickled_idle()) == host.forwarded
     assert table._scan.call_count == 2  # One is for the forwarded clients, and one for the idle.
+
+
+def test_scan_for_lost_clients_starts_again_if_the_table_grows(survivor: Make) -> None:
+    host = survivor(reset_idle_after_s=1)
+    table = host.scheduler._tables[4] = Mock(wraps=host.scheduler._tables[4], capacity=1)
+    host.owners.activate(10)
+    table.put(key := bytes([10, 0, 0, 10, 0, 1, 0, 0]), 10)
+    host.owners.lose(10)
+    host.owners.set_fate(10, RESET)
+
+    def grow(*_):
+        table.capacity, table._scan.side_effect = 2, None
+        return b"", None  # The step has read the old table's freed pages.
+
+    table._scan.side_effect = grow
+    assert list(host.scheduler._lost_keys({10}, 4, None)) == [key]
