@@ -206,6 +206,10 @@ class SnapshotClient:
         if pull.bitmap:
             self._pruner.add(member, pull.bitmap, pull.position)
             self._counters.add("buckets_received")
+        elif pull.tries > 1 and member.has_previous:
+            # The datagrams may come from two replies, whose parts begin at different sessions. A
+            # session between them would count as lost, so the digest must confirm this snapshot.
+            member.batches.behind = True
         else:
             self._counters.add("shards_received")
             self._members.complete(member)

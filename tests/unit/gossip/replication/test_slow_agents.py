@@ -46,6 +46,33 @@ def test_retry_neither_voids_a_late_reply_nor_restarts_it() -> None:
     assert owner.core.counters.shards_sent == counters.shards_received == 1
 
 
+@pytest.mark.parametrize("services", [None, {0: HTTPS}], ids=["same services", "fewer services"])
+def test_parts_of_two_replies_declare_no_live_session_lost(services) -> None:
+    pop = ScriptedPop()
+    peer = pop.start(2, services=services)
+    with_sessions(pop).runs = False
+    pop.run(2000)
+    owner, held = pop.start(1), []
+    pop.happens(owner, *(event(EventKind.OPEN, client) for client in range(1, SESSIONS)))
+
+    def hold(source: str, _target: str, data: bytes) -> bool:
+        if is_held := source == owner.address and is_snapshot(data):
+            held.append(data)
+        return is_held
+
+    pop.loses = hold
+    pop.run(200)
+    pop.happens(owner, *(event(EventKind.OPEN, SESSIONS + client) for client in range(40)))
+    pop.run(300)
+    assert owner.core.counters.shards_sent == 2
+    pop.loses = lambda *_: False
+    for data in held[:4] + held[5:]:  # The second reply fills the gap in the first.
+        peer.core.receive_datagram(data, (owner.address, 7946), pop.now)
+    assert {peer.owner(client) for client in range(1, SESSIONS)} == {1}
+    pop.run(3000)
+    assert list(filter(peer.answers, range(SESSIONS))) == [0]
+
+
 def test_snapshot_resumes_after_a_pause_of_its_sender() -> None:
     pop = ScriptedPop(SLOW)
     owner = with_sessions(pop)
@@ -113,14 +140,14 @@ def test_repairs_share_their_scans(peers: int, monkeypatch: pytest.MonkeyPatch) 
     pop = ScriptedPop()
     observer = pop.start(99, size=LARGE._replace(buckets=1 << 17))  # Two steps, and one for IPv6.
     hosts = pop.start_all(*range(1, 1 + peers))
-    steps, step = [], pruner.Pruner._prune_step
+    steps, step = [], pruner.Pruner._step
 
     def count(self: pruner.Pruner) -> None:
         if self is observer.core._parts.pruner:
             steps.append(pop.now)
         step(self)
 
-    monkeypatch.setattr(pruner.Pruner, "_prune_step", count)
+    monkeypatch.setattr(pruner.Pruner, "_step", count)
     for host in hosts:
         pop.happens(host, event(EventKind.OPEN, host.id))
     pop.run(100)
