@@ -203,7 +203,8 @@ WAY_FROM: Final = _declare(
     "way_from_{host}",
     WARNING,
     "the packets that the {sender} of host {host} forwards are lost, although its probes arrive",
-    "run `pyxdp-gossip doctor` on that host, and check that the network carries the tunnel",
+    "run `pyxdp-gossip doctor` on that host, and check that the network carries the tunnel; if its "
+    'interface is a veth, try [dataplane] mode = "skb"',
     "Each host asks the others in turn to forward a probe as they would a stray.",
 )
 SERVICE_MISSING: Final = _declare(
