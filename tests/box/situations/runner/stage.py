@@ -41,8 +41,9 @@ if TYPE_CHECKING:
     from tests.box.quic_client import QuicClient
 
 POLL_S: Final = 0.1
-SAME_HASH: Final = "echo 1 > /proc/sys/net/ipv4/fib_multipath_hash_seed"
-"""Fixes the ECMP hash seed, so that a port maps to the same host in each play and after reboots."""
+SAME_HASH: Final = "sysctl -eqw net.ipv4.fib_multipath_hash_seed=1"
+"""Fixes the ECMP hash seed, so that a port maps to the same host in each play and after reboots.
+Linux before 6.11 lacks the setting, and has one seed for all namespaces until it reboots."""
 SERVICES: Final = [
     {"vip": vip, "port": port, "protocol": "tcp"}
     for vip, port in (
