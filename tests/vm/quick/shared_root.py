@@ -9,6 +9,7 @@ demand, as on a server.
 from __future__ import annotations
 
 import os
+import resource
 import subprocess
 import sys
 from pathlib import Path
@@ -57,6 +58,7 @@ def set_up(modules: Path, folder: Path) -> None:
         os.symlink(f"fd/{number}", f"/dev/{name}")
     _run("modprobe tun")  # Without udev, /dev/net/tun exists only after this.
     _run("ip link set lo up")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 524288))  # These are systemd's defaults.
 
 
 def main() -> None:
