@@ -130,8 +130,8 @@ size_t xg_reconcile_stale(const struct xg_tables *tables, uint16_t own_host, str
 }
 
 size_t xg_close_services(const struct xg_tables *tables, uint16_t own_host,
-			 const uint8_t *is_removed, size_t slots, struct xg_event *out, size_t limit,
-			 uint64_t now_ns)
+			 const uint8_t *is_removed, size_t slots, struct xg_event *out,
+			 size_t limit, uint64_t now_ns)
 {
 	size_t found = 0;
 

@@ -38,8 +38,8 @@ size_t xg_reconcile_stale(const struct xg_tables *tables, uint16_t own_host, str
 /* Writes a CLOSE event for up to `limit` of this host's entries in the services for which
  * is_removed[slot] is set, and returns their number. The array has `slots` elements. */
 size_t xg_close_services(const struct xg_tables *tables, uint16_t own_host,
-			 const uint8_t *is_removed, size_t slots, struct xg_event *out, size_t limit,
-			 uint64_t now_ns);
+			 const uint8_t *is_removed, size_t slots, struct xg_event *out,
+			 size_t limit, uint64_t now_ns);
 
 /* A step ends after this many removals, which take a few milliseconds. */
 #define XG_DROPS_PER_STEP 16384u
