@@ -52,19 +52,14 @@ static inline void xg_backlog_pop(struct xg_xsk_loop *loop)
 	backlog->first = --backlog->count ? (backlog->first + 1) % loop->rings.frames : 0;
 }
 
-/* Publishes XG_BACKLOG_*. New flows, as of a scan, get only a part of the backlog, which leaves the
- * rest to clients that retransmit. Half of the credit is left to the strays. */
+/* Publishes how full the backlog is. Half of the credit is left to the strays. */
 static inline void xg_backlog_publish(struct xg_xsk_loop *loop)
 {
 	const uint32_t credit = loop->receive_max - loop->rings.driver_frames;
-	const struct xg_backlog *backlog = &loop->backlog;
-	uint64_t level = XG_BACKLOG_SHORT;
+	const uint32_t by_copies = XG_BACKLOG_FULL * loop->backlog.copies / XG_BACKLOG_COPIES_MAX;
+	const uint32_t by_buffers = XG_BACKLOG_FULL * 2 * loop->backlog.buffers / credit;
 
-	if (backlog->copies >= XG_BACKLOG_COPIES_MAX || 2 * backlog->buffers >= credit)
-		level = XG_BACKLOG_FULL;
-	else if (backlog->copies >= XG_BACKLOG_COPIES_MAX / 4 || 4 * backlog->buffers >= credit)
-		level = XG_BACKLOG_LONG;
-	publish((uint64_t *)&loop->queue->backlog, level);
+	publish((uint64_t *)&loop->queue->backlog, by_copies > by_buffers ? by_copies : by_buffers);
 }
 
 static inline void xg_backlog_drop(struct xg_xsk_loop *loop)

@@ -80,7 +80,7 @@ static inline void xg_queue_abandon(struct xg_queue *queue)
 	uint64_t redirect_count;
 
 	__atomic_store_n(&queue->credit, 0, __ATOMIC_RELEASE);
-	__atomic_store_n(&queue->backlog, XG_BACKLOG_SHORT, __ATOMIC_RELEASE);
+	__atomic_store_n(&queue->backlog, 0, __ATOMIC_RELEASE);
 	redirect_count = __atomic_load_n(&queue->redirected, __ATOMIC_ACQUIRE);
 	queue->counters[XG_COUNT_loop_lost] += redirect_count - queue->consumed;
 	__atomic_store_n(&queue->consumed, redirect_count, __ATOMIC_RELEASE);

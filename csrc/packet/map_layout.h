@@ -116,9 +116,8 @@ static inline void xg_config_set_heartbeat(struct xg_config *live, __u64 now_ns)
 #endif
 
 /* How far a loop is behind with the copies of floods (loop/flood_backlog.h). */
-#define XG_BACKLOG_SHORT 0
-#define XG_BACKLOG_LONG 1	/* The loop takes no floods of new flows. */
-#define XG_BACKLOG_FULL 2	/* The loop takes no floods at all. */
+/* A loop publishes its backlog of floods in quarters, one for each priority of loop_has_room(). */
+#define XG_BACKLOG_FULL 4
 
 /*
  * The state of one RX queue that the XDP program and the AF_XDP loop share. Each side writes only
@@ -148,7 +147,7 @@ struct xg_queue {
 	__u64 frame_max;	/* The largest frame that fits one buffer, in bytes. */
 	/* The largest multi-buffer frame, or 0 if the socket has no multi-buffer support. */
 	__u64 chain_max;
-	__u64 backlog;		/* XG_BACKLOG_* */
+	__u64 backlog;		/* It is full from XG_BACKLOG_FULL on. */
 	__u64 reserved1[3];
 	/* The verdicts of the loop's frames, indexed by enum xg_verdict. */
 	__u64 counters[XG_QUEUE_COUNTERS];

@@ -375,16 +375,18 @@ static void test_full_backlog_refuses_floods_and_delays_no_stray(void)
 	uint8_t bytes[FRAME_MAX];
 
 	list_hosts(199);
-	while (k->queue.backlog == XG_BACKLOG_SHORT)	/* The driver transmits nothing yet. */
-		assert(hand_over(k, bytes, build(&miss, bytes)) && xg_xsk_loop_iterate(loop));
-	assert(k->handed == RING / 4);
-	while (k->queue.backlog == XG_BACKLOG_LONG)
-		assert(hand_over(k, bytes, build(&miss, bytes)) && xg_xsk_loop_iterate(loop));
-	assert(k->handed == RING / 2);
+	/* The driver transmits nothing yet. */
+	for (uint32_t quarters = 1; quarters <= XG_BACKLOG_FULL; quarters++) {
+		while (k->queue.backlog < quarters) {
+			assert(hand_over(k, bytes, build(&miss, bytes)));
+			assert(xg_xsk_loop_iterate(loop));
+		}
+		assert(k->handed == RING / 2 * quarters / 4);
+	}
 	assert(hand_over(k, bytes, build(&stray, bytes)) && xg_xsk_loop_iterate(loop));
 	assert(k->queue.counters[XG_COUNT_stray_forwarded] == 1);
 	send_all(loop, k);
-	assert(k->sent == RING / 2 * 199 + 1 && k->queue.backlog == XG_BACKLOG_SHORT);
+	assert(k->sent == RING / 2 * 199 + 1 && k->queue.backlog == 0);
 	end(loop, k, &forwarder);
 }
 

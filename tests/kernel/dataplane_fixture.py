@@ -260,10 +260,9 @@ class HostUnderTest:
         now_ns = self._clock.now_ns if self._clock else time.monotonic_ns()
         self.plane.maps.heartbeat(now_ns + HOUR_NS if alive else 0)
 
-    def set_backlog(self, level: str) -> None:
-        """Sets the backlog of floods of queue 0, as its loop would."""
-        levels = "short", "long", "full"  # XG_BACKLOG_* of csrc/packet/map_layout.h
-        self.plane.maps.queues[offset_of("xg_queue", "backlog")] = levels.index(level)
+    def set_backlog(self, *, quarters: int) -> None:
+        """Sets how full the backlog of floods of queue 0 is, as its loop would."""
+        self.plane.maps.queues[offset_of("xg_queue", "backlog")] = quarters
 
     def forget_probes(self) -> None:
         """Resets the state to that of a host that no other agent has probed."""

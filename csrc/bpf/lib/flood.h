@@ -12,6 +12,39 @@
 #include "bpf/lib/tunnel.h"
 #include "bpf/lib/xsk_redirect.h"
 
+/*
+ * Returns whether the backlog of the queue's loop has room for a flood of the packet.
+ *
+ * A live client retransmits, and usually waits with data, whereas a scan seldom does both. So a
+ * new flow may fill a quarter of the backlog, or half with data, and a flow that was seen before
+ * three quarters, or all with data. The backlog that a killed or frozen agent has left is ignored.
+ * The function is global so that the verifier checks it once.
+ */
+__noinline int loop_has_room(struct xdp_md *ctx, const struct xg_packet *packet, int is_new)
+{
+	__u32 index = ctx->rx_queue_index;
+	struct xg_queue *queue = bpf_map_lookup_elem(&queues, &index);
+	__u64 backlog = queue ? *(volatile __u64 *)&queue->backlog : 0;
+	__u32 share = is_new ? XG_BACKLOG_FULL / 2 : XG_BACKLOG_FULL;
+	struct xg_config *cfg = the_config();
+
+	if (!backlog || !packet || !cfg || !agent_alive(cfg))
+		return 1;
+	if (packet->protocol == XG_PROTO_TCP && lacks_data(ctx, packet))
+		share -= XG_BACKLOG_FULL / 4;
+	return backlog < share;
+}
+
+/* Tries to redirect a flood, so that the loop copies it. If the loop cannot take the frame,
+ * `loop_behind` is counted. */
+static __always_inline int redirect_flood(struct xdp_md *ctx, const struct xg_packet *packet)
+{
+	if (loop_has_room(ctx, packet, 0) && try_redirect(ctx, ANY_BUFFERS))
+		return 1;
+	count(XG_COUNT_loop_behind);
+	return 0;
+}
+
 /* Sends the packet to one randomly chosen host, which floods it. An XDP program cannot copy a
  * packet, so it needs a flood group or an AF_XDP loop to flood. Relaying is the fallback when
  * neither is available. */
@@ -37,7 +70,7 @@ static __always_inline enum xg_verdict flood(struct xdp_md *ctx, const struct xg
 {
 	/* Only the loop can send copies to the hosts that the flood group does not reach. */
 	if (cfg->flood_copies && !packet->fragment && !is_merged(ctx, packet) &&
-	    redirect_flood(ctx))
+	    redirect_flood(ctx, packet))
 		return XG_REDIRECTED;
 	if (cfg->flood_template == XG_NO_TEMPLATE)
 		return relay(ctx, cfg, packet, mark);
@@ -99,12 +132,12 @@ flood_miss(struct xdp_md *ctx, struct xg_config *cfg, struct xg_packet *packet,
 			(retransmit == RETRANSMIT_QUERY ? XG_MARK_RETRANSMIT : 0);
 	}
 	/* A scan must not use up the loop either, which may be slower than the rate limit. */
-	if (is_new && loop_backlog(ctx) != XG_BACKLOG_SHORT)
+	if (is_new && !loop_has_room(ctx, packet, 1))
 		return XG_COUNT_miss_over_budget_new;
 	if (!may_flood(ctx, cfg, packet, is_new ? XG_LIMIT_NEW : XG_LIMIT_SEEN))
 		return is_new ? XG_COUNT_miss_over_budget_new : XG_COUNT_miss_over_budget_seen;
 	/* A relay may be as overloaded as this host, so its flood is no evidence for a reset. */
-	if (loop_backlog(ctx) != XG_BACKLOG_FULL)
+	if (loop_has_room(ctx, packet, 0))
 		record_miss(ctx, packet, hash);
 	/* The agent is not notified of a TCP reset, because a reset needs no reply. */
 	if (is_event_due(seen) && !(packet->tcp_flags & XG_TCP_RST))

@@ -58,7 +58,7 @@ handle_misdirected(struct xdp_md *ctx, struct xg_config *cfg, const struct xg_tu
 	    (cfg->flood_template == XG_NO_TEMPLATE && !cfg->flood_copies) ||
 	    !rate_limit_allows(cfg, XG_LIMIT_SEEN))
 		return XG_COUNT_misdirected_dropped;
-	if (cfg->flood_copies && !inner->fragment && redirect_flood(ctx))
+	if (cfg->flood_copies && !inner->fragment && redirect_flood(ctx, inner))
 		return XG_REDIRECTED;
 	index = cfg->flood_template;
 	if (index == XG_NO_TEMPLATE) {

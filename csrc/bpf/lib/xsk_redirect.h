@@ -135,26 +135,4 @@ __noinline int redirect_stray(struct xdp_md *ctx, const struct xg_packet *packet
 	return 0;
 }
 
-/* Returns XG_BACKLOG_* for the frame's queue. The value that a killed or frozen agent has left is
- * ignored. The function is global so that the verifier checks it once. */
-__noinline int loop_backlog(struct xdp_md *ctx)
-{
-	__u32 index = ctx->rx_queue_index;
-	struct xg_queue *queue = bpf_map_lookup_elem(&queues, &index);
-	int backlog = queue ? *(volatile __u64 *)&queue->backlog : XG_BACKLOG_SHORT;
-	struct xg_config *cfg = the_config();
-
-	return backlog && cfg && agent_alive(cfg) ? backlog : XG_BACKLOG_SHORT;
-}
-
-/* Tries to redirect a flood, so that the loop copies it. If the loop cannot take the frame,
- * `loop_behind` is counted. */
-static __always_inline int redirect_flood(struct xdp_md *ctx)
-{
-	if (loop_backlog(ctx) != XG_BACKLOG_FULL && try_redirect(ctx, ANY_BUFFERS))
-		return 1;
-	count(XG_COUNT_loop_behind);
-	return 0;
-}
-
 #endif

@@ -9,7 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from pyxdp_gossip.dataplane.loops import loop_socket
-from tests.golden.world import OWN_MAC, PEER
+from tests.golden.packets import ethernet, ip, tcp
+from tests.golden.world import OWN_MAC, PEER, State
 from tests.kernel.golden_link import ROWS, Link, linked, send
 from tests.waiting import wait_for
 
@@ -53,19 +54,36 @@ def test_each_flood_of_a_burst_is_copied_in_full_or_refused(
         assert statistics()["flood_copies_lost"] == 0
 
 
-def test_backlog_refuses_new_flows_first_and_strays_never() -> None:
+def test_backlog_refuses_scans_first_and_strays_never() -> None:
+    taken, dropped, relayed = "miss_flooded", "miss_over_budget_new", "miss_relayed"
+    # For each quarter: a new ACK, new data, the ACK again, and the data again.
+    expected = [
+        (taken, taken, taken, taken),
+        (dropped, taken, taken, taken),
+        (dropped, dropped, taken, taken),
+        (dropped, dropped, relayed, taken),
+        (dropped, dropped, relayed, relayed),
+    ]
     with without_multicast() as link:
-        link.host.set_backlog("long")
-        assert "miss_over_budget_new" in send(link, MISS)
-        link.host.set_backlog("full")
-        risen = send(link, MISS, STRAY)
-        assert (risen["miss_relayed"], risen["stray_forwarded"], risen["handed_over"]) == (1, 1, 1)
-        link.host.set_backlog("long")
-        assert "miss_flooded" in send(link, MISS)
+        reports, floods = link.host.plane.reports, 0
+        for quarters, verdicts in enumerate(expected):
+            ack = ethernet() / ip(4) / tcp(State.ABSENT, sport=20000 + quarters)
+            data = ethernet() / ip(4) / tcp(State.ABSENT, sport=21000 + quarters) / b"GET /"
+            for frame, verdict in zip((ack, data) * 2, verdicts, strict=True):
+                link.host.set_backlog(quarters=quarters)
+                assert verdict in send(link, bytes(frame)), quarters
+                floods += verdict == taken
+                wait_for(
+                    lambda due=floods * (HOSTS - 1): reports.statistics()["flood_copies"] == due,
+                    "the last copy",
+                )
+                # The loop takes the stray only after it has published its real backlog.
+                risen = send(link, STRAY)
+                assert (risen["stray_forwarded"], risen["handed_over"]) == (1, 1)
 
 
 def test_backlog_that_a_dead_agent_left_drops_no_miss() -> None:
     with without_multicast() as link:
-        link.host.set_backlog("full")
+        link.host.set_backlog(quarters=4)
         link.host.set_agent(False)
         assert "miss_flooded" in send(link, MISS)

@@ -270,13 +270,13 @@ def test_unknown_session_is_not_reset_while_tables_may_be_incomplete(
 def test_flood_that_the_loop_refuses_is_no_evidence_for_a_reset(
     host: HostUnderTest, send: Send
 ) -> None:
-    host.set_backlog("full")
+    host.set_backlog(quarters=4)
     try:
         assert send(is_known=False) == "miss_over_budget_new"
         host.plane.maps.lost_clients.set_complete(host.clock.now_ns)
         assert [send(), send()] == ["miss_flooded"] * 2
     finally:
-        host.set_backlog("short")
+        host.set_backlog(quarters=0)
     assert [send(), send()] == ["miss_flooded", "passed_unowned"]
 
 
