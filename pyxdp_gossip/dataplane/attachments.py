@@ -7,7 +7,7 @@ import contextlib
 import os
 import sys
 from array import array
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -73,12 +73,18 @@ class Attachments:
 
     All methods must run in the host's network namespace.
 
+    Args:
+        joined_group: The previous agent's flood group, if it is known.
+
     Attributes:
         uncounted_resets: The reason why the host's resets are not counted, or "" if they are.
     """
 
-    def __init__(self, settings: DataplaneSettings, maps: HostMaps) -> None:
+    def __init__(
+        self, settings: DataplaneSettings, maps: HostMaps, joined_group: Address | None = None
+    ) -> None:
         self._config = settings.config
+        self._joined_group = joined_group or settings.config.gossip.flood_group
         self._pins = settings.pins
         self._maps = maps
         self._program = XdpProgram(settings, maps)
@@ -203,16 +209,20 @@ class Attachments:
         else:
             self._maps.by_name["uplink_vlans"].update(key, vlan.to_bytes(4, sys.byteorder))
 
-    def detach_stale(self, uplinks: Iterable[Uplink]) -> None:
-        """Detaches a previous agent's programs from all interfaces other than these uplinks."""
+    def detach_stale(self, uplinks: Sequence[Uplink]) -> None:
+        """Removes a previous agent's programs from other interfaces, and its other flood group."""
         wanted = {uplink.device.index for uplink in uplinks}
         for link in link_pins.links(self._pins):
             if link.ifindex in wanted:
                 link.close()
             else:
-                _clear(self._pins, link, self._config.gossip.flood_group)
+                _clear(self._pins, link, self._joined_group)
         for index in tc.pinned_interfaces(self._pins) - wanted:  # These have been deleted.
             tc.detach(self._pins, index)
+        if self._joined_group and self._joined_group != self._config.gossip.flood_group:
+            for uplink in uplinks:
+                netlink.leave_group_address(uplink.link.index, self._joined_group)
+        self._joined_group = self._config.gossip.flood_group
 
     def renew_program(self, uplink: Uplink) -> None:
         """Replaces the entry program, so that the driver installs the new one on all queues.

@@ -85,7 +85,7 @@ class Dataplane:
             self.growth: TableGrowth | None = None
             self.gone_vips = gone_vips(self.maps.services)
             self.failing: frozenset[Service] = frozenset()
-            self.attachments = Attachments(settings, self.maps)
+            self.attachments = Attachments(settings, self.maps, adoption.flood_group)
             maps, uplinks = self.maps, self.uplinks
             addresses = {adopted.host: adopted.address for adopted in adoption.hosts}
             self.program_config = config = ProgramConfig(settings, maps, uplinks, addresses)

@@ -30,7 +30,7 @@ from pyxdp_gossip.dataplane.maps.host_maps import HostMaps
 from pyxdp_gossip.dataplane.maps.pins import MapPins
 from pyxdp_gossip.dataplane.maps.template_slots import FLOOD
 from pyxdp_gossip.dataplane.settings import DataplaneSettings
-from pyxdp_gossip.session import unpacked16
+from pyxdp_gossip.session import Address, unpacked16
 from pyxdp_gossip.units import NS_PER_MS
 
 
@@ -42,11 +42,13 @@ class Adoption:
         adopted: Whether the tables were adopted, with the templates of `hosts`.
         hosts: The previous agent's peers, which new maps have too.
         rebuilt_because: The reason why a previous agent's tables could not be adopted, or "".
+        flood_group: The flood group in the adopted maps, or None.
     """
 
     adopted: bool = False
     hosts: tuple[AdoptedHost, ...] = ()
     rebuilt_because: str = ""
+    flood_group: Address | None = None
 
 
 def open_maps(settings: DataplaneSettings, pins: MapPins) -> tuple[HostMaps, Adoption]:
@@ -61,7 +63,7 @@ def open_maps(settings: DataplaneSettings, pins: MapPins) -> tuple[HostMaps, Ado
             if pinned:
                 maps = HostMaps(settings, pinned)
                 try:
-                    return maps, Adoption(adopted=True, hosts=_take_over(maps, settings))
+                    return maps, _take_over(maps, settings)
                 except BaseException:
                     maps.close()
                     raise
@@ -75,8 +77,8 @@ def open_maps(settings: DataplaneSettings, pins: MapPins) -> tuple[HostMaps, Ado
         raise
 
 
-def _take_over(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHost, ...]:
-    """Prepares adopted maps for this agent, and returns the hosts whose templates stay in use."""
+def _take_over(maps: HostMaps, settings: DataplaneSettings) -> Adoption:
+    """Prepares adopted maps for this agent."""
     peers = maps.by_name["peers"]
     hosts = active_hosts(peers, maps.owners, maps.slots, settings)
     slots = {adopted.host: adopted.template for adopted in hosts if adopted.template is not None}
@@ -87,7 +89,10 @@ def _take_over(maps: HostMaps, settings: DataplaneSettings) -> tuple[AdoptedHost
     for table in (maps.table4, maps.table6):
         table.renew(time.monotonic_ns() // NS_PER_MS)
     _remove_other_hosts(maps.owners, peers, hosts, settings.config.host.id)
-    return hosts
+    group = maps.config.flood_group_be
+    return Adoption(
+        adopted=True, hosts=hosts, flood_group=unpacked16(group) if any(group) else None
+    )
 
 
 def _remove_other_hosts(

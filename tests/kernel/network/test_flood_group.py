@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests that the flood group changes neither the host's source address nor its routes."""
 
+import signal
 import socket
 from contextlib import closing, suppress
 from ipaddress import ip_address
@@ -150,3 +151,18 @@ def test_group_that_a_network_manager_removed_is_joined_again(host):
         for verb in ("add", "del"):  # This has the effect of a deletion before the expiry.
             host.namespace.ip(f"addr {verb} {GROUP}/32 dev {DEVICE}")
         wait_for(lambda: members() == 2, "the kernel's membership beside the agent's")
+
+
+@pytest.mark.parametrize(
+    "gossip", [{"flood_group": "239.192.7.9"}, {"group": None, "members": [OWN, "10.99.0.2"]}]
+)
+def test_next_agent_leaves_a_group_that_is_no_longer_configured(host, gossip):
+    add_address(host, DEVICE)
+    before = network_state(host)
+    host.stop(host.start_synced(), signal.SIGHUP)
+    assert is_member(host)
+    host.configure({"host": {"address": OWN}, "gossip": gossip})
+    agent = host.start_synced()
+    assert not is_member(host)
+    host.stop(agent)
+    assert network_state(host) == before
