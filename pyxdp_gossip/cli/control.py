@@ -127,11 +127,10 @@ def sessions_command(
     found = send_request(find_socket(socket, config), "sessions", client=client, service=service)
     lines = [_session(session) for session in found["sessions"]]
     more = found["count"] - len(lines)
-    show(
-        found,
-        "\n".join([*lines, f"{found['count']} sessions" + (f", {more} not shown" if more else "")]),
-        as_json,
-    )
+    lines.append(f"{found['count']} sessions" + (f", {more} not shown" if more else ""))
+    show(found, "\n".join(lines), as_json)
+    if service and not (found["count"] or as_json):
+        click.echo("the agent knows only the sessions of its configured services", err=True)
 
 
 def ready_hosts(status: Status) -> list[int]:
@@ -205,9 +204,9 @@ def reload_command(config: Path | None, socket: Path | None, as_json: bool) -> N
         ids = " and ".join(map(str, sorted(keys)))
         text += f"; encryption key: {keys[0]}; decryption keys: {ids}"
     if added := done.get("added"):
-        text += f"; now served: {abbreviate_list(added)}"
+        text += f"; now protected: {abbreviate_list(added)}"
     if removed := done.get("removed"):
-        text += f"; no longer served: {abbreviate_list(removed)}"
+        text += f"; no longer protected: {abbreviate_list(removed)}"
     # "waits" lists the changes that need a restart. Besides table names such as "[host]", it may
     # contain services, because agents of earlier releases cannot remove a service while they run.
     tables = [key for key in done["waits"] if key.startswith("[")]

@@ -107,6 +107,9 @@ def test_sessions_are_filtered_by_client_and_service(hosts: nodes.Pair) -> None:
         shown = run_command("sessions", "--socket", control).stdout.splitlines()[0]
         client, service = shown.split(" -> ")
         assert answer(host, "sessions", "--client", client, "--service", service)[1]["count"] == 1
+        other = run_command("sessions", "--service", "198.51.100.1:81", "--socket", control)
+        assert (other.returncode, other.stdout) == (0, "0 sessions\n")
+        assert "configured services" in other.stderr
         for option in ("--service", "--client"):
             refused = run_command("sessions", option, "foo", "--socket", control)
             assert (refused.returncode, refused.stderr.count("\n")) == (2, 1)
