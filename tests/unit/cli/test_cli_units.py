@@ -233,7 +233,7 @@ def test_reload_abbreviates_a_long_list_of_pending_services(
     monkeypatch.setattr(commands, "send_request", lambda *_: done)
     commands.reload_command.main(["--socket", "control.sock"], standalone_mode=False)
     assert capsys.readouterr().out == (
-        "reloaded; encryption key: 1; decryption keys: 1; now served: tcp 198.51.100.2:80; "
+        "reloaded; encryption key: 1; decryption keys: 1; now protected: tcp 198.51.100.2:80; "
         "restart the agent to apply: [host]; restart the agent to stop serving "
         "tcp 198.51.100.1:1, tcp 198.51.100.1:2, tcp 198.51.100.1:3 and 997 more\n"
     )
