@@ -115,8 +115,8 @@ static inline void xg_config_set_heartbeat(struct xg_config *live, __u64 now_ns)
 }
 #endif
 
-/* How far a loop is behind with the copies of floods (loop/flood_backlog.h). */
-/* A loop publishes its backlog of floods in quarters, one for each priority of loop_has_room(). */
+/* A loop publishes its backlog of floods (loop/flood_backlog.h) in quarters, one for each priority
+ * of loop_has_room(). */
 #define XG_BACKLOG_FULL 4
 
 /*

@@ -210,7 +210,7 @@ class Attachments:
             self._maps.by_name["uplink_vlans"].update(key, vlan.to_bytes(4, sys.byteorder))
 
     def detach_stale(self, uplinks: Sequence[Uplink]) -> None:
-        """Removes a previous agent's programs from other interfaces, and its other flood group."""
+        """Detaches from the interfaces, and leaves the flood group, that are no longer in use."""
         wanted = {uplink.device.index for uplink in uplinks}
         for link in link_pins.links(self._pins):
             if link.ifindex in wanted:
