@@ -354,7 +354,7 @@ class Node:
             ConfigError: this host does not have the session's service.
             RuntimeError: the node is not running.
         """
-        if self._runner.renews(session):
+        if self._runner.try_renew(session):
             return
         if self._runner.is_forked:
             self._claims_of_children.claim(session)

@@ -112,7 +112,7 @@ class AgentThread:
         """Whether the caller is a forked child of the process that made this object."""
         return os.getpid() != self._process
 
-    def renews(self, session: object) -> bool:
+    def try_renew(self, session: object) -> bool:
         """Renews a claim without a system call, if it is in force and the agent runs here."""
         agent = self.agent if self in _running and not self.stopping else None
         return agent is not None and agent.sessions.lookup.renew(session)

@@ -204,7 +204,7 @@ def _add_clsact(netlink: NetlinkSocket, index: int) -> None:
             raise
 
 
-class Entry(NamedTuple):
+class TcEntry(NamedTuple):
     """A qdisc or a filter. `name` is the name of a BPF filter, or "" if there is none."""
 
     handle: int
@@ -214,15 +214,15 @@ class Entry(NamedTuple):
     program_id: int = 0
 
 
-def _entry(message: memoryview) -> Entry:
+def _entry(message: memoryview) -> TcEntry:
     (_, _, handle, _, info), values = read(message, TRAFFIC_CONTROL)
     kind = string(values.get(TCA_KIND))
     options = nested(values.get(TCA_OPTIONS)) if kind == "bpf" else {}
     name, program_id = string(options.get(TCA_BPF_NAME)), number(options.get(TCA_BPF_ID))
-    return Entry(handle, info >> 16, kind, name, program_id)
+    return TcEntry(handle, info >> 16, kind, name, program_id)
 
 
-def _filters(index: int, direction: str, priority: int = 0) -> list[Entry]:
+def _filters(index: int, direction: str, priority: int = 0) -> list[TcEntry]:
     """Returns an interface's filters, or [] if it or its qdisc does not exist.
 
     With a `priority`, the kernel leaves out the others (tcf_chain_dump() in net/sched/cls_api.c).
