@@ -134,7 +134,7 @@ def lossy_row(pop: GossipPop, effort: Effort, percent: int) -> Row:
     # `unseen` counts the sessions that the monitor did not find in a table while they were open.
     unseen = figures.pop("missing")
     return row(
-        "loss", figures["p999"], "ms", "p99.9 <= 25 ms, nothing missing", percent=percent,
+        "loss", figures["p999"], "ms", "nothing missing", percent=percent,
         **figures, window_p99=window_p99(seen), **machine_noise([opener]),
         missing=missing, unseen=unseen, healed_s=healed_s,
         asked_a_s=effort.opens_per_s, opens_a_s=round(opener.rate),

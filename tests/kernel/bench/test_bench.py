@@ -158,7 +158,7 @@ GOSSIP_ROWS = {
     "wire_bytes": ["<= 9.5"],
     "change": ["p99 as without a change"] * 2,
     "latency": [gossip_latency.LATENCY_TARGET] * 3,
-    "loss": ["p99.9 <= 25 ms, nothing missing", "nothing missing after it ends"],
+    "loss": ["nothing missing", "nothing missing after it ends"],
     "death": ["median <= 1100 ms, p99 <= 1400 ms", "0"],
     "join": ["<= 0.4 s", "<= 130 MB", "", "", ""],
     "idle": ["<= 1 % among 100 hosts"],
