@@ -123,13 +123,18 @@ class HostMaps:
 
     def overwrite_syn(self, session: Session) -> None:
         """Gives the session's slot in `flow_slots` to another session, as a SYN flood does."""
+        self._set_flow_slot(session, b"\x55" * 4 + b"\x50" * 4 + bytes(24))
+
+    def clear_syn(self, session: Session) -> None:
+        """Empties the session's slot in `flow_slots`, which another session may occupy."""
+        self._set_flow_slot(session, bytes(32))
+
+    def _set_flow_slot(self, session: Session, value: bytes) -> None:
         header = self._bytes(f"sessions{session.family}", 32)
         index = (
             session_hash(header[16:32], session_key(session)) % self._maps["flow_slots"].max_entries
         )
-        self._maps["flow_slots"].update(
-            index.to_bytes(4, "little"), b"\x55" * 4 + b"\x50" * 4 + bytes(24)
-        )
+        self._maps["flow_slots"].update(index.to_bytes(4, "little"), value)
 
     def add_unreachable_owner(self, host: int) -> None:
         """Marks a nonexistent host as an active owner, to which there is no path."""

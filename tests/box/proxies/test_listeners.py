@@ -164,8 +164,14 @@ def listening(box: LabBox, kind: str, family: int = 4) -> Iterator[None]:
             raise
 
 
-def serves_all(box: LabBox, family: int = 4) -> None:
-    """Asserts that new connections are served, and survive a next-hop change in each phase."""
+def serves_all(pop: RunningPop, family: int = 4) -> None:
+    """Asserts that new connections are served, and survive a next-hop change in each phase.
+
+    If another session occupies a connection's slot, the XDP program relies on the SYN cookie. The
+    box's hosts share one secret, unlike real ones, so the next hop would accept the owner's cookie.
+    The slot is therefore emptied there. tests/vm/pair has hosts with secrets of their own.
+    """
+    box = pop.box
     box.set_next_hops(HOSTS)
     for _ in range(NEW_CONNECTIONS):
         with Connected(box, family) as connection:
@@ -175,11 +181,13 @@ def serves_all(box: LabBox, family: int = 4) -> None:
             box.set_next_hops([before])
             raw.send("S")
             raw.accept(raw.expect_synack())
+            pop.maps(after).clear_syn(session_of(raw.port, family))
             box.set_next_hops([after])  # The next hop changes between the SYN and the ACK.
             raw.send("A")
             assert raw.ask() == before
         box.set_next_hops([before])
         with Connected(box, family) as connection:
+            pop.maps(after).clear_syn(session_of(connection.port, family))
             box.set_next_hops([after])  # It changes between the ACK and the request.
             assert connection.ask() == before
             box.set_next_hops([before])
@@ -252,13 +260,13 @@ def test_each_kind_of_listener_is_served(pop: RunningPop, kind: str, cookies: in
     for host in HOSTS:
         set_tcp_syncookies(pop.box, host, cookies)
     with listening(pop.box, kind):
-        serves_all(pop.box)
+        serves_all(pop)
 
 
 @pytest.mark.parametrize("kind", ["mptcp", full("plain"), full("sockmap")])
 def test_each_kind_of_listener_is_served_over_ipv6(pop: RunningPop, kind: str) -> None:
     with listening(pop.box, kind, 6):
-        serves_all(pop.box, 6)
+        serves_all(pop, 6)
 
 
 @pytest.mark.parametrize("state", ["killed", full("frozen")])
@@ -269,7 +277,7 @@ def test_each_kind_of_listener_is_served_while_no_agent_runs(pop: RunningPop, st
     try:
         for kind in filter(_is_supported, KINDS):
             with listening(pop.box, kind):
-                serves_all(pop.box)
+                serves_all(pop)
     finally:
         for host in HOSTS:
             (pop.box.start_agent if state == "killed" else pop.box.thaw_agent)(host)
