@@ -47,7 +47,8 @@ def play(module: str, name: str, how: str, timeout_s: float, stop: Event) -> Pla
     if child.returncode != 0:
         lines = errors.splitlines() or ["no message"]
         place = next((one.strip() for one in reversed(lines) if one.startswith("  File ")), "")
-        raise PlayError(f"{how}: {lines[-1]} {place}")
+        # The message may be published on the page, so its paths are relative to the checkout.
+        raise PlayError(f"{how}: {lines[-1]} {place}".replace(f"{ROOT}/", ""))
     return Play.from_json(json.loads(output))
 
 
