@@ -24,8 +24,10 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID, HOST_ID_MAX
 from pyxdp_gossip.config.text_file import read_text
+from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError, HostError
+from pyxdp_gossip.netlink.interfaces import addresses_of, is_ethernet, is_tunnel
 from pyxdp_gossip.netlink.routes import default_route
 from pyxdp_gossip.session import Address
 
@@ -57,7 +59,7 @@ def with_interface(config: Config) -> Config:
     """Returns the configuration with interface names, if it has none or only a glob pattern.
 
     Of the default route's interfaces, it takes all that the agent can serve together. With
-    multicast that is only one.
+    multicast that is only one. The first of them determines the host's address.
 
     Raises:
         HostError: no interface fits, or several do and none has the default route.
@@ -69,7 +71,7 @@ def with_interface(config: Config) -> Config:
     if not config.host.interface or len(names) != 1:
         address = config.host.address
         route = default_route(address.version if address else config.gossip.version or 4)
-        names = [name for name in route.interfaces if name in names]
+        names = _best_first(config, [name for name in route.interfaces if name in names])
         if not names:
             matching = f' that matches "{pattern}"' if config.host.interface else ""
             raise HostError(f"no interface{matching} has the default route: set [host] interface")
@@ -79,6 +81,37 @@ def with_interface(config: Config) -> Config:
             uplinks.append(name)
     several = tuple(uplinks) if len(uplinks) > 1 else ()
     return replace(config, host=replace(config.host, interface=uplinks[0], interfaces=several))
+
+
+def _best_first(config: Config, names: list[str]) -> list[str]:
+    """Sorts possible uplinks. Those of equal rank keep their order.
+
+    The previous agent's uplinks come first, because its programs still forward there, and the
+    other hosts know this host by that address.
+    """
+    if len(names) < 2:
+        return names
+    attached = link_pins.interface_indexes(config.dataplane.pins)
+
+    def rank(name: str) -> tuple[int, bool, bool]:
+        link = netlink.link(name)
+        device = netlink.device_of(link).index
+        place = attached.index(device) if device in attached else len(attached)
+        return place, is_tunnel(link), not _has_address(config, name)
+
+    return sorted(names, key=rank)
+
+
+def _has_address(config: Config, name: str) -> bool:
+    """Returns whether an interface has `[host] address`, or without that key any usable one."""
+    if config.host.address:
+        return config.host.address in addresses_of(name)
+    vips = {service.vip for service in config.services}
+    try:
+        netlink.first_address(name, config.gossip.version or 4, vips)
+    except HostError:
+        return False
+    return True
 
 
 def why_not_together(names: Sequence[str]) -> str:
@@ -102,11 +135,6 @@ def conflict_of(links: Sequence[netlink.Link]) -> str:
         if link.vrf != other.vrf:
             return f"{link.name} and {other.name} are not in the same VRF"
     return ""
-
-
-def is_ethernet(link: netlink.Link) -> bool:
-    """Returns False for loopback and dummy devices, and for tunnels without MAC addresses."""
-    return any(link.mac) and link.kind != "dummy"
 
 
 def with_identity(config: Config, taken: Container[int] = ()) -> Config:

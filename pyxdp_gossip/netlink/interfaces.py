@@ -70,6 +70,8 @@ RTM_GETLINK, RTM_GETADDR = 18, 22
 IFF_UP = 0x1
 IFF_LOWER_UP = 0x10000  # The interface has carrier. Python's socket module lacks this constant.
 ALTIFNAMSIZ = 128
+# These kinds of tunnel have MAC addresses. A tap's kind is "tun".
+ETHERNET_TUNNELS = ("erspan", "geneve", "gretap", "ip6erspan", "ip6gretap", "tun", "vxlan")
 MAC_BYTES = 6
 ETH_P_8021AD = b"\x88\xa8"
 # This flag omits a link's counters from a reply. They make up half of the message, and are not
@@ -138,6 +140,16 @@ class Link:
     is_802_1ad: bool = False
 
 
+def is_ethernet(interface: Link) -> bool:
+    """Returns False for loopback and dummy devices, and for tunnels without MAC addresses."""
+    return any(interface.mac) and interface.kind != "dummy"
+
+
+def is_tunnel(interface: Link) -> bool:
+    """Returns whether an interface is not Ethernet, or carries its frames in a tunnel."""
+    return not is_ethernet(interface) or interface.kind in ETHERNET_TUNNELS
+
+
 def device_of(interface: Link) -> Link:
     """Returns the device that receives an interface's frames, to which XDP programs are attached.
 
@@ -150,14 +162,20 @@ def device_of(interface: Link) -> Link:
     return device_of(link(interface.below)) if interface.below else interface
 
 
+def find_link(interface: str) -> Link | None:
+    """Acts like `link`, but returns None if the interface does not exist."""
+    message = _link_named(interface)
+    return _as_link(message) if message else None
+
+
 def link(interface: str) -> Link:
     """Looks up an interface by its name or by an alternative name, which may exceed 15 characters.
 
     Raises:
         HostError: The interface does not exist. The message lists the existing interfaces.
     """
-    if message := _link_named(interface):
-        return _as_link(message)
+    if found := find_link(interface):
+        return found
     existing = ", ".join(name for _index, name in socket.if_nameindex())
     raise HostError(f"no interface {interface!r}; there are: {existing}")
 

@@ -10,10 +10,11 @@ from contextlib import closing, suppress
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
-from pyxdp_gossip.dataplane.identity import is_ethernet, why_not_together
+from pyxdp_gossip.dataplane.identity import why_not_together
 from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.errors import HostError
 from pyxdp_gossip.forward.encapsulation import ENCAPSULATIONS
+from pyxdp_gossip.netlink.interfaces import is_ethernet
 
 
 def advice_to_use(name: str, uplinks: Collection[str] = ()) -> str:

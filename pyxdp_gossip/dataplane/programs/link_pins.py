@@ -9,12 +9,13 @@ interface is read from the kernel.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
 
 from pyxdp_gossip.dataplane.programs.dispatcher_slot import DispatcherSlot
 from pyxdp_gossip.dataplane.programs.entry import EntryLink, array_pins
+from pyxdp_gossip.errors import HostError
 
 XdpAttachment = EntryLink | DispatcherSlot
 
@@ -47,6 +48,19 @@ def links(pins: Path) -> Iterator[XdpAttachment]:
     for pin in array_pins(pins):
         if pin not in of_links and (slot := DispatcherSlot.find(pin)):
             yield slot
+
+
+def interface_indexes(pins: Path) -> list[int]:
+    """Returns the interfaces of the pinned programs. The first link is that of the first uplink.
+
+    The list is empty for a user who may not read the pins.
+    """
+    indexes = []
+    with suppress(PermissionError, HostError):
+        for link in links(pins):
+            with closing(link):
+                indexes.append(link.ifindex)
+    return indexes
 
 
 def pins_of_other_id(pins: Path, index: int) -> Path | None:
