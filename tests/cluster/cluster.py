@@ -66,7 +66,11 @@ def address_of(node: int) -> str:
 
 
 class Cluster:
-    """A context manager for a cluster of three nodes, whose kube-proxy runs in `mode`."""
+    """A context manager for a cluster of three nodes, whose kube-proxy runs in `mode`.
+
+    A separate process removes the cluster and its folder. After a SIGINT, xdist kills its workers
+    within ten seconds, so the test's own process may have no time for that.
+    """
 
     def __init__(self, folder: Path, mode: str) -> None:
         self.folder = folder
@@ -82,8 +86,12 @@ class Cluster:
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
+            (self._cgroup / "commands").mkdir(parents=True)
+            self._reaper = subprocess.Popen(
+                ["sh", HERE / "reaper.sh", self._cgroup, self.folder],
+                stdin=subprocess.PIPE, env=self._environment, start_new_session=True,
+            )  # fmt: skip
             stack.callback(self.close)
-            self._cgroup.mkdir()
             self._make_network()
             self._set_up_control_plane()
             self._export_images()
@@ -97,11 +105,10 @@ class Cluster:
         self.close()
 
     def close(self) -> None:
-        for name in list(self._processes):
-            self.kill(name)
-        self._cgroup.rmdir()
-        for namespace in Path("/run/netns").glob(f"{self._name}-*"):
-            subprocess.run(["ip", "netns", "del", namespace.name], check=True)
+        self._reaper.communicate(timeout=COMMAND_TIMEOUT_S)
+        assert self._reaper.returncode == 0, f"{self._name} was not removed"
+        for process in self._processes.values():
+            process.wait()
 
     # ---- commands and processes ----
 
@@ -111,8 +118,9 @@ class Cluster:
 
     def attempt(self, where: str, script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Runs a shell script in a network namespace."""
+        argv = [*in_namespace(self.namespace(where)), "sh", "-ec", script]
         return subprocess.run(
-            [*in_namespace(self.namespace(where)), "sh", "-ec", script],
+            cgroups.enter(self._cgroup / "commands", argv),
             input=stdin, capture_output=True, text=True, env=self._environment,
             timeout=COMMAND_TIMEOUT_S,
         )  # fmt: skip
