@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import sys
 import tempfile
 import time
@@ -28,7 +29,8 @@ from tools import manifest
 LOCAL, CLUSTER, LOCAL_TWIN, CLUSTER_TWIN, LATE = (f"198.51.100.{n}" for n in range(1, 6))
 KEPT, TWINS = (LOCAL, CLUSTER), (LOCAL_TWIN, CLUSTER_TWIN)
 OURS = "-n pyxdp-gossip"
-CHART = f"pyxdp-gossip {manifest.CHART} {OURS} --set image={IMAGE}"
+CHART_PATH = shlex.quote(str(manifest.CHART))
+CHART = f"pyxdp-gossip {CHART_PATH} {OURS} --set image={IMAGE}"
 SETTLE_S = 3  # The clients send for this long after each change.
 
 

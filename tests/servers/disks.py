@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import shlex
 import shutil
 import subprocess
 from dataclasses import dataclass
@@ -111,7 +112,7 @@ class Disk:
         kernel = f"linux-image-{self.architecture}"
         suites = [self.suite, *[f"{self.suite}-backports"] * self.has_backports]
         hooks = [
-            f"copy-in {FILES} {self.ssh_key} {self.ssh_key}.pub /root",
+            shlex.join(["copy-in", str(FILES), str(self.ssh_key), f"{self.ssh_key}.pub", "/root"]),
             'chroot "$1" sh /root/files/set-up.sh',
         ]
         if self.has_backports:

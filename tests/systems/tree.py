@@ -92,11 +92,11 @@ class Tree:
         cgroup.mkdir()
         script = (
             f"echo $$ > {cgroup}/cgroup.procs; exec unshare {' '.join(NAMESPACES)} --cgroup --uts "
-            f"--ipc --net bash {ENTER} {self.place} /lib/systemd/systemd --log-target=console"
+            '--ipc --net bash "$0" "$1" /lib/systemd/systemd --log-target=console'
         )
         with self.log.open("a") as log:
             outer = subprocess.Popen(
-                ["bash", "-c", script], stdin=subprocess.DEVNULL, stdout=log,
+                ["bash", "-c", script, ENTER, self.place], stdin=subprocess.DEVNULL, stdout=log,
                 stderr=subprocess.STDOUT, env={**ENVIRONMENT, "container": "other"},
             )  # fmt: skip
         try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -63,7 +64,7 @@ touch /run/booted
 exec sleep infinity
 """
 SHELL = f"""
-PATH={Path(sys.executable).parent}:$PATH
+PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH
 systemctl() {{ :; }}
 poweroff() {{ touch /run/poweroff; }}
 cd /etc/pyxdp-gossip

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import time
 from pathlib import Path
@@ -42,7 +43,7 @@ def set_up(box: Box, process: Process, space: str, name: str, settings: str, add
     process.wait_until(socket.exists, "a tunnel", START_S)
     file = box.folder / f"{name}.conf"
     file.write_text(settings)
-    tool = " ".join(udp_programs.debian_command("bin/wg"))
+    tool = shlex.join(udp_programs.debian_command("bin/wg"))
     commands = (
         f"{tool} setconf {name} {file}; ip addr add {address} dev {name}; ip link set {name} up"
     )
@@ -85,7 +86,7 @@ def start_clients(
 
 def alive(box: Box) -> int:
     """Returns the number of tunnels through which a ping gets a reply within a second."""
-    ping = " ".join(udp_programs.debian_command("bin/ping"))
+    ping = shlex.join(udp_programs.debian_command("bin/ping"))
     pings = "".join(
         f"({ping} -c1 -W1 -I {INSIDE}.{10 + number} {INSIDE}.1 >/dev/null 2>&1 && echo ok) & "
         for number in range(TUNNELS)

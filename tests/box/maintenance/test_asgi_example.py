@@ -2,6 +2,7 @@
 """Deploys examples/asgi under real servers, while clients connect and the next hops change."""
 
 import re
+import shlex
 import signal
 import sys
 import textwrap
@@ -90,7 +91,10 @@ def test_deployment_fails_no_new_connection_and_breaks_none_of_another_host(make
     pop.wait_all_offer()
     asked, config = box.folder / "restart", box.agent(1).config
     script = SYSTEMD.format(
-        python=sys.executable, config=config, asked=asked, script=EXAMPLE / "deploy.sh"
+        python=shlex.quote(sys.executable),
+        config=config,
+        asked=asked,
+        script=shlex.quote(str(EXAMPLE / "deploy.sh")),
     )
     with ExitStack() as stack:
         held = connections_of_host_2(box, stack)
