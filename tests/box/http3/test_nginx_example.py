@@ -58,4 +58,7 @@ def test_nginx_example_keeps_its_client_on_the_first_host(make_box: MakeBox) -> 
     wait_for(lambda: prints(forwarding, "history"), "a forwarded packet")
     before = len(hosts())
     wait_for(lambda: len(hosts()) >= before + 2, "two further answers")
-    assert set(hosts()) == {"host 1"}
+    # curl silently replaces a connection that has timed out. The history then shows the cause.
+    assert set(hosts()) == {"host 1"}, box.output(2, "history", CLIENT) + box.output(
+        2, "owner", CLIENT
+    )
