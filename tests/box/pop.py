@@ -3,7 +3,7 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 from pyxdp_gossip._native import LINGER
 from pyxdp_gossip.popbox import Box
@@ -16,7 +16,7 @@ from pyxdp_gossip.session import Session
 from tests.box.host_maps import HostMaps, session_key
 from tests.box.reusable_box import ReusableBox
 from tests.box.static_host import attach_static_host
-from tests.box.traffic import Connection
+from tests.box.traffic import Connection, session_of
 from tests.waiting import wait_for
 
 NO_AGENT, AGENTS = "no agent", "agents"
@@ -143,6 +143,16 @@ class RunningPop:
         if self.mode == AGENTS:
             wait_for(lingers, "all tables say that it lingers")
 
+    def confine_cookie(self, session: Session, issuer: int) -> None:
+        """Keeps the other hosts from accepting a SYN cookie, as if each had a secret of its own.
+
+        If another session occupies a connection's slot, the XDP program relies on the cookie,
+        whatever `tcp_syncookies` is. The box's hosts share one secret, so the slot is emptied on
+        the other hosts. tests/vm/pair has hosts with separate secrets.
+        """
+        for host in set(self.box.live_hosts()) - {issuer}:
+            self.maps(host).clear_syn(session)
+
     def set_wrong_owner(self, host: int, session: Session, owner: int) -> None:
         """Overwrites the session's owner in one host's table."""
         key = session_key(session)
@@ -179,3 +189,13 @@ def nothing_misdelivered(box: Box) -> Iterator[None]:
     resets = seen.resets - seen.late_resets
     assert (seen.misdelivered, resets, seen.flows_full) == (0, 0, 0), seen
     assert seen.packets > 0, "the observer saw nothing"
+
+
+def wait_udp_replicated(box: Box) -> None:
+    """Waits until all tables have a session of the first service for each client's UDP socket."""
+    sockets = box.run_in(box.client_namespace(1), ["ss", "-Huan4"]).splitlines()
+    sessions = [session_of(int(line.split()[3].rpartition(":")[2])) for line in sockets]
+    assert sessions
+    for host in box.host_ids:
+        with closing(HostMaps(box, host)) as maps:
+            wait_for(lambda: all(map(maps.entry, sessions)), f"the sessions at host {host}")

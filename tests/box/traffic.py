@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Generates client traffic for tests: kernel sockets, crafted TCP, packet loss and ACK storms."""
 
+import itertools
 import os
 import random
 import socket
@@ -28,6 +29,8 @@ ETH_P_ALL: Final = 3
 # The source ports of crafted connections. They lie below the kernel's ephemeral ports, which start
 # at 32768.
 RAW_PORTS: Final = range(20000, 30000)
+# The source ports of kernel sockets. They lie above the ephemeral ports, which a `Crowd` uses.
+SOCKET_PORTS: Final = range(61000, 65536)
 MASK32: Final = 0xFFFFFFFF
 WINDOW: Final = 65000
 # Offsets in an untagged IPv4 frame without options.
@@ -35,6 +38,7 @@ IP_ID, IP_SOURCE_LOW, TCP_PORT, TCP_SEQ = 18, 28, 34, 38
 PORT_REUSE_S: Final = 0.03
 
 _free_ports = iter(RAW_PORTS)
+_socket_ports = itertools.cycle(SOCKET_PORTS)
 _connected_at: dict[int, float] = {}
 
 
@@ -101,14 +105,18 @@ def _opening_from(port: int) -> Iterator[None]:
 
 
 class Connection:
-    """One TCP connection on a kernel socket of a client. With `port` 0 the kernel chooses."""
+    """One TCP connection on a kernel socket of a client.
 
-    def __init__(self, box: Box, family: int = 4, port: int = 0, client: int = 1) -> None:
+    By default it takes the next of SOCKET_PORTS. With `port` 0, the kernel chooses at random, and
+    the tables may still have an earlier session with that port.
+    """
+
+    def __init__(self, box: Box, family: int = 4, port: int | None = None, client: int = 1) -> None:
         with inside(box.client_namespace(client)):
             self.socket = socket.socket(FAMILIES[family], socket.SOCK_STREAM)
         self.socket.settimeout(WAIT_TIMEOUT_S)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self.socket.bind(("", port))
+        self.socket.bind(("", next(_socket_ports) if port is None else port))
         self._vip = (VIPS[family], names.VIP_PORT)
 
     def connect(self) -> Self:

@@ -56,12 +56,12 @@ def test_assess_counts_broken_tcp_connections(make_box: MakeBox, seed: int, ipv6
     watching = {host: start_assess(box, host, "--json") for host in box.host_ids}
     for host, process in watching.items():
         process.wait_until(lambda host=host: has_assess_filter(box, host), "a filter")
-    with Crowd(box, connections=60, seed=seed) as crowd:
+    with Crowd(box, connections=90, seed=seed) as crowd:
         crowd.wait_ready()
         box.set_next_hops([1 + seed % 3, 1 + (seed + 1) % 3])
         broken = crowd.finish().broken
     found = results(box, watching)
-    assert broken > 10
+    assert broken > 15
     assert sum(one["connections"] + one["others"] for one in found) == broken
     assert sum(len(one["changes"]) for one in found) >= 1
     assert not any(has_assess_filter(box, host) for host in box.host_ids)

@@ -20,7 +20,7 @@ FIRST_PORT = 20000  # This is below the kernel's ephemeral port range.
 
 def broken_by_a_change(box: LabBox, seed: int) -> int:
     """Removes a next hop, and returns how many connections the clients report as broken."""
-    with Crowd(box, connections=60, seed=seed, first_port=FIRST_PORT + 100 * seed) as crowd:
+    with Crowd(box, connections=90, seed=seed, first_port=FIRST_PORT + 100 * seed) as crowd:
         crowd.wait_ready()
         box.set_next_hops([1 + seed % 3, 1 + (seed + 1) % 3])
         return crowd.finish().broken
@@ -49,7 +49,7 @@ def test_connections_kept_equals_the_number_that_break_without_agents(
     ipv6 = seed % 2 == 1
     with LabBox(hosts=3, ipv6=ipv6) as box:
         saved = broken_by_a_change(box, seed)
-    assert saved > 10
+    assert saved > 15
     box = make_box(hosts=3, ipv6=ipv6)
     box.start_agents(settings={"dataplane": {"plane": "xdp" if seed % 4 < 2 else "xsk"}})
     assert broken_by_a_change(box, seed) == 0
@@ -64,7 +64,7 @@ def test_connections_kept_includes_connections_older_than_the_agents(make_box: M
     with LabBox(hosts=3) as box:
         saved = broken_by_a_change(box, seed)
     box = make_box(hosts=3)
-    with Crowd(box, connections=60, seed=seed, first_port=FIRST_PORT + 100 * seed) as crowd:
+    with Crowd(box, connections=90, seed=seed, first_port=FIRST_PORT + 100 * seed) as crowd:
         crowd.wait_ready()
         box.start_agents()
         box.set_next_hops([1 + seed % 3, 1 + (seed + 1) % 3])

@@ -111,6 +111,7 @@ def test_syn_cookie_is_accepted_after_a_flood_has_overwritten_its_syn(
         client.send("S")
         client.accept(client.expect_synack())
         pop.maps(1).overwrite_syn(session_of(client.port, family))
+        pop.confine_cookie(session_of(client.port, family), 1)
         box.set_next_hops([ack_at])
         client.send("A")
         assert client.ask() == 1  # The client retransmits nothing.

@@ -96,7 +96,7 @@ class ShortConnections:
     def _work(self, count: int, server_closes: bool) -> None:
         for _ in range(count):
             try:
-                with closing(Connection(self._box, self._family)) as connection:
+                with closing(Connection(self._box, self._family, port=0)) as connection:
                     connection.connect().ask(close=server_closes)
             except (OSError, AssertionError) as error:
                 self.failures.append(repr(error))
@@ -131,8 +131,8 @@ def test_syn_sent_to_two_hosts_opens_one_connection(pop: RunningPop, client: Raw
         first = client.expect_synack()
         box.set_next_hops([2])
         client.send_again("S", back=1)
-        second = client.expect_synack()
-        assert first.seq != second.seq, "two hosts have answered"
+        # Host 1 retransmits its own SYN-ACK after a second.
+        wait_for(lambda: client.expect_synack().seq != first.seq, "the SYN-ACK of host 2")
         delivered = pop.count(1, "delivered_flood")
         client.accept(first)
         client.send("A")
@@ -146,7 +146,7 @@ def test_syn_retransmitted_to_another_host_opens_one_connection(
 ) -> None:
     box = pop.box
     box.set_next_hops([1])
-    connection = Connection(box, family, port=new_port() + 10000)
+    connection = Connection(box, family)
     no_synack = "tcp sport 80 tcp flags & (syn | ack) == syn | ack"
     before = box.observed().syn_acks
     connection.socket.setblocking(False)
@@ -231,7 +231,7 @@ def test_client_port_can_be_reused_at_once_on_another_host(
 def test_vanished_client_can_reconnect_from_the_same_port(pop: RunningPop, family: int) -> None:
     box = pop.box
     box.set_next_hops([1])
-    first = Connection(box, family, port=new_port() + 10000).connect()
+    first = Connection(box, family).connect()
     assert first.ask() == 1
     port = first.port
     session = session_of(port, family)
@@ -296,7 +296,7 @@ def cookies_received(box: Box, host: int) -> int:
 
 
 def test_last_ack_of_the_handshake_may_arrive_at_another_host(
-    pop: RunningPop, client: RawClient, cookies: int
+    pop: RunningPop, client: RawClient, family: int, cookies: int
 ) -> None:
     box = pop.box
     before = cookies_received(box, 1)
@@ -304,6 +304,7 @@ def test_last_ack_of_the_handshake_may_arrive_at_another_host(
         box.set_next_hops([1])
         client.send("S")
         client.accept(client.expect_synack())
+        pop.confine_cookie(session_of(client.port, family), 1)
         delivered = pop.count(1, "delivered_flood")
         box.set_next_hops([2])
         client.send("A")

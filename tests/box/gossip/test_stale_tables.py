@@ -63,7 +63,7 @@ def test_entry_with_a_wrong_owner_costs_a_hop_and_is_repaired(
         misdirected = pop.count(3, "misdirected_flooded")
         forwarded = pop.count(2, "stray_forwarded")
         assert connection.ask() == 1
-        assert pop.count(2, "stray_forwarded") > forwarded
+        wait_for(lambda: pop.count(2, "stray_forwarded") > forwarded, "the loop's counter")
         assert pop.count(3, "misdirected_flooded") == misdirected
 
 
@@ -120,7 +120,10 @@ def test_segments_of_another_connection_take_no_session_from_its_owner(
         for _ in range(STALE_SEGMENTS):
             client.send_stale_ack()
             time.sleep(STALE_PAUSE_S)
-        assert pop.count(2, "stray_forwarded", "miss_flooded") >= sent + STALE_SEGMENTS
+        wait_for(
+            lambda: pop.count(2, "stray_forwarded", "miss_flooded") >= sent + STALE_SEGMENTS,
+            "all segments to be forwarded",
+        )
         assert pop.count(2, "passed_unowned") == 0
         assert client.ask() == 1
 

@@ -24,7 +24,7 @@ Fetch = Callable[[Box, int, int], list[int]]
 
 HOSTS = 4
 NO_GOSSIP, KILLED = 3, 1
-FEW = 5
+FEW = 8
 REQUESTS = 30  # Each request is relayed by one of three hosts, chosen at random.
 CONNECTIONS = 80
 SHORT = 40

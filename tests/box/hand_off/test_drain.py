@@ -55,6 +55,7 @@ def test_drain_without_the_key_admits_that_connections_still_arrive(make_box):
         assert done.returncode == 0
         assert "new connections are still served here" in done.stdout
         assert "withdraw this host's route before you stop the proxy" in done.stdout
+        clients.wait_opened(32)  # Each arrives at host 1 with a chance of a half.
         assert clients.finish().served_by["1"]
 
 

@@ -13,11 +13,9 @@ from pyxdp_gossip.popbox.changes import ChangeSource
 from pyxdp_gossip.popbox.http3.crowd import Http3Crowd, Plan, Report
 from pyxdp_gossip.popbox.processes import Process
 from tests.box.http3 import servers
+from tests.waiting import wait_for
 
 START_TIMEOUT_S: Final = 60.0
-# The time that newly started agents need to learn a connection that is already open. They learn it
-# once the server has sent two replies that are at least a second apart.
-DETECTION_S: Final = 3.2
 SERVICE: Final = {"vip": names.VIP4, "port": servers.PORT, "protocol": "udp"}
 SETTINGS: Final[Mapping[str, Any]] = {
     "service": [SERVICE, SERVICE | {"vip": names.VIP6}],
@@ -66,9 +64,18 @@ def crowd(box: Box, connections: int = 100, **plan: Any) -> PatientCrowd:
 
 def learn(box: Box, vip: str = names.VIP4) -> None:
     """Opens connections, so that each host's BPF programs see its server reply to a handshake."""
-    with crowd(box, 12 * len(box.host_ids), vip=vip, interval_s=0.5) as first:
-        owners = first.wait_ready().owners
-        assert len(owners) == len(box.host_ids), owners
+    owners: set[str] = set()
+
+    def have_all_replied() -> bool:
+        """The router's hash may leave a host without any of these connections."""
+        with crowd(box, 12 * len(box.host_ids), vip=vip, interval_s=0.5) as clients:
+            ready = clients.wait_ready()
+        owners.update(ready.owners)
+        is_complete = len(owners) == len(box.host_ids)
+        assert is_complete or not ready.broken, ready
+        return is_complete
+
+    wait_for(have_all_replied, "a handshake with each host")
 
 
 def change_hops(box: Box, changes: int, pause_s: float, seed: int = 1) -> None:

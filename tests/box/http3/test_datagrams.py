@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 
 from pyxdp_gossip.popbox import Box, names
+from tests.box.http3.pop import is_bound
 from tests.box.kept import MakeBox
 
 HOSTS = 3
@@ -63,7 +64,8 @@ def test_dns_queries_cause_no_table_entry_and_no_gossip(make_box: MakeBox, per_s
     box = make_box(hosts=HOSTS, proxy="none")
     box.start_agents(settings={"service": [DNS]})
     for host in box.host_ids:
-        box.start_on_host(host, "dns", [sys.executable, "-c", ANSWER, names.VIP4])
+        server = box.start_on_host(host, "dns", [sys.executable, "-c", ANSWER, names.VIP4])
+        server.wait_until(lambda host=host: is_bound(box, host, 53), "a UDP socket")
     before = batches_sent(box), logged(box)
     argv = [sys.executable, "-c", ASK, names.VIP4, str(per_s), "4"]
     asked, answers = json.loads(box.run_in(box.client_namespace(1), argv))

@@ -12,6 +12,7 @@ from pyxdp_gossip.popbox import names
 from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
 from tests.box.kept import MakeBox
+from tests.box.pop import wait_udp_replicated
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +38,7 @@ def test_servers_with_a_shared_key_reset_the_clients_of_a_dead_host(
     with crowd(box, 90, interval_s=0.5, stall_s=12.0) as clients:
         ready = clients.wait_ready()
         assert ready.broken == 0
-        time.sleep(1)  # Wait until the other hosts have these sessions in their tables.
+        wait_udp_replicated(box)
         box.kill_host(DEAD)
         box.set_next_hops([1, 2])
         result = clients.finish()
@@ -55,7 +56,7 @@ def test_http3_clients_survive_a_host_outage_longer_than_the_grace_period(
     port = ["ip", "link", "set", names.host_port(DEAD)]
     with crowd(box, 90, interval_s=0.5, stall_s=25.0) as clients:
         assert clients.wait_ready().owners[str(DEAD)] > 0
-        time.sleep(1)
+        wait_udp_replicated(box)
         box.run_in(box.router_namespace(), [*port, "down"])
         box.set_next_hops([1, 2])
         time.sleep(OUTAGE_S)

@@ -18,7 +18,7 @@ from tests.waiting import wait_for
 pytestmark = pytest.mark.slow
 
 HOSTS: Final = 3
-CLIENTS: Final = 50
+CLIENTS: Final = 60
 PORT: Final = 5684
 SERVICE: Final = {"vip": names.VIP4, "port": PORT, "protocol": "udp"}
 

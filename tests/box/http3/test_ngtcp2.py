@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from pyxdp_gossip.popbox import Box, names
 from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, start_servers
 from tests.box.kept import MakeBox
+from tests.box.pop import wait_udp_replicated
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools import udp_programs
 
@@ -44,7 +44,8 @@ def downloads(box: Box, next_hops: list[int], *options: str) -> int:
         clients[folder / "file"] = box.start_on_client(1, f"gtlsclient-{number}", argv)
     for client in clients.values():
         wait_for(lambda client=client: "has been confirmed" in client.log.read_text(), "handshake")
-    time.sleep(0.5)  # Wait until the other hosts have the sessions.
+    if box.agent(1).process:
+        wait_udp_replicated(box)
     box.set_next_hops(next_hops)
     for client in clients.values():
         client.popen.communicate(timeout=WAIT_TIMEOUT_S)

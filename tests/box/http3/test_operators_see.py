@@ -26,7 +26,7 @@ from tools.terminal import Terminal
 pytestmark = pytest.mark.slow
 
 HOSTS: Final = 3
-CLIENTS: Final = 40
+CLIENTS: Final = 60
 SERVICE: Final = f"udp {names.VIP4}:{servers.PORT}"
 SHORT_HEADER: Final = b"\x40" + bytes(range(40))  # A QUIC packet with a short header.
 

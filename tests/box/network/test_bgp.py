@@ -144,7 +144,7 @@ def test_local_routes_keep_connections_when_bird_withdraws_removed_addresses(
     box.start_agents(settings={"dataplane": {"silence_s": 1}})
     wait_hops(bgp, 1, 2)
     with ExitStack() as stack:
-        made = [stack.enter_context(closing(Connection(box, family))) for family in (4, 6) * 20]
+        made = [stack.enter_context(closing(Connection(box, family))) for family in (4, 6) * 32]
         owners = [one.connect().ask() for one in made]
         assert 1 in owners[::2]
         assert 1 in owners[1::2]

@@ -25,7 +25,7 @@ from tests.box.kept import KeepPop
 from tests.box.packets.udp_sockets import udp_socket
 from tests.box.pop import RunningPop, nothing_misdelivered
 from tests.box.sockets import VIPS
-from tests.box.traffic import WINDOW, RawClient, hide_raw_ports, session_of
+from tests.box.traffic import WINDOW, RawClient, hide_raw_ports, new_port, session_of
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -37,8 +37,8 @@ UDP_SLOTS = {4: 1, 6: 3}  # Each UDP service follows the TCP service of the same
 DATAGRAM_BYTES = 4000  # This makes three fragments at the client's MTU of 1500.
 LATER_FRAGMENTS = 2
 # Each datagram is relayed to one of three hosts, so some reach the owner and some do not.
-DATAGRAMS = 40
-REQUESTS = 12
+DATAGRAMS = 54
+REQUESTS = 20
 RAW_PORT = 21000
 SENT = ("stray_forwarded", "miss_relayed", "miss_flooded", "fragment_forwarded", "fragmented",
         "flood_copies", "misdirected_flooded")  # fmt: skip
@@ -73,7 +73,7 @@ def udp_servers(box: Box, family: int, hosts: Sequence[int]) -> Iterator[dict[in
 
 def client_socket(box: Box, family: int) -> socket.socket:
     """Returns a connected UDP socket, which therefore reports ICMP port unreachable errors."""
-    made = udp_socket(box.client_namespace(1), family, "", 0)
+    made = udp_socket(box.client_namespace(1), family, "", new_port())
     made.connect((VIPS[family], names.VIP_PORT))
     return made
 

@@ -178,7 +178,7 @@ def test_next_hop_change_takes_effect(
 ) -> None:
     box = make_box(hosts=3)
     box.set_next_hops([1, 2], kind)
-    assert set(fetch(box, family, 24)) == {1, 2}
+    assert set(fetch(box, family, 32)) == {1, 2}
     box.set_next_hops([3], kind)
     assert set(fetch(box, family, 8)) == {3}
     box.set_next_hops([2, 3, 1], kind)
@@ -186,7 +186,7 @@ def test_next_hop_change_takes_effect(
     if kind == "resilient":
         assert set(fetch(box, family, 8)) <= {1, 2, 3}
     else:
-        assert set(fetch(box, family, 48)) == {1, 2, 3}
+        assert set(fetch(box, family, 60)) == {1, 2, 3}
 
 
 @pytest.mark.full
@@ -220,14 +220,14 @@ def test_removing_a_next_hop_breaks_connections_without_gossip(
     make_box: MakeBox, family: int
 ) -> None:
     box = make_box(hosts=4, ipv6=family == 6)
-    with Crowd(box, connections=80, seed=1) as crowd:
+    with Crowd(box, connections=160, seed=1) as crowd:
         crowd.wait_ready()
         before = box.observed()
         assert before.resets == 0
         box.set_next_hops([1, 2, 3])
         result = crowd.finish()
     seen = box.observed() - before
-    assert result.broken > 80 // 4, "the owner removed was one of four"
+    assert result.broken > 160 // 4, "the owner removed was one of four"
     assert result.broken_owner_died == 0
     assert seen.resets >= result.reasons["ConnectionResetError"]
     assert seen.misdelivered >= seen.resets // 2, "a reset comes from a host that is no owner"
@@ -235,14 +235,14 @@ def test_removing_a_next_hop_breaks_connections_without_gossip(
 
 def test_killed_host_breaks_only_its_own_connections(make_box: MakeBox) -> None:
     box = make_box(hosts=4)
-    with Crowd(box, connections=60, seed=1) as crowd:
+    with Crowd(box, connections=80, seed=1) as crowd:
         crowd.wait_ready()
         members = processes_in(box.host_namespace(2))
         box.kill_host(2)
         crowd.host_died(2)
         result = crowd.finish()
     assert result.broken == 0
-    assert 0 < result.broken_owner_died < 60
+    assert 0 < result.broken_owner_died < 80
     assert [pid for pid in members if not cgroups.has_ended(pid)] == []
     assert box.live_hosts() == [1, 3, 4]
     assert box.observed().resets == 0, "a host without power says nothing"

@@ -49,7 +49,7 @@ class Director(ExitStack):
         wait_for(lambda: len(self.lines()) > before, "the reload")
         return self.lines()[-1]
 
-    def connect(self, count=30):
+    def connect(self, count=32):
         """Opens connections, and maps each to the host that serves it."""
         clients = [
             HTTPConnection(self.box.vip, self.box.port, WAIT_TIMEOUT_S) for _ in range(count)

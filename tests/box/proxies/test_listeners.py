@@ -165,12 +165,7 @@ def listening(box: LabBox, kind: str, family: int = 4) -> Iterator[None]:
 
 
 def serves_all(pop: RunningPop, family: int = 4) -> None:
-    """Asserts that new connections are served, and survive a next-hop change in each phase.
-
-    If another session occupies a connection's slot, the XDP program relies on the SYN cookie. The
-    box's hosts share one secret, unlike real ones, so the next hop would accept the owner's cookie.
-    The slot is therefore emptied there. tests/vm/pair has hosts with secrets of their own.
-    """
+    """Asserts that new connections are served, and survive a next-hop change in each phase."""
     box = pop.box
     box.set_next_hops(HOSTS)
     for _ in range(NEW_CONNECTIONS):
@@ -181,13 +176,13 @@ def serves_all(pop: RunningPop, family: int = 4) -> None:
             box.set_next_hops([before])
             raw.send("S")
             raw.accept(raw.expect_synack())
-            pop.maps(after).clear_syn(session_of(raw.port, family))
+            pop.confine_cookie(session_of(raw.port, family), before)
             box.set_next_hops([after])  # The next hop changes between the SYN and the ACK.
             raw.send("A")
             assert raw.ask() == before
         box.set_next_hops([before])
         with Connected(box, family) as connection:
-            pop.maps(after).clear_syn(session_of(connection.port, family))
+            pop.confine_cookie(session_of(connection.port, family), before)
             box.set_next_hops([after])  # It changes between the ACK and the request.
             assert connection.ask() == before
             box.set_next_hops([before])
