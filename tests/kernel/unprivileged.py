@@ -9,6 +9,11 @@ import textwrap
 
 from tools.paths import ROOT
 
+# This command runs another without the capabilities that the package uses. Root needs the remaining
+# one to reach a checkout in another user's private home.
+WITHOUT_PRIVILEGES = ("setpriv", "--bounding-set=-all,+dac_read_search", "--inh-caps=-all")
+CAP_DAC_READ_SEARCH = 2
+
 
 def run_without(capabilities: str, code: str, limit: str = "") -> str:
     """Runs Python code without these comma-separated capabilities, and returns its output.

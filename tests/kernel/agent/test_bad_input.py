@@ -16,6 +16,7 @@ from tests.kernel.agent_host import DEVICE, AgentHost, agent_host
 from tests.kernel.cases import full
 from tests.kernel.namespaces import Namespace
 from tests.kernel.others_program import pass_all
+from tests.kernel.unprivileged import WITHOUT_PRIVILEGES
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
@@ -89,7 +90,7 @@ def test_wrong_setting_is_reported_with_a_remedy(
     "through",
     [
         full(NOBODY, name="nobody"),
-        full(("setpriv", "--bounding-set=-all"), name="no capability"),
+        full(WITHOUT_PRIVILEGES, name="no capability"),
         pytest.param(("setpriv", "--bounding-set=-bpf,-sys_admin"), id="no CAP_BPF"),
         pytest.param(("setpriv", "--bounding-set=-net_admin"), id="no CAP_NET_ADMIN"),
     ],
