@@ -49,6 +49,7 @@ from tests.kernel.earlier_connections import sockets_for
 from tests.kernel.namespaces import Namespace
 from tests.model.data_path import Entry, Peer, World
 from tests.model.parser import NotReadableError, parse
+from tests.unit.hash_keys import seeded_hash_keys
 
 _numbers = itertools.count(1)
 
@@ -64,6 +65,10 @@ OUTSIDE: Final = "out0"
 
 # The MTU at both ends of the links inside the POP. It fits a full-size packet plus outer headers.
 LINK_MTU: Final = 1600
+
+# The client's kernel chooses among these ports. Its default range includes those of the golden
+# sessions and of the tests' own connections, so a new connection could belong to a peer by chance.
+EPHEMERAL_PORTS: Final = "22000 39999"
 
 EVENT: Final = struct.Struct("<BBH2sHII16sQ")
 EVENT_KINDS: Final = {
@@ -388,6 +393,7 @@ def make_pair(netns: Callable[[str], Any], veth: Callable[..., None]) -> tuple[A
     The two share one link, over which the client reaches the VIPs directly.
     """
     inside, outside = netns("h"), netns("c")
+    outside.run(Path("/proc/sys/net/ipv4/ip_local_port_range").write_text, EPHEMERAL_PORTS)
     veth(inside, DEVICE, outside, OUTSIDE)
     inside.ip(f"link set {DEVICE} address {OWN_MAC.hex(':')}")
     for namespace, device in ((inside, DEVICE), (outside, OUTSIDE)):
@@ -424,7 +430,7 @@ def host_under_test(
         **changes,
     }
     with closing(FrozenClock()) if is_frozen else nullcontext() as clock:
-        with clock.installed() if clock else nullcontext():
+        with seeded_hash_keys("host"), clock.installed() if clock else nullcontext():
             plane = namespace.run(Dataplane, changed(settings(namespace.name), **changes))
         host = HostUnderTest(namespace, plane, world, clock)
         try:

@@ -19,9 +19,10 @@ from tests.many_flows import BUCKETS, KINDS, chi_square, flow_frames
 from tests.unit.forward.tunnel_formats import built, name_of
 from tests.waiting import WAIT_TIMEOUT_S
 
-pytestmark = pytest.mark.slow
+# An older kernel draws its hash seed at random.
+pytestmark = [pytest.mark.slow, pytest.mark.needs(linux="6.11")]
 
-# With an even spread, one run in a thousand exceeds this limit in any of the roughly 40 cases.
+# With an even spread, one seed in a thousand exceeds this limit in any of the roughly 40 cases.
 CHI_SQUARE_MAX: Final = 119.0
 ETH_P_ALL: Final = 3
 AT_ONCE: Final = 64
@@ -61,12 +62,9 @@ class Router:
         self.inside.ip(f"-{version} route add {in_family(underlay(PEER), version)}{hops}")
 
     def set_policy(self, version: int, policy: int) -> None:
-        """Sets the multipath hash policy.
-
-        The hash seed is fixed where the kernel supports that, so that runs are reproducible.
-        """
+        """Sets the multipath hash policy, and a fixed seed, so that runs are reproducible."""
         self.inside.exec(f"sysctl -qw net.ipv{version}.fib_multipath_hash_policy={policy}")
-        self.inside.exec("sysctl -eqw net.ipv4.fib_multipath_hash_seed=1")
+        self.inside.exec("sysctl -qw net.ipv4.fib_multipath_hash_seed=1")
 
     @contextmanager
     def ends(self) -> Iterator[tuple[socket.socket, socket.socket]]:
