@@ -100,7 +100,7 @@ def packet_socket() -> socket.socket:
 
 
 @contextlib.contextmanager
-def jumbo_link(how: str) -> Iterator[JumboLink]:
+def jumbo_link(how: str, *, is_frozen: bool = False) -> Iterator[JumboLink]:
     """Yields a link whose host is attached in the mode `how`, with or without an AF_XDP loop."""
     mode, _, loop = how.partition(", ")
     with own_namespaces() as make:
@@ -111,7 +111,7 @@ def jumbo_link(how: str) -> Iterator[JumboLink]:
         outside.exec(f"sysctl -qw net.ipv6.conf.{OUTSIDE}.disable_ipv6=1")
         plane = "xsk" if loop else "xdp"
         with host_under_test(
-            inside, mode="auto" if how == WITH_LOOP else mode, plane=plane
+            inside, mode="auto" if how == WITH_LOOP else mode, plane=plane, is_frozen=is_frozen
         ) as host:
             inside.run(host.plane.peers.set_template, PEER, template(ROUTE))
             attached = inside.run(host.plane.attach_packets)

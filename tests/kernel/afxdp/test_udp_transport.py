@@ -15,6 +15,7 @@ from scapy.layers.l2 import Ether
 
 import pyxdp_gossip as xg
 from pyxdp_gossip.afxdp import borrower
+from pyxdp_gossip.afxdp.udp import endpoint
 from pyxdp_gossip.afxdp.udp.transport import BUFFER_MARGIN
 from tests.kernel.afxdp import udp_link as net
 from tests.kernel.xsk_link import FAR, make_pair
@@ -255,7 +256,15 @@ def test_replaced_method_of_the_loop_gives_af_xdp_only_to_servers(link, run):
     run(main)
 
 
-def test_failed_or_cancelled_opening_leaves_nothing_behind(link, run):
+def test_failed_or_cancelled_opening_leaves_nothing_behind(link, run, monkeypatch):
+    has_begun, is_cancelled, open_port = threading.Event(), threading.Event(), endpoint._open
+
+    def open_late(*arguments):
+        has_begun.set()
+        port = open_port(*arguments)
+        is_cancelled.wait(WAIT_TIMEOUT_S)
+        return port
+
     def is_opening():
         return any(one.name == "xg-open" for one in threading.enumerate())
 
@@ -266,11 +275,12 @@ def test_failed_or_cancelled_opening_leaves_nothing_behind(link, run):
         with pytest.raises(ZeroDivisionError):
             await xg.create_datagram_endpoint(lambda: 1 // 0, LOCAL)
         await asyncio.sleep(0.01)
+        monkeypatch.setattr(endpoint, "_open", open_late)
         opening = asyncio.create_task(xg.create_datagram_endpoint(Recorder, LOCAL))
-        while not is_opening():
-            await asyncio.sleep(0)
-        opening.cancel()
+        await until(has_begun.is_set)
+        assert opening.cancel()
         await asyncio.wait([opening])
+        is_cancelled.set()
         await until(lambda: not is_opening())
         await until(lambda: not is_attached(link))
         transport, _ = await xg.create_datagram_endpoint(Recorder, LOCAL)

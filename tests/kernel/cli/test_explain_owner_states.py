@@ -8,15 +8,16 @@ The tests also check the cause and the owner that the program records with a res
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from types import SimpleNamespace
 from typing import Final
 
 import pytest
 from scapy.packet import Raw
 
 from pyxdp_gossip._native import HOLD, RESET, RESET_ON_RETRANSMIT, UNOWNED, OwnerStates
+from pyxdp_gossip.dataplane import live_explain
 from pyxdp_gossip.dataplane.live_tables import LiveTables, live_snapshot
 from pyxdp_gossip.event_records import EventKind, ResetCause, unpack_records
 from pyxdp_gossip.forward.explanation import WORDINGS
@@ -29,6 +30,7 @@ from tests.model.data_path import Entry
 FLOODED, PASSED, WAITS = "miss_flooded", "passed_lost", "miss_waits"
 UNOWNED_VERDICT: Final = "passed_unowned"
 CLAIM_DELAY_S: Final = 0.4  # XG_CLAIM_DELAY_NS of csrc/packet/reset_rules.h
+FRAME_INTERVAL_S: Final = 0.001
 LIMIT_NEW, LIMIT_SEEN = 0, 1
 
 _ports = itertools.count(52_000)
@@ -72,6 +74,7 @@ class Client:
             run(explain, frame) for explain in (self._live.explain, host.plane.queries.explain)
         ]
         real = host.run(frame)
+        host.clock.advance(FRAME_INTERVAL_S)
         assert [(one.ending, one.action) for one in explained] == [(real.ending, real.action)] * 2
         self.steps = [step.name for step in explained[0].steps]
         return real.ending
@@ -87,7 +90,9 @@ class Client:
 
 @pytest.fixture(scope="module")
 def attached(pair: Pair) -> Iterator[HostUnderTest]:
-    with host_under_test(pair[0]) as host:
+    """Yields a data path whose programs and explanations read the same frozen clock."""
+    with host_under_test(pair[0], is_frozen=True) as host, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(live_explain, "time", SimpleNamespace(monotonic_ns=lambda: host.clock.now_ns))
         host.set_flood()
         host.namespace.run(host.plane.attach_packets)
         host.remembers_misses = True
@@ -98,7 +103,7 @@ def attached(pair: Pair) -> Iterator[HostUnderTest]:
 def client(attached: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[Client]:
     maps, owners = attached.plane.maps, attached.plane.owners
     config, template = maps.config, owners.state(PEER)[2]
-    attached.plane.maps.heartbeat(time.monotonic_ns())
+    attached.plane.maps.heartbeat(attached.clock.now_ns)
     with ExitStack() as stack:
         yield Client(attached, request.param, stack)
     owners.regain(PEER)
@@ -110,7 +115,7 @@ def client(attached: HostUnderTest, request: pytest.FixtureRequest) -> Iterator[
 
 def wait_out_timeouts(host: HostUnderTest) -> None:
     """The program measures a client's wait up to the heartbeat, so no real time has to pass."""
-    host.plane.maps.heartbeat(time.monotonic_ns() + 2 * HOUR_NS)
+    host.plane.maps.heartbeat(host.clock.now_ns + 2 * HOUR_NS)
 
 
 def stop_agent(host: HostUnderTest) -> None:
@@ -122,7 +127,7 @@ def exhaust(host: HostUnderTest, limit: int) -> None:
     maps = host.plane.maps
     intervals = tuple(HOUR_NS * (index == limit) for index in range(4))
     maps.publish(maps.config._replace(rate_interval_ns=intervals, rate_burst_ns=0))
-    full_at = time.monotonic_ns() + HOUR_NS
+    full_at = host.clock.now_ns + HOUR_NS
     maps.by_name["rate_limits"].update(limit.to_bytes(4, "little"), full_at.to_bytes(8, "little"))
 
 
@@ -186,7 +191,7 @@ def test_explain_predicts_the_verdict_in_each_state_of_the_owner(
     assert [client.empty("A"), client.data(), client.empty("R")] == verdicts
     assert client.recorded_resets() == ([(cause, PEER)] if cause else [])
     assert cause is None or cause.name.lower() in client.steps
-    time.sleep(CLAIM_DELAY_S)  # The rule for unclaimed datagrams uses the real clock.
+    client.host.clock.advance(CLAIM_DELAY_S)  # The rule for unclaimed datagrams reads the clock.
     client.datagram()
     client.data(seq=1 << 30)  # The client has reused its port.
     client.empty("S")
@@ -195,9 +200,10 @@ def test_explain_predicts_the_verdict_in_each_state_of_the_owner(
 def test_explain_shows_that_new_data_restarts_the_clients_timeout(client: Client) -> None:
     client.belongs_to_peer()
     unreachable(client.host.plane.owners, RESET_ON_RETRANSMIT)
+    flooded_at_ns = client.host.clock.now_ns
     assert client.data() == FLOODED
     # The timeout, which is half of the fixture's grace period, has just ended for that segment.
-    client.host.plane.maps.heartbeat(time.monotonic_ns() + HOUR_NS // 2)
+    client.host.plane.maps.heartbeat(flooded_at_ns + HOUR_NS // 2)
     assert (
         client.host.namespace.run(client.host.plane.queries.explain, client.frame()).ending
         == PASSED
@@ -225,7 +231,7 @@ def test_explain_reads_the_rate_limits_for_a_failed_owner(
 def test_explain_predicts_the_reset_of_an_unclaimed_session(client: Client) -> None:
     assert [client.data(), client.data()] == [FLOODED] * 2
     assert "searching" in client.steps
-    client.host.plane.maps.lost_clients.set_complete(time.monotonic_ns())
+    client.host.plane.maps.lost_clients.set_complete(client.host.clock.now_ns)
     assert [client.empty("A"), client.data()] == [FLOODED, UNOWNED_VERDICT]
     assert client.recorded_resets() == [(ResetCause.UNCLAIMED, UNOWNED)]
 

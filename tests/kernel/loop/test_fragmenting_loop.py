@@ -99,13 +99,16 @@ def test_split_datagrams_are_the_models_fragments_and_no_note_is_forged(flavour,
 
 def test_with_a_loop_each_golden_packet_leaves_in_its_fragments(link: Link) -> None:
     for row in fragmented_rows():
+        before = link.host.plane.reports.statistics()
         risen = send(link, row.frame)
         assert verdict_counts(risen) == {"fragmented": 1}, row.description
-        assert risen["fragments_sent"] == len(row.outputs)
         assert risen["handed_over"] == 1
         found = [link.far.receive_tunnelled(OWN_MAC) for _ in row.outputs[:1]]
         found += [receive_later(link) for _ in row.outputs[1:]]
         assert found == list(row.outputs), row.description
+        # The loop counts the verdict first, and then each fragment as it builds it.
+        sent = link.host.plane.reports.statistics().since(before)
+        assert sent["fragments_sent"] == len(row.outputs)
 
 
 def test_client_fragments_are_fragmented_again_and_stay_in_order(
@@ -136,14 +139,15 @@ def test_flood_and_each_copy_of_it_is_fragmented(link: Link) -> None:
     hosts = [PEER, SMALL_MTU_PEER, VLAN_PEER]
     link.host.namespace.run(link.host.plane.peers.set_flood_copies, hosts)
     try:
-        risen = send(link, frame)
-        assert verdict_counts(risen) == {"fragmented": 1}
-        assert (risen["flood_copies"], risen["fragments_sent"]) == (3, 8)
+        before = link.host.plane.reports.statistics()
+        assert verdict_counts(send(link, frame)) == {"fragmented": 1}
         routes = [FLOOD, *(ROUTES[host] for host in sorted(hosts))]
         for route in routes:
             inner = [receive_later(link)[INNER + 4 * bool(route.vlan) :] for _ in range(2)]
             ((whole, *_),) = defragment([IP(one) for one in inner])
             assert bytes(whole.payload) == frame[34:]
+        sent = link.host.plane.reports.statistics().since(before)
+        assert (sent["flood_copies"], sent["fragments_sent"]) == (3, 8)
     finally:
         link.host.namespace.run(link.host.plane.peers.set_flood_copies, [])
 
@@ -152,13 +156,14 @@ def test_flood_copy_is_fragmented_if_only_its_own_path_is_too_small(link: Link) 
     frame = bytes(ethernet() / ip(4, id=9) / tcp(State.ABSENT) / Raw(bytes(1450)))
     link.host.namespace.run(link.host.plane.peers.set_flood_copies, [SMALL_MTU_PEER])
     try:
-        risen = send(link, frame)
-        assert verdict_counts(risen) == {"miss_flooded": 1}
-        assert (risen["flood_copies"], risen["fragments_sent"]) == (1, 2)
+        before = link.host.plane.reports.statistics()
+        assert verdict_counts(send(link, frame)) == {"miss_flooded": 1}
         assert receive_later(link) == encapsulated(frame, FLOOD, 0x80)
         inner = [receive_later(link)[INNER:] for _ in range(2)]
         ((whole, *_),) = defragment([IP(one) for one in inner])
         assert bytes(whole.payload) == frame[34:]
+        sent = link.host.plane.reports.statistics().since(before)
+        assert (sent["flood_copies"], sent["fragments_sent"]) == (1, 2)
     finally:
         link.host.namespace.run(link.host.plane.peers.set_flood_copies, [])
 

@@ -20,7 +20,8 @@ BURST = 20
 
 @pytest.fixture(params=[WITH_LOOP, full("skb, with a loop")])
 def link(request: pytest.FixtureRequest) -> Iterator[JumboLink]:
-    with jumbo_link(request.param) as made:
+    # By the real clock, the XDP program bypasses a loop that has waited 10 ms for a CPU.
+    with jumbo_link(request.param, is_frozen=True) as made:
         yield made
 
 

@@ -107,9 +107,9 @@ def http_server(handler: type[Answer] = Answer, tls: ssl.SSLContext | None = Non
         thread.join()
 
 
-def failure(target: Target | None) -> str:
+def failure(target: Target | None, timeout_s: float = WAIT_TIMEOUT_S) -> str:
     assert target is not None
-    return str(asyncio.run(run_check(target, 0.5, 0))).removeprefix(f"{target}: ")
+    return str(asyncio.run(run_check(target, timeout_s, 0))).removeprefix(f"{target}: ")
 
 
 @pytest.mark.needs
@@ -172,8 +172,10 @@ def test_failed_check_reports_the_reason() -> None:
         assert failure(parse_url(f"{url}/503")) == "status 503"
         assert failure(parse_url(f"https://127.0.0.1:{port}/")).startswith("TLS")
         assert failure(Target("tcp", HERE, silent)) == "", "its kernel takes connections"
-        assert failure(parse_url(f"http://127.0.0.1:{silent}/")).endswith(" 0.5 s")
-    assert failure(Target("tcp", HERE, port)) == "connection refused"
+        assert failure(parse_url(f"http://127.0.0.1:{silent}/"), 0.5).endswith(" 0.5 s")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))  # No other process can listen on this port meanwhile.
+        assert failure(Target("tcp", HERE, closed.getsockname()[1])) == "connection refused"
 
 
 # ---- routes and checks together ----
@@ -371,6 +373,6 @@ def test_last_host_is_withdrawn_with_force(lone_agent: AgentHost) -> None:
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_check_that_times_out_resets_its_connection(scheme):
     with socket.create_server(("127.0.0.1", 0)) as proxy:
-        assert "no response" in failure(Target(scheme, HERE, proxy.getsockname()[1]))
+        assert "no response" in failure(Target(scheme, HERE, proxy.getsockname()[1]), 0.5)
         with proxy.accept()[0] as accepted, pytest.raises(ConnectionResetError):
             accepted.makefile("rb").read()

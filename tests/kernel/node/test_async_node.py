@@ -93,7 +93,12 @@ def test_event_loop_keeps_running_while_the_agent_is_busy(
     in_namespace(host, work)
 
 
-def test_wait_synced_times_out_and_can_be_awaited_again(host: AgentHost) -> None:
+def test_wait_synced_times_out_and_can_be_awaited_again(
+    host: AgentHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_join, run_once = threading.Event(), thread.Agent.run_once
+    monkeypatch.setattr(thread.Agent, "run_once", lambda one: may_join.wait(0.01) and run_once(one))
+
     async def work(node: Node) -> None:
         async with node as started:
             with pytest.raises(TimeoutError, match=r"within 0\.01 s"):
@@ -103,6 +108,7 @@ def test_wait_synced_times_out_and_can_be_awaited_again(host: AgentHost) -> None
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waiting
+            may_join.set()
             assert await started.wait_synced(WAIT_TIMEOUT_S)
 
     in_namespace(host, work)

@@ -103,9 +103,12 @@ def test_claim_that_is_not_renewed_in_time_is_released(two_nodes: tuple[Node, No
     for session in (QUIC6, fresh):  # The application renews these claims.
         one.release(session)
         one.claim(session)
+    wait_for(lambda: one.owner(QUIC4) is None, "the end of the idle one")
+    # A release and its renewal may travel in different batches. The marker follows them all.
+    one.claim(marker := Session.udp("203.0.113.9:51003", "198.51.100.1:443"))
+    wait_for(lambda: two.owner(marker) == 1, "the marker at the other host")
     for node in (one, two):
-        wait_for(lambda node=node: node.owner(QUIC4) is None, "the end of the idle one")
-        assert (node.owner(QUIC6), node.owner(fresh)) == (1, 1)
+        assert [node.owner(session) for session in (QUIC4, QUIC6, fresh)] == [None, 1, 1]
 
 
 def test_release_of_another_hosts_session_changes_nothing(two_nodes: tuple[Node, Node]) -> None:

@@ -124,7 +124,7 @@ def test_another_service_has_its_own_slot(host: HostUnderTest, pair: Pair) -> No
     with pair[0].run(listen, 4, TCP_ONLY_PORT), pair[1].run(socket.socket) as client:
         client.settimeout(WAIT_TIMEOUT_S)
         client.connect((str(VIPS[4]), TCP_ONLY_PORT))
-        (opened,) = host.socket_events()
+        (opened,) = wait_for(host.socket_events, "the last ACK of the handshake")
     assert (opened.kind, opened.slot) == ("OPEN", 4)
 
 

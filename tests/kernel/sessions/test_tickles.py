@@ -23,7 +23,7 @@ from pyxdp_gossip.netlink.socket_buffers import set_buffers
 from pyxdp_gossip.session import Service
 from tests.kernel.live_connection import numbers, set_initial_sequence_number
 from tests.kernel.namespaces import Namespace, connect
-from tests.waiting import wait_for
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 # Each connection has random sequence numbers, so a tickle that suits only half of them fails the
 # test.
@@ -137,7 +137,7 @@ def test_each_idle_client_replies_to_a_tickle(
         keys = records = b""
         expected: set[int] = set()
         for _ in range(CONNECTIONS):
-            client = clients.run(socket.create_connection, (vip, PORT), 5)
+            client = clients.run(socket.create_connection, (vip, PORT), WAIT_TIMEOUT_S)
             accepted, (address, port, *_) = listener.accept()
             stack.enter_context(client), stack.enter_context(accepted)
             accepted.sendall(b"x" * 100)
@@ -230,7 +230,7 @@ def test_client_accepts_a_reset_built_from_its_own_numbers(
     clients, _, server = spaces
     vip = listener.getsockname()[0]
     with (
-        clients.run(socket.create_connection, (vip, PORT), 5) as client,
+        clients.run(socket.create_connection, (vip, PORT), WAIT_TIMEOUT_S) as client,
         listener.accept()[0] as accepted,
         server.run(ClientPackets) as packets,
     ):

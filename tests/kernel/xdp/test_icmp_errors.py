@@ -143,10 +143,10 @@ def test_error_causes_no_event_for_the_agent(host: HostUnderTest, live: Connecti
 
 def test_flooded_error_counts_against_the_rate_limit_for_new_flows(pair: Pair) -> None:
     changes = {"flood_rate_pps": 1_000_000, "flood_new_rate_pps": 1}
-    with host_under_test(pair[0], **changes) as host:
+    with host_under_test(pair[0], is_frozen=True, **changes) as host:
         host.set_flood()
         frame = bytes(ethernet() / icmp_error(4, next(_ports)))
         found = [one.ending for one in host.run_all([frame] * 50)]
         assert found[0] == "icmp_flooded"
         assert set(found) == {"icmp_flooded", "icmp_dropped"}
-        assert "icmp_dropped" in found[-2:]  # One of them may get a new token.
+        assert found[-2:] == ["icmp_dropped"] * 2

@@ -42,7 +42,7 @@ def host(pair: Pair) -> Iterator[HostUnderTest]:
     """Yields a data path whose program was loaded as on a locked-down kernel."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(libbpf, "may_read_kernel", lambda: False)
-        with host_under_test(pair[0]) as made:
+        with host_under_test(pair[0], is_frozen=True) as made:
             made.set_flood()
             yield made
 

@@ -84,7 +84,7 @@ def test_control_server_replies_without_free_descriptors(control: Path) -> None:
         with suppress(OSError):
             while True:
                 files.callback(os.close, os.open(os.devnull, os.O_RDONLY))
-        asking.settimeout(5)
+        asking.settimeout(WAIT_TIMEOUT_S)
         asking.connect(str(control))
         asking.sendall(b'{"do": "status"}\n')
         assert asking.recv(100) == b'{"answer": 1}\n'
