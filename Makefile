@@ -397,7 +397,9 @@ docs: setup
 	$(BIN)/python -W error -m pdoc --docformat google -t docs/reference -o $(API) \
 		pyxdp_gossip '!pyxdp_gossip.' pyxdp_gossip.gossip '!pyxdp_gossip.gossip.'
 
+# The tests run as root, so a user needs sudo to remove the folders that they have created.
+PRODUCTS = build dist bench/build $(VENV) *.egg-info .*_cache .hypothesis .benchmarks
 ## Remove the virtual environment, the downloads and all build products.
 clean:
-	rm -rf build dist bench/build $(VENV) *.egg-info
+	rm -rf $(PRODUCTS) 2> /dev/null || $$(sh packages/sudo.sh) rm -rf $(PRODUCTS)
 	find pyxdp_gossip \( -name '*.so' -o -name '*.c' -o -name '*.o' \) -delete

@@ -25,8 +25,9 @@ metadata:
 
 def render() -> str:
     """Returns the manifest."""
-    words = f"template pyxdp-gossip {CHART} -n pyxdp-gossip --set image={PLACEHOLDER}"
-    lines = subprocess.check_output([BIN / "helm", *words.split()], text=True).splitlines(True)
+    words = f"template pyxdp-gossip -n pyxdp-gossip --set image={PLACEHOLDER}"
+    text = subprocess.check_output([BIN / "helm", *words.split(), CHART], text=True)
+    lines = text.splitlines(keepends=True)
     return HEAD + "".join(one for one in lines if "managed-by: Helm" not in one)
 
 
