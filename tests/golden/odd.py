@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
+from functools import cache
 from typing import Any, Final
 
 from scapy.layers.inet import ICMP, IP, TCP, UDP
@@ -330,6 +331,7 @@ def rare_rows() -> Iterator[Golden]:
     yield to_owner("a SYN-ACK on another service's session", other_slot, "stray_forwarded", PEER)
 
 
+@cache
 def unusual_rows() -> tuple[Golden, ...]:
     """Returns this module's rows of packets without a tunnel header."""
     return (
@@ -400,6 +402,7 @@ def inner_fragment_rows() -> Iterator[Golden]:
         yield row(f"{name} tiny first fragment", tunnelled(tiny), "tunnel_malformed")
 
 
+@cache
 def unusual_tunnel_rows() -> tuple[Golden, ...]:
     """Returns this module's rows of packets with a tunnel header."""
     return (*inner_error_rows(), *inner_fragment_rows())

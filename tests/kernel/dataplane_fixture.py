@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import itertools
+import mmap
 import os
 import socket
 import struct
@@ -11,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass, fields, replace
+from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Any, Final
@@ -179,10 +181,10 @@ class HostUnderTest:
             self.forget_fragments()
         if not self.remembers_segments:
             self.forget_segments()
-        before = self.plane.reports.statistics()
+        before = self.plane.reports.totals()
         result = self._run_program(frame)
-        risen = self.plane.reports.statistics().since(before)
-        verdicts = [name for name in VERDICTS for _ in range(risen[name])]
+        after = self.plane.reports.totals()
+        verdicts = [name for name in VERDICTS for _ in range(after[name] - before[name])]
         if self.plane.mode and len(verdicts) > 1:  # An attached program also counts real frames.
             verdicts = [name for name in verdicts if VERDICTS[name] == result.action]
             verdicts = [name for name in verdicts if name not in LINK_CHATTER] or verdicts[:1]
@@ -211,8 +213,12 @@ class HostUnderTest:
 
     def forget_segments(self) -> None:
         """Clears the cache of forwarded segments, so that a repeated frame is no retransmission."""
-        with self.plane.maps.by_name["retransmits"].memory() as cache:
-            cache[:] = bytes(len(cache))
+        self._segments[:] = bytes(len(self._segments))
+
+    @cached_property
+    def _segments(self) -> mmap.mmap:
+        """The cache stays mapped, because its page faults would cost more than a frame's run."""
+        return self.plane.maps.by_name["retransmits"].memory()
 
     def _empty(self, name: str) -> None:
         cache = self.plane.maps.by_name[name]
@@ -339,7 +345,7 @@ def settings(suffix: str) -> DataplaneSettings:
                 "pins": pins,
                 "silence_s": 3600,
             },
-            "table": {"sessions_v4": 1000, "sessions_v6": 1000},
+            "table": {"sessions_v4": 1000, "sessions_v6": 1000, "clients_udp": 4096},
             "quic": [{}],  # This placeholder is replaced with the golden layouts below.
         },
     )

@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Generator
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -51,7 +52,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _guest_of(item: pytest.Item) -> Path | None:
-    return next((folder for folder in GUEST_SUITES if folder in item.path.parents), None)
+    return _guest_of_file(item.path)
+
+
+@cache
+def _guest_of_file(path: Path) -> Path | None:
+    return next((folder for folder in GUEST_SUITES if folder in path.parents), None)
 
 
 def _choice() -> str:
