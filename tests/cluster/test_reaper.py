@@ -14,6 +14,8 @@ from pyxdp_gossip.popbox.namespaces import NETNS_ROOT
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 WORKER = """
 import pathlib, sys
 from tests.cluster.cluster import Cluster

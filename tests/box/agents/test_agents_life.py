@@ -24,6 +24,8 @@ from tests.box.traffic import Connection, session_of, start_storm
 from tests.kernel.tc_programs import tc_programs
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 STORM_PACKETS = 150_000
 STORM_RATE_LIMIT_PPS = 500
 SHORT_LINGER = """

@@ -84,6 +84,7 @@ def host_of(client, number):
     return int(wait_for(exchange, "a reply")[1])
 
 
+@pytest.mark.slow
 def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, key_file):
     box, page = make_box(hosts=2, proxy="none"), "docs/python-udp.md"
     servers = [start_program(box, host, key_file, page, page) for host in box.host_ids]
@@ -111,6 +112,7 @@ def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, ke
         assert "Warning" not in server.log.read_text(), "a fallback to the ordinary socket warns"
 
 
+@pytest.mark.slow
 def test_node_example_prints_its_events(make_box, key_file):
     box = make_box(hosts=2, proxy="none")
     program = start_program(box, 1, key_file, "docs/python-node.md", "README.md")

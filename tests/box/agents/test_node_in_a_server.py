@@ -13,6 +13,8 @@ from pyxdp_gossip.popbox import agents, names
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
+pytestmark = pytest.mark.slow
+
 CLIENTS = 8
 # The server replies with its host's id. On SIGUSR1 it runs its second argument.
 SERVER = """
@@ -138,7 +140,6 @@ def test_deployment_without_on_stop_detaches_and_warns(make_box, connect):
     assert set(map(reply_to, clients)) == {"reset"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cause", "reason"),
     [("del node", "last reference"), ("os.setuid(65534)", "Error: "), ("", "address")],
@@ -179,7 +180,6 @@ def test_gevent_is_pointed_to_remote_node(make_box, patched):
     assert "RemoteNode" in error
 
 
-@pytest.mark.slow
 def test_starved_node_names_the_gil_and_finds_a_dead_host(make_box, connect):
     box = make_box(hosts=3, proxy="none")
     servers = serve(box, on_signal=BUSY)

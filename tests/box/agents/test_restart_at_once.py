@@ -18,6 +18,8 @@ from tests.box.traffic import Connection
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 UNIT = (ROOT / "examples/systemd/pyxdp-gossip.service").read_text()
 SIGNALS = {key: Signals[name] for key, name in re.findall(r"(?m)^(\w+)=(SIG\w+)", UNIT)}
 STOP, RESTART = SIGNALS["KillSignal"], SIGNALS["RestartKillSignal"]
@@ -58,7 +60,6 @@ def test_restart_of_all_agents_keeps_the_ready_files(make_box, fetch):
     wait_for(lambda: not announced(box), "the removal of the ready files")
 
 
-@pytest.mark.slow
 def test_restart_right_after_a_drain_leaves_no_ready_file(make_box):
     box = make_box(hosts=2)
     box.start_agents(settings=init_settings())
@@ -67,7 +68,6 @@ def test_restart_right_after_a_drain_leaves_no_ready_file(make_box):
     assert announced(box) == [2]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("typo", ["handoff", "hand off"])
 def test_restart_with_a_typo_keeps_the_pop_and_its_commands(make_box, fetch, typo):
     box = make_box(hosts=2)

@@ -17,6 +17,8 @@ from tests.box.lab import LabBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 OBSERVE = {"dataplane": {"forward": "observe"}}
 CONNECTIONS = 40
 FEW = 5

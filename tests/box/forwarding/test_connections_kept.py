@@ -13,8 +13,6 @@ from tests.box.kept import MakeBox
 from tests.box.lab import LabBox
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
-
 FIRST_PORT = 20000  # This is below the kernel's ephemeral port range.
 
 

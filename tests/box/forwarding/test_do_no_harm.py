@@ -13,10 +13,9 @@ from tests.box.situations.catalogue.index import SITUATIONS
 from tests.box.situations.runner.judge import harm
 from tests.box.situations.runner.stage import play
 
-pytestmark = pytest.mark.usefixtures("no_box")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_box")]
 
 
-@pytest.mark.slow
 def test_idle_clients_survive_an_outage_of_their_host() -> None:
     situation = SITUATIONS["link down for 5 s, withdrawn"]
     without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)

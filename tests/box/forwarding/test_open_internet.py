@@ -31,6 +31,8 @@ from tests.box.traffic import (
 from tests.kernel.cases import full
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
+pytestmark = pytest.mark.slow
+
 CLIENTS = 12
 PORTS = range(15_000, 15_000 + CLIENTS)
 FIREWALL = """nft -f - <<END
@@ -79,7 +81,6 @@ def served_by(host: int, box: LabBox, stack: ExitStack, family: int = 4) -> list
     return made
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rules", [FIREWALL, full(DNAT, name="DNAT")], ids=["firewall", None])
 def test_ack_scan_does_not_switch_forwarding_off(
     make_box: MakeBox, stack: ExitStack, rules: str
@@ -138,7 +139,6 @@ def test_clients_of_a_stopped_proxy_reconnect_from_the_same_ports(
         assert pop.count(1, "syn_returned") >= CLIENTS
 
 
-@pytest.mark.slow
 @with_and_without_agents
 @pytest.mark.parametrize("vip", [NO_VIP, full("", name="local VIP")], ids=["VIP not local", None])
 def test_connections_behind_nat_survive_a_conntrack_flush(
@@ -188,7 +188,6 @@ def test_host_without_its_vip_gives_up_its_sessions_until_the_vip_returns(
     assert idle.ask() == 1
 
 
-@pytest.mark.slow
 def test_last_ack_of_a_download_without_an_owner_causes_a_reset(
     make_box: MakeBox, stack: ExitStack
 ) -> None:

@@ -22,6 +22,8 @@ from tests.box.pop import AGENTS, RunningPop
 from tests.box.quic_client import NoReplyError, QuicClient, dialer
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 PORT = 4433
 HOSTS = 3
 REPLY_TIMEOUT_S = 3.0  # This is many times aioquic's first probe timeouts.

@@ -10,6 +10,8 @@ from pyxdp_gossip.popbox import names
 from tests.box.hand_off.pop import CHECKED, Pop
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 CHECKER = """
 import socket, sys, time
 while True:
@@ -59,7 +61,6 @@ def test_drain_without_the_key_admits_that_connections_still_arrive(make_box):
         assert clients.finish().served_by["1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("hand_off", [True, False])
 def test_health_checks_of_the_vip_do_not_keep_a_drain_waiting(make_box, hand_off):
     pop = Pop(make_box(hosts=2))

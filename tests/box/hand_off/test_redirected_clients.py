@@ -3,10 +3,14 @@
 
 import socket
 
+import pytest
+
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+pytestmark = pytest.mark.slow
 
 PAGE_PORT = 8099
 RULE = f"""nft 'add table ip page

@@ -20,6 +20,8 @@ from tests.kernel.tc_programs import requires_tcx, tc_programs
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 PIDFD_GETFD = 438
 LEVELS = (socket.SOL_SOCKET, socket.IPPROTO_IP, socket.IPPROTO_IPV6, socket.IPPROTO_TCP)
 OPTIONS = set(product(LEVELS, range(1, 100))) - {(socket.IPPROTO_TCP, 24)}  # TCP_TIMESTAMP

@@ -14,6 +14,8 @@ from pyxdp_gossip.popbox import Box, names
 from tests.box.http3.pop import is_bound
 from tests.box.kept import MakeBox
 
+pytestmark = pytest.mark.slow
+
 HOSTS = 3
 DNS: Final = {"vip": names.VIP4, "port": 53, "protocol": "udp"}
 # An agent can be ready before it has met each peer, and logs `ready` after it has made the file.

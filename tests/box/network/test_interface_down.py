@@ -3,11 +3,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from pyxdp_gossip.popbox import Box, names
 from pyxdp_gossip.popbox.crowd import Crowd
 from tests.box.kept import SETTINGS, KeepPop
 from tests.box.pop import assert_nothing_broke, change_hops, nothing_misdelivered
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 VICTIM = 2
 

@@ -3,12 +3,16 @@
 
 from __future__ import annotations
 
+import pytest
+
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
 from tests.box.kept import MakeBox
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.traffic import lost
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 # The tunnel packets that contain a request for an echo by the loop: after the outer UDP header come
 # 16 bytes of GUE, 28 of inner IP and UDP headers, 16 of GUE, and 4 with the largest size.

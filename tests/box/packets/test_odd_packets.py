@@ -20,6 +20,8 @@ from tests.box.sockets import VIPS
 from tests.box.static_host import services
 from tests.box.traffic import Connection, session_of
 
+pytestmark = pytest.mark.slow
+
 OWNER, OTHER = 1, 2
 DATAGRAM_BYTES = 4000  # This makes three fragments at the client's MTU of 1500.
 LATER_FRAGMENTS = 2

@@ -9,12 +9,16 @@ import struct
 from functools import partial
 from typing import Final
 
+import pytest
+
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.families import ipv6_first
 from tests.box.kept import KeepPop
 from tests.box.sockets import FAMILIES, VIPS
 from tests.model.formats import checksum
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
+
+pytestmark = pytest.mark.slow
 
 PROTOCOL: Final = {4: socket.IPPROTO_ICMP, 6: socket.IPPROTO_ICMPV6}
 REQUEST: Final = {4: 8, 6: 128}

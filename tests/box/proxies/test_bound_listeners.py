@@ -12,6 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.agents import init_settings
 from pyxdp_gossip.popbox.namespaces import inside
@@ -22,6 +24,8 @@ from tests.box.pop import AGENTS, RunningPop
 from tests.box.proxies.listener import MACVLAN
 from tests.box.traffic import Connection, session_of
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 SERVER: Final = str(Path(__file__).with_name("listener.py"))
 OWNER, OTHER = 1, 2

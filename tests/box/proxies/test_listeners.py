@@ -27,6 +27,8 @@ from tests.box.traffic import Connection, RawClient, hide_raw_ports, new_port, s
 from tests.kernel.cases import full
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 SERVER: Final = str(Path(__file__).with_name("listener.py"))
 HOSTS: Final = (1, 2)
 NEW_CONNECTIONS: Final = 6

@@ -10,6 +10,8 @@ from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
 from tests.waiting import WAIT_TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 SECOND_PORT = 8000
 RULE = f"""nft 'add table ip t; add chain ip t n {{ type nat hook prerouting priority dstnat; }}
     add rule ip t n tcp dport {SECOND_PORT} dnat to :80'"""

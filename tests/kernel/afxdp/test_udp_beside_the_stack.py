@@ -24,6 +24,8 @@ from tests.kernel.xsk_link import FAR
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools import needs
 
+pytestmark = pytest.mark.slow
+
 PORT = 7
 
 

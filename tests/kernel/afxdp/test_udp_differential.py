@@ -19,6 +19,8 @@ from tests.kernel.afxdp.udp_endpoint import Endpoint
 from tests.kernel.xsk_link import FAR
 from tests.waiting import WAIT_TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 PORT, CONTROL_PORT = 7, 8
 REPEATS = 6  # The first replies to a client go through the stack.
 with_one_link = settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)

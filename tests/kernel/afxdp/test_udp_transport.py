@@ -21,6 +21,8 @@ from tests.kernel.afxdp import udp_link as net
 from tests.kernel.xsk_link import FAR, make_pair
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
+pytestmark = pytest.mark.slow
+
 PORT = 7
 SO_RCVBUFFORCE = 33
 LOCAL = net.SERVER[4], PORT

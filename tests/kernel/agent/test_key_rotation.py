@@ -15,6 +15,8 @@ from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.nodes import Pair
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 hosts = nodes.hosts
 
 OLD = f"1 {base64.b64encode(bytes(range(32))).decode()}\n"

@@ -3,9 +3,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.kernel import nodes
 from tests.kernel.agent_settings import status
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 hosts = nodes.hosts
 BY_FILE = {"group": None, "port": 7946, "members_file": "members"}

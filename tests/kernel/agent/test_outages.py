@@ -23,6 +23,8 @@ from tests.kernel.commands import run_command, start_command
 from tests.kernel.namespaces import command
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def run_folder(lone_agent: AgentHost) -> Iterator[AgentHost]:

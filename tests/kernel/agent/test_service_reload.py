@@ -15,6 +15,8 @@ from pyxdp_gossip.forward.forwarder import unpack_services
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.agent_settings import NEW, configure
 
+pytestmark = pytest.mark.slow
+
 OLD = {"vip": "198.51.100.1", "port": 80, "protocol": "tcp"}
 
 

@@ -6,10 +6,14 @@ from __future__ import annotations
 import signal
 from collections.abc import Callable
 
+import pytest
+
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.host_commands import lines
 from tests.kernel.namespaces import Namespace, connect
 from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
 
 ROUTED = "the VIP is routed out through c0 (`ip route get 198.51.100.1`)"
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
+import pytest
+
 from pyxdp_gossip.config.key_file import Key
 from pyxdp_gossip.gossip.sealing import Envelope
 from pyxdp_gossip.gossip.wire.codec import encode_message
@@ -16,6 +18,8 @@ from pyxdp_gossip.gossip.wire.header import DatagramType, decode_header
 from pyxdp_gossip.gossip.wire.messages import Duplicate
 from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.namespaces import Namespace
+
+pytestmark = pytest.mark.slow
 
 KEY: Final = Key(1, bytes(range(32)))  # This is the default key of `agent_host`.
 OTHER: Final = "10.8.0.99"

@@ -24,6 +24,8 @@ from tests.kernel.dataplane_fixture import OUTSIDE, opened, successor
 from tests.kernel.jumbo_link import JumboLink, jumbo_link
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 STRAY = bytes(ethernet() / ip(4) / tcp(State.OTHER))
 
 

@@ -11,6 +11,8 @@ from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.commands import run_command
 from tests.kernel.host_commands import lines
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("old", "new"), [("auto", "skb"), ("skb", "native")])
 def test_kept_mode_is_reported_until_the_agent_has_left(

@@ -35,6 +35,8 @@ from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools.needs import MissingError
 from tools.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 # NAPI threads are found by their port's name, so parallel workers need different names.
 A, B = f"a{os.getpid()}", f"b{os.getpid()}"
 QUICK = rounds.Effort(rounds=1, window_s=0.05, sessions=1 << 12, timeout_s=WAIT_TIMEOUT_S)
@@ -159,7 +161,6 @@ def test_busy_channels_name_irdma_and_ports_are_restored(server: Namespace, wrap
     assert settings_of(server) == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("cpu", "channels"), [(3, 4), (2, 3), (4, 1)])
 def test_sender_gets_the_queue_of_its_cpu_or_uses_af_xdp(
     server: Namespace, monkeypatch: pytest.MonkeyPatch, cpu: int, channels: int
@@ -237,7 +238,6 @@ def test_ports_without_a_cable_get_only_probes_and_are_restored(server: Namespac
     assert stale_resources(process.pid) == []
 
 
-@pytest.mark.slow
 def test_each_forwarder_is_measured_and_checked(server: Namespace, tmp_path: Path) -> None:
     before, path = settings_of(server), tmp_path / "nic.json"
     process = start(server, QUICK, A, B, "--json", str(path))
@@ -256,7 +256,6 @@ def test_each_forwarder_is_measured_and_checked(server: Namespace, tmp_path: Pat
     assert stale_resources(process.pid) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL], ids=str)
 def test_ports_are_restored_after_a_signal_under_load(server: Namespace, how: int) -> None:
     before = settings_of(server)

@@ -19,6 +19,8 @@ from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.commands import run_command
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 hosts = nodes.hosts
 
 

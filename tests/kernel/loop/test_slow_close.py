@@ -11,6 +11,8 @@ from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
 from tests.kernel.agent_host import DEVICE
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("cause", ["MTU", "borrower", "interface"])
 def test_agent_gossips_while_its_sockets_close(lone_agent, monkeypatch, cause):

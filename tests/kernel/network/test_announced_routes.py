@@ -32,6 +32,8 @@ from tests.kernel.commands import run_command
 from tests.kernel.namespaces import Namespace
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 TABLE = 7946
 HERE = ip_address("127.0.0.1")
 VIPS = (ip_address("198.51.100.1"), ip_address("2001:db8:100::1"))

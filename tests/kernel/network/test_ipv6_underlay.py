@@ -16,6 +16,8 @@ from tests.kernel.commands import run_command
 from tests.kernel.nodes import Pair, hosts
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["hosts"]
 
 

@@ -18,6 +18,8 @@ from tests.kernel.commands import run_command, start_command
 from tests.kernel.nodes import QUIC4, QUIC6
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 host, hosts = nodes.host, nodes.hosts
 MANY = [xg.Session.udp(f"203.0.113.10:{port}", "198.51.100.1:443") for port in range(1, 2001)]
 
@@ -72,7 +74,6 @@ def work(claims: xg.Node | xg.RemoteClaims) -> None:
         claims.claim("203.0.113.9:1 -> 198.51.100.1:80")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("inherits_the_node", [True, False])
 def test_worker_claims_and_releases_sessions(hosts: nodes.Pair, inherits_the_node: bool) -> None:
     with nodes.both(hosts) as (node, other):

@@ -138,6 +138,7 @@ def test_echo_answers_an_ordinary_sockets_udp_packet(pair: Pair) -> None:
             assert client.recv(64) == b"hello"
 
 
+@pytest.mark.slow
 def test_proxy_answers_each_packet_and_keeps_each_client(hosts: nodes.Pair) -> None:
     serve_through_proxy(hosts)
 

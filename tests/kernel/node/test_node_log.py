@@ -14,6 +14,8 @@ from tests.kernel import nodes
 from tests.kernel.agent_host import AgentHost
 from tests.kernel.cases import full
 
+pytestmark = pytest.mark.slow
+
 hosts = nodes.hosts
 host = nodes.host
 

@@ -37,6 +37,8 @@ from tests.kernel.sessions.conntrack_table import flush_conntrack
 from tests.model.data_path import Entry
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 CONTAINER = "172.17.0.2"
 RULES = (
     "add table ip published",

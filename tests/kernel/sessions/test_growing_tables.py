@@ -30,6 +30,8 @@ from tests.kernel.dataplane_fixture import (
 from tests.kernel.namespaces import Namespace, command
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 SERVICES = settings("").services
 SESSIONS = settings("").sessions_max[4]
 PORTS = range(10_000, 10_000 + SESSIONS * 9 // 10)  # These sessions are enough to start a growth.

@@ -33,6 +33,8 @@ from tests.model.data_path import Entry
 from tests.waiting import wait_for
 from tools.needs import require_linux
 
+pytestmark = pytest.mark.slow
+
 SECOND_PORT, CLIENT_PORT = 8000, 20000
 
 

@@ -30,6 +30,7 @@ def backoff(live: Connection) -> int:
     return live.client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)[BACKOFF]
 
 
+@pytest.mark.slow
 def test_client_retransmits_at_once_when_its_backoff_is_reverted(pair: Pair, family: int) -> None:
     inside = pair[0]
     with connected(pair, family, next(_ports)) as live, inside.run(ClientPackets) as packets:

@@ -21,6 +21,8 @@ from tests.kernel.cases import IPV4_SUFFICES, IPV6_SUFFICES, full
 from tests.kernel.dataplane_fixture import LINK_MTU, OUTSIDE, Pair, host_under_test
 from tests.kernel.live_connection import WAIT_TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 HEADERS: Final = {4: 40, 6: 60}  # The bytes of the IP and TCP headers.
 OVERHEAD: Final = 44
 FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}

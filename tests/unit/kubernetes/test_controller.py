@@ -444,6 +444,7 @@ def test_label_and_lease_follow_the_agent(api: FakeApi, start: Start) -> None:
         ("deselected with the only pod", True, True),
     ],
 )
+@pytest.mark.slow
 def test_agent_leaves_only_if_no_pod_will_follow(
     api: FakeApi, start: Start, monkeypatch, event: str, leaves: bool, keeps_label: bool
 ) -> None:
