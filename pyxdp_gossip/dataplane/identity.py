@@ -24,7 +24,6 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.host import AUTO_ID, HOST_ID_MAX
 from pyxdp_gossip.config.text_file import read_text
-from pyxdp_gossip.dataplane.programs import link_pins
 from pyxdp_gossip.descriptors.folders import make_folder
 from pyxdp_gossip.errors import ConfigError, HostError
 from pyxdp_gossip.netlink.interfaces import addresses_of, is_ethernet, is_tunnel
@@ -91,6 +90,9 @@ def _best_first(config: Config, names: list[str]) -> list[str]:
     """
     if len(names) < 2:
         return names
+    # The offline commands import this module, and must work without libxdp.
+    from pyxdp_gossip.dataplane.programs import link_pins
+
     attached = link_pins.interface_indexes(config.dataplane.pins)
 
     def rank(name: str) -> tuple[int, bool, bool]:
