@@ -113,7 +113,7 @@ def connect():
 
 @pytest.mark.parametrize(
     "main",
-    [WITH, *(pytest.param(one, marks=pytest.mark.slow) for one in (ASYNC_WITH, NO_STOP))],
+    [WITH, ASYNC_WITH, NO_STOP],
     ids=["with", "async with", "exit"],
 )
 def test_deployment_with_on_stop_stay_keeps_other_hosts_clients(make_box, connect, main):

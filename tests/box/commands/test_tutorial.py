@@ -76,7 +76,7 @@ def shell():
         one.kill()
 
 
-@pytest.mark.parametrize("has_firewall", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("has_firewall", [False, True])
 def test_tutorial_prints_what_its_page_shows(shell, tmp_path, has_firewall):
     _, *typed, (leave, _) = steps()
     if has_firewall:

@@ -63,7 +63,7 @@ def state_of(box):
 
 
 @requires_tcx
-@pytest.mark.parametrize("mode", [None, pytest.param("skb", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", [None, "skb"])
 def test_host_is_as_before_after_detach(make_box, mode):
     box = make_box(hosts=2, proxy="none", mtu=1500)
     box.set_next_hops([1])

@@ -285,9 +285,11 @@ def test_replies_take_no_client_from_a_live_owner(answering: Answering) -> None:
 
 
 @pytest.mark.parametrize("is_reset", [True, False], ids=["stateless resets", "an old connection"])
+@pytest.mark.parametrize("id_len", [0, len(SERVER_ID)], ids=["no handshake yet", "after one"])
 def test_short_replies_make_a_session_only_if_they_repeat_an_id(
-    answering: Answering, is_reset: bool
+    answering: Answering, is_reset: bool, id_len: int
 ) -> None:
+    answering.reset(id_len)
     port, source = answering.new_client(), random.Random(9000)
     for pause_s in (CONFIRM_AFTER_S, 0, 0, 0):
         answering.answer(short(source.randbytes(8) if is_reset else CLIENT_ID), port)

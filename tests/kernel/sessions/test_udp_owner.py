@@ -30,7 +30,6 @@ from tests.kernel.plain_sockets import bound
 from tests.kernel.sessions.conntrack_table import flush_conntrack
 from tests.kernel.udp_host import (
     CLIENT_ID,
-    CONFIRM_AFTER_S,
     ID_INTERVAL_S,
     SERVER_ID,
     SLOT,
@@ -346,15 +345,3 @@ def test_previous_owner_takes_only_an_id_that_it_knows(answering: Answering) -> 
     verdict = answering.run(tunnelled(unknown.payload, mark=UNKNOWN_ID_MARK))
     assert verdict.frame == encapsulated(bytes(unknown), ROUTES[PEER], UNKNOWN_ID_MARK | HOP_MARK)
     assert not answering.has_id(SERVER_ID[::-1])
-
-
-@pytest.mark.parametrize("id_len", [0, len(SERVER_ID)], ids=["no handshake yet", "after one"])
-@pytest.mark.parametrize("are_resets", [True, False], ids=["resets", "packets of a connection"])
-def test_stateless_resets_claim_no_session(answering, id_len, are_resets):
-    answering.reset(id_len)
-    port = answering.new_client()
-    for number in range(3):
-        answering.arrives(short(SERVER_ID), port)
-        answering.answer(short(bytes([number * are_resets]) * 8), port)
-        answering.clock.advance(CONFIRM_AFTER_S)
-    assert set(answering.claims()) == (set() if are_resets else {port})
