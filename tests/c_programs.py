@@ -34,6 +34,7 @@ OPTIMIZED: Final = (
 TABLE: Final = (
     "table/session_table.c", "table/session_cuckoo.c", "table/session_burst.c",
     "table/session_write_fast.c", "table/session_growth.c", "table/session_scan.c",
+    "table/session_idle.c",
 )  # fmt: skip
 FORWARD: Final = (*TABLE, "forward/forward.c")
 CODEC: Final = (

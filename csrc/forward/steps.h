@@ -65,6 +65,7 @@
 	X(no_flags)		/* A TCP segment has none of SYN, ACK and RST; final step */ \
 	X(flooded_syn)		/* The packet is a SYN, which a flood never delivers;
 				 * final step */ \
+	X(syn_for_program)	/* The packet is a SYN, and all SYNs are passed; final step */ \
 	X(opens)		/* The packet is a SYN. */ \
 	X(segment)		/* The packet is any other TCP segment. */ \
 	X(datagram)		/* The packet is a UDP datagram. */ \

@@ -3,7 +3,7 @@
  * Defines the lock-free read protocol of the session table, a cuckoo hash table with one writer and
  * many readers.
  *
- * Readers never block and never write shared memory. A reader follows these steps:
+ * A lookup never blocks and never writes shared memory. A reader follows these steps:
  *
  *   1. Hash the key with the header's hash_key, and compute both buckets and the check bits.
  *   2. Load header.moves (acquire).

@@ -65,6 +65,7 @@ struct xg_owner_state {
  * still arrive. A full table may evict such an entry. */
 #define XG_META_LINGER 0x01
 #define XG_META_DISPLACED 0x02	/* The entry is in its second bucket. */
+/* The flag 0x04 is taken by table/session_idle.h, and occurs in no BPF map. */
 /* The mask of a bucket's overflow count: the number of entries that have this bucket as their first
  * bucket, but are stored in their second. The count is kept in the flags of the bucket's first
  * slot, even if that slot is free. It saturates at 15. */

@@ -6,6 +6,7 @@
  * checks the move counter once per burst instead of once per session.
  */
 #include "table/session_burst.h"
+#include "table/session_idle.h"
 #include "table/session_slots.h"
 
 #include <errno.h>
@@ -136,6 +137,7 @@ find_again(const struct xg_session_table *t, struct xg_burst_plan *plan, int key
 			key[word] = first->words[word][i];
 		if (!plan->metas[i])
 			plan->metas[i] = xg_session_find_one(t, key, plan->hashes[i]);
+		plan->any_meta |= plan->metas[i];
 	}
 }
 
@@ -231,6 +233,22 @@ void xg_session_table_plan(const struct xg_session_table *t, const void *keys, u
 	plan_by(t, preferred, keys, count, plan);
 }
 
+/* Completes a plan, and returns the table that has supplied its results. If a growth has replaced
+ * the table meanwhile, the look-up may have read zeros, and is repeated in the successor. */
+static const struct xg_session_table *find_by(const struct xg_session_table *t,
+					      enum xg_burst_isa isa, const void *keys,
+					      unsigned int count, struct xg_burst_plan *plan)
+{
+	const struct xg_session_table *next = t;
+
+	do {
+		t = next;
+		plan_by(t, isa, keys, count, plan);
+		(t->key_words == 1 ? steps_of[isa].finish4 : steps_of[isa].finish6)(t, plan);
+	} while ((next = __atomic_load_n(&t->replaced_by, __ATOMIC_ACQUIRE)));
+	return t;
+}
+
 int xg_session_table_find_burst_by(const struct xg_session_table *t, enum xg_burst_isa isa,
 				   const void *keys, unsigned int count, __u64 *metas)
 {
@@ -240,8 +258,7 @@ int xg_session_table_find_burst_by(const struct xg_session_table *t, enum xg_bur
 		return -EINVAL;
 	if (isa > widest)
 		return -EOPNOTSUPP;
-	plan_by(t, isa, keys, count, &plan);
-	(t->key_words == 1 ? steps_of[isa].finish4 : steps_of[isa].finish6)(t, &plan);
+	find_by(t, isa, keys, count, &plan);
 	memcpy(metas, plan.metas, count * sizeof(*metas));
 	return 0;
 }
@@ -250,4 +267,18 @@ int xg_session_table_find_burst(const struct xg_session_table *t, const void *ke
 				unsigned int count, __u64 *metas)
 {
 	return xg_session_table_find_burst_by(t, preferred, keys, count, metas);
+}
+
+void xg_session_table_use_burst(const struct xg_session_table *t, const void *keys,
+				unsigned int count, __u64 *metas)
+{
+	struct xg_burst_plan plan;
+
+	t = find_by(t, preferred, keys, count, &plan);
+	memcpy(metas, plan.metas, count * sizeof(*metas));
+	if (!(plan.any_meta & IDLE))
+		return;
+	for (unsigned int i = 0; i < count; i++)
+		if (metas[i] & IDLE)
+			xg_session_mark_used(t, plan.hashes[i]);
 }

@@ -27,6 +27,7 @@ struct xg_burst_search {
 struct xg_burst_plan {
 	__u64 moves;		/* The table's move counter before the first bucket was read. */
 	__u64 rest;		/* A bitmap of the sessions that may be in their second bucket. */
+	__u64 any_meta;		/* The bitwise OR of the results. */
 	__u64 hashes[XG_BURST_MAX] XG_PLAN_ALIGNED;
 	/* The result for each session: the meta word of its valid entry, or 0. */
 	__u64 metas[XG_BURST_MAX] XG_PLAN_ALIGNED;

@@ -53,8 +53,9 @@ XG_TARGET XG_INLINE void XG_ISA(locate)(const __u64 hash_key[2], __u32 buckets,
 }
 
 /* Applies xg_meta_valid() to XG_LANES meta words. Sets each invalid word to 0, and clears the
- * PLACEMENT_BITS of each valid word. */
-XG_TARGET XG_INLINE void XG_ISA(mask_invalid)(const struct xg_owner_state *owners, __u64 *metas)
+ * PLACEMENT_BITS of each valid word. Returns the new words. */
+XG_TARGET XG_INLINE XG_ISA(lanes) XG_ISA(mask_invalid)(const struct xg_owner_state *owners,
+							__u64 *metas)
 {
 	XG_ISA(lanes) meta, state, age, previous, valid;
 
@@ -68,6 +69,7 @@ XG_TARGET XG_INLINE void XG_ISA(mask_invalid)(const struct xg_owner_state *owner
 	valid |= (XG_ISA(lanes))((meta & UNOWNED) == UNOWNED);
 	meta &= valid & ~PLACEMENT_BITS;
 	memcpy(metas, &meta, sizeof(meta));
+	return meta;
 }
 
 XG_TARGET XG_INLINE void XG_ISA(plan)(const struct xg_session_table *t, const void *packed,
@@ -112,17 +114,21 @@ XG_TARGET XG_INLINE void XG_ISA(finish)(const struct xg_session_table *t,
 {
 	const char *memory = (const char *)t->memory;
 	__u64 metas[XG_BURST_MAX] XG_PLAN_ALIGNED;
+	XG_ISA(lanes) any = { 0 };
 
 	load_moves(t, plan);
 	plan->rest = XG_ISA(search)(memory, &plan->first, key_words, PREFETCH_DISTANCE(key_words),
 				    plan->metas);
 	plan_rest(t, plan, key_words);
 	for (unsigned int at = 0; at < plan->first.count; at += XG_LANES)
-		XG_ISA(mask_invalid)(t->owners, &plan->metas[at]);
+		any |= XG_ISA(mask_invalid)(t->owners, &plan->metas[at]);
 
 	XG_ISA(search)(memory, &plan->second, key_words, 0, metas);
 	for (unsigned int at = 0; at < plan->second.count; at += XG_LANES)
-		XG_ISA(mask_invalid)(t->owners, &metas[at]);
+		any |= XG_ISA(mask_invalid)(t->owners, &metas[at]);
+	plan->any_meta = 0;
+	for (unsigned int lane = 0; lane < XG_LANES; lane++)
+		plan->any_meta |= any[lane];
 	put_rest(plan, metas);
 	retry_if_changed(t, plan, key_words);
 }

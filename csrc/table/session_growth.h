@@ -8,7 +8,7 @@
  *
  * Readers are not tracked. So a replaced table keeps its address range, without the pages behind
  * it, until the last successor is destroyed. A reader that is still inside a look-up reads zeros,
- * and finds no session.
+ * and then repeats it in the successor.
  *
  * All functions but xg_session_table_latest() belong to the writer thread.
  */

@@ -160,8 +160,7 @@ include "constants.pxi"
 include "session_keys.pxi"
 include "owners.pxi"
 include "table.pxi"
-
-
+include "table_rebuild.pxi"
 include "exact_buffer.pxi"
 include "ownership_log.pxi"
 include "quic.pxi"

@@ -184,6 +184,7 @@ WORDINGS: Final[Mapping[str, Wording]] = {
         "Another host sent this SYN to all hosts. Each drops it, because otherwise all would open "
         "the connection. The client retransmits the SYN.",
     ),
+    "syn_for_program": Wording(KIND, "A SYN.", "This forwarder leaves every SYN to its program."),
     "opens": Wording(
         KIND,
         "A SYN.",

@@ -10,7 +10,9 @@
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
+#include "table/session_idle.h"
 #include "table/session_slots.h"
 #include "table/session_table.h"
 
@@ -25,6 +27,7 @@ static const __u64 hash_key[2] = { 1, 2 };
 static struct xg_session_table *table;
 static int family;
 static int done;
+static unsigned long expiries, uses;	/* The rounds that each side has finished. */
 
 static void key_of(__u64 number, __u64 *words)
 {
@@ -121,6 +124,46 @@ static void run(unsigned long rounds)
 	xg_session_table_destroy(table);
 }
 
+/* Uses session 0 exactly once after each expiry. */
+static void *use_once_per_round(void *rounds)
+{
+	__u64 key = 0, meta;
+
+	for (unsigned long round = 1; round <= *(unsigned long *)rounds; round++) {
+		while (__atomic_load_n(&expiries, __ATOMIC_ACQUIRE) < round)
+			usleep(1);
+		xg_session_table_use_burst(table, &key, 1, &meta);
+		assert(meta);
+		__atomic_store_n(&uses, round, __ATOMIC_RELEASE);
+	}
+	return NULL;
+}
+
+/* The overflow count shares a word with the IDLE bit, and neither side may lose an update. */
+static void mark_beside_the_overflow_count(unsigned long rounds)
+{
+	pthread_t reader;
+	__u32 bucket;
+
+	family = 4;
+	assert(xg_session_table_create(&table, family, 2, NULL, 0, owners, hash_key) == 0);
+	put(0);
+	bucket = xg_hash_bucket1(xg_hash4(hash_key, 0), 2);
+	assert(pthread_create(&reader, NULL, use_once_per_round, &rounds) == 0);
+	for (unsigned long round = 1; round <= rounds; round++) {
+		xg_session_table_remove_idle(table, UINT32_MAX);
+		__atomic_store_n(&expiries, round, __ATOMIC_RELEASE);
+		while (__atomic_load_n(&uses, __ATOMIC_ACQUIRE) < round) {
+			increment_overflow(table, bucket);
+			assert(has_overflow(table, bucket));
+			decrement_overflow(table, bucket);
+			assert(!has_overflow(table, bucket));
+		}
+	}
+	pthread_join(reader, NULL);
+	xg_session_table_destroy(table);
+}
+
 int main(int argc, char **argv)
 {
 	unsigned long rounds = argc > 1 ? strtoul(argv[1], NULL, 10) : 20000;
@@ -129,6 +172,7 @@ int main(int argc, char **argv)
 		owners[host].flags = XG_OWNER_ACTIVE;
 	for (family = 4; family <= 6; family += 2)
 		run(rounds);
+	mark_beside_the_overflow_count(rounds / 200);
 	puts("ok");
 	return 0;
 }

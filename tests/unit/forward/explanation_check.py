@@ -24,6 +24,7 @@ LEADS_TO = {
     "absent": {"passed_syn", "passed_udp_new", "passed_icmp_own"},
     "unowned": {"passed_unowned", "passed_icmp_own"},
     "own": {"passed_own", "passed_icmp_own"},
+    "syn_for_program": {"passed_syn"},
     "other_closed": {"passed_syn"},
     "kernel_assumed": {"passed_own", "passed_icmp_own"},
     "kernel_knows": {"passed_own", "passed_stale_entry", "passed_known", "passed_icmp_own"},

@@ -76,7 +76,7 @@ def test_golden_packets_cover_all_steps_of_the_default_settings() -> None:
             )
     assert set(step_names()) - seen == {
         "cookie_no_room", "flood_no_headers", "fragmented", "kernel_assumed", "no_checksum",
-        "no_headroom", "observes", "other_closed", "owner_empty_headers",
+        "no_headroom", "observes", "other_closed", "owner_empty_headers", "syn_for_program",
         # tests/unit/cli/test_hand_off_explained.py has the steps of the hand-off.
         "handed_here", "wanted", "exempt", "no_taker", "taker", "refused_off", "refused_draining",
         "refused_check", "refused_no_vip", "refused_no_listener", "refused_busy", "new_quic",
