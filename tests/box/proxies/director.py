@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Runs examples/director.py on host 1 of a box, in front of the other hosts' nginx."""
 
+import re
 import signal
+import socket
 import sys
+import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
+from pathlib import Path
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import call_inside
@@ -24,13 +28,44 @@ class Director(ExitStack):
             mac = names.host_address(host).mac
             device = f"ip link add vx0 up address {mac} type vxlan id 7 dstport 4789"
             box.run_in(box.host_namespace(host), device.split())
+        # As the manual says, the director's host lacks the VIP. The box gives it to all hosts.
+        box.run_in(box.host_namespace(1), ["ip", "address", "flush", "lo", "scope", "global"])
         self._write([2])
         service = str(Service.tcp(box.vip, box.port)).split()[1]
         words = ["eth0", names.host_address(1).ipv4, service, str(self._file), *options]
         # With -E, an installed wheel is used instead of the checkout.
-        argv = [python, "-E", str(ROOT / "examples/director.py"), *words]
-        self._process = box.start_on_host(1, "director", argv)
-        self._process.wait_until(lambda: self.lines()[-1:] == ["ready"], "the director")
+        self._argv = [python, "-E", str(ROOT / "examples/director.py"), *words]
+        self._start()
+
+    def _start(self):
+        self._process = self.box.start_on_host(1, "director", self._argv)
+        self._process.wait_until(lambda: "ready" in self.lines(), "the director")
+        maps = Path(f"/proc/{self._process.pid}/maps").read_text()
+        for table in re.findall(r"/run/director-\w+\.table", maps):
+            self.callback(Path(table).unlink, missing_ok=True)
+
+    def restart(self, *options):
+        """Kills the director, and starts it again with further options."""
+        assert self._process.stop(signal.SIGKILL) == -signal.SIGKILL, self.lines()
+        self._process.log.unlink()
+        self._argv += options
+        self._start()
+
+    def flap(self, down_s):
+        """Takes the link down while the director has a SYN to send."""
+        space = self.box.host_namespace(1)
+        self._process.send(signal.SIGSTOP)
+        with call_inside(self.box.client_namespace(1), socket.socket) as client:
+            client.setblocking(False)
+            client.connect_ex((self.box.vip, self.box.port))
+        self.box.run_in(space, ["ip", "link", "set", "eth0", "down"])
+        self._process.send(signal.SIGCONT)
+        time.sleep(down_s)
+        self.box.run_in(space, ["ip", "link", "set", "eth0", "up"])
+
+    def memory_kib(self):
+        status = Path(f"/proc/{self._process.pid}/status").read_text()
+        return int(re.search(r"VmRSS:\s+(\d+)", status)[1])
 
     def lines(self):
         return self._process.log.read_text().splitlines()

@@ -1,14 +1,15 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests examples/director.py with real nginx behind the kernel's VXLAN devices."""
 
-import importlib
 import socket
+import struct
 
 import pytest
 
 import pyxdp_gossip as xg
 from tests.box.proxies.director import Director, backends_of, keep_connections
-from tools.paths import ROOT
+from tests.box.proxies.director_soak import soak
+from tests.waiting import wait_for
 
 IP_MTU = 14  # linux/in.h
 
@@ -39,26 +40,41 @@ def test_director_without_room_for_the_tunnel_fragments_or_sends_icmp(make_box):
             assert client.sock.getsockopt(socket.SOL_IP, IP_MTU) == (1500 if is_off else 1450)
 
 
-@pytest.mark.needs
-def test_director_forgets_only_idle_connections(monkeypatch, tmp_path):
-    monkeypatch.syspath_prepend(ROOT / "examples")
-    example = importlib.import_module("director")
-    file = tmp_path / "backends.txt"
+def test_restarted_director_keeps_the_connections_of_a_drained_backend(make_box):
+    """The control is a size that does not match the file, with which the table begins empty."""
+    with Director(make_box(hosts=3)) as director:
+        clients = director.connect(5)
+        director.reload([3], draining=[2])
+        director.restart()
+        assert list(backends_of(clients).values()) == [2] * 5
+        director.restart("--connections=10")
+        assert "The table is in memory" in "".join(director.lines())
+        assert list(backends_of(clients).values()) == [None] * 5
 
-    def backends(second, third):
-        mac = "02:00:00:00:00:01"
-        file.write_text(f"2 10.8.0.2 {mac} {second}\n3 10.8.0.3 {mac} {third}\n")
-        return example.Backends(file, "lo", "10.8.0.1")
 
-    director = example.Director(xg.Service.tcp("198.51.100.1:80"), backends("", "drain"), limit=2)
-    busy, idle, new = (number.to_bytes(8) for number in range(3))
-    assert all(map(director.assign, (busy, idle)))
-    director.use(backends("drain", ""))
-    for _ in range(2):
-        assert not director.assign(new)
-        director.table.remove(new)
-        director.expire()
-        assert director.assign(busy)
-    assert director.assign(new)
-    assert {key: director.table[key].owner for key in director.table} == {busy: 2, new: 3}
-    assert not director.previous
+def test_client_that_reuses_its_port_leaves_a_drained_backend(make_box):
+    with Director(make_box(hosts=3)) as director:
+        ports = ["sysctl", "net.ipv4.ip_local_port_range=40000 40000"]
+        director.box.run_in(director.box.client_namespace(1), ports)
+        for backend in (2, 3):
+            ((client, host),) = director.connect(1).items()
+            assert host == backend
+            client.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            client.close()  # The reset frees the port at once.
+            director.reload([3], draining=[2])
+
+
+@pytest.mark.slow
+def test_director_forgets_only_idle_connections(make_box, tmp_path):
+    path = tmp_path / "table"
+    with Director(make_box(hosts=3), f"--table={path}", "--idle-s=10") as director:
+        busy, idle = director.connect(2), director.connect(3)
+        director.reload([3], draining=[2])
+        table = xg.SessionTable.open(path, read_only=True)
+        wait_for(lambda: backends_of(busy) != busy or len(table) <= 2, "the expiry", poll_s=0.2)
+        assert list(backends_of(busy | idle).values()) == [2, 2, None, None, None]
+
+
+@pytest.mark.slow
+def test_director_serves_through_kills_flaps_and_a_syn_flood(make_box):
+    soak(make_box(), seconds=0, idle_s=30)
