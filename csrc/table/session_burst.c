@@ -160,6 +160,18 @@ XG_INLINE void retry_if_changed(const struct xg_session_table *t, struct xg_burs
 
 #include "table/session_burst_body.h"
 
+/* The code for AVX2 once more, with AVX-512's rotations and registers but only 256 bits. */
+#define XG_ISA(name) name##_narrow
+#define XG_LANES 4u
+#define XG_TARGET __attribute__((target("avx512f,avx512vl,bmi,bmi2")))
+#define lanes_narrow lanes_avx2
+#define rotate_narrow XG_SIP_ROTATE
+#define multiply_narrow multiply_avx2
+#define states_narrow states_avx2
+#define scan_narrow scan_avx2
+
+#include "table/session_burst_body.h"
+
 #include "table/session_burst_avx512.h"
 
 #include "table/session_burst_body.h"
@@ -184,6 +196,7 @@ static const struct steps steps_of[] = {
 	[XG_BURST_ANY] = STEPS(any),
 #if defined(__x86_64__)
 	[XG_BURST_AVX2] = STEPS(avx2),
+	[XG_BURST_AVX512_NARROW] = STEPS(narrow),
 	[XG_BURST_AVX512] = STEPS(avx512),
 #endif
 };
@@ -202,11 +215,11 @@ static __attribute__((constructor)) void find_widest(void)
 		widest = XG_BURST_AVX512;
 	else if (__builtin_cpu_supports("avx2"))
 		widest = XG_BURST_AVX2;
-	/* Skylake and Cascade Lake lower a core's clock after AVX-512 instructions, which slows the
+	/* Skylake and Cascade Lake lower a core's clock after 512-bit instructions, which slows the
 	 * kernel and the proxy too. They are recognized by their lack of VBMI2. */
 	preferred = widest;
 	if (widest == XG_BURST_AVX512 && !__builtin_cpu_supports("avx512vbmi2"))
-		preferred = XG_BURST_AVX2;
+		preferred = XG_BURST_AVX512_NARROW;
 }
 
 #endif
