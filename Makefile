@@ -133,7 +133,8 @@ test-full: test-setup lint guest
 
 # This part of test-full runs the remaining tests with all examples, and each variant of the demo.
 full-variants: test-setup released image
-	@$(REQUIRE) podman runc chromium $(DEBIAN_BENCH)
+	@$(REQUIRE) podman runc chromium $(DEBIAN_BENCH) \
+		gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
 	@$(RUN) $(PYTEST) --durations=50 --ignore=tests/cluster tests
 	@$(SUDO) bash tests/demo_matrix.sh
 

@@ -262,6 +262,24 @@ XG_INLINE __u32 xg_template_apply(void *dst, const void *end, const struct xg_te
 	return 0;
 }
 
+/* Writes the template so that it ends at `l3`. `hash` comes from xg_flow_hash(). Returns the bytes
+ * written, or 0 if the template has an unknown layout. */
+XG_INLINE __u32 xg_template_prepend(__u8 *l3, const struct xg_template *tmpl,
+				    const struct xg_packet *packet, __u32 hash, __u8 mark,
+				    __u32 inner_sum)
+{
+	const __u64 layout = xg_template_layout(tmpl);
+
+#define XG_TRY_PREPEND(...) \
+	if (layout == XG_HEADER_LAYOUT(__VA_ARGS__)) { \
+		xg_template_write(l3 - XG_OUTER_BYTES(__VA_ARGS__), tmpl, packet, hash, mark, \
+				  inner_sum, __VA_ARGS__); \
+		return XG_OUTER_BYTES(__VA_ARGS__); \
+	}
+	XG_EACH_LAYOUT(XG_TRY_PREPEND)
+	return 0;
+}
+
 /* ---- the outer UDP checksum, derived from the inner one (Linux's local checksum offload) ---- */
 
 XG_INLINE __u32 xg_sum_of_word(__u32 be)
@@ -289,6 +307,14 @@ XG_INLINE __u32 xg_transport_sum4(__u32 source_be, __u32 destination_be, __u8 pr
 	const __u64 both = (__u64)source_be + destination_be;
 
 	return (__u16)~xg_fold(xg_sum_of_word((__u32)(both + (both >> 32))) + l4_len + protocol);
+}
+
+/* Returns the sum of an IPv6 packet without extension headers. The addresses and the length appear
+ * in both the IPv6 header and the pseudo-header, so they cancel out. */
+XG_INLINE __u32 xg_transport_sum6(const struct xg_ipv6 *ip)
+{
+	return xg_sum_of_word(ip->version_class_flow_be) +
+	       ((__u32)ip->next_header << 8 | ip->hop_limit) + (__u16)~ip->next_header;
 }
 
 XG_INLINE int xg_inner_sum4(const struct xg_ipv4 *ip, const void *l4, const void *end,
@@ -329,10 +355,7 @@ XG_INLINE int xg_inner_sum(const void *l3, const void *end, const struct xg_pack
 	if ((const void *)(ip + 1) > end || header_len != XG_IPV6_LEN ||
 	    ip->next_header == XG_PROTO_ICMP || !xg_has_checksum(l4, end, ip->next_header, l4_len))
 		return -1;
-	/* The addresses and the length appear in both the IPv6 header and the pseudo-header, so
-	 * they cancel out. */
-	*sum = xg_sum_of_word(ip->version_class_flow_be) +
-	       ((__u32)ip->next_header << 8 | ip->hop_limit) + (__u16)~ip->next_header;
+	*sum = xg_transport_sum6(ip);
 	return 0;
 }
 

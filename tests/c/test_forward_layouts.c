@@ -7,27 +7,6 @@
 
 #include <stdio.h>
 
-#define FORMATS 4
-#define LAYOUTS (FORMATS * 2 * 2 * 2)	/* IPv4 or IPv6, VLAN tag or not, UDP checksum or not. */
-
-/* Returns a template for the layout with this number. Its header bytes are arbitrary. */
-static struct xg_template template_of(uint32_t layout)
-{
-	const enum xg_encapsulation format = layout % FORMATS;
-	const int ipv6 = layout / FORMATS & 1;
-	const uint16_t l2_len = layout / FORMATS & 2 ? XG_ETH_LEN + XG_VLAN_LEN : XG_ETH_LEN;
-	struct xg_template tmpl = {
-		.len = (uint16_t)XG_OUTER_BYTES(format, ipv6, l2_len), .l2_len = l2_len, .mtu = MTU,
-		.encapsulation = format, .sum = 0x1234 + layout, .udp4_sum = 0x4321 + layout,
-		.flags = (uint8_t)((ipv6 ? XG_TEMPLATE_IPV6 : 0) |
-				   (layout / FORMATS & 4 ? XG_TEMPLATE_SUM : 0)),
-	};
-
-	for (uint32_t i = 0; i < sizeof(tmpl.bytes); i++)
-		tmpl.bytes[i] = (uint8_t)(i * 11 + layout);
-	return tmpl;
-}
-
 /* Builds TCP packet `number` of a burst. Some packets exceed the MTU once they are encapsulated. */
 static uint32_t build_plain(int family, uint32_t number, uint8_t *bytes)
 {

@@ -23,6 +23,7 @@ TARGETS = {
     "packet": FORWARD,
     "icmp_quote": FORWARD,
     "tunnel": (*FORWARD, "forward/explain.c"),
+    "plain_frames": (*FORWARD, "forward/explain.c"),
     "quic_id": (),
     "records": CODEC,
 }
@@ -41,7 +42,7 @@ def build_replay(name: str) -> Path:
     return c_programs.program(HERE / f"{name}.c", sources, "gcc", c_programs.SANITIZED)
 
 
-def to_services() -> Iterator[bytes]:
+def to_services(payload: bytes = b"") -> Iterator[bytes]:
     """Yields IP packets addressed to the services of tests/c/forward_world.h."""
     for client, error in (
         (IP(src="10.0.0.0", dst="198.51.100.1", tos=2), ICMP(type=3)),
@@ -54,7 +55,7 @@ def to_services() -> Iterator[bytes]:
             UDP(sport=1, dport=80),
             error / quoted,
         ):
-            yield bytes(client / inner)
+            yield bytes(client / inner / payload)
 
 
 def tunnel_seeds() -> Iterator[bytes]:
@@ -79,6 +80,10 @@ def seeds(name: str) -> Iterator[bytes]:
     """Yields a target's seed inputs: golden packets, preceded by the target's option bytes."""
     if name == "packet":
         yield from (b"\x80" + row.frame for row in (*plain_rows(), *quic_rows()))
+    elif name == "plain_frames":
+        for packet, choice in product(to_services(bytes(24)), range(32)):
+            ether_type = b"\x08\x00" if packet[0] == 0x45 else b"\x86\xdd"
+            yield bytes([choice] * 12) + b"\x80" + bytes(12) + ether_type + packet
     elif name == "tunnel":
         yield from tunnel_seeds()
     elif name == "icmp_quote":

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Runs the C tests of the frame and record code under the sanitizers."""
 
+from pathlib import Path
+
 import pytest
 
 from tests import c_programs
@@ -16,6 +18,7 @@ PROGRAMS = {
     "test_fragmenting": FORWARD,
     "test_forward_mutated": FORWARD,
     "test_forward_layouts": FORWARD,
+    "test_plain_frames": (*FORWARD, "forward/explain.c"),
     "test_xsk_loop": (*FORWARD, "loop/xsk_loop.c", "loop/xsk_loop_run.c"),
     "test_xsk_chain": (*FORWARD, "loop/xsk_loop.c", "loop/xsk_loop_run.c"),
     "test_forged_descriptors": ("loop/xsk_loop.c", "loop/xsk_loop_run.c"),
@@ -32,3 +35,12 @@ PROGRAMS = {
 def test_c_test_passes_under_asan_and_ubsan(name: str, compiler: str) -> None:
     program = c_programs.build(name, compiler, PROGRAMS[name])
     assert c_programs.run(program) == "ok\n"
+
+
+@pytest.mark.full
+@pytest.mark.needs("debian")
+def test_plain_frames_pass_on_arm64() -> None:
+    main, sources = c_programs.PROGRAMS / "test_plain_frames.c", PROGRAMS["test_plain_frames"]
+    compiler = "aarch64-linux-gnu-gcc"
+    program = c_programs.program(main, sources, compiler, c_programs.OPTIMIZED, "-static")
+    assert c_programs.run(Path("qemu-aarch64-static"), str(program)) == "ok\n"
