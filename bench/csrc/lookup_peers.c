@@ -12,8 +12,7 @@
  * The candidate `floor` is the lower bound: one independent load from a random cache line, in a
  * region as large as our table. `huge` requests 2 MiB pages for all memory, and `small` forces
  * 4 KiB pages. For IPv4 at 100 percent hits, the whole forwarding pipeline is measured as well
- * (lookup_pipeline.h), beside the same job on rte_hash. TEMPLATE is a file that holds a
- * header template of 128 bytes.
+ * (lookup_pipeline.h). TEMPLATE is a file that holds a header template of 128 bytes.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -93,12 +92,6 @@ static void lookup_rte(struct contest *c)
 	c->found = rte_ask(c->rte, c->queries.theirs, c->queries.their_len,
 			   c->queries.count);
 }
-
-static void forward_rte(struct contest *c)
-{
-	c->found = pipeline_run_by(c->pipeline, rte_forward, c->rte, &c->queries, 64,
-				   &c->untimed_ns);
-}
 #endif
 
 #ifdef WITH_CUCKOO
@@ -167,9 +160,6 @@ static unsigned int list_candidates(const struct contest *c, struct candidate *l
 	list[count++] = (struct candidate){ "floor", lookup_floor };
 	if (can_forward(c)) {
 		list[count++] = (struct candidate){ "pipeline", forward_short };
-#ifdef WITH_DPDK
-		list[count++] = (struct candidate){ "forwarder on rte_hash", forward_rte };
-#endif
 		list[count++] = (struct candidate){ "pipeline_1500", forward_long };
 		list[count++] = (struct candidate){ "pipeline_floors", touch_floors };
 	}
@@ -317,11 +307,6 @@ int main(int argc, char **argv)
 	for (unsigned int i = 0; i < 3; i++) {
 		queries_make(&c.queries, family, entries, (unsigned int)atoi(hits[i]),
 			     strtoull(argv[5], NULL, 10));
-#ifdef WITH_DPDK
-		if (can_forward(&c) &&
-		    !pipeline_matches(c.pipeline, rte_forward, c.rte, &c.queries))
-			fail("forwarder on rte_hash", "its frames differ from ours");
-#endif
 		for (unsigned int round = 0; round < rounds; round++)
 			run_round(&c, hits[i], round);
 		queries_free(&c.queries);

@@ -74,8 +74,8 @@ static void fill_ring(struct pipeline *p, const struct queries *q, uint64_t from
 			    q->ours + (from + i) % q->count * q->our_len, len);
 }
 
-uint64_t pipeline_run_by(struct pipeline *p, forward_fn *forward, const void *table,
-			 const struct queries *q, uint32_t frame_len, uint64_t *untimed_ns)
+uint64_t pipeline_run(struct pipeline *p, const struct queries *q, uint32_t frame_len,
+		      uint64_t *untimed_ns)
 {
 	const uint64_t before = p->counters[XG_COUNT_stray_forwarded];
 	struct xg_frame frames[XG_BURST];
@@ -92,38 +92,10 @@ uint64_t pipeline_run_by(struct pipeline *p, forward_fn *forward, const void *ta
 				frames[i].headroom = HEADROOM;
 				frames[i].beyond = 0;
 			}
-			forward(table, &p->forwarder, frames);
+			xg_forward_burst(&p->forwarder, frames, XG_BURST);
 		}
 	}
 	return p->counters[XG_COUNT_stray_forwarded] - before;
-}
-
-static void our_forward(const void *table, struct xg_forwarder *forwarder, struct xg_frame *frames)
-{
-	(void)table;
-	xg_forward_burst(forwarder, frames, XG_BURST);
-}
-
-uint64_t pipeline_run(struct pipeline *p, const struct queries *q, uint32_t frame_len,
-		      uint64_t *untimed_ns)
-{
-	return pipeline_run_by(p, our_forward, NULL, q, frame_len, untimed_ns);
-}
-
-bool pipeline_matches(struct pipeline *p, forward_fn *forward, const void *table,
-		      const struct queries *q)
-{
-	static uint8_t ours[RING * CHUNK];
-	struct queries first = *q;
-	uint64_t untimed_ns = 0;
-
-	first.count = RING;
-	memset(p->umem, 0, sizeof(ours));
-	pipeline_run(p, &first, 64, &untimed_ns);
-	memcpy(ours, p->umem, sizeof(ours));
-	memset(p->umem, 0, sizeof(ours));
-	pipeline_run_by(p, forward, table, &first, 64, &untimed_ns);
-	return !memcmp(ours, p->umem, sizeof(ours));
 }
 
 uint64_t pipeline_floors(struct pipeline *p, const struct queries *q, const uint64_t *lines,

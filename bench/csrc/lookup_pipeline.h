@@ -13,11 +13,6 @@
 
 struct pipeline;
 struct xg_forwarder;
-struct xg_frame;
-
-/* Forwards and counts XG_BURST strays, whose owners it looks up in `table`. */
-typedef void forward_fn(const void *table, struct xg_forwarder *forwarder, struct xg_frame *frames);
-forward_fn rte_forward; /* Its table is from rte_make(). */
 
 /* Creates a pipeline over `table4`, whose sessions all belong to other hosts. `headers` is the
  * header template (128 bytes) that is used for every owner. Returns NULL if memory runs out. */
@@ -34,14 +29,6 @@ void write_stray(uint8_t *frame, const char *key, uint32_t len);
  * subtracted, because in real use the driver writes them. */
 uint64_t pipeline_run(struct pipeline *p, const struct queries *q, uint32_t frame_len,
 		      uint64_t *untimed_ns);
-
-/* Does the same with another forwarder. */
-uint64_t pipeline_run_by(struct pipeline *p, forward_fn *forward, const void *table,
-			 const struct queries *q, uint32_t frame_len, uint64_t *untimed_ns);
-
-/* Returns whether another forwarder writes the same bytes as ours, for one ring of frames. */
-bool pipeline_matches(struct pipeline *p, forward_fn *forward, const void *table,
-		      const struct queries *q);
 
 /* Does only the memory accesses that forwarding cannot avoid. For each frame, it reads a random
  * cache line of `lines` and the frame's first cache line, and copies the outer headers in front. */

@@ -19,7 +19,7 @@
 #define BURST 32u
 /* The bytes of DPDK memory per session, for its bucket, its key and the free list. */
 #define BYTES4 110u
-#define BYTES6 140u
+#define BYTES6 160u
 
 static int advise(const struct rte_memseg_list *list, void *pages)
 {
@@ -41,15 +41,18 @@ static int start_dpdk(int family, uint64_t entries, int pages)
 void *rte_make(int family, uint64_t entries, int pages)
 {
 	struct rte_hash_parameters parameters = {
-		.name = "sessions",
+		.name = family == 4 ? "sessions4" : "sessions6",
 		.entries = (uint32_t)(entries + entries / 4),
 		.key_len = family == 4 ? THEIR_KEY4 : THEIR_KEY6,
 		.hash_func = rte_hash_crc,
 		.extra_flag = RTE_HASH_EXTRA_FLAGS_RW_CONCURRENCY_LF,
 	};
 	struct rte_hash *made = NULL;
+	static int is_started;
 
-	if (!start_dpdk(family, entries, pages))
+	/* A second table must fit into the spare memory of the first. */
+	is_started = is_started || !start_dpdk(family, entries, pages);
+	if (is_started)
 		made = rte_hash_create(&parameters);
 	if (!made)
 		fprintf(stderr, "lookup_rte: %s\n", rte_strerror(rte_errno));

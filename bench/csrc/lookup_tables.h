@@ -8,9 +8,10 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* A key is the 5-tuple (both addresses, both ports, protocol): 13 or 37 bytes, plus padding. */
+/* A key is the 5-tuple (both addresses, both ports, protocol): 13 or 37 bytes, plus padding.
+ * rte_hash compares keys of 16 and 48 bytes with vector instructions (rte_hash_create()). */
 #define THEIR_KEY4 16
-#define THEIR_KEY6 40
+#define THEIR_KEY6 48
 #define THEIR_KEY_MAX THEIR_KEY6
 
 #ifdef __cplusplus

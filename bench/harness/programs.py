@@ -25,7 +25,7 @@ BUILD: Final = HERE / "build"
 # These flags match how setup.py compiles the package's own C code.
 C: Final = ("cc", "-O2", "-std=gnu11", "-Wall", "-Wextra", "-fno-strict-aliasing", f"-I{CSRC}")
 TABLE: Final = tuple(
-    f"table/session_{name}" for name in ("table", "cuckoo", "burst", "growth", "scan")
+    f"table/session_{name}" for name in ("table", "cuckoo", "burst", "growth", "scan", "idle")
 )
 
 CHURN_OPEN_MAX: Final = 9000  # OPEN_MAX of csrc/churn.c
@@ -177,8 +177,7 @@ def lookup_peers() -> Path:
     defines: list[str] = []
     libraries: list[str] = []
     if rte := _rte():
-        argv = [*C, "-O3", *dpdk_flags("--cflags")]
-        objects += [rte, _object(HERE / "csrc" / "lookup_rte_forward.c", argv)]
+        objects.append(rte)
         defines.append("-DWITH_DPDK")
         libraries += RTE_LIBRARIES
     if Path("/usr/include/libcuckoo").is_dir():
@@ -188,6 +187,14 @@ def lookup_peers() -> Path:
         libraries += ["-lstdc++", "-lpthread"]
     target = BUILD / "-".join(["lookup_peers", *(one[7:].lower() for one in defines)])
     return _program(target, [*C, *defines], objects, libraries)
+
+
+def forward_peers() -> Path | None:
+    """Compiles the comparison of forwarders if needed. Returns its path, or None without DPDK."""
+    if not (rte := _rte()):
+        return None
+    peer = _object(HERE / "csrc" / "lookup_rte_forward.c", [*C, "-O3", *dpdk_flags("--cflags")])
+    return _program(BUILD / "forward_peers", C, [*_pipeline(), rte, peer], RTE_LIBRARIES)
 
 
 def table_sharing() -> Path:

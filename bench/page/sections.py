@@ -44,7 +44,7 @@ def _forwarder(name: str, peer: str) -> dict[str, Any]:
     return {"forwarder": name, "peer": peer, "queues": 1}
 
 
-def _lookup(family: int, entries: int, hit_percent: int) -> dict[str, Any]:
+def _lookup(family: int | None, entries: int, hit_percent: int) -> dict[str, Any]:
     return {"what": "look up", "family": family, "entries": entries, "hit_percent": hit_percent}
 
 
@@ -234,17 +234,38 @@ LOOKUPS: Final = Section(
             for family, size in ((4, MILLION), (6, MILLION), (4, 100 * MILLION))
             for percent in (100, 0)
         },
-        "the forwarder in C, 1,000,000 sessions": _lookup(4, MILLION, 100)
-        | {"what": "forward", "peer": "forwarder on rte_hash"},
-        "the same, compared with a lookup alone": _lookup(4, MILLION, 100)
+        "the whole forwarder, compared with a lookup alone": _lookup(4, MILLION, 100)
         | {"what": "forward", "peer": "rte_hash"},
     },
     "A lower ratio is better. Both tables look up bursts of keys, as the gossip does. Ours is "
-    "the BPF array that an agent has, with small pages, whereas rte_hash has huge ones. Memory "
-    "limits them: each lookup reads a cache line at a random place. The forwarder, which "
-    "`Forwarder` and `replay` use, also parses and encapsulates each frame. The "
-    "[forwarder on rte_hash](../../bench/csrc/lookup_rte_forward.c) writes the same bytes with "
-    "this project's parser and templates, but handles nothing except IPv4 strays.",
+    "the BPF array that an agent has, with small pages, whereas rte_hash has huge ones. Its IPv6 "
+    "keys are padded to 48 bytes, which it compares fastest. Memory limits both: each lookup reads "
+    "a cache line at a random place.",
+)
+SAME_JOB: Final = "forwarder on rte_hash"
+FORWARDER: Final = Section(
+    "The forwarder alone",
+    "lookup",
+    {
+        f"{name}, {size:,} sessions": _lookup(family, size, percent)
+        | {"what": "forward", "peer": peer}
+        for name, family, percent, peer in (
+            ("IPv4 hits", 4, 100, SAME_JOB),
+            ("mixed hits", None, 100, SAME_JOB),
+            ("IPv6 hits", 6, 100, SAME_JOB),
+            ("IPv4 misses", 4, 0, SAME_JOB),
+            ("IPv6 misses", 6, 0, SAME_JOB),
+            ("IPv4 hits after `remove_idle()`", 4, 100, "a table without expiry"),
+        )
+        for size in (10_000, MILLION)
+    },
+    "A lower ratio is better. The C code of `Forwarder` parses, looks up and encapsulates each "
+    "frame, without I/O. Misses are flooded. Mixed traffic has 32 services, 30 % IPv6 and 25 % "
+    "UDP. The [forwarder on rte_hash](../../bench/csrc/lookup_rte_forward.c) writes the same bytes "
+    "with this project's templates and its general parser, not with the fast path for plain "
+    "frames. Both sides' tables have huge pages. The rounds come from five processes.\n\n"
+    "After `remove_idle()`, the first frame of each session writes to its entry. The last two "
+    "lines call it once per million frames, so that 1 % and 62 % of the frames are such ones.",
 )
 CALLS: Final = Section(
     "Single calls from Python",
@@ -353,6 +374,7 @@ SECTIONS: Final = (
     FORMATS,
     GOSSIP,
     LOOKUPS,
+    FORWARDER,
     CALLS,
     PYTHON,
 )

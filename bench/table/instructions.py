@@ -24,7 +24,7 @@ FRAMES: Final = (64, 1500)
 CACHES: Final = ("--I1=32768,8,64", "--D1=49152,12,64", "--LL=33554432,16,64")
 PARTS: Final = {  # Maps each part to its pipeline_alone mode and the functions that are counted.
     "forward": ("burst", ("xg_forward_burst",)),
-    "look up": ("burst", ("xg_session_table_find_burst",)),
+    "look up": ("burst", ("xg_session_table_use_burst",)),
     "turn of the loop": ("turn", ("xg_xsk_loop_iterate",)),
 }  # fmt: skip
 PLAIN: Final = ("plain", ("plain_turn",))

@@ -4,7 +4,7 @@
 `bench/csrc/lookup_peers.c` does the measuring, in one process on one core. In each round, all
 tables get the same sessions and the same lookup keys. While the table fits in the CPU cache, the
 instruction count limits the speed. For a larger table, the limit is the number of cache misses that
-the core can serve in parallel.
+the core can serve in parallel. `forward_peers.c` beside it compares whole forwarders.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from ipaddress import IPv4Address
+from itertools import product
 from typing import Any, Final
 
 from rich.progress import Progress
@@ -34,7 +35,23 @@ BUCKET_ENTRIES: Final = 4
 LOAD_FACTOR: Final = 0.8  # The load factor for which tables are sized.
 OURS, PIPELINE, PEER = "ours", "pipeline", "rte_hash"
 SAME_JOB: Final = "forwarder on rte_hash"
-COMPARISONS: Final = (OURS, PEER), (PIPELINE, PEER), (PIPELINE, SAME_JOB)
+COMPARISONS: Final = (OURS, PEER), (PIPELINE, PEER)
+NO_EXPIRY: Final = "a table without expiry"
+# Maps an address family, or None for mixed traffic, to its tenths of IPv6 sessions and its number
+# of services in each family.
+MIXES: Final = {4: (0, 1), 6: (10, 1), None: (3, 16)}
+FORWARD_SIZES: Final = (10_000, 1_000_000)
+# Maps (address family, hit percentage) to the highest acceptable ratio against SAME_JOB.
+FORWARD_TARGETS: Final = {
+    (4, 100): 0.65,
+    (None, 100): 0.72,
+    (6, 100): 0.8,
+    (4, 0): 0.88,
+    (6, 0): 1.15,
+}
+# The rounds of one process share its pages and its moment on a shared machine, so their spread
+# understates that between runs. A forwarder's rounds therefore come from several processes.
+PROCESSES: Final = 5
 OTHERS: Final = {
     OURS: ("libcuckoo", "ours_avx2", "ours_any", "floor"),
     PIPELINE: ("pipeline_1500", "pipeline_floors"),
@@ -61,6 +78,33 @@ def run(seed: int, sizes: dict[int, Sequence[int]] | None = None) -> list[dict[s
             progress.update(task, description=f"{entries:,} sessions over IPv{family}")
             rows += measure(family, entries, seed)
             progress.advance(task)
+        for entries in () if sizes else FORWARD_SIZES:
+            progress.update(task, description=f"forwarders with {entries:,} sessions")
+            rows += measure_forwarders(entries, seed)
+    return rows
+
+
+def measure_forwarders(
+    entries: int, seed: int, *, processes: int = PROCESSES, rounds: int = ROUNDS // PROCESSES
+) -> list[dict[str, Any]]:
+    """Returns the rows of our forwarder against SAME_JOB, and one for the cost of an expiry."""
+    common = {"what": "forward", "entries": entries, "pages": "huge", "unit": "ns per frame"}
+    if not (program := programs.forward_peers()):
+        return [common | {"value": None, "peer": SAME_JOB, "ratio": None, "note": NO_PEER}]
+    times: dict[tuple[int | None, int], list[float]] = {case: [] for case in FORWARD_TARGETS}
+    with template_file() as headers:
+        for process, (family, percent) in product(range(processes), times):
+            argv = [program, entries, *MIXES[family], percent, rounds, seed + process, headers]
+            times[family, percent] += map(float, subprocess.check_output([*map(str, argv)]).split())
+    rows = []
+    for (family, percent), found in times.items():
+        ours, theirs, expiring = found[0::3], found[1::3], found[2::3]
+        row = common | {"family": family, "hit_percent": percent, "rounds": len(ours)}
+        row |= {"bound_by": BOUND_BY} | ({} if family else {"case": "mixed"})
+        target = {"target": f"ratio <= {FORWARD_TARGETS[family, percent]}"}
+        rows.append(row | paired(ours, SAME_JOB, theirs) | target)
+        if (family, percent) == (4, 100):
+            rows.append(row | paired(expiring, NO_EXPIRY, ours))
     return rows
 
 

@@ -20,7 +20,7 @@ from bench.harness.world import World
 from bench.host import overhead
 from bench.library import python, udp_clients, udp_echo, udp_overload
 from bench.page import report
-from bench.page.sections import PYTHON
+from bench.page.sections import FORWARDER, PYTHON
 from bench.scaling import page as scaling_page
 from bench.scaling import phases
 from bench.table import instructions, lookup, sharing
@@ -46,13 +46,20 @@ def assert_compared(row: dict[str, Any]) -> None:
     assert 0 < row["theirs_min"] <= row["theirs"] <= row["theirs_max"]
 
 
+@pytest.mark.full  # It needs DPDK.
+def test_both_forwarders_write_the_same_bytes_in_each_published_case() -> None:
+    rows = lookup.measure_forwarders(10_000, 1, processes=1, rounds=1)
+    assert [name for name, _ in FORWARDER.named(rows)] == [
+        name for name, wanted in FORWARDER.lines.items() if wanted["entries"] == 10_000
+    ]
+
+
 @IPV6_SUFFICES
 def test_lookup_rows_describe_what_was_measured(family: int) -> None:
     rows = lookup.measure(family, 1000, 1, rounds=2)  # This also verifies each lookup result.
     kinds = [(row["what"], row["hit_percent"]) for row in rows]
-    whole = [("forward", 100)] * 2 if family == 4 else []
+    whole = [("forward", 100)] if family == 4 else []
     assert kinds == [("look up", 100), *whole, ("look up", 50), ("look up", 0)]
-    assert (rows[2]["peer"] == lookup.SAME_JOB) == (family == 4)
     for row in rows:
         assert (row["entries"], row["pages"], len(row["samples"])) == (1000, "huge", 2)
         assert 0 < row["min"] <= row["value"] <= row["max"]
