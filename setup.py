@@ -173,6 +173,7 @@ RINGS = Extension(
         "pyxdp_gossip/_native/frame_pool.pxi",
         "pyxdp_gossip/_native/packet_reader.pxi",
         "pyxdp_gossip/_native/places.pxi",
+        "pyxdp_gossip/_native/socket_probes.pxi",
         *(
             f"pyxdp_gossip/_native/udp_{name}.pxi"
             for name in ("queues", "leases", "port", "endpoint")

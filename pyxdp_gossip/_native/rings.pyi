@@ -168,6 +168,8 @@ class CompletionRing(_Consumer):
 
 @final
 class FramePool:
+    mtu: int
+    oversized_len: int
     def __init__(
         self,
         rings: tuple[int, int, int, int],
@@ -178,6 +180,7 @@ class FramePool:
         zero_copy: bool,
         longest: int,
         spare_frames: int = 0,
+        relay_fd: int = -1,
     ) -> None: ...
     def detach(self, forked: bool = False) -> None: ...
     def prepare_wait(self) -> None: ...
@@ -350,3 +353,12 @@ class UdpEndpoint(UdpPort):
 
         It returns None for an unusual address, which the caller leaves to Python's own `sendto`.
         """
+
+def receive_errno(fd: int) -> int:
+    """Wakes a socket's driver to receive, and returns 0 or the errno."""
+
+def has_dropped_long_frames(fd: int) -> bool:
+    """Returns whether a socket without XDP_USE_SG has dropped a frame for its length."""
+
+def mtu_and_rx_queues(fd: int, index: int) -> tuple[int, int]:
+    """Queries an interface in the network namespace of the socket `fd`. An unknown value is 0."""

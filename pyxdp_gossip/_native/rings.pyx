@@ -428,6 +428,7 @@ cdef class CompletionRing(_Consumer):
 include "places.pxi"
 include "frame_pool.pxi"
 include "packet_reader.pxi"
+include "socket_probes.pxi"
 include "udp_queues.pxi"
 include "udp_leases.pxi"
 include "udp_port.pxi"
