@@ -29,7 +29,8 @@ program, the program holds the map, and the map drops a socket when that socket 
     borrower.py       shares an interface between such sockets and a running agent
     xsk_sockets.py    opens one socket for each RX queue
     shared_filter.py  lets several processes use one filter
-    queue_watch.py    warns of RX queues that were added later
+    link_watch.py     warns of new RX queues, and of frames that are too long
+    added_queues.py   handles the RX queues that a driver adds for XDP
     udp_socket.py     serves a UDP port on such sockets, with the parts in udp/
     xsk_program.py    attaches the XDP program that redirects a queue to its socket
     xsk_types.py      defines a socket's statistics and ring addresses

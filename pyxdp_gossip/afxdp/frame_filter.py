@@ -24,6 +24,7 @@ FILTER: Final = codec_of(
     "xg_frame_filter", "ifindex", "udp", "tcp", "ether_types", "addresses_digest"
 )
 ADDRESS_KEY: Final = codec_of("xg_frame_filter_key", "prefix_len", "family", "address_be")
+IP_ETHER_TYPES: Final = (0x0800, 0x86DD)
 MAPPED: Final = bytes(10) + b"\xff\xff"
 
 
@@ -55,6 +56,12 @@ class FrameFilter:
 
     bitmaps: tuple[bytes, bytes, bytes]
     address_keys: tuple[bytes, ...]
+
+    @property
+    def selects_tcp(self) -> bool:
+        """Whether a TCP segment can match, by its port or by its EtherType."""
+        _, tcp, types = self.bitmaps
+        return any(tcp) or any(types[number // 8] >> number % 8 & 1 for number in IP_ETHER_TYPES)
 
     def pack(self, ifindex: int) -> bytes:
         """Returns the `struct xg_frame_filter`."""

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from pyxdp_gossip._native.rings import FramePool, PacketReader
+from pyxdp_gossip.afxdp.link_watch import LinkWatch
 from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter, WaitableSocket, deadline_of
 from pyxdp_gossip.afxdp.packet_stream import PacketStream, let_others_run, wait_for_any
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
@@ -29,6 +30,7 @@ class PacketIo(WaitableSocket):
     _umem: Umem
     _frames: FramePool | None = None
     _path: ReceivePath | None = None
+    _watch: LinkWatch | None = None
     _own_waiter: LoopWaiter | None = None
     _waiters: tuple[LoopWaiter, ...] = ()  # All waiters that have this socket.
 
@@ -136,9 +138,12 @@ class PacketIo(WaitableSocket):
         """
         pool = self._frame_pool()
         try:
-            return pool.send(frames)
+            count = pool.send(frames)
         except OSError as error:
             raise self._send_error(error) from None
+        if pool.oversized_len and self._watch:
+            self._watch.check_sent(pool)
+        return count
 
     def send_from(self, places: Words) -> int:
         """Sends packets that the last `receive_into` call returned, without copying them.
@@ -150,7 +155,7 @@ class PacketIo(WaitableSocket):
                 additional headers.
 
         Returns:
-            The number of packets sent.
+            The number of packets sent. The first that exceeds the MTU causes a RuntimeWarning.
 
         Raises:
             ValueError: a packet is not from the last `receive_into` call, or was already sent. No
@@ -162,9 +167,12 @@ class PacketIo(WaitableSocket):
     def _send_from(self, places: Words, base: int) -> int:
         pool = self._frame_pool()
         try:
-            return pool.send_from(places, base)
+            count = pool.send_from(places, base)
         except OSError as error:
             raise self._send_error(error) from None
+        if pool.oversized_len and self._watch:
+            self._watch.check_sent(pool)
+        return count
 
     def _send_error(self, error: OSError) -> HostError:
         what = f"cannot send on {self.interface}, queue {self.queue}"

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from shlex import quote
 from typing import Final, NamedTuple
 
+from pyxdp_gossip import netlink
 from pyxdp_gossip.drivers.kernel_support import lacks_native
 from pyxdp_gossip.drivers.quirks import resets_link
 from pyxdp_gossip.netlink import Link, device_of, xdp_ports
@@ -91,6 +92,7 @@ MLX5_LINEAR_MTU: Final = 3498
 With striding receive queues, which are the default, mlx5 then refuses the program before Linux 6.4
 (mlx5e_params_validate_xdp()). Later releases give it an empty first buffer
 (mlx5e_skb_from_cqe_mpwrq_nonlinear()), into which it can pull the headers from Linux 6.18 on."""
+PULLS_HEADERS_SINCE: Final = (6, 18)
 STRIDING: Final = "rx_striding_rq"
 
 QUEUE_FOR_EACH_CPU: Final[Mapping[str, str]] = {
@@ -167,6 +169,12 @@ def disable_striding(device: Link) -> str:
     if device.kind != "mlx5_core" or device.mtu <= MLX5_LINEAR_MTU or mmap.PAGESIZE > SMALL_PAGE:
         return ""
     return f"ethtool --set-priv-flags {quote(device.name)} {STRIDING} off"
+
+
+def reveal_headers(device: Link) -> str:
+    """Returns the command that a device needs if it now leaves the first buffer empty, or ""."""
+    command = disable_striding(device)
+    return command if command and netlink.private_flags(device.name).get(STRIDING) else ""
 
 
 def remedy(link: Link, code: int = 0, ports: Sequence[Link] = ()) -> str:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
+from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf.kernel_release import release as release
 from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, lowest_devices
 
@@ -88,3 +89,20 @@ def sockets_get_native_frames(device: Link) -> bool:
     if device.kind == "hv_netvsc":
         return not lowest_devices(device.index)
     return device.kind != "bond"
+
+
+def most_added_queues(device: Link, cpus: int) -> int:
+    """Returns how many RX queues a native program may add to a device (virtnet_xdp_set())."""
+    has_spare = device.kind == "virtio_net" and device.rx_queues + cpus <= device.max_queues
+    return cpus if has_spare else 0
+
+
+def can_send(device: Link, queue: int, mode: str) -> bool:
+    """Returns whether the kernel processes the TX ring of a socket in this mode.
+
+    Copy mode needs a TX queue of the stack (__xsk_generic_xmit()). On virtio_net zero-copy mode
+    does too, because virtnet_poll_tx() skips the queues that were added for XDP.
+    """
+    if mode == "zero-copy" and device.kind != "virtio_net":
+        return True
+    return queue < (netlink.stack_tx_queues(device) or device.tx_queues)

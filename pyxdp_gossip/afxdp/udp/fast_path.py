@@ -30,8 +30,9 @@ from pyxdp_gossip.afxdp.umem import LIBXDP, default_frames
 from pyxdp_gossip.afxdp.xsk import FRAMES_MIN, parts_of
 from pyxdp_gossip.afxdp.xsk_binding import MODES
 from pyxdp_gossip.afxdp.xsk_sockets import XskSockets, open_filtered, queue_numbers
-from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject
+from pyxdp_gossip.bpf.libbpf import BpfMap, BpfObject, possible_cpus
 from pyxdp_gossip.descriptors.closer import Closer
+from pyxdp_gossip.drivers.quirks import most_added_queues
 from pyxdp_gossip.errors import HostError, KernelError
 from pyxdp_gossip.netlink import conntrack
 from pyxdp_gossip.netlink.socket import NETLINK_ROUTE, NetlinkSocket
@@ -57,7 +58,7 @@ class UdpFastPath:
         sockets: the argument.
         queues: the rings of the sockets.
         leases: the flow table.
-        queue_watch: warns of RX queues that were added later, or is None.
+        link_watch: warns of RX queues that were added later, or is None.
     """
 
     def __init__(self, sockets: XskSockets, *, has_all_queues: bool = False) -> None:
@@ -65,7 +66,7 @@ class UdpFastPath:
         parts = {sock.queue: parts_of(sock) for sock in sockets}
         first = next(iter(parts.values()), None)
         self._receive_path = first.receive_path if first else None
-        self.queue_watch = first.queue_watch if first else None
+        self.link_watch = first.link_watch if first else None
         self.queues = UdpQueues({queue: part.frame_pool for queue, part in parts.items()})
         self.leases = self._open_leases(first.link, first.receive_path) if first else UdpLeases()
         self._addresses: BpfMap | None = None
@@ -242,6 +243,7 @@ def _open(
     """Opens the sockets. If the caller made no choice, the stack may serve the port alone."""
     if frames is None and mode != "zero-copy":  # A zero-copy queue needs frames for its whole ring.
         size, count = frame_size_for(link.mtu), len(queue_numbers(link, queues))
+        count += most_added_queues(link, possible_cpus()) if queues is None else 0
         frames = max(FRAMES_MIN, min(default_frames(size, count), FRAME_BYTES_MAX // size // count))
     obstacle = "it is not an Ethernet device"
     if any(link.mac):

@@ -23,7 +23,7 @@ from pyxdp_gossip.dataplane.checks.interface_hint import name_of
 from pyxdp_gossip.dataplane.programs import tc
 from pyxdp_gossip.dataplane.settings import ATTACH_MODES
 from pyxdp_gossip.dataplane.uplink import Uplink
-from pyxdp_gossip.drivers.native_xdp import STRIDING, disable_striding, largest_mtu
+from pyxdp_gossip.drivers.native_xdp import largest_mtu, reveal_headers
 from pyxdp_gossip.drivers.quirks import (
     KEEP_PROGRAM,
     mtu_advice,
@@ -31,7 +31,7 @@ from pyxdp_gossip.drivers.quirks import (
 )
 from pyxdp_gossip.drivers.zero_copy_faults import USE_COPY_MODE, zero_copy_fault
 from pyxdp_gossip.errors import abbreviate_list
-from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, private_flags, xdp_ports
+from pyxdp_gossip.netlink import Link, has_rx_vlan_offload, xdp_ports
 from pyxdp_gossip.netlink.device import has_xdp_xmit, query_state
 from pyxdp_gossip.netlink.listeners import Listeners
 from pyxdp_gossip.netlink.nat_rules import dnat_scope, may_have_kube_proxy
@@ -219,7 +219,7 @@ def kept_mode(setup: Setup) -> Iterator[SettingFault]:
 def hidden_headers(setup: Setup) -> Iterator[SettingFault]:
     """Checks for mlx5 with jumbo frames, where the XDP program may not see any packet's headers."""
     for device in () if setup.reads_any_buffer else _native_devices(setup):
-        if (command := disable_striding(device)) and private_flags(device.name).get(STRIDING):
+        if command := reveal_headers(device):
             yield SettingFault(
                 f"at an MTU of {device.mtu}, the XDP program cannot read the packets of "
                 f"{device.name}, so other hosts' connections that arrive here are reset",

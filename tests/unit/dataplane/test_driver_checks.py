@@ -31,7 +31,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     facts = SimpleNamespace(ports=[], flags={"rx_striding_rq": True})
     monkeypatch.setattr(host_settings, "running_release", lambda: (5, 14))
     monkeypatch.setattr(host_settings, "xdp_ports", lambda _: facts.ports)
-    monkeypatch.setattr(host_settings, "private_flags", lambda _: facts.flags)
+    monkeypatch.setattr("pyxdp_gossip.netlink.private_flags", lambda _: facts.flags)
     monkeypatch.setattr(mmap, "PAGESIZE", 4096)
     return facts
 

@@ -98,7 +98,7 @@ def advice_for(host: Host, patch: pytest.MonkeyPatch) -> Iterator[str]:
     (device, *ports), config = host.links, host.config
     patch.setattr(netlink, "lowest_devices", lambda _: [one.name for one in ports])
     patch.setattr(host_settings, "xdp_ports", lambda _: ports)
-    patch.setattr(host_settings, "private_flags", lambda _: {"rx_striding_rq": host.is_striding})
+    patch.setattr(netlink, "private_flags", lambda _: {"rx_striding_rq": host.is_striding})
     plane, log, uplink = Mock(), Mock(), Mock(link=device, device=device)
     plane.settings.config = config
     plan = plan_for(device, "skb" if host.attached == "skb" else "copy")

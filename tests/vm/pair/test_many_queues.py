@@ -6,6 +6,7 @@ from __future__ import annotations
 import socket
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -29,7 +30,24 @@ for _ in range(3):
 SEND_ON_EXTRA_QUEUE = f"""
 import sys, pyxdp_gossip as xg
 sys.stderr = sys.stdout
-xg.XskSocket.open("{DEVICE}", queue=3, mode="copy", receive=False).close()
+with xg.XskSocket.open("{DEVICE}", queue=3, mode="copy", receive=False) as socket:
+    print(socket.send(bytes(60)))
+"""
+REFLECTED_FLOWS = 200  # The chance that they all miss one of four queues is below 1e-24.
+REFLECT = f"""
+import array, socket, sys, pyxdp_gossip as xg
+sys.stderr = sys.stdout
+places, queues = array.array("Q", [0, 0]), set()
+with xg.XskSockets.open("{DEVICE}", udp=4000, mode=sys.argv[1]) as sockets:
+    socket.socket(type=socket.SOCK_DGRAM).sendto(b"ready", ("192.0.2.2", 4001))
+    for _ in range({REFLECTED_FLOWS}):
+        assert sockets.receive_into(places, {PATIENCE_S})
+        queues.add(places[0] // len(sockets[0].memory))
+        frame = sockets.memory[places[0]:]
+        for start, middle, end in (0, 6, 12), (26, 30, 34), (34, 36, 38):
+            frame[start:end] = bytes(frame[middle:end]) + bytes(frame[start:middle])
+        sockets.send_from(places)
+    print(*(sockets[queue].mode for queue in sorted(queues)))
 """
 
 
@@ -80,7 +98,7 @@ def test_queues_that_only_xdp_can_send_on_get_no_loop_in_copy_mode(
     assert host.ask("rx_queues") == 3 + CPUS
     wait_for(lambda: len(host.ask("xdp_sockets")) >= 3, "the loops")
     assert [one["queue"] for one in host.ask("xdp_sockets")] == [0, 1, 2]
-    assert "no TX queue 3" in host.ask("run", words=[sys.executable, "-c", SEND_ON_EXTRA_QUEUE])
+    assert host.ask("run", words=[sys.executable, "-c", SEND_ON_EXTRA_QUEUE]).strip() == "1"
     assert host.ask("stop_agent") == []
 
 
@@ -102,3 +120,28 @@ def test_queue_that_exists_only_with_the_program_is_released_before_the_detach(
     guest[0].run(f"ethtool -L {DEVICE} combined 6")
     modes = guest[0].ask("run", words=[sys.executable, "-c", USE_EXTRA_QUEUE])
     assert modes.split() == ["zero-copy"] * 3
+
+
+@pytest.mark.parametrize("mode", ["copy", "zero-copy"])
+def test_library_answers_the_flows_of_the_added_queues(
+    guest: tuple[Host, Namespace], mode: str
+) -> None:
+    host, client = guest
+    host.run(f"ethtool -L {DEVICE} combined 2")
+
+    def bound_to(port: int) -> socket.socket:
+        made = client.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
+        made.settimeout(PATIENCE_S)
+        made.bind(("", port))
+        return made
+
+    # A tap keeps a recent flow on the queue that answered it, so each mode has its own ports.
+    first_port = 5000 if mode == "copy" else 6000
+    with bound_to(4001) as ready, ThreadPoolExecutor() as pool:
+        output = pool.submit(host.ask, "run", words=[sys.executable, "-c", REFLECT, mode])
+        ready.recv(16)
+        for port in range(first_port, first_port + REFLECTED_FLOWS):
+            with bound_to(port) as flow:
+                flow.sendto(b"hello", (VIP, 4000))
+                assert flow.recv(16) == b"hello"
+    assert output.result().split() == [mode, mode, "copy", "copy"]
