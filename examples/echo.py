@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Sends the frames of one queue back, with their addresses swapped, until Ctrl-C.
+"""Sends the frames of an interface back, with their addresses swapped, until Ctrl-C.
 
 Unlike tcpdump, it takes the packets away from the host, and so needs a spare interface.
 """
@@ -20,10 +20,11 @@ def swap_addresses(packet: memoryview) -> None:
         packet[26:34] = bytes(packet[30:34]) + bytes(packet[26:30])
 
 
-def echo(interface: str, queue: int) -> None:
+def echo(interface: str, queue: int | None) -> None:
     require_spare(interface)
-    with xg.XskSocket.open(interface, queue) as socket:
-        print(f"{interface}, queue {queue}: {socket.mode}", flush=True)
+    with xg.XskSockets.open(interface, queues=None if queue is None else [queue]) as socket:
+        queues = ", ".join(f"queue {one.queue}" for one in socket)
+        print(f"{interface}, {queues}: {socket.mode}", flush=True)
         for packet in socket.packets():
             swap_addresses(packet)
             socket.send(packet)
@@ -31,7 +32,7 @@ def echo(interface: str, queue: int) -> None:
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("interface")
-parser.add_argument("queue", type=int, nargs="?", default=0)
+parser.add_argument("queue", type=int, nargs="?", help="the only RX queue to serve")
 arguments = parser.parse_args()
 try:
     echo(arguments.interface, arguments.queue)

@@ -70,9 +70,11 @@ class AgentHost:
         key_file.chmod(0o600)
         self.configure({})
 
-    def connect(self, far: Namespace, far_device: str = DEVICE) -> None:
+    def connect(self, far: Namespace, far_device: str = DEVICE, queues: int = 0) -> None:
         """Creates the host's interface as a veth whose peer is in the namespace `far`."""
-        self.namespace.ip(f"link add {DEVICE} type veth peer name {far_device} netns {far.name}")
+        count = f" numrxqueues {queues} numtxqueues {queues}" if queues else ""
+        peer = f"name {far_device}{count} netns {far.name}"
+        self.namespace.ip(f"link add {DEVICE}{count} type veth peer {peer}")
         self.namespace.ip(f"link set {DEVICE} up")
         far.ip(f"link set {far_device} up")
         self.namespace.ip(f"addr add {self.address}/24 dev {DEVICE}")

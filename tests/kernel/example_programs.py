@@ -17,7 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from pyxdp_gossip import Session, XskSocket
+from pyxdp_gossip import Session, XskSockets
 from tests.kernel import nodes
 from tests.kernel.agent_host import DEVICE
 from tests.kernel.namespaces import Namespace
@@ -26,6 +26,7 @@ from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools.paths import ROOT
 
 EXAMPLES: Final = ROOT / "examples"
+QUEUES: Final = 4  # The examples' link has several queues and an MTU of 1500, like a server's NIC.
 COUNT: Final = 500
 IDLE_POLLS: Final = (
     20  # A process is idle if it sleeps at this many consecutive polls, 10 ms apart.
@@ -71,10 +72,10 @@ def echo(pair: Pair, python: str) -> None:
     """Asserts that echo.py returns every packet with only its MAC and IP addresses swapped."""
     with running(pair.far, "echo.py", FAR, python=python) as program, near_end(pair) as near:
         assert program.stdout is not None
-        assert program.stdout.readline() == f"{FAR}, queue 0: copy\n"
-        for first in range(0, 6400, 64):  # Send more packets than echo.py has UMEM frames.
+        assert program.stdout.readline() == f"{FAR}, queue 0, queue 1, queue 2, queue 3: copy\n"
+        for first in range(0, 6400 * QUEUES, 64):  # This exceeds the frames of each queue.
             frames = [ipv4(first + n) for n in range(64)]
-            near.send(frames)
+            near[first // 64 % QUEUES].send(frames)
             for frame, back in zip(frames, islice(near.packets(WAIT_TIMEOUT_S), 64), strict=True):
                 swapped = frame[6:12] + frame[0:6] + frame[12:26] + frame[30:34] + frame[26:30]
                 assert back == swapped + frame[34:]
@@ -99,7 +100,8 @@ def count(pair: Pair, python: str, name: str, *lines: str) -> None:
         process = start(pair.far, name, FAR, python=python)
         assert process.stdout is not None
         assert process.stdout.readline() == "counting\n"
-        near.send([ipv4(n) for n in range(COUNT)])
+        for queue, sender in enumerate(near):
+            sender.send([ipv4(n) for n in range(queue, COUNT, QUEUES)])
         near.send([ipv4(n, protocol=6) for n in range(7)] + [bytes(60)])
         wait_for(lambda: is_idle(process.pid), "it has read all")
         process.send_signal(signal.SIGINT)
@@ -131,9 +133,9 @@ LINK_EXAMPLES: Final = (echo, generate, sources, protocols)
 """Each of these functions runs one example at the far end of a link, and checks its behaviour."""
 
 
-def near_end(pair: Pair) -> XskSocket:
-    """Opens an AF_XDP socket at the test's end of the link."""
-    return pair.near.run(lambda: XskSocket.open(NEAR, mode="copy"))
+def near_end(pair: Pair) -> XskSockets:
+    """Opens the test's end of the link. A veth receives on the queue that its peer sends on."""
+    return pair.near.run(lambda: XskSockets.open(NEAR, mode="copy"))
 
 
 def serve_through_proxy(hosts: nodes.Pair, python: str = sys.executable) -> None:

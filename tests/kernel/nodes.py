@@ -35,10 +35,10 @@ CALLS: list[Callable[[Node], object]] = [
 
 
 @contextmanager
-def two_hosts(make: Callable[[str], Namespace], folder: Path) -> Iterator[Pair]:
+def two_hosts(make: Callable[[str], Namespace], folder: Path, queues: int = 0) -> Iterator[Pair]:
     """Yields two hosts in new namespaces, joined by one link."""
     with agent_host(make("a"), folder, 1) as one, agent_host(make("b"), folder, 2) as two:
-        one.connect(two.namespace)
+        one.connect(two.namespace, queues=queues)
         two.namespace.ip(f"addr add {two.address}/24 dev {DEVICE}")
         for host in (one, two):
             host.tables["service"] = SERVICES

@@ -17,7 +17,7 @@ from scapy.layers.l2 import ARP, Dot1AD, Dot1Q, Ether
 import pyxdp_gossip as xg
 from pyxdp_gossip import netlink
 from pyxdp_gossip.bpf import libbpf, links, mounts
-from tests.kernel.example_programs import running, socket_in
+from tests.kernel.example_programs import QUEUES, running, socket_in
 from tests.kernel.namespaces import Namespace, ping
 from tests.kernel.xsk_link import FAR, NEAR, Pair, make_pair, payload
 from tests.waiting import WAIT_TIMEOUT_S
@@ -90,7 +90,8 @@ def test_filter_applies_to_all_queues(netns: Callable[[str], Namespace]) -> None
             assert received(far[queue], 1) == [bytes(SELECTED[0])]
 
 
-def test_responder_shares_its_interface_with_ping_and_tcp(pair: Pair) -> None:
+def test_responder_shares_its_interface_with_ping_and_tcp(netns) -> None:
+    pair = make_pair(netns, QUEUES)
     for number, (end, device) in enumerate(((pair.near, NEAR), (pair.far, FAR)), 1):
         end.exec(f"sysctl -qw net.ipv6.conf.{device}.disable_ipv6=0")
         end.exec(f"ethtool -K {device} tx off")

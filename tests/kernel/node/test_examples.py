@@ -20,6 +20,7 @@ from tests.kernel.cases import full
 from tests.kernel.example_programs import (
     EXAMPLES,
     LINK_EXAMPLES,
+    QUEUES,
     run_unprivileged,
     running,
     serve_through_proxy,
@@ -36,12 +37,17 @@ sys.modules["uvloop"] = None
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
-hosts = nodes.hosts
+
+
+@pytest.fixture
+def hosts(netns, tmp_path):
+    with nodes.two_hosts(netns, tmp_path, QUEUES) as made:
+        yield made
 
 
 @pytest.fixture
 def pair(netns: Callable[[str], Namespace]) -> Pair:
-    return make_pair(netns, queues=1)
+    return make_pair(netns, QUEUES)
 
 
 def refusal(namespace: Namespace, *words: str) -> str:

@@ -3,12 +3,17 @@
 
 import shutil
 import subprocess
+import sys
 
 import pytest
+from scapy.layers.inet import ICMP, IP, TCP
+from scapy.layers.l2 import Ether
 
-from tests.kernel.example_programs import EXAMPLES
+from tests.kernel.example_programs import EXAMPLES, QUEUES, near_end
+from tests.kernel.xsk_link import FAR, make_pair
 from tests.pages import code_blocks
-from tests.python_pages import Command, follow, run_script
+from tests.python_pages import follow, run_script
+from tests.waiting import WAIT_TIMEOUT_S
 
 # The pages use fixed names and the default paths, so each test gets its own. The namespaces end
 # with the last process in them.
@@ -40,19 +45,27 @@ def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic):
     assert follow(f"docs/python-{topic}.md", tmp_path, machine) > 0
 
 
-def test_readme_forwarder_tunnels_its_session(machine, tmp_path):
-    """The client is that of the page on frames."""
-    page = "docs/python-frames.md"
-    [client] = [block for block in code_blocks(page) if block.startswith("# handshake.py")]
-    [run] = [block for block in code_blocks(page, "console") if "handshake.py" in block]
-    (tmp_path / "handshake.py").write_text(client)
-    (tmp_path / "readme.py").write_text(code_blocks("README.md")[0].replace("eth0", "left0"))
-    forwarder = Command("$ ~/venv/bin/python readme.py\nmode: copy\n^C", machine, tmp_path)
-    try:
-        forwarder.expect_line()
-        Command(run, machine, tmp_path).finish()
-    finally:
-        forwarder.kill()
+def test_readme_forwarder_serves_each_queue_within_an_mtu_of_1500(netns):
+    pair = make_pair(netns, QUEUES)
+    command = [sys.executable, "-uc", code_blocks("README.md")[0].replace("eth0", FAR)]
+    segment = (
+        Ether(src="02:00:00:00:00:fe", dst="02:00:00:00:00:03")
+        / IP(src="203.0.113.9", dst="198.51.100.1", flags="DF")
+        / TCP(sport=51000, dport=443, flags="A")
+    )
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with near_end(pair) as near, pair.far.run(lambda: subprocess.Popen(command, **pipes)) as run:
+        try:
+            assert run.stdout.readline() == b"mode: copy\n"
+            replies = map(bytes, near.packets(WAIT_TIMEOUT_S))
+            for sender in near:
+                sender.send(bytes(segment / bytes(1416)))
+                outer = Ether(next(replies))
+                assert (outer.dst, outer[IP].len) == ("02:00:00:00:00:07", 1500)
+            near.send(bytes(segment / bytes(1460)))
+            assert Ether(next(replies))[ICMP].nexthopmtu == 1456
+        finally:
+            run.kill()
 
 
 @pytest.mark.slow

@@ -20,7 +20,12 @@ from packages import deb
 from pyxdp_gossip.popbox import Box
 from tests.box.proxies.director import Director, keep_connections
 from tests.kernel import nodes
-from tests.kernel.example_programs import LINK_EXAMPLES, run_unprivileged, serve_through_proxy
+from tests.kernel.example_programs import (
+    LINK_EXAMPLES,
+    QUEUES,
+    run_unprivileged,
+    serve_through_proxy,
+)
 from tests.kernel.namespaces import Namespace
 from tests.kernel.packaging import source_distribution
 from tests.kernel.xsk_link import make_pair
@@ -73,7 +78,7 @@ def test_examples_run_with_an_installed_wheel(
 ) -> None:
     run_unprivileged(installed, tmp_path)
     for run in LINK_EXAMPLES:
-        run(make_pair(netns, queues=1), installed)
+        run(make_pair(netns, QUEUES), installed)
     serve_through_proxy(hosts, installed)
     with Box() as box, Director(box, python=installed) as director:
         keep_connections(director)
