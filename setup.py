@@ -170,6 +170,7 @@ RINGS = Extension(
     "pyxdp_gossip._native.rings",
     sources=["pyxdp_gossip/_native/rings.pyx"],
     depends=[
+        "pyxdp_gossip/_native/burst_loop.pxi",
         "pyxdp_gossip/_native/frame_pool.pxi",
         "pyxdp_gossip/_native/packet_reader.pxi",
         "pyxdp_gossip/_native/places.pxi",

@@ -17,21 +17,24 @@ def key(family, number):
     return (CLIENTS[family] + number).packed + CLIENT_PORT.to_bytes(2) + ending
 
 
-def ack(family, number, flags=0x10):
-    header = "0800 4500 0028 0000 4000 4006 0000" if family == 4 else "86dd 60000000 0014 0640"
+def ack(family, number, flags=0x10, payload=b""):
+    if family == 4:
+        header = f"0800 4500 {40 + len(payload):04x} 0000 4000 4006 0000"
+    else:
+        header = f"86dd 60000000 {20 + len(payload):04x} 0640"
     addresses = (CLIENTS[family] + number).packed + VIPS[family].packed
     tcp = struct.pack("!HHIIBBHI", CLIENT_PORT, PORT, 1, 1, 0x50, flags, 1024, 0)
-    return bytes(12) + bytes.fromhex(header) + addresses + tcp
+    return bytes(12) + bytes.fromhex(header) + addresses + tcp + payload
 
 
 def syn(family, number):
     return ack(family, number, flags=0x02)
 
 
-def template_to(host):
+def template_to(host, mtu=1600):
     return xg.HeaderTemplate.build(
         source="10.8.0.1", destination=f"10.8.0.{host}", source_mac=bytes(6),
-        destination_mac=bytes(6), tunnel_port=6080, cookie=bytes(8), mtu=1600,
+        destination_mac=bytes(6), tunnel_port=6080, cookie=bytes(8), mtu=mtu,
     )  # fmt: skip
 
 

@@ -23,7 +23,7 @@ from tools.paths import ROOT
 FOLDER: Final = ROOT / "pyxdp_gossip" / "_native"
 STUBS: Final = {FOLDER / "__init__.pyi": _native, FOLDER / "rings.pyi": rings}
 # These classes of `rings` are not part of the API.
-INTERNAL: Final = ("FramePool", "UdpPort", "UdpQueues")
+INTERNAL: Final = ("BurstLoop", "FramePool", "places_by_queue", "UdpPort", "UdpQueues")
 
 Definition = ast.ClassDef | ast.FunctionDef
 

@@ -133,7 +133,7 @@ def command(first: str, second: str, path: Path | None, seed: int, count: int) -
     """Measures forwarding on two spare ports that are cabled together.
 
     The first port sends, and the second one forwards. It compares the AF_XDP loop in zero-copy and
-    in copy mode, the XDP program, a reflector and a forwarder in Python, and testpmd, each on one
+    in copy mode, the XDP program, three programs in Python, and testpmd, each on one
     queue. The ports are moved into namespaces, and restored at the end.
 
     Exit status: 0 done; 1 a check failed, or a signal ended the run; 2 could not start.

@@ -153,7 +153,8 @@ def candidates(plane: Dataplane) -> list[Forwarder]:
         else Forwarder(TESTPMD, SINK, _testpmd, outer_len=ETH_LEN)
     )
     reflector = Forwarder(REFLECTOR, SINK, _reflector, outer_len=ETH_LEN)
-    return [*ours, reflector, replace(standalone.PYTHON, sink=SINK), peer]
+    library = [replace(program, sink=SINK) for program in (standalone.PYTHON, standalone.RUN)]
+    return [*ours, reflector, *library, peer]
 
 
 def line_rate_kpps(speed_mbps: int, outer_len: int) -> float:

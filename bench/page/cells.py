@@ -25,6 +25,7 @@ DISPLAY_NAMES: Final = {
     "ours-xsk-loop": "AF_XDP loop, without the XDP program's overflow",
     "ours-xsk-alone": "AF_XDP loop behind a bare redirect",
     "ours-python": "Python forwarder",
+    "ours-run": "Forwarder.run",
     "dpdk-peer": "DPDK with rte_hash",
     "xdp-macswap": "MAC addresses swapped in XDP",
     "xdpsock-like": "plain AF_XDP loop",

@@ -129,6 +129,7 @@ FORWARDING: Final = Section(
         for name, ours, peer in (
             ("XDP program, compared with the same job in DPDK", "ours-xdp", "dpdk-peer"),
             ("AF_XDP loop, compared with the same job in DPDK", "ours-xsk", "dpdk-peer"),
+            ("`Forwarder.run`, compared with the same job in DPDK", "ours-run", "dpdk-peer"),
             ("Python forwarder, compared with the same job in DPDK", "ours-python", "dpdk-peer"),
             ("Python forwarder, compared with the loop in C", "ours-python", "ours-xsk-alone"),
             ("XDP program, mixed traffic", "ours-xdp-mixed", "testpmd-mixed"),
@@ -151,8 +152,8 @@ FORWARDING: Final = Section(
     "same headers with this project's code. Like testpmd, it uses DPDK's AF_XDP driver, and passes "
     "nothing to its host. The [Python forwarder](../../bench/library/in_place.py) calls "
     "`receive_into`, `forward_in_place` and `send_from`, behind a filter for the service's port. "
-    "It takes bursts of 256, and DPDK of 64, which is the limit of its bulk lookup. With 64, the "
-    "Python forwarder takes about 3 % longer.\n\n"
+    "`Forwarder.run` replaces these three calls. Both take bursts of 256, and DPDK of 64, which is "
+    "the limit of its bulk lookup.\n\n"
     "A veth has no zero-copy mode. The loop's time includes the XDP program, which must look up "
     "each frame to keep the host's own traffic out of the loop. The bare redirect skips that "
     "lookup, as testpmd does; an agent never runs that way.",

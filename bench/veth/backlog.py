@@ -45,7 +45,7 @@ WITH_MIXED: Final = tuple(
         *(one for one in forward.ALL if one.name == "testpmd"),
     )
 )
-ALL: Final = (*forward.ALL, *WITH_MIXED, standalone.DPDK, standalone.PYTHON)
+ALL: Final = (*forward.ALL, *WITH_MIXED, standalone.DPDK, standalone.PYTHON, standalone.RUN)
 # Each pair is (our forwarder, the forwarder that it is compared with).
 COMPARISONS: Final = (
     ("ours-xdp", "testpmd"),
@@ -61,6 +61,8 @@ COMPARISONS: Final = (
     ("ours-xdp", "dpdk-peer"),
     ("ours-xsk", "dpdk-peer"),
     ("ours-xsk-alone", "dpdk-peer"),
+    ("ours-run", "dpdk-peer"),
+    ("ours-run", "ours-python"),
     ("ours-python", "dpdk-peer"),
     ("ours-python", "testpmd"),
     ("ours-python", "ours-xsk-alone"),

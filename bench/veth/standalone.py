@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from contextlib import AbstractContextManager
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from bench.harness import programs
@@ -48,11 +49,12 @@ def _no_dpdk() -> str | None:
     return "DPDK's headers or its net_af_xdp are not installed: make bench-setup"
 
 
-def _start_python(setting: Setting) -> AbstractContextManager[Running]:
+def _start_python(setting: Setting, how: str = "calls") -> AbstractContextManager[Running]:
     argv = [sys.executable, "-m", "bench.library.in_place", setting.ends.host_device]
-    argv += [f"{link.VIP}:{link.PORT}", *_input_files(setting)]
+    argv += [f"{link.VIP}:{link.PORT}", *_input_files(setting), how]
     return in_process(setting, PYTHON.name, argv)
 
 
 DPDK: Final = replace(tunnelling("dpdk-peer"), start=_start_dpdk, missing=_no_dpdk)
 PYTHON: Final = replace(tunnelling("ours-python"), start=_start_python)
+RUN: Final = replace(tunnelling("ours-run"), start=partial(_start_python, how="run"))

@@ -25,7 +25,8 @@ three extension modules:
   * `exact_buffer.pxi`: frame buffers in which sanitizers detect overruns.
 
 * `rings`: `rings.pyx` wraps the four AF_XDP rings, and `frame_pool.pxi` moves packets between them
-  and Python. `packet_reader.pxi` iterates over the packets of several sockets.
+  and Python. `packet_reader.pxi` iterates over the packets of several sockets, and
+  `burst_loop.pxi` forwards them without the GIL.
 * `libxdp`: `libxdp_build.py` builds this cffi binding of libxdp and libbpf.
 """
 

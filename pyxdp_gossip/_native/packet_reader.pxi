@@ -32,7 +32,7 @@ cdef class PacketReader:
         """Returns whether a packet is queued on a socket that is still open."""
         cdef FramePool pool
         for pool in self._pools:
-            if pool._rx != NULL and xg_cons_fresh(pool._rx):
+            if pool._rx != NULL and not xg_load(&pool._in_loop) and xg_cons_fresh(pool._rx):
                 return True
         return False
 

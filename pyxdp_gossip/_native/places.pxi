@@ -5,6 +5,13 @@ from cpython.buffer cimport PyBUF_FORMAT, PyBUF_ND, PyBuffer_Release, PyObject_G
 from libc.string cimport strlen
 
 
+# Through this struct, the loop in `rings` calls a forwarder in `core`. `call` moves the places of
+# the frames to send to the front of `words`, and returns their number.
+cdef struct burst_handler:
+    size_t (*call)(void *context, u8 *memory, size_t size, u64 *words, size_t count) noexcept nogil
+    void *context
+
+
 cdef u64 *words_of(object places, Py_buffer *view, int flags) except NULL:
     """Returns a pointer to a buffer of (n, 2) 64-bit integers. The caller must release `view`."""
     PyObject_GetBuffer(places, view, PyBUF_ND | PyBUF_FORMAT | flags)

@@ -17,6 +17,7 @@ Write docstrings in the Cython source. `make stubs` copies the public ones to th
 Source: Documentation/networking/af_xdp.rst of the kernel.
 """
 
+from array import array
 from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network
 from typing import Any, Self, final
@@ -362,3 +363,10 @@ def has_dropped_long_frames(fd: int) -> bool:
 
 def mtu_and_rx_queues(fd: int, index: int) -> tuple[int, int]:
     """Queries an interface in the network namespace of the socket `fd`. An unknown value is 0."""
+
+@final
+class BurstLoop:
+    def __init__(self, pools: Sequence[FramePool], bases: Sequence[int]) -> None: ...
+    def run(self, handler: int, places: int, capacity: int, deadline: float) -> int: ...
+
+def places_by_queue(places: object, stride: int, queues: int) -> dict[int, array[int]]: ...

@@ -36,7 +36,12 @@ cdef extern from "xdp/xsk.h" nogil:
     {
         return *ring->producer - __atomic_load_n(ring->consumer, __ATOMIC_ACQUIRE);
     }
+
+    #define xg_load(word) __atomic_load_n(word, __ATOMIC_ACQUIRE)
+    #define xg_store(word, value) __atomic_store_n(word, value, __ATOMIC_RELEASE)
     """
+    u32 xg_load(const u32 *word) noexcept
+    void xg_store(u32 *word, u32 value) noexcept
     struct xdp_desc:
         u64 addr
         u32 len "len"
@@ -428,6 +433,7 @@ cdef class CompletionRing(_Consumer):
 include "places.pxi"
 include "frame_pool.pxi"
 include "packet_reader.pxi"
+include "burst_loop.pxi"
 include "socket_probes.pxi"
 include "udp_queues.pxi"
 include "udp_leases.pxi"

@@ -36,6 +36,7 @@ program, the program holds the map, and the map drops a socket when that socket 
     xsk_types.py      defines a socket's statistics and ring addresses
     umem.py           allocates and registers a UMEM
     packet_stream.py  iterates over received packets, with or without asyncio
+    native_loop.py    runs the C loop of `Forwarder.run` on sockets
     loop_waiter.py    waits for packets in an event loop
     multi_buffer.py   decides when a socket needs multi-buffer frames
     open_mode.py      chooses the mode and the frames of `open()`

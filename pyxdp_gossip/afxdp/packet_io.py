@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from pyxdp_gossip._native.rings import FramePool, PacketReader
 from pyxdp_gossip.afxdp.link_watch import LinkWatch
 from pyxdp_gossip.afxdp.loop_waiter import LoopWaiter, WaitableSocket, deadline_of
+from pyxdp_gossip.afxdp.native_loop import NativeLoop
 from pyxdp_gossip.afxdp.packet_stream import PacketStream, let_others_run, wait_for_any
 from pyxdp_gossip.afxdp.receive_path import ReceivePath
 from pyxdp_gossip.afxdp.umem import HINTS, Umem
@@ -31,6 +32,7 @@ class PacketIo(WaitableSocket):
     _frames: FramePool | None = None
     _path: ReceivePath | None = None
     _watch: LinkWatch | None = None
+    _loop: NativeLoop | None = None
     _own_waiter: LoopWaiter | None = None
     _waiters: tuple[LoopWaiter, ...] = ()  # All waiters that have this socket.
 
@@ -173,6 +175,12 @@ class PacketIo(WaitableSocket):
         if pool.oversized_len and self._watch:
             self._watch.check_sent(pool)
         return count
+
+    def _run_bursts(self, handler: int, places: int, capacity: int, timeout_s: float | None) -> int:
+        """Implements `Forwarder.run`."""
+        pool = self._rx_frame_pool()
+        self._loop = self._loop or NativeLoop([pool], [0])
+        return self._loop.run(handler, places, capacity, timeout_s, self)
 
     def _send_error(self, error: OSError) -> HostError:
         what = f"cannot send on {self.interface}, queue {self.queue}"

@@ -1,15 +1,26 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests examples/director.py with real nginx behind the kernel's VXLAN devices."""
 
+import mmap
 import socket
 import struct
+import sys
+from collections import Counter
+from contextlib import ExitStack
+from itertools import islice
+from pathlib import Path
+from subprocess import PIPE, Popen
 
 import pytest
 
 import pyxdp_gossip as xg
 from tests.box.proxies.director import Director, backends_of, keep_connections
 from tests.box.proxies.director_soak import soak
-from tests.waiting import wait_for
+from tests.kernel.dataplane_fixture import own_namespaces
+from tests.kernel.xsk_link import FAR, NEAR, make_pair
+from tests.numbered import syn
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
+from tools.paths import ROOT
 
 IP_MTU = 14  # linux/in.h
 
@@ -78,3 +89,31 @@ def test_director_forgets_only_idle_connections(make_box, tmp_path):
 @pytest.mark.slow
 def test_director_serves_through_kills_flaps_and_a_syn_flood(make_box):
     soak(make_box(), seconds=0, idle_s=30)
+
+
+@pytest.mark.parametrize("queues", [4, pytest.param(64, marks=pytest.mark.slow)])
+def test_director_spreads_the_clients_of_all_queues_over_100_backends(tmp_path, queues):
+    file = tmp_path / "backends.txt"
+    file.write_text("".join(f"{n} 10.8.1.{n} 02:00:00:00:00:{n:02x}\n" for n in range(1, 101)))
+    argv = [
+        sys.executable,
+        ROOT / "examples/director.py",
+        FAR,
+        "10.8.0.1",
+        "198.51.100.1:443",
+        file,
+    ]
+    argv.append(f"--table={tmp_path}/table")
+    with own_namespaces() as netns, ExitStack() as stack:
+        pair, shares = make_pair(netns, queues), Counter()
+        near = stack.enter_context(pair.near.run(lambda: xg.XskSockets.open(NEAR, frames=512)))
+        director = stack.enter_context(pair.far.run(lambda: Popen(argv, stdout=PIPE)))
+        stack.callback(director.kill)
+        assert director.stdout.readline() == b"ready\n"
+        for burst in range(128):
+            near[burst % queues].send(syn(4, 200 * burst + number) for number in range(200))
+            shares.update(packet[5] for packet in islice(near.packets(WAIT_TIMEOUT_S), 200))
+        resident_pages = int(Path(f"/proc/{director.pid}/statm").read_text().split()[1])
+    assert (len(shares), shares.total()) == (100, 25_600)
+    assert 180 < min(shares.values()) <= max(shares.values()) < 330  # The hash has no random key.
+    assert resident_pages * mmap.PAGESIZE < 256 << 20

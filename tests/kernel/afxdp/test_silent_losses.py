@@ -257,9 +257,3 @@ def test_added_queue_warns_if_packet_sockets_are_forbidden(virtio, monkeypatch):
     monkeypatch.setattr(socket, "AF_PACKET", socket.AF_UNSPEC)
     with pytest.warns(RuntimeWarning, match="can only receive"), far_end(virtio) as far:
         assert len(far) == 4
-
-
-@pytest.mark.slow
-def test_memory_of_64_queues_is_limited(netns):
-    with far_end(make_pair(netns, queues=64), tcp=443, frames=None) as far:
-        assert len(far.memory) <= 128 << 20

@@ -53,3 +53,19 @@ def test_sanitizer_detects_a_parser_that_reads_one_byte_too_many(tmp_path: Path)
     done = sanitized_native.run_pytest(wrong, TRUNCATED)
     assert done.returncode != 0
     assert "ERROR: AddressSanitizer: heap-buffer-overflow" in done.stdout + done.stderr
+
+
+@pytest.mark.needs("namespaces")
+@pytest.mark.parametrize(
+    ("flags", "library"),
+    [(sanitized_native.THREADS, "libtsan.so"), (sanitized_native.ADDRESSES, "libasan.so")],
+    ids=["threads", "addresses"],
+)
+def test_run_beside_other_threads_causes_no_sanitizer_report(tmp_path, flags, library):
+    extension, tests = (
+        sanitized_native.build(tmp_path, flags),
+        "tests/kernel/afxdp/test_forwarder_run.py",
+    )
+    done = sanitized_native.run_pytest(extension, tests, library=library)
+    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[:6000]
+    assert " passed in " in done.stdout.splitlines()[-1], "none failed, none skipped"

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests `Forwarder.forward_in_place` between the rings of a driver with zero-copy."""
+"""Tests `Forwarder.run` and `forward_in_place` between the rings of a driver with zero-copy."""
 
 from __future__ import annotations
 
 import random
 from array import array
+from functools import partial
 from itertools import islice
 
 import pytest
@@ -15,7 +16,7 @@ from tests.kernel.xsk_link import FAR, NEAR, Pair
 from tests.model.data_path import encapsulate
 from tests.model.parser import UDP, parse
 from tests.vm.rows import openings
-from tests.waiting import WAIT_TIMEOUT_S
+from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
 OWNERS = {4: world.PEER, 6: world.SMALL_MTU_PEER}  # The owner of each family's UDP session.
 ETHERTYPES = {4: b"\x08\x00", 6: b"\x86\xdd"}
@@ -61,8 +62,19 @@ def modelled_outputs() -> dict[bytes, bytes | None]:
     return outputs
 
 
+def by_three_calls(forwarder, socket, places):
+    count = socket.receive_into(places, timeout_s=0.01)
+    sent = forwarder.forward_in_place(socket.memory, places[: 2 * count])
+    assert socket.send_from(places[: 2 * sent]) == sent
+
+
+def by_run(forwarder, socket, places):
+    forwarder.run(socket, places, timeout_s=0.01)
+
+
 @pytest.mark.core
-def test_forward_in_place_sends_the_modelled_bytes_in_zero_copy_mode(pair: Pair) -> None:
+@pytest.mark.parametrize("forward", [by_three_calls, by_run])
+def test_forwarder_sends_the_modelled_bytes_in_zero_copy_mode(pair: Pair, forward) -> None:
     forwarder, outputs, chance = udp_forwarder(), modelled_outputs(), random.Random(1)
     places = memoryview(array("Q", bytes(16 * BURST)))
     with (
@@ -70,19 +82,17 @@ def test_forward_in_place_sends_the_modelled_bytes_in_zero_copy_mode(pair: Pair)
         pair.far.run(lambda: XskSocket.open(FAR, 0, mode="zero-copy", frames=BUFFERS)) as far,
     ):
         assert far.mode == "zero-copy"  # The kernel reports this in XDP_OPTIONS.
-        for _ in range(BURSTS):
+
+        def has_handled(count):
+            forward(forwarder, far, places)
+            return sum(forwarder.counters().values()) == count
+
+        for burst in range(1, BURSTS + 1):
             frames = chance.choices(list(outputs), k=BURST)
             expected = [outputs[frame] for frame in frames if outputs[frame]]
             near.send(frames)
-            received = forwarded = 0
-            while received < BURST:
-                count = far.receive_into(places, timeout_s=WAIT_TIMEOUT_S)
-                assert count
-                received += count
-                sent = forwarder.forward_in_place(far.memory, places[: 2 * count])
-                forwarded += far.send_from(places[: 2 * sent])
-            assert forwarded == len(expected) > 0
-            arrived = islice(near.packets(timeout_s=WAIT_TIMEOUT_S), forwarded)
-            assert [bytes(packet) for packet in arrived] == expected
+            wait_for(partial(has_handled, burst * BURST), "the burst", poll_s=0)
+            arrived = islice(near.packets(timeout_s=WAIT_TIMEOUT_S), len(expected))
+            assert [bytes(packet) for packet in arrived] == expected != []
         counted = far.statistics()
         assert (counted.lost, counted.tx_invalid_descs) == (0, 0)

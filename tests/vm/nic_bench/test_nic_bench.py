@@ -14,6 +14,6 @@ def test_each_forwarder_passes_its_checks_in_its_mode() -> None:
     _, rows = host.measure(rounds=1)
     for driver, python in (("virtio_net", "zero-copy"), ("igb", "copy")):
         own = [row for row in rows if row["driver"] == driver]
-        modes = ["zero-copy", "copy", "native XDP", python, python, "zero-copy"]
+        modes = ["zero-copy", "copy", "native XDP", python, python, python, "zero-copy"]
         assert [row["mode"] for row in own] == modes
-        assert [row["own_tcp_arrives"] for row in own] == [True] * 5 + [False]
+        assert [row["own_tcp_arrives"] for row in own] == [True] * 6 + [False]
