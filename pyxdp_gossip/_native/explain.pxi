@@ -151,8 +151,8 @@ def explain_steps(Forwarder forwarder not None, frame not None, kernel_knows=Non
     if kernel_knows is not None:
         answer = XG_KERNEL_HAS_SESSION if kernel_knows else XG_KERNEL_NO_SESSION
     block.describe(&described)
-    forwarder._forwarder.spare_frames = FRAMES_UNLIMITED
     forwarder._check_not_running()
+    forwarder._forwarder.spare_frames = FRAMES_UNLIMITED
     xg_explain(&forwarder._forwarder, &described, answer, &found)
     return (
         xg_counter_names[described.result.verdict].name.decode(),

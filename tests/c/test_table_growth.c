@@ -68,8 +68,7 @@ static void assert_same(const struct xg_session_table *t, const struct xg_sessio
 static void test_growth_keeps_all_entries(int family)
 {
 	struct xg_session_table *t = make(family), *old = t, *larger;
-	const __u64 key[XG_KEY_WORDS_MAX] = { 0 };
-	__u64 meta = 1;
+	__u64 late, current;
 
 	for (int i = 0; i < 2 * KEYS; i++)
 		change(t);
@@ -85,8 +84,11 @@ static void test_growth_keeps_all_entries(int family)
 	assert(xg_session_table_latest(old) == old);
 	assert(xg_session_table_finish_growth(&t) == 0 && t == larger);
 	assert(xg_session_table_latest(old) == t);
-	/* A reader that has not switched yet finds nothing, and does not crash. */
-	assert(xg_session_table_find_burst(old, key, 1, &meta) == 0 && meta == 0);
+	/* A reader that has not switched yet finds the same entries. */
+	for (__u64 key[XG_KEY_WORDS_MAX] = { 0 }; key[0] < KEYS; key[0]++) {
+		assert(!xg_session_table_find_burst(old, key, 1, &late));
+		assert(!xg_session_table_find_burst(t, key, 1, &current) && late == current);
+	}
 	xg_session_table_destroy(t);
 }
 
