@@ -95,11 +95,11 @@ def _best_first(config: Config, names: list[str]) -> list[str]:
 
     attached = link_pins.interface_indexes(config.dataplane.pins)
 
-    def rank(name: str) -> tuple[int, bool, bool]:
+    def rank(name: str) -> tuple[int, bool, bool, bool]:
         link = netlink.link(name)
         device = netlink.device_of(link).index
         place = attached.index(device) if device in attached else len(attached)
-        return place, is_tunnel(link), not _has_address(config, name)
+        return place, is_tunnel(link), not _has_address(config, name), not link.up
 
     return sorted(names, key=rank)
 
