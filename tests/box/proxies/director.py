@@ -41,7 +41,7 @@ class Director(ExitStack):
         self._process = self.box.start_on_host(1, "director", self._argv)
         self._process.wait_until(lambda: "ready" in self.lines(), "the director")
         maps = Path(f"/proc/{self._process.pid}/maps").read_text()
-        for table in re.findall(r"/run/director-\w+\.table", maps):
+        for table in set(re.findall(r"/run/director-\w+\.table", maps)):
             self.callback(Path(table).unlink, missing_ok=True)
 
     def restart(self, *options):

@@ -37,7 +37,7 @@ def soak(box, seconds, idle_s, python=sys.executable):
                 director.restart()
                 sizes.clear()
             director.flap(DOWN_S)
-            assert backends_of(clients) == clients
+            assert backends_of(clients) == clients, director.lines()
             time.sleep(DOWN_S)
             sizes.append(director.memory_kib())
             print(f"round {number}: {len(clients)} connections, {sizes[-1]} KiB", flush=True)

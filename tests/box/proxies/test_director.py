@@ -9,13 +9,16 @@ from collections import Counter
 from contextlib import ExitStack
 from itertools import islice
 from pathlib import Path
+from random import Random
 from subprocess import PIPE, Popen
 
 import pytest
 
 import pyxdp_gossip as xg
+from pyxdp_gossip.popbox.namespaces import call_inside
 from tests.box.proxies.director import Director, backends_of, keep_connections
 from tests.box.proxies.director_soak import soak
+from tests.box.situations.traffic import background
 from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.xsk_link import FAR, NEAR, make_pair
 from tests.numbered import syn
@@ -41,6 +44,18 @@ def test_full_director_keeps_its_entries_and_hashes_the_others(make_box):
         assert list(backends_of(clients).values()) == [2] * 10 + [None] * 20
 
 
+def test_syn_flood_leaves_room_for_real_connections(make_box):
+    with Director(make_box(hosts=3), "--connections=10") as director:
+        box, chance = director.box, Random(1)
+        raw = socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW
+        with call_inside(box.client_namespace(1), socket.socket, *raw) as flood:
+            for _ in range(100):
+                flood.sendto(background.segment(chance, background.SYN, box.port), (box.vip, 0))
+        clients = director.connect(5)
+        director.reload([3], draining=[2])
+        assert list(backends_of(clients).values()) == [2] * 5
+
+
 def test_director_without_room_for_the_tunnel_fragments_or_sends_icmp(make_box):
     with Director(make_box(hosts=2, mtu=1500)) as director:
         space = director.box.client_namespace(1)
@@ -52,14 +67,15 @@ def test_director_without_room_for_the_tunnel_fragments_or_sends_icmp(make_box):
 
 
 def test_restarted_director_keeps_the_connections_of_a_drained_backend(make_box):
-    """The control is a size that does not match the file, with which the table begins empty."""
+    """The control is a file that cannot be written, with which the table is in memory."""
     with Director(make_box(hosts=3)) as director:
         clients = director.connect(5)
         director.reload([3], draining=[2])
-        director.restart()
-        assert list(backends_of(clients).values()) == [2] * 5
-        director.restart("--connections=10")
-        assert "The table is in memory" in "".join(director.lines())
+        for options in ([], ["--connections=2000000"], ["--connections=10"]):
+            director.restart(*options)
+            assert list(backends_of(clients).values()) == [2] * 5
+        director.restart(f"--table={director.box.folder}/missing/table")
+        assert "a restart loses the table" in "".join(director.lines())
         assert list(backends_of(clients).values()) == [None] * 5
 
 
