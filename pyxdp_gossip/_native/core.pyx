@@ -6,6 +6,7 @@ Each class has a single writer, so call its methods from one thread at a time. T
 `SessionTable.find_burst`, which may run in any thread concurrently with the writer.
 """
 
+import operator
 import os
 import sys
 import warnings

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Sequence
@@ -30,7 +31,8 @@ class NativeLoop:
         """Works like `BurstLoop.run`, and periodically checks the interface through one socket."""
         if not capacity:
             raise ValueError("places is empty, expected at least one (offset, length) pair")
-        deadline = deadline_of(timeout_s)
+        if math.isnan(deadline := deadline_of(timeout_s)):
+            raise ValueError("timeout_s is NaN, expected seconds or None")
         is_main = threading.current_thread() is threading.main_thread()
         slice_s = SIGNAL_INTERVAL_S if is_main else CHECK_INTERVAL_S
         while True:

@@ -66,6 +66,8 @@ def test_growth_keeps_busy_entries_and_brings_back_no_idle_one():
     assert table.remove_idle() == 6
 
 
-def test_step_of_no_slots_is_refused():
+def test_step_of_no_slots_or_of_seconds_is_refused():
+    with pytest.raises(TypeError):
+        xg.SessionTable(sessions=1).remove_idle(300.0)
     with pytest.raises(ValueError, match="slots is 0"):
         xg.SessionTable(sessions=1).remove_idle(0)
