@@ -7,6 +7,7 @@ table and exports the routes by BGP.
     policy.py         decides on the routes, the ready file, the node's label and a drain
     facts.py          defines the inputs of that decision
     report_table.py   arranges the peers' reports by service
+    silence.py        times how long a withdrawn host waits for a silent peer
     announcer.py      maintains the routes
     checker.py        runs the health checks in a thread, also on a host that announces nothing
     health_check.py   checks a proxy once by TCP or HTTP
