@@ -28,7 +28,7 @@ from pyxdp_gossip.netlink.messages import (
     values_of,
 )
 from pyxdp_gossip.netlink.route_messages import family_of
-from pyxdp_gossip.netlink.routes import DEFAULT_PREFIX_MAX
+from pyxdp_gossip.netlink.routes import DEFAULT_PREFIX_MAX, RTN_LOCAL
 from pyxdp_gossip.netlink.socket import (
     HEADER,
     NETLINK_ROUTE,
@@ -94,15 +94,15 @@ class Destinations:
     def are_covered_by(self, message: memoryview) -> bool:
         """Returns whether the route in an RTM_NEWROUTE or RTM_DELROUTE covers one of the addresses.
 
-        A default route and a message that cannot be parsed also give True.
+        So does a default route, a local route, which may be a VIP's, or a malformed message.
         """
         try:
-            family, length, *_ = ROUTE.unpack_from(message, HEADER.size)
+            family, length, *_, kind, _flags = ROUTE.unpack_from(message, HEADER.size)
         except struct.error:
             return True
         if family not in self._bits:
             return False
-        if length <= DEFAULT_PREFIX_MAX:
+        if length <= DEFAULT_PREFIX_MAX or kind == RTN_LOCAL:
             return True
         values = values_of(message, HEADER.size + ROUTE.size)
         host_bits = ADDRESS_BITS[family] - length
@@ -144,7 +144,7 @@ class NetlinkMonitor(Closing):
         return self._changed_fd
 
     def set_destinations(self, destinations: Iterable[Address]) -> None:
-        """Limits route notifications to default routes and routes to these destinations.
+        """Limits route notifications to default routes, local routes and these destinations.
 
         Without this filter, a routing daemon would cause many unrelated notifications. Call this
         method before querying the route to a new destination, so that no change is missed.

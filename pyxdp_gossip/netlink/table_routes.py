@@ -33,22 +33,24 @@ from pyxdp_gossip.netlink.socket import (
     NETLINK_ROUTE,
     NLM_F_ACK,
     NLM_F_CREATE,
+    NLM_F_DUMP,
     NLM_F_EXCL,
     SOL_NETLINK,
     NetlinkError,
     NetlinkSocket,
     host_error,
+    query_all,
 )
 from pyxdp_gossip.session import Address, Prefix
 
 ROUTE_PROTOCOL: Final = NEIGHBOUR_PROTOCOL
 """Marks this program's routes ("proto 88" in `ip route`). Other routes are never changed."""
-RTM_NEWROUTE, RTM_DELROUTE = 24, 25
+RTM_NEWROUTE, RTM_DELROUTE, RTM_GETRULE = 24, 25, 34
 RTN_BROADCAST, RTN_BLACKHOLE = 3, 6
 # The placeholder for the 8-bit table field of struct rtmsg. The real table id is sent in RTA_TABLE,
 # which can hold any id.
 RT_TABLE_UNSPEC: Final = 0
-RT_TABLE_LOCAL: Final = 255
+RT_TABLE_DEFAULT, RT_TABLE_MAIN, RT_TABLE_LOCAL = 253, 254, 255
 LOOPBACK_IFINDEX: Final = 1
 NO_SUCH_TABLE: Final = (errno.ENOENT, errno.EINVAL)
 NO_SUCH_ROUTE: Final = (errno.ESRCH, errno.ENOENT)
@@ -119,13 +121,34 @@ def loopback_prefixes() -> list[Prefix]:
     return [prefix for some in by_version for prefix in collapse_addresses(some)]
 
 
-def _dump(table: int) -> list[memoryview]:
+def diverted_prefixes() -> list[Prefix]:
+    """Returns the local routes that only a policy rule selects, as TPROXY needs them.
+
+    Raises:
+        HostError: The kernel rejected the query.
+    """
+    try:
+        rules = query_all(build_request(RTM_GETRULE, NLM_F_DUMP, bytes(ROUTE.size)))
+    except NetlinkError as error:
+        if error.errno == errno.EOPNOTSUPP:  # The kernel has no policy routing.
+            return []
+        raise host_error(error, "read the routing rules") from error
+    # struct fib_rule_hdr has the size of struct rtmsg, and FRA_TABLE equals RTA_TABLE.
+    tables = {number(read(rule, ROUTE)[1].get(RTA_TABLE)) for rule in rules}
+    return [
+        ip_network((_read(message).address, read(message, ROUTE)[0][1]))
+        for table in tables - {RT_TABLE_UNSPEC, RT_TABLE_DEFAULT, RT_TABLE_MAIN, RT_TABLE_LOCAL}
+        for message in _dump(table, RTN_LOCAL)
+    ]
+
+
+def _dump(table: int, kind: int = 0) -> list[memoryview]:
     found: list[memoryview] = []
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
         netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
         for family in (socket.AF_INET, socket.AF_INET6):
             try:
-                found += netlink.dump_all(table_request(family, table))
+                found += netlink.dump_all(table_request(family, table, kind))
             except NetlinkError as error:
                 if error.errno not in NO_SUCH_TABLE:
                     raise host_error(error, f"read the routing table {table}") from error
