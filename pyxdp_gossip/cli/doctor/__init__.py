@@ -11,6 +11,7 @@ The entry point is `checks.examine()`. Each check takes a `CheckContext` and yie
     network.py           checks the interface, paths, services and agent
     peers.py             checks the other hosts' keys, clocks and MTUs
     mtu_probe.py         tests the MTU to another host by ICMP echo
+    networkd.py          reads whether systemd-networkd deletes the announced routes
     routing_daemon.py    checks that a routing daemon reads the announce table
     support_command.py   implements `support`
     anonymize.py         removes addresses and tokens from a support archive

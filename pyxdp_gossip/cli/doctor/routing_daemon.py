@@ -6,18 +6,20 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
+from pyxdp_gossip.cli.doctor.networkd import manages_foreign_routes
 from pyxdp_gossip.dataplane.checks.faults import foreign_routes
 from pyxdp_gossip.errors import format_count
 from pyxdp_gossip.netlink.table_routes import ROUTE_PROTOCOL, TableRoute, routes_of
 
 NAMES: Final = {"bird": "BIRD", "zebra": "FRR"}
+NETWORKD: Final = "systemd-network"  # The kernel truncates a process name to 15 bytes.
 COMMAND_TIMEOUT_S: Final = 5.0
 EXAMPLES: Final = "see the examples in docs/bgp.md"
 
@@ -46,7 +48,11 @@ def announced(context: CheckContext) -> Iterator[Finding]:
     table = context.config.announce.table
     if foreign := routes_of(table, marked=False):
         yield Finding.of("announce", "warning", foreign_routes(len(foreign), table))
-    daemons = list(_daemons())
+    if any(_daemons([NETWORKD])) and manages_foreign_routes():
+        text = f"systemd-networkd may delete the VIPs' routes from routing table {table}"
+        remedy = "set ManageForeignRoutes=no under [Network] in /etc/systemd/networkd.conf"
+        yield Finding("announce", "warning", text, remedy)
+    daemons = list(_daemons(NAMES))
     if not daemons:
         text = f"neither BIRD nor FRR is running to announce the VIPs in routing table {table}"
         yield Finding("announce", "warning", text, f"start a routing daemon; {EXAMPLES}")
@@ -67,12 +73,12 @@ def announced(context: CheckContext) -> Iterator[Finding]:
         yield Finding("announce", "warning", text, f"configure it to import that table; {EXAMPLES}")
 
 
-def _daemons() -> Iterator[RoutingDaemon]:
+def _daemons(names: Container[str]) -> Iterator[RoutingDaemon]:
     here = os.readlink("/proc/thread-self/ns/net")
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # The process has exited, or belongs to another user.
             name = (process / "comm").read_text().strip()
-            if name in NAMES and os.readlink(process / "ns/net") == here:
+            if name in names and os.readlink(process / "ns/net") == here:
                 words = (process / "cmdline").read_text().split("\0")
                 yield RoutingDaemon(name, tuple(words))
 

@@ -222,6 +222,22 @@ def follow(host: Namespace, announcer: Announcer) -> list[str]:
     return shown(host)
 
 
+def test_deleted_route_is_restored_without_a_timer(
+    host: Namespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checker, "ACT_INTERVAL_S", 3600)
+    host.run(reconcile, TABLE, dict.fromkeys(VIPS, 100))
+    services, log = [Service(vip, 53, "udp") for vip in VIPS], Log()
+    announcer = host.run(lambda: Announcer(AnnounceConfig(TABLE), services, 0, log))
+    try:
+        for vip in sorted(VIPS * 3, key=int):
+            host.ip(f"-{vip.version} route flush table {TABLE}")
+            wait_for(lambda: len(shown(host)) == 2, "its repair")
+    finally:
+        announcer.stop()
+    assert not log.errors
+
+
 def test_vip_is_withdrawn_with_its_service_and_flushed_routes_come_back(
     host: Namespace,
 ) -> None:
