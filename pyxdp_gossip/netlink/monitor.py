@@ -45,6 +45,7 @@ EVERYTHING = frozenset(("link", "neighbour", "route", "address"))
 GROUPS = sum(1 << (group - 1) for group in (1, 3, 5, 7, 8, 9, 11, 19, 32))
 
 ROUTE_KINDS = (24, 25)  # RTM_NEWROUTE, RTM_DELROUTE
+RTPROT_KERNEL = 2  # This marks the local route of an address, which has its own notification.
 RTM_NEWNEIGH, RTM_DELNEIGH = 28, 29
 ADDRESS_BITS = {socket.AF_INET: 32, socket.AF_INET6: 128}
 
@@ -97,12 +98,14 @@ class Destinations:
         So does a default route, a local route, which may be a VIP's, or a malformed message.
         """
         try:
-            family, length, *_, kind, _flags = ROUTE.unpack_from(message, HEADER.size)
+            family, length, *_, protocol, _scope, kind, _flags = ROUTE.unpack_from(
+                message, HEADER.size
+            )
         except struct.error:
             return True
         if family not in self._bits:
             return False
-        if length <= DEFAULT_PREFIX_MAX or kind == RTN_LOCAL:
+        if length <= DEFAULT_PREFIX_MAX or (kind == RTN_LOCAL and protocol != RTPROT_KERNEL):
             return True
         values = values_of(message, HEADER.size + ROUTE.size)
         host_bits = ADDRESS_BITS[family] - length
