@@ -8,9 +8,8 @@ from dataclasses import replace
 from typing import Final
 
 from pyxdp_gossip.announce.facts import Peer
-from pyxdp_gossip.units import NS_PER_S
 
-RESTART_NS: Final = 15 * NS_PER_S
+RESTART_NS: Final = 15_000_000_000
 """How long a withdrawn host waits for a silent peer. A loaded machine starts an agent in 10 s."""
 
 
