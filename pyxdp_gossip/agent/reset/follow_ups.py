@@ -54,6 +54,7 @@ class _Batch:
 
     host: int
     records: bytes
+    count: int
     seen_at: int
     due_at: int
     sent: int = 0
@@ -94,7 +95,19 @@ class FollowUps:
         for record in each_record(records):
             by_host[host_in(record)].append(record)
         for host, found in by_host.items():
-            self._batches.append(_Batch(host, b"".join(found), now, now + DELAYS_NS[0]))
+            self._batches.append(_Batch(host, b"".join(found), len(found), now, now + DELAYS_NS[0]))
+
+    def still_waiting(self, host: int, counted: int) -> int:
+        """Returns how many of a failed host's clients are still known to wait.
+
+        Args:
+            counted: the XDP program's count. It keeps a client that has given up, or that another
+                host has reset. After the grace period, a client therefore counts only until its
+                last follow-up.
+        """
+        if host not in self._policies or self.policy_of(host) == HOLD:
+            return counted
+        return min(counted, sum(batch.count for batch in self._batches if batch.host == host))
 
     def on_host_returned(self, host: int) -> None:
         """Schedules an immediate follow-up for the held clients of a host that has returned.
