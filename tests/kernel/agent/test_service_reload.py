@@ -14,6 +14,7 @@ from pyxdp_gossip.dataplane.maps.services import read_services
 from pyxdp_gossip.forward.forwarder import unpack_services
 from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.agent_settings import NEW, configure
+from tests.kernel.commands import run_command
 
 pytestmark = pytest.mark.slow
 
@@ -78,6 +79,29 @@ def test_agent_starts_without_services_and_reload_adds_and_removes_them(
     assert not status["config_stale"]
     end(process)
     assert lone_agent.attached() == []
+
+
+def test_config_check_and_reload_name_the_withdrawn_vips(lone_agent: AgentHost) -> None:
+    def roll_out(*services: dict[str, object]) -> str:
+        configure(lone_agent, *services)
+        commands = ("config", "check"), ("reload", "--config")
+        done = [run_command(*words, str(lone_agent.config)) for words in commands]
+        assert [one.returncode for one in done] == [0, 0]
+        return "".join(one.stdout for one in done).replace(str(lone_agent.folder), "")
+
+    other = OLD | {"vip": "2001:db8:100::1"}
+    lone_agent.tables["announce"] = {"table": 7946, "check": "none"}
+    configure(lone_agent, OLD, NEW, other)
+    process = lone_agent.start_synced()
+    assert "withdraw" not in roll_out(OLD, other)
+    output = roll_out(OLD)
+    assert "will withdraw 2001:db8:100::1 from" in output
+    assert output.endswith("withdrawn from this host: 2001:db8:100::1\n")
+    del lone_agent.tables["announce"]
+    output = roll_out(OLD)
+    assert "will withdraw 198.51.100.1 from" in output
+    assert output.endswith("withdrawn from this host: 198.51.100.1\n")
+    end(process)
 
 
 def test_reload_applies_expect(lone_agent: AgentHost) -> None:

@@ -82,3 +82,10 @@ def test_config_check_names_the_udp_services_that_are_not_kept_by_default(path: 
     assert "51820" not in note
     path.write_text(MINIMAL_TOML + service + 'sessions = "datagrams"\n')
     assert "note" not in check(path).stdout.removeprefix(str(path))
+
+
+def test_config_check_warns_of_announce_without_services(path: Path) -> None:
+    tables = f'[announce]\ntable = 7946\n[control]\nsocket = "{path.parent}/s"\n'
+    path.write_text(MINIMAL_TOML.partition("[[service]]")[0] + tables)
+    done = check(path)
+    assert (done.returncode, "withdraws every VIP" in done.stdout) == (0, True)
