@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Defines the options `--config` and `--json`, which several commands share."""
+"""Defines the options `--config` and `--json`, and the durations that several commands share."""
 
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,6 +31,7 @@ config_option = click.option(
 
 
 STDOUT: Final = Path("-")
+UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def json_file(path: Path | None) -> Path | None:
@@ -68,3 +70,27 @@ def write_json(path: Path, value: Any) -> None:
         path.write_text(f"{text}\n")
     except OSError as error:
         raise HostError(f"--json {path}: {error.strerror}; name another file") from None
+
+
+def parse_duration(text: str) -> float:
+    """Parses a duration like `90s`, `30m`, `24h` or `7d` into seconds. The default unit is `s`."""
+    found = re.fullmatch(r"(\d{1,6})([smhd]?)", text)
+    if not found:
+        raise click.BadParameter(
+            f"{text!r} is not a duration; expected a value like 90s, 30m, 24h or 7d"
+        )
+    return int(found[1]) * UNITS[found[2] or "s"]
+
+
+class Duration(click.FloatRange):
+    """A time within a range, given as any number of seconds or as for `parse_duration`."""
+
+    name = "time"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Returns the time in seconds."""
+        try:
+            seconds = float(value)
+        except ValueError:
+            seconds = parse_duration(value)
+        return super().convert(seconds, param, ctx)

@@ -15,7 +15,7 @@ from typing import Any
 
 import click
 
-from pyxdp_gossip.cli.options import STDOUT, json_option, write_json
+from pyxdp_gossip.cli.options import STDOUT, Duration, json_option, write_json
 from pyxdp_gossip.sim.network import MS
 from pyxdp_gossip.sim.pop import Simulation
 from pyxdp_gossip.sim.run import Result, simulate
@@ -85,8 +85,8 @@ def replay_command(result: Result, calm: bool, unicast: bool = False, met: bool 
     "--seconds",
     default=4.0,
     show_default=True,
-    type=click.FloatRange(4.0, 3600.0),
-    help="Virtual duration of each run.",
+    type=Duration(4.0, 3600.0),
+    help="Virtual duration of each run, such as 30 or 2m.",
 )
 @click.option(
     "--jobs",

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from pyxdp_gossip.cli.control import agent_options
+from pyxdp_gossip.cli.options import Duration
 from pyxdp_gossip.control.client import find_socket
 from pyxdp_gossip.errors import HostError
 
@@ -17,10 +18,10 @@ from pyxdp_gossip.errors import HostError
 @agent_options
 @click.option(
     "--every",
-    type=click.FloatRange(0.2, 60),
+    type=Duration(0.2, 60),
     default=2.0,
     show_default=True,
-    help="Seconds between refreshes.",
+    help="Time between refreshes, such as 0.5 or 10s.",
 )
 def top_command(config: Path | None, socket: Path | None, every: float) -> None:
     """`q` quits. Run it as root. Members of the control socket's group see the agent's status, but
