@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Finds an agent's control socket and pins in a configuration file that has errors.
+"""Finds an agent's control socket, pins and metrics address in a configuration that has errors.
 
-An operator needs `status` and `detach` most after a bad file has reached all hosts. These commands
+An operator needs `status`, `export` and `detach` most after a bad file has reached all hosts. They
 need only a few keys, so the file is read one statement at a time, and the others are skipped.
 
 A skipped statement may be a mistyped form of a needed key. The key's default could then be the
@@ -28,6 +28,7 @@ Place = tuple[str, str]
 ID: Final = ("host", "id")
 SOCKET: Final = ("control", "socket")
 PINS: Final = ("dataplane", "pins")
+LISTEN: Final = ("metrics", "listen")
 # These keys lead to the flood group's membership. Each is validated with those before it.
 NETWORK: Final = (
     ("gossip", "members"), ("gossip", "members_file"), ("gossip", "group"), ("host", "address"),
@@ -50,7 +51,7 @@ class Statement:
     text: str
 
     def may_set(self, place: Place) -> bool:
-        """Returns whether the author may have meant this statement to set ID, SOCKET or PINS."""
+        """Returns whether the author may have meant this statement to set a needed key, or ID."""
         table, key = place
         if self.table in TABLES and self.key in TABLES[self.table].keys:
             # A template may have joined two lines.
@@ -59,6 +60,8 @@ class Statement:
         words = re.findall(r"[a-z]+", self.text.lower())
         if get_close_matches(key, words, cutoff=0.75):
             return True
+        if place == LISTEN:  # Its table has no other key.
+            return bool(get_close_matches(table, [self.table, *words], cutoff=0.75))
         if self.key in KEY_NAMES or self.table in TABLES.keys() - {table}:
             return False
         return bool(re.search(r"\b\d" if place == ID else PATH_PATTERN, self.text))
@@ -68,14 +71,14 @@ def salvage(path: Path, needed: Place, error: ConfigError) -> Config:
     """Returns a configuration that locates the file's agent. No agent may run with it.
 
     Args:
-        needed: SOCKET or PINS. Only this value is reliable, and the others may be defaults.
+        needed: SOCKET, PINS or LISTEN. Only this value is reliable, and the others may be defaults.
         error: the reason why the file could not be loaded.
 
     Raises:
         ConfigError: `error`, if the file leaves the needed value ambiguous.
     """
     statements = list(_statements(read_text(path)))
-    for place in (needed, ID):
+    for place in (needed,) if needed == LISTEN else (needed, ID):
         if found := [statement for statement in statements if statement.may_set(place)]:
             first = found[0]
             if len(found) > 1 or (first.table, first.key) != place or first.value is None:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import signal
+from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
@@ -13,8 +14,9 @@ import click
 from pyxdp_gossip.cli import hardening
 from pyxdp_gossip.cli.options import config_option
 from pyxdp_gossip.config.config import Config
+from pyxdp_gossip.config.salvage import LISTEN, PINS, SOCKET, salvage
 from pyxdp_gossip.control.client import read_status
-from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.errors import ConfigError, HostError, printable
 from pyxdp_gossip.release import VERSION
 from pyxdp_gossip.session import format_endpoint
 
@@ -27,6 +29,9 @@ STOP_SIGNALS: Final = frozenset((signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
 def export_command(config: Path) -> None:
     """Run it as root. It listens on `[metrics] listen`, by default 127.0.0.1:9469. It reads the
     counters from the pinned maps, so they are available even if the agent is not running.
+
+    It also starts if the configuration has errors, unless they concern its address, the pin folder
+    or the control socket.
     """
     # Block the signals before any thread starts, so that all threads inherit the mask. Also, PID 1
     # of a container receives only the signals that it handles or blocks: see pid_namespaces(7).
@@ -37,7 +42,7 @@ def export_command(config: Path) -> None:
     from pyxdp_gossip.cli.export.server import MetricsServer
     from pyxdp_gossip.dataplane.live_tables import read_live_outcomes, read_statistics
 
-    loaded = Config.load(config, with_keys=False)
+    loaded = _load(config)
     address, port = loaded.metrics_listen or DEFAULT_LISTEN
     collector = HostCollector(
         VERSION,
@@ -56,3 +61,17 @@ def export_command(config: Path) -> None:
         signal.sigwait(STOP_SIGNALS)
     finally:
         server.close()
+
+
+def _load(path: Path) -> Config:
+    """Returns the configuration, or only the exporter's three settings if the file has errors."""
+    try:
+        return Config.load(path, with_keys=False)
+    except ConfigError as error:
+        config = replace(
+            salvage(path, PINS, error),
+            control_socket=salvage(path, SOCKET, error).control_socket,
+            metrics_listen=salvage(path, LISTEN, error).metrics_listen,
+        )
+        click.echo(printable(f"warning: the configuration has an error: {error}"), err=True)
+        return config

@@ -74,3 +74,12 @@ def test_detach_pod_stops_on_a_signal_as_pid_1(
         assert outer.stderr.readline() == "taken off\n"
         os.kill(process, how)
         assert outer.wait(WAIT_TIMEOUT_S) == 0
+
+
+def test_exporter_starts_despite_a_typo_in_another_table(lone_agent: AgentHost) -> None:
+    lone_agent.configure({"metrics": {"listen": "0.0.0.0:9000"}, "announce": {"tabel": 7946}})
+    argv = [sys.executable, "-m", "pyxdp_gossip", "export", "--config", str(lone_agent.config)]
+    with first_process(lone_agent.namespace, argv, cwd=ROOT) as (outer, _):
+        assert outer.stderr
+        assert "tabel" in outer.stderr.readline()
+        assert outer.stderr.readline().startswith("http://0.0.0.0:9000")

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from pyxdp_gossip.cli.export import command as export
 from pyxdp_gossip.config.salvage import PINS, salvage
 from pyxdp_gossip.control.client import find_socket
 from pyxdp_gossip.errors import ConfigError
@@ -94,3 +95,22 @@ def test_file_that_leaves_its_agent_in_doubt_is_refused(tmp_path, text, find):
     (path := tmp_path / "pop.toml").write_text(text)
     with pytest.raises(ConfigError):
         find(path)
+
+
+@pytest.mark.parametrize(("right", "wrong"), MISTAKES)
+@pytest.mark.parametrize("metrics", ["", '[metrics]\nlisten = "10.8.0.11:9000"\n'])
+def test_exporter_keeps_its_settings_despite_another_mistake(tmp_path, metrics, right, wrong):
+    text, expected = FILES["paths"]
+    (path := tmp_path / "pop.toml").write_text(text.replace(right, wrong) + metrics)
+    config = export._load(path)
+    assert (str(config.control_socket), str(config.dataplane.pins)) == expected
+    assert config.metrics_listen[1] == 9000 if metrics else config.metrics_listen is None
+
+
+@pytest.mark.parametrize(
+    "metrics", ['[metrcs]\nlisten = "[::]:90"', "[metrics]\nport = 90", '[metrics]\nlisten = "x"']
+)
+def test_exporter_does_not_guess_its_address(tmp_path, metrics):
+    (path := tmp_path / "pop.toml").write_text(COMMON + metrics)
+    with pytest.raises(ConfigError):
+        export._load(path)
