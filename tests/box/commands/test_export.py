@@ -61,7 +61,7 @@ def test_prometheus_scrapes_and_each_query_of_the_dashboard_has_data(
 ) -> None:
     rules = EXAMPLES / "alerts.yml"
     checked = subprocess.run(["promtool", "check", "rules", rules], capture_output=True, check=True)
-    assert b"12 rules found" in checked.stdout
+    assert b"14 rules found" in checked.stdout
     box = make_box(hosts=2)
     box.start_agents()
     start_export(box)
@@ -123,6 +123,19 @@ tests:
       - eval_time: 20m
         alertname: AnyProblem
         exp_alerts: [{{exp_labels: {{severity: warn, instance: b, code: of_a_later_release}}}}]
+  - interval: 1m
+    input_series:
+      - {{series: 'pyxdp_gossip_config_stale{{instance="a"}}', values: "1x40"}}
+      - {{series: 'pyxdp_gossip_draining{{instance="a"}}', values: "1x250"}}
+    alert_rule_test:
+      - {{eval_time: 20m, alertname: ConfigStale, exp_alerts: []}}
+      - eval_time: 40m
+        alertname: ConfigStale
+        exp_alerts: [{{exp_labels: {{severity: warn, instance: a}}}}]
+      - {{eval_time: 200m, alertname: DrainForgotten, exp_alerts: []}}
+      - eval_time: 250m
+        alertname: DrainForgotten
+        exp_alerts: [{{exp_labels: {{severity: warn, instance: a}}}}]
 """
 
 

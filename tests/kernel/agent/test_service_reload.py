@@ -8,6 +8,7 @@ import subprocess
 
 import pytest
 
+from pyxdp_gossip.cli.status_view import format_status
 from pyxdp_gossip.control.client import send_request
 from pyxdp_gossip.dataplane.maps.pins import pinned_map
 from pyxdp_gossip.dataplane.maps.services import read_services
@@ -101,6 +102,20 @@ def test_config_check_and_reload_name_the_withdrawn_vips(lone_agent: AgentHost) 
     output = roll_out(OLD)
     assert "will withdraw 198.51.100.1 from" in output
     assert output.endswith("withdrawn from this host: 198.51.100.1\n")
+    end(process)
+
+
+def test_refused_key_file_shows_in_status_until_it_is_restored(lone_agent: AgentHost) -> None:
+    control, key_file = lone_agent.folder / "control.sock", lone_agent.folder / "gossip.key"
+    process, right = lone_agent.start_synced(), key_file.read_text()
+    for wrong in (f"1 {'B' * 43}=\n", "garbled"):
+        key_file.write_text(wrong)
+        assert "error" in send_request(control, "reload")
+        status = send_request(control, "status")
+        assert status["config_stale"]
+        assert "a key file differs" in format_status(status)
+        key_file.write_text(right)
+        assert not send_request(control, "status")["config_stale"]
     end(process)
 
 
