@@ -180,6 +180,16 @@ def test_failed_check_reports_the_reason() -> None:
         assert failure(Target("tcp", HERE, closed.getsockname()[1])) == "connection refused"
 
 
+@pytest.mark.needs
+def test_response_that_is_not_http_suggests_its_causes() -> None:
+    class Closes(Answer):
+        def do_GET(self) -> None:
+            self.close_connection = True
+
+    with http_server(Closes) as port:
+        assert "PROXY protocol, TLS or HTTP/2" in failure(parse_url(f"http://127.0.0.1:{port}/"))
+
+
 # ---- routes and checks together ----
 
 
