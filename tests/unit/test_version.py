@@ -46,7 +46,7 @@ def test_chart_manifest_and_changelog_name_this_release() -> None:
     chart = yaml.safe_load((ROOT / "charts/pyxdp-gossip/Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == RELEASE
     assert f'/version: "{RELEASE}"' in (ROOT / "charts/pyxdp-gossip.yaml").read_text()
-    assert f"\n## {RELEASE}\n" in (ROOT / "CHANGELOG.md").read_text()
+    assert f"\n## {RELEASE} (" in (ROOT / "CHANGELOG.md").read_text()
 
 
 def test_release_is_refused_for_the_tag_of_another_version() -> None:
