@@ -393,7 +393,10 @@ PLAYED: tuple[tuple[str, Callable[[Operator, str], object] | str], ...] = (
     ("[[service]]", Operator.forward_one),
     ("pyxdp-gossip reload", Operator.forward_all),
     ("[gossip]", Operator.without_multicast),
+    ("systemctl stop pyxdp-gossip", "tests/servers/steps.py"),
+    ("pyxdp-gossip upgrade", Operator.upgrade),
     ("pyxdp-gossip drain ", Operator.drain),
+    ("pyxdp-gossip sessions", Operator.type_on_all),
     ("pyxdp-gossip drain --wait-router --deadline 600 && ", Operator.retire),
     ("pyxdp-gossip forget N", Operator.forget),
     ("pyxdp-gossip drain --wait-router --deadline ", Operator.scale_in),
@@ -430,15 +433,20 @@ def pages() -> str:
     return first_day + troubles.partition("## What `doctor` checks")[0] + heading + later
 
 
+def pieces_of_code() -> list[str]:
+    return [found[1] or found[2] for found in CODE.finditer(OUTPUT.sub("", pages()))]
+
+
+def test_each_piece_of_code_has_a_step_that_plays_it() -> None:
+    for code, (begin, _) in zip(pieces_of_code(), PLAYED, strict=True):
+        assert code.startswith(begin), "the page has code that is not played"
+
+
 @pytest.mark.full
 def test_operating_page_commands_work_from_first_to_last(make_box: MakeBox) -> None:
-    codes = [found[1] or found[2] for found in CODE.finditer(OUTPUT.sub("", pages()))]
-    for code, (begin, _) in zip(codes, PLAYED, strict=False):
-        assert code.startswith(begin), "the page has code that is not played"
-    assert len(codes) == len(PLAYED), "the page has code that is not played, or less than before"
     operator = Operator(make_box(hosts=3))
     with operator.announcing:
-        for code, (_, play) in zip(codes, PLAYED, strict=True):
+        for code, (_, play) in zip(pieces_of_code(), PLAYED, strict=True):
             if isinstance(play, str):
                 assert (ROOT / play).exists()
             else:
