@@ -50,8 +50,9 @@ def delays(without: Play, played: Play) -> dict[str, str]:
     found = {}
     for group in dict.fromkeys(outcome.group for outcome in played.outcomes):
         before, after = _of_group(without, group), _of_group(played, group)
-        late = _describe_delay(f"{group} notified", _notified(before), _notified(after))
-        if late := late or _describe_delay(f"{group} served", _served(before), _served(after)):
+        clients = f"clients ({group}) were"
+        late = _describe_delay(f"{clients} notified", _notified(before), _notified(after))
+        if late := late or _describe_delay(f"{clients} served", _served(before), _served(after)):
             silent = sum(outcome.was_silent for outcome in after)
             found[group] = late + (f" ({silent} had nothing to retransmit)" if silent else "")
     return found
@@ -122,4 +123,7 @@ def _describe_delay(what: str, before: Sequence[float], after: Sequence[float]) 
     if not late:
         return None
     old, new = late[0]
-    return f"{len(late)} of {len(after)} {what} later, the worst after {new:.1f} s, not {old:.1f} s"
+    return (
+        f"{len(late):,} of {len(after):,} {what} late: "
+        f"after up to {new:.1f} s, against {old:.1f} s without agents"
+    )
