@@ -358,7 +358,7 @@ OVERLOAD_METHOD: Final = (
     "500 clients send at a fixed rate from another core, which also plays the proxies' backend. An "
     "answer is in time within one second. A load of 100 % is the capacity of the faster server "
     "of a pair. The offered rate is the one that the clients reached, which may be below that "
-    "target. Each figure is the median of its line's windows. A window lasts 1.25 s, after a "
+    "target. Each point is the median of its windows. A window lasts 1.25 s, after a "
     "warm-up of the same length, and the loads and servers take turns. Both servers of a pair "
     "request the same receive buffer, and both proxies run beside a node. Slightly above the "
     "capacity, that buffer is still filling, which hides some losses. On a shared machine, a "

@@ -113,19 +113,19 @@ def test_plot_has_the_same_bytes_each_time(tmp_path: Path) -> None:
     assert "rte_hash, 0 % hits" in paths[0].read_text()
 
 
-def test_overload_has_a_plot_and_a_table_with_the_losses(tmp_path: Path) -> None:
+def test_overload_has_a_plot_with_the_losses(tmp_path: Path) -> None:
     point = {"what": "proxy", "load_percent": 200, "offered_pps": 2000, "sent": 4000, "late": 0}
     rows = [{**point, "case": name, "value": 900, "lost": 2200} for name in ("ours", "nginx")]
     write(tmp_path / "results" / "python.json", "python", rows)
-    assert "| proxy | nginx | 200 | 1 | 2,000 | 900 | 4,000 | 0 | 2,200 |" in report_page(tmp_path)
+    assert f"]({report.OVERLOAD_PLOT})" in report_page(tmp_path)
     assert "nginx: lost" in (tmp_path / "docs" / report.OVERLOAD_PLOT).read_text()
 
 
-def test_overload_line_has_the_medians_and_the_range_of_its_windows() -> None:
+def test_overload_point_has_the_medians_and_the_range_of_its_windows() -> None:
     keys = "value", "lost", "median_ms"
     figures = (0, 2000, None), (900, 1100, 7), (1500, 500, 7)
     point = udp_overload.medians_of([dict(zip(keys, window, strict=True)) for window in figures])
-    assert "| 3 | 900 | 0 | 1,500 | 1,100 | 7 |" in report.overload_lines([point])
+    assert [point[key] for key in ("rounds", "min", "max", *keys)] == [3, 0, 1500, 900, 1100, 7]
 
 
 def test_overload_curves_run_forwards_although_the_clients_fall_behind() -> None:
