@@ -119,10 +119,9 @@ def test_node_example_prints_its_events(make_box, key_file):
     program.wait_until(lambda: "Synced(" in program.log.read_text(), "an event", WAIT_TIMEOUT_S)
 
 
-def test_readme_remote_node_prints_the_members_and_a_counter(make_box):
-    box = make_box(hosts=2, proxy="none")
-    box.start_agents()
-    _, program = code_blocks("README.md")
-    program = program.replace("/etc/pyxdp-gossip/pop.toml", str(box.agent(1).config))
-    output = box.run_in(box.host_namespace(1), [sys.executable, "-c", program])
-    assert output.splitlines() == ["host 2 is alive", "strays forwarded: 0"]
+@pytest.mark.slow
+def test_readme_node_prints_its_peer_and_a_counter(make_box, key_file):
+    box, page = make_box(hosts=2, proxy="none"), "README.md"
+    program, _ = (start_program(box, host, key_file, page, page) for host in box.host_ids)
+    output = f"host {peer_of(box, 1)['host']} is alive\nstrays forwarded: 0\n"
+    program.wait_until(lambda: output in program.log.read_text(), "the output", WAIT_TIMEOUT_S)

@@ -47,7 +47,7 @@ def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic):
 
 def test_readme_forwarder_serves_each_queue_within_an_mtu_of_1500(netns):
     pair = make_pair(netns, QUEUES)
-    command = [sys.executable, "-uc", code_blocks("README.md")[0].replace("eth0", FAR)]
+    command = [sys.executable, "-uc", code_blocks("README.md")[1].replace("eth0", FAR)]
     segment = (
         Ether(src="02:00:00:00:00:fe", dst="02:00:00:00:00:03")
         / IP(src="203.0.113.9", dst="198.51.100.1", flags="DF")
