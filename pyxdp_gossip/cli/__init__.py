@@ -186,7 +186,8 @@ def main() -> None:
         sys.exit(DONE)
     except click.UsageError as error:
         command = error.ctx.command_path if error.ctx else "pyxdp-gossip"
-        fail(f"{error.format_message()} See `{command} --help`.")
+        message = error.format_message()
+        fail(f"{message}{'' if message[-1:] in '.?)' else '.'} See `{command} --help`.")
     except click.ClickException as error:
         fail(error.format_message())
     except GossipError as error:
