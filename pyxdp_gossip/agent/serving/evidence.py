@@ -4,6 +4,18 @@
 A configured service is not always a working one: a Kubernetes node without a pod has the service,
 and drops its SYNs. A host therefore offers a service only if it has a listener for it, or, behind
 NAT, if the service's health check passes.
+
+Three predicates serve three decisions, and differ where the evidence is uncertain. For a service
+with a local VIP and no health check, they give these results:
+
+    Server                      accepts            is_broken     is_working
+                                (routes, drains)   (hands off)   (offers)
+    LISTENER, HIDDEN_LISTENER   yes                no            yes
+    NAT, MAYBE_NAT              yes                no            no, it needs a passing check
+    MAYBE_NOTHING               no                 no            no, it needs a passing check
+    NOTHING                     no                 yes           no
+
+A failed check makes any service broken. The loss of the VIP does so in the first and the last row.
 """
 
 from __future__ import annotations
@@ -24,7 +36,7 @@ class Server(Enum):
     NAT = auto()
     """A NAT rule, which has redirected the recent connections."""
     MAYBE_NAT = auto()
-    """A rule may concern the service, which has no local VIP, or had no listener under it."""
+    """A DNAT rule may serve it: its VIP is not local, or it has had no listener since that rule."""
     MAYBE_NOTHING = auto()
     """Like MAYBE_NAT, but a client was reset or a listener closed, and none was redirected since.
 
