@@ -77,13 +77,13 @@ def shared(tmp_path_factory):
 def node(shared):
     _, node = shared
     yield node
-    assert node._reload(node.config)["waits"] == []
+    assert node._runner.reload(node.config)["waits"] == []
 
 
 def test_reload_with_a_refused_service_changes_nothing(node):
     before = effects(node)
     with pytest.raises(ConfigError, match="routed out through c0"):
-        node._reload(changed(node.config, IN_CONTAINER))
+        node._runner.reload(changed(node.config, IN_CONTAINER))
     assert effects(node) == before
 
 
@@ -100,7 +100,7 @@ def test_reload_that_the_kernel_refuses_changes_nothing(node, request_of_kernel)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(f"pyxdp_gossip.{request_of_kernel}", Mock(side_effect=HostError("refused")))
         with pytest.raises(HostError, match="refused"):
-            node._reload(changed(node.config))
+            node._runner.reload(changed(node.config))
     assert effects(node) == before
     assert "pyxdp-gossip-announce" not in [thread.name for thread in threading.enumerate()]
 
@@ -109,7 +109,7 @@ def test_reload_applies_every_live_key(node):
     before = effects(node)
     for table, values in LIVE.items():
         assert live_values(getattr(node.config, table)).keys() == values.keys() <= before.keys()
-    assert node._reload(changed(node.config)) == {
+    assert node._runner.reload(changed(node.config)) == {
         "added": [str(ADDED)],
         "removed": before["services"],
         "waits": [],
@@ -123,7 +123,7 @@ def test_reload_applies_every_live_key(node):
 )
 def test_change_of_an_added_service_is_reported_until_it_applies(node, edit, table):
     def waits(*services):
-        return node._reload(replace(node.config, services=services))["waits"]
+        return node._runner.reload(replace(node.config, services=services))["waits"]
 
     edited = replace(ADDED, **edit)
     assert waits(ADDED) == []
@@ -135,14 +135,14 @@ def test_failed_withdrawal_is_reported_and_the_next_reload_repeats_it(shared, no
     def is_announced():
         return f"table {TABLE}" in shared[0].namespace.ip("route show table all")
 
-    node._reload(changed(node.config))
+    node._runner.reload(changed(node.config))
     wait_for(is_announced, "the route")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("pyxdp_gossip.announce.routes.remove_route", Mock(side_effect=HostError("")))
         with pytest.raises(HostError, match="settings were applied, but table 88"):
-            node._reload(node.config)
+            node._runner.reload(node.config)
     assert is_announced()
-    node._reload(node.config)
+    node._runner.reload(node.config)
     assert not is_announced()
 
 
@@ -158,7 +158,7 @@ def test_long_reload_neither_times_out_nor_silences_the_agent(hosts, monkeypatch
         monkeypatch.setattr(node._runner.agent.dataplane.maps, "clear_counters", clear_slowly)
         monkeypatch.setattr("pyxdp_gossip.agent.thread.CALL_TIMEOUT_S", 3)
         services = [Service(ADDED.vip, 1 + index, "tcp") for index in range(4096)]
-        assert len(node._reload(replace(node.config, services=services))["added"]) == 4096
+        assert len(node._runner.reload(replace(node.config, services=services))["added"]) == 4096
         assert seen - {MemberState.SUSPECT} == {MemberState.ALIVE}
 
 
@@ -187,7 +187,7 @@ def test_live_settings_survive_the_choice_of_another_id(hosts):
         peer.change_keys(config.gossip.keys[0])  # The hosts meet only once both have this key.
         second.namespace.run(node.start)
         try:
-            node._reload(replace(config, gossip=node.config.gossip))
+            node._runner.reload(replace(config, gossip=node.config.gossip))
             node.change_announce(config.announce, ADDED)
             node.set_backends(gone=[gone], unserved=ADDED)
             node.change_expect(1)
@@ -200,6 +200,6 @@ def test_live_settings_survive_the_choice_of_another_id(hosts):
             agent = node._runner.agent
             assert agent.serving.without_backend == {ADDED}
             assert list(agent.dataplane.maps.by_name["gone_backends"].each_key())
-            assert node._reload(config)["waits"] == []
+            assert node._runner.reload(config)["waits"] == []
         finally:
             node.stop()

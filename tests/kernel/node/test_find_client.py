@@ -96,7 +96,7 @@ def test_questions_create_objects_only_for_the_sessions_of_the_reply(routed, mon
             ({"service": f"tcp {VIP}:4000"}, 0),
         ):
             created.reset_mock()
-            reply = handlers.RequestHandlers(node)({"do": "sessions", **request})
+            reply = handlers.RequestHandlers(node, node._runner)({"do": "sessions", **request})
             assert reply["count"] == count, request
             assert created.call_count == len(reply["sessions"]) == min(count, 5), request
 

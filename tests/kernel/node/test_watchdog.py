@@ -24,7 +24,7 @@ def test_watchdog_needs_the_agents_thread_but_no_status(host, tmp_path, monkeypa
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, nodes.running(host) as node:
         manager.bind(path)
         manager.setblocking(False)
-        daemon = Daemon(node, host.config, None, Mock())
+        daemon = Daemon(node, node._runner, host.config, None, Mock())
         daemon._report_state()
         ready, keep_alive, line = (manager.recv(4096) for _ in range(3))
         assert (ready, keep_alive) == (b"READY=1", b"WATCHDOG=1")

@@ -46,7 +46,7 @@ def control_socket(folder: Path, group: str | None = None, log: Any = None) -> I
         control_socket=folder / "control.sock", control_group=group, control_readers=None
     )
     node = cast(Node, SimpleNamespace(config=config, status=lambda: 1, undrain=lambda: 1))
-    with ControlServer(node, log=log):
+    with ControlServer(node, runner=None, log=log):
         yield config.control_socket
 
 
@@ -113,7 +113,7 @@ def test_workers_take_turns_and_cannot_lock_out_the_operator(tmp_path, monkeypat
     )
     ask = partial(send_request, path, "status", timeout_s=WAIT_TIMEOUT_S)
     node = SimpleNamespace(config=config, status=status)
-    with ControlServer(node, log=None), ThreadPoolExecutor(41) as pool:
+    with ControlServer(node, runner=None, log=None), ThreadPoolExecutor(41) as pool:
         workers = as_completed([pool.submit(ask, worker=True) for _ in range(41)])
         try:
             assert "already serving 40" in str(next(workers).exception())

@@ -22,7 +22,7 @@ def test_readers_with_all_their_connections_lock_out_nobody_else(tmp_path, monke
     config = SimpleNamespace(control_socket=path, control_group=None, control_readers="no-such")
     node = SimpleNamespace(config=config, status=lambda: {"warnings": []})
     log = SimpleNamespace(warning=lambda *_, **__: None)
-    with server.ControlServer(node, log=log), ExitStack() as stack:
+    with server.ControlServer(node, runner=None, log=log), ExitStack() as stack:
         for _ in range(8):
             stack.enter_context(socket.socket(socket.AF_UNIX)).connect(str(readers_socket(path)))
         with pytest.raises(HostError, match="did not answer"):

@@ -54,8 +54,8 @@ def test_timeout_does_not_end_a_quiet_stream_of_events(tmp_path, monkeypatch):
     monkeypatch.setattr(event_feed, "RESTART_LIMIT_S", 0)
     path, log = tmp_path / "c.sock", EventLog()
     config = SimpleNamespace(control_socket=path, control_group=None, control_readers=None)
-    agent = SimpleNamespace(config=config, _runner=SimpleNamespace(event_log=log))
-    with xg.RemoteNode(path) as node, ControlServer(agent, log=None):
+    agent, runner = SimpleNamespace(config=config), SimpleNamespace(event_log=log)
+    with xg.RemoteNode(path) as node, ControlServer(agent, runner, log=None):
         events = node.events()
         node._timeout_s = 0.001  # The first reply could not have met this limit.
         for _ in range(2):
