@@ -25,7 +25,7 @@ cdef bint resembles_key6(const u8 *key) noexcept:
     memcpy(words, key, sizeof(words))
     if key[0] >> 5 != 1 and not 0xfc <= key[0] <= 0xfe:
         return False
-    # Three small 64-bit integers also end in four zero bytes, but each of them does.
+    # Rule out an array of small 64-bit integers, in which words 1, 3 and 5 are all zero.
     return words[5] == 0 and words[4] != 0 and (words[1] != 0 or words[3] != 0)
 
 

@@ -36,8 +36,11 @@ def apply(
         ConfigError, HostError: a setting was refused, and nothing was changed. The exception is a
             failure of `Announcing.withdraw_old_tables`, whose message says so.
     """
-    before, plane, announcing = parts.context.config, config.dataplane, parts.serving.announcing
-    check_hand_off(plane.encapsulation, plane.hand_off, plane.hand_off_exempt)
+    before, announcing = parts.context.config, parts.serving.announcing
+    dataplane_config = config.dataplane
+    check_hand_off(
+        dataplane_config.encapsulation, dataplane_config.hand_off, dataplane_config.hand_off_exempt
+    )
     if announced is not None:
         parts.service_changes.prepare(config.services)
         pause()
@@ -49,7 +52,7 @@ def apply(
         _change_keys(parts, config.gossip.keys)
     if announced is not None:
         _change_services(parts, pause)
-    if plane != before.dataplane:
+    if dataplane_config != before.dataplane:
         parts.hand_off.on_config_changed()
     parts.hand_off.housekeeping(time.monotonic_ns())
     parts.health.report_soon()

@@ -11,15 +11,15 @@ from pyxdp_gossip.config.text_file import read_toml
 from pyxdp_gossip.errors import ConfigError, HostError
 
 
-def give_up(config: Path | None) -> bool:
+def drop_sys_admin(config: Path | None) -> bool:
     """Drops CAP_SYS_ADMIN, unless libxdp's dispatcher needs it. Call it before any thread starts.
 
     Returns:
         Whether the daemon must call `exit_if_conntrack_loaded` from now on.
     """
-    is_early = kfuncs.link() is kfuncs.Obstacle.NOT_LOADED
-    had_it = _may_use_dispatcher(config) or drop_capabilities([CAP_SYS_ADMIN])
-    return is_early and had_it
+    conntrack_is_missing = kfuncs.link() is kfuncs.Obstacle.NOT_LOADED
+    restart_would_help = _may_use_dispatcher(config) or drop_capabilities([CAP_SYS_ADMIN])
+    return conntrack_is_missing and restart_would_help
 
 
 def exit_if_conntrack_loaded() -> None:
