@@ -8,6 +8,7 @@ module, which defines the command as `NAME_command`. A command with several file
     config.py         the commands `config` and `keygen`
     control.py        the commands that send a request to a running agent, such as `status`
     demo.py, detach.py, history.py, init.py, janitor.py, sim.py    the commands with these names
+    drain.py          the command `drain`, which works out when the proxy may stop
     hardening.py      keeps secrets out of readable files and core dumps
     options.py        the shared options `--config` and `--json`
     output_files.py   refuses to overwrite an input, a key file or a configuration

@@ -10,6 +10,7 @@ such as `link()` and `resolve()`, are exported here.
 * `device.py` queries a device's XDP features. `veth_peer.py` finds the peer of a veth.
 * `routes.py` resolves next hops and manages neighbours, using `route_messages.py`.
 * `table_routes.py` adds and removes the routes that a routing daemon announces.
+  `route_deletions.py` reports their deletion.
 * `monitor.py` reports changes of links, addresses, routes and neighbours.
 * `sock_diag.py`, `listeners.py` and `tcp_info.py` query sockets.
 * `conntrack.py` reports closed connections behind NAT. `nat_rules.py` detects DNAT rules, and

@@ -16,6 +16,7 @@ The entry point is the context manager `Box`, in `box.py`.
   ECMP changes from `changes.py`. With `--bgp`, `reboots.py` reboots the hosts instead.
 * Failures: `failures.py` defines the exception, and `leftovers.py` removes a box, even after a
   crash. With `interrupts.py`, a program removes its box after SIGTERM or SIGHUP.
+  `requirements.py` probes for what a box needs from the kernel.
 """
 
 from pyxdp_gossip.popbox.box import Box

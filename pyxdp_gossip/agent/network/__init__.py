@@ -11,4 +11,5 @@
 
 `sockets.py` owns the UDP sockets. `probes.py` sends probes and socket queries to the peers' XDP
 programs, and measures the paths from the peers. `wakeup.py` wakes the agent for urgent gossip.
+`echoes.py` tests that the packets which the peers forward arrive here.
 """
