@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from pyxdp_gossip.popbox import names
-from tests.box.kept import KEEPER, KeepPop, MakeBox
+from tests.box.kept import POP_CACHE, KeepPop, MakeBox
 from tests.box.lab import LabBox
 
 HERE = Path(__file__).parent
@@ -66,7 +66,7 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     """Marks the shared POP as dirty after a failure, so that no other test inherits its state."""
     report = yield
     if report.failed:
-        KEEPER.mark_dirty()
+        POP_CACHE.mark_dirty()
     return report
 
 
@@ -75,19 +75,19 @@ def pytest_runtest_teardown(nextitem: pytest.Item | None) -> Generator[None, Non
     """Removes the shared POP after the last test of this folder."""
     yield
     if nextitem is None or HERE not in nextitem.path.parents:
-        KEEPER.drop()
+        POP_CACHE.drop()
 
 
 @pytest.fixture
 def keep_pop() -> KeepPop:
-    """Returns `Keeper.pop`, which reuses the previous test's POP or builds a new one."""
-    return KEEPER.pop
+    """Returns `PopCache.pop`, which reuses the previous test's POP or builds a new one."""
+    return POP_CACHE.pop
 
 
 @pytest.fixture
 def no_box() -> None:
     """Removes the shared POP for a test that builds its own box. A process can have only one."""
-    KEEPER.drop()
+    POP_CACHE.drop()
 
 
 @pytest.fixture

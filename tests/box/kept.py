@@ -23,10 +23,10 @@ SETTINGS: Settings = {
 MakeBox = Callable[..., LabBox]
 """A function that builds a box from the arguments of `Box`."""
 KeepPop = Callable[..., RunningPop]
-"""See `Keeper.pop`."""
+"""See `PopCache.pop`."""
 
 
-class Keeper:
+class PopCache:
     """Holds the most recent POP of this process. A process can have only one box at a time."""
 
     def __init__(self) -> None:
@@ -79,4 +79,4 @@ class Keeper:
             pop.box.close()
 
 
-KEEPER = Keeper()
+POP_CACHE = PopCache()

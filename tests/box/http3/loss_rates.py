@@ -20,7 +20,7 @@ from typing import Final
 
 from pyxdp_gossip.popbox import names
 from tests.box.http3 import servers
-from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
+from tests.box.http3.pop import SETTINGS, crowd, start_servers, warm_up_quic
 from tests.box.lab import LabBox
 from tests.box.quic_client import QuicGroup, dialer
 
@@ -103,7 +103,7 @@ def main() -> None:
         start_servers(box, server)
         if not arguments.control:
             box.start_agents(settings=SETTINGS)
-        learn(box)
+        warm_up_quic(box)
         for name, count in sorted(play(box, arguments.rounds).items()):
             print(f"{count:6} {name}")
 

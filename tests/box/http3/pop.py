@@ -62,7 +62,7 @@ def crowd(box: Box, connections: int = 100, **plan: Any) -> PatientCrowd:
     return PatientCrowd(box, Plan(connections=connections, **plan))
 
 
-def learn(box: Box, vip: str = names.VIP4) -> None:
+def warm_up_quic(box: Box, vip: str = names.VIP4) -> None:
     """Opens connections, so that each host's BPF programs see its server reply to a handshake."""
     owners: set[str] = set()
 

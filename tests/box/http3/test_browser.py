@@ -10,7 +10,7 @@ import pytest
 
 from tests.box.http3 import servers
 from tests.box.http3.browser import PIECES, Loaded, browser, serve_page
-from tests.box.http3.pop import SETTINGS, change_hops, learn, start_servers
+from tests.box.http3.pop import SETTINGS, change_hops, start_servers, warm_up_quic
 from tests.box.kept import MakeBox
 from tests.waiting import wait_for
 
@@ -26,7 +26,7 @@ def test_browser_page_load_does_not_stall_while_next_hops_change(
     serve_page(box)
     start_servers(box, servers.nginx)
     box.start_agents(settings=SETTINGS)
-    learn(box)
+    warm_up_quic(box)
     seeds = count()
     with browser(box) as chromium:
 

@@ -10,7 +10,7 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from tests.box.http3 import servers
-from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
+from tests.box.http3.pop import SETTINGS, crowd, start_servers, warm_up_quic
 from tests.box.kept import MakeBox
 from tests.box.pop import wait_udp_replicated
 
@@ -34,7 +34,7 @@ def test_servers_with_a_shared_key_reset_the_clients_of_a_dead_host(
         (box.host_folder(host) / "more.cfg").write_text('global\n  cluster-secret "of all"\n')
     start_servers(box, servers.SERVERS[server])
     box.start_agents(settings=SETTINGS)
-    learn(box)
+    warm_up_quic(box)
     with crowd(box, 90, interval_s=0.5, stall_s=12.0) as clients:
         ready = clients.wait_ready()
         assert ready.broken == 0
@@ -52,7 +52,7 @@ def test_http3_clients_survive_a_host_outage_longer_than_the_grace_period(
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.nginx)
     box.start_agents(settings=SETTINGS)
-    learn(box)
+    warm_up_quic(box)
     port = ["ip", "link", "set", names.host_port(DEAD)]
     with crowd(box, 90, interval_s=0.5, stall_s=25.0) as clients:
         assert clients.wait_ready().owners[str(DEAD)] > 0

@@ -10,7 +10,7 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from tests.box.http3 import servers
-from tests.box.http3.pop import SETTINGS, change_hops, crowd, learn, start_servers
+from tests.box.http3.pop import SETTINGS, change_hops, crowd, start_servers, warm_up_quic
 from tests.box.kept import MakeBox
 
 pytestmark = pytest.mark.slow
@@ -63,7 +63,7 @@ def test_http3_handshakes_succeed_while_next_hops_keep_changing(
     box = make_box(hosts=HOSTS, proxy="none")
     start_servers(box, servers.SERVERS[server])
     box.start_agents(settings=SETTINGS)
-    learn(box)
+    warm_up_quic(box)
     stop = threading.Event()
 
     def change() -> None:

@@ -18,7 +18,7 @@ from pyxdp_gossip.popbox.processes import python_command
 from tests.box.exporter import figures, start_export
 from tests.box.http3 import servers
 from tests.box.http3.pop import SETTINGS, PatientCrowd, crowd, start_servers
-from tests.box.kept import KEEPER
+from tests.box.kept import POP_CACHE
 from tests.box.lab import LabBox
 from tests.waiting import wait_for
 from tools.terminal import Terminal
@@ -46,7 +46,7 @@ class Pop:
 
 @pytest.fixture(scope="module")
 def pop() -> Iterator[Pop]:
-    KEEPER.drop()
+    POP_CACHE.drop()
     with LabBox(hosts=HOSTS, proxy="none") as box:
         start_servers(box, servers.nginx)
         box.start_agents(settings={**SETTINGS, "gossip": {"idle_timeout_s": 5}})

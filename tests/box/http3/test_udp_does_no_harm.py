@@ -11,7 +11,7 @@ import pytest
 
 from pyxdp_gossip.popbox import Box
 from tests.box.http3 import servers
-from tests.box.http3.pop import SETTINGS, crowd, learn, start_servers
+from tests.box.http3.pop import SETTINGS, crowd, start_servers, warm_up_quic
 from tests.box.kept import MakeBox
 from tests.box.situations.catalogue.index import SITUATIONS
 from tests.box.situations.catalogue.udp import UDP_MIX
@@ -51,7 +51,7 @@ def test_idle_quic_connections_survive_the_first_start_of_the_agents(
     with crowd(box, 30, interval_s=1000, stall_s=4.0) as clients:
         assert clients.wait_ready().broken == 0
         box.start_agents(settings=SETTINGS)
-        learn(box)
+        warm_up_quic(box)
         result = clients.finish_now()
     assert result.broken == 0, result
 

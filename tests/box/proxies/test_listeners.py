@@ -19,7 +19,7 @@ import pytest
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.host_commands import set_tcp_syncookies
-from tests.box.kept import KEEPER
+from tests.box.kept import POP_CACHE
 from tests.box.lab import LabBox
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.proxies.listener import TCP_ULP, response_of, serve
@@ -135,7 +135,7 @@ _new_ports = itertools.count(10_000)  # These ports are below the kernel's ephem
 @pytest.fixture(scope="module")
 def pop() -> Iterator[RunningPop]:
     """Yields a POP of two hosts with agents. The tests start their own servers."""
-    KEEPER.drop()
+    POP_CACHE.drop()
     with LabBox(hosts=len(HOSTS), proxy="none") as box:
         hide_raw_ports(box)
         pop = RunningPop(box, AGENTS)
