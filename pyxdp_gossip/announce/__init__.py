@@ -11,6 +11,7 @@ table and exports the routes by BGP.
     announcer.py      maintains the routes
     checker.py        runs the health checks in a thread, also on a host that announces nothing
     health_check.py   checks a proxy once by TCP or HTTP
+    shared_checks.py  lets the VIPs of one wildcard listener share a check
     rise_fall.py      turns a series of check results into "up" or "down"
     routes.py         reconciles the kernel table with the wanted routes
     stale_routes.py   finds the routes that an earlier agent left

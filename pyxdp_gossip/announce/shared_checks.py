@@ -59,7 +59,7 @@ class SharedChecks:
             service = Service(target.address, target.port, "tcp")
             if target.address not in local or listeners.are_bound_to_vip(service):
                 continue
-            if listeners.serve(service):
+            if listeners.has_listener(service):
                 self._wildcard_ports.add(target.port)
             if target.port in self._wildcard_ports:
                 groups[

@@ -47,7 +47,7 @@ class Listeners:
         self._bound: dict[str, bool] = {}
         self._dnat_scope = cache(dnat_scope)
 
-    def serve(self, service: Service) -> bool:
+    def has_listener(self, service: Service) -> bool:
         """Returns whether a socket listens for a service, on its VIP or on the wildcard address.
 
         Raises:
@@ -56,7 +56,7 @@ class Listeners:
         return bool(self._devices(service, WILDCARDS[service.vip.version]))
 
     def are_bound_to_vip(self, service: Service) -> bool:
-        """Like `serve`, but a socket on the wildcard address does not count."""
+        """Like `has_listener`, but a socket on the wildcard address does not count."""
         return bool(self._devices(service))
 
     def has_bound(self, protocol: str) -> bool:

@@ -262,7 +262,9 @@ def unread_nat_rules(setup: Setup) -> Iterator[SettingFault]:
     if unproven := [
         service
         for service in setup.services
-        if service.protocol == "tcp" and not listeners.serve(service) and not checks.target(service)
+        if service.protocol == "tcp"
+        and not listeners.has_listener(service)
+        and not checks.target(service)
     ]:
         yield SettingFault(
             "the firewall has too many rules to read, so a NAT rule is assumed to serve "
