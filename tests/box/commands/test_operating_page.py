@@ -182,7 +182,7 @@ class Operator:
     def assess(self, code: str) -> None:
         watching = []
         for host in self.box.host_ids:
-            argv = self.argv(host, f"exec {code} --json")
+            argv = self.argv(host, f"exec {code.strip()} --json")
             watching.append(self.box.start_on_host(host, "assess", argv))
             wait_for(lambda host=host: has_assess_filter(self.box, host), "its filter")
         self.box.set_next_hops([1, 2])
