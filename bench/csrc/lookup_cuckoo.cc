@@ -14,6 +14,8 @@
 
 namespace {
 
+constexpr unsigned KEY6 = 40; /* The rest of THEIR_KEY6 is padding for rte_hash. */
+
 template <unsigned Len> struct Key {
 	uint64_t words[Len / 8];
 
@@ -26,13 +28,13 @@ template <unsigned Len> struct Key {
 template <unsigned Len> struct Hash {
 	size_t operator()(const Key<Len> &key) const
 	{
-		uint64_t low = 0, high = 0xffffffff;
+		uint64_t crc = 0;
 
-		for (uint64_t word : key.words) {
-			low = _mm_crc32_u64(low, word);
-			high = _mm_crc32_u64(high, word);
-		}
-		return low | high << 32;
+		for (uint64_t word : key.words)
+			crc = _mm_crc32_u64(crc, word);
+		/* libcuckoo derives a key's second bucket from the XOR of the hash's two halves
+		 * (partial_key()). For two CRCs of one key, that would be a constant. */
+		return crc * 0x9e3779b97f4a7c15;
 	}
 };
 
@@ -40,7 +42,7 @@ template <unsigned Len> using Map = libcuckoo::cuckoohash_map<Key<Len>, uint64_t
 
 struct Either {
 	Map<THEIR_KEY4> *four;
-	Map<THEIR_KEY6> *six;
+	Map<KEY6> *six;
 };
 
 template <unsigned Len> Key<Len> copied(const void *key)
@@ -57,7 +59,7 @@ void *cuckoo_make(int family, uint64_t entries)
 {
 	if (family == 4)
 		return new Either{ new Map<THEIR_KEY4>(entries + entries / 4), nullptr };
-	return new Either{ nullptr, new Map<THEIR_KEY6>(entries + entries / 4) };
+	return new Either{ nullptr, new Map<KEY6>(entries + entries / 4) };
 }
 
 void cuckoo_put(void *map, const void *key, uint64_t value)
@@ -67,7 +69,7 @@ void cuckoo_put(void *map, const void *key, uint64_t value)
 	if (either->four)
 		either->four->insert(copied<THEIR_KEY4>(key), value);
 	else
-		either->six->insert(copied<THEIR_KEY6>(key), value);
+		either->six->insert(copied<KEY6>(key), value);
 }
 
 int cuckoo_contains(void *map, const void *key)
@@ -77,5 +79,5 @@ int cuckoo_contains(void *map, const void *key)
 
 	if (either->four)
 		return either->four->find(copied<THEIR_KEY4>(key), value);
-	return either->six->find(copied<THEIR_KEY6>(key), value);
+	return either->six->find(copied<KEY6>(key), value);
 }
