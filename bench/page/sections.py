@@ -153,7 +153,9 @@ FORWARDING: Final = Section(
     "nothing to its host. The [Python forwarder](../../bench/library/in_place.py) calls "
     "`receive_into`, `forward_in_place` and `send_from`, behind a filter for the service's port. "
     "`Forwarder.run` replaces these three calls. Both take bursts of 256, and DPDK of 64, which is "
-    "the limit of its bulk lookup.\n\n"
+    "the limit of its bulk lookup. Ours sleep while idle, whereas DPDK spins. A veth signals a "
+    "sleeping socket for each frame, which takes about 150 ns and more than explains DPDK's lead "
+    "over `run`.\n\n"
     "A veth has no zero-copy mode. The loop's time includes the XDP program, which must look up "
     "each frame to keep the host's own traffic out of the loop. The bare redirect skips that "
     "lookup, as testpmd does; an agent never runs that way.",
@@ -264,9 +266,12 @@ FORWARDER: Final = Section(
     "frame, without I/O. Misses are flooded. Mixed traffic has 32 services, 30 % IPv6 and 25 % "
     "UDP. The [forwarder on rte_hash](../../bench/csrc/lookup_rte_forward.c) writes the same bytes "
     "with this project's templates and its general parser, not with the fast path for plain "
-    "frames. Both sides' tables have huge pages. The rounds come from five processes.\n\n"
+    "frames. Both sides' tables have huge pages. rte_hash needs more memory, so its time with a "
+    "million sessions depends on its share of the L3 cache, and the ratio can approach that of "
+    "10,000. The rounds therefore come from five processes.\n\n"
     "After `remove_idle()`, the first frame of each session writes to its entry. The last two "
-    "lines call it once per million frames, so that 1 % and 62 % of the frames are such ones.",
+    "lines call it once per million frames, so that 1 % and 62 % of the frames are such ones. "
+    "The cost is under 5 % once the sessions average 20 frames between two calls.",
 )
 CALLS: Final = Section(
     "Single calls from Python",
