@@ -73,7 +73,13 @@ def test_init_without_a_vip_writes_lines_that_work_when_uncommented(
     assert "[gossip] members" in output
     path = lone_agent.folder / "etc" / "pop.toml"
     assert (Config.load(path).services, Config.load(path).gossip.members) == ((), ())
-    lines = (line for line in path.read_text().splitlines() if not line.startswith(("# ", "group")))
+    written = path.read_text()
+    path.write_text(written.replace("#plane", "plane"))
+    assert Config.load(path).dataplane.plane == "xdp"
+    # `members` replaces multicast, which `group` and that plane need.
+    lines = (
+        line for line in written.splitlines() if not line.startswith(("# ", "group", "#plane"))
+    )
     path.write_text("\n".join(line.removeprefix("#") for line in lines))
     config = Config.load(path)
     assert (len(config.services), config.gossip.group, config.gossip.version) == (1, None, version)
