@@ -23,7 +23,7 @@ def swap_addresses(packet: memoryview) -> None:
 def echo(interface: str, queue: int | None) -> None:
     require_spare(interface)
     with xg.XskSockets.open(interface, queues=None if queue is None else [queue]) as socket:
-        queues = ", ".join(f"queue {one.queue}" for one in socket)
+        queues = ", ".join(f"queue {member.queue}" for member in socket)
         print(f"{interface}, {queues}: {socket.mode}", flush=True)
         for packet in socket.packets():
             swap_addresses(packet)

@@ -119,7 +119,6 @@ def test_node_example_prints_its_events(make_box, key_file):
     program.wait_until(lambda: "Synced(" in program.log.read_text(), "an event", WAIT_TIMEOUT_S)
 
 
-@pytest.mark.slow
 def test_readme_node_prints_its_peer_and_a_counter(make_box, key_file):
     box, page = make_box(hosts=2, proxy="none"), "README.md"
     program, _ = (start_program(box, host, key_file, page, page) for host in box.host_ids)
