@@ -245,9 +245,9 @@ def test_each_forwarder_is_measured_and_checked(server: Namespace, tmp_path: Pat
     assert (process.returncode, error) == (0, ""), output
     zero_copy, *rows = json.loads(path.read_text())["rows"]
     assert "does not support zero-copy" in zero_copy["note"]
-    assert [row.get("mode") for row in rows] == ["copy", "native XDP", *["copy"] * 3], output
-    assert [row["own_tcp_arrives"] for row in rows] == [True] * 4 + [False]
-    assert [row.get("peer") for row in rows] == [rows[-1]["forwarder"]] * 4 + [None]
+    assert [row.get("mode") for row in rows] == ["copy", "native XDP", *["copy"] * 4], output
+    assert [row["own_tcp_arrives"] for row in rows] == [True] * 5 + [False]
+    assert [row.get("peer") for row in rows] == [rows[-1]["forwarder"]] * 5 + [None]
     for row in rows:
         assert (row["driver"], row["unit"]) == ("veth", "kpps")
         assert row["frames"] > 0

@@ -11,6 +11,7 @@ import pytest
 from pyxdp_gossip._native import buckets_for
 from pyxdp_gossip.agent.context import AgentContext
 from pyxdp_gossip.agent.sessions.table_sizes import HEADROOM, RETRY_NS, TableSizes
+from pyxdp_gossip.bpf.libbpf import lru_size, possible_cpus
 from pyxdp_gossip.config.config import TableConfig
 from pyxdp_gossip.dataplane import table_growth
 from pyxdp_gossip.dataplane.maps import udp_maps
@@ -178,4 +179,4 @@ def test_first_udp_service_during_a_growth_gets_its_maps(crowded: HostUnderTest)
     capacities = udp_maps.capacities(plane.settings)
     assert min(capacities.values()) > udp_maps.CAPACITY_MIN
     for name in ("answered_clients", "answered_ids"):
-        assert attached_capacity(crowded, name) == capacities[name]
+        assert attached_capacity(crowded, name) == lru_size(capacities[name], possible_cpus())
