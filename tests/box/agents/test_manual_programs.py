@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
+from pyxdp_gossip import RemoteNode
 from pyxdp_gossip.bpf.mounts import cgroup2_mount
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import inside
@@ -124,3 +125,11 @@ def test_readme_node_prints_its_peer_and_a_counter(make_box, key_file):
     program, _ = (start_program(box, host, key_file, page, page) for host in box.host_ids)
     output = f"host {peer_of(box, 1)['host']} is alive\nstrays forwarded: 0\n"
     program.wait_until(lambda: output in program.log.read_text(), "the output", WAIT_TIMEOUT_S)
+
+
+def test_remote_node_offers_the_calls_of_the_readme_node(make_box):
+    box = make_box(hosts=2, proxy="none")
+    box.start_agents()
+    node = RemoteNode(box.agent(1).config)
+    assert {host: state.value for host, state in node.members().items()} == {2: "alive"}
+    assert node.stats().stray_forwarded == 0
