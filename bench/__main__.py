@@ -164,8 +164,8 @@ def run_gossip(
     return gossip.run(seed, gossip_figures.QUICK if quick else None, options)
 
 
-for one in BENCHMARKS:
-    main.add_command(benchmark(one))
+for benchmark_name in BENCHMARKS:
+    main.add_command(benchmark(benchmark_name))
 main.add_command(nic.command)
 
 

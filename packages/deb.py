@@ -86,7 +86,7 @@ def install(wheel: Path, glibc: int, machine: str, target: Path) -> None:
             _pip(python, glibc, machine, Path(folder), "--no-deps", cffi)
             for module in Path(folder).glob(f"{BY_PYTHON}.*.so"):
                 shutil.copy(module, target)
-    others = [one.name for one in target.rglob("*.cpython-*.so") if BY_PYTHON not in one.name]
+    others = [path.name for path in target.rglob("*.cpython-*.so") if BY_PYTHON not in path.name]
     if others:
         sys.exit(
             f"{', '.join(others)}: built for only one Python version; see BY_PYTHON in "
@@ -202,5 +202,5 @@ def build(wheel: Path) -> Path:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("wheel", type=Path, nargs="+", help="a wheel built by `make wheel`")
-    for one in parser.parse_args().wheel:
-        print(build(one))
+    for wheel_path in parser.parse_args().wheel:
+        print(build(wheel_path))

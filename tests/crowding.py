@@ -16,8 +16,8 @@ RELAY: Final = """
 import resource, signal, socket, sys
 resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 sockets = [socket.socket(type=socket.SOCK_DGRAM) for _ in range(4000)]
-for port, one in enumerate(sockets, 10_000):
-    one.bind((sys.argv[1], port))
+for port, sock in enumerate(sockets, 10_000):
+    sock.bind((sys.argv[1], port))
 signal.pause()
 """
 """A program that binds UDP sockets to the address in its argument, as a media relay does."""

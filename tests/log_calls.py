@@ -15,9 +15,11 @@ WRITES = re.compile(r"log\.(debug|info|warning|error)\b")
 
 def fields_of(call: ast.Call) -> list[str]:
     """Returns the field names of a log call, including fields that are only sometimes logged."""
-    keys = [key for one in ast.walk(call) if isinstance(one, ast.Dict) for key in one.keys]
+    keys = [key for node in ast.walk(call) if isinstance(node, ast.Dict) for key in node.keys]
     optional = [str(key.value) for key in keys if isinstance(key, ast.Constant)]
-    return [one.arg for one in call.keywords if one.arg and one.arg != "text"] + optional
+    return [
+        keyword.arg for keyword in call.keywords if keyword.arg and keyword.arg != "text"
+    ] + optional
 
 
 def events(package: Path = PACKAGE) -> dict[str, list[str]]:

@@ -31,13 +31,13 @@ def files_of(package: Path) -> dict[str, bytes]:
     unpack = ["dpkg-deb", "--fsys-tarfile", package]
     data = subprocess.check_output(unpack) if package.suffix == ".deb" else package.read_bytes()
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
-        return {one.name: tar.extractfile(one).read() for one in tar if one.isfile()}
+        return {member.name: tar.extractfile(member).read() for member in tar if member.isfile()}
 
 
 def build_folders() -> list[bytes]:
     """Returns the checkout, pip's temporary folders, and Python's folder unless it is Debian's."""
     folders = {f"{ROOT}/", f"{sys.base_prefix}/", f"{tempfile.gettempdir()}/pip-"}
-    return [one.encode() for one in folders - {"/usr/", "/usr/local/"}]
+    return [folder.encode() for folder in folders - {"/usr/", "/usr/local/"}]
 
 
 def search_paths(library: bytes) -> Iterator[str]:
@@ -59,15 +59,22 @@ def faults_of(package: Path) -> Iterator[str]:
                 if not path.startswith("$ORIGIN"):
                     yield f"{name} searches {path}"
         bundled = re.search(r"pyxdp_gossip\.libs/(\w+)", name)
-        if bundled and not any(one.endswith(f"licenses/{bundled[1]}/copyright") for one in files):
+        if bundled and not any(file.endswith(f"licenses/{bundled[1]}/copyright") for file in files):
             yield f"{name} has no licence"
 
 
 def main(folder: str) -> str | None:
-    packages = [one for end in ("whl", "deb", "tar.gz") for one in Path(folder).glob(f"*.{end}")]
+    packages = [
+        package for end in ("whl", "deb", "tar.gz") for package in Path(folder).glob(f"*.{end}")
+    ]
     if not packages:
         return f"{folder} has no packages"
-    return "\n".join(f"{one.name}: {fault}" for one in packages for fault in faults_of(one)) or None
+    return (
+        "\n".join(
+            f"{package.name}: {fault}" for package in packages for fault in faults_of(package)
+        )
+        or None
+    )
 
 
 if __name__ == "__main__":

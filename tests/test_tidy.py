@@ -42,7 +42,7 @@ def test_sources_contain_no_debug_markers() -> None:
 def anchors(page: Path) -> set[str]:
     """Returns GitHub's anchors for a page's headings. A comment in a code block also counts."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", one.lower()).replace(" ", "-") for one in headings}
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def test_markdown_links_have_a_target() -> None:
@@ -57,7 +57,9 @@ def test_markdown_links_have_a_target() -> None:
 
 
 def test_each_mutation_matches_exactly_one_line() -> None:
-    found = {one.promise: (ROOT / one.file).read_text().count(one.before) for one in CHANGES}
+    found = {
+        change.promise: (ROOT / change.file).read_text().count(change.before) for change in CHANGES
+    }
     assert found == dict.fromkeys(found, 1)
 
 

@@ -89,20 +89,24 @@ class Apt:
         fields = "\t".join(f"$({name.upper()})" for name in Source._fields)
         lines = self.get("indextargets", "--format", fields, "Identifier: Packages").splitlines()
         found = dict.fromkeys(Source(*line.split("\t")) for line in lines)
-        return [one for one in found if one.origin in KEYRINGS and codename() in one.codename]
+        return [
+            source
+            for source in found
+            if source.origin in KEYRINGS and codename() in source.codename
+        ]
 
     @property
     def mirror(self) -> Source:
         """The source of the main component of this machine's suite."""
-        for one in self._sources:
-            if (one.codename, one.component) == (codename(), "main"):
-                return one
+        for source in self._sources:
+            if (source.codename, source.component) == (codename(), "main"):
+                return source
         raise CannotRunError(f"no mirror of the suite {codename()} replies; try `apt-get update`")
 
     def update(self, suite: str = "", kind: str = "deb") -> None:
         """Downloads the lists of the machine's suite, and of another that is used only by name."""
         suite = suite or codename()
-        lines = [one.line() for one in self._sources]
+        lines = [source.line() for source in self._sources]
         lines.append(self.mirror._replace(release=suite).line(kind))
         (self._folder / "sources.list").write_text("".join(dict.fromkeys(lines)))
         pin = "" if suite == codename() else LOW_PRIORITY.format(suite)

@@ -73,7 +73,9 @@ class Emulator:
     @property
     def libraries(self) -> str:
         """Folders for LD_LIBRARY_PATH."""
-        folders = sorted({str(one.parent) for one in self.tree.glob("**/x86_64-linux-gnu/*.so.*")})
+        folders = sorted(
+            {str(library.parent) for library in self.tree.glob("**/x86_64-linux-gnu/*.so.*")}
+        )
         return os.pathsep.join(folders)
 
     @property
@@ -81,7 +83,7 @@ class Emulator:
         """The folders that QEMU searches for the guest's firmware files."""
         places = [self.tree / "usr/share", Path("/usr/share")]
         found = [place / name for place in places for name in ("qemu", "seabios")]
-        return [str(one) for one in found if one.is_dir()]
+        return [str(folder) for folder in found if folder.is_dir()]
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ def render() -> str:
     words = f"template pyxdp-gossip -n pyxdp-gossip --set image={PLACEHOLDER}"
     text = subprocess.check_output([BIN / "helm", *words.split(), CHART], text=True)
     lines = text.splitlines(keepends=True)
-    return HEAD + "".join(one for one in lines if "managed-by: Helm" not in one)
+    return HEAD + "".join(line for line in lines if "managed-by: Helm" not in line)
 
 
 if __name__ == "__main__":

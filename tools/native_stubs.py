@@ -41,12 +41,12 @@ def _documented(node: ast.stmt, parent: object) -> Iterator[tuple[Definition, st
 def _set_docstring(lines: list[str], node: Definition, text: str | None) -> None:
     """Replaces, adds or removes the docstring of a definition in the stub's lines."""
     first, indent = node.body[0], " " * (node.col_offset + 4)
-    start = min(one.lineno for one in (first, *getattr(first, "decorator_list", ()))) - 1
+    start = min(node.lineno for node in (first, *getattr(first, "decorator_list", ()))) - 1
     if text is None:
         new = ["..."] if len(node.body) == 1 else []
     else:
         new = [f'"""{text}\n"""' if "\n" in text else f'"""{text}"""']
-    new = [textwrap.indent(one, indent) for one in new]
+    new = [textwrap.indent(line, indent) for line in new]
     if ast.get_docstring(node):
         lines[start : first.end_lineno] = new
     elif isinstance(first, ast.Expr):  # The body is an ellipsis, on the signature's last line.

@@ -60,7 +60,7 @@ def strip_trailing_blanks(lines: Sequence[str]) -> list[str]:
 def busy_hosts(box: Box) -> list[int]:
     """Returns the hosts that report receiving strays."""
     status = send_request(box.host_folder(1) / "control.sock", "status")
-    return [one["host"] for one in [status, *status["members"]] if one["strays_per_s"]]
+    return [host["host"] for host in [status, *status["members"]] if host["strays_per_s"]]
 
 
 def capture_screens(box: Box) -> dict[str, list[str]]:

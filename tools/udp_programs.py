@@ -94,7 +94,8 @@ def main() -> str | None:
         found.append(Path(service_command("bin/dnsdist")[-1]))
     except needs.CannotRunError as error:
         return f"the servers of UDP cannot be fetched here: {error}"
-    print(f"UDP: {', '.join(one.name for one in found)} and others, in {debian_packages.CACHE}")
+    names = ", ".join(program.name for program in found)
+    print(f"UDP: {names} and others, in {debian_packages.CACHE}")
     return None
 
 

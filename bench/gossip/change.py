@@ -93,7 +93,7 @@ async def _clients(plan: Plan) -> list[RequestTiming]:
 def main() -> None:
     """Runs the clients, and prints their timings as JSON."""
     timings = asyncio.run(_clients(Plan(**json.loads(sys.argv[1]))))
-    sys.stdout.write(json.dumps([asdict(one) for one in timings]))
+    sys.stdout.write(json.dumps([asdict(timing) for timing in timings]))
 
 
 # ---- in the benchmark's process ----
@@ -120,7 +120,7 @@ def change(effort: Effort, _seed: int) -> list[Row]:
         clients = box.start_on_client(1, "asking", argv)
         changes = _change_hops(box, effort.changes_s)
         output = clients.popen.communicate()[0]
-    timings = [RequestTiming(**one) for one in json.loads(output)]
+    timings = [RequestTiming(**fields) for fields in json.loads(output)]
     return [
         _row(timings, changes, KNOWN_S),
         _row(timings, changes, YOUNG_S, case="opened a moment ago"),
@@ -133,11 +133,13 @@ def _row(timings: list[RequestTiming], changes: list[int], rest_s: float, **labe
     The samples cover every connection that was idle during a change. They include the connections
     whose packets still arrive at the same host afterwards.
     """
-    mine = [one for one in timings if one.rest_s == rest_s]
-    moved = [one for one in mine if bisect(changes, one.first_at) != bisect(changes, one.at)]
-    stayed = [one for one in mine if one not in moved]
+    mine = [timing for timing in timings if timing.rest_s == rest_s]
+    moved = [
+        timing for timing in mine if bisect(changes, timing.first_at) != bisect(changes, timing.at)
+    ]
+    stayed = [timing for timing in mine if timing not in moved]
     found, usual = (
-        percentiles([one.took_ns / NS_PER_MS for one in some]) for some in (moved, stayed)
+        percentiles([timing.took_ns / NS_PER_MS for timing in some]) for some in (moved, stayed)
     )
     return row(
         "change", found["p50"], "ms", "p99 as without a change", **labels, **found,

@@ -263,9 +263,9 @@ def _record_round(result: Measured, states: int, known: int, size: int, used_us:
 
 
 FIGURES: Final[tuple[tuple[str, str, str, Callable[[Measured], list[float]]], ...]] = (
-    ("size", "bytes/state", "less than conntrackd", lambda one: one.bytes_per_state),
-    ("receiver's CPU", "us per state", "less than conntrackd", lambda one: one.receiver_us),
-    ("full state", "ms", "faster than conntrackd", lambda one: one.resync_ms),
+    ("size", "bytes/state", "less than conntrackd", lambda cost: cost.bytes_per_state),
+    ("receiver's CPU", "us per state", "less than conntrackd", lambda cost: cost.receiver_us),
+    ("full state", "ms", "faster than conntrackd", lambda cost: cost.resync_ms),
 )
 
 

@@ -142,10 +142,10 @@ class IdleHost:
 def run(hosts: list[IdleHost]) -> None:
     """Runs the hosts forever. Each host sends at its own offset in the heartbeat interval."""
     poll = select.epoll()
-    sockets = {one.gossip.fileno(): one for one in hosts}
+    sockets = {host.gossip.fileno(): host for host in hosts}
     for fileno in sockets:
         poll.register(fileno, select.EPOLLIN)
-    schedule = [(one.next_at, one.host, one) for one in hosts]
+    schedule = [(host.next_at, host.host, host) for host in hosts]
     heapq.heapify(schedule)
     while True:
         due, _, first = schedule[0]

@@ -59,10 +59,14 @@ def window_p99(seen: Propagation) -> float | None:
 
 def machine_noise(openers: list[Opener]) -> Row:
     """Returns the machine's own noise during the run: scheduling delay and CPU slowdown."""
-    late = [one.lateness_ns(number) / NS_PER_MS for one in openers for number in range(one.count)]
-    took = [one.arithmetic_ns(number) for one in openers for number in range(one.count)]
+    late = [
+        opener.lateness_ns(number) / NS_PER_MS
+        for opener in openers
+        for number in range(opener.count)
+    ]
+    took = [opener.arithmetic_ns(number) for opener in openers for number in range(opener.count)]
     usual = quantile(sorted(took), 0.5)
-    slowed = percentiles([one / usual for one in took], 1)
+    slowed = percentiles([duration / usual for duration in took], 1)
     return {"opener_late_p99": percentiles(late)["p99"], "slowed_p999": slowed["p999"]}
 
 

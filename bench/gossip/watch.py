@@ -104,25 +104,25 @@ class TableMonitor:
         polled = waiting[:KEYS_PER_POLL]
         if not polled:
             return
-        found = view.table.find_burst(b"".join(one.key for one in polled))
+        found = view.table.find_burst(b"".join(probe.key for probe in polled))
         now = time.monotonic_ns()
         absent: list[PendingSession] = []
-        for one, owner in zip(polled, found, strict=True):
-            if owner == one.opener.host:
-                self._record_hit(one, now)
-            elif one.opener.has_closed(one.number):
+        for probe, owner in zip(polled, found, strict=True):
+            if owner == probe.opener.host:
+                self._record_hit(probe, now)
+            elif probe.opener.has_closed(probe.number):
                 self.seen.missing += 1
             else:
-                absent.append(one)
+                absent.append(probe)
         waiting[:] = waiting[KEYS_PER_POLL:] + absent
 
-    def _record_hit(self, one: PendingSession, now: int) -> None:
-        delay = (now - one.accepted_at) / NS_PER_MS
+    def _record_hit(self, pending: PendingSession, now: int) -> None:
+        delay = (now - pending.accepted_at) / NS_PER_MS
         self.seen.delays.append(delay)
-        one.hosts_left -= 1
-        if one.hosts_left == 0:
+        pending.hosts_left -= 1
+        if pending.hosts_left == 0:
             self.seen.last.append(delay)
-            self.seen.begun.append(one.accepted_at)
+            self.seen.begun.append(pending.accepted_at)
 
     def run(self) -> Propagation:
         """Polls until every host has every session, or until progress stops."""

@@ -331,14 +331,14 @@ def compare(
         raise ResultError("A and B have no row in common: nothing to compare")
     keys = distinguishing_keys([*old.rows, *new.rows])
     compared = [
-        compare_row(ours[one], theirs[one], _row_name(one, ours[one], keys), min_percent)
-        for one in shared
+        compare_row(ours[key], theirs[key], _row_name(key, ours[key], keys), min_percent)
+        for key in shared
     ]
     lines = [
-        f"only in {where}: {_row_name(one, rows[one], keys)}"
+        f"only in {where}: {_row_name(row, rows[row], keys)}"
         for where, rows, others in (("A", ours, theirs), ("B", theirs, ours))
-        for one in rows
-        if one not in others
+        for row in rows
+        if row not in others
     ]
     return compared, lines
 
@@ -380,18 +380,21 @@ def show(console: Console, compared: Sequence[Compared]) -> None:
         table.add_column(title, justify="left" if title == "row" else "right")
     for title in ("change", "interval", "verdict"):
         table.add_column(title)
-    for one in compared:
-        unit = str(one.row.get("unit", ""))
-        if is_ratio(one.row):
-            unit = f"of {one.row.get('peer', 'the peer')}, by {unit}"
-        interval = one.interval
+    for comparison in compared:
+        unit = str(comparison.row.get("unit", ""))
+        if is_ratio(comparison.row):
+            unit = f"of {comparison.row.get('peer', 'the peer')}, by {unit}"
+        interval = comparison.interval
         cells = (
-            one.what,
-            *("" if figure is None else f"{figure.value:g}" for figure in (one.old, one.new)),
+            comparison.what,
+            *(
+                "" if figure is None else f"{figure.value:g}"
+                for figure in (comparison.old, comparison.new)
+            ),
             unit,
             _percent(interval.ratio) if interval else "",
             f"{_percent(interval.low)} .. {_percent(interval.high)}" if interval else "",
-            one.verdict.value,
+            comparison.verdict.value,
         )
         table.add_row(*map(Text, cells))  # Text from a file must not be parsed as markup.
     console.print(table)
@@ -407,10 +410,14 @@ def run(
     """
     compared, missing = compare(old, new, min_percent)
     show(console, compared)
-    reasons = [f"{one.what}: {one.verdict.value}: {one.why}" for one in compared if one.why]
+    reasons = [
+        f"{comparison.what}: {comparison.verdict.value}: {comparison.why}"
+        for comparison in compared
+        if comparison.why
+    ]
     for line in (*reasons, *missing, *differences(old.machine, new.machine)):
         console.print(line, markup=False, soft_wrap=True)
-    found = [one.verdict for one in compared]
+    found = [comparison.verdict for comparison in compared]
     counts = [f"{found.count(verdict)} {verdict.value}" for verdict in Verdict if verdict in found]
     console.print(f"{'; '.join(counts)}.", soft_wrap=True)
     return any(verdict in REGRESSIONS for verdict in found)

@@ -185,7 +185,7 @@ def lookup_peers() -> Path:
         objects.append(_object(HERE / "csrc" / "lookup_cuckoo.cc", theirs))
         defines.append("-DWITH_CUCKOO")
         libraries += ["-lstdc++", "-lpthread"]
-    target = BUILD / "-".join(["lookup_peers", *(one[7:].lower() for one in defines)])
+    target = BUILD / "-".join(["lookup_peers", *(define[7:].lower() for define in defines)])
     return _program(target, [*C, *defines], objects, libraries)
 
 
@@ -215,7 +215,7 @@ def _program(
     """Links a program. Its source file is named after `target`, up to the first hyphen."""
     if target.exists():
         made = target.stat().st_mtime
-        if any(one.stat().st_mtime > made for one in objects):
+        if any(path.stat().st_mtime > made for path in objects):
             target.unlink()
     source = HERE / "csrc" / f"{target.name.partition('-')[0]}.c"
     _compile(target, source, [*argv], *objects, *libraries)

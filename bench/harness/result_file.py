@@ -151,8 +151,8 @@ def distinguishing_keys(rows: Sequence[Row]) -> list[str]:
     The unit is left out, because it is shown next to the value.
     """
     row_names = [names(row) for row in rows]
-    keys = dict.fromkeys(key for one in row_names for key in one if key != "unit")
-    return [key for key in keys if len({one.get(key) for one in row_names}) > 1]
+    keys = dict.fromkeys(key for names in row_names for key in names if key != "unit")
+    return [key for key in keys if len({names.get(key) for names in row_names}) > 1]
 
 
 def label(row: Row, keys: Iterable[str]) -> str:

@@ -30,4 +30,4 @@ def napi_threads_of(device: str) -> list[int]:
 
 def cpu_ns_of(threads: Iterable[int]) -> int:
     """Returns the CPU time that these threads have used together."""
-    return sum(int(Path(f"/proc/{one}/schedstat").read_text().split()[0]) for one in threads)
+    return sum(int(Path(f"/proc/{thread}/schedstat").read_text().split()[0]) for thread in threads)

@@ -64,7 +64,7 @@ def _process(box: Box) -> Path:
 
 def _cpu_s(box: Box) -> float:
     threads = (_process(box) / "task").glob("*/schedstat")
-    return sum(int(one.read_text().split()[0]) for one in threads) / 1e9
+    return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
 def _resident_mib(box: Box) -> float:
@@ -189,4 +189,4 @@ def injected_events(effort: Effort) -> dict[str, Any]:
 
 def run(_seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
     """Returns a row for real sockets, and one for injected events."""
-    return [one(effort or Effort()) for one in (real_sockets, injected_events)]
+    return [measure(effort or Effort()) for measure in (real_sockets, injected_events)]

@@ -33,17 +33,17 @@ class EventFeed:
         sockops.close()
         # The agent does not pin its ring.
         (ring,) = (
-            one["id"]
-            for one in _bpftool("map", "show")
-            if one["id"] in used and one.get("name") == "socket_events"
+            bpf_map["id"]
+            for bpf_map in _bpftool("map", "show")
+            if bpf_map["id"] in used and bpf_map.get("name") == "socket_events"
         )
         _bpftool("map", "pin", "id", ring, pins / "ring")
         shared = {name: BpfMap.pinned(pins / "maps" / name) for name in ("config", "counters")}
         shared["socket_events"] = BpfMap.pinned(pins / "ring")
         (pins / "ring").unlink()
         self._programs = programs.load("socket_events", shared=shared)
-        for one in shared.values():
-            os.close(one.fd)
+        for bpf_map in shared.values():
+            os.close(bpf_map.fd)
         self._first_client = 11 << 24 | host << 16
         self.opened = self._closed = 0
         self._set_close_kind(EventKind.CLOSE)

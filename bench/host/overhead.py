@@ -242,9 +242,11 @@ def own_percent(before: dict[str, int], after: dict[str, int]) -> float:
 def row(load: Load, variant: Variant, peer: str, rounds: Rounds) -> dict[str, Any]:
     """Builds the row that compares one variant with the baseline `peer` under one load."""
     found = rounds.figures[load.what]
-    ours, theirs = ([one[host] for one in found] for host in (OURS_HOST, PEERS[peer]))
-    comparison = paired([one.rate for one in ours], peer, [one.rate for one in theirs])
-    ours_us, theirs_us = (statistics.median(one.cpu_us for one in some) for some in (ours, theirs))
+    ours, theirs = ([result[host] for result in found] for host in (OURS_HOST, PEERS[peer]))
+    comparison = paired([sample.rate for sample in ours], peer, [sample.rate for sample in theirs])
+    ours_us, theirs_us = (
+        statistics.median(sample.cpu_us for sample in some) for some in (ours, theirs)
+    )
     is_whole = load.what == "requests" and rounds.own is not None
     return {
         "what": load.what,
@@ -276,7 +278,9 @@ def run(seed: int, effort: Effort | None = None, no_hand_off: bool = False) -> l
         Progress(transient=True) as progress,
     ):
         write_key_file(scene.world.folder / "gossip.key")
-        task = progress.add_task("", total=effort.rounds * sum(len(one.loads) for one in VARIANTS))
+        task = progress.add_task(
+            "", total=effort.rounds * sum(len(variant.loads) for variant in VARIANTS)
+        )
 
         def advance(what: str) -> None:
             progress.update(task, advance=1, description=f"overhead: {what}")

@@ -154,8 +154,8 @@ class Http3Connection:
         """Handles a frame, and returns the number of responses in it."""
         self._quic.receive_datagram(frame[HEADERS_LEN:], (ADDRESS, PORT), time.monotonic())
         events = iter(self._quic.next_event, None)
-        handled = (one for event in events for one in self._http.handle_event(event))
-        return sum(isinstance(one, HeadersReceived) for one in handled)
+        handled = (http_event for event in events for http_event in self._http.handle_event(event))
+        return sum(isinstance(http_event, HeadersReceived) for http_event in handled)
 
 
 def http3(host: Host, connections: int) -> Client:
@@ -169,8 +169,10 @@ def http3(host: Host, connections: int) -> Client:
         while missing:
             if (now := time.monotonic()) > deadline:
                 raise RuntimeError(f"{missing} responses are missing: {host.server.log_tail()}")
-            host.wire.send([f for one in by_address.values() for f in one.frames_to_send(now)])
-            first = [bytes(one) for one in islice(host.sockets.packets(timeout_s=POLL_S), 1)]
+            host.wire.send(
+                [f for connection in by_address.values() for f in connection.frames_to_send(now)]
+            )
+            first = [bytes(packet) for packet in islice(host.sockets.packets(timeout_s=POLL_S), 1)]
             for frame in (*first, *map(bytes, host.sockets.packets(timeout_s=0))):
                 missing -= by_address[frame[DESTINATION]].receive(frame)
         yield connections

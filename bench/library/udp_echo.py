@@ -166,7 +166,7 @@ def rounds_of(load: Load, rounds: int, window_s: float) -> dict[str, list[Round]
 
 def row_of(load: Load, server: str, peer: str, found: dict[str, list[Round]]) -> dict[str, Any]:
     """Returns the row that compares two servers."""
-    ours, theirs = ([one.cpu_us for one in found[name]] for name in (server, peer))
+    ours, theirs = ([sample.cpu_us for sample in found[name]] for name in (server, peer))
     target = TARGETS.get((load.name, server, peer))
     return {
         "what": load.name,
@@ -174,7 +174,9 @@ def row_of(load: Load, server: str, peer: str, found: dict[str, list[Round]]) ->
         "unit": f"µs of CPU per {'request' if load is HTTP3 else 'datagram'}",
         **paired(ours, peer, theirs),
         "rounds": len(ours),
-        "sent_by_stack": round(statistics.mean(one.sent_by_stack for one in found[server]), 3),
+        "sent_by_stack": round(
+            statistics.mean(sample.sent_by_stack for sample in found[server]), 3
+        ),
         **({"target": target} if target else {}),
     }
 

@@ -110,7 +110,7 @@ def batching(ready: Path) -> None:
     lengths = HEADER_LEN, VECTOR_LEN, NAME_LEN, SLOT_LEN
     arrays = [ctypes.create_string_buffer(BATCH * length) for length in lengths]
     _, vectors_at, names_at, slots_at = map(ctypes.addressof, arrays)
-    headers, vectors, _, slots = (memoryview(one).cast("B").cast("Q") for one in arrays)
+    headers, vectors, _, slots = (memoryview(array).cast("B").cast("Q") for array in arrays)
     slots, starts = slots.cast("B"), range(0, BATCH * SLOT_LEN, SLOT_LEN)
     for i, start in enumerate(starts):
         headers[8 * i], headers[8 * i + 1] = names_at + NAME_LEN * i, NAME_LEN

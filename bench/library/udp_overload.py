@@ -62,7 +62,7 @@ class Step:
         self.delays_ms: list[int] = []
         self._host, self._from_ms = host, int(1000 * window_s)
         frames = (frame_of(FIRST_REMOTE + number, payload) for number in range(CLIENTS))
-        heads = cycle([one[: HEADERS_LEN - 2] + NO_CHECKSUM for one in frames])
+        heads = cycle([frame[: HEADERS_LEN - 2] + NO_CHECKSUM for frame in frames])
         self._begin, total = time.monotonic(), 0
         while (now_ms := self._now_ms()) < 2 * self._from_ms:
             tail = now_ms.to_bytes(2) + payload[2:]
@@ -111,7 +111,7 @@ def figures_of(host: Host, payload: bytes, rate_pps: float, window_s: float) -> 
     """Measures one window. The offered rate is the one that the clients have reached."""
     with on_separate_cores(host):
         step = Step(host, payload, rate_pps, window_s)
-    in_time = sum(one <= DEADLINE_MS for one in step.delays_ms)
+    in_time = sum(delay_ms <= DEADLINE_MS for delay_ms in step.delays_ms)
     return {
         "value": round(in_time / window_s),
         "offered_pps": round(step.sent / window_s),
@@ -147,7 +147,7 @@ def run(
                 )
                 for number, name in enumerate(pair.servers)
             }
-            capacity = max(capacity_of(one, pair.payload, window_s / 3) for one in hosts.values())
+            capacity = max(capacity_of(host, pair.payload, window_s / 3) for host in hosts.values())
             points: dict[tuple[int, str], list[dict[str, Any]]] = {
                 point: [] for point in product(percents, hosts)
             }

@@ -106,7 +106,7 @@ def row(measured: dict[str, Any]) -> Row:
     """Converts one benchmark in the output of pytest-benchmark to a row."""
     info = measured["extra_info"]
     scale = NS_PER_S / info["items"]
-    samples = [one * scale for one in measured["stats"]["data"]]
+    samples = [sample * scale for sample in measured["stats"]["data"]]
     named = {"what": measured["group"], "unit": f"ns per {info['unit']}", "rounds": len(samples)}
     if "peer" in info:
         return named | machine.paired(samples, info["peer"], info["theirs"])

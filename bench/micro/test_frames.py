@@ -83,15 +83,15 @@ def test_build(paired: Timed) -> None:
 @pytest.mark.parametrize("frame_len", FRAME_LENS)
 def test_apply(paired: Timed, frame_len: int, peer: str) -> None:
     """Encapsulates one frame. scapy gets its headers ready-made too, and parses nothing."""
-    ours, headers, one = template(), scapy_headers(), frame(FIRST_PORT, frame_len)
+    ours, headers, packet = template(), scapy_headers(), frame(FIRST_PORT, frame_len)
     outer = bytes(ours)
     peers: dict[str, Callable[[], bytes]] = {
-        "scapy": lambda: bytes(headers / one[ETH_LEN:]),
-        COPY: lambda: outer + one[ETH_LEN:],
+        "scapy": lambda: bytes(headers / packet[ETH_LEN:]),
+        COPY: lambda: outer + packet[ETH_LEN:],
     }
     theirs = peers[peer]
-    assert len(ours.apply(one)) == len(theirs())
-    paired(f"HeaderTemplate.apply, {frame_len} bytes", lambda: ours.apply(one), peer, theirs)
+    assert len(ours.apply(packet)) == len(theirs())
+    paired(f"HeaderTemplate.apply, {frame_len} bytes", lambda: ours.apply(packet), peer, theirs)
 
 
 @pytest.mark.parametrize("frame_len", FRAME_LENS)
@@ -102,6 +102,6 @@ def test_forward(paired: Timed, frame_len: int) -> None:
     assert {verdict for verdict, _ in ours.forward(frames)} == {"stray_forwarded"}
     paired(
         f"Forwarder.forward, {frame_len} bytes", lambda: ours.forward(frames),
-        COPY, lambda: [outer + one[ETH_LEN:] for one in frames],
+        COPY, lambda: [outer + frame[ETH_LEN:] for frame in frames],
         items=BURST, unit="frame",
     )  # fmt: skip

@@ -26,7 +26,7 @@ def test_session_keys(paired: Timed, version: int, form: str) -> None:
     family, client, vip = FAMILIES[version]
     clients = [(client.format(number % 256), number) for number in range(SESSIONS)]
     services = [xg.Service.tcp(vip, port) for port in PORTS]
-    objects = [xg.Session.tcp(one, services[one[1] % len(services)]) for one in clients]
+    objects = [xg.Session.tcp(client, services[client[1] % len(services)]) for client in clients]
     sessions = objects if form == "objects" else list(map(str, objects))
 
     def pack() -> bytes:

@@ -195,8 +195,8 @@ def own_tcp(link: Link, timeout_s: float) -> None:
                 server = stack.enter_context(socket.create_server((str(HOST_ADDRESS), OWN_PORT)))
             with inside(link.world.namespace(SENDER)):
                 client = stack.enter_context(socket.socket())
-            for one in (server, client):
-                one.settimeout(timeout_s)
+            for end in (server, client):
+                end.settimeout(timeout_s)
             client.connect(server.getsockname())
             accepted = stack.enter_context(server.accept()[0])
             accepted.settimeout(timeout_s)

@@ -99,16 +99,16 @@ def show(rows: list[Row]) -> None:
     """Prints the table, and a line for each forwarder that has no figures."""
     console = Console(width=max(Console().width, TABLE_COLUMNS_MIN), highlight=False)
     table = Table(*COLUMNS, box=box.SIMPLE, collapse_padding=True, pad_edge=False)
-    for one in rows:
-        if "note" not in one:
-            table.add_row(*map(escape, cells(one)))
+    for row in rows:
+        if "note" not in row:
+            table.add_row(*map(escape, cells(row)))
     console.print(table)
-    for one in rows:
-        if "note" in one:
-            verdict = "FAILED" if one["failed"] else "cannot run"
-            click.echo(f"{display_name(one['forwarder'])}: {verdict}: {one['note']}")
-        elif one["bound_by"] == "the sender":
-            click.echo(f"{display_name(one['forwarder'])}: the sender limits this rate")
+    for row in rows:
+        if "note" in row:
+            verdict = "FAILED" if row["failed"] else "cannot run"
+            click.echo(f"{display_name(row['forwarder'])}: {verdict}: {row['note']}")
+        elif row["bound_by"] == "the sender":
+            click.echo(f"{display_name(row['forwarder'])}: the sender limits this rate")
     if any(measured.get("bound_by") == LINK for measured in rows):
         click.echo(LINK_NOTE)
 
@@ -151,5 +151,5 @@ def command(first: str, second: str, path: Path | None, seed: int, count: int) -
     if path:
         line = f"python -m bench {NAME} {first} {second} --seed {seed} --rounds {count}"
         result_file.write(path, Result(NAME, described, line, seed, rows))
-    if any(one.get("failed") for one in rows) or all("note" in one for one in rows):
+    if any(row.get("failed") for row in rows) or all("note" in row for row in rows):
         raise SystemExit(1)

@@ -24,7 +24,8 @@ def deferred() -> Iterator[None]:
     """Raises KeyboardInterrupt for these signals only in `pause`, or when the context ends."""
     _received.clear()
     before = {
-        one: signal.signal(one, lambda number, _: _received.append(number)) for one in SIGNALS
+        signum: signal.signal(signum, lambda number, _: _received.append(number))
+        for signum in SIGNALS
     }
     try:
         yield
@@ -32,8 +33,8 @@ def deferred() -> Iterator[None]:
         pause(0)  # Ctrl-C also reaches a running `ip`, whose failure is then only a consequence.
         raise
     finally:
-        for one, handler in before.items():
-            signal.signal(one, handler)
+        for signum, handler in before.items():
+            signal.signal(signum, handler)
     pause(0)
 
 

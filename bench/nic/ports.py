@@ -88,7 +88,7 @@ class Port:
     def read(cls, name: str) -> Port:
         """Reads the present settings of a port in the calling thread's namespace."""
         (link,) = shown("ip", "addr", "show", "dev", name)
-        addresses = [f"{one['local']}/{one['prefixlen']}" for one in link["addr_info"]]
+        addresses = [f"{address['local']}/{address['prefixlen']}" for address in link["addr_info"]]
         with threaded_switch(name) as switch:
             threaded = switch.read_text().strip()
         return cls(
@@ -288,8 +288,8 @@ def _held(path: Path) -> str:
 
 def guard(benchmark_pid: int) -> int:
     """Reads the ports' settings, waits for the end of the input, and restores the ports."""
-    for one in SIGNALS:
-        signal.signal(one, signal.SIG_IGN)
+    for number in SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
     # Deleting a namespace would destroy a veth in it, so the namespaces are held open.
     recorded = json.loads(sys.stdin.readline() or "{}")
     ports = {_held(NETNS_ROOT / name): Port(**fields) for name, fields in recorded.items()}

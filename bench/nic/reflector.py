@@ -45,5 +45,5 @@ def reflect(socket: XskSocket) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with suppress(KeyboardInterrupt), opened(sys.argv[1]) as one:
-        reflect(one)
+    with suppress(KeyboardInterrupt), opened(sys.argv[1]) as sock:
+        reflect(sock)

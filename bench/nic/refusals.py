@@ -26,7 +26,7 @@ OWN_NAMESPACE: Final = Path("/proc/thread-self/ns/net")
 def shown(program: str, *words: str) -> list[dict[str, Any]]:
     """Returns the JSON output of `ip` or `tc`, without the empty objects of filtered entries."""
     output = run(" ".join((program, *words)), [program, "-j", *words])
-    return [one for one in json.loads(output or "[]") if one]
+    return [entry for entry in json.loads(output or "[]") if entry]
 
 
 def check(first: str, second: str) -> tuple[str, str]:

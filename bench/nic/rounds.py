@@ -296,7 +296,7 @@ def measure(names: tuple[str, str], seed: int, effort: Effort) -> dict[str, Meas
         forwarders.loaded_plane(setting, {}) as plane,
     ):
         chosen = candidates(plane)
-        results = {one.name: Measured() for one in chosen}
+        results = {candidate.name: Measured() for candidate in chosen}
         turns = interleaved_order(chosen, effort.rounds)
         for forwarder in track(turns, "forwarding", auto_refresh=False, transient=True):
             result = results[forwarder.name]

@@ -43,8 +43,8 @@ def forwarder_threads(pid: int | None, device: str) -> list[int]:
     """Returns the threads of a process, or with None those of our AF_XDP loops."""
     if pid:
         return threads_of(pid)
-    loops = (one for one in threading.enumerate() if one.name.startswith(f"xg-{device}-"))
-    return [one.native_id for one in loops if one.native_id]
+    loops = (thread for thread in threading.enumerate() if thread.name.startswith(f"xg-{device}-"))
+    return [thread.native_id for thread in loops if thread.native_id]
 
 
 def socket_mode(pid: int) -> str | None:

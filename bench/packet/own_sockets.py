@@ -62,16 +62,16 @@ def main() -> None:
     vip, port, first, count = sys.argv[1], *map(int, sys.argv[2:])
     kept = []
     for number in range(first, first + count):
-        one = socket.socket()
-        one.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
-        one.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR_QUEUE, TCP_SEND_QUEUE)
-        one.setsockopt(socket.IPPROTO_TCP, TCP_QUEUE_SEQ, SENT)
+        sock = socket.socket()
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR_QUEUE, TCP_SEND_QUEUE)
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_QUEUE_SEQ, SENT)
         # In repair mode, the bind succeeds even if a listener already has the port.
-        one.bind((vip, port))
+        sock.bind((vip, port))
         client, client_port = client_of(number)
-        one.connect((str(client), client_port))
-        one.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR_WINDOW, WINDOW)
-        kept.append(one.detach())
+        sock.connect((str(client), client_port))
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR_WINDOW, WINDOW)
+        kept.append(sock.detach())
     print(len(kept), flush=True)
     sys.stdin.read()
 

@@ -130,7 +130,9 @@ def measure(
             with memoryview(bpf.maps["order"].memory()) as order:
                 order[: len(sessions)] = reordered(sessions, seed + 1)
             rows = first_rows(scene, entries, rounds)
-            return rows + [row for one in ORDERS for row in rows_of(scene, one, entries, rounds)]
+            return rows + [
+                row for order in ORDERS for row in rows_of(scene, order, entries, rounds)
+            ]
 
 
 def shuffled(entries: int, seed: int) -> bytes:

@@ -101,7 +101,7 @@ def comparison(row: Row) -> tuple[Any, ...]:
     if not rounds or min(map(min, rounds)) <= 0:
         ours = row.get("ours", row.get("value"))  # A benchmark uses either key.
         return ours, row.get("theirs"), row.get("ratio"), ""
-    rounds.sort(key=lambda one: truediv(*one))
+    rounds.sort(key=lambda pair: truediv(*pair))
     middle = rounds[len(rounds) // 4 : len(rounds) - len(rounds) // 4]
     ours, theirs = map(geometric_mean, zip(*middle, strict=True))
     label, shown = ("", middle) if len(rounds) >= STEADY_SAMPLES_MIN else ("range ", rounds)

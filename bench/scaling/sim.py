@@ -159,4 +159,4 @@ def deviation_percent(counted: Flow, expected: Flow) -> float:
         (counted.datagrams_per_s, expected.datagrams_per_s),
         (counted.bytes_per_s, expected.bytes_per_s),
     )
-    return max(abs(one - other) / other * 100 for one, other in pairs)
+    return max(abs(first - other) / other * 100 for first, other in pairs)

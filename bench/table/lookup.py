@@ -74,7 +74,7 @@ def run(seed: int, sizes: dict[int, Sequence[int]] | None = None) -> list[dict[s
     rows: list[dict[str, Any]] = []
     with Progress(transient=True) as progress:
         task = progress.add_task("lookup", total=sum(len(ones) for ones in chosen.values()))
-        for family, entries in [(key, one) for key, ones in chosen.items() for one in ones]:
+        for family, entries in [(key, row) for key, ones in chosen.items() for row in ones]:
             progress.update(task, description=f"{entries:,} sessions over IPv{family}")
             rows += measure(family, entries, seed)
             progress.advance(task)
@@ -124,8 +124,8 @@ def measure(
         output = subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True).stdout
     results: dict[int, list[dict[str, Any]]] = {}
     for line in output.splitlines():
-        one = json.loads(line)
-        results.setdefault(one["hit_percent"], []).append(one)
+        fields = json.loads(line)
+        results.setdefault(fields["hit_percent"], []).append(fields)
     bytes_used = SessionTable.required_bytes(family, buckets)
     return [
         {
@@ -167,9 +167,9 @@ def template_file() -> Iterator[str]:
 
 def _figures(results: Sequence[dict[str, Any]], ours_is: str, peer: str) -> dict[str, Any]:
     """Returns our figures paired with the peer's, and the median of each candidate in `OTHERS`."""
-    ours = [one[ours_is] for one in results]
+    ours = [result[ours_is] for result in results]
     others = {
-        name: round(statistics.median(one[name] for one in results), 2)
+        name: round(statistics.median(result[name] for result in results), 2)
         for name in OTHERS[ours_is]
         if name in results[0]
     }

@@ -47,10 +47,10 @@ def measure(entries: int, seed: int, rounds: int) -> list[dict[str, Any]]:
         [str(word) for word in argv], stdout=subprocess.PIPE, text=True, check=True
     ).stdout
     samples = [json.loads(line) for line in output.splitlines()]
-    alone = [one[ALONE] for one in samples]
+    alone = [sample[ALONE] for sample in samples]
     rows = []
     for what, bound_by in BOUND_BY.items():
-        ours = [one[what] for one in samples]
+        ours = [sample[what] for sample in samples]
         row: dict[str, Any] = {
             "what": what.replace("_", " "),
             "entries": entries,
@@ -60,7 +60,7 @@ def measure(entries: int, seed: int, rounds: int) -> list[dict[str, Any]]:
             "bound_by": bound_by,
         }
         if what == "beside_writer":
-            rates = [one["updates_a_s"] for one in samples]
+            rates = [sample["updates_a_s"] for sample in samples]
             row["updates_a_s"] = round(statistics.median(rates))
         if (what, entries) in TARGETS:
             row["target"] = f"ratio <= {TARGETS[what, entries]}"

@@ -38,11 +38,11 @@ SLEEP_S: Final = 0.004  # Most backlogs are drained by then.
 SPIN: Final = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: sum(range(99999))"
 DROP: Final = Forwarder("drop", "bench_sink_plain", dropping)
 WITH_MIXED: Final = tuple(
-    replace(one, name=f"{one.name}-mixed", family=MIXED)
-    for one in (
+    replace(forwarder, name=f"{forwarder.name}-mixed", family=MIXED)
+    for forwarder in (
         tunnelling("ours-xdp", family=MIXED, plane="xdp"),
         tunnelling("ours-xsk", family=MIXED, plane="xsk"),
-        *(one for one in forward.ALL if one.name == "testpmd"),
+        *(forwarder for forwarder in forward.ALL if forwarder.name == "testpmd"),
     )
 )
 ALL: Final = (*forward.ALL, *WITH_MIXED, standalone.DPDK, standalone.PYTHON, standalone.RUN)
@@ -86,16 +86,16 @@ class Candidate:
         with resumed(self.running):
             time.sleep(SLEEP_S)  # A process needs the core in order to stop or continue.
             _, *times = (self._time(frames[first::BACKLOGS]) for first in range(BACKLOGS))
-        self.sending.append(statistics.median(one for one, _ in times) / FRAMES)
-        self.draining.append(statistics.median(one for _, one in times) / FRAMES)
+        self.sending.append(statistics.median(time_ns for time_ns, _ in times) / FRAMES)
+        self.draining.append(statistics.median(time_ns for _, time_ns in times) / FRAMES)
 
     def _time(self, frames: Sequence[bytes]) -> tuple[int, int]:
         """Returns the ns that it takes to send one backlog, and then to drain it."""
         sender, link = self.sender, self.bench.link
         sender.completion.release(len(sender.completion.peek(FRAMES)))
-        self.umem.memory[: FRAMES * STRIDE] = b"".join(one.ljust(STRIDE) for one in frames)
+        self.umem.memory[: FRAMES * STRIDE] = b"".join(frame.ljust(STRIDE) for frame in frames)
         sender.tx.reserve(FRAMES)
-        sender.tx.write([(number * STRIDE, len(one)) for number, one in enumerate(frames)])
+        sender.tx.write([(number * STRIDE, len(frame)) for number, frame in enumerate(frames)])
         sender.tx.submit(FRAMES)
         link.expect(FRAMES)
         began = time.monotonic_ns()
@@ -155,10 +155,10 @@ def measure(forwarders: Sequence[Forwarder], seed: int, effort: Effort) -> dict[
             for number, forwarder in enumerate((*forwarders, DROP))
         ]
         with ahead_of_forwarders():
-            for one in interleaved_order(candidates, effort.backlog_rounds):
-                first = len(one.sending) * each
-                one.play_round(frames[one.forwarder.family][first : first + each])
-    return {one.forwarder.name: one for one in candidates}
+            for candidate in interleaved_order(candidates, effort.backlog_rounds):
+                first = len(candidate.sending) * each
+                candidate.play_round(frames[candidate.forwarder.family][first : first + each])
+    return {candidate.forwarder.name: candidate for candidate in candidates}
 
 
 def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
@@ -166,8 +166,10 @@ def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
     effort = effort or Effort()
     compared = {name for pair in COMPARISONS for name in pair}
     needed = [forwarder for forwarder in ALL if forwarder.name in compared]
-    missing = {one.name: one.missing() for one in needed}
-    found = measure([one for one in needed if not missing[one.name]], seed, effort)
+    missing = {forwarder.name: forwarder.missing() for forwarder in needed}
+    found = measure(
+        [forwarder for forwarder in needed if not missing[forwarder.name]], seed, effort
+    )
 
     def times(name: str) -> list[float]:
         parts = found[name].sending, found[DROP.name].sending, found[name].draining

@@ -42,7 +42,7 @@ def run(
     for plane in planes:
         forwarders = _of_plane(plane)
         results = measure(forwarders, seed, effort)
-        for name in (one.name for one in forwarders if "ipip" not in one.name):
+        for name in (forwarder.name for forwarder in forwarders if "ipip" not in forwarder.name):
             peer = f"ours-{plane}-ipip" + ("-ipv6" if "ipv6" in name else "")
             compared = row(name, peer, results, effort)
             more = {"target": TARGET, "bound_by": BOUND_BY, "sender": send_method()}

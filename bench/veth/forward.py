@@ -59,9 +59,9 @@ BOUND_BY_TWO: Final = (
 # DPDK concludes that it has only one queue.
 ONE_QUEUE: Final = "DPDK's net_af_xdp takes a veth for a device of one queue"
 TWO_QUEUES: Final = tuple(
-    replace(one, missing=lambda: ONE_QUEUE) if one.name == "testpmd" else one
-    for one in FORWARDERS
-    if any(one.name in pair for pair in TWO_QUEUE_COMPARISONS)
+    replace(forwarder, missing=lambda: ONE_QUEUE) if forwarder.name == "testpmd" else forwarder
+    for forwarder in FORWARDERS
+    if any(forwarder.name in pair for pair in TWO_QUEUE_COMPARISONS)
 )
 ALL: Final = (
     *FORWARDERS,

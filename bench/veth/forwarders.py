@@ -234,8 +234,10 @@ def settings(
     and `family` that of the clients.
     """
     kinds = sorted({service_of(client, family) for client in range(320)})
-    services = [_service(*one) for one in kinds]
-    sizes = {f"sessions_v{one}": sessions if family in (one, MIXED) else 1000 for one in VIPS}
+    services = [_service(*kind) for kind in kinds]
+    sizes = {
+        f"sessions_v{version}": sessions if family in (version, MIXED) else 1000 for version in VIPS
+    }
     config = Config.lan(
         host_id=OWN_HOST,
         interface=ends.host_device,
@@ -258,7 +260,7 @@ def settings(
     return DataplaneSettings(
         replace(config, dataplane=dataplane),
         ADDRESSES[version][0],
-        {one: slot for slot, one in enumerate(services)},
+        {service: slot for slot, service in enumerate(services)},
     )
 
 
@@ -279,7 +281,7 @@ def fill(plane: Dataplane, sessions: int, family: int = 4, ends: Ends = VETH) ->
     applied = 0
     for kind, addresses in clients.items():
         body = b"".join(
-            CLIENT_PREFIXES[kind[0]] + one + end for one in addresses for end in suffixes
+            CLIENT_PREFIXES[kind[0]] + address + end for address in addresses for end in suffixes
         )
         slot = plane.settings.services[_service(*kind)].to_bytes(2, "little")
         section = OPEN_SECTIONS[kind[0]]

@@ -85,7 +85,11 @@ def service_of(client: int, family: int) -> tuple[int, int, str]:
 
 def strays(count: int, sessions: int, seed: int, family: int = 4) -> list[bytes]:
     """Returns packets of random sessions. None of them looks like a retransmission."""
-    templates, frames, chance = {one: make_frame(one) for one in VIPS}, [], random.Random(seed)
+    templates, frames, chance = (
+        {version: make_frame(version) for version in VIPS},
+        [],
+        random.Random(seed),
+    )
     for number in range(count):
         client, port = divmod(chance.randrange(sessions), PORTS_PER_CLIENT)
         client += int(FIRST_CLIENT)
@@ -150,8 +154,8 @@ class Link:
         self._traffic = traffic[0]
         self.queues = len(cpus)
         self._senders = [
-            Sender(world.namespace(SENDER), one, cpu, self.queues)
-            for one, cpu in zip(traffic, cpus, strict=True)
+            Sender(world.namespace(SENDER), load, cpu, self.queues)
+            for load, cpu in zip(traffic, cpus, strict=True)
         ]
 
     @contextmanager

@@ -84,7 +84,7 @@ def run(seed: int, effort: Effort | None = None) -> list[dict[str, Any]]:
                 rounds[forwarder].append(cpu_us_per_stray(bench, forwarder, effort))
         finally:
             os.sched_setaffinity(0, cpus)
-    xsk, xdp = (zip(*rounds[one], strict=True) for one in (XSK, XDP))
+    xsk, xdp = (zip(*rounds[plane], strict=True) for plane in (XSK, XDP))
     return [
         {
             "what": f"AF_XDP loop, {rate:,} strays a second",

@@ -206,8 +206,10 @@ def measure(
         senders: a CPU for each queue, if there are several queues.
     """
     results = {
-        one.name: Measured(missing=one.missing(), frame_len=len(make_frame(one.family)[0]))
-        for one in forwarders
+        forwarder.name: Measured(
+            missing=forwarder.missing(), frame_len=len(make_frame(forwarder.family)[0])
+        )
+        for forwarder in forwarders
     }
     present = [forwarder for forwarder in forwarders if not results[forwarder.name].missing]
     with World(SENDER, HOST) as world, ExitStack() as stack:

@@ -22,7 +22,7 @@ def wait_hops(bgp: Bgp, *hosts: int) -> None:
 
 def stop_proxy(box: Box, host: int) -> list[str]:
     """Stops a host's nginx, and returns the command that starts it again."""
-    (found,) = [one for one in box.processes_on(host) if one.name.startswith("nginx")]
+    (found,) = [process for process in box.processes_on(host) if process.name.startswith("nginx")]
     argv = Path(f"/proc/{found.pid}/cmdline").read_text()
     found.stop(signal.SIGTERM)
     config = box.host_folder(host) / "nginx.conf"

@@ -46,6 +46,6 @@ def circling(box: Box) -> list[str]:
     trips = sent_on(box)
     links = json.loads(box.run_in(box.router_namespace(), ["ip", "-j", "-s", "link"]))
     ports = set(map(names.client_port, box.client_ids))
-    packets = sum(one["stats64"]["rx"]["packets"] for one in links if one["ifname"] in ports)
+    packets = sum(link["stats64"]["rx"]["packets"] for link in links if link["ifname"] in ports)
     text = f"the clients' {packets} packets were sent on {trips} times"
     return [text] if trips > TRIPS_MAX * packets else []

@@ -106,20 +106,22 @@ class QuicClient(Connection):
 def run(clients: Sequence[QuicClient], seconds: float, until: Callable[[], bool] = bool) -> None:
     """Receives datagrams and handles timers for a time, or until a condition holds."""
     poller, by_socket = select.poll(), defaultdict(list)
-    for one in clients:
-        poller.register(one.socket, select.POLLIN)
-        by_socket[one.socket.fileno()].append(one)
+    for client in clients:
+        poller.register(client.socket, select.POLLIN)
+        by_socket[client.socket.fileno()].append(client)
     deadline = time.monotonic() + seconds
     while (now := time.monotonic()) < deadline and not until():
-        timers = (max(one.quic.get_timer() or deadline, one.silent_until) for one in clients)
+        timers = (
+            max(client.quic.get_timer() or deadline, client.silent_until) for client in clients
+        )
         for number, _ in poller.poll(1000 * max(0.001, min((deadline, *timers)) - now)):
             if data := by_socket[number][0].read():
-                for one in by_socket[number]:
-                    one.receive(data)
-                    one.flush()
-        for one in clients:
-            if (now := time.monotonic()) >= one.silent_until:
-                one.handle_timer(now)
+                for client in by_socket[number]:
+                    client.receive(data)
+                    client.flush()
+        for client in clients:
+            if (now := time.monotonic()) >= client.silent_until:
+                client.handle_timer(now)
 
 
 class QuicGroup:
@@ -133,12 +135,12 @@ class QuicGroup:
     def open(self, count: int) -> list[QuicClient]:
         """Opens connections from new sockets, and completes one request on each."""
         opened = self._open([self._dial] * count)
-        assert all(one.host for one in opened)
+        assert all(client.host for client in opened)
         return opened
 
     def open_beside(self, others: Sequence[QuicClient]) -> list[QuicClient]:
         """Opens a second connection from each one's socket, and tries one request on it."""
-        return self._open([lambda one=one: one.socket for one in others])
+        return self._open([lambda other=other: other.socket for other in others])
 
     def _open(self, dials: Sequence[Dial]) -> list[QuicClient]:
         known = len(self._members)
@@ -151,8 +153,8 @@ class QuicGroup:
     def unanswered(self, clients: Iterable[QuicClient], patience_s: float = 0) -> list[QuicClient]:
         """Sends a request on each connection, and returns those without a response in time."""
         asked = list(clients)
-        for one in asked:
-            one.send_request()
+        for client in asked:
+            client.send_request()
         self.run(patience_s or self._patience_s, lambda: not _waiting(asked))
         return _waiting(asked)
 
@@ -160,12 +162,12 @@ class QuicGroup:
         """Works like the function `run`, for all connections."""
         deadline = time.monotonic() + seconds
         while (now := time.monotonic()) < deadline and not until():
-            for one in _waiting(self._members):
-                if now >= max(one.silent_until, one.sent_at + PING_S):
-                    one.quic.send_ping(uid=0)
-                    one.flush()
+            for client in _waiting(self._members):
+                if now >= max(client.silent_until, client.sent_at + PING_S):
+                    client.quic.send_ping(uid=0)
+                    client.flush()
             run(self._members, min(PING_S / 4, deadline - now), until)
 
 
 def _waiting(clients: Iterable[QuicClient]) -> list[QuicClient]:
-    return [one for one in clients if not one.response.is_complete]
+    return [client for client in clients if not client.response.is_complete]

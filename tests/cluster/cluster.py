@@ -280,7 +280,7 @@ class Cluster:
             ip link set eth0 up
             ip addr add {address}/24 dev eth0
             ip route add default via {ROUTER}
-            {"; ".join(f"ip route add 10.244.{one}.0/24 via {address_of(one)}" for one in others)}
+            {"; ".join(f"ip route add 10.244.{n}.0/24 via {address_of(n)}" for n in others)}
         """)  # fmt: skip
         # The first process moves itself into a child cgroup, because the node's root cgroup may
         # contain only child cgroups and no processes.

@@ -28,7 +28,9 @@ POLL_S = 0.3
 
 def is_usable(node: Any, selector: str | None) -> bool:
     conditions, labels = node.status.conditions or (), node.metadata.labels
-    is_ready = any((one.type, one.status) == ("Ready", "True") for one in conditions)
+    is_ready = any(
+        (condition.type, condition.status) == ("Ready", "True") for condition in conditions
+    )
     return is_ready and "test/withdrawn" not in labels and (not selector or selector in labels)
 
 
@@ -43,9 +45,9 @@ def routes(client: Any) -> Iterator[tuple[tuple[str, bool], dict[str, str]]]:
             client.patch(Service.Status, name, status, patch_type=PatchType.MERGE)
         with_pod = {
             end.nodeName
-            for one in slices
-            if one.metadata.labels["kubernetes.io/service-name"] == name
-            for end in one.endpoints or ()
+            for endpoint_slice in slices
+            if endpoint_slice.metadata.labels["kubernetes.io/service-name"] == name
+            for end in endpoint_slice.endpoints or ()
             if end.conditions.ready
         }
         is_local = service.spec.externalTrafficPolicy == "Local"

@@ -48,7 +48,7 @@ def service(vip: str, policy: str, **spec: Any) -> dict[str, Any]:
             "type": "LoadBalancer",
             "externalTrafficPolicy": policy,
             "selector": {"app": "ingress"},
-            "ports": [{"name": f"p{n}", "protocol": one, "port": n} for one, n in ports],
+            "ports": [{"name": f"p{n}", "protocol": protocol, "port": n} for protocol, n in ports],
             **spec,
         },
     }
@@ -99,7 +99,7 @@ def started(mode: str) -> Iterator[Cluster]:
         write_certificate(made.folder)
         made.wait_until("kubectl get serviceaccount default")
         policies = zip((*KEPT, *TWINS), ("Local", "Cluster") * 2, strict=True)
-        made.apply(ingress(made.folder), *(service(*one) for one in policies))
+        made.apply(ingress(made.folder), *(service(*arguments) for arguments in policies))
         wait_for_hops(made, [1, 2, 3])
         yield made
 
@@ -111,7 +111,7 @@ def install(cluster: Cluster, chart: str = CHART) -> None:
     roll_out(cluster)
     wait_for(lambda: labelled(cluster) == [1, 2, 3], "the labels")
     cluster.kubectl(f"annotate service {' '.join(map(name_of, KEPT))} test/selector={READY}")
-    wait_for_agents(cluster, lambda one: len(one["services"]) == 6, "the services")
+    wait_for_agents(cluster, lambda status: len(status["services"]) == 6, "the services")
 
 
 def wait_for_hops(cluster: Cluster, nodes: list[int], vips: tuple[str, ...] = KEPT + TWINS) -> None:
@@ -124,7 +124,7 @@ def withdrawn(cluster: Cluster, node: int) -> Iterator[None]:
     before = cluster.next_hops(CLUSTER)
     cluster.kubectl(f"label node node{node} test/withdrawn=true")
     try:
-        wait_for_hops(cluster, [one for one in before if one != node])
+        wait_for_hops(cluster, [other for other in before if other != node])
         yield
     finally:
         cluster.kubectl(f"label node node{node} test/withdrawn-")
@@ -137,7 +137,9 @@ def broken(results: dict[tuple[str, str], Broken], vips: tuple[str, ...]) -> dic
 
 def assert_only_twins_broke(traffic: Traffic) -> None:
     results = traffic.finish()
-    totals = [sum(one.total() for one in broken(results, vips).values()) for vips in (KEPT, TWINS)]
+    totals = [
+        sum(counts.total() for counts in broken(results, vips).values()) for vips in (KEPT, TWINS)
+    ]
     clients = len(results) // 2 * CLIENTS
     print(f"broken of {clients}: {totals[1]} in the control, {totals[0]} with agents")
     assert not broken(results, KEPT), (results, os.getloadavg())
@@ -165,7 +167,7 @@ def wait_for_agents(cluster: Cluster, holds: Callable[[Any], bool], what: str) -
 
 
 def labelled(cluster: Cluster) -> list[int]:
-    return [int(one["metadata"]["name"][-1]) for one in cluster.get(f"node -l {READY}")["items"]]
+    return [int(node["metadata"]["name"][-1]) for node in cluster.get(f"node -l {READY}")["items"]]
 
 
 def roll_out(cluster: Cluster) -> None:

@@ -23,7 +23,7 @@ def render(values, chart=CHART):
 
 
 def agents(objects):
-    return next(one["spec"] for one in objects if one["kind"] == "DaemonSet")
+    return next(resource["spec"] for resource in objects if resource["kind"] == "DaemonSet")
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def agents(objects):
 )
 def test_image_is_a_string_or_a_table(image, name):
     containers = agents(render({"image": image}))["template"]["spec"]["containers"]
-    assert {one["image"] for one in containers} == {name}
+    assert {container["image"] for container in containers} == {name}
 
 
 def test_usual_values_reach_the_daemon_set():
@@ -52,8 +52,10 @@ def test_usual_values_reach_the_daemon_set():
     assert spec["updateStrategy"] == strategy
     assert spec["template"]["metadata"]["annotations"]["a"] == "b"
     assert labels.items() >= spec["selector"]["matchLabels"].items() | {("team", "edge")}
-    assert {one["metadata"]["labels"]["app.kubernetes.io/instance"] for one in objects} == {"pop"}
-    assert any(one["metadata"]["labels"].get("release") == "metrics" for one in objects)
+    assert {
+        resource["metadata"]["labels"]["app.kubernetes.io/instance"] for resource in objects
+    } == {"pop"}
+    assert any(resource["metadata"]["labels"].get("release") == "metrics" for resource in objects)
 
 
 @pytest.mark.parametrize(
@@ -83,6 +85,6 @@ def test_it_works_as_a_subchart(tmp_path):
 
 def test_containers_that_use_bpf_have_the_selinux_type_for_it():
     containers = agents(render({"image": "ours"}))["template"]["spec"]["containers"]
-    assert [one["securityContext"]["seLinuxOptions"] for one in containers] == [
+    assert [container["securityContext"]["seLinuxOptions"] for container in containers] == [
         {"type": "spc_t"}
     ] * 2

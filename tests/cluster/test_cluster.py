@@ -73,13 +73,15 @@ def test_change_of_next_hops_breaks_connections_without_agents(cluster: Cluster)
     traffic = Traffic(cluster, KEPT)
     with withdrawn(cluster, 2):
         results = traffic.finish()
-    print(f"broken of {len(results) * CLIENTS}: {sum(one.total() for one in results.values())}")
+    print(
+        f"broken of {len(results) * CLIENTS}: {sum(counts.total() for counts in results.values())}"
+    )
     assert all(results.values()), results
 
 
 def test_two_commands_install_it_and_all_checks_pass(cluster: Cluster) -> None:
     install(cluster)
-    wait_for_agents(cluster, lambda one: not one["pop_problems"], "no problems")
+    wait_for_agents(cluster, lambda status: not status["pop_problems"], "no problems")
     status, output = agent(cluster, 1, "doctor")
     assert status == 0, output
     assert "0 problems, 0 warnings" in output
@@ -96,7 +98,7 @@ def test_change_of_next_hops(cluster: Cluster) -> None:
         with withdrawn(cluster, node):
             pass
     assert_only_twins_broke(traffic)
-    assert all(one["connections_kept"] for one in status_of(cluster, 2)["services"])
+    assert all(service["connections_kept"] for service in status_of(cluster, 2)["services"])
 
 
 def test_rolling_update(cluster: Cluster) -> None:
@@ -108,7 +110,7 @@ def test_rolling_update(cluster: Cluster) -> None:
         while not rollout.done():
             traffic = Traffic(cluster, KEPT + TWINS, ["tcp"])
             time.sleep(DRAIN_S / 3)
-            totals.update({key: one.total() for key, one in traffic.finish().items()})
+            totals.update({key: counts.total() for key, counts in traffic.finish().items()})
         rollout.result()
     print(f"broken: {totals[LOCAL_TWIN, 'tcp']} in the control, {totals[LOCAL, 'tcp']} with agents")
     assert totals[LOCAL, "tcp"] == totals[CLUSTER, "tcp"] == 0
@@ -160,13 +162,13 @@ def test_service_is_created_and_deleted_under_traffic(cluster: Cluster) -> None:
     traffic = Traffic(cluster, KEPT + TWINS)
     cluster.apply(service(LATE, "Local"))
     cluster.kubectl(f"annotate service {name_of(LATE)} {KEEP}=true")
-    wait_for_agents(cluster, lambda one: len(one["services"]) == 9, "the new services")
+    wait_for_agents(cluster, lambda status: len(status["services"]) == 9, "the new services")
     wait_for_hops(cluster, [1, 2, 3], (LATE,))
     late = Traffic(cluster, [LATE])
     with withdrawn(cluster, 1):
         assert not broken(late.finish(), (LATE,))
         cluster.kubectl(f"delete service {name_of(LATE)}")
-        wait_for_agents(cluster, lambda one: len(one["services"]) == 6, "their removal")
+        wait_for_agents(cluster, lambda status: len(status["services"]) == 6, "their removal")
     assert_only_twins_broke(traffic)
 
 
@@ -208,7 +210,7 @@ def test_key_is_rotated(cluster: Cluster) -> None:
         for lines, ids in (((old, new), [1, 2]), ((new, old), [2, 1]), ((new,), [2])):
             patch = json.dumps({"stringData": {"gossip.key": "\n".join(lines)}})
             cluster.kubectl(f"{OURS} patch secret pyxdp-gossip --patch-file /dev/stdin", patch)
-            wait_for_agents(cluster, lambda one, ids=ids: one["keys"] == ids, "the keys")
+            wait_for_agents(cluster, lambda status, ids=ids: status["keys"] == ids, "the keys")
     assert_only_twins_broke(traffic)
 
 
@@ -276,7 +278,7 @@ def test_label_does_not_outlive_a_reboot_or_a_removal(cluster: Cluster) -> None:
     wait_for(lambda: labelled(cluster) == [1, 2, 3] and not has_program(cluster, 4), "the removal")
     roll_out(cluster)
     cluster.kubectl("label node node4 test/withdrawn=true")
-    wait_for_agents(cluster, lambda one: len(one["members"]) == 2, "the node to be forgotten")
+    wait_for_agents(cluster, lambda status: len(status["members"]) == 2, "the node to be forgotten")
 
 
 def test_uninstallation_detaches_everything_and_breaks_nothing(cluster: Cluster) -> None:

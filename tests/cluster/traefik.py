@@ -83,9 +83,9 @@ def _objects() -> Iterator[dict[str, Any]]:
         "spec": {"selector": {"app": "files"}, "ports": [{"port": 8080}]},
     }
     for vip, keep in ((WEB, "true"), (WEB_TWIN, "false")):
-        one = service(vip, "Local", selector={"app": "traefik"}, ports=[{"port": 80}])
-        one["metadata"]["annotations"] |= {"test/bird": "", KEEP: keep}
-        yield one
+        manifest = service(vip, "Local", selector={"app": "traefik"}, ports=[{"port": 80}])
+        manifest["metadata"]["annotations"] |= {"test/bird": "", KEEP: keep}
+        yield manifest
 
 
 @contextmanager

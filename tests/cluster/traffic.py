@@ -50,7 +50,7 @@ class Clients:
         if not self._is_tcp:
             for port, client in enumerate(sockets, next(_first_ports)):
                 client.bind(("", port))
-        self._threads = [threading.Thread(target=self._run, args=(one,)) for one in sockets]
+        self._threads = [threading.Thread(target=self._run, args=(sock,)) for sock in sockets]
         for thread in self._threads:
             thread.daemon = True
             thread.start()
@@ -130,8 +130,10 @@ class Traffic:
         protocols: Iterable[str] = ("tcp", "udp", "http3"),
     ) -> None:
         self._clients = {
-            (vip, one): Http3Clients(cluster, vip) if one == "http3" else Clients(cluster, vip, one)
-            for one in protocols
+            (vip, protocol): Http3Clients(cluster, vip)
+            if protocol == "http3"
+            else Clients(cluster, vip, protocol)
+            for protocol in protocols
             for vip in vips
         }
         for clients in self._clients.values():

@@ -48,5 +48,5 @@ def flavoured_world(flavour: Flavour) -> World:
         flood_group=in_family(world.flood_group, flavour.version),
         routes={host: flavoured_route(route, flavour) for host, route in ROUTES.items()},
         flood=flavoured_route(FLOOD, flavour),
-        peers={in_family(one, flavour.version): peer for one, peer in PEERS.items()},
+        peers={in_family(host, flavour.version): peer for host, peer in PEERS.items()},
     )

@@ -93,7 +93,7 @@ def layout_rows() -> Iterator[Golden]:
     """Yields rows for each QUIC-LB layout, in each packet type that can carry a server's id."""
     for family in (4, 6):
         for layout, ids in IDS.items():
-            own, peer, vlan = (bytes.fromhex(one) for one in ids.split())
+            own, peer, vlan = (bytes.fromhex(cid) for cid in ids.split())
             for name, make in (
                 ("short", short),
                 ("v1 handshake", lambda cid: long(V1, HANDSHAKE, cid)),
@@ -242,15 +242,21 @@ def connection_rows() -> Iterator[Golden]:
         "the shortest short header": short(cid)[:21],
         "handshake": handshake,
         "version 2 handshake": long(V2, HANDSHAKE, cid),
-        **{f"initial with {name} and handshake": one + handshake for name, one in initial.items()},
+        **{
+            f"initial with {name} and handshake": packet + handshake
+            for name, packet in initial.items()
+        },
     }
     opening = {
         "a short header of 20 bytes": short(cid)[:20],
         "no fixed bit": b"\x01" + short(cid)[1:],
         "0-RTT": long(V2, ZERO_RTT, cid),
         "retry": long(V1, RETRY, cid),
-        **{f"initial with {name}": one + bytes(60) for name, one in initial.items()},
-        **{name: long(bytes.fromhex(one), HANDSHAKE, cid) for name, one in OTHER_VERSIONS.items()},
+        **{f"initial with {name}": packet + bytes(60) for name, packet in initial.items()},
+        **{
+            name: long(bytes.fromhex(packet), HANDSHAKE, cid)
+            for name, packet in OTHER_VERSIONS.items()
+        },
         "initial and 0-RTT": initial["no token"] + long(V1, ZERO_RTT, cid),
         "initial of an endless token": head + b"\xc0" + bytes(60) + handshake,
         "initial that says more than there is": head + b"\0" + b"\x7f\xff" + handshake,

@@ -32,7 +32,7 @@ def only(chosen: Iterable[Any], among: Iterable[Any]) -> list[Any]:
     """Returns all cases of `among`, marked so that `make test` runs only the `chosen` ones."""
     cases = list(among)
     assert set(chosen) <= set(cases)
-    return [one if one in chosen else full(one) for one in cases]
+    return [case if case in chosen else full(case) for case in cases]
 
 
 GUE_IPV6, GENEVE_IPV4 = Flavour("gue", 6, checksum=True), Flavour("geneve", 4, vni=0x123456)

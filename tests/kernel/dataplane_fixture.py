@@ -168,7 +168,7 @@ class HostUnderTest:
 
     def run_all(self, frames: list[bytes]) -> list[Verdict]:
         """Runs the frames through the XDP program, in order."""
-        verdicts: list[Verdict] = self.namespace.run(lambda: [self._run(one) for one in frames])
+        verdicts: list[Verdict] = self.namespace.run(lambda: [self._run(frame) for frame in frames])
         return verdicts
 
     def run_golden(self, row: Any) -> Verdict:

@@ -27,12 +27,12 @@ def earlier_connections(namespace: Namespace) -> Iterator[None]:
     """
     with ExitStack() as stack:
         for family, state in product(FAMILIES, (State.ABSENT, State.OWN)):
-            one = stack.enter_context(namespace.run(socket.socket, FAMILIES[family]))
-            one.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
-            one.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)  # The VIP may be gone.
-            one.setsockopt(*MIN_TTL[family], 255)
-            one.bind((str(VIPS[family]), PORT))
-            one.connect((str(CLIENTS[family]), state.client_port))
+            sock = stack.enter_context(namespace.run(socket.socket, FAMILIES[family]))
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+            sock.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)  # The VIP may be gone.
+            sock.setsockopt(*MIN_TTL[family], 255)
+            sock.bind((str(VIPS[family]), PORT))
+            sock.connect((str(CLIENTS[family]), state.client_port))
         yield
 
 

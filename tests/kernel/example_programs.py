@@ -199,8 +199,10 @@ def run_unprivileged(python: str, folder: Path) -> None:
     words = [[str(EXAMPLES / "lookup.py"), "1000"], ["-m", "pytest", "-q", "test_headers.py"]]
     shutil.copy(EXAMPLES / "test_headers.py", folder)  # pytest reads parent folders' settings.
     timed, tested = (
-        subprocess.run([python, *one], cwd=folder, capture_output=True, text=True, check=False)
-        for one in words
+        subprocess.run(
+            [python, *arguments], cwd=folder, capture_output=True, text=True, check=False
+        )
+        for arguments in words
     )
     assert re.fullmatch(r"[\d.]+ ns per lookup among 1,000 sessions\n", timed.stdout), timed.stderr
     assert tested.returncode == 0, tested.stdout

@@ -123,4 +123,4 @@ def receive_later(link: Link) -> bytes:
 def client_fragments(size: int, mtu: int, state: State) -> list[bytes]:
     """Returns the Ethernet frames into which a client with this MTU fragments a datagram."""
     whole = ip(4, id=77) / udp(state) / Raw(bytes(at % 251 for at in range(size)))
-    return [bytes(ethernet() / one) for one in fragment(IP(bytes(whole)), mtu - 20)]
+    return [bytes(ethernet() / piece) for piece in fragment(IP(bytes(whole)), mtu - 20)]

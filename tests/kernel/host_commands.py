@@ -34,7 +34,7 @@ def lines(host: AgentHost, check: str, state: str, **how: Any) -> list[str]:
     done = doctor(host, **how)
     assert (done.returncode in (0, 1), done.stderr) == (True, ""), done.stderr
     assert ("problem " in done.stdout) == (done.returncode == 1), done.stdout
-    return [one for one in done.stdout.splitlines() if one.startswith(f"{state:<8} {check}: ")]
+    return [line for line in done.stdout.splitlines() if line.startswith(f"{state:<8} {check}: ")]
 
 
 def detach(host: AgentHost, namespace: Namespace | None = None) -> tuple[int, str, str]:

@@ -54,10 +54,10 @@ def ping(namespace: Namespace, address: str) -> None:
     """Sends an ICMP echo request, and waits for the reply."""
     namespace.run(Path("/proc/sys/net/ipv4/ping_group_range").write_text, "0 0")
     kind = socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP
-    with namespace.run(socket.socket, *kind) as one:
-        one.settimeout(WAIT_TIMEOUT_S)
-        one.sendto(b"\x08" + bytes(7), (address, 0))
-        assert one.recv(64)[0] == 0
+    with namespace.run(socket.socket, *kind) as sock:
+        sock.settimeout(WAIT_TIMEOUT_S)
+        sock.sendto(b"\x08" + bytes(7), (address, 0))
+        assert sock.recv(64)[0] == 0
 
 
 def connect(left: Namespace, left_device: str, right: Namespace, right_device: str) -> None:

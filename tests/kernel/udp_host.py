@@ -61,7 +61,7 @@ class Answering(HostUnderTest):
 
     def claims(self) -> list[int]:
         """Returns the client ports of the sessions that were claimed since the last call."""
-        return [one.port for one in self.packet_events() if one.kind == "CLAIM"]
+        return [event.port for event in self.packet_events() if event.kind == "CLAIM"]
 
     def reset(self, id_len: int = len(SERVER_ID)) -> None:
         """Clears all clients, and sets the server's connection id length (0 if not learned)."""

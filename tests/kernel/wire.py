@@ -80,7 +80,7 @@ class Wire:
 
     def _drain_rx(self) -> bool:
         found = self._socket.rx.peek(BURST)
-        self._seen += [bytes(self._umem.frame(*one)) for one in found]
+        self._seen += [bytes(self._umem.frame(*place)) for place in found]
         self._socket.rx.release(len(found))
         give(self._socket, [address // FRAME_SIZE * FRAME_SIZE for address, _ in found])
         return bool(found)

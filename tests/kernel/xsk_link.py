@@ -78,7 +78,7 @@ def receive(socket: XskSocket, umem: Umem, count: int) -> list[bytes]:
     while len(frames) < count:
         assert socket.wait(WAIT_TIMEOUT_S), f"{len(frames)} of {count} frames came"
         found = socket.rx.peek(count - len(frames))
-        frames += [bytes(umem.frame(*one)) for one in found]
+        frames += [bytes(umem.frame(*place)) for place in found]
         socket.rx.release(len(found))
         give(socket, [address for address, _ in found])
     return frames

@@ -49,7 +49,7 @@ def host_named(layouts: Iterable[QuicLb], datagram: bytes, by_server: bool = Fal
     if found is None or not found[0] or (found[1] and by_server):
         return None
     cid, may_be_clients = found
-    layout = next((one for one in layouts if one.config_id == cid[0] >> 5), None)
+    layout = next((layout for layout in layouts if layout.config_id == cid[0] >> 5), None)
     if layout is None or (may_be_clients and cid[0] & 0x1F != len(cid) - 1):
         return None
     return layout.decode(cid)

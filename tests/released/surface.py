@@ -41,12 +41,12 @@ def parameters(function: Any) -> list[list[Any]] | None:
         return None
     return [
         [
-            one.name,
-            position if one.kind in BY_POSITION else None,
-            one.kind in BY_NAME,
-            one.kind in BY_POSITION + BY_NAME and one.default is one.empty,
+            parameter.name,
+            position if parameter.kind in BY_POSITION else None,
+            parameter.kind in BY_NAME,
+            parameter.kind in BY_POSITION + BY_NAME and parameter.default is parameter.empty,
         ]
-        for position, one in enumerate(found)
+        for position, parameter in enumerate(found)
     ]
 
 
@@ -77,9 +77,13 @@ def commands() -> dict[str, list[str]]:
     for name in cli.cli.list_commands(context):
         command = cli.cli.get_command(context, name)
         assert command is not None
-        options = [one for one in command.params if isinstance(one, click.Option)]
-        arguments = [one for one in command.params if isinstance(one, click.Argument)]
-        flags = sorted(flag for one in options for flag in (*one.opts, *one.secondary_opts))
+        options = [parameter for parameter in command.params if isinstance(parameter, click.Option)]
+        arguments = [
+            parameter for parameter in command.params if isinstance(parameter, click.Argument)
+        ]
+        flags = sorted(
+            flag for option in options for flag in (*option.opts, *option.secondary_opts)
+        )
         found[name] = flags + [f"argument {position}" for position in range(1, len(arguments) + 1)]
     return found
 
@@ -98,8 +102,8 @@ def lost(old: Any, new: Any, at: str = "") -> Iterator[str]:
                 yield from lost(inner, new[key], path)
             else:
                 yield path
-    elif isinstance(old, list) and all(isinstance(one, str) for one in old):
-        yield from (f"{at} {one}" for one in old if one not in (new or ()))
+    elif isinstance(old, list) and all(isinstance(item, str) for item in old):
+        yield from (f"{at} {item}" for item in old if item not in (new or ()))
     elif isinstance(old, list):
         yield from lost_parameters(old, new or [], at)
 

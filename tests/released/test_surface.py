@@ -105,8 +105,8 @@ VALUES = set[type]().union(*(dataclasses_of(getattr(xg, name), set()) for name i
 @pytest.mark.parametrize("kind", sorted(VALUES, key=str), ids=lambda kind: kind.__name__)
 def test_pickle_without_the_newest_fields_gets_their_defaults(kind: Any) -> None:
     """Each public dataclass can therefore gain a field, if that field has a default."""
-    defaults = {one.name: one.default for one in fields(kind) if one.default is not MISSING}
-    needed = [one.name for one in fields(kind) if one.name not in defaults]
+    defaults = {field.name: field.default for field in fields(kind) if field.default is not MISSING}
+    needed = [field.name for field in fields(kind) if field.name not in defaults]
     value = object.__new__(kind)
     if defaults:
         value.__setstate__(dict.fromkeys(needed))

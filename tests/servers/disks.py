@@ -82,7 +82,7 @@ class Disk:
 
     def kernels(self) -> list[str]:
         """Returns the releases of the installed kernels, oldest first."""
-        releases = [one.name.removeprefix("vmlinuz-") for one in self.folder.glob("vmlinuz-*")]
+        releases = [path.name.removeprefix("vmlinuz-") for path in self.folder.glob("vmlinuz-*")]
         return sorted(releases, key=lambda name: list(map(int, re.findall(r"\d+", name))))
 
     def build(self) -> None:

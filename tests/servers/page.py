@@ -31,11 +31,11 @@ def write(system: System, kernel: str, results: Mapping[Step, bool]) -> None:
     lines = [
         _row("system", "pyxdp-gossip", "kernel", *map(name_of, ALL_STEPS)),
         "|---" * (3 + len(ALL_STEPS)) + "|",
-        *(rows[one.title] for one in SYSTEMS.values() if one.title in rows),
+        *(rows[system.title] for system in SYSTEMS.values() if system.title in rows),
         "",
         _row("step", "what is tested"),
         "|---|---|",
-        *(_row(name_of(one), " ".join(str(inspect.getdoc(one)).split())) for one in ALL_STEPS),
+        *(_row(name_of(step), " ".join(str(inspect.getdoc(step)).split())) for step in ALL_STEPS),
     ]
     PAGE.write_text(before + BEGIN + "\n" + "\n".join(lines) + "\n\n" + END + after)
 

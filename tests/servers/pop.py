@@ -63,7 +63,7 @@ class Pop:
 
     def route_to(self, *servers: Server) -> None:
         """Makes these servers the next hops of both VIPs."""
-        for line in routes.change([one.number for one in servers], "plain"):
+        for line in routes.change([server.number for server in servers], "plain"):
             self.router.ip(line)
 
     @contextmanager
@@ -72,13 +72,13 @@ class Pop:
         servers = servers or tuple(self.servers)
         self.route_to(*servers)
         with Clients(self.client) as clients:
-            clients.open([one.name for one in servers])
+            clients.open([server.name for server in servers])
             yield clients
 
     def change_next_hops(self, clients: Clients, *servers: Server) -> None:
         """Sends each connection through each of all or some servers, and then spreads them."""
         servers = servers or tuple(self.servers)
-        for hops in (*((one,) for one in servers), servers):
+        for hops in (*((server,) for server in servers), servers):
             self.route_to(*hops)
             clients.request_all()
 

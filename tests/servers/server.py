@@ -36,7 +36,7 @@ COMMAND_LINE: Final = (
     "root=/dev/vda rw quiet oops=panic mitigations=off no_timer_check cryptomgr.notests "
     "modprobe.blacklist=cfg80211 fsck.mode=skip systemd.show_status=no "
     "systemd.default_timeout_start_sec=900 systemd.default_device_timeout_sec=900 "
-) + " ".join(f"systemd.mask={one}" for one in UNUSED_UNITS)
+) + " ".join(f"systemd.mask={unit}" for unit in UNUSED_UNITS)
 SSH_FAILED: Final = 255
 BONDED: Final = 2  # The number of the server for which files/set-up.sh configures a bond.
 # systemd-networkd gives up on a new device after 25 s, which a slow server needs for the module.
@@ -83,16 +83,18 @@ class Server:
         emulator = debian_packages.emulator(disk.architecture)
         console = CONSOLES[disk.architecture]
         own = f"systemd.hostname={self.name} {BOND_MODULES * (number == BONDED)}"
-        drives = [f"file={one},format=raw,if=virtio,snapshot=on" for one in (disk.image, *images)]
+        drives = [
+            f"file={image},format=raw,if=virtio,snapshot=on" for image in (disk.image, *images)
+        ]
         words = [
             "setpriv", "--pdeathsig", "KILL", *self._enter, emulator.qemu,
-            *(word for one in emulator.firmware for word in ("-L", one)),
+            *(word for folder in emulator.firmware for word in ("-L", folder)),
             *MACHINES[disk.architecture], "-accel", "tcg", "-m", "1536M", "-nodefaults",
             "-display", "none", "-serial", f"file:{logs / self.name}.console",
             "-kernel", f"{disk.folder}/vmlinuz-{kernel}",
             "-initrd", f"{disk.folder}/initrd.img-{kernel}",
             "-append", f"{COMMAND_LINE} console={console} {own}",
-            *(word for one in drives for word in ("-drive", one)),
+            *(word for drive in drives for word in ("-drive", drive)),
             *_nic_options(number), "-device", "virtio-rng-pci",
         ]  # fmt: skip
         with self._log.open("w") as log:

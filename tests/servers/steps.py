@@ -61,12 +61,12 @@ def readme(pop: Pop, package: Path) -> None:
     before the installation, and later ones, then survive going through each host.
     """
     with _kept(pop) as clients:
-        pop.on_each(lambda one: one.run(f"{NETWORKING} > networking"))
-        pop.on_each(lambda one: one.upload(package, package.name))
+        pop.on_each(lambda server: server.run(f"{NETWORKING} > networking"))
+        pop.on_each(lambda server: server.upload(package, package.name))
         for command, where in _readme_commands():
             _type(pop, command, where)
         _wait_healthy(pop.behind_nat)
-        clients.open([one.name for one in pop.servers])
+        clients.open([server.name for server in pop.servers])
     assert pop.plain.attempt("test -e /sys/module/nf_conntrack").returncode, "conntrack was loaded"
 
 
@@ -77,14 +77,16 @@ def privileges(pop: Pop, _package: Path) -> None:
     for server in pop.servers:
         _assert_unprivileged(server, f"systemctl show -P MainPID {UNIT}")
     for findings in pop.on_each(_doctor):
-        assert not [one for one in findings if one["state"] == "problem"], findings
-        assert [one["state"] for one in findings if one["check"] == "BPF programs"] == ["ok"]
+        assert not [finding for finding in findings if finding["state"] == "problem"], findings
+        assert [finding["state"] for finding in findings if finding["check"] == "BPF programs"] == [
+            "ok"
+        ]
     pop.plain.run(
         f"mkdir {DROP_INS};"
         "printf '[Service]\\nCapabilityBoundingSet=~CAP_PERFMON CAP_SYS_ADMIN\\n'"
         f" > {DROP_INS}/less.conf; systemctl daemon-reload"
     )
-    [problem] = [one for one in _doctor(pop.plain) if one["state"] == "problem"]
+    [problem] = [finding for finding in _doctor(pop.plain) if finding["state"] == "problem"]
     pop.plain.run(f"rm -r {DROP_INS}; systemctl daemon-reload")
     assert re.search("verifier refused|libbpf: ", problem["text"]), problem
 
@@ -95,7 +97,7 @@ def restart(pop: Pop, _package: Path) -> None:
     """
     with _kept(pop), _announced(pop):
         pop.route_to(*pop.servers[1:], pop.plain)
-        pop.on_each(lambda one: _restart_by(one, f"systemctl restart {UNIT}"))
+        pop.on_each(lambda server: _restart_by(server, f"systemctl restart {UNIT}"))
 
 
 def typo(pop: Pop, _package: Path) -> None:
@@ -105,14 +107,14 @@ def typo(pop: Pop, _package: Path) -> None:
     """
     with _announced(pop, pop.firewalled, pop.behind_nat):
         with _kept(pop):
-            pop.on_each(lambda one: one.run(f"sed -i.good s/^hand_off/handoff/ {CONFIG}"))
+            pop.on_each(lambda server: server.run(f"sed -i.good s/^hand_off/handoff/ {CONFIG}"))
             assert pop.plain.query(f"{STATUS} --json --config {CONFIG}")["config_stale"]
             failing = f"systemctl restart {UNIT} || systemctl show -P ExecMainStatus {UNIT}"
-            assert set(pop.on_each(lambda one: one.run(failing))) == {str(WRONG_CONFIG)}
+            assert set(pop.on_each(lambda server: server.run(failing))) == {str(WRONG_CONFIG)}
         removed = pop.plain.run(f"pyxdp-gossip detach; test -e {READY}")
         assert "XDP" in removed, removed
         assert FLOOD_GROUP in removed, removed
-        pop.on_each(lambda one: one.run(f"mv {CONFIG}.good {CONFIG}; systemctl start {UNIT}"))
+        pop.on_each(lambda server: server.run(f"mv {CONFIG}.good {CONFIG}; systemctl start {UNIT}"))
     _wait_joined(pop)
     pop.plain.run(f"systemctl stop {UNIT}; test ! -e {READY}; systemctl start {UNIT}")
     _wait_joined(pop)
@@ -129,7 +131,9 @@ def proxy_restart(pop: Pop, _package: Path) -> None:
         return refused_during(pop.client, lambda: server.run("systemctl restart nginx"))
 
     def stalls() -> list[str]:
-        return pop.on_each(lambda one: one.run(f"journalctl -u {UNIT} | grep suspect | wc -l"))
+        return pop.on_each(
+            lambda server: server.run(f"journalctl -u {UNIT} | grep suspect | wc -l")
+        )
 
     for server in servers:
         for _ in range(RESTARTS_MAX):
@@ -166,7 +170,7 @@ def released_upgrade(pop: Pop, package: Path) -> None:
     _install(pop, package)
     _install(pop, released_package(VERSION_0_3))
     # A host that was never rolled back does not have the drop-in.
-    pop.on_each(lambda one: one.run(f"rm -r {DROP_INS}; systemctl daemon-reload"))
+    pop.on_each(lambda server: server.run(f"rm -r {DROP_INS}; systemctl daemon-reload"))
     _install(pop, package)
 
 
@@ -191,11 +195,11 @@ def released_unit(pop: Pop, _package: Path) -> None:
     with tempfile.NamedTemporaryFile() as unit:
         show = ["git", "show", f"{BEFORE_HAND_OFF}:examples/systemd/{UNIT}"]
         subprocess.run(show, cwd=ROOT, stdout=unit, check=True)
-        pop.on_each(lambda one: one.upload(Path(unit.name), OWN_UNIT))
-    pop.on_each(lambda one: one.run("systemctl daemon-reload"))
+        pop.on_each(lambda server: server.upload(Path(unit.name), OWN_UNIT))
+    pop.on_each(lambda server: server.run("systemctl daemon-reload"))
     without_nat, server = (pop.plain, pop.firewalled), pop.behind_nat
     with pop.clients(*without_nat) as clients:
-        pop.on_each(lambda one: one.run(f"systemctl restart {UNIT}"), without_nat)
+        pop.on_each(lambda server: server.run(f"systemctl restart {UNIT}"), without_nat)
         _wait_joined(pop)
         pop.change_next_hops(clients, *without_nat)
     assert not clients.broken, clients.broken
@@ -204,14 +208,16 @@ def released_unit(pop: Pop, _package: Path) -> None:
     with pop.clients(server) as clients:
         server.run(f"systemctl start {UNIT}; systemctl reload {UNIT}")
         status = server.query(f"{STATUS} --json")
-        warnings = [one["text"] for one in _doctor(server) if one["state"] == "warning"]
+        warnings = [finding["text"] for finding in _doctor(server) if finding["state"] == "warning"]
         clients.request_all()
     assert not clients.broken, clients.broken
-    assert {one["forward"] for one in status["services"]} == {"observe"}, status["services"]
+    assert {service["forward"] for service in status["services"]} == {"observe"}, status["services"]
     assert "CAP_SYS_ADMIN" in _problems(status)["conntrack_unavailable"]
     assert any("CAP_SYS_ADMIN" in text for text in warnings), warnings
     pop.on_each(
-        lambda one: one.run(f"rm {OWN_UNIT}; systemctl daemon-reload; systemctl restart {UNIT}")
+        lambda server: server.run(
+            f"rm {OWN_UNIT}; systemctl daemon-reload; systemctl restart {UNIT}"
+        )
     )
     _wait_joined(pop)
 
@@ -245,11 +251,13 @@ def no_modules(pop: Pop, _package: Path) -> None:
         server.run(f"cp pop.toml {CONFIG}; systemctl restart {UNIT}")
         _wait_joined(pop)
     has_tcx = not server.run("uname -r").startswith("6.1.")
-    observed = [one["service"] for one in status["services"] if one["forward"] == "observe"]
+    observed = [
+        service["service"] for service in status["services"] if service["forward"] == "observe"
+    ]
     assert ("module_missing" in _problems(status)) != has_tcx, status["problems"]
     assert len(observed) == (0 if has_tcx else 1), observed
-    assert not [one for one in findings if one["state"] == "problem"], findings
-    assert any("modprobe -a tcp_diag" in one["text"] for one in findings), findings
+    assert not [finding for finding in findings if finding["state"] == "problem"], findings
+    assert any("modprobe -a tcp_diag" in finding["text"] for finding in findings), findings
 
 
 def removal(pop: Pop, _package: Path) -> None:
@@ -258,8 +266,8 @@ def removal(pop: Pop, _package: Path) -> None:
     """
     compare = f"{NETWORKING} | diff networking -"
     with pop.clients() as clients:
-        pop.on_each(lambda one: one.run(f"{compare} | grep {FLOOD_GROUP}"))  # The control.
-        pop.on_each(lambda one: one.run(f"apt purge -y pyxdp-gossip; {compare}"))
+        pop.on_each(lambda server: server.run(f"{compare} | grep {FLOOD_GROUP}"))  # The control.
+        pop.on_each(lambda server: server.run(f"apt purge -y pyxdp-gossip; {compare}"))
         clients.request_all()
     assert not clients.broken, clients.broken
     for server in pop.servers:
@@ -274,8 +282,8 @@ def container(pop: Pop, _package: Path) -> None:
     run = f"podman run --network=host {_chart_options()}"
     program = "--rootfs /mnt pyxdp-gossip"
     with _kept(pop):
-        pop.on_each(lambda one: one.run("mount /dev/vdb /mnt; mkdir /etc/pyxdp-gossip"))
-        pop.on_each(lambda one: one.run("mkdir /run/pyxdp-gossip"))
+        pop.on_each(lambda server: server.run("mount /dev/vdb /mnt; mkdir /etc/pyxdp-gossip"))
+        pop.on_each(lambda server: server.run("mkdir /run/pyxdp-gossip"))
         pop.plain.run(f"{run} --rm -v /etc/pyxdp-gossip:/etc/pyxdp-gossip {program} init")
         _type(pop, "scp -rp /etc/pyxdp-gossip HOST:/etc/", "")
         start = (
@@ -283,7 +291,7 @@ def container(pop: Pop, _package: Path) -> None:
             f"-v /etc/pyxdp-gossip:/etc/pyxdp-gossip:ro {program} run --config={CONFIG} "
             f"--ready-file={READY}"
         )
-        pop.on_each(lambda one: one.run(start))
+        pop.on_each(lambda server: server.run(start))
         _wait_joined(pop)
         pop.route_to(*pop.servers[1:], pop.plain)
         for server in pop.servers:
@@ -308,17 +316,19 @@ def _announced(pop: Pop, *servers: Server) -> Iterator[None]:
     # The shell's `read` waits without starting a process, which is slow under emulation.
     watch = f"while test -e {READY}; do read -t 0.1; done <> <(:)"
     start = f"bash -c '{watch}; touch withdrawn' > /dev/null 2>&1 & echo $! > watcher"
-    pop.on_each(lambda one: one.run(start), servers)
+    pop.on_each(lambda server: server.run(start), servers)
     yield
-    pop.on_each(lambda one: one.run("test ! -e withdrawn; kill $(cat watcher)"), servers)
+    pop.on_each(lambda server: server.run("test ! -e withdrawn; kill $(cat watcher)"), servers)
 
 
 def _install(pop: Pop, package: Path) -> None:
     """Replaces the package on all hosts at once, while the connections are forwarded."""
-    pop.on_each(lambda one: one.upload(package, "other.deb"))
+    pop.on_each(lambda server: server.upload(package, "other.deb"))
     with _kept(pop), _announced(pop):
         pop.route_to(*pop.servers[1:], pop.plain)
-        pop.on_each(lambda one: _restart_by(one, "apt install -y --allow-downgrades ./other.deb"))
+        pop.on_each(
+            lambda server: _restart_by(server, "apt install -y --allow-downgrades ./other.deb")
+        )
 
 
 def _readme_commands() -> list[tuple[str, str]]:
@@ -336,7 +346,7 @@ def _type(pop: Pop, command: str, where: str) -> None:
         for other in others:
             first.run(command.replace("HOST", other.name))
     elif "on each host" in where:
-        pop.on_each(lambda one: one.run(command))
+        pop.on_each(lambda server: server.run(command))
     elif "on one host" in where:
         first.run(command)
     else:
@@ -353,7 +363,7 @@ def _restart_by(server: Server, command: str) -> None:
 
 
 def _wait_joined(pop: Pop) -> None:
-    pop.on_each(lambda one: one.wait_until(f"test -e {READY}"))
+    pop.on_each(lambda server: server.wait_until(f"test -e {READY}"))
 
 
 def _wait_healthy(server: Server, command: str = STATUS) -> None:
@@ -364,8 +374,8 @@ def _wait_healthy(server: Server, command: str = STATUS) -> None:
         status = json.loads(output or "{}")
         return (
             status.get("ready", False)
-            and [one["state"] for one in status["members"]] == ["alive", "alive"]
-            and all(one["code"] == "clock" for one in status["pop_problems"])
+            and [member["state"] for member in status["members"]] == ["alive", "alive"]
+            and all(problem["code"] == "clock" for problem in status["pop_problems"])
         )
 
     try:
@@ -380,7 +390,7 @@ def _wait_for_takers(server: Server) -> None:
 
     def has_takers() -> bool:
         services = server.query(f"{STATUS} --json")["services"]
-        return sum(bool(one.get("takers")) for one in services) >= 2
+        return sum(bool(service.get("takers")) for service in services) >= 2
 
     wait_for(has_takers, f"{server}: takers", timeout_s=TIMEOUT_S, poll_s=POLL_S)
 
@@ -390,7 +400,7 @@ def _invocation(server: Server) -> str:
 
 
 def _problems(status: dict[str, Any]) -> dict[str, str]:
-    return {one["code"]: one["text"] for one in status["problems"]}
+    return {problem["code"]: problem["text"] for problem in status["problems"]}
 
 
 def _doctor(server: Server) -> list[dict[str, str]]:
@@ -400,24 +410,34 @@ def _doctor(server: Server) -> list[dict[str, str]]:
 def _assert_unprivileged(server: Server, print_pid: str) -> None:
     sets = server.run(f"sed -n 's/^CapPrm://p' /proc/$({print_pid})/task/*/status").split()
     assert sets, f"{server}: no agent runs"
-    assert not any(int(one, 16) >> CAP_SYS_ADMIN & 1 for one in sets), f"{server}: {sets}"
+    assert not any(int(capabilities, 16) >> CAP_SYS_ADMIN & 1 for capabilities in sets), (
+        f"{server}: {sets}"
+    )
 
 
 def _chart_options() -> str:
     """Returns the options with which Podman confines a container as the chart does its agent."""
     objects = yaml.safe_load_all((ROOT / "charts" / "pyxdp-gossip.yaml").read_text())
-    [pod] = [one["spec"]["template"]["spec"] for one in objects if one["kind"] == "DaemonSet"]
+    [pod] = [
+        resource["spec"]["template"]["spec"]
+        for resource in objects
+        if resource["kind"] == "DaemonSet"
+    ]
     agent = pod["containers"][0]
-    paths = {one["name"]: one["hostPath"]["path"] for one in pod["volumes"] if "hostPath" in one}
+    paths = {
+        volume["name"]: volume["hostPath"]["path"]
+        for volume in pod["volumes"]
+        if "hostPath" in volume
+    }
     options = [
         "--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges",
         "--security-opt=seccomp=unconfined", "--security-opt=apparmor=unconfined",
-        *(f"--cap-add={one}" for one in agent["securityContext"]["capabilities"]["add"]),
-        *(f"--env={one['name']}={one['value']}" for one in agent["env"] if "DROP" in one["name"]),
+        *(f"--cap-add={name}" for name in agent["securityContext"]["capabilities"]["add"]),
+        *(f"--env={var['name']}={var['value']}" for var in agent["env"] if "DROP" in var["name"]),
         *(
-            f"-v {paths[one['name']]}:{one['mountPath']}" + ":ro" * one.get("readOnly", False)
-            for one in agent["volumeMounts"]
-            if one["name"] in paths
+            f"-v {paths[mount['name']]}:{mount['mountPath']}" + ":ro" * mount.get("readOnly", False)
+            for mount in agent["volumeMounts"]
+            if mount["name"] in paths
         ),
     ]  # fmt: skip
     return " ".join(options)

@@ -58,7 +58,7 @@ def test_unicast_hosts_discover_each_other_through_a_few_seed_hosts(gap_ms: int)
     pop.run_until((len(numbers) * gap_ms + 5000) * MS)
     for host in pop.hosts.values():
         assert host.core is not None
-        states = {one.host: one.state for one in host.core.members()}
+        states = {member.host: member.state for member in host.core.members()}
         assert states == dict.fromkeys(set(numbers) - {host.id}, MemberState.ALIVE)
 
 
@@ -286,8 +286,8 @@ def test_simulator_detects_a_host_that_treats_no_reply_as_a_denial(
 ) -> None:
     def unanswered(programs: SocketQueries, now: int) -> list[SocketQuery]:
         expired = take_expired(programs, now)
-        for one in expired:
-            one.waiting.clear()
+        for host in expired:
+            host.waiting.clear()
         return expired
 
     take_expired = SocketQueries.pop_expired
@@ -461,7 +461,7 @@ def test_client_of_a_briefly_partitioned_host_is_not_reset() -> None:
     pop = pop_of(6)
     pop.open(1, pop.hosts[6])
     pop.run_until(pop.now + 50 * MS)
-    pop.network.blocked = {pair for one in range(1, 6) for pair in ((one, 6), (6, one))}
+    pop.network.blocked = {pair for other in range(1, 6) for pair in ((other, 6), (6, other))}
     for _ in range(20):
         pop.packet(1, pop.hosts[4])
         pop.run_until(pop.now + 100 * MS)

@@ -137,7 +137,7 @@ class GossipMachine(RuleBasedStateMachine):
     def leave(self, number: int) -> None:
         host = self.pop.hosts[number]
         if host.runs:
-            for client in [one for one, owner in self.pop.live.items() if owner == number]:
+            for client in [session for session, owner in self.pop.live.items() if owner == number]:
                 self.pop.close(client, linger=False)
             self.pop.leave(host)
             host.up = False

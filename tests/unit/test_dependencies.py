@@ -23,7 +23,7 @@ class Hide:
 
 sys.meta_path.insert(0, Hide())
 modules = pkgutil.walk_packages(pyxdp_gossip.__path__, "pyxdp_gossip.", lambda name: None)
-names = [one.name for one in modules]
+names = [module.name for module in modules]
 for name in names:
     of_extras = (".janitor", ".in_cluster", ".http3.connection", ".http3.server")
     needs_extra = ".kubernetes" in name or name.endswith(of_extras)
@@ -36,10 +36,10 @@ print(len(names))
 def installed_with(name: str, found: set[str]) -> None:
     found.add(canonicalize_name(name))
     for line in requires(name) or ():
-        one = Requirement(line)
-        wanted = one.marker is None or one.marker.evaluate({"extra": ""})
-        if wanted and canonicalize_name(one.name) not in found:
-            installed_with(one.name, found)
+        requirement = Requirement(line)
+        wanted = requirement.marker is None or requirement.marker.evaluate({"extra": ""})
+        if wanted and canonicalize_name(requirement.name) not in found:
+            installed_with(requirement.name, found)
 
 
 def test_every_module_is_imported_with_nothing_but_the_dependencies() -> None:
@@ -48,7 +48,7 @@ def test_every_module_is_imported_with_nothing_but_the_dependencies() -> None:
     hidden = [
         module
         for module, distributions in packages_distributions().items()
-        if not found & {canonicalize_name(one) for one in distributions}
+        if not found & {canonicalize_name(distribution) for distribution in distributions}
     ]
     assert "pytest" in hidden
     done = subprocess.run(

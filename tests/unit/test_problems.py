@@ -55,7 +55,7 @@ def test_each_code_is_declared_once_and_fits_into_a_report() -> None:
 
 def test_each_declared_problem_is_used() -> None:
     words = {word for path in SOURCES for word in re.findall(r"\w+", path.read_text())}
-    declared = {name for name, one in vars(problems).items() if isinstance(one, ProblemKind)}
+    declared = {name for name, value in vars(problems).items() if isinstance(value, ProblemKind)}
     assert declared - words == set()
 
 
@@ -69,7 +69,7 @@ def test_each_use_supplies_the_placeholders_of_its_problem() -> None:
                 r"(?:problems\.)?(\w+)\.(describe|faults\w*)", ast.unparse(call.func)
             )
             if use and isinstance(kind := getattr(problems, use[1], None), ProblemKind):
-                values = {str(one.arg): 1 for one in call.keywords}
+                values = {str(keyword.arg): 1 for keyword in call.keywords}
                 getattr(kind, use[2])(*[1] * len(call.args), **values)
                 checked += 1
     assert checked > len(KINDS) // 2

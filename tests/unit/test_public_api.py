@@ -102,12 +102,12 @@ def test_text_is_accepted_for_any_session_service_or_address() -> None:
             signature = inspect.signature(value)
         except ValueError:  # Cython callables have no signature, and take bytes
             continue
-        for one in signature.parameters.values():
-            annotation = str(one.annotation)
+        for parameter in signature.parameters.values():
+            annotation = str(parameter.annotation)
             if re.search(r"\b(Address|Service|Session)\b", annotation) and not re.search(
                 "str|Endpoint", annotation
             ):
-                takes_objects_only.add(f"{name}.{one.name}")
+                takes_objects_only.add(f"{name}.{parameter.name}")
     assert takes_objects_only == set()
 
 
@@ -241,9 +241,11 @@ def test_missing_or_stale_docstring_of_a_stub_is_replaced(body: str) -> None:
 def test_ring_classes_and_their_methods_have_docstrings() -> None:
     for node in ast.walk(ast.parse((FOLDER / "rings.pyi").read_text())):
         if isinstance(node, ast.ClassDef) and node.name in vars(rings).keys() - INTERNAL:
-            methods = [one for one in node.body if isinstance(one, ast.FunctionDef)]
-            for one in (node, *methods):
-                assert one.name.startswith("__") or ast.get_docstring(one), one.name
+            methods = [child for child in node.body if isinstance(child, ast.FunctionDef)]
+            for definition in (node, *methods):
+                assert definition.name.startswith("__") or ast.get_docstring(definition), (
+                    definition.name
+                )
 
 
 @pytest.mark.full

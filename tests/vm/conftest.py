@@ -127,8 +127,8 @@ def _run_of(folder: Path, item: pytest.Item) -> GuestRun:
 
         for other in runs.values():
             other.close()  # Only one guest runs at a time.
-        items = [one for one in item.session.items if _guest_of(one) == folder]
-        chosen = [one.nodeid for one in items if not needs.missing(*needs_of(one))]
+        items = [other for other in item.session.items if _guest_of(other) == folder]
+        chosen = [test.nodeid for test in items if not needs.missing(*needs_of(test))]
         runs[folder] = GuestRun(chosen, GUEST_SUITES[folder])
         item.config.add_cleanup(runs[folder].close)
     return runs[folder]

@@ -49,9 +49,9 @@ class Archive:
 
     def _linked_parents(self, folder: Path) -> None:
         """Adds the symbolic links among the components of a folder's path."""
-        for one in reversed([folder, *folder.parents]):
-            if one.is_symlink():
-                self.add(one)
+        for ancestor in reversed([folder, *folder.parents]):
+            if ancestor.is_symlink():
+                self.add(ancestor)
 
     def write(self, name: str, content: bytes, mode: int = 0o644) -> None:
         """Adds a file with the given content, which need not exist on this machine."""

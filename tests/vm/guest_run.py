@@ -39,7 +39,7 @@ class GuestRun:
         self._libraries = str(xdp_tools.LIBRARIES) if kernel not in RELEASES else ""
         self._machine: Machine | None = None
         self._messages: Iterator[dict[str, Any]] = iter(())
-        self._reports: dict[str, list[dict[str, Any]]] = {one: [] for one in nodeids}
+        self._reports: dict[str, list[dict[str, Any]]] = {nodeid: [] for nodeid in nodeids}
         self._finished: set[str] = set()
         self._broken = ""
         self._console_reported = False

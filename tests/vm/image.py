@@ -187,8 +187,8 @@ def _in_order(folder: Path, names: Sequence[str]) -> list[Path]:
         if path is None or name in ordered:
             return  # The module is built in, or is already listed.
         for needed in re.findall(rb"\0depends=([^\0]*)\0", b"\0" + _module(path)):
-            for one in filter(None, needed.decode().split(",")):
-                visit(one.replace("-", "_"))
+            for dependency in filter(None, needed.decode().split(",")):
+                visit(dependency.replace("-", "_"))
         ordered[name] = path
 
     for name in names:

@@ -35,8 +35,8 @@ class KernelLog:
 
     def errors(self) -> list[str]:
         """Returns the errors and stack traces logged since the last read."""
-        lines = (one for one in self.lines() if not FLUSH.search(one))
-        return [one for one in lines if int(one[0]) <= ERROR or TRACE.search(one)]
+        lines = (line for line in self.lines() if not FLUSH.search(line))
+        return [line for line in lines if int(line[0]) <= ERROR or TRACE.search(line)]
 
     def close(self) -> None:
         """Closes /dev/kmsg."""

@@ -142,7 +142,8 @@ class Machine:
     def _start(self, parts: Parts, initrd: Path) -> subprocess.Popen[bytes]:
         words = [
             "setpriv", "--pdeathsig", "KILL",  # The guest must not outlive a killed test run.
-            *self._enter, parts.qemu, *(word for one in parts.firmware for word in ("-L", one)),
+            *self._enter, parts.qemu,
+            *(word for folder in parts.firmware for word in ("-L", folder)),
             "-M", "q35,accel=tcg", "-cpu", "max",
             "-display", "none", "-no-reboot", "-nodefaults",
             "-kernel", str(parts.kernel), "-initrd", str(initrd), "-append", COMMAND_LINE,

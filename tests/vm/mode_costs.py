@@ -42,8 +42,8 @@ def _totals(host: Host) -> Cost:
     names, values = (line.split() for line in lines if line.startswith("Tcp:"))
     tcp = dict(zip(names, values, strict=True))
     pid = str(host.machine._process.pid)
-    threads = [one for one in Path("/proc", pid, "task").iterdir() if one.name != pid]
-    cpu_ns = sum(int((one / "schedstat").read_text().split()[0]) for one in threads)
+    threads = [thread for thread in Path("/proc", pid, "task").iterdir() if thread.name != pid]
+    cpu_ns = sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
     return Cost(int(tcp["InSegs"]), int(tcp["OutSegs"]), cpu_ns / 1e6)
 
 

@@ -210,7 +210,7 @@ def xdp_sockets() -> list[dict[str, Any]]:
             while data:
                 length, kind = struct.unpack_from("=IH", data)
                 if kind == NLMSG_DONE:
-                    return sorted(found, key=lambda one: int(one["queue"]))
+                    return sorted(found, key=lambda sock: int(sock["queue"]))
                 if kind != SOCK_DIAG_BY_FAMILY:
                     raise RuntimeError(f"sock_diag says {data[:64].hex()}")
                 found.append(_xdp_socket(data[16 + MESSAGE_BYTES : length]))
@@ -218,19 +218,19 @@ def xdp_sockets() -> list[dict[str, Any]]:
 
 
 def _xdp_socket(attributes: bytes) -> dict[str, Any]:
-    one: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     while attributes:
         length, kind = struct.unpack_from("=HH", attributes)
         value = attributes[4:length]
         if kind == XDP_DIAG_INFO:
-            one["queue"] = struct.unpack("=II", value)[1]
+            fields["queue"] = struct.unpack("=II", value)[1]
         elif kind == XDP_DIAG_UMEM:
-            one["zero_copy"] = bool(struct.unpack_from("=Q8I", value)[7] & XDP_DU_F_ZEROCOPY)
+            fields["zero_copy"] = bool(struct.unpack_from("=Q8I", value)[7] & XDP_DU_F_ZEROCOPY)
         elif kind == XDP_DIAG_STATS:
             counted = struct.unpack_from("=6Q", value)
-            one |= dict(zip(STATS_NAMES, counted, strict=True))
+            fields |= dict(zip(STATS_NAMES, counted, strict=True))
         attributes = attributes[(length + 3) & ~3 :]
-    return one
+    return fields
 
 
 @call

@@ -50,9 +50,9 @@ def written() -> bytes:
 
 def _data(rows: Iterable[Any]) -> list[Any]:
     return [
-        [one.description, one.frame.hex(), one.ending, one.output.hex(), one.agent_alive]
-        for one in rows
-        if one.flood
+        [row.description, row.frame.hex(), row.ending, row.output.hex(), row.agent_alive]
+        for row in rows
+        if row.flood
     ]
 
 
@@ -101,4 +101,4 @@ def rows_of(flavour: Flavour) -> tuple[Row, ...]:
 
 def openings(family: int) -> list[bytes]:
     """Returns IP packets that open a session: SYNs and UDP datagrams of several lengths."""
-    return [bytes.fromhex(one) for one in _read()["inner"][str(family)]]
+    return [bytes.fromhex(packet) for packet in _read()["inner"][str(family)]]

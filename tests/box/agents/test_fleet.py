@@ -52,7 +52,7 @@ def start(box: LabBox, hosts: list[int], services: list[dict[str, Any]] = SERVIC
     for host in hosts:
         for prefix in PREFIXES:
             box.run_in(box.host_namespace(host), f"ip route replace local {prefix} dev lo".split())
-        if "listeners" not in str([one.name for one in box.processes_on(host)]):
+        if "listeners" not in str([process.name for process in box.processes_on(host)]):
             box.start_on_host(host, "listeners", [sys.executable, "-c", LISTEN, *PREFIXES])
         box.agent(host).spawn(shared_file(box, host, services))
     for host in hosts:
@@ -64,12 +64,12 @@ def id_of(box: LabBox, host: int) -> int:
 
 
 def pop_problems(box: LabBox) -> set[str]:
-    return {one["code"] for one in box.status(1)["pop_problems"]}
+    return {problem["code"] for problem in box.status(1)["pop_problems"]}
 
 
 def hosts_in(box: LabBox, host: int, state: str) -> set[int]:
     members = box.status(host)["members"]
-    return {one["host"] for one in members if one["state"] == state}
+    return {member["host"] for member in members if member["state"] == state}
 
 
 def wait_until_met(box: LabBox, hosts: list[int]) -> None:

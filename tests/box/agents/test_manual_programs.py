@@ -56,7 +56,7 @@ def start_program(box, host, key_file, page, config_page):
         str(folder),
         sys.executable,
         "-uc",
-        next(one for one in code_blocks(page) if "xg.Node(" in one),
+        next(block for block in code_blocks(page) if "xg.Node(" in block),
     ]
     program = box.start_on_host(host, "program", argv)
     program.wait_until(control.exists, "the node", WAIT_TIMEOUT_S)
@@ -67,7 +67,7 @@ def peer_of(box, host):
     """Returns this host's view of the other one, once that is ready."""
 
     def ready():
-        return [one for one in box.status(host)["members"] if one["ready"]]
+        return [member for member in box.status(host)["members"] if member["ready"]]
 
     return wait_for(ready, "the nodes to join", poll_s=0.1)[0]
 
@@ -94,9 +94,9 @@ def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, ke
     with ExitStack() as stack:
         with inside(box.client_namespace(1)):
             sockets = [socket.socket(type=socket.SOCK_DGRAM) for _ in range(CLIENTS + 1)]
-        for one in sockets:
-            stack.enter_context(one).connect((names.VIP4, PORT))
-            one.settimeout(1)
+        for sock in sockets:
+            stack.enter_context(sock).connect((names.VIP4, PORT))
+            sock.settimeout(1)
         newcomer, *clients = sockets
         box.set_next_hops([1])
         owner = host_of(clients[0], 0)
@@ -108,7 +108,9 @@ def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, ke
         wait_for(are_sessions, "the sessions", poll_s=0.3)
         box.set_next_hops([2])
         assert host_of(newcomer, 0) != owner
-        assert {host_of(one, number) for number in range(1, ROUNDS) for one in clients} == {owner}
+        assert {host_of(client, number) for number in range(1, ROUNDS) for client in clients} == {
+            owner
+        }
     for server in servers:
         assert "Warning" not in server.log.read_text(), "a fallback to the ordinary socket warns"
 

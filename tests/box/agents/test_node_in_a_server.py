@@ -94,7 +94,9 @@ def connect():
     def connect_to(box, host):
         def is_known():
             members = box.status(1)["members"]
-            return any(one["host"] == host and one["sessions"] >= CLIENTS for one in members)
+            return any(
+                member["host"] == host and member["sessions"] >= CLIENTS for member in members
+            )
 
         box.set_next_hops([host])
         with inside(box.client_namespace(1)):

@@ -96,7 +96,7 @@ def draw(seed: int, seconds: float, at_once: int = AT_ONCE) -> list[Fault]:
         parts |= {("router", 0)} if fault.withdrawn_s is not None else set()
         if any(busy_until.get(part, 0.0) >= now for part in parts):
             continue
-        lasting = [one for one in faults if now <= max(one.end_s, one.announced_s)]
+        lasting = [fault for fault in faults if now <= max(fault.end_s, fault.announced_s)]
         if fault.kind is NEXT_HOPS or len(lasting) < at_once:
             faults.append(fault)
             busy_until |= dict.fromkeys(parts, max(fault.end_s, fault.announced_s))
@@ -161,10 +161,12 @@ def pauses(
     source = random.Random(f"pauses/{seed}")
     for number in range(int(max(events_s) / PAUSES_APART_S)):
         at_s, host = (number + 0.5) * PAUSES_APART_S, source.randint(1, HOSTS)
-        delays_event = any(at_s <= one <= at_s + PAUSE_S + CATCH_UP_S for one in events_s)
+        delays_event = any(at_s <= event_s <= at_s + PAUSE_S + CATCH_UP_S for event_s in events_s)
         has_fault = any(
-            one.host == host and "proxy" in one.kind.parts and one.begin_s <= at_s <= one.end_s
-            for one in faults
+            fault.host == host
+            and "proxy" in fault.kind.parts
+            and fault.begin_s <= at_s <= fault.end_s
+            for fault in faults
         )
         if not delays_event and not has_fault:
             yield at_s, host

@@ -46,16 +46,16 @@ class Run:
         first = self.faults[0]
         return self.history.begun[first.number] - first.begin_s
 
-    def owner(self, one: Incident) -> int | None:
+    def owner(self, incident: Incident) -> int | None:
         """Returns the host that accepted the connection."""
         opened = [
             answer.host
             for answer in self.answers
-            if answer.port == one.port and not answer.is_reset and answer.at <= one.at
+            if answer.port == incident.port and not answer.is_reset and answer.at <= incident.at
         ]
         return opened[-1] if opened else None
 
-    def reset(self, one: Incident) -> tuple[int | None, float]:
+    def reset(self, incident: Incident) -> tuple[int | None, float]:
         """Returns the host that reset the connection, and the time of the reset.
 
         Both come from the capture, because an idle client notices a reset only at its next request.
@@ -64,9 +64,11 @@ class Run:
         resets = [
             (answer.host, answer.at)
             for answer in self.answers
-            if answer.port == one.port and answer.is_reset and one.opened <= answer.at <= one.at
+            if answer.port == incident.port
+            and answer.is_reset
+            and incident.opened <= answer.at <= incident.at
         ]
-        return resets[-1] if resets else (None, one.at)
+        return resets[-1] if resets else (None, incident.at)
 
     def span(self, fault: Fault) -> tuple[float, float]:
         """Returns the start and end time of a fault.
@@ -81,11 +83,11 @@ class Run:
             ended = history.announced.get(number, float("inf"))
         return begun, ended
 
-    def fatal_fault(self, one: Incident, owner: int | None) -> Fault | None:
+    def fatal_fault(self, incident: Incident, owner: int | None) -> Fault | None:
         """Returns the fault that ended the owner's sessions while the connection was open."""
         for fault in self.faults:
             begun = self.span(fault)[0]
-            is_meanwhile = one.opened - SLACK_S <= begun <= one.at
+            is_meanwhile = incident.opened - SLACK_S <= begun <= incident.at
             if fault.kind.ends_sessions and fault.host == owner and is_meanwhile:
                 return fault
         return None
@@ -109,16 +111,16 @@ class Run:
             if begun <= until and ended + AFTERMATH_S >= since
         ]
 
-    def excuse(self, one: Incident) -> str | None:
+    def excuse(self, incident: Incident) -> str | None:
         """Returns why the connection was allowed to break, or None if the agents are at fault."""
-        if one.how in ("refused", "ended"):
-            return f"{one.how} by a proxy"
-        owner = self.owner(one)
-        killer = self.fatal_fault(one, owner)
+        if incident.how in ("refused", "ended"):
+            return f"{incident.how} by a proxy"
+        owner = self.owner(incident)
+        killer = self.fatal_fault(incident, owner)
         if killer is not None:
             return f"their owner's sessions ended ({killer})"
-        reset_by, at = self.reset(one)
-        if reset_by == owner and owner not in one.alive_on:
+        reset_by, at = self.reset(incident)
+        if reset_by == owner and owner not in incident.alive_on:
             return "their owner's kernel had ended them"
         for host in (owner, reset_by):
             if self.unreachable_s(host, at) >= OUTAGE_MIN_S:
@@ -134,16 +136,22 @@ def report(run: Run, with_waits: bool) -> tuple[list[str], int]:
     """
     excused: Counter[str] = Counter()
     broken: dict[tuple[object, ...], list[Incident]] = {}
-    for one in run.incidents:
-        if one.how == "waited":
+    for incident in run.incidents:
+        if incident.how == "waited":
             if not with_waits:
                 continue
             excuse = None
         else:
-            excuse = run.excuse(one)
+            excuse = run.excuse(incident)
         if excuse is None:
-            key = (one.how, run.owner(one), run.reset(one)[0], tuple(one.alive_on), int(one.at))
-            broken.setdefault(key, []).append(one)
+            key = (
+                incident.how,
+                run.owner(incident),
+                run.reset(incident)[0],
+                tuple(incident.alive_on),
+                int(incident.at),
+            )
+            broken.setdefault(key, []).append(incident)
         else:
             excused[excuse] += 1
     lines = [f"  {count} not ours: {excuse}" for excuse, count in sorted(excused.items())]
@@ -154,14 +162,14 @@ def report(run: Run, with_waits: bool) -> tuple[list[str], int]:
 
 def _explain(run: Run, alike: Sequence[Incident]) -> str:
     """Formats one line for connections that broke in the same manner in the same second."""
-    one = max(alike, key=lambda each: each.waited_s)
+    incident = max(alike, key=lambda each: each.waited_s)
     groups = ", ".join(sorted({each.group for each in alike}))
-    waited = f"{one.notified_s:.1f} s for any word, {one.waited_s:.1f} s to be served"
-    if one.how == "reset":
-        waited = f"{one.waited_s:.1f} s, then reset by host {run.reset(one)[0]}"
-    alive = ", ".join(map(str, one.alive_on)) or "none"
-    faults = " ".join(map(str, run.active_faults(one.at - one.waited_s, one.at)))
+    waited = f"{incident.notified_s:.1f} s for any word, {incident.waited_s:.1f} s to be served"
+    if incident.how == "reset":
+        waited = f"{incident.waited_s:.1f} s, then reset by host {run.reset(incident)[0]}"
+    alive = ", ".join(map(str, incident.alive_on)) or "none"
+    faults = " ".join(map(str, run.active_faults(incident.at - incident.waited_s, incident.at)))
     return (
-        f"  {one.at - run.began:.1f} s: {len(alike)} of host {run.owner(one)} ({groups}) waited "
-        f"{waited}; sockets open on host {alive}; faults {faults}"
+        f"  {incident.at - run.began:.1f} s: {len(alike)} of host {run.owner(incident)} "
+        f"({groups}) waited {waited}; sockets open on host {alive}; faults {faults}"
     )

@@ -61,7 +61,7 @@ def of_seed(seed: int, missing: Sequence[str]) -> list[Combination]:
         missing: The uplinks that need a guest. A play there takes up to ten minutes, so a
             seed has only one combination with one of them.
     """
-    rows = covering(seed, [one for one in DIMENSIONS["uplink"] if one not in missing])
+    rows = covering(seed, [uplink for uplink in DIMENSIONS["uplink"] if uplink not in missing])
     return [*rows, random_row(seed, missing[seed % len(missing)])] if missing else rows
 
 

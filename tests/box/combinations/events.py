@@ -32,7 +32,9 @@ def wait_joined(pop: Pop, host: int) -> None:
     """Waits until a host's agent has attached its program, and sees another host alive."""
 
     def has_joined(status: dict) -> bool:
-        return status["attached"] and any(one["state"] == "alive" for one in status["members"])
+        return status["attached"] and any(
+            member["state"] == "alive" for member in status["members"]
+        )
 
     expect_status(pop.stage, host, has_joined, "peer")
 
@@ -113,7 +115,7 @@ def _host_dies(pop: Pop, host: int) -> None:
     pop.ip(host, "".join(f"link set {device} down\n" for device in pop.uplinks))
     events.power_fails(host)(pop.stage)
     time.sleep(WITHDRAWAL_S)
-    pop.set_next_hops([one for one in pop.next_hops if one != host])
+    pop.set_next_hops([hop for hop in pop.next_hops if hop != host])
 
 
 def _carrier_lost(pop: Pop, host: int) -> None:

@@ -36,7 +36,7 @@ def main(config: str, host: str, vip: str, port: str, device: str, kind: str) ->
         node = stack.enter_context(xg.Node(config)) if kind == "node" else None
         if device:
             fast = stack.enter_context(xg.UdpSocket.open(device, int(port), address=vip))
-            requests = ((one.sender, one.reply) for one in fast.datagrams())
+            requests = ((datagram.sender, datagram.reply) for datagram in fast.datagrams())
         else:
             family = socket.AF_INET6 if ":" in vip else socket.AF_INET
             plain = stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))

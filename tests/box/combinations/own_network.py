@@ -69,7 +69,7 @@ class OwnConnections:
             thread.join()
         for listener in self._listeners:
             listener.close()
-        failed = (one for one in self._failures.items() if one[1])
+        failed = (failure for failure in self._failures.items() if failure[1])
         return [f"{count} {way} connections of host {host} failed" for (host, way), count in failed]
 
 
@@ -78,7 +78,7 @@ def network_state(pop: Pop, host: int) -> set[str]:
     lines = pop.box.shell(host, STATE).splitlines()
     with inside(pop.box.host_namespace(host)):
         lines += [f"{tc_programs(pop.device, way)} programs at {way}" for way in tcx.ATTACH_TYPES]
-    return {" ".join(one.split()) for one in lines if f"table {ANNOUNCE_TABLE}" not in one}
+    return {" ".join(line.split()) for line in lines if f"table {ANNOUNCE_TABLE}" not in line}
 
 
 def remove_agents(pop: Pop) -> None:

@@ -155,8 +155,8 @@ class Script:
         pop, found = self._pop, set()
         for host in filter(pop.has_agent, pop.box.host_ids):
             status = pop.box.status(host)
-            found |= {one["code"] for one in status["problems"]}
-            found |= {one["check"] for one in status["warnings"]} & BREAKING
+            found |= {problem["code"] for problem in status["problems"]}
+            found |= {warning["check"] for warning in status["warnings"]} & BREAKING
         return found
 
     def _judge(self, stage: Stage) -> None:
@@ -166,13 +166,15 @@ class Script:
         stage.unmet += self._own.stop()
         # Without agents, the last change breaks every connection. The comparison of the two plays
         # would therefore miss this harm, which no report excuses.
-        early = sum(at < self._events_began for one in stage.outcomes for _, at in one.resets)
+        early = sum(
+            at < self._events_began for outcome in stage.outcomes for _, at in outcome.resets
+        )
         stage.expect(not early, f"{early} connections were reset before the first event")
         # Any host may answer a plain datagram while its owner is unreachable.
         promised = [
-            one
-            for one in stage.outcomes
-            if one.group != servers.DATAGRAMS.name or one.owner not in pop.was_unreachable
+            outcome
+            for outcome in stage.outcomes
+            if outcome.group != servers.DATAGRAMS.name or outcome.owner not in pop.was_unreachable
         ]
         lost = Counter(judge.lost_with_live_owner(promised, stage.gone)) + pop.misplaced
         deadline = time.monotonic() + REPORT_S
@@ -193,7 +195,7 @@ class Script:
         own_network.remove_agents(pop)
         for host in pop.box.live_hosts():
             difference = sorted(self._network[host] ^ own_network.network_state(pop, host))
-            stage.unmet += [f"host {host} has another network: {one}" for one in difference[:2]]
+            stage.unmet += [f"host {host} has another network: {line}" for line in difference[:2]]
 
 
 def _script_of(name: str) -> Script:

@@ -101,8 +101,8 @@ def _direct_and_dnat(pop: Pop) -> None:
 
 
 def _wait_ready(servers: list[Process]) -> None:
-    for one in servers:
-        one.wait_until(lambda one=one: "ready\n" in one.log.read_text(), "its socket")
+    for server in servers:
+        server.wait_until(lambda server=server: "ready\n" in server.log.read_text(), "its socket")
 
 
 def _http3(pop: Pop) -> None:
@@ -128,8 +128,8 @@ def _with_node(pop: Pop, *, uses_af_xdp: bool) -> None:
         _start_nodes(pop, device)
     except BoxError as error:
         pop.on_refusal(error)
-        for one in pop.nodes.values():
-            one.stop(SIGTERM)
+        for node in pop.nodes.values():
+            node.stop(SIGTERM)
         _start_nodes(pop, device)
 
 

@@ -27,11 +27,15 @@ def _hands_off(pop: Pop, host: int) -> bool:
 
 
 def _web_service(status: dict[str, Any]) -> dict[str, Any]:
-    return next(one for one in status["services"] if re.fullmatch("tcp .*:80", one["service"]))
+    return next(
+        service for service in status["services"] if re.fullmatch("tcp .*:80", service["service"])
+    )
 
 
 def _hand_off_problems(status: dict[str, Any]) -> set[str]:
-    return {one["code"] for one in status["problems"] if one["code"].startswith("hand_off")}
+    return {
+        problem["code"] for problem in status["problems"] if problem["code"].startswith("hand_off")
+    }
 
 
 def _has_settled(pop: Pop, status: dict[str, Any]) -> bool:
@@ -50,10 +54,12 @@ def _measure_segments(pop: Pop, visitors: Sequence[Visitor]) -> None:
     A single host with the last release is left out, because it sets the MSS on the listeners.
     """
     excused = pop.stage.releases if len(pop.stage.releases) == 1 else ()
-    for one in visitors:
-        if one.host is not None and one.host not in excused:
-            one.outcome.segment_bytes = one.socket.getsockopt(socket.SOL_TCP, socket.TCP_MAXSEG)
-    largest = max(one.outcome.segment_bytes for one in visitors)
+    for visitor in visitors:
+        if visitor.host is not None and visitor.host not in excused:
+            visitor.outcome.segment_bytes = visitor.socket.getsockopt(
+                socket.SOL_TCP, socket.TCP_MAXSEG
+            )
+    largest = max(visitor.outcome.segment_bytes for visitor in visitors)
     fits = largest + HEADERS[pop.family] <= pop.tunnel_mtu
     pop.stage.expect(fits, f"segments of {largest} bytes do not fit into the tunnel")
 
@@ -69,7 +75,7 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
     for host in handing_off:
         # A host that only observes takes no client. The refused visitors then need a report.
         others = filter(pop.has_agent, set(pop.next_hops) - avoided)
-        settings = {_web_service(pop.box.status(one))["forward"] for one in others}
+        settings = {_web_service(pop.box.status(other))["forward"] for other in others}
         if settings != {"observe"}:
             expect_status(stage, host, partial(_has_settled, pop), "taker")
             pop.hand_off_problems[host] = _hand_off_problems(pop.box.status(host))
@@ -79,12 +85,12 @@ def arrive(pop: Pop, name: str, paused: Sequence[int] = ()) -> None:
     group.request()
     pop.visitors.append(group)
     _measure_segments(pop, group.members)
-    for one in group.members:
-        stage.outcomes.append(one.outcome)
-        one.outcome.host = one.host
-        one.outcome.owner = None if avoided or pop.rewrites_ports else one.host
-        is_refused = one.host is None and handing_off == avoided
-        if is_refused or one.host in handing_off:
+    for member in group.members:
+        stage.outcomes.append(member.outcome)
+        member.outcome.host = member.host
+        member.outcome.owner = None if avoided or pop.rewrites_ports else member.host
+        is_refused = member.host is None and handing_off == avoided
+        if is_refused or member.host in handing_off:
             pop.misplaced[name if is_refused else f"hand-offs of {name}"] += 1
 
 

@@ -62,8 +62,8 @@ def test_assess_counts_broken_tcp_connections(make_box: MakeBox, seed: int, ipv6
         broken = crowd.finish().broken
     found = results(box, watching)
     assert broken > 15
-    assert sum(one["connections"] + one["others"] for one in found) == broken
-    assert sum(len(one["changes"]) for one in found) >= 1
+    assert sum(result["connections"] + result["others"] for result in found) == broken
+    assert sum(len(result["changes"]) for result in found) >= 1
     assert not any(has_assess_filter(box, host) for host in box.host_ids)
 
 
@@ -85,6 +85,6 @@ def test_assess_counts_broken_http3_connections(make_box: MakeBox) -> None:
         broken = clients.finish().broken
     found = results(box, watching)
     assert broken > 20
-    assert sum(one["connections"] for one in found) == broken
-    assert [len(one["changes"]) for one in found] == [1, 1, 1]
+    assert sum(result["connections"] for result in found) == broken
+    assert [len(result["changes"]) for result in found] == [1, 1, 1]
     assert not any(has_assess_filter(box, host, "ingress") for host in box.host_ids)

@@ -21,7 +21,7 @@ def test_history_survives_reloads_and_restarts_with_other_services(make_box, rel
 
     def strays():
         hosts = request(box, 1, "history", client=address)["hosts"]
-        return [one for one in hosts[0]["events"] if one["event"] == "strayed"]
+        return [event for event in hosts[0]["events"] if event["event"] == "strayed"]
 
     box.set_next_hops([1])
     with connect(box, 4, 81) as client:

@@ -41,7 +41,7 @@ def moved(box: LabBox, are_known: Callable[[], bool] = lambda: True) -> Tally:
 def by_service(box: LabBox, host: int) -> dict[str, dict[str, Any]]:
     """Returns the service rows of `pyxdp-gossip status`, keyed by service."""
     status = json.loads(box.output(host, "status", "--json"))
-    return {one["service"]: one for one in status["services"]}
+    return {service["service"]: service for service in status["services"]}
 
 
 def test_observe_mode_counts_strays_and_does_not_forward_them(make_box: MakeBox) -> None:
@@ -74,16 +74,16 @@ def opened(box: LabBox, host: int) -> dict[int, list[Connection]]:
     """Opens connections to both services of a host, and returns them by family."""
     box.set_next_hops([host])
     found = {family: [Connection(box, family).connect() for _ in range(FEW)] for family in (4, 6)}
-    assert {one.ask() for some in found.values() for one in some} == {host}
+    assert {connection.ask() for some in found.values() for connection in some} == {host}
     return found
 
 
 def survivors(connections: list[Connection]) -> int:
     """Returns how many of the connections still get a reply."""
     alive = 0
-    for one in connections:
+    for connection in connections:
         try:
-            one.ask()
+            connection.ask()
             alive += 1
         except ConnectionResetError:
             pass

@@ -190,7 +190,7 @@ class Operator:
         wait_for(lambda: 0 < self.wait_requests() == self.wait_requests(), "the last reset")
         assert [process.stop(SIGINT) for process in watching] == [0, 0, 0]
         found = [json.loads(process.log.read_text()) for process in watching]
-        self.announced_losses = sum(one["connections"] + one["others"] for one in found)
+        self.announced_losses = sum(result["connections"] + result["others"] for result in found)
         assert self.announced_losses > 0
         wait_for(lambda: self.crowd.broken_so_far() == self.announced_losses, "as many lost")
         self.end_lost_sockets()
@@ -279,7 +279,7 @@ class Operator:
     def forget(self, code: str) -> None:
         """Forgets the retired host, and then boots it again for the later steps."""
         members = json.loads(self.run(1, "pyxdp-gossip status --json").stdout)["members"]
-        (dead,) = (one["host"] for one in members if one["state"] == "dead")
+        (dead,) = (member["host"] for member in members if member["state"] == "dead")
         self.type(1, code.replace("N", str(dead)))
         wait_for(lambda: "dead" not in self.type(1, "pyxdp-gossip members"), "a shorter list")
         self.box.boot_host(3)

@@ -76,7 +76,7 @@ def test_control_commands_report_the_state_of_a_live_pop(make_box: MakeBox) -> N
         time.sleep(1)
         status = json.loads(box.output(1, "status", "--json"))
         assert (status["host"], status["ready"], status["problems"]) == (1, True, [])
-        assert [one["host"] for one in status["members"]] == [2]
+        assert [member["host"] for member in status["members"]] == [2]
         sessions = json.loads(box.output(1, "sessions", "--json"))
         assert sessions["count"] == len(sessions["sessions"]) > 0
         assert json.loads(box.output(1, "drain", "--check", "--json"))["takers"] == [2]

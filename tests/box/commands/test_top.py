@@ -61,8 +61,8 @@ def test_top_shows_the_pop_live_and_handles_keys(box: Box) -> None:
     [
         signal.SIGINT,
         *(
-            pytest.param(one, marks=pytest.mark.full)
-            for one in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+            pytest.param(number, marks=pytest.mark.full)
+            for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
         ),
     ],
 )

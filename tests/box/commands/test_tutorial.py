@@ -71,9 +71,9 @@ def shell():
     argv = shlex.split(sandbox.removeprefix("sudo ").replace("\\\n", ""))
     with subprocess.Popen(
         [argv[0], "--kill-child", *argv[1:]], cwd=ROOT, text=True, **pipes
-    ) as one:
-        yield one
-        one.kill()
+    ) as process:
+        yield process
+        process.kill()
 
 
 @pytest.mark.parametrize("has_firewall", [False, True])

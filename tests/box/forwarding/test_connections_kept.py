@@ -27,7 +27,7 @@ def broken_by_a_change(box: LabBox, seed: int) -> int:
 def counted(box: LabBox, name: str) -> int:
     """Returns the sum of a service counter over all services and hosts."""
     stats = [box.agent_stats(host) for host in box.live_hosts()]
-    return sum(one[name] for each in stats for one in each["services"].values())
+    return sum(service[name] for each in stats for service in each["services"].values())
 
 
 def wait_for_the_end(box: LabBox) -> None:

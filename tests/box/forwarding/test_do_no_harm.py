@@ -19,7 +19,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_box")]
 def test_idle_clients_survive_an_outage_of_their_host() -> None:
     situation = SITUATIONS["link down for 5 s, withdrawn"]
     without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)
-    survivors = {one.group for one in without.outcomes if one.owner == 4 and one.has_survived}
+    survivors = {
+        outcome.group for outcome in without.outcomes if outcome.owner == 4 and outcome.has_survived
+    }
     assert survivors >= {"idle", "paused", "lwIP"}
     assert harm(without, with_agents) == []
 
@@ -27,6 +29,9 @@ def test_idle_clients_survive_an_outage_of_their_host() -> None:
 def test_slow_and_quiet_clients_survive_forwarding_with_and_without_an_agent() -> None:
     situation = SITUATIONS["slow clients, one agent stopped"]
     without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)
-    assert {one.group for one in without.outcomes if one.broken} >= {"keep-alives", "slow uploads"}
+    assert {outcome.group for outcome in without.outcomes if outcome.broken} >= {
+        "keep-alives",
+        "slow uploads",
+    }
     assert harm(without, with_agents) == []
-    assert not [one.group for one in with_agents.outcomes if one.broken]
+    assert not [outcome.group for outcome in with_agents.outcomes if outcome.broken]

@@ -43,10 +43,10 @@ def test_connections_of_both_families_survive_in_each_tunnel_format(
         change_hops(box, 3, version, crowd)
         box.set_next_hops([1])
         made = [Connection(box, family).connect() for family in (4, 6)]
-        assert [one.ask() for one in made] == [1, 1]
+        assert [connection.ask() for connection in made] == [1, 1]
         pop.wait_owner(session_of(made[0].port), 1)
         box.set_next_hops([2])
-        assert [one.ask() for one in made] == [1, 1], "strays"
+        assert [connection.ask() for connection in made] == [1, 1], "strays"
         pop.forget(2, session_of(made[0].port))
         assert made[0].ask() == 1, "a flood"
         assert pop.count(2, "miss_flooded") > 0
@@ -55,6 +55,6 @@ def test_connections_of_both_families_survive_in_each_tunnel_format(
         change_hops(box, 2, version + 1, crowd)
         assert pop.count_all("delivered_stray") > 0
         assert_nothing_broke(crowd.finish())
-        for one in made:
-            one.close()
+        for connection in made:
+            connection.close()
     assert {name: pop.count_all(name) for name in REFUSED} == refused

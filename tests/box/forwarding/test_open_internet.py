@@ -77,7 +77,7 @@ def served_by(host: int, box: LabBox, stack: ExitStack, family: int = 4) -> list
     """Opens a connection from each of PORTS to a host."""
     box.set_next_hops([host])
     made = [stack.enter_context(closing(Connection(box, family, port))) for port in PORTS]
-    assert [one.connect().ask() for one in made] == [host] * CLIENTS
+    assert [connection.connect().ask() for connection in made] == [host] * CLIENTS
     return made
 
 
@@ -95,8 +95,8 @@ def test_ack_scan_does_not_switch_forwarding_off(
         return bool(box.agent_stats(1)["gossip"]["clients_told"] >= 100)
 
     wait_for(scan_is_handled, "several scans are handled")
-    assert {one["forward"] for one in box.status(1)["services"]} == {"on"}
-    assert [one.ask() for one in connections] == [2] * CLIENTS
+    assert {service["forward"] for service in box.status(1)["services"]} == {"on"}
+    assert [connection.ask() for connection in connections] == [2] * CLIENTS
 
 
 @pytest.mark.parametrize("family", [4, 6])
@@ -154,7 +154,7 @@ def test_connections_behind_nat_survive_a_conntrack_flush(
     ):
         conntrack.send(FLUSH_CONNTRACK)
         assert conntrack.recv(256)[16:20] == bytes(4)
-    assert [one.ask() for one in connections] == [1] * CLIENTS
+    assert [connection.ask() for connection in connections] == [1] * CLIENTS
 
 
 def test_port_reused_behind_nat_survives_the_return_of_its_first_host(
@@ -168,7 +168,7 @@ def test_port_reused_behind_nat_survives_the_return_of_its_first_host(
         connection.close()
     connections = served_by(2, box, stack)
     box.set_next_hops([1])
-    assert [one.ask() for one in connections] == [2] * CLIENTS
+    assert [connection.ask() for connection in connections] == [2] * CLIENTS
 
 
 def test_host_without_its_vip_gives_up_its_sessions_until_the_vip_returns(

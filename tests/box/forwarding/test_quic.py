@@ -171,5 +171,5 @@ def test_explain_gives_the_same_result_for_a_dumped_state_and_live_tables(
         for by in (("--config", config), ("--state", str(state)))
     ]
     assert results[0]["by"] == "the live tables of host 1"
-    assert [one["ending"] for one in results] == ["quic_forwarded"] * 2
+    assert [result["ending"] for result in results] == ["quic_forwarded"] * 2
     assert results[0]["output"] == results[1]["output"]

@@ -32,12 +32,12 @@ POLL_S = 0.1
 def exported(status: dict) -> dict[str, float]:
     """Returns the exported number of waiting clients, keyed by their owner."""
     families = HostCollector("", lambda: Statistics({}), dict, lambda: status).collect()
-    (waiting,) = [one for one in families if one.name == "pyxdp_gossip_clients_waiting"]
+    (waiting,) = [family for family in families if family.name == "pyxdp_gossip_clients_waiting"]
     return {sample.labels["peer"]: sample.value for sample in waiting.samples}
 
 
 def dead_member(status: dict) -> dict:
-    (member,) = [one for one in status["members"] if one["host"] == 4]
+    (member,) = [member for member in status["members"] if member["host"] == 4]
     return member
 
 
@@ -69,9 +69,11 @@ def test_clients_of_a_dead_host_are_reset_without_a_query_for_each() -> None:
 
     def count_queries(stage: Stage) -> None:
         counted = [stage.box.agent(host).stats()["gossip"] for host in SURVIVORS]
-        queries.extend(one["misses_asked"] for one in counted)
+        queries.extend(counts["misses_asked"] for counts in counted)
 
-    (killed,) = [one for one in SITUATIONS if one.name == "real size: host killed"]
+    (killed,) = [
+        situation for situation in SITUATIONS if situation.name == "real size: host killed"
+    ]
     power_fails, withdrawn = killed.events
     killed = replace(
         killed,
@@ -88,10 +90,13 @@ def test_clients_of_a_dead_host_are_reset_without_a_query_for_each() -> None:
         settings={**killed.settings, "dataplane": {"silence_s": SILENCE_S}},
     )
     result = play(killed, has_agents=True)
-    broken = [one for one in result.outcomes if one.broken]
+    broken = [outcome for outcome in result.outcomes if outcome.broken]
     assert len(broken) > CLIENTS // SHARE // 8, "the dead host had hardly any client"
-    assert {owner for one in broken for owner, _ in one.resets} <= {4, None}
+    assert {owner for outcome in broken for owner, _ in outcome.resets} <= {4, None}
     # The power may fail between a request's ACK and its response. That client sends nothing, and
     # waits without agents too.
-    assert max(one.notified_s for one in result.outcomes if not one.was_silent) < PATIENCE_S
+    assert (
+        max(outcome.notified_s for outcome in result.outcomes if not outcome.was_silent)
+        < PATIENCE_S
+    )
     assert sum(queries) < len(broken) // SAMPLE

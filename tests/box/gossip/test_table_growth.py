@@ -42,7 +42,7 @@ def opened() -> Iterator[ExitStack]:
 def connect(box: LabBox, stack: ExitStack, count: int, family: int = 4) -> dict[Connection, int]:
     """Opens connections, and maps each to its host."""
     made = [stack.enter_context(closing(Connection(box, family))).connect() for _ in range(count)]
-    return {one: one.ask() for one in made}
+    return {connection: connection.ask() for connection in made}
 
 
 def bpftool(*words: str):
@@ -52,16 +52,18 @@ def bpftool(*words: str):
 def table_ids(box: LabBox, host: int) -> set[int]:
     """Returns the ids of the session tables that a host's XDP program reads."""
     used = bpftool("prog", "show", "id", str(forwarding_program(box, host)))["map_ids"]
-    return {one["id"] for one in bpftool("map", "show") if one["id"] in used and
-            one.get("name", "").startswith("sessions")}  # fmt: skip
+    return {bpf_map["id"] for bpf_map in bpftool("map", "show") if bpf_map["id"] in used and
+            bpf_map.get("name", "").startswith("sessions")}  # fmt: skip
 
 
 def sizes_of(tables: set[int]) -> dict[str, int]:
     """Returns the sessions that grown tables are sized for. A map's first element is a header."""
-    maps = (bpftool("map", "show", "id", str(one)) for one in tables)
+    maps = (bpftool("map", "show", "id", str(table)) for table in tables)
     return {
-        one["name"].replace("sessions", "v"): int((one["max_entries"] - 1) * SESSIONS_PER_BUCKET)
-        for one in maps
+        bpf_map["name"].replace("sessions", "v"): int(
+            (bpf_map["max_entries"] - 1) * SESSIONS_PER_BUCKET
+        )
+        for bpf_map in maps
     }
 
 
@@ -88,7 +90,7 @@ def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack
         assert_nothing_broke(crowd.finish())
     pop.close()  # The test's own descriptors would keep the first tables alive.
     wait_for(
-        lambda: not first_tables & {one["id"] for one in bpftool("map", "show")},
+        lambda: not first_tables & {bpf_map["id"] for bpf_map in bpftool("map", "show")},
         "the first tables are freed",
     )
 
@@ -104,7 +106,7 @@ def test_tables_grow_while_connections_move(make_box: MakeBox, opened: ExitStack
     def are_forwarded_by_the_tables(host: int) -> bool:
         box.set_next_hops([host])
         before = box.agent_stats(host)["dataplane"]
-        assert {one: one.ask() for one in owners} == owners
+        assert {connection: connection.ask() for connection in owners} == owners
         after = box.agent_stats(host)["dataplane"]
         assert after["stray_forwarded"] > before["stray_forwarded"]
         return after["miss_flooded"] == before["miss_flooded"]

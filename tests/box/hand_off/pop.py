@@ -44,7 +44,9 @@ class Pop:
     def service(self, host: int) -> dict[str, Any]:
         """Returns the status of the first service that has the box's VIP."""
         return next(
-            one for one in self.box.status(host)["services"] if self.box.vip in one["service"]
+            service
+            for service in self.box.status(host)["services"]
+            if self.box.vip in service["service"]
         )
 
     def wait_takers(self, host: int, takers: Iterable[int]) -> None:
@@ -77,8 +79,14 @@ class Pop:
     @contextmanager
     def hanging(self, host: int) -> Iterator[None]:
         """Stops the processes of a host's proxy, which keeps its listeners."""
-        running = [one for one in self.box.processes_on(host) if one.popen.poll() is None]
-        pid = next(one.pid for one in reversed(running) if one.name.startswith(("ng", "haproxy")))
+        running = [
+            process for process in self.box.processes_on(host) if process.popen.poll() is None
+        ]
+        pid = next(
+            process.pid
+            for process in reversed(running)
+            if process.name.startswith(("ng", "haproxy"))
+        )
         children = Path(f"/proc/{pid}/task/{pid}/children")
         is_nginx = Path(f"/proc/{pid}/comm").read_text() == "nginx\n"
         workers = wait_for(lambda: children.read_text().split(), "workers") if is_nginx else [pid]
@@ -110,4 +118,4 @@ class Pop:
             resume()
             for client in clients:
                 stack.enter_context(client).sendall(REQUEST)
-            return Counter(HOST_HEADER.findall(one.recv(4096))[0].decode() for one in clients)
+            return Counter(HOST_HEADER.findall(client.recv(4096))[0].decode() for client in clients)

@@ -55,7 +55,10 @@ def test_a_failing_check_moves_only_its_own_port(make_box):
     pages[1].unlink()
     pop.wait_takers(2, [])
     assert set(pop.connect(20).served_by) == {"2"}
-    assert [one["refusal"] for one in pop.box.status(1)["services"]] == ["check_failed", None]
+    assert [service["refusal"] for service in pop.box.status(1)["services"]] == [
+        "check_failed",
+        None,
+    ]
 
     pages[2].unlink()
     pop.wait_takers(1, [])

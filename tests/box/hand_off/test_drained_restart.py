@@ -22,7 +22,7 @@ def test_a_drain_outlasts_the_agent_but_not_the_boot(make_box):
     pop.wait_takers(1, [2])
     assert set(pop.connect(20).served_by) == {"2"}
     assert not pop.service(1)["offered"]
-    assert {one["metric"] for one in pop.box.status(1)["announced"]} == {200}
+    assert {route["metric"] for route in pop.box.status(1)["announced"]} == {200}
 
     box.kill_host(1)
     box.boot_host(1)

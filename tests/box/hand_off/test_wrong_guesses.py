@@ -79,7 +79,9 @@ def test_drain_is_refused_if_no_peer_names_the_service_that_it_lacks(make_box, h
                     stack.enter_context(socket.create_server(("", port)))
         services = [{"vip": names.VIP4, "port": [*ports], "protocol": "tcp"}]
         pop.start_agents(dataplane={"hand_off": hand_off}, service=services)
-        wait_for(lambda: all(one["ready"] for one in pop.box.status(1)["members"]), "the reports")
+        wait_for(
+            lambda: all(member["ready"] for member in pop.box.status(1)["members"]), "the reports"
+        )
         wait_for(lambda: pop.box.status(1)["services"][-1]["only_here"], "the problems", poll_s=0.2)
         assert pop.box.command(1, "drain").returncode == 1
         assert pop.box.command(2, "drain").returncode == 0

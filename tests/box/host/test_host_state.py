@@ -57,7 +57,9 @@ def listener_options(box):
 def state_of(box):
     found = {name: box.shell(1, script).splitlines() for name, script in COMMANDS.items()}
     with inside(box.host_namespace(1)):
-        found["tc programs"] = [tc_programs("eth0", one) for one in tcx.ATTACH_TYPES]
+        found["tc programs"] = [
+            tc_programs("eth0", attach_type) for attach_type in tcx.ATTACH_TYPES
+        ]
     found["segments"] = [segment_bytes(box, family, names.VIP_PORT) for family in (4, 6)]
     return found | {"listeners": listener_options(box)}
 

@@ -73,14 +73,14 @@ def move_to_random_ports(box: LabBox, rounds: int) -> Counter[str]:
         group = QuicGroup(dial, STALL_S)
         clients = group.open(REBINDS)
         group.run(SETTLE_S)
-        for one in clients:
-            one.rebind()
+        for client in clients:
+            client.rebind()
         stalled = group.unanswered(clients)
-        for one in clients:
-            kind = "a used" if one.socket.getsockname()[1] in used else "an unused"
+        for client in clients:
+            kind = "a used" if client.socket.getsockname()[1] in used else "an unused"
             counts[f"moves to {kind} port"] += 1
-            counts[f"stalls on {kind} port"] += one in stalled
-            one.close()
+            counts[f"stalls on {kind} port"] += client in stalled
+            client.close()
         used.update(first, second)
     return counts
 

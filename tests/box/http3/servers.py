@@ -34,7 +34,7 @@ def nginx(folder: Path, host: int) -> list[str]:
         for vip in (names.VIP4, f"[{names.VIP6}]")
     )
     places = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    temporary = "\n".join(f"  {one}_temp_path {folder}/{one};" for one in places)
+    temporary = "\n".join(f"  {place}_temp_path {folder}/{place};" for place in places)
     file, log = folder / "nginx3.conf", folder / "nginx3.log"
     file.write_text(f"""user root;
 worker_processes 1;
@@ -100,7 +100,7 @@ frontend vip
 {binds}
   http-request return status 200 content-type text/plain string "{BODY}" hdr x-host {host}
 """)
-    more = [word for one in folder.glob("more*.cfg") for word in ("-f", str(one))]
+    more = [word for path in folder.glob("more*.cfg") for word in ("-f", str(path))]
     return [*udp_programs.debian_command("sbin/haproxy"), "-db", "-f", str(file), *more]
 
 

@@ -34,15 +34,15 @@ vip, per_s, seconds = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 asked, begin = 0, time.monotonic()
 resolvers = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(500)]
 while asked < per_s * seconds:
-    for one in resolvers:
-        one.sendto(b"?" * 40, (vip, 53))
+    for resolver in resolvers:
+        resolver.sendto(b"?" * 40, (vip, 53))
     asked += len(resolvers)
     time.sleep(max(0, begin + asked / per_s - time.monotonic()))
 answers = 0
-for one in resolvers:
-    one.setblocking(False)
+for resolver in resolvers:
+    resolver.setblocking(False)
     try:
-        while one.recv(512):
+        while resolver.recv(512):
             answers += 1
     except BlockingIOError:
         pass
@@ -73,6 +73,6 @@ def test_dns_queries_cause_no_table_entry_and_no_gossip(make_box: MakeBox, per_s
     asked, answers = json.loads(box.run_in(box.client_namespace(1), argv))
     assert answers > asked // 20  # Replies that overflow a socket's buffer are lost.
     stats = [box.agent_stats(host) for host in box.host_ids]
-    assert sum(one["dataplane"]["passed_udp_new"] for one in stats) > asked // 2
-    assert [one["table"]["v4"] for one in stats] == [0] * HOSTS
+    assert sum(counts["dataplane"]["passed_udp_new"] for counts in stats) > asked // 2
+    assert [counts["table"]["v4"] for counts in stats] == [0] * HOSTS
     assert (batches_sent(box), logged(box)) == before

@@ -40,8 +40,8 @@ class Pop:
 
     def client_of(self, host: int) -> str:
         """Returns ADDRESS:PORT of one of the host's clients."""
-        one = json.loads(self.box.output(host, "sessions", "--json"))["sessions"][0]
-        return f"{one['client']}:{one['port']}"
+        session = json.loads(self.box.output(host, "sessions", "--json"))["sessions"][0]
+        return f"{session['client']}:{session['port']}"
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +68,7 @@ def pop() -> Iterator[Pop]:
 def test_status_counts_http3_sessions_and_strays(pop: Pop) -> None:
     status = json.loads(pop.box.output(1, "status", "--json"))
     assert 0 < status["clients_udp"] <= status["sessions"]
-    [row] = [one for one in status["services"] if one["service"] == SERVICE]
+    [row] = [service for service in status["services"] if service["service"] == SERVICE]
     assert row["strays"] > 0
     assert SERVICE in pop.box.output(1, "status")
 

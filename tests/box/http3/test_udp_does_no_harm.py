@@ -57,9 +57,9 @@ def test_idle_quic_connections_survive_the_first_start_of_the_agents(
 
 
 def assert_moved_and_served(played: Play) -> None:
-    of_host_4 = [one for one in played.outcomes if one.owner == 4]
+    of_host_4 = [outcome for outcome in played.outcomes if outcome.owner == 4]
     assert of_host_4
-    assert all(one.broken and not one.gave_up for one in of_host_4)
+    assert all(outcome.broken and not outcome.gave_up for outcome in of_host_4)
 
 
 @pytest.mark.usefixtures("no_box")

@@ -55,7 +55,7 @@ class InitPop(Pop):
 
         def metric(host):
             routes = json.loads(self.box.shell(host, "ip -j route show table all proto 88") or "[]")
-            return next((one["metric"] for one in routes if one["dst"] == self.box.vip), None)
+            return next((route["metric"] for route in routes if route["dst"] == self.box.vip), None)
 
         wait_for(lambda: (*map(metric, self.box.host_ids),) == metrics, f"{metrics}", poll_s=0.2)
 

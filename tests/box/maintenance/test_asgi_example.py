@@ -77,9 +77,9 @@ def connections_of_host_2(box, stack):
     box.set_next_hops([2])
     made = [HTTPConnection(box.vip, timeout=WAIT_TIMEOUT_S) for _ in range(20)]
     with inside(box.client_namespace(1)):
-        for one in made:
-            stack.enter_context(closing(one)).connect()
-            one.auto_open = False
+        for connection in made:
+            stack.enter_context(closing(connection)).connect()
+            connection.auto_open = False
     return made
 
 

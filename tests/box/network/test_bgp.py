@@ -115,7 +115,7 @@ def test_health_check_that_fails_on_all_hosts_withdraws_none(make_box: MakeBox) 
     for host in box.host_ids:
         box.agent(host).configure({"announce": wrong})
         box.agent(host).signal(signal.SIGUSR2)
-    wait_for(lambda: [metrics(box, one) for one in (1, 2)] == [[300, 300]] * 2, "the last resort")
+    wait_for(lambda: [metrics(box, host) for host in (1, 2)] == [[300, 300]] * 2, "the last resort")
     wait_hops(bgp, 1, 2)
     assert "no other host is ready" in box.command(1, "status").stdout
 
@@ -145,12 +145,12 @@ def test_local_routes_keep_connections_when_bird_withdraws_removed_addresses(
     wait_hops(bgp, 1, 2)
     with ExitStack() as stack:
         made = [stack.enter_context(closing(Connection(box, family))) for family in (4, 6) * 32]
-        owners = [one.connect().ask() for one in made]
+        owners = [connection.connect().ask() for connection in made]
         assert 1 in owners[::2]
         assert 1 in owners[1::2]
         for vip in (f"{names.VIP4}/32", f"{names.VIP6}/128"):
             box.run_in(box.host_namespace(1), f"ip address del {vip} dev lo".split())
         wait_hops(bgp, 2)
         time.sleep(1)  # Without the routes, the agent would have given up the sessions by now.
-        assert [one.ask() for one in made] == owners
-    assert "vip_gone" not in [one["code"] for one in box.status(1)["problems"]]
+        assert [connection.ask() for connection in made] == owners
+    assert "vip_gone" not in [problem["code"] for problem in box.status(1)["problems"]]

@@ -30,7 +30,7 @@ def test_stalled_connections_are_reported_and_resume_when_the_next_hops_return()
         mix=(BUSY,),
         settle_s=0,
     )
-    assert not any(one.broken for one in play(situation, has_agents=True).outcomes)
+    assert not any(outcome.broken for outcome in play(situation, has_agents=True).outcomes)
 
 
 @pytest.mark.full

@@ -57,7 +57,7 @@ def connections(box: LabBox) -> Iterator[list[Connection]]:
     box.set_next_hops([1])
     with ExitStack() as stack:
         made = [stack.enter_context(closing(Connection(box).connect())) for _ in range(CONNECTIONS)]
-        assert {one.ask() for one in made} == {1}
+        assert {connection.ask() for connection in made} == {1}
         yield made
 
 
@@ -85,13 +85,13 @@ def test_clients_and_hosts_can_use_separate_networks(make_box: MakeBox) -> None:
         box.agent(host).wait_ready()
     with connections(box) as made:
         box.set_next_hops([2])
-        assert {one.ask() for one in made} == {1}
+        assert {connection.ask() for connection in made} == {1}
     assert "clients_unseen" not in box.problems(1)
 
 
 def strays_of(box: LabBox, host: int, made: list[Connection]) -> int:
     """Sends a request on each connection, and returns how many strays the host has forwarded."""
-    assert {one.ask() for one in made} == {1}
+    assert {connection.ask() for connection in made} == {1}
     return box.agent_stats(host)["dataplane"]["stray_forwarded"]
 
 
@@ -112,4 +112,4 @@ def test_strays_leave_by_the_routing_table_of_the_hosts_address(make_box: MakeBo
             for source in (names.host_address(2).ipv4, names.VIP4):
                 rule = ["ip", "rule", word, "from", source, "lookup", "101"]
                 box.run_in(box.host_namespace(2), rule)
-        assert {one.ask() for one in made} == {1}
+        assert {connection.ask() for connection in made} == {1}

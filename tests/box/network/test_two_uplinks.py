@@ -80,7 +80,9 @@ def test_transfers_survive_an_uplink_failure(box: LabBox, crowd: Crowd) -> None:
             f"host {host} sees that its link is down",
         )
     socket = Config.load(box.agent(1).config, with_keys=False).control_socket
-    problems = {one["host"]: one["text"] for one in send_request(socket, "status")["problems"]}
+    problems = {
+        problem["host"]: problem["text"] for problem in send_request(socket, "status")["problems"]
+    }
     assert problems[1].endswith("down on eth1")
     set_second_uplinks(box, "up")
     two_uplinks.route_hosts(box, BOTH)
@@ -121,6 +123,6 @@ def test_proxy_with_a_listener_on_each_uplink_is_reported(box: LabBox) -> None:
 
         def warnings() -> list[str]:
             found = box.status(1)["warnings"]
-            return [one["text"] for one in found if one["check"] == "listener"]
+            return [finding["text"] for finding in found if finding["check"] == "listener"]
 
         assert "is bound to eth1, but other hosts forward" in wait_for(warnings, "a warning")[0]

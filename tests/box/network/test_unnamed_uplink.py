@@ -51,7 +51,7 @@ def outcomes_after_move(box: LabBox, uplink: int) -> Counter[str]:
     two_uplinks.route_clients(box, [uplink], [1])
     with ExitStack() as stack, ThreadPoolExecutor(CONNECTIONS) as threads:
         made = [stack.enter_context(closing(Connection(box).connect())) for _ in range(CONNECTIONS)]
-        assert {one.ask() for one in made} == {1}
+        assert {connection.ask() for connection in made} == {1}
         if box.agent(2).process:
             wait_for(lambda: box.agent_stats(2)["table"]["v4"] >= CONNECTIONS, "the gossip")
         two_uplinks.route_clients(box, [uplink], [2])
@@ -79,7 +79,7 @@ def test_later_uplink_is_reported_and_no_client_hangs(box: LabBox) -> None:
         assert outcomes_after_move(box, uplink) == {"ConnectionResetError": CONNECTIONS}
     found = box.problems(2)
     assert set(found) == {"clients_unseen", "way_to_1"}
-    assert all('interfaces = ["eth0", "eth1"]' in one["remedy"] for one in found.values())
+    assert all('interfaces = ["eth0", "eth1"]' in problem["remedy"] for problem in found.values())
 
     two_uplinks.route_hosts(box, [0])
     wait_for(lambda: not box.problems(2), "the end of the problems", poll_s=0.2)

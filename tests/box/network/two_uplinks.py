@@ -74,7 +74,9 @@ def plug(box: Box, mtu: int = names.POP_MTU) -> None:
 
 def default_route(uplinks: Sequence[int]) -> str:
     """Returns the `ip -batch` line that routes a host's packets over these uplinks."""
-    gateways = " ".join(f"nexthop via {GATEWAYS[one]} dev {DEVICES[one]}" for one in uplinks)
+    gateways = " ".join(
+        f"nexthop via {GATEWAYS[uplink]} dev {DEVICES[uplink]}" for uplink in uplinks
+    )
     return f"route replace default {gateways}\n"
 
 

@@ -59,7 +59,7 @@ def main() -> None:
         socket.create_server((vip4, port)),
         socket.create_server((vip6, port), family=socket.AF_INET6),
     ]
-    threads = [threading.Thread(target=_accept, args=(one, data)) for one in listeners]
+    threads = [threading.Thread(target=_accept, args=(listener, data)) for listener in listeners]
     for thread in threads:
         thread.start()
 

@@ -87,10 +87,10 @@ def connect_to_client(server: socket.socket, client: socket.socket, family: int)
 
 def assert_silent(*sockets: socket.socket) -> None:
     """Asserts that none of the sockets has received data or an ICMP error."""
-    for one in sockets:
-        one.setblocking(False)
+    for sock in sockets:
+        sock.setblocking(False)
         with pytest.raises(BlockingIOError):
-            one.recv(2 * DATAGRAM_BYTES)
+            sock.recv(2 * DATAGRAM_BYTES)
 
 
 @pytest.mark.full

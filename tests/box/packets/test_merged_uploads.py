@@ -74,7 +74,9 @@ def test_lost_merged_packets_are_reported_and_the_remedy_works(pop: RunningPop) 
 
     def remedy() -> str:
         problems = pop.box.status(OTHER)["problems"]
-        return next((one["remedy"] for one in problems if one["code"] == "merged_lost"), "")
+        return next(
+            (problem["remedy"] for problem in problems if problem["code"] == "merged_lost"), ""
+        )
 
     def send() -> None:
         with suppress(OSError):

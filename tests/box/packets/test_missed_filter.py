@@ -35,7 +35,7 @@ def test_floods_that_miss_the_filter_are_reported(make_box: MakeBox, uplink: str
     def is_reported() -> bool:
         with suppress(BlockingIOError):
             connection.socket.send(request_bytes(close=False))
-        return "filter_missed" in [one["code"] for one in box.status(OWNER)["problems"]]
+        return "filter_missed" in [problem["code"] for problem in box.status(OWNER)["problems"]]
 
     with closing(pop), closing(Connection(box, 4).connect()) as connection:
         assert connection.ask() == OWNER

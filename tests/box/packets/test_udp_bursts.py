@@ -62,7 +62,7 @@ def move(box: LabBox, client: socket.socket, server: socket.socket, sessions: in
         client.send(b"hello")
         server.sendto(*server.recvfrom(100))
         assert client.recv(100) == b"hello"
-        [owner] = (one for one in box.status(OTHER)["members"] if one["host"] == OWNER)
+        [owner] = (member for member in box.status(OTHER)["members"] if member["host"] == OWNER)
         return bool(owner["sessions"] >= sessions)
 
     wait_for(is_known, "the owner has announced the session", poll_s=0.2)
@@ -118,10 +118,12 @@ def test_filter_that_is_added_later_is_noticed_and_so_is_its_removal(make_box: M
 
     def remedy() -> str:
         problems = box.status(OTHER)["problems"]
-        return next((one["remedy"] for one in problems if one["code"] == "filter_missed"), "")
+        return next(
+            (problem["remedy"] for problem in problems if problem["code"] == "filter_missed"), ""
+        )
 
     def has_warning() -> bool:
-        return "tc ingress" in [one["check"] for one in box.status(OTHER)["warnings"]]
+        return "tc ingress" in [warning["check"] for warning in box.status(OTHER)["warnings"]]
 
     with closing(pop), session(box, 4) as (client, server):
         move(box, client, server)

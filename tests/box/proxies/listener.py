@@ -67,16 +67,16 @@ def _be_transparent(listener: socket.socket) -> None:
 Option = Callable[[socket.socket], None]
 BEFORE_LISTENING: Final[dict[str, Option]] = {
     "transparent": _be_transparent,
-    "deferred": lambda one: one.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 5),
-    "fast-open": lambda one: one.setsockopt(socket.IPPROTO_TCP, socket.TCP_FASTOPEN, 16),
+    "deferred": lambda sock: sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 5),
+    "fast-open": lambda sock: sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_FASTOPEN, 16),
     "reuseport": _choose_first,
 }
 LISTENING: Final[dict[str, Option]] = {
-    "sockmap": lambda one: _add_to_socket_map(one, SOCKMAP),
-    "sockhash": lambda one: _add_to_socket_map(one, SOCKHASH),
+    "sockmap": lambda sock: _add_to_socket_map(sock, SOCKMAP),
+    "sockhash": lambda sock: _add_to_socket_map(sock, SOCKHASH),
 }
 ACCEPTED: Final[dict[str, Option]] = {
-    "ktls": lambda one: one.setsockopt(socket.IPPROTO_TCP, TCP_ULP, b"tls"),
+    "ktls": lambda sock: sock.setsockopt(socket.IPPROTO_TCP, TCP_ULP, b"tls"),
 }
 
 

@@ -51,7 +51,7 @@ def with_bound_proxy(make_box: MakeBox) -> LabBox:
 def test_bound_connections_that_are_older_than_the_agent_survive(make_box: MakeBox) -> None:
     box = with_bound_proxy(make_box)
     old = [Connection(box).connect() for _ in range(10)]
-    assert {one.ask() for one in old} == {OWNER}, "without agents"
+    assert {connection.ask() for connection in old} == {OWNER}, "without agents"
     with inside(box.host_namespace(OWNER)):
         on_uplink = socket.socket()
     # With this listener the service is forwarded, as it is if the proxy's VLAN is the interface.
@@ -59,17 +59,17 @@ def test_bound_connections_that_are_older_than_the_agent_survive(make_box: MakeB
     on_uplink.bind((names.VIP4, names.VIP_PORT))
     on_uplink.listen()
     pop = RunningPop(box, AGENTS, init_settings())
-    assert {one.ask() for one in old[:5]} == {OWNER}
+    assert {connection.ask() for connection in old[:5]} == {OWNER}
     box.freeze_agent(OWNER)
     new = Connection(box).connect()
-    assert {one.ask() for one in (*old[5:], new)} == {OWNER}
+    assert {connection.ask() for connection in (*old[5:], new)} == {OWNER}
     box.thaw_agent(OWNER)
     assert pop.count(OWNER, "miss_flooded", "miss_relayed") == 0
 
     session = session_of(old[0].port)
     pop.wait_owner(session, OWNER)
-    for one in (*old, new):
-        one.vanish()
+    for connection in (*old, new):
+        connection.vanish()
     pop.wait_owner(session, None)
 
     def forwarding() -> str:
@@ -77,10 +77,10 @@ def test_bound_connections_that_are_older_than_the_agent_survive(make_box: MakeB
 
     def warnings() -> list[str]:
         found = box.status(OWNER)["warnings"]
-        return [one["text"] for one in found if one["check"] == "listener"]
+        return [finding["text"] for finding in found if finding["check"] == "listener"]
 
     def has_no_takers() -> bool:
-        return not any(one["takers"] for one in box.status(OTHER)["services"])
+        return not any(service["takers"] for service in box.status(OTHER)["services"])
 
     assert forwarding() != "observe"
     on_uplink.close()
@@ -105,5 +105,5 @@ def test_bound_connections_move_if_the_agent_uses_their_device(make_box: MakeBox
     wait_for(lambda: box.status(OTHER)["services"][0]["takers"], "the owner's offer")
     box.set_next_hops([OTHER])
     assert connection.ask() == OWNER
-    assert "listener" not in [one["check"] for one in box.status(OWNER)["warnings"]]
+    assert "listener" not in [warning["check"] for warning in box.status(OWNER)["warnings"]]
     connection.close()

@@ -54,11 +54,11 @@ def test_go_proxy_serves_new_connections_and_strays(make_box: MakeBox) -> None:
     with caddies(box):
         pop = RunningPop(box, AGENTS)
         connections = [Connection(box).connect() for _ in range(CONNECTIONS)]
-        owners = [one.ask() for one in connections]
+        owners = [connection.ask() for connection in connections]
         assert set(owners) <= set(HOSTS)
         for hop in HOSTS:
             box.set_next_hops([hop])
-            assert [one.ask() for one in connections] == owners
-        for one in connections:
-            one.close()
+            assert [connection.ask() for connection in connections] == owners
+        for connection in connections:
+            connection.close()
         pop.close()

@@ -65,9 +65,9 @@ class Node:
         self._network = f"ns:/run/netns/{box.host_namespace(HOST)}"
         self._name = f"xg-{box.host_namespace(HOST)}"
         (self._pod,) = (
-            one["spec"]["template"]["spec"]
-            for one in yaml.safe_load_all((EXAMPLES / "daemonset.yaml").read_text())
-            if one["kind"] == "DaemonSet"
+            document["spec"]["template"]["spec"]
+            for document in yaml.safe_load_all((EXAMPLES / "daemonset.yaml").read_text())
+            if document["kind"] == "DaemonSet"
         )
         self._config, self.run = folder / "config", folder / "run"
         self._places = {
@@ -101,7 +101,7 @@ class Node:
             yield f"--security-opt={profile.lower()}=unconfined"
         yield from (f"--cap-drop={name}" for name in security["capabilities"]["drop"])
         yield from (f"--cap-add={name}" for name in security["capabilities"]["add"])
-        volumes = {one["name"]: one for one in self._pod["volumes"]}
+        volumes = {volume["name"]: volume for volume in self._pod["volumes"]}
         for mount in container["volumeMounts"]:
             path = volumes[mount["name"]].get("hostPath", {}).get("path")
             place = self._places.get(path, path) or self._config
@@ -161,7 +161,7 @@ def test_connections_survive_start_replacement_and_removal_of_a_pod(
 ) -> None:
     box, pod = node
     ready = pod.run / "ready"
-    others = [one for one in box.host_ids if one != HOST]
+    others = [host for host in box.host_ids if host != HOST]
     box.start_agents(others)
     with Crowd(box, CONNECTIONS, seed=1) as crowd:
         crowd.wait_ready()

@@ -155,7 +155,9 @@ def listening(box: LabBox, kind: str, family: int = 4) -> Iterator[None]:
             process = box.start_on_host(host, name, [*container, sys.executable, *words])
             stack.callback(process.popen.wait)
             stack.callback(process.popen.kill)
-            process.wait_until(lambda one=process: "listening" in one.log_tail(), "up", START_S)
+            process.wait_until(
+                lambda started=process: "listening" in started.log_tail(), "up", START_S
+            )
             run = partial(box.run_in, box.host_namespace(host), ["sh", "-e"])
             stack.callback(run, UNDO_STEERING)
             run(script.format(vip=names.VIP4, pid=process.pid))
@@ -288,11 +290,11 @@ def test_connections_survive_a_syn_flood_that_overwrites_their_syns(
     box.set_next_hops([1])
     with listening(box, kind), ExitStack() as stack:
         connections = [stack.enter_context(Connected(box)) for _ in range(NEW_CONNECTIONS)]
-        assert [one.ask() for one in connections] == [1] * NEW_CONNECTIONS
+        assert [connection.ask() for connection in connections] == [1] * NEW_CONNECTIONS
         flooded = pop.count(1, "miss_flooded")
         for _ in range(2):
-            for one in connections:
-                pop.maps(1).overwrite_syn(session_of(one.port))
-            assert [one.ask() for one in connections] == [1] * NEW_CONNECTIONS
+            for connection in connections:
+                pop.maps(1).overwrite_syn(session_of(connection.port))
+            assert [connection.ask() for connection in connections] == [1] * NEW_CONNECTIONS
         if kind in ("synproxy", "transparent"):  # These have a conntrack entry or a socket.
             assert pop.count(1, "miss_flooded") == flooded

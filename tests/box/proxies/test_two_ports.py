@@ -60,4 +60,4 @@ def test_connection_with_a_rewritten_port_is_kept_and_handed_off(make_box):
         newer = open_with_clash(20100, 2)
         pop.drain_to(1, [2])
         handed_off = open_with_clash(20200, 1)
-        assert {serving_host(one) for one in older + newer + handed_off} == {2}
+        assert {serving_host(connection) for connection in older + newer + handed_off} == {2}

@@ -53,7 +53,7 @@ def select(words: str) -> list[Situation]:
         if not named:
             raise click.UsageError(f"no situation has {word!r} in its name; --list shows all")
         found |= named
-    return [one for name, one in SITUATIONS.items() if name in found]
+    return [situation for name, situation in SITUATIONS.items() if name in found]
 
 
 @dataclass(slots=True)
@@ -120,20 +120,20 @@ def main(
     """
     chosen = select(only)
     if is_list:
-        for one in chosen:
-            click.echo(f"{one.name}: {one.sentence}")
+        for situation in chosen:
+            click.echo(f"{situation.name}: {situation.sentence}")
         return
     if (update or resume) and not hand_off:
         raise click.UsageError("the page shows only plays with `hand_off`; remove --no-hand-off")
     writes_page = hand_off and (update or resume or len(chosen) == len(SITUATIONS))
     earlier = lines_of(PAGE.read_text()) if update or resume else {}
     if resume:
-        chosen = [one for one in chosen if one.name not in earlier]
+        chosen = [situation for situation in chosen if situation.name not in earlier]
     if not hand_off:
-        for one in [one for one in chosen if one.needs_hand_off]:
-            click.echo(f"{one.name}: left out, because it needs `hand_off`")
-            chosen.remove(one)
-    results = Results({one.name: NOT_YET for one in chosen})
+        for situation in [situation for situation in chosen if situation.needs_hand_off]:
+            click.echo(f"{situation.name}: left out, because it needs `hand_off`")
+            chosen.remove(situation)
+    results = Results({situation.name: NOT_YET for situation in chosen})
     earlier = {name: line for name, line in earlier.items() if name not in results.failures}
     click.echo(LINE.format("", "without", "", "", "with", "", "", ""))
     click.echo(LINE.format("situation", *("broken", "served", "notified") * 2, ""))

@@ -227,7 +227,7 @@ class Tables(RuleBasedStateMachine):
         frames=st.lists(st.sampled_from([ipv4(1), Liar(ipv4(1)), b"", None]) | st.binary()),
     )
     def forward(self, indexes: tuple[int, int], frames: list[Any]) -> None:
-        tables = [self.tables[one] for one in indexes]
+        tables = [self.tables[index] for index in indexes]
         if forwarder := attempt(xg.Forwarder.build, 3, SERVICES, *tables, self.owners, {}):
             attempt(forwarder.forward, frames)
             for frame in frames:

@@ -41,7 +41,7 @@ def forwarding(host: AgentHost) -> str:
 def assert_receives(sockets: xg.XskSockets, host: AgentHost, client: socket.socket) -> None:
     def arrives() -> bool:
         client.sendto(b"question", (host.address, 53))
-        return any(bytes(one).endswith(b"question") for one in sockets.packets(0.05))
+        return any(bytes(packet).endswith(b"question") for packet in sockets.packets(0.05))
 
     wait_for(arrives, "the datagram")
 

@@ -61,7 +61,7 @@ def near(pair: Pair) -> Iterator[xg.XskSocket]:
 
 
 def received(source: xg.XskSocket | xg.XskSockets, count: int) -> list[bytes]:
-    found = [bytes(one) for one in islice(source.packets(WAIT_TIMEOUT_S), count)]
+    found = [bytes(packet) for packet in islice(source.packets(WAIT_TIMEOUT_S), count)]
     assert not list(source.packets(0))
     return found
 

@@ -220,7 +220,7 @@ def test_more_frames_than_fit_the_memory_are_sent_by_one_call(pair: Pair) -> Non
     many = 10 * FRAMES
     with opened(pair.near, NEAR, receive=False) as near, opened(pair.far, FAR, frames=4096) as far:
         assert near.send(map(payload, range(many))) == many
-        assert [number_of(one) for one in islice(far.packets(), many)] == [*range(many)]
+        assert [number_of(packet) for packet in islice(far.packets(), many)] == [*range(many)]
 
 
 def test_packets_iterator_ends_after_its_timeout(pair: Pair) -> None:

@@ -136,8 +136,8 @@ def test_check_bound_of_all_queues_makes_one_call_without_the_gil(pair):
         mock.patch("pyxdp_gossip.afxdp.xsk.lib", None),  # Each cffi call releases the GIL.
         mock.patch.object(socket, "socket", None),
     ):
-        for one in far:
-            one.check_bound()
+        for sock in far:
+            sock.check_bound()
         assert query.call_count == 1
 
 
@@ -222,7 +222,7 @@ def test_added_queues_get_sockets_that_receive_and_send(virtio, mtu):
     places = memoryview(array("Q", bytes(16 * 64)))
     descriptors = len(os.listdir("/proc/self/fd"))
     with far_end(virtio) as far, near_end(virtio) as near:
-        assert [(one.queue, one.mode) for one in far] == [(queue, "copy") for queue in range(4)]
+        assert [(sock.queue, sock.mode) for sock in far] == [(queue, "copy") for queue in range(4)]
         length = mtu if far[0].buffers > 1 else 1500
         for turn in range(80):  # Each ring wraps around.
             frames = [payload(16 * turn + number, length) for number in range(16)]

@@ -59,8 +59,8 @@ def test_port_that_another_socket_has_is_served_with_a_warning(link, version):
         # These slices leave out the IP ids and flow labels, which the kernel chooses.
         sent = link.sent_by_server()
         if version == 4:
-            return [one[:18] + one[26:] for one in sent]
-        return [one[18:54] + one[62 if one[20] == 44 else 54 :] for one in sent]
+            return [frame[:18] + frame[26:] for frame in sent]
+        return [frame[18:54] + frame[62 if frame[20] == 44 else 54 :] for frame in sent]
 
     with opened(link) as server:
         expected = exchange(server)
@@ -85,14 +85,14 @@ def test_ports_of_an_interface_are_served_by_threads_and_close_in_any_order(link
             datagram.reply(bytes([datagram.destination[1] == server.port]))
 
     with opened(link, 53) as first, opened(link, 853) as second:
-        threads = [threading.Thread(target=echo, args=(one,)) for one in (first, second)]
+        threads = [threading.Thread(target=echo, args=(endpoint,)) for endpoint in (first, second)]
         requests = [bytes(net.request(net.REMOTE[4], port, b"?")) for port in (53, 853)]
         for thread in threads:
             thread.start()
         link.send(*requests * 500)
         for thread in threads:
             thread.join()
-        assert [one[42] for one in link.sent_by_server()] == [1] * 1000
+        assert [frame[42] for frame in link.sent_by_server()] == [1] * 1000
         first.close()
         with ordinary(link) as other:
             other.bind(("", 53))
@@ -113,7 +113,7 @@ def test_one_port_of_two_addresses_belongs_to_two_sockets(link):
         assert one_of(six).destination == (net.SERVER[6], PORT)
         datagrams = [one_of(vips), one_of(vips), *vips.datagrams(0)]
         assert vips.reply(datagrams, [b"!"] * len(datagrams)) == 2
-    assert [Ether(one)[IP].src for one in link.sent_by_server()] == ["198.51.100.1"] * 2
+    assert [Ether(frame)[IP].src for frame in link.sent_by_server()] == ["198.51.100.1"] * 2
 
 
 def test_unread_port_does_not_block_another_and_reports_its_losses(link):
@@ -152,7 +152,7 @@ def test_replies_follow_a_path_mtu_that_icmp_reports(link, version):
 def test_replies_follow_a_new_route_and_its_source_rule(link):
     def next_hops():
         server.reply([datagram] * 8, [b"!"] * 8)
-        return {one[:6].hex(":") for one in link.sent_by_server()}
+        return {frame[:6].hex(":") for frame in link.sent_by_server()}
 
     with opened(link) as server:
         link.send(net.request(net.REMOTE[4], PORT, b"?"))
@@ -168,15 +168,17 @@ def test_replies_follow_a_new_route_and_its_source_rule(link):
 
 def answer(link, server, clients, payload=b"!"):
     """Answers requests from a MAC address that no gateway has, and returns the replies' ones."""
-    link.send(*(net.request(one, PORT, b"?", net.FORWARDER_MAC) for one in clients))
+    link.send(*(net.request(client, PORT, b"?", net.FORWARDER_MAC) for client in clients))
     server.reply([one_of(server) for _ in clients], [payload] * len(clients))
-    return [one[:6].hex(":") for one in link.sent_by_server()]
+    return [frame[:6].hex(":") for frame in link.sent_by_server()]
 
 
 @pytest.mark.parametrize("version", [4, 6])
 def test_behind_vrrp_only_the_clients_of_the_default_route_share_a_header(link, version):
     clients = [f"{net.REMOTE[version][:-1]}{number}" for number in range(1, 200)]
-    others = [one[version] for one in (net.BEHIND_OTHER_ROUTER, net.NEIGHBOUR, net.UNROUTABLE)]
+    others = [
+        addresses[version] for addresses in (net.BEHIND_OTHER_ROUTER, net.NEIGHBOUR, net.UNROUTABLE)
+    ]
     link.server.ip(f"-{version} rule add to {clients[-1]} prohibit")
     with opened(link) as server:
         assert answer(link, server, others * 3) == [net.OTHER_ROUTER_MAC, net.NEIGHBOUR_MAC] * 3
@@ -218,8 +220,8 @@ def test_replies_bypass_an_output_chain_and_follow_the_routes(link, version):
                 server.reply([one_of(server)] * 6, map(bytes, (0, 1, 1, 1400, 9, 1400)))
         # These slices leave out the IP ids and flow labels, which the kernel chooses.
         return [
-            one[:18] + one[20:24] + one[26:] if version == 4 else one[:15] + one[18:]
-            for one in link.sent_by_server()
+            frame[:18] + frame[20:24] + frame[26:] if version == 4 else frame[:15] + frame[18:]
+            for frame in link.sent_by_server()
         ]
 
     expected = replies()
@@ -245,7 +247,7 @@ def test_dead_neighbours_block_no_call(link):
     for number in range(2000):
         server.send_to(bytes(1200), (f"10.9.0.{100 + number % 2}", 53))
     server.send_to(b"alive", (net.NEIGHBOUR[4], 53))
-    assert [one[42:] for one in link.sent_by_server()] == [b"alive"]
+    assert [frame[42:] for frame in link.sent_by_server()] == [b"alive"]
     for number in range(10_000):
         server.send_to(bytes(1200), (f"10.9.0.{100 + number % 100}", 53))
     with pytest.warns(RuntimeWarning, match="the send buffer was full"):
@@ -264,7 +266,7 @@ def test_server_outlives_a_link_that_goes_down(link):
         link.server.ip(f"neigh replace {net.NEIGHBOUR[4]} lladdr {net.NEIGHBOUR_MAC} dev {FAR}")
         wait_for(lambda: "LOWER_UP" in link.server.ip(f"link show {FAR}"), "the carrier")
         server.reply([datagram] * 20, [b"back"] * 20)
-        assert sum(one.endswith(b"back") for one in link.sent_by_server()) == 20
+        assert sum(frame.endswith(b"back") for frame in link.sent_by_server()) == 20
 
 
 @pytest.mark.parametrize("address", [net.SERVER[4], "127.0.0.1"])
@@ -338,7 +340,7 @@ def test_forged_broadcast_source_gets_no_reply(link):
         link.send(net.request("10.9.0.255", PORT, b"?"), net.request(net.REMOTE[4], PORT, b"?"))
         datagrams = [one_of(server), *server.datagrams(0)]
         assert server.reply(datagrams, [b"!"] * len(datagrams)) == 1
-    assert [one[:6].hex(":") for one in link.sent_by_server()] == [net.ROUTER_MAC]
+    assert [frame[:6].hex(":") for frame in link.sent_by_server()] == [net.ROUTER_MAC]
 
 
 def test_busy_ordinary_socket_does_not_starve_another(link):

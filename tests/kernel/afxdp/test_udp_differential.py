@@ -57,7 +57,7 @@ class WithSocket:
     def receive(self):
         if not self._waiting:  # The markers come last, although each address has its own socket.
             burst = [*next(self._socket.bursts(WAIT_TIMEOUT_S)), *self._socket.datagrams(0)]
-            self._waiting = sorted(burst, key=lambda one: one.payload == b"marker")
+            self._waiting = sorted(burst, key=lambda datagram: datagram.payload == b"marker")
         self._last = self._waiting.pop(0)
         return self._last.payload, *self._last.sender
 
@@ -106,7 +106,7 @@ DEVIATIONS = {
 }
 sizes = st.integers(0, 80) | st.integers(1445, 1480) | st.sampled_from([1200, 3000, 20_000])
 deviations = st.lists(st.sampled_from(sorted(DEVIATIONS)), max_size=2).flatmap(
-    lambda names: st.fixed_dictionaries({one: st.sampled_from(DEVIATIONS[one]) for one in names})
+    lambda names: st.fixed_dictionaries({name: st.sampled_from(DEVIATIONS[name]) for name in names})
 )
 
 
@@ -134,8 +134,8 @@ def frames_of(version, size, unusual, port):
     link = Ether(src=get("source_mac", net.ROUTER_MAC), dst=get("mac", net.SERVER_MAC))
     for tag in get("tags", ()):
         link /= tag
-    frames = [bytes(link / one) + bytes(get("padding", 0)) for one in packets]
-    return [one[: len(one) - get("cut", 0)] for one in frames]
+    frames = [bytes(link / packet) + bytes(get("padding", 0)) for packet in packets]
+    return [frame[: len(frame) - get("cut", 0)] for frame in frames]
 
 
 def delivered(link, server, frames):
@@ -149,9 +149,9 @@ def delivered(link, server, frames):
     link.send(*frames, plain, unusual)
     found, markers = [], 0
     while markers < 2:
-        one = server.receive()
-        markers += one[0] == b"marker"
-        found += [one] if one[0] != b"marker" else []
+        datagram = server.receive()
+        markers += datagram[0] == b"marker"
+        found += [datagram] if datagram[0] != b"marker" else []
     return found
 
 
@@ -160,7 +160,8 @@ def delivered(link, server, frames):
 def test_generated_frames_are_delivered_as_by_the_stack(servers, version, size, unusual):
     link, *both = servers
     expected, found = (
-        delivered(link, one, frames_of(version, size, unusual, one.port)) for one in both
+        delivered(link, endpoint, frames_of(version, size, unusual, endpoint.port))
+        for endpoint in both
     )
     assert found == expected
 
@@ -169,9 +170,10 @@ def test_generated_frames_are_delivered_as_by_the_stack(servers, version, size, 
 def test_each_single_deviation_is_delivered_as_by_the_stack(servers, version):
     link, *both = servers
     counts = set()
-    for unusual in [{}, *({name: one} for name, some in DEVIATIONS.items() for one in some)]:
+    for unusual in [{}, *({name: value} for name, some in DEVIATIONS.items() for value in some)]:
         expected, found = (
-            delivered(link, one, frames_of(version, 20, unusual, one.port)) for one in both
+            delivered(link, endpoint, frames_of(version, 20, unusual, endpoint.port))
+            for endpoint in both
         )
         assert found == expected, unusual
         counts.add(len(found))
@@ -234,7 +236,7 @@ def test_most_of_a_busy_clients_traffic_bypasses_the_stack(servers, version, mac
         server.receive()
         server.reply(bytes(1300))
     received, sent = (now - then for now, then in zip(link.through_stack(), before, strict=True))
-    assert [one[:6].hex(":") for one in link.sent_by_server()] == [net.ROUTER_MAC] * 200
+    assert [frame[:6].hex(":") for frame in link.sent_by_server()] == [net.ROUTER_MAC] * 200
     assert sent <= net.samples_max(begin)
     assert received <= (0 if isinstance(server, WithSocket) else net.samples_max(begin))
 
@@ -244,12 +246,12 @@ def test_short_replies_to_one_time_clients_of_a_router_bypass_the_stack(servers)
     link, _, server = servers
     clients = [f"203.0.113.{number}" for number in range(200)]
     before = link.through_stack()[1]
-    link.send(*(net.request(one, PORT, b"?") for one in clients))
+    link.send(*(net.request(client, PORT, b"?") for client in clients))
     for _ in clients:
         server.receive()
         server.reply(b"!")
     assert link.through_stack()[1] - before < len(clients)
-    assert [Ether(one)[IP].dst for one in link.sent_by_server()] == clients
+    assert [Ether(frame)[IP].dst for frame in link.sent_by_server()] == clients
 
 
 def test_replies_do_not_follow_those_to_a_load_balancer_that_is_a_client_too(servers):
@@ -325,8 +327,10 @@ class Loaded(Endpoint):
         self.drain()
         numbers = [int.from_bytes(data[-2:]) for data, _ in self.received]
         self.received.clear()
-        assert [int.from_bytes(one[-2:]) for one in self.link.sent_by_server()] == numbers
-        return [[one for one in numbers if one % len(FLOWS) == at] for at in range(len(FLOWS))]
+        assert [int.from_bytes(frame[-2:]) for frame in self.link.sent_by_server()] == numbers
+        return [
+            [number for number in numbers if number % len(FLOWS) == at] for at in range(len(FLOWS))
+        ]
 
 
 @pytest.fixture
@@ -344,7 +348,7 @@ def loaded(netns):
 def numbered(total, size):
     """Returns the frames of new flows, which take turns. Each payload ends with its number."""
     port = next(client_ports)
-    heads = [bytes(net.request(one, PORT, bytes(size), client_port=port))[:-4] for one in FLOWS]
+    heads = [bytes(net.request(flow, PORT, bytes(size), client_port=port))[:-4] for flow in FLOWS]
     # The complement before the number keeps the checksum right.
     return [heads[n % len(FLOWS)] + (0xFFFF - n).to_bytes(2) + n.to_bytes(2) for n in range(total)]
 
@@ -370,7 +374,9 @@ handler_times = st.sampled_from([0, 0.0001, 0.0012])
 )
 def test_changes_under_traffic_keep_all_datagrams_in_order(loaded, at_once, work_s, changes):
     frames = numbered(at_once + 120, 64)
-    expected, found = (one.serve(frames, at_once, 4 << 20, work_s, changes) for one in loaded)
+    expected, found = (
+        endpoint.serve(frames, at_once, 4 << 20, work_s, changes) for endpoint in loaded
+    )
     assert found == expected
 
 
@@ -386,7 +392,9 @@ def test_changes_under_traffic_keep_all_datagrams_in_order(loaded, at_once, work
 @example(total=500, size=64, buffer=20_000, work_s=0, changes={})
 def test_burst_is_queued_as_far_as_by_a_socket(loaded, total, size, buffer, work_s, changes):
     frames = numbered(total, size)
-    expected, found = (one.serve(frames, total, buffer, work_s, changes) for one in loaded)
+    expected, found = (
+        endpoint.serve(frames, total, buffer, work_s, changes) for endpoint in loaded
+    )
     for theirs, ours in zip(expected, found, strict=True):
         assert ours == sorted(set(ours))
         assert ours[: len(theirs)] == theirs

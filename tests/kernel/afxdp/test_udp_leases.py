@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces")]
 LEASE_S = 1.25 + 0.02  # The coarse clock lags by a tick.
 TICK_S = 0.02  # A sender reads the kernel's notifications once in each tick.
 PORTS, REDIRECTED = "{ 7, 8 }", 1000
-CLIENTS = [one[version] for one in (net.REMOTE, net.NEIGHBOUR) for version in (4, 6)]
+CLIENTS = [addresses[version] for addresses in (net.REMOTE, net.NEIGHBOUR) for version in (4, 6)]
 IP, IPV6, ANY = socket.SOL_IP, socket.IPPROTO_IPV6, socket.SOL_SOCKET
 
 # A change is a chain's type, hook and rules; or commands of `ip`; or socket options.
@@ -78,8 +78,8 @@ def apply(link, name, endpoints):
     for command in ROUTES.get(name, ()):
         link.server.ip(command)
     for option in OPTIONS.get(name, ()):
-        for one in endpoints:
-            one.socket.setsockopt(*option)
+        for endpoint in endpoints:
+            endpoint.socket.setsockopt(*option)
 
 
 def masked(frame, port):
@@ -103,7 +103,7 @@ def exchange(link, endpoint):
                 while endpoint.turn():
                     seen.append(endpoint.receive())
                     endpoint.reply(bytes(size))
-    return seen, endpoint.errors, [masked(one, endpoint.port) for one in link.sent_by_server()]
+    return seen, endpoint.errors, [masked(frame, endpoint.port) for frame in link.sent_by_server()]
 
 
 @pytest.mark.parametrize("is_loaded", [True, False])
@@ -157,7 +157,7 @@ def next_hops(link, endpoint):
     for client in [f"::ffff:{net.REMOTE[4]}", net.REMOTE[6]] * 4:
         endpoint.transport.sendto(b"!", (client, 9))
     endpoint.turn()
-    return [one[:6].hex(":") for one in link.sent_by_server()]
+    return [frame[:6].hex(":") for frame in link.sent_by_server()]
 
 
 NEW_MAC = f"lladdr {net.FORWARDER_MAC} dev {FAR}"
@@ -244,7 +244,7 @@ def test_ban_behind_the_rule_for_established_flows_takes_effect(other_entries):
                 while endpoint.turn():
                     endpoint.receive()
                     endpoint.reply(bytes(size))
-        return {Ether(one).payload.dst for one in link.sent_by_server()}
+        return {Ether(frame).payload.dst for frame in link.sent_by_server()}
 
     with served() as (link, tested, control):
         chain = "chain c { type filter hook input priority 0; ct state established accept; };"

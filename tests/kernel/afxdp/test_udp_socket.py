@@ -93,12 +93,12 @@ def test_burst_of_all_queues_is_answered_and_datagrams_may_be_kept(pair):
                 burst = next(server.bursts(WAIT_TIMEOUT_S, size=16))
                 assert 1 <= len(burst) <= 16
                 kept += burst
-        replies = [one.payload * 2 if one.payload[0] else None for one in kept[:40]]
+        replies = [datagram.payload * 2 if datagram.payload[0] else None for datagram in kept[:40]]
         assert server.reply(kept[:40], replies) == 39
         with pytest.raises(ValueError, match="shorter"):
             server.reply(kept, [])
         assert (server.statistics().lost, server.invalid) == (0, 0)
-    assert [one.recv(9) for one in clients[1:]] == [bytes([n, n]) for n in range(1, 40)]
+    assert [client.recv(9) for client in clients[1:]] == [bytes([n, n]) for n in range(1, 40)]
     with pytest.raises(ValueError, match="closed"):
         kept[0].reply(b"late")
     for client in clients:
@@ -214,7 +214,7 @@ def test_datagrams_with_a_wrong_checksum_are_counted(pair, server):
         ETHER / V6 / UDP(sport=4000, dport=PORT, chksum=0),
     ]
     with pair.near.run(lambda: xg.XskSockets.open(NEAR, udp=4000)) as near:
-        near.send([bytes(one) for one in (*bad, ETHER / V4 / TO_SERVER / b"good")])
+        near.send([bytes(frame) for frame in (*bad, ETHER / V4 / TO_SERVER / b"good")])
         assert (receive(server)[0].payload, server.invalid) == (b"good", len(bad))
 
 
@@ -272,7 +272,7 @@ def test_workers_share_a_port_and_the_last_one_detaches_the_filter(pair):
             for queue in queues:
                 near[queue].send(bytes(ETHER / V4 / TO_SERVER / b"?"))
             replies = islice(near.packets(WAIT_TIMEOUT_S), len(queues))
-            return sorted(bytes(one[42:44]) for one in replies)
+            return sorted(bytes(reply[42:44]) for reply in replies)
 
     with spawn("01") as first, spawn("23") as second:
         try:

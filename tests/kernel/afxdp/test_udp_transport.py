@@ -117,7 +117,7 @@ def test_protocol_gets_the_calls_and_addresses_of_the_loops_own_transport(link, 
         transport.close()
         assert transport.is_closing()
         await until(lambda: "lost" in protocol.calls)
-        return facts, protocol.calls, [one[:12] + one[-1:] for one in link.sent_by_server()]
+        return facts, protocol.calls, [frame[:12] + frame[-1:] for frame in link.sent_by_server()]
 
     async def main():
         expected = await serve(asyncio.get_running_loop().create_datagram_endpoint)
@@ -143,7 +143,7 @@ def test_later_replies_wait_for_the_end_of_the_iteration_and_stay_in_order(link,
 
     at_once, later = run(main)
     assert later
-    assert list(dict.fromkeys(one[-1] for one in at_once + later)) == list(range(200))
+    assert list(dict.fromkeys(frame[-1] for frame in at_once + later)) == list(range(200))
 
 
 def test_close_sends_the_queued_datagrams_and_ends_a_burst(link, run):
@@ -160,7 +160,7 @@ def test_close_sends_the_queued_datagrams_and_ends_a_burst(link, run):
         return protocol.calls
 
     assert len(run(main)) == 1 + 11 + 1
-    assert [one[42] for one in link.sent_by_server()] == list(range(11))
+    assert [frame[42] for frame in link.sent_by_server()] == list(range(11))
 
 
 def test_close_with_an_empty_buffer_waits_for_a_stalled_tx_ring(link, run):
@@ -187,7 +187,7 @@ def test_close_with_an_empty_buffer_waits_for_a_stalled_tx_ring(link, run):
         await until(lambda: "lost" in protocol.calls)
 
     run(main)
-    assert [one[42:44] for one in link.sent_by_server()] == sent
+    assert [frame[42:44] for frame in link.sent_by_server()] == sent
 
 
 def test_exception_of_the_protocol_loses_no_other_datagram(link, run):
@@ -196,7 +196,7 @@ def test_exception_of_the_protocol_loses_no_other_datagram(link, run):
             super().datagram_received(bytes([10 // data[0]]), addr)
 
     async def main():
-        asyncio.get_running_loop().set_exception_handler(lambda _, one: errors.append(one))
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
         transport, protocol = await xg.create_datagram_endpoint(Faulty, LOCAL)
         link.send(*(net.request(net.REMOTE[4], PORT, bytes([n])) for n in (1, 0, 2)))
         await until(lambda: len(protocol.calls) == 3)
@@ -204,8 +204,8 @@ def test_exception_of_the_protocol_loses_no_other_datagram(link, run):
 
     errors = []
     run(main)
-    assert [type(one["exception"]) for one in errors] == [ZeroDivisionError]
-    assert [one[42] for one in link.sent_by_server()] == [10, 5]
+    assert [type(error["exception"]) for error in errors] == [ZeroDivisionError]
+    assert [frame[42] for frame in link.sent_by_server()] == [10, 5]
 
 
 def test_failed_send_is_reported_to_the_protocol(run):
@@ -252,8 +252,8 @@ def test_replaced_method_of_the_loop_gives_af_xdp_only_to_servers(link, run):
         bound.bind(LOCAL)
         public, _ = await loop.create_datagram_endpoint(Recorder, sock=bound)
         assert is_attached(link)
-        for one in (local, client, any_port, public):
-            one.close()
+        for opened in (local, client, any_port, public):
+            opened.close()
 
     run(main)
 
@@ -268,7 +268,7 @@ def test_failed_or_cancelled_opening_leaves_nothing_behind(link, run, monkeypatc
         return port
 
     def is_opening():
-        return any(one.name == "xg-open" for one in threading.enumerate())
+        return any(thread.name == "xg-open" for thread in threading.enumerate())
 
     async def main():
         with pytest.raises(xg.HostError, match="no interface 'typo0'"):
@@ -308,7 +308,7 @@ def test_two_endpoints_and_a_socket_share_an_interface(link, run):
         second.close()
 
     run(main)
-    ports = sorted(Ether(one).sport for one in link.sent_by_server())
+    ports = sorted(Ether(frame).sport for frame in link.sent_by_server())
     assert ports == [PORT] * 10 + [53] * 10 + [853] * 10
     assert not is_attached(link)
 
@@ -542,5 +542,5 @@ def test_close_does_not_wait_for_an_agent(netns, monkeypatch):
 
     monkeypatch.setattr(borrower.Borrower, "disown", note_and_disown)
     with far.run(lambda: xg.UdpSocket.open(FAR, PORT, address=net.SERVER[4])):
-        assert "xg-borrower" in [one.name for one in threading.enumerate()]
+        assert "xg-borrower" in [thread.name for thread in threading.enumerate()]
     assert was_waiting == [False]

@@ -52,9 +52,9 @@ def ends(pair: Pair, request: pytest.FixtureRequest) -> Iterator[tuple[End, End]
         yield near, far
 
 
-def upper(one: End) -> list[int]:
+def upper(side: End) -> list[int]:
     """Returns the addresses of the frames that `end` did not put on the fill ring."""
-    return [n * one.umem.frame_size for n in range(one.umem.frames // 2, one.umem.frames)]
+    return [n * side.umem.frame_size for n in range(side.umem.frames // 2, side.umem.frames)]
 
 
 def test_many_bursts_arrive_in_order_and_the_rings_wrap(ends: tuple[End, End]) -> None:
@@ -66,8 +66,8 @@ def test_many_bursts_arrive_in_order_and_the_rings_wrap(ends: tuple[End, End]) -
         assert receive(far.socket, far.umem, burst) == frames
         sent += burst
     assert sent > 20 * far.socket.rx.size
-    for one in ends:
-        counted = one.socket.statistics()
+    for side in ends:
+        counted = side.socket.statistics()
         assert (counted.rx_dropped, counted.rx_ring_full) == (0, 0)
         assert (counted.rx_invalid_descs, counted.tx_invalid_descs) == (0, 0)
 
@@ -186,13 +186,13 @@ def test_socket_without_frames_counts_what_it_drops(pair: Pair) -> None:
         assert number_of(receive(far.socket, far.umem, 1)[0]) == 9999
 
 
-def receive_without_refill(one: End, count: int) -> list[bytes]:
+def receive_without_refill(side: End, count: int) -> list[bytes]:
     frames: list[bytes] = []
     while len(frames) < count:
-        assert one.socket.wait(WAIT_TIMEOUT_S)
-        found = one.socket.rx.peek(one.socket.rx.size)
-        frames += [bytes(one.umem.frame(*place)) for place in found]
-        one.socket.rx.release(len(found))
+        assert side.socket.wait(WAIT_TIMEOUT_S)
+        found = side.socket.rx.peek(side.socket.rx.size)
+        frames += [bytes(side.umem.frame(*place)) for place in found]
+        side.socket.rx.release(len(found))
     return frames
 
 
@@ -245,7 +245,7 @@ def test_without_a_socket_or_after_removal_frames_reach_the_stack(pair: Pair) ->
 def passed(namespace: Namespace) -> int:
     """Returns the number of frames of unknown protocols that reached the FAR device's stack."""
     lines = namespace.run(lambda: Path("/proc/thread-self/net/dev").read_text()).splitlines()
-    [line] = [one for one in lines if one.strip().startswith(FAR)]
+    [line] = [line for line in lines if line.strip().startswith(FAR)]
     return int(line.split(":")[1].split()[3])
 
 

@@ -29,11 +29,14 @@ async def readable_bursts(opened):
 
 
 STREAMS = {
-    "XskSocket": (lambda: xg.XskSocket.open(FAR, 0, udp=7), lambda one: one.packets()),
-    "XskSockets": (lambda: xg.XskSockets.open(FAR, udp=7), lambda one: one.packets()),
+    "XskSocket": (lambda: xg.XskSocket.open(FAR, 0, udp=7), lambda sock: sock.packets()),
+    "XskSockets": (lambda: xg.XskSockets.open(FAR, udp=7), lambda sock: sock.packets()),
     "readable": (lambda: xg.XskSockets.open(FAR, udp=7), readable_bursts),
-    "datagrams": (lambda: xg.UdpSocket.open(FAR, 7, address=ADDRESS), lambda one: one.datagrams()),
-    "bursts": (lambda: xg.UdpSocket.open(FAR, 7, address=ADDRESS), lambda one: one.bursts()),
+    "datagrams": (
+        lambda: xg.UdpSocket.open(FAR, 7, address=ADDRESS),
+        lambda sock: sock.datagrams(),
+    ),
+    "bursts": (lambda: xg.UdpSocket.open(FAR, 7, address=ADDRESS), lambda sock: sock.bursts()),
 }
 
 
@@ -120,15 +123,15 @@ def test_closing_ends_the_waiting_tasks_and_breaks_no_other_socket(scene, run, b
         pairs = [
             socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) for _ in range(12)
         ]
-        reads = [asyncio.create_task(loop.sock_recv(one, 9)) for pair in pairs for one in pair]
+        reads = [asyncio.create_task(loop.sock_recv(sock, 9)) for pair in pairs for sock in pair]
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             ends = await asyncio.gather(*tasks, return_exceptions=True)
-            for one in (one for pair in pairs for one in pair):
-                one.send(b"x")
+            for sock in (sock for pair in pairs for sock in pair):
+                sock.send(b"x")
             assert await asyncio.gather(*reads) == [b"x"] * len(reads)
-        assert [type(one) for one in ends] == [ValueError] * 2
-        for one in (one for pair in pairs for one in pair):
-            one.close()
+        assert [type(end) for end in ends] == [ValueError] * 2
+        for sock in (sock for pair in pairs for sock in pair):
+            sock.close()
 
     run(main())
     assert "closed" in repr(scene.opened)

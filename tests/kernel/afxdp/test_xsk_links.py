@@ -62,7 +62,7 @@ def test_jumbo_frames_are_sent_and_received_whole(pair: Pair, mode: str) -> None
         for _ in range(20):  # Each frame of both sockets is used several times.
             frames = frames_of(60, 9014, 3840, 3841, 4096, 4097, 8192)
             near.send(frames)
-            assert [bytes(one) for one in islice(far.packets(WAIT_TIMEOUT_S), 7)] == frames
+            assert [bytes(packet) for packet in islice(far.packets(WAIT_TIMEOUT_S), 7)] == frames
         with pytest.raises(ValueError, match="9100 bytes"):
             near.send(bytes(9100))
 
@@ -83,7 +83,9 @@ def test_bursts_of_jumbo_frames_are_received_and_sent_back(pair: Pair) -> None:
             found += [bytes(far.memory[at : at + length]) for at, length in pairs]
             assert far.send_from(burst) == count > 0
         assert found == frames
-        assert [bytes(one) for one in islice(near.packets(WAIT_TIMEOUT_S), len(frames))] == frames
+        assert [
+            bytes(packet) for packet in islice(near.packets(WAIT_TIMEOUT_S), len(frames))
+        ] == frames
 
 
 def test_socket_on_lo_receives_one_port(netns: Callable[[str], Namespace]) -> None:

@@ -30,7 +30,9 @@ class Endpoint(asyncio.DatagramProtocol):
 
     def receive(self):
         wait_for(self.turn, "a datagram", poll_s=0)
-        self.received.sort(key=lambda one: one[0] == b"marker")  # Flows may overtake each other.
+        self.received.sort(
+            key=lambda datagram: datagram[0] == b"marker"
+        )  # Flows may overtake each other.
         payload, self._sender = self.received.pop(0)
         return payload, self._sender[0].removeprefix("::ffff:"), self._sender[1]
 

@@ -73,8 +73,8 @@ def feed(space: Namespace, command: str, lines: str) -> None:
 
 def bind(stack: ExitStack, space: Namespace, ports: list[int]) -> None:
     for port in ports:
-        one = stack.enter_context(space.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM))
-        one.bind(("127.0.0.1", port))
+        sock = stack.enter_context(space.run(socket.socket, socket.AF_INET, socket.SOCK_DGRAM))
+        sock.bind(("127.0.0.1", port))
 
 
 @pytest.mark.slow
@@ -113,7 +113,7 @@ def test_unchanged_ruleset_is_not_read_again(space: Namespace, longest: Counter[
     assert longest.pop(GETCHAIN) == CHAINS
     assert not space.run(has_dnat_rules)
     assert not longest
-    assert "xg-chains" not in [one.name for one in threading.enumerate()]
+    assert "xg-chains" not in [thread.name for thread in threading.enumerate()]
 
 
 def test_first_call_finds_a_dnat_chain_behind_many_others(space: Namespace) -> None:

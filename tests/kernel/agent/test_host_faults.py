@@ -35,4 +35,4 @@ def test_driver_without_xdp_xmit_is_reported_only_with_several_interfaces(
         interfaces=["silent0", "other0"] if is_one_of_several else [],
     )
     found = namespace.run(lambda: list(offloads(Setup(Uplink("silent0"), mode, config, 4, ()))))
-    assert ["leave on silent0 are lost" in one.text for one in found] == [True] * is_named
+    assert ["leave on silent0 are lost" in fault.text for fault in found] == [True] * is_named

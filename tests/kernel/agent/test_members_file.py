@@ -27,7 +27,7 @@ def test_hosts_added_to_the_members_file_join_and_stay_without_it(hosts: nodes.P
     wait_for(lambda: one.ready.exists() and two.ready.exists(), "both")
     (one.folder / "members").unlink()
     assert agents[0].stderr is not None  # It is a pipe.
-    line = next(one for one in agents[0].stderr if "member list" in one)
+    line = next(line for line in agents[0].stderr if "member list" in line)
     assert "[gossip] members_file" in line
     assert "No such file or directory" in line
     (member,) = status(one)["members"]
@@ -36,8 +36,8 @@ def test_hosts_added_to_the_members_file_join_and_stay_without_it(hosts: nodes.P
 
 def test_wrong_line_is_reported_on_all_hosts_until_it_is_gone(hosts: nodes.Pair) -> None:
     def reported() -> list[str]:
-        problems = (one for host in hosts for one in status(host)["pop_problems"])
-        return [one["text"] for one in problems if one["code"] == "members_invalid"]
+        problems = (problem for host in hosts for problem in status(host)["pop_problems"])
+        return [problem["text"] for problem in problems if problem["code"] == "members_invalid"]
 
     one, two = hosts
     path = one.folder / "members"

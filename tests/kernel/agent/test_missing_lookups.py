@@ -80,7 +80,11 @@ def status(host: AgentHost) -> dict[str, Any]:
 
 
 def observed(host: AgentHost) -> list[str]:
-    return [one["service"] for one in status(host)["services"] if one["forward"] == "observe"]
+    return [
+        service["service"]
+        for service in status(host)["services"]
+        if service["forward"] == "observe"
+    ]
 
 
 @pytest.mark.parametrize("has_lookup", [True, False])
@@ -97,7 +101,7 @@ def test_older_nat_connection_survives_and_only_its_service_is_observed(
         client.sendall(b"?")
         assert server.recv(1) == b"?"
         assert observed(host) == ([] if has_lookup else [f"tcp {VIP}:80"])
-    codes = {one["code"] for one in status(host)["problems"]}
+    codes = {problem["code"] for problem in status(host)["problems"]}
     assert ("conntrack_unavailable" in codes) != has_lookup
     assert bool(lines(host, "conntrack", "warning", through=through)) != has_lookup
 
@@ -124,7 +128,7 @@ def test_service_is_observed_only_until_its_last_nat_connection_is_gone(setup: S
         assert observed(host)
     host.namespace.run(flush_conntrack)
     wait_for(lambda: not observed(host), "the end of the observation")
-    assert "conntrack_unavailable" not in {one["code"] for one in status(host)["problems"]}
+    assert "conntrack_unavailable" not in {problem["code"] for problem in status(host)["problems"]}
 
 
 def test_agent_restarts_for_a_late_module_at_once_and_stays_ready(setup: Setup) -> None:
@@ -151,7 +155,7 @@ def test_every_thread_drops_sys_admin_on_request(lone_agent: AgentHost, drops: b
         for path in Path(f"/proc/{agent.pid}/task").glob("*/status")
     ]
     assert len(threads) > 1
-    assert {int(one["CapPrm"], 16) >> CAP_SYS_ADMIN & 1 for one in threads} == {not drops}
-    assert all(one["NoNewPrivs"] == "1" for one in threads) or not drops
+    assert {int(thread["CapPrm"], 16) >> CAP_SYS_ADMIN & 1 for thread in threads} == {not drops}
+    assert all(thread["NoNewPrivs"] == "1" for thread in threads) or not drops
     lone_agent.stop(agent)
     assert lone_agent.attached() == []

@@ -58,7 +58,7 @@ def test_order_and_choice_of_services_do_not_prevent_map_adoption(lone_agent: Ag
     process = lone_agent.start_synced()
     with pinned_map(lone_agent.pins, "services") as found:
         by_slot = unpack_services(read_services(memoryview(found.memory())))
-    assert {slot: one.port for slot, one in by_slot.items()} == {0: 80, 2: 443, 3: 82}
+    assert {slot: service.port for slot, service in by_slot.items()} == {0: 80, 2: 443, 3: 82}
     assert any("maps adopted" in line for line in end(process))
 
 
@@ -76,7 +76,7 @@ def test_agent_starts_without_services_and_reload_adds_and_removes_them(
     done = send_request(control, "reload")
     assert (done["removed"], done["waits"]) == (["udp 198.51.100.1:443"], [])
     status = send_request(control, "status")
-    assert [one["service"] for one in status["services"]] == ["tcp 198.51.100.1:80"]
+    assert [service["service"] for service in status["services"]] == ["tcp 198.51.100.1:80"]
     assert not status["config_stale"]
     end(process)
     assert lone_agent.attached() == []
@@ -87,8 +87,8 @@ def test_config_check_and_reload_name_the_withdrawn_vips(lone_agent: AgentHost) 
         configure(lone_agent, *services)
         commands = ("config", "check"), ("reload", "--config")
         done = [run_command(*words, str(lone_agent.config)) for words in commands]
-        assert [one.returncode for one in done] == [0, 0]
-        return "".join(one.stdout for one in done).replace(str(lone_agent.folder), "")
+        assert [result.returncode for result in done] == [0, 0]
+        return "".join(result.stdout for result in done).replace(str(lone_agent.folder), "")
 
     other = OLD | {"vip": "2001:db8:100::1"}
     lone_agent.tables["announce"] = {"table": 7946, "check": "none"}
@@ -125,7 +125,7 @@ def test_reload_applies_expect(lone_agent: AgentHost) -> None:
     for expect, is_alone in ((1, False), (2, True)):
         lone_agent.configure({"gossip": {"expect": expect}})
         assert send_request(control, "reload")["waits"] == []
-        codes = [one["code"] for one in send_request(control, "status")["problems"]]
+        codes = [problem["code"] for problem in send_request(control, "status")["problems"]]
         assert ("alone" in codes) == is_alone
     end(process)
 

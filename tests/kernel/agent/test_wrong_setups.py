@@ -33,7 +33,7 @@ def pop_problems(host: AgentHost) -> list[dict[str, Any]]:
 
     `no_listener` is omitted, because no proxy runs in these tests.
     """
-    return [one for one in status(host)["pop_problems"] if one["code"] != "no_listener"]
+    return [problem for problem in status(host)["pop_problems"] if problem["code"] != "no_listener"]
 
 
 def codes(host: AgentHost) -> set[str]:

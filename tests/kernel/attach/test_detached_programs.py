@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 def problems(host: AgentHost) -> dict[str, str]:
     """Returns the host's problems from `status`, as a map from code to text."""
     found = send_request(host.folder / "control.sock", "status")["problems"]
-    return {one["code"]: one["text"] for one in found}
+    return {problem["code"]: problem["text"] for problem in found}
 
 
 def detach_program(host: AgentHost) -> None:

@@ -53,11 +53,11 @@ def maps_mib(cpus: int) -> float:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(libbpf, "possible_cpus", lambda: cpus)
         with closing(BpfObject("redirect", max_entries=sizes)) as loaded:
-            shapes = [libbpf.map_shape(one.fd) for one in loaded.maps.values()]
+            shapes = [libbpf.map_shape(bpf_map.fd) for bpf_map in loaded.maps.values()]
             allocated = map_bytes(os.getpid()) - before
-    per_cpu = [one for one in shapes if one.kind in libbpf.PER_CPU_KINDS]
+    per_cpu = [shape for shape in shapes if shape.kind in libbpf.PER_CPU_KINDS]
     return (
-        allocated + more_cpus * sum(one.value_size * one.max_entries for one in per_cpu)
+        allocated + more_cpus * sum(shape.value_size * shape.max_entries for shape in per_cpu)
     ) / 2**20
 
 
@@ -71,7 +71,7 @@ def test_chart_requests_enough_memory_for_512_cpus() -> None:
 @pytest.mark.parametrize("name", ["redirect", "gossip_wakeup"])
 def test_rings_are_multiples_of_the_largest_page(name: str) -> None:
     with closing(BpfObject(name, max_entries={"sessions4": 2, "sessions6": 2})) as loaded:
-        shapes = [libbpf.map_shape(one.fd) for one in loaded.maps.values()]
+        shapes = [libbpf.map_shape(bpf_map.fd) for bpf_map in loaded.maps.values()]
     sizes = [shape.max_entries for shape in shapes if shape[0] == RINGBUF]
     assert sizes
     assert not [size for size in sizes if size % LARGEST_PAGE]

@@ -190,7 +190,7 @@ def test_each_python_api_is_compared_with_plain_c(task: str) -> None:
 
 @pytest.mark.parametrize("name", only(("dnslib",), [load.name for load in udp_echo.LOADS]))
 def test_each_published_udp_server_is_measured_on_its_stated_path(name):
-    (load,) = (one for one in udp_echo.LOADS if one.name == name)
+    (load,) = (load for load in udp_echo.LOADS if load.name == name)
     scheduling = os.sched_getscheduler(0), os.sched_getaffinity(0)
     rows = udp_echo.run(1, 0.1, [load])
     assert (os.sched_getscheduler(0), os.sched_getaffinity(0)) == scheduling

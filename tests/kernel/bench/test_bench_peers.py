@@ -86,7 +86,7 @@ def test_setting_is_faster_only_beyond_noise() -> None:
         results = {
             "burst 8": rounds.Measured(looped=mine), sweep.DEFAULTS: rounds.Measured(looped=slow)
         }  # fmt: skip
-        variant = next(one for one in sweep.VARIANTS if one.name == "burst 8")
+        variant = next(variant for variant in sweep.VARIANTS if variant.name == "burst 8")
         assert sweep.row(variant, results, rounds.QUICK)["faster_than_defaults"] is faster
 
 

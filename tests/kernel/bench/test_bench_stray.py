@@ -51,7 +51,7 @@ def test_packets_of_a_busy_host_are_compared_with_a_stray(rows: list[dict[str, A
 
 
 def test_syn_through_the_stack_is_compared_without_hand_off(rows: list[dict[str, Any]]) -> None:
-    (row,) = (one for one in rows if one["what"] == "SYN, program and stack")
+    (row,) = (row for row in rows if row["what"] == "SYN, program and stack")
     assert row["peer"] == "without hand_off"
     assert len(row["samples"]) == len(row["theirs_samples"]) == xdp.QUICK.syn_rounds
 

@@ -69,7 +69,7 @@ def settings_of(server: Namespace) -> list[Any]:
         # The kernel updates these two in the background, and keeps a port's qdisc when it is down.
         del link["operstate"], link["qdisc"]
         link["flags"] = {"UP", "PROMISC"} & set(link["flags"])
-        link["addr_info"] = {(one["local"], one["scope"]) for one in link["addr_info"]}
+        link["addr_info"] = {(address["local"], address["scope"]) for address in link["addr_info"]}
         found += [link, *(server.exec(f"ethtool {what} {name}") for what in ("-l", "-k"))]
         found.append(server.exec(f"sysctl -a -r [.]{name}[.]"))
     return found
@@ -110,8 +110,8 @@ def refusal(server: Namespace, *names: str) -> str:
 )
 def test_port_in_use_is_refused(server: Namespace, commands: str, reason: str) -> None:
     assert server.run(refusals.check, A, "spare") == (A, B)
-    for one in commands.replace("PORT", B).split(";"):
-        server.exec(one)
+    for line in commands.replace("PORT", B).split(";"):
+        server.exec(line)
     assert refusal(server, A, B).startswith(f"{B} {reason}")
     assert refusal(server, B, A).startswith(f"{B} {reason}")
 
@@ -268,7 +268,7 @@ def test_ports_are_restored_after_a_signal_under_load(server: Namespace, how: in
             capture_output=True, check=False,
         )  # fmt: skip
         links = json.loads(shown.stdout or "[]")
-        return any(one["stats64"]["rx"]["packets"] > 1000 for one in links)
+        return any(link["stats64"]["rx"]["packets"] > 1000 for link in links)
 
     wait_for(is_loaded, "the load", poll_s=0.1)
     # testpmd does this, but it may not be installed.

@@ -65,17 +65,17 @@ def open_capture(ethertype: int) -> socket.socket:
 def test_both_methods_send_the_same_frames(
     world: World, traffic: BpfObject, monkeypatch: pytest.MonkeyPatch, family: int
 ) -> None:
-    one = prepared(world, traffic, min(os.sched_getaffinity(0)), family)
+    load = prepared(world, traffic, min(os.sched_getaffinity(0)), family)
     program, empty = traffic.program_fd("bench_send"), bytes(len(make_frame(family)[0]))
     runs = [libbpf.run_program(program, empty) for _ in range(COMPARED)]
     assert {run.action for run in runs} == {"redirect"}
-    assert one.sent == COMPARED
+    assert load.sent == COMPARED
     monkeypatch.setattr(sender, "send_method", lambda: XSK)
-    one = prepared(world, traffic, min(os.sched_getaffinity(0)), family)
+    load = prepared(world, traffic, min(os.sched_getaffinity(0)), family)
     with world.call(HOST, open_capture, ETHERTYPES[family]) as capture:
-        one.start(interval_ns=10_000)  # This is slow enough for the capture socket's buffer.
+        load.start(interval_ns=10_000)  # This is slow enough for the capture socket's buffer.
         received = [capture.recv(2048) for _ in runs]
-        one.stop()
+        load.stop()
     assert received == [run.frame for run in runs]
     assert len({frame[SOURCES[family]] for frame in received}) > COMPARED // 2, (
         "each of another session"
@@ -94,12 +94,12 @@ def test_frame_comes_to_the_queue_of_its_senders_cpu(
     world.call(HOST, attached.__enter__)
     expected = [0] * QUEUES
     for cpu in sorted(os.sched_getaffinity(0))[:QUEUES]:
-        one = prepared(world, traffic, cpu)
-        one.start()
-        one.wait(COMPARED, WAIT_TIMEOUT_S)
-        one.stop()
-        assert one.sent >= COMPARED
-        expected[cpu % QUEUES] += one.sent
+        load = prepared(world, traffic, cpu)
+        load.start()
+        load.wait(COMPARED, WAIT_TIMEOUT_S)
+        load.stop()
+        assert load.sent >= COMPARED
+        expected[cpu % QUEUES] += load.sent
     lines = world.exec(HOST, f"ethtool -S {HOST_DEVICE}").split()
     counted = [int(lines[lines.index(f"rx_queue_{queue}_xdp_packets:") + 1]) for queue in (0, 1)]
     attached.__exit__(None, None, None)
@@ -121,23 +121,23 @@ def test_live_frames_are_sent_until_a_signal_ends_the_system_call(
 
     monkeypatch.setattr(sender, "send_method", lambda: LIVE)
     monkeypatch.setattr(programs, "run_live", run_live)
-    one = prepared(world, traffic, min(os.sched_getaffinity(0)))
-    one.start()
+    load = prepared(world, traffic, min(os.sched_getaffinity(0)))
+    load.start()
     assert called.wait(WAIT_TIMEOUT_S)
-    one.stop()
+    load.stop()
     assert calls == [(traffic.program_fd("bench_send"), sender.CHUNK)]
-    assert one.cpu_s == 0, "its thread is gone"
+    assert load.cpu_s == 0, "its thread is gone"
 
 
 def test_send_error_is_raised_when_the_sender_is_stopped(
     world: World, traffic: BpfObject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sender, "send_method", lambda: XSK)
-    one = prepared(world, traffic, min(os.sched_getaffinity(0)))
+    load = prepared(world, traffic, min(os.sched_getaffinity(0)))
     world.ip(SENDER, f"link del {SENDER_DEVICE}")
-    one.start()
+    load.start()
     with pytest.raises(OSError, match="sending by AF_XDP: No such device"):
-        one.stop()
+        load.stop()
 
 
 def test_only_eperm_selects_the_af_xdp_fallback(monkeypatch: pytest.MonkeyPatch) -> None:

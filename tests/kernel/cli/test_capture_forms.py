@@ -103,9 +103,13 @@ def test_each_capture_format_is_read_as_tshark_reads_it(
     source, path = write_capture(tmp_path / "source.pcap", FRAMES), tmp_path / "capture"
     FORMS[form](source, path)
     found = read(path)
-    assert [seen(one) for one in found] == by_tshark(source if form in NOT_BY_TSHARK else path)
+    assert [seen(captured) for captured in found] == by_tshark(
+        source if form in NOT_BY_TSHARK else path
+    )
     assert len(found) == len(FRAMES) * (3 if form == "two interfaces" else 1)
-    assert [one.at[0] for one in found] == [*range(len(FRAMES))] * (len(found) // len(FRAMES))
+    assert [captured.at[0] for captured in found] == [*range(len(FRAMES))] * (
+        len(found) // len(FRAMES)
+    )
     each = commands.done("replay", path, "--state", write_state(tmp_path), "--each").splitlines()
     expected = ["stray_forwarded", "miss_flooded", "miss_flooded"] * (len(found) // len(FRAMES))
     assert [line.split()[1] for line in each[: len(found)]] == expected
@@ -130,7 +134,7 @@ def test_capture_on_the_any_interface_is_read(
     wait_for(lambda: path.read_bytes().count(PAYLOAD) == 2, "both packets in the file")
     tcpdump.send_signal(signal.SIGINT)
     tcpdump.communicate()
-    found = [seen(one) for one in read(path)]
+    found = [seen(captured) for captured in read(path)]
     assert found == by_tshark(path)
     assert {row[3] for row in found} == set(ports)
 
@@ -157,8 +161,8 @@ def test_unsegmented_gso_frame_is_replayed_as_its_first_segment(
     family: int, tmp_path: Path, commands: Commands
 ) -> None:
     length = 16 if family == 4 else 18
-    one = {4: STRAY, 6: MISS6}[family]
-    frame = one[:length] + b"\0\0" + one[length + 2 :] + bytes(60_000)
+    packet = {4: STRAY, 6: MISS6}[family]
+    frame = packet[:length] + b"\0\0" + packet[length + 2 :] + bytes(60_000)
     path, out = write_capture(tmp_path / "in.pcap", [frame]), tmp_path / "out.pcap"
     each = commands.done("replay", path, out, "--state", write_state(tmp_path), "--each")
     assert each.split()[1] == {4: "stray_forwarded", 6: "miss_flooded"}[family]

@@ -34,7 +34,9 @@ def answer(host: AgentHost, *words: str) -> tuple[int, Any]:
 
 def problems(host: AgentHost) -> set[tuple[int, str]]:
     """Returns the (host id, code) of all problems in the POP, as this host reports them."""
-    return {(one["host"], one["code"]) for one in answer(host, "status")[1]["pop_problems"]}
+    return {
+        (problem["host"], problem["code"]) for problem in answer(host, "status")[1]["pop_problems"]
+    }
 
 
 def test_each_command_answers_in_json(hosts: nodes.Pair) -> None:
@@ -181,8 +183,8 @@ def test_support_packs_everything_but_secrets(hosts: nodes.Pair, tmp_path: Path)
     assert (done.returncode, archive.stat().st_mode & 0o777) == (0, 0o600), done.stderr
     with tarfile.open(archive) as packed:
         texts = {
-            Path(one.name).name: (packed.extractfile(one) or io.BytesIO()).read().decode()
-            for one in packed
+            Path(member.name).name: (packed.extractfile(member) or io.BytesIO()).read().decode()
+            for member in packed
         }
     secret = (host.folder / "gossip.key").read_text().split()[1]
     assert not any(secret in text or host.address in text for text in texts.values())

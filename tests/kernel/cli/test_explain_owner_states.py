@@ -77,16 +77,18 @@ class Client:
         ]
         real = host.run(frame)
         host.clock.advance(FRAME_INTERVAL_S)
-        assert [(one.ending, one.action) for one in explained] == [(real.ending, real.action)] * 2
+        assert [(explanation.ending, explanation.action) for explanation in explained] == [
+            (real.ending, real.action)
+        ] * 2
         self.steps = [step.name for step in explained[0].steps]
         return real.ending
 
     def recorded_resets(self) -> list[tuple[int, int]]:
         records = unpack_records(bytes(self.host.plane.maps.anomalies.read(100)))
         return [
-            (one.reset_cause, one.host)
-            for one in records
-            if one.kind == EventKind.RESET and one.client_port == self._port
+            (record.reset_cause, record.host)
+            for record in records
+            if record.kind == EventKind.RESET and record.client_port == self._port
         ]
 
 

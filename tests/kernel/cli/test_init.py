@@ -90,7 +90,7 @@ def test_agent_runs_on_two_unnumbered_uplinks_with_the_file_of_init(
         status, output = init(lone_agent)
     assert (status, "up1 has an MTU of 1500" in output) == (0, True), output
     written = tomllib.loads((folder / "pop.toml").read_text())
-    assert [one["vip"] for one in written["service"]] == ["198.51.100.1"]
+    assert [service["vip"] for service in written["service"]] == ["198.51.100.1"]
 
     lone_agent.tables |= {
         "host": {"id_file": str(folder / "host-id")},
@@ -122,7 +122,7 @@ def test_guessed_port_is_protected_and_withdraws_no_vip(
                 assert exporter.stdout.readline()
                 status, output = init(lone_agent)
             assert (status, shown in output, shown in path.read_text()) == (0, True, True), output
-            assert {one.port for one in Config.load(path).services} == {80, 8443, 9113}
+            assert {service.port for service in Config.load(path).services} == {80, 8443, 9113}
 
             written = tomllib.loads(path.read_text())
             lone_agent.tables["service"] = written["service"]

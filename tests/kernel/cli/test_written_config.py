@@ -35,7 +35,9 @@ def test_xdp_program_prefers_a_single_vip_to_its_prefix(of_prefix: str, of_vip: 
     frames[1]["IP"].dst = str(VIPS[4] + 1)
     with own_namespaces() as make, host_under_test(make_pair(make, connect)[0]) as host:
         before = host.plane.settings.services
-        slots = {one: before.get(one, len(before) + at) for at, one in enumerate(services)}
+        slots = {
+            service: before.get(service, len(before) + at) for at, service in enumerate(services)
+        }
         host.plane.change_services(slots)
         host.set_flood()
         host.set_agent(True)

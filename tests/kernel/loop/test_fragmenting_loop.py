@@ -75,8 +75,8 @@ def test_without_a_loop_udp_is_split_others_get_an_icmp_error_and_explain_agrees
                 (verdict,) = host.run_all([row.frame])
                 assert verdict.ending == explanation.ending == "too_big_answered", row.description
                 assert verdict.frame == explanation.output == row.icmp_error, row.description
-    whole = [one for one in fragmented_rows() if "first fragment" not in one.description]
-    assert split == [one.description for one in whole if one.description.startswith("UDP")]
+    whole = [row for row in fragmented_rows() if "first fragment" not in row.description]
+    assert split == [row.description for row in whole if row.description.startswith("UDP")]
 
 
 @pytest.mark.parametrize("mode", ["auto", "skb"])
@@ -144,7 +144,7 @@ def test_flood_and_each_copy_of_it_is_fragmented(link: Link) -> None:
         routes = [FLOOD, *(ROUTES[host] for host in sorted(hosts))]
         for route in routes:
             inner = [receive_later(link)[INNER + 4 * bool(route.vlan) :] for _ in range(2)]
-            ((whole, *_),) = defragment([IP(one) for one in inner])
+            ((whole, *_),) = defragment([IP(packet) for packet in inner])
             assert bytes(whole.payload) == frame[34:]
         sent = link.host.plane.reports.statistics().since(before)
         assert (sent["flood_copies"], sent["fragments_sent"]) == (3, 8)
@@ -160,7 +160,7 @@ def test_flood_copy_is_fragmented_if_only_its_own_path_is_too_small(link: Link) 
         assert verdict_counts(send(link, frame)) == {"miss_flooded": 1}
         assert receive_later(link) == encapsulated(frame, FLOOD, 0x80)
         inner = [receive_later(link)[INNER:] for _ in range(2)]
-        ((whole, *_),) = defragment([IP(one) for one in inner])
+        ((whole, *_),) = defragment([IP(packet) for packet in inner])
         assert bytes(whole.payload) == frame[34:]
         sent = link.host.plane.reports.statistics().since(before)
         assert (sent["flood_copies"], sent["fragments_sent"]) == (1, 2)
@@ -181,7 +181,7 @@ def test_in_each_tunnel_format_the_fragments_are_those_of_the_model(flavour: Fla
             assert [receive_later(link) for _ in range(2)] == modelled.sent
         later = client_fragments(4000, 1600, State.OTHER)
         modelled = replace(world, sent=[], fragments={})
-        assert [run(modelled, one)[0] for one in later[:2]] == ["fragmented"] * 2
+        assert [run(modelled, frame)[0] for frame in later[:2]] == ["fragmented"] * 2
         assert verdict_counts(send(link, *later[:2])) == {"fragmented": 2}
         assert [receive_later(link) for _ in range(4)] == modelled.sent
 
@@ -194,5 +194,5 @@ def test_later_fragment_of_any_size_is_delivered(pair: Pair) -> None:
             host.forget_fragments()
             last = ip(4, id=77, frag=179, proto=17) / Raw(bytes(size))
             found = host.run_all([bytes(tunnelled(IP(first))), bytes(tunnelled(last))])
-            assert [one.ending for one in found] == ["delivered_udp", "delivered_fragment"]
+            assert [verdict.ending for verdict in found] == ["delivered_udp", "delivered_fragment"]
             assert found[1].frame[14:] == bytes(last)

@@ -113,7 +113,7 @@ def test_kernel_holds_the_whole_rx_ring_beside_the_loops_frames(
     nic.ring = ring
     with host_with(queues) as (host, far):
         host.namespace.run(host.plane.attach_packets)
-        held = [filled(one.socket.addresses.fill) for one in queues_of(host.plane)]
+        held = [filled(queue.socket.addresses.fill) for queue in queues_of(host.plane)]
         assert held == [ring + frames_per_queue(queues) // 2] * queues
         assert loop_sends(host, far)
 

@@ -146,7 +146,7 @@ def test_overloaded_forwarder_counts_every_frame(
         if send_method() == XSK:
             # Compiles the sender now, because otherwise both sender threads would compile it.
             programs.xsk_sender()
-        senders = [make_sender(world, cpu, one) for cpu, one in zip(cpus, traffic, strict=True)]
+        senders = [make_sender(world, cpu, load) for cpu, load in zip(cpus, traffic, strict=True)]
         sink = traffic[0]
         want = EXPECTED.pack(SENDER_MAC, ETH_LEN + overhead("gue", 4), VIP.packed)
         sink.maps["expected"].update(bytes(4), want)

@@ -226,7 +226,7 @@ def listener(host: Namespace, vip: Address) -> socket.socket:
 def follow(host: Namespace, announcer: Announcer) -> list[str]:
     """Applies the policy to the announcer's checks, as an agent does, and returns the routes."""
     results = announcer.results.items()
-    services = tuple(ServiceFacts(None, one.vip, True, check) for one, check in results)
+    services = tuple(ServiceFacts(None, service.vip, True, check) for service, check in results)
     facts = Facts(1, services, "withdraw", is_synced=True)
     announcer.set_routes(decide(facts, [], Decision(announcer.routes)).routes)
     return shown(host)

@@ -41,7 +41,7 @@ def test_running_agent_reports_that_its_interface_became_a_port(lone_agent: Agen
     lone_agent.namespace.ip("link add br0 type bridge")
     lone_agent.namespace.ip(f"link set {DEVICE} master br0")
     assert agent.stderr is not None  # It is a pipe.
-    line = next(one for one in agent.stderr if "interface_wrong" in one)
+    line = next(line for line in agent.stderr if "interface_wrong" in line)
     assert BRIDGED in line
     assert USE_BRIDGE in line
 
@@ -70,7 +70,7 @@ def test_running_agent_reports_that_its_interface_was_renamed(lone_agent: AgentH
     rename(lone_agent)
     assert agent.stderr is not None  # It is a pipe.
     # The line comes promptly, without waiting for the agent's next periodic check.
-    line = next(one for one in agent.stderr if "was renamed" in one)
+    line = next(line for line in agent.stderr if "was renamed" in line)
     assert f"{DEVICE} was renamed to {RENAMED}" in line
     assert USE_RENAMED in line
     assert lone_agent.counters(agent)["interface"] == "up"

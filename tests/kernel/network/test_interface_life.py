@@ -108,7 +108,7 @@ def test_hosts_find_each_other_again_after_the_interface_is_recreated(
         host.connect(other.namespace)
         other.namespace.ip(f"addr add {other.address}/24 dev {DEVICE}")
         wait_for(lambda: states() == ["alive", "alive"], "both to find each other again")
-        for one, process in zip((host, other), agents, strict=True):
-            assert one.attached() == EVERYTHING
-            one.stop(process)
-            assert one.attached() == []
+        for member, process in zip((host, other), agents, strict=True):
+            assert member.attached() == EVERYTHING
+            member.stop(process)
+            assert member.attached() == []

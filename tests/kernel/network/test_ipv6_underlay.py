@@ -30,7 +30,7 @@ def status(host: AgentHost) -> dict[str, Any]:
 
 
 def has_met(host: AgentHost) -> bool:
-    return any(one["state"] == "alive" for one in status(host).get("members", ()))
+    return any(member["state"] == "alive" for member in status(host).get("members", ()))
 
 
 @pytest.mark.parametrize("group", ["ff02::7:1", full("ff05::7:1")])
@@ -46,12 +46,14 @@ def test_hosts_start_without_a_link_and_meet_once_it_is_there(hosts: Pair, group
     assert "[fd00::1]:6080 is free" in examined.stdout
     agents = [host.start() for host in hosts]
     for host in hosts:
-        wait_for(lambda one=host: status(one).get("waits_for") == "its interface", "the agent")
+        wait_for(
+            lambda target=host: status(target).get("waits_for") == "its interface", "the agent"
+        )
         assert not host.ready.exists()
     for host in hosts:
         host.namespace.ip(f"link set {DEVICE} up")
     for host in hosts:
-        wait_for(lambda one=host: has_met(one) and one.ready.exists(), "the other host")
+        wait_for(lambda target=host: has_met(target) and target.ready.exists(), "the other host")
     for host, agent in zip(hosts, agents, strict=True):
         host.stop(agent)
 

@@ -157,7 +157,7 @@ def test_headers_follow_routes_neighbours_mtu_and_peer_removal(ways: RoutingHarn
 def test_host_behind_a_gateway_gets_flood_copies_only_with_a_mark(
     netns: Callable[[str], Namespace], name: str, copies: set[int]
 ) -> None:
-    flavour = next(one for one in FLAVOURS if one.name == name)
+    flavour = next(flavour for flavour in FLAVOURS if flavour.name == name)
     ways = RoutingHarness(netns, flavour)
     with host_under_test(ways.inside, flavoured_world(flavour)) as host:
         ways.begin(host)

@@ -55,7 +55,7 @@ def test_async_node_starts_serves_calls_and_stops(hosts: Pair) -> None:
             started.claim(str(QUIC4))
             assert await started.owner(QUIC4) == 1
             found = await started.find("203.0.113.9:51000")
-            assert [(session, one.owner) for session, one in found] == [(QUIC4, 1)]
+            assert [(session, record.owner) for session, record in found] == [(QUIC4, 1)]
             async for event in started.events():
                 seen.append(event)
                 if isinstance(event, MemberChanged):
@@ -99,7 +99,9 @@ def test_wait_synced_times_out_and_can_be_awaited_again(
     host: AgentHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     may_join, run_once = threading.Event(), thread.Agent.run_once
-    monkeypatch.setattr(thread.Agent, "run_once", lambda one: may_join.wait(0.01) and run_once(one))
+    monkeypatch.setattr(
+        thread.Agent, "run_once", lambda function: may_join.wait(0.01) and run_once(function)
+    )
 
     async def work(node: Node) -> None:
         async with node as started:

@@ -50,7 +50,7 @@ def test_members_events_status_and_a_drain(node, hosts):
     events = node.events()
     with nodes.running(hosts[1]) as peer:
         assert select.select([events], [], [], WAIT_TIMEOUT_S)[0]
-        joined = next(one for one in events if isinstance(one, xg.MemberChanged))
+        joined = next(event for event in events if isinstance(event, xg.MemberChanged))
         assert (joined.host, joined.address) == (2, ip_address(hosts[1].address))
         nodes.wait_for_state(node, 2, xg.MemberState.ALIVE)
         status = node.status()
@@ -58,7 +58,7 @@ def test_members_events_status_and_a_drain(node, hosts):
             (xg.Status, status),
             (MemberStatus, status["members"][0]),
             (ProblemStatus, status["problems"][0]),
-            *((ServiceStatus, one) for one in status["services"]),
+            *((ServiceStatus, service) for service in status["services"]),
         ]:
             assert kind.__required_keys__ <= value.keys() <= kind.__annotations__.keys()
         for persist in False, True:
@@ -68,7 +68,7 @@ def test_members_events_status_and_a_drain(node, hosts):
             assert (hosts[0].folder / "control.draining").exists() == persist
             nodes.wait_for_state(peer, 1, xg.MemberState.DRAINING)
             node.undrain()
-    assert any(getattr(one, "state", None) is xg.MemberState.LEFT for one in events)
+    assert any(getattr(event, "state", None) is xg.MemberState.LEFT for event in events)
 
 
 def test_claims_lookups_statistics_and_their_errors(node, hosts):
@@ -78,7 +78,7 @@ def test_claims_lookups_statistics_and_their_errors(node, hosts):
         wait_for(lambda session=session: node.owner(session) == 1, "the claim")
         assert node.find(str(session.client)) == [(session, Found(1, is_closed=False))]
         node.release(session)
-        assert all(one.is_closed for _, one in node.find(session.client, session.client_port))
+        assert all(record.is_closed for _, record in node.find(session.client, session.client_port))
     for call in node.owner, node.claim, node.release:
         with pytest.raises(xg.ConfigError, match="not a service"):
             call(OTHER_SERVICE)
@@ -95,7 +95,7 @@ def test_claims_lookups_statistics_and_their_errors(node, hosts):
         sender.sendto(b"", (hosts[0].address, 9))
     wait_for(lambda: node.stats().since(before).passed_no_service, "the datagram")
     assert before.services[QUIC6.service] == xg.ServiceCounts(0, 0)
-    assert {one.forward for one in before.services} == {"on"}
+    assert {service.forward for service in before.services} == {"on"}
 
 
 @pytest.mark.parametrize("kind", [xg.Node, xg.RemoteNode])

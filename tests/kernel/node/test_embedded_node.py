@@ -83,7 +83,7 @@ def test_worker_claims_and_releases_sessions(hosts: nodes.Pair, inherits_the_nod
         worker.join()
         assert worker.exitcode == 0
         wait_for(lambda: other.owner(MANY[-2]) == 1, "the claims")
-        assert {node.owner(one) for one in (QUIC4, QUIC6, *MANY[:-1])} == {1}
+        assert {node.owner(session) for session in (QUIC4, QUIC6, *MANY[:-1])} == {1}
         ((_, released),) = node.find("203.0.113.10:2000") or [(None, None)]
         assert released is None or released.is_closed
 

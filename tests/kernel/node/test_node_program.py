@@ -119,7 +119,7 @@ def test_calls_from_threads_during_a_stop_return_or_raise_a_clear_error(
 
 def test_forked_child_cannot_use_the_node_but_the_parent_can(host: AgentHost) -> None:
     uses: list[Callable[[Node], object]] = [
-        *(one for one in CALLS if not {"claim", "release"} & set(one.__code__.co_names)),
+        *(call for call in CALLS if not {"claim", "release"} & set(call.__code__.co_names)),
         Node.start, Node.stop, Node.wait_synced, Node.wait, Node.fileno, Node.events,
         lambda node: node.failure, lambda node: node.is_synced, lambda node: node.explain(b""),
         lambda node: next(stream), lambda node: stream.next_event(), lambda node: stream.fileno(),
@@ -205,7 +205,7 @@ ENDS = {
 
 @pytest.mark.parametrize(
     ("text", "status"),
-    [one if name == "an exception" else full(*one) for name, one in ENDS.items()],
+    [end if name == "an exception" else full(*end) for name, end in ENDS.items()],
     ids=ENDS.keys(),
 )
 def test_program_that_forgets_to_stop_leaves_nothing_attached(

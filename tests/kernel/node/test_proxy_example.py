@@ -24,7 +24,7 @@ def test_one_time_clients_make_room_first_and_idle_ones_expire():
         proxy.forget_idle()
         assert list(proxy.upstreams) == [49]
         proxy.forget_idle()
-        assert [one.fileno() for one in sockets] == [-1] * 3
+        assert [sock.fileno() for sock in sockets] == [-1] * 3
         assert (proxy.one_time, proxy.active) == ({}, set())
 
     with socket.socket(type=socket.SOCK_DGRAM) as backend:

@@ -62,9 +62,9 @@ def keyed_node(host):
 def test_wrong_arguments_raise_and_leave_the_node_running(hosts):
     node, peer = map(keyed_node, hosts)
     try:
-        for host, one in zip(hosts, (node, peer), strict=True):
-            host.namespace.run(one.start)
-            one.wait_synced(WAIT_TIMEOUT_S)
+        for host, member in zip(hosts, (node, peer), strict=True):
+            host.namespace.run(member.start)
+            member.wait_synced(WAIT_TIMEOUT_S)
         for method, parameters in ARGUMENTS.items():
             valid = {name: values[0] for name, values in parameters.items()}
             for name, (_, *wrong) in parameters.items():

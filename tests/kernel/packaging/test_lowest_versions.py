@@ -42,8 +42,8 @@ def lowest() -> list[str]:
     """Returns each dependency, also of the extra `kubernetes`, pinned to its lowest version."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     required = [*project["dependencies"], *project["optional-dependencies"]["kubernetes"]]
-    assert all(">=" in one for one in required), required
-    return [one.replace(">=", "==") for one in required]
+    assert all(">=" in requirement for requirement in required), required
+    return [requirement.replace(">=", "==") for requirement in required]
 
 
 @pytest.fixture(scope="module")

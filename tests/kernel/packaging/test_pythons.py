@@ -95,7 +95,7 @@ def test_one_debian_package_runs_with_each_python(sdist: Path, tmp_path: Path) -
     wheel = built.rename(tmp_path / built.name.replace("linux", "manylinux_2_17"))
     deb.install(wheel, 17, "x86_64", tmp_path / "package")
     start = f"import sys; sys.path.insert(0, {str(tmp_path / 'package')!r}); " + START
-    pythons = [one for version in deb.PYTHONS if (one := interpreter(version))]
+    pythons = [path for version in deb.PYTHONS if (path := interpreter(version))]
     assert len(pythons) > 1, "only one Python here"
     for python in pythons:
         subprocess.run([python, "-I", "-c", start, "sim", "--hosts", "3"], cwd="/", check=True)

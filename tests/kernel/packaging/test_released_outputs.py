@@ -55,15 +55,15 @@ def printed(folder: Path, *words: object) -> tuple[int, str]:
 def leaves(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
     """Yields each plain value of a JSON document with its path."""
     if isinstance(value, dict | list):
-        for key, one in value.items() if isinstance(value, dict) else enumerate(value):
-            yield from leaves(one, f"{path}/{key}")
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from leaves(item, f"{path}/{key}")
     else:
         yield path, value
 
 
 def documents(*words: object) -> list[Any]:
     """Returns the JSON that the release and this version print. Both commands must succeed."""
-    results = [printed(one, *words, "--json") for one in folders()]
+    results = [printed(folder, *words, "--json") for folder in folders()]
     assert [status for status, _ in results] == [0, 0]
     return [json.loads(output) for _, output in results]
 
@@ -87,9 +87,9 @@ def test_configuration_is_read_alike(tmp_path: Path, name: str) -> None:
 def test_packet_is_explained_alike(tmp_path: Path, owner: int) -> None:
     (tmp_path / "state.toml").write_text(STATE.replace("OWNER", str(owner)))
     old, new = documents("explain", "--state", tmp_path / "state.toml", ACK)
-    for one in (old, new):  # Sentences for people may be reworded, but their keys stay.
-        one["sentence"] = type(one["sentence"])
-        for step in one["steps"]:
+    for output in (old, new):  # Sentences for people may be reworded, but their keys stay.
+        output["sentence"] = type(output["sentence"])
+        for step in output["steps"]:
             step.update({key: type(step[key]) for key in ("question", "answer", "reason")})
     assert old == new
 

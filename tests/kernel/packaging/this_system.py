@@ -35,8 +35,8 @@ def package(folder: Path, monkeypatch: pytest.MonkeyPatch, version: str = "0.1.0
 
     def link(_wheel: Path, _glibc: int, _machine: str, target: Path) -> None:
         target.mkdir(parents=True)
-        for one in (ROOT / "pyxdp_gossip", *Path(sysconfig.get_path("purelib")).iterdir()):
-            (target / one.name).symlink_to(one)
+        for path in (ROOT / "pyxdp_gossip", *Path(sysconfig.get_path("purelib")).iterdir()):
+            (target / path.name).symlink_to(path)
 
     monkeypatch.setattr(deb, "install", link)
     return deb.build(folder / f"pyxdp_gossip-{version}-cp311-abi3-manylinux_2_17_x86_64.whl")
@@ -59,8 +59,8 @@ def this_system(folder: Path) -> Iterator[Booted]:
         command("mount", "-t", "overlay", "overlay", "-o", options, str(root))
         try:
             for pattern in STARTED_AT_BOOT:
-                for one in root.glob(pattern):
-                    shutil.rmtree(one)
+                for path in root.glob(pattern):
+                    shutil.rmtree(path)
             (root / "etc/systemd/system").mkdir()
             # This machine's policy for starting services must not apply in the container.
             (root / "usr/sbin/policy-rc.d").unlink(missing_ok=True)

@@ -188,14 +188,14 @@ def test_session_whose_backend_is_gone_takes_no_strays_but_still_gets_the_router
 
         def open_ports() -> list[int]:
             records = host.namespace.run(lambda: b"".join(sessions.read_all(7, orphans.append)))
-            return [one.port for one in unpacked(records)]
+            return [event.port for event in unpacked(records)]
 
         host.plane.maps.set_gone_backends([gone + 1])
         assert (host.view(last), open_ports(), orphans) == (KernelView.FULL, [port], [])
         host.plane.maps.set_gone_backends([gone])
         sessions.gone = frozenset({gone.packed})
         assert (host.view(last), open_ports(), sessions.sessions()) == (KernelView.ABSENT, [], [])
-        assert [one.port for one in unpacked(b"".join(orphans))] == [port]
+        assert [event.port for event in unpacked(b"".join(orphans))] == [port]
         assert send_request(connection) == ANSWER
         host.plane.maps.set_gone_backends([])
         end = numbers(connection)

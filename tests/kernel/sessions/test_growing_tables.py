@@ -46,7 +46,7 @@ def crowded(
     monkeypatch.setattr(TableConfig, "grows", lambda _table, _family: True)
     inside, outside = make_pair(netns, veth)
     outside.ip(f"link set {OUTSIDE} down")  # The program must see only the test's frames.
-    services = {one: slot for one, slot in SERVICES.items() if one.protocol == "tcp"}
+    services = {service: slot for service, slot in SERVICES.items() if service.protocol == "tcp"}
     with host_under_test(inside, services=services) as host:
         inside.run(host.plane.attach_packets)
         add_sessions(host, PORTS)
@@ -98,7 +98,7 @@ def attached_capacity(host: HostUnderTest, name: str) -> int:
 
 def assert_forwarded(host: HostUnderTest, ports: range = PORTS[::30]) -> None:
     frames = [bytes(ethernet() / ip(4) / tcp(State.ABSENT, sport=port)) for port in ports]
-    assert {one.ending for one in host.run_all(frames)} == {"stray_forwarded"}
+    assert {verdict.ending for verdict in host.run_all(frames)} == {"stray_forwarded"}
 
 
 def assert_grown(host: HostUnderTest, sessions: int) -> None:

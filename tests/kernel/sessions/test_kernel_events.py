@@ -51,7 +51,7 @@ _ports = itertools.count(43000)
 
 def kinds_and_ports(events: list[IncomingEvent]) -> list[tuple[str, int]]:
     """Returns the (kind, client port) of all records, in the order that the core receives them."""
-    return [(event.kind, event.port) for one in events for event in unpacked(one.records)]
+    return [(event.kind, event.port) for batch in events for event in unpacked(batch.records)]
 
 
 # ---- with fake rings and sockets ----
@@ -263,8 +263,8 @@ def test_resync_pauses_for_events_and_respects_them(
 
     def iteration() -> list[tuple[str, int]]:
         found = read(events)
-        for one in found:
-            kernel.log.absorb(one.records, clock=1, position=1, now_ms=0)
+        for batch in found:
+            kernel.log.absorb(batch.records, clock=1, position=1, now_ms=0)
         return kinds_and_ports(found)
 
     for port in (1, 2, 3):

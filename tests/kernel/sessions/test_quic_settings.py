@@ -24,7 +24,8 @@ def services_with(host: HostUnderTest, *, quic: bool) -> dict[Service, int]:
     """Returns the host's services, with routing by QUIC connection id turned on or off."""
     services = host.plane.settings.services
     return {
-        replace(one, quic=quic and one.port == QUIC_PORT): slot for one, slot in services.items()
+        replace(service, quic=quic and service.port == QUIC_PORT): slot
+        for service, slot in services.items()
     }
 
 

@@ -58,7 +58,7 @@ class Connections:
 
     def read(self) -> list[Found]:
         records = b"".join(self.host.namespace.run(self.host.plane.reports.read_sockets))
-        return sorted((one.slot, str(one.client), one.port) for one in unpacked(records))
+        return sorted((event.slot, str(event.client), event.port) for event in unpacked(records))
 
     def shown_by_ss(self) -> list[Found]:
         """Returns the sessions that `ss` shows, omitting those with a TIME_WAIT timer."""

@@ -117,20 +117,20 @@ def test_session_is_claimed_and_closed_without_putting_its_service_behind_nat(
     host.put(CLIENTS[direct.family], CLIENT_PORT, TCP_SLOTS[direct.family], Entry(OWN_HOST, LINGER))
     assert host.run(direct.segment()).action == "pass"
     claim = host.plane.packet_events.read(1)
-    assert [(one.kind, one.port) for one in unpacked(claim)] == [("CLAIM", CLIENT_PORT)]
+    assert [(event.kind, event.port) for event in unpacked(claim)] == [("CLAIM", CLIENT_PORT)]
     sessions.add(claim)
     assert not is_evidence_of_nat(claim)
     assert host.namespace.run(sessions.poll, 7) == b""
     direct.server.close()
     direct.client.close()
     ended = wait_for(lambda: sessions.read(7) or host.namespace.run(sessions.poll, 7), "the close")
-    assert [one.port for one in unpacked(ended)] == [CLIENT_PORT]
+    assert [event.port for event in unpacked(ended)] == [CLIENT_PORT]
 
 
 def test_new_agent_reads_the_session(direct: Direct) -> None:
     sessions = direct.sessions
     records = direct.host.namespace.run(lambda: b"".join(sessions.read_all(7, pytest.fail)))
-    assert [(one.kind, one.port) for one in unpacked(records)] == [("OPEN", CLIENT_PORT)]
+    assert [(event.kind, event.port) for event in unpacked(records)] == [("OPEN", CLIENT_PORT)]
     assert not is_evidence_of_nat(records)
 
 

@@ -143,10 +143,10 @@ def wait_for_close(host: HostUnderTest) -> Event:
 
     def arrived() -> bool:
         seen.extend(anomalies(host))
-        return any(one.kind == ENDED for one in seen)
+        return any(event.kind == ENDED for event in seen)
 
     wait_for(arrived, "the end")
-    (found,) = (one for one in seen if one.kind == ENDED)
+    (found,) = (event for event in seen if event.kind == ENDED)
     return found
 
 
@@ -201,7 +201,7 @@ def test_per_packet_ecmp_does_not_fill_the_history(host: HostUnderTest, live: Co
         stray(host, live)
         moved = tunnelled(inner(live, "A"), source=underlay(VLAN_PEER))
         assert host.run(moved).ending == "delivered_stray"
-    assert [one.kind for one in anomalies(host)] == [STRAYED] + [MOVED] * MOVES_MAX
+    assert [anomaly.kind for anomaly in anomalies(host)] == [STRAYED] + [MOVED] * MOVES_MAX
 
 
 @contextmanager

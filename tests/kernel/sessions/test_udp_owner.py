@@ -340,7 +340,7 @@ def test_unknown_id_goes_to_the_previous_owner_first(answering: Answering, owner
 
 def test_previous_owner_takes_only_an_id_that_it_knows(answering: Answering) -> None:
     port = answering.connect(SERVER_ID)
-    known, unknown = (answering.frame(short(one), port) for one in (SERVER_ID, SERVER_ID[::-1]))
+    known, unknown = (answering.frame(short(cid), port) for cid in (SERVER_ID, SERVER_ID[::-1]))
     assert answering.run(tunnelled(known.payload, mark=UNKNOWN_ID_MARK)).ending == "delivered_udp"
     verdict = answering.run(tunnelled(unknown.payload, mark=UNKNOWN_ID_MARK))
     assert verdict.frame == encapsulated(bytes(unknown), ROUTES[PEER], UNKNOWN_ID_MARK | HOP_MARK)

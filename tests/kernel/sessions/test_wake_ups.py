@@ -81,7 +81,7 @@ def test_miss_waits_until_a_quarter_of_the_ring_is_full(
     calm: tuple[HostUnderTest, WakeupWaiter],
 ) -> None:
     host, waiter = calm
-    missed = [segment(4, 20_000 + one, "A", 1, 1) for one in range(WAKEUP_THRESHOLD + 2)]
+    missed = [segment(4, 20_000 + number, "A", 1, 1) for number in range(WAKEUP_THRESHOLD + 2)]
     host.run_unchecked(missed[:WAKEUP_THRESHOLD])
     assert not waiter.is_woken()
     host.run_unchecked(missed[WAKEUP_THRESHOLD:])

@@ -107,8 +107,10 @@ def sent(flavour: Flavour, kind: str) -> list[bytes]:
     return frames
 
 
-BY_PORTS = only((GUE_IPV6, GENEVE_IPV4), [one for one in FLAVOURS if one.name != "ipip"])
-OVER_IPV6 = only([GUE_IPV6], [one for one in FLAVOURS if one.version == 6])
+BY_PORTS = only(
+    (GUE_IPV6, GENEVE_IPV4), [flavour for flavour in FLAVOURS if flavour.name != "ipip"]
+)
+OVER_IPV6 = only([GUE_IPV6], [flavour for flavour in FLAVOURS if flavour.version == 6])
 
 
 @pytest.mark.parametrize("flavour", BY_PORTS, ids=name_of)

@@ -109,7 +109,7 @@ PRODUCT = itertools.product((4, 6), (None, 1200, "auto"), (True, False), ("the V
 
 @pytest.mark.parametrize(
     ("family", "mss", "is_first", "bound"),
-    [one if one in PAIRS else full(*one) for one in PRODUCT],
+    [case if case in PAIRS else full(*case) for case in PRODUCT],
 )
 def test_syn_ack_announces_the_configured_mss(
     pair: Pair, family: int, mss: Mss, is_first: bool, bound: str
@@ -168,9 +168,9 @@ def test_connection_with_tcp_md5_opens_with_the_mss(pair: Pair) -> None:
         pair[0].run(listening, str(VIPS[4]), 4) as listener,
         pair[1].run(socket.socket) as client,
     ):
-        for one, peer in ((listener, CLIENTS[4]), (client, VIPS[4])):
+        for sock, peer in ((listener, CLIENTS[4]), (client, VIPS[4])):
             key = struct.pack("=H2x4s122xH4x80s", socket.AF_INET, peer.packed, 3, b"key")
-            one.setsockopt(socket.IPPROTO_TCP, TCP_MD5SIG, key)
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_MD5SIG, key)
         client.settimeout(WAIT_TIMEOUT_S)
         client.bind((str(CLIENTS[4]), next(_ports)))
         client.connect((str(VIPS[4]), PORT))

@@ -36,7 +36,7 @@ SENT = ("stray_forwarded", "miss_flooded", "icmp_forwarded", "icmp_flooded")
 
 def row(ending: str) -> Golden:
     return next(
-        one for one in plain_rows() if one.ending == ending and one.flood and one.agent_alive
+        row for row in plain_rows() if row.ending == ending and row.flood and row.agent_alive
     )
 
 
@@ -111,7 +111,7 @@ def gve() -> Iterator[Link]:
 @pytest.mark.parametrize("tags", [(), (Dot1Q(vlan=5),)], ids=["untagged", "tagged"])
 def test_client_fragments_are_forwarded_without_headroom(gve: Link, tags: tuple[Dot1Q]) -> None:
     head = bytes(ethernet(*tags) / ip(4))[:-20]
-    frames = [head + one[14:] for one in client_fragments(2500, 1000, State.OTHER)]
+    frames = [head + piece[14:] for piece in client_fragments(2500, 1000, State.OTHER)]
     world = replace(golden_world(), fragments={})
     expected = [run(world, frame)[1] for frame in frames]
     assert verdict_counts(send(gve, *frames)) == {"fragment_forwarded": 3}
@@ -119,9 +119,9 @@ def test_client_fragments_are_forwarded_without_headroom(gve: Link, tags: tuple[
 
 
 def test_oversized_packets_are_fragmented_without_headroom(gve: Link) -> None:
-    for one in fragmented_rows():
-        assert verdict_counts(send(gve, one.frame)) == {"fragmented": 1}, one.description
-        assert tuple(receive_later(gve) for _ in one.outputs) == one.outputs, one.description
+    for row in fragmented_rows():
+        assert verdict_counts(send(gve, row.frame)) == {"fragmented": 1}, row.description
+        assert tuple(receive_later(gve) for _ in row.outputs) == row.outputs, row.description
 
 
 def test_misdirected_packet_gets_its_new_headers_in_place(gve: Link) -> None:

@@ -110,7 +110,7 @@ def test_checksum_is_good_only_for_an_intact_packet(
     intact = bytes(ethernet() / ip(family) / transport(State.OTHER) / PAYLOAD)
     for frame in (intact, damaged(intact, -1), damaged(intact, -len(PAYLOAD))):
         sent = [program.run(frame).frame, *through_the_loop(link, frame, "stray_forwarded")]
-        assert [validator.accepts(one) for one in sent] == [frame == intact] * 2
+        assert [validator.accepts(frame) for frame in sent] == [frame == intact] * 2
 
 
 @pytest.mark.parametrize("size", [1600, 1601])
@@ -121,7 +121,7 @@ def test_first_fragment_has_a_good_checksum_only_if_the_whole_packet_is_intact(
     intact = bytes(ethernet() / ip(family) / udp(State.OTHER) / payload)
     for frame in (intact, damaged(intact, 100), damaged(intact, -1)):
         sent = through_the_loop(link, frame, "fragmented", 2)
-        assert [validator.accepts(one) for one in sent] == [frame == intact, True]
+        assert [validator.accepts(frame) for frame in sent] == [frame == intact, True]
 
 
 @pytest.mark.parametrize("check", [b"\0\0", b"\x12\x34"], ids=["none", "wrong"])

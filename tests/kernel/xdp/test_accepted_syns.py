@@ -84,7 +84,10 @@ def test_syn_accepted_on_one_cpu_is_seen_at_once_on_another(host: HostUnderTest)
     keys = (session_key(4, TCP_SLOTS[4], port, address) for port in ports)
     lingering = sum(host.plane.table4.get(key) is not None for key in keys)  # A few were evicted.
     before = host.plane.reports.statistics()
-    both = [threading.Thread(target=host.namespace.run, args=(one,)) for one in (begin, follow)]
+    both = [
+        threading.Thread(target=host.namespace.run, args=(function,))
+        for function in (begin, follow)
+    ]
     for thread in both:
         thread.start()
     for thread in both:

@@ -123,7 +123,7 @@ def test_flood_of_a_host_without_an_agent_is_reported(
 ) -> None:
     fail_peer(host, HOLD)
     assert send(mark=FLOOD_MARK | mark) == "flood_unknown"
-    assert [one.kind for one in host.packet_events()] == ["RETRANSMIT_REMOTE"]
+    assert [event.kind for event in host.packet_events()] == ["RETRANSMIT_REMOTE"]
 
 
 @pytest.mark.parametrize("policy", [0, HOLD])
@@ -140,7 +140,7 @@ def test_exiting_agent_leaves_held_clients_to_its_peers(
     heartbeat_ns = int.from_bytes(plane.maps.by_name["config"].lookup(bytes(4))[:8], "little")
     assert now - heartbeat_ns == (HEARTBEAT_LIMIT_NS if policy else 0)
     assert send() == "miss_flooded"
-    assert "LOST_CLIENT" not in [one.kind for one in host.packet_events()]
+    assert "LOST_CLIENT" not in [event.kind for event in host.packet_events()]
 
 
 def test_new_session_of_the_same_client_opens_locally(host: HostUnderTest, send: Send) -> None:
@@ -218,7 +218,7 @@ def test_lost_client_event_has_the_seq_of_the_data_to_retransmit(
     for _ in range(3):
         send(seq=100)
     reported = unpack_records(bytes(host.plane.packet_events.read(9)))
-    assert [one.seq for one in reported if one.kind == EventKind.LOST_CLIENT] == [104, 100]
+    assert [event.seq for event in reported if event.kind == EventKind.LOST_CLIENT] == [104, 100]
 
 
 @pytest.mark.parametrize(("data", "needs_agent"), [(b"data", 0), (b"", 1)])
@@ -226,7 +226,7 @@ def test_miss_event_shows_whether_only_the_agent_can_reset_its_client(
     host: HostUnderTest, send: Send, data: bytes, needs_agent: int
 ) -> None:
     send(data, flags="A", is_known=False)
-    assert [(one.kind, one.host) for one in host.packet_events()] == [("MISS", needs_agent)]
+    assert [(event.kind, event.host) for event in host.packet_events()] == [("MISS", needs_agent)]
 
 
 def test_clients_of_an_unreachable_host_stay_flooded_in_the_grace_period(
@@ -347,7 +347,7 @@ def test_agent_is_notified_of_missed_data_and_its_retransmissions(
         assert send(seq=seq, is_known=False) == "miss_flooded"
         host.clock.advance(EVENT_INTERVAL_S)
     reported = unpack_records(host.plane.packet_events.read(9))
-    assert [one.seq for one in reported] == [100, 100, 100, 104]
+    assert [event.seq for event in reported] == [100, 100, 100, 104]
 
 
 def test_client_is_not_reset_if_the_agent_finds_its_session_elsewhere(

@@ -115,7 +115,7 @@ def test_later_fragment_gets_the_outer_headers_of_its_session(
     host: HostUnderTest, family: int
 ) -> None:
     first, later = first_of(family, State.OTHER, UDP), later_of(family, UDP)
-    sent = [one.frame for one in host.run_all([first, later])]
+    sent = [verdict.frame for verdict in host.run_all([first, later])]
     whole = bytes(ethernet() / ip(family) / udp(State.OTHER))
     assert [frame[ENTROPY] for frame in sent] == [struct.pack("!H", entropy_port(parse(whole)))] * 2
     assert sent[0] == encapsulated(first, ROUTES[PEER])
@@ -270,12 +270,12 @@ def test_flooded_later_fragment_counts_against_the_rate_limit(pair: Pair) -> Non
         host.set_flood()
         host.remembers_fragments = True
         first, later = first_of(4, State.ABSENT, TCP), later_of(4, TCP)
-        found = [one.ending for one in host.run_all([first, *[later] * 50])]
+        found = [verdict.ending for verdict in host.run_all([first, *[later] * 50])]
         assert found[0] == "miss_flooded"
         assert set(found[1:]) <= {"fragment_forwarded", "fragment_over_budget"}
         assert "fragment_over_budget" in found[-2:]  # One of them may get a new token.
         follows = [first_of(4, State.OTHER, TCP, 2), *[later_of(4, TCP, 2)] * 50]
-        found = [one.ending for one in host.run_all(follows)]
+        found = [verdict.ending for verdict in host.run_all(follows)]
         assert set(found[1:]) == {"fragment_forwarded"}, "to the owner: no flood, no budget"
 
 
@@ -331,12 +331,15 @@ def test_flooded_fragments_are_delivered_if_they_have_a_local_socket(
     first = segment_first(live)
     later = inner(later_header(live.family, TCP, number=1))
     verdicts = host.run_all([flooded(first), flooded(later)])
-    assert [one.ending for one in verdicts] == ["delivered_flood", "delivered_fragment"]
-    assert [one.frame for one in verdicts] == [decapsulated(first), decapsulated(later)]
+    assert [verdict.ending for verdict in verdicts] == ["delivered_flood", "delivered_fragment"]
+    assert [verdict.frame for verdict in verdicts] == [decapsulated(first), decapsulated(later)]
 
 
 def test_fragments_of_a_session_whose_socket_is_here_are_passed(
     host: HostUnderTest, live: Connection
 ) -> None:
     frames = [bytes(ethernet() / segment_first(live)), later_of(live.family, TCP)]
-    assert [one.ending for one in host.run_all(frames)] == ["passed_known", "passed_fragment"]
+    assert [verdict.ending for verdict in host.run_all(frames)] == [
+        "passed_known",
+        "passed_fragment",
+    ]

@@ -83,7 +83,9 @@ def test_host_without_an_agent_takes_nothing(host):
 def test_hand_off_counts_against_its_taker_until_the_handshake_completes(host):
     def state():
         failures = read_failures(host.plane.maps.by_name["taker_failures"], host.clock.now_ns)
-        return sum(one.clients for one in failures), host.plane.maps.outcomes.handed_off(SLOT)
+        return sum(failure.clients for failure in failures), host.plane.maps.outcomes.handed_off(
+            SLOT
+        )
 
     rule(host, [PEER])
     for port in (1, 2, 3):
@@ -134,7 +136,7 @@ PORTS = count(1)
 def connections(host, numbers):
     """Opens a connection from each of these addresses, and returns the arrivals."""
     ends = [(next(PORTS), IPv4Address("192.0.2.1") + number) for number in numbers]
-    host.run_unchecked([bytes(ethernet() / packet(flags, *one)) for one in ends for flags in "SA"])
+    host.run_unchecked([bytes(ethernet() / packet(flags, *end)) for end in ends for flags in "SA"])
     return pop_arrivals(host.plane.maps.arrivals)
 
 

@@ -26,7 +26,9 @@ ETH_LEN = 14
 @pytest.fixture(scope="module")
 def general(host: HostUnderTest) -> Iterator[BpfObject]:
     built = bpf_builds.compiled(c_programs.PROGRAMS / "unpredicted.bpf.c")
-    maps = {name: one for name, one in host.plane.maps.by_name.items() if name != "next_program"}
+    maps = {
+        name: bpf_map for name, bpf_map in host.plane.maps.by_name.items() if name != "next_program"
+    }
     with (
         bpf_builds.substituted({"unpredicted": built}),
         closing(BpfObject("unpredicted", shared=maps)) as loaded,
@@ -60,7 +62,7 @@ def assert_same(host: HostUnderTest, general: BpfObject, frames: Iterable[bytes]
         return run.action, run.frame, [risen[name] for name in VERDICTS], risen.services
 
     def compare() -> None:
-        ours, plain = (one.program_fd("xg_redirect") for one in (host.plane.maps, general))
+        ours, plain = (loaded.program_fd("xg_redirect") for loaded in (host.plane.maps, general))
         for frame in frames:
             assert result(ours, frame) == result(plain, frame), frame.hex()
 
@@ -75,7 +77,7 @@ def test_strays_get_the_same_result(host: HostUnderTest, general: BpfObject, fam
     def stray(state: State, size: int) -> bytes:
         return bytes(ethernet() / ip(family) / tcp(state) / Raw(bytes(size)))
 
-    assert_same(host, general, [stray(one, size) for one in State for size in (0, 1400)])
+    assert_same(host, general, [stray(state, size) for state in State for size in (0, 1400)])
     assert_same(host, general, damaged(stray(State.OTHER, 2)))
     host.forget_segments()
     assert is_predicted(general, stray(State.OTHER, 2))
@@ -97,6 +99,6 @@ def test_received_strays_get_the_same_result(
     """Only the socket lookup checks a segment's numbers exactly, so these are left intact."""
     sent = numbers(own.server).write_seq
     frame, ahead = (tunnelled(own.segment("A", ack=sent + n)[ETH_LEN:]) for n in (0, 1))
-    verdicts = [one.ending for one in host.run_all([ahead, frame, ahead])]
+    verdicts = [verdict.ending for verdict in host.run_all([ahead, frame, ahead])]
     assert verdicts == ["misdirected_flooded", "delivered_stray", "delivered_stray"]
     assert_same(host, general, damaged(frame, spared=range(len(frame) - 16, len(frame) - 8)))

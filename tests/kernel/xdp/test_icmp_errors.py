@@ -146,7 +146,7 @@ def test_flooded_error_counts_against_the_rate_limit_for_new_flows(pair: Pair) -
     with host_under_test(pair[0], is_frozen=True, **changes) as host:
         host.set_flood()
         frame = bytes(ethernet() / icmp_error(4, next(_ports)))
-        found = [one.ending for one in host.run_all([frame] * 50)]
+        found = [verdict.ending for verdict in host.run_all([frame] * 50)]
         assert found[0] == "icmp_flooded"
         assert set(found) == {"icmp_flooded", "icmp_dropped"}
         assert found[-2:] == ["icmp_dropped"] * 2

@@ -25,7 +25,7 @@ WANTED = ("stray_forwarded", "passed_syn", "miss_flooded", "delivered_syn", "flo
 def samples() -> list[Golden]:
     """Returns up to four golden rows for each verdict in WANTED."""
     rows = [row for row in (*plain_rows(), *tunnel_rows()) if row.flood and row.agent_alive]
-    return [row for name in WANTED for row in [one for one in rows if one.ending == name][:4]]
+    return [row for name in WANTED for row in [row for row in rows if row.ending == name][:4]]
 
 
 @pytest.mark.parametrize("linear", LINEAR)

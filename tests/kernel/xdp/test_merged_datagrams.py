@@ -66,7 +66,7 @@ def test_merged_datagrams_that_fit_are_segmented(
 ) -> None:
     sent = tap.send_merged(frame(family, State.OTHER, DATA[:length]), size)
     expected = modelled(golden_world(), family, State.OTHER, DATA[:length], size)
-    assert [one[INNER:] for one in sent] == [one[INNER:] for one in expected]
+    assert [frame[INNER:] for frame in sent] == [frame[INNER:] for frame in expected]
     assert tap.risen == {"stray_forwarded": 1, "segmented": 1}
 
 
@@ -99,8 +99,10 @@ def test_merged_miss_is_flooded(family: int, size: int) -> None:
         tap.host.set_agent(True)
         sent = tap.send_merged(frame(family, State.ABSENT, data), size)
     expected = modelled(world, family, State.ABSENT, data, size)
-    assert {one[:6] for one in sent} == {FLOOD.destination_mac}
-    assert [one[TUNNEL_HEADER:] for one in sent] == [one[TUNNEL_HEADER:] for one in expected]
+    assert {frame[:6] for frame in sent} == {FLOOD.destination_mac}
+    assert [frame[TUNNEL_HEADER:] for frame in sent] == [
+        frame[TUNNEL_HEADER:] for frame in expected
+    ]
 
 
 def test_merged_datagrams_with_the_first_ones_checksum_get_their_own(
@@ -121,5 +123,5 @@ def test_datagram_that_only_looks_merged_is_fragmented(tap: MergingDevice, famil
     damaged = frame(family, State.OTHER, long)[:-1] + bytes([long[-1] ^ 1])
     sent = tap.send(damaged)
     expected = modelled(golden_world(), family, State.OTHER, long, len(long))
-    assert [one[INNER:] for one in sent[:-1]] == [one[INNER:] for one in expected[:-1]]
+    assert [frame[INNER:] for frame in sent[:-1]] == [frame[INNER:] for frame in expected[:-1]]
     assert sent[-1][INNER:] == expected[-1][INNER:-1] + damaged[-1:]

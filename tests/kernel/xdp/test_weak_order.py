@@ -68,7 +68,7 @@ def test_session_lookup_has_a_dependency_and_a_barrier_for_each_family(
 ) -> None:
     assert dependencies(functions[name]) >= 2
     after_barriers = re.findall(r"atomic_xchg.*((?:\n.*){4})", functions[name])
-    assert sum(bool(re.search(LOAD_OF_MOVES, one)) for one in after_barriers) >= 2
+    assert sum(bool(re.search(LOAD_OF_MOVES, code)) for code in after_barriers) >= 2
 
 
 def test_service_lookup_has_a_dependency_for_its_pointer_and_its_index(

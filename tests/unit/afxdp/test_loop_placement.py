@@ -47,7 +47,7 @@ def test_an_interface_without_a_device_has_no_node(tmp_path: Path) -> None:
 def policy_at(address: int) -> str:
     """Returns the NUMA policy of the memory mapping that starts at `address`."""
     lines = Path("/proc/self/numa_maps").read_text().splitlines()
-    [line] = [one for one in lines if int(one.split()[0], 16) == address]
+    [line] = [line for line in lines if int(line.split()[0], 16) == address]
     return line.split()[1]
 
 

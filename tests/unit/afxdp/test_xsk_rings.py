@@ -69,7 +69,10 @@ class Kernel:
         assert count <= self.waiting
         found = [self.entries[(self.consumer.value + i) % SIZE] for i in range(count)]
         self.consumer.value += count
-        return [(one.address, one.length) if isinstance(one, Descriptor) else one for one in found]
+        return [
+            (entry.address, entry.length) if isinstance(entry, Descriptor) else entry
+            for entry in found
+        ]
 
     def give(self, *entries: Any) -> None:
         """Produces entries for user space."""
@@ -109,7 +112,7 @@ def descriptor(number: int) -> tuple[int, int]:
 
 def words(entries: list[Any]) -> array[int]:
     """Returns the entries as a flat buffer of 64-bit words."""
-    flat = [word for one in entries for word in (one if isinstance(one, tuple) else (one,))]
+    flat = [word for entry in entries for word in (entry if isinstance(entry, tuple) else (entry,))]
     return array("Q", flat)
 
 

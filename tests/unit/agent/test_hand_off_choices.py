@@ -45,7 +45,7 @@ def takers_of(host, others, fit=Fit.ALWAYS):
 def test_every_host_of_a_large_pop_gets_the_same_share():
     hosts = set(range(200))
     choices = [takers_of(host, hosts - {host}).choose(0, BROKEN, ()) for host in hosts]
-    chosen = [one for choice in choices for one in choice.preferred]
+    chosen = [taker for choice in choices for taker in choice.preferred]
     assert {chosen.count(host) for host in hosts} == {TAKERS_MAX}
 
 

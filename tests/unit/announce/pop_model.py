@@ -23,12 +23,12 @@ class State(NamedTuple):
     def steps(self):
         """Yields the states that differ from this one by a drain, or by one or both proxies."""
         yield self._replace(is_drained=not self.is_drained)
-        for one, other in product(PROXIES, repeat=2):
-            if one == other or one == self.proxies[0] or other == self.proxies[1]:
-                yield self._replace(proxies=(one, other))
+        for proxy, other in product(PROXIES, repeat=2):
+            if proxy == other or proxy == self.proxies[0] or other == self.proxies[1]:
+                yield self._replace(proxies=(proxy, other))
 
 
-STATES = [State(*one) for one in product(product(PROXIES, repeat=2), (False, True))]
+STATES = [State(*values) for values in product(product(PROXIES, repeat=2), (False, True))]
 
 
 @cache
@@ -77,7 +77,7 @@ def peers_of(pop, host):
 
 
 def changed(pop, number, **changes):
-    return [one._replace(**changes) if n == number else one for n, one in enumerate(pop)]
+    return [host._replace(**changes) if n == number else host for n, host in enumerate(pop)]
 
 
 def step(pop, decide=policy.decide):
@@ -118,11 +118,11 @@ def restart(pop, numbers):
     """Yields the POP while new agents join, wait for their first checks, and have the results."""
     settled = {n: pop[n].facts for n in numbers}
     for n in numbers:
-        routes = {vip: policy.Route(one.metric) for vip, one in pop[n].decision.routes.items()}
+        routes = {vip: policy.Route(route.metric) for vip, route in pop[n].decision.routes.items()}
         pop = changed(pop, n, decision=policy.Decision(routes), is_running=True)
     for is_synced, is_checked in (False, False), (True, False), (True, True):
         for n, facts in settled.items():
-            unchecked = tuple(replace(one, check=CheckResult()) for one in facts.services)
+            unchecked = tuple(replace(service, check=CheckResult()) for service in facts.services)
             services = facts.services if is_checked else unchecked
             pop = changed(pop, n, facts=replace(facts, is_synced=is_synced, services=services))
         yield (pop := settle(pop))
@@ -133,29 +133,29 @@ def violations(pop):
     for slot in range(len(VIPS)):
         # With "withdraw", a VIP is owed a route only by the hosts that pass its check.
         owing = [
-            one
-            for one in pop
-            if one.is_running
-            and one.accepts(slot)
-            and (one.facts.if_all_fail == "stay" or one.passes(slot))
+            host
+            for host in pop
+            if host.is_running
+            and host.accepts(slot)
+            and (host.facts.if_all_fail == "stay" or host.passes(slot))
         ]
-        routed = [one for one in pop if one.metric(slot) and not _is_abandoned(one, slot)]
-        best = min((one.metric(slot) for one in routed), default=None)
-        if owing and not any(one.accepts(slot) for one in routed if one.metric(slot) == best):
+        routed = [host for host in pop if host.metric(slot) and not _is_abandoned(host, slot)]
+        best = min((host.metric(slot) for host in routed), default=None)
+        if owing and not any(host.accepts(slot) for host in routed if host.metric(slot) == best):
             yield "no route to a proxy"
         # A router may ignore the MED, and then ranks the metrics 200 and 300 alike.
-        refusing = [one for one in routed if one.is_running and not one.accepts(slot)]
-        if refusing and any(one.accepts(slot) and one.is_heard for one in routed):
+        refusing = [host for host in routed if host.is_running and not host.accepts(slot)]
+        if refusing and any(host.accepts(slot) and host.is_heard for host in routed):
             yield "route to a stopped proxy"
         # The one ready file need not stay for a failing VIP that the ready hosts do not have.
-        if any(one.decision.is_ready and not one.service(slot) for one in pop):
-            owing = [one for one in owing if one.passes(slot)]
-        if any(one.facts.if_all_fail == "stay" and not one.facts.is_draining for one in owing):
-            if not any(one.has_file and one.accepts(slot) for one in pop):
+        if any(host.decision.is_ready and not host.service(slot) for host in pop):
+            owing = [host for host in owing if host.passes(slot)]
+        if any(host.facts.if_all_fail == "stay" and not host.facts.is_draining for host in owing):
+            if not any(host.has_file and host.accepts(slot) for host in pop):
                 yield "no ready file at a proxy"
-            if not any(one.has_label and one.accepts(slot) for one in pop):
+            if not any(host.has_label and host.accepts(slot) for host in pop):
                 yield "no label at a proxy"
-    for host in (one for one in pop if one.is_running):
+    for host in (host for host in pop if host.is_running):
         if host.facts.is_draining and (host.has_file or host.has_label):
             yield "drained host is ready"
         heard = [peer for peer in pop if peer is host or (peer.is_running and peer.is_heard)]

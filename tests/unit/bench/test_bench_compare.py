@@ -103,9 +103,9 @@ def test_slowdown_shared_with_the_peer_is_no_regression(tmp_path: Path) -> None:
     """The machine is half as fast in run B, for this project and its peer, so the ratio stays."""
     ours, theirs = samples(2, 1), samples(4, 2)
     old = [forward_row(ours, theirs)]
-    new = [forward_row([one / 2 for one in ours], [one / 2 for one in theirs])]
+    new = [forward_row([sample / 2 for sample in ours], [sample / 2 for sample in theirs])]
     assert run(tmp_path, old, new, "forward").exit_code == 0
-    worse = [forward_row([one / 2 for one in ours], theirs)]
+    worse = [forward_row([sample / 2 for sample in ours], theirs)]
     result = run(tmp_path, old, worse, "forward")
     assert result.exit_code == 1
     assert "of xdp-macswap, by Mpps" in result.output
@@ -167,7 +167,7 @@ def test_rows_with_different_senders_get_no_verdict(tmp_path: Path) -> None:
     ours, theirs = samples(2, 1), samples(4, 2)
     without_sender, worse = (
         forward_row(ours, theirs),
-        forward_row([one / 2 for one in ours], theirs),
+        forward_row([sample / 2 for sample in ours], theirs),
     )
     live, xsk = ({"sender": sender} for sender in ("live frames", "AF_XDP"))
     result = run(tmp_path, [without_sender], [{**worse, **xsk}], "forward")
@@ -266,7 +266,7 @@ def test_arrangement_counts_match_brute_force() -> None:
         counts = [0] * (first * second + 1)
         for places in itertools.combinations(range(first + second), second):
             others = [at for at in range(first + second) if at not in places]
-            counts[sum(one > two for one in others for two in places)] += 1
+            counts[sum(sample > two for sample in others for two in places)] += 1
         assert compare.arrangements(first, second) == counts
 
 

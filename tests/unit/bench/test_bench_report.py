@@ -78,7 +78,7 @@ def test_published_line_is_measured_and_paired_by_rounds(section) -> None:
         if "peer" in row:
             paired = statistics.median(map(truediv, row["samples"], row["theirs_samples"]))
             assert row["ratio"] == pytest.approx(paired, rel=0.02), name
-            _, ours, _, _, theirs, ratio, _ = (one.replace(",", "") for one in cells(name, row))
+            _, ours, _, _, theirs, ratio, _ = (cell.replace(",", "") for cell in cells(name, row))
             assert float(ratio) == pytest.approx(float(ours) / float(theirs), rel=0.05), name
 
 

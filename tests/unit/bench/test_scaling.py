@@ -76,7 +76,9 @@ def test_number_of_full_batches_matches_the_formulas() -> None:
     pop.run(1500)
     for count in (FULL, FULL + 1, 2 * PENDING_MAX):
         before = first.core.counters.batches_sent
-        pop.happens(first, *(event(EventKind.OPEN, count << 10 | one) for one in range(count)))
+        pop.happens(
+            first, *(event(EventKind.OPEN, count << 10 | number) for number in range(count))
+        )
         pop.run(200)
         assert first.core.counters.batches_sent - before == batches_per_iteration(count)
 

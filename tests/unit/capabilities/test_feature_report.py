@@ -40,7 +40,7 @@ def report_for(facts: DeviceFacts) -> Features:
 
 
 def state(found: Features) -> dict[str, str]:
-    return {one.name: one.state for one in found.all}
+    return {feature.name: feature.state for feature in found.all}
 
 
 def test_recorded_netdev_replies_are_parsed() -> None:

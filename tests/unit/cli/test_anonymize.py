@@ -19,7 +19,7 @@ ANONYMIZER = Anonymizer(b"k" * 32, ("proxy-1",))
 
 
 @given(
-    st.ip_addresses().filter(lambda one: int(one) > 1),
+    st.ip_addresses().filter(lambda word: int(word) > 1),
     st.sampled_from(["[{}]:443", "{}/24", "from {}.", "{}", "{} port 443"]),
 )
 # This IPv6 address has the length and the number of colons of a MAC address.

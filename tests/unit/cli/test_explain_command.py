@@ -60,7 +60,7 @@ def test_json_has_each_step(
 ) -> None:
     found = json.loads(commands.done("explain", OWN.hex(" "), "--state", state, "--json", *flags))
     assert (found["ending"], found["owner"], found["tcp_flags"]) == (ending, 3, "A")
-    assert step in [one["name"] for one in found["steps"]]
+    assert step in [taken["name"] for taken in found["steps"]]
     assert bytes.fromhex(found["output"]).endswith(OWN[14:])
 
 
@@ -220,7 +220,7 @@ def test_state_is_the_same_in_toml_json_and_csv(tmp_path: Path) -> None:
     pop, sessions = load_state(path)
     assert (pop, sessions) == load_state(write_state(tmp_path))
     assert sessions == list(read_sessions(table)) == golden_sessions()
-    assert UNOWNED in [one.owner for one in sessions]
+    assert UNOWNED in [session.owner for session in sessions]
 
 
 def test_the_state_file_of_the_documentation_can_be_read(tmp_path: Path) -> None:

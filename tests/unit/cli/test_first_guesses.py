@@ -177,9 +177,9 @@ def test_session_keys_concatenates_the_individual_keys() -> None:
         xg.Session.tcp((f"10.0.0.{number}", number), f"198.51.100.{chosen.choice((1, 2))}:443")
         for number in range(200)
     ]
-    expected = b"".join(xg.session_key(one, services) for one in sessions)
+    expected = b"".join(xg.session_key(session, services) for session in sessions)
     assert xg.session_keys(sessions, services) == expected
-    texts = [str(one).removeprefix("tcp ") for one in sessions]
+    texts = [str(session).removeprefix("tcp ") for session in sessions]
     assert xg.session_keys(texts, services) == expected
     assert xg.session_keys([], services) == b""
     with pytest.raises(KeyError, match="not among"):

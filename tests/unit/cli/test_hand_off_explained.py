@@ -18,8 +18,8 @@ LINK = Ether(src="02:00:00:00:00:fe", dst="02:00:00:00:00:01")
 
 def forwarder(host, keys=(), known=(), **service):
     hosts = {
-        one: {"id": one, "address": f"10.8.0.{one}", "mac": f"02:00:00:00:00:0{one}"}
-        for one in (1, 2, 3)
+        host: {"id": host, "address": f"10.8.0.{host}", "mac": f"02:00:00:00:00:0{host}"}
+        for host in (1, 2, 3)
     }
     tables = {
         "host": hosts.pop(host) | {"hand_off": True} | dict(keys),
@@ -96,5 +96,5 @@ def test_only_a_quic_initial_is_new_on_the_port_of_a_peers_session(first_byte, k
 
 def test_exempt_prefixes_are_read_back():
     rules, prefixes = HandOffRules(), ["0.0.0.0/0", "192.0.2.7/32", "2001:db8::/33", "::/0"]
-    rules.set_exempt([ip_network(one) for one in prefixes])
+    rules.set_exempt([ip_network(prefix) for prefix in prefixes])
     assert list(map(str, rules.exempt)) == prefixes

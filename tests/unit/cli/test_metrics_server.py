@@ -62,7 +62,7 @@ def unfinished_request(url: str) -> socket.socket:
 
 def handler_threads() -> int:
     """Returns the number of request handler threads, ignoring this process's other threads."""
-    return sum("process_request_thread" in one.name for one in threading.enumerate())
+    return sum("process_request_thread" in thread.name for thread in threading.enumerate())
 
 
 @pytest.mark.slow

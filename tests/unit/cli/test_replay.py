@@ -126,8 +126,8 @@ def test_flood_without_a_group_is_copied_to_each_reachable_host() -> None:
     total, seen = replayed([MISS, STRAY], group=False)
     hosts = sorted(host for host, route in ROUTES.items() if len(MISS) - 14 + OVERHEAD <= route.mtu)
     copies = [encapsulated(MISS, ROUTES[host], MARK_FLOOD) for host in hosts]
-    assert [one.output for one in seen] == [*copies, encapsulated(STRAY, ROUTES[PEER])]
-    assert [one.number for one in seen] == [*[1] * len(hosts), 2]
+    assert [result.output for result in seen] == [*copies, encapsulated(STRAY, ROUTES[PEER])]
+    assert [result.number for result in seen] == [*[1] * len(hosts), 2]
     assert (total.frames, total.flood_copies) == (2, len(hosts) - 1)
     assert total.sent_to == Counter(ROUTES[host].destination for host in (*hosts, PEER))
 
@@ -161,7 +161,7 @@ def test_misdirected_packet_without_a_group_is_copied_to_each_host() -> None:
         host for host, route in ROUTES.items() if len(frame) - 14 + OVERHEAD <= route.mtu
     )
     assert total.verdicts == {"misdirected_flooded": 1}
-    assert [one.output for one in seen] == [
+    assert [result.output for result in seen] == [
         encapsulated(frame, ROUTES[host], MARK_FLOOD | MARK_HOP) for host in hosts
     ]
     assert total.flood_copies == len(hosts) - 1
@@ -298,7 +298,7 @@ def test_a_frames_number_is_the_one_that_wireshark_shows(
 def test_pcapng_timestamp_offset_is_applied(offset_s: int, tmp_path: Path) -> None:
     path = mixed_capture(tmp_path / "late.pcapng", [(1, STRAY), (1, MISS)], offset_s)
     with Capture(path) as capture:
-        assert [one.at for one in capture.read(3)] == [(offset_s, 0), (offset_s, 1000)]
+        assert [captured.at for captured in capture.read(3)] == [(offset_s, 0), (offset_s, 1000)]
 
 
 @pytest.mark.parametrize("snap_len", [96, 128])
@@ -370,8 +370,9 @@ def write_config(folder: Path) -> Path:
         if "mac" in peer
     )
     services = "".join(
-        f'[[service]]\nvip = "{one["vip"]}"\nport = {one["port"]}\nprotocol = "{one["protocol"]}"\n'
-        for one in world["service"]
+        f'[[service]]\nvip = "{service["vip"]}"\nport = {service["port"]}\n'
+        f'protocol = "{service["protocol"]}"\n'
+        for service in world["service"]
     )
     config = folder / "pop.toml"
     config.write_text(

@@ -21,7 +21,7 @@ def test_burst_of_resets_counts_as_an_ecmp_change_but_a_few_do_not() -> None:
         (str(number), 30 + number / 100) for number in range(50)
     )]  # fmt: skip
     found = assess(resets)
-    assert [one.connections for one in found.changes] == [3, 50]
+    assert [change.connections for change in found.changes] == [3, 50]
     assert (found.at_changes, found.others) == (53, 3)
 
 

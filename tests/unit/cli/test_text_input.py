@@ -62,7 +62,7 @@ def rows(frame: bytes, size: int, form: str, gap: str = " ") -> str:
     for at in range(0, len(frame), size):
         row = frame[at : at + size]
         digits = gap.join(part.hex(" ") for part in (row[:8], row[8:]) if part)
-        text = "".join(chr(one) if 32 <= one < 127 else "." for one in row)
+        text = "".join(chr(byte) if 32 <= byte < 127 else "." for byte in row)
         lines.append(form.format(at=at, digits=digits.ljust(3 * size), text=text))
     return "\n".join(lines) + "\n"
 
@@ -82,12 +82,12 @@ COPIED: dict[str, Callable[[bytes], str]] = {
     ),
     "an array of C": lambda frame: (
         f"/* Frame ({len(frame)} bytes) */\nstatic const unsigned char pkt1[{len(frame)}] = {{\n"
-        + "".join(f"0x{one:02x}, {'/* .. */' * (one == 0)}\n" for one in frame)
+        + "".join(f"0x{byte:02x}, {'/* .. */' * (byte == 0)}\n" for byte in frame)
         + "};\n"
     ),
     "a list of Python": lambda frame: "[" + ", ".join(map(hex, frame)).strip() + "]",
     "an escaped string": lambda frame: "".join(
-        '"' + "".join(f"\\x{one:02x}" for one in frame[at : at + 16]) + '" \\\n'
+        '"' + "".join(f"\\x{byte:02x}" for byte in frame[at : at + 16]) + '" \\\n'
         for at in range(0, len(frame), 16)
     ),
     "bytes of Python": repr,

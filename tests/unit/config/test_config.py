@@ -300,7 +300,7 @@ def test_service_inherits_forward_from_the_dataplane_table() -> None:
     ]
     for plane, first in ({}, "on"), ({"forward": "observe"}, "observe"):
         found = Config.from_dict(data | {"dataplane": plane}).services
-        assert [one.forward for one in found] == [first, "on", "observe"]
+        assert [service.forward for service in found] == [first, "on", "observe"]
     services = [Service(ip_address("198.51.100.1"), 80, "tcp", forward="observe")]
     made = Config.lan(
         host_id=3, interface="eth0", services=services, group="239.192.7.1:7946", insecure=True

@@ -51,7 +51,7 @@ def test_file_needs_nothing_that_is_specific_to_a_host() -> None:
 
 def test_port_range_is_expanded_and_summarised() -> None:
     config = load({"vip": "198.51.100.1", "port": [22, "8000-8099"], "protocol": "tcp"})
-    assert [one.port for one in config.services] == [22, *range(8000, 8100)]
+    assert [service.port for service in config.services] == [22, *range(8000, 8100)]
     assert list(summarize(config.services)) == ["tcp 198.51.100.1 port 22, 8000-8099"]
 
 
@@ -92,7 +92,7 @@ def test_config_check_limits_the_size_of_the_key_file(tmp_path: Path) -> None:
 def found_services(prefixes: list[str], *listeners: tuple[str, str, int]) -> tuple[Any, list[str]]:
     notes: list[str] = []
     parsed = [(name, ip_address(address), port) for name, address, port in listeners]
-    lines = service_lines([ip_network(one) for one in prefixes], parsed, {}, notes)
+    lines = service_lines([ip_network(prefix) for prefix in prefixes], parsed, {}, notes)
     return tomllib.loads("\n".join(lines)).get("service"), notes
 
 

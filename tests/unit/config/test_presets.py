@@ -47,8 +47,9 @@ both = pytest.mark.parametrize("preset", ["lan", "loopback"])
 def test_preset_call_equals_a_file_with_the_same_preset(preset: str, tmp_path: Path) -> None:
     made = MAKERS[preset](**MINIMAL_ARGUMENTS, insecure=True)
     rows = "".join(
-        f'[[service]]\nvip = "{one.vip}"\nport = {one.port}\nprotocol = "{one.protocol}"\n'
-        for one in (SERVICE, SERVICE6)
+        f'[[service]]\nvip = "{service.vip}"\nport = {service.port}\n'
+        f'protocol = "{service.protocol}"\n'
+        for service in (SERVICE, SERVICE6)
     )
     path = tmp_path / "pop.toml"
     path.write_text(
@@ -177,7 +178,7 @@ def test_snapshot_rate_reaches_but_never_exceeds_join_bits_per_s(preset: str) ->
     first = pop.start(1)
     pop.run(1100)
     for start in range(0, 14_000, 1000):
-        pop.happens(first, *(event(EventKind.OPEN, start + one) for one in range(1000)))
+        pop.happens(first, *(event(EventKind.OPEN, start + number) for number in range(1000)))
         pop.run(10)
     second = pop.start(2)
     bits: Counter[int] = Counter()

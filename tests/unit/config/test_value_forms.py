@@ -253,7 +253,7 @@ def test_value_with_two_readings_is_refused_with_both(
     ("port", "ports"), [("500.0", [500]), ('"80,443"', [80, 443]), ('"8, 443"', [8, 443])]
 )
 def test_number_with_one_reading_is_accepted(tmp_path: Path, port: str, ports: list[int]) -> None:
-    assert [one.port for one in load_text(tmp_path, port).services] == ports
+    assert [service.port for service in load_text(tmp_path, port).services] == ports
 
 
 @pytest.mark.parametrize(
@@ -266,7 +266,7 @@ def test_empty_list_is_the_same_as_no_key(setting: str) -> None:
 @pytest.mark.parametrize("ports", ["25,465,587", "53,853", "22,443", "80, 8,443"])
 def test_list_of_ports_is_read_as_released(tmp_path: Path, ports: str) -> None:
     services = load_text(tmp_path, f'"{ports}"').services
-    assert [one.port for one in services] == list(map(int, ports.split(",")))
+    assert [service.port for service in services] == list(map(int, ports.split(",")))
 
 
 def test_repeated_table_is_expanded_once() -> None:

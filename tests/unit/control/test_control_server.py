@@ -121,7 +121,7 @@ def test_workers_take_turns_and_cannot_lock_out_the_operator(tmp_path, monkeypat
             assert (ask(), len(calls)) == (True, 2)
         finally:
             may_end.set()
-        assert all(one.result() for one in workers)
+        assert all(worker.result() for worker in workers)
 
 
 def test_client_waits_at_a_full_backlog_until_its_limit(tmp_path):

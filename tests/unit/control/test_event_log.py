@@ -29,10 +29,10 @@ def test_each_reader_gets_each_type_of_event_once():
     assert set(map(type, EVENTS)) == set(xg.NodeEvent.__args__)
     log, cursors = EventLog(), [{}, {}]
     log.put(EVENTS[0])
-    assert [read(log, one) for one in cursors] == [[], []]
+    assert [read(log, cursor) for cursor in cursors] == [[], []]
     for event in EVENTS:
         log.put(event)
-    assert [read(log, one) for one in cursors * 2] == [EVENTS, EVENTS, [], []]
+    assert [read(log, cursor) for cursor in cursors * 2] == [EVENTS, EVENTS, [], []]
 
 
 def test_reader_that_has_stopped_learns_of_its_loss():

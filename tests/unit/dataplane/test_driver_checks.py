@@ -44,7 +44,7 @@ def faults(
         insecure=True, tables={"dataplane": plane},
     )  # fmt: skip
     uplink: Any = SimpleNamespace(name=device.name, link=device, device=device)
-    [find] = [one.find for one in CHECKS if one.name == check]
+    [find] = [candidate.find for candidate in CHECKS if candidate.name == check]
     return list(find(Setup(uplink, attached, config, 4, (), pulls)))
 
 
@@ -70,7 +70,7 @@ def test_mlx5_that_hides_the_headers_is_reported(
     host.flags = {"rx_striding_rq": is_striding}
     found = faults("jumbo frames", link("mlx5_core", mtu=mtu), attached, pulls=pulls)
     command = "ethtool --set-priv-flags eth0 rx_striding_rq off"
-    assert [one.remedy for one in found] == [command] * is_found
+    assert [fault.remedy for fault in found] == [command] * is_found
 
 
 @pytest.mark.usefixtures("host")
@@ -86,7 +86,7 @@ def test_doctor_judges_hidden_headers_by_the_kfunc_and_the_predicted_mode(
     monkeypatch.setattr(doctor, "Uplink", lambda _: Mock(link=device, device=device))
     monkeypatch.setattr(host_settings, "CHECKS", [c for c in CHECKS if c.name == "jumbo frames"])
     context = Mock(config=None, link=device, features=Mock(auto=auto))
-    assert [one.state for one in doctor.settings(context)] == states
+    assert [finding.state for finding in doctor.settings(context)] == states
 
 
 @pytest.mark.usefixtures("host")
@@ -101,10 +101,12 @@ def test_first_start_warns_of_the_link_resets_of_a_bonds_ports(
     vlan = replace(link("vlan", "bond0.7", mtu), vlan=7, below="bond0")
     monkeypatch.setattr(interfaces, "link", lambda _: link("bond", "bond0", mtu))
     monkeypatch.setattr(
-        native_xdp, "xdp_ports", lambda one: [link(driver, "port0", mtu)] * (one.kind == "bond")
+        native_xdp,
+        "xdp_ports",
+        lambda device: [link(driver, "port0", mtu)] * (device.kind == "bond"),
     )
     found = native_xdp.first_start_warnings(vlan)
-    assert ["the link of port0 goes down" in one for one in found] == [True] * is_warned
+    assert ["the link of port0 goes down" in fault for fault in found] == [True] * is_warned
 
 
 @pytest.mark.parametrize(

@@ -58,18 +58,18 @@ class Host:
     @property
     def links(self) -> list[netlink.Link]:
         return [
-            netlink.Link(2, f"eth{n}", bytes(6), self.mtu, True, one, *[self.queues] * 2, QUEUES)
-            for n, one in enumerate(self.drivers)
+            netlink.Link(2, f"eth{n}", bytes(6), self.mtu, True, driver, *[self.queues] * 2, QUEUES)
+            for n, driver in enumerate(self.drivers)
         ]
 
     @property
     def attached(self) -> str:
         """The mode that results, by the drivers' functions that the notes on drivers name."""
         is_refused = any(
-            self.mtu > MTU_MAX.get(one, self.mtu)
-            or (one in ("ena", "gve") and self.queues > QUEUES // 2)
-            or (one == "hv_netvsc" and self.has_lro)
-            for one in self.drivers
+            self.mtu > MTU_MAX.get(driver, self.mtu)
+            or (driver in ("ena", "gve") and self.queues > QUEUES // 2)
+            or (driver == "hv_netvsc" and self.has_lro)
+            for driver in self.drivers
         )
         return "skb" if is_refused or self.mode == "skb" else "native"
 
@@ -96,7 +96,7 @@ ACTIONS: Final[dict[str, Callable[[Host, str], Host]]] = {
 def advice_for(host: Host, patch: pytest.MonkeyPatch) -> Iterator[str]:
     """Yields the advice of the agent's log, of `status` and of `doctor`."""
     (device, *ports), config = host.links, host.config
-    patch.setattr(netlink, "lowest_devices", lambda _: [one.name for one in ports])
+    patch.setattr(netlink, "lowest_devices", lambda _: [port.name for port in ports])
     patch.setattr(host_settings, "xdp_ports", lambda _: ports)
     patch.setattr(netlink, "private_flags", lambda _: {"rx_striding_rq": host.is_striding})
     plane, log, uplink = Mock(), Mock(), Mock(link=device, device=device)
@@ -112,12 +112,12 @@ def advice_for(host: Host, patch: pytest.MonkeyPatch) -> Iterator[str]:
         yield fault.remedy
     setup = host_settings.Setup(uplink, host.attached, config, 4, ())
     for check in (host_settings.mtu, host_settings.driver, host_settings.hidden_headers):
-        yield from (one.remedy for one in check(setup))
+        yield from (fault.remedy for fault in check(setup))
     facts = DeviceFacts(
         "eth0", device.kind, "7.3", QUEUES, True, None, "", "", obstacles=obstacles(device, ports)
     )
     context = Mock(config=config, link=device, features=Mock(all=[native_xdp(facts)]))
-    yield from (one.remedy for one in features(context) if one.state != "ok")
+    yield from (finding.remedy for finding in features(context) if finding.state != "ok")
 
 
 def follow(host: Host, advice: str) -> list[Host]:

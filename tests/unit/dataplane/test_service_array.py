@@ -89,7 +89,9 @@ def test_changes_never_move_or_hide_a_service_that_stays() -> None:
             if row.protocol
         }  # fmt: skip
         assert all(rows[row] == before[row] for row in rows.keys() & before.keys())
-    assert all(is_found(array, one, slots[one]) for one in draw.sample(list(slots), 500))
+    assert all(
+        is_found(array, service, slots[service]) for service in draw.sample(list(slots), 500)
+    )
     write_services(memoryview(array), {})
     assert not any(row.used for row in ServiceStruct.iter_unpack(array))
 

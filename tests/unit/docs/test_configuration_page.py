@@ -122,4 +122,4 @@ def test_keygen_add_uses_the_next_key_id(tmp_path: Path) -> None:
 def test_keygen_add_warns_of_a_third_key(tmp_path: Path) -> None:
     words = ["keygen", "--add", str(tmp_path / "gossip.key")]
     outputs = [CliRunner().invoke(cli, words).output for _ in range(3)]
-    assert ["to the second line" in one for one in outputs] == [False, False, True]
+    assert ["to the second line" in output for output in outputs] == [False, False, True]

@@ -46,7 +46,7 @@ def test_observed_golden_packets_are_explained_as_passed() -> None:
     found = {row.description: xg.explain(row.frame, forwarder) for row in rows}
     wrong = [row for row in rows if not agrees(found[row.description], row.ending, row.output)]
     assert wrong == []
-    assert {one.action for one in found.values()} == {"pass"}
+    assert {explanation.action for explanation in found.values()} == {"pass"}
 
 
 def test_explain_changes_no_counters() -> None:
@@ -124,7 +124,7 @@ def test_socket_lookup_overrides_the_assumption_about_own_sessions(
     forwarder = own_is_known_forwarder()
     found = xg.explain(frame, forwarder, kernel_knows=knows)
     assert found.ending == ending
-    assert step in [one.name for one in found.steps]
+    assert step in [taken.name for taken in found.steps]
     assert not found.asks_kernel
     assert forwarder.forward([frame]) == [("passed_own", frame)]
 

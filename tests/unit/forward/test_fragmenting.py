@@ -99,11 +99,11 @@ def test_ipv4_fragments_match_the_model_and_reassemble(packet: bytes) -> None:
     assert bool(found) == (len(packet) > mtu - OVERHEAD)
     if not found:
         return
-    inner = [_inner(one) for one in found]
+    inner = [_inner(frame) for frame in found]
     assert max(map(len, inner)) <= mtu - OVERHEAD
-    assert all((len(one) - 4 * (one[0] & 15)) % 8 == 0 for one in inner[:-1])
-    assert len({_entropy(one) for one in found}) == 1
-    ((whole, *_),) = defragment([IP(one) for one in inner])
+    assert all((len(packet) - 4 * (packet[0] & 15)) % 8 == 0 for packet in inner[:-1])
+    assert len({_entropy(frame) for frame in found}) == 1
+    ((whole, *_),) = defragment([IP(packet) for packet in inner])
     assert bytes(whole[UDP]) == bytes(IP(packet)[UDP])
     assert inner[0][20 : 4 * (inner[0][0] & 15)] == packet[20 : 4 * (packet[0] & 15)]
 
@@ -126,7 +126,7 @@ def test_ipv6_fragments_match_the_model_and_reassemble(
     _, mtu = PATHS[state]
     assert bool(found) == (len(packet) > mtu - OVERHEAD)
     if found:
-        inner = [IPv6(_inner(one)) for one in found]
+        inner = [IPv6(_inner(frame)) for frame in found]
         assert max(map(len, inner)) <= mtu - OVERHEAD
         assert bytes(defragment6(inner)) == packet
 
@@ -143,7 +143,7 @@ def test_fragments_of_datagrams_without_a_checksum_get_different_ids(family: int
         run_untunnelled(world, frame)
         found = FORWARDER.fragments(frame)
         assert found == world.sent
-        first, last = (_inner(one)[id_at] for one in found)
+        first, last = (_inner(frame)[id_at] for frame in found)
         assert first == last
         ids.add(first)
     assert len(ids) == 100

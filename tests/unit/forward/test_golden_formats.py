@@ -63,34 +63,34 @@ def strays() -> list[bytes]:
 @pytest.mark.parametrize("route", [ROUTES[PEER], ROUTES[VLAN_PEER], FLOOD],
                          ids=["plain", "VLAN", "flood"])  # fmt: skip
 def test_apply_writes_the_headers_that_scapy_writes(flavour: Flavour, route: Route) -> None:
-    one, length_max = built(flavour, route), route.mtu - flavour.overhead
+    outer, length_max = built(flavour, route), route.mtu - flavour.overhead
     frames = [frame for frame in strays() if parse(frame).length <= length_max]
     for frame in frames[::5]:
         if flavour.checksum and not has_full_checksum(frame):
             with pytest.raises(ValueError, match="no checksum"):
-                one.apply(frame)
+                outer.apply(frame)
         else:
-            assert one.apply(frame) == encapsulated(flavour, frame, route), frame.hex()
+            assert outer.apply(frame) == encapsulated(flavour, frame, route), frame.hex()
 
 
 @pytest.mark.parametrize("flavour", FLAVOURS, ids=name_of)
 def test_c_touches_no_byte_beyond_header_and_frame(flavour: Flavour) -> None:
-    one, frames = built(flavour, ROUTES[VLAN_PEER]), strays()
+    outer, frames = built(flavour, ROUTES[VLAN_PEER]), strays()
     records = b"".join(struct.pack("<H", len(frame)) + frame for frame in frames)
     program = c_programs.build("test_packet_parse")
-    lines = c_programs.run(program, "apply", data=one.pack() + b"\0" + records).split()
+    lines = c_programs.run(program, "apply", data=outer.pack() + b"\0" + records).split()
     for frame, line in zip(frames, lines, strict=True):
         if flavour.checksum and not has_full_checksum(frame):
             assert line == "none"
-        elif parse(frame).length + flavour.overhead <= one.mtu:
-            headers = one.apply(frame)[: len(one.header)]
+        elif parse(frame).length + flavour.overhead <= outer.mtu:
+            headers = outer.apply(frame)[: len(outer.header)]
             assert bytes.fromhex(line) == headers, frame.hex()
 
 
 @pytest.mark.parametrize("flavour", FLAVOURS, ids=name_of)
 def test_template_is_patched_only_at_its_offsets(flavour: Flavour) -> None:
-    one = built(flavour, ROUTES[VLAN_PEER])
-    offsets, is_ipv4 = one.offsets, flavour.version == 4
+    outer = built(flavour, ROUTES[VLAN_PEER])
+    offsets, is_ipv4 = outer.offsets, flavour.version == 4
     sizes = {
         "tos": 1 if is_ipv4 else 4, "total_length": 2, "checksum": 2, "source_port": 2,
         "udp_length": 2, "udp_checksum": 2,
@@ -107,15 +107,15 @@ def test_template_is_patched_only_at_its_offsets(flavour: Flavour) -> None:
     }
     changed: set[int] = set()
     for frame in strays():
-        if has_full_checksum(frame) and parse(frame).length + flavour.overhead <= one.mtu:
-            result = one.apply(frame, mark=1)
-            changed |= {at for at, value in enumerate(one.header) if result[at] != value}
+        if has_full_checksum(frame) and parse(frame).length + flavour.overhead <= outer.mtu:
+            result = outer.apply(frame, mark=1)
+            changed |= {at for at, value in enumerate(outer.header) if result[at] != value}
     assert changed <= where
     # The IP version in the first four bits never changes.
     constant = {offsets.tos} if not is_ipv4 else set()
     assert where - changed <= constant
     if offsets.cookie is not None:
-        assert one.header[offsets.cookie : offsets.cookie + 8] == ROUTES[VLAN_PEER].cookie
+        assert outer.header[offsets.cookie : offsets.cookie + 8] == ROUTES[VLAN_PEER].cookie
 
 
 def test_the_table_of_formats_agrees_with_the_models() -> None:
@@ -155,12 +155,12 @@ def frames(draw: st.DrawFn) -> bytes:
 
 @pytest.mark.parametrize("flavour", FLAVOURS, ids=name_of)
 def test_the_longest_packet_fits_and_one_byte_more_does_not(flavour: Flavour) -> None:
-    one = replace(built(flavour, ROUTES[PEER]), mtu=9000)
+    outer = replace(built(flavour, ROUTES[PEER]), mtu=9000)
     head = Ether(dst=OWN_MAC.hex(":")) / IPv6(src="2001:db8::1", dst="2001:db8::2") / TCP()
     longest = LONGEST + WIDEST - flavour.overhead
-    assert len(one.apply(bytes(head / Raw(bytes(longest))))) == one.l2_len + 9000
+    assert len(outer.apply(bytes(head / Raw(bytes(longest))))) == outer.l2_len + 9000
     with pytest.raises(ValueError, match=r"9001 bytes, .* 9000"):
-        one.apply(bytes(head / Raw(bytes(longest + 1))))
+        outer.apply(bytes(head / Raw(bytes(longest + 1))))
 
 
 @st.composite
@@ -237,16 +237,18 @@ def test_template_raises_only_value_error_on_any_input(
 BINS, FLOWS, CHI_SQUARE_MAX = 64, 6400, 103.4
 
 
-@pytest.mark.parametrize("flavour", [one for one in FLAVOURS if one.version == 6], ids=name_of)
+@pytest.mark.parametrize(
+    "flavour", [flavour for flavour in FLAVOURS if flavour.version == 6], ids=name_of
+)
 def test_flow_labels_spread_evenly_over_flows(flavour: Flavour) -> None:
-    one = built(flavour, ROUTES[PEER])
+    outer = built(flavour, ROUTES[PEER])
     frame = next(
         frame for frame in strays() if parse(frame).family == 4 and has_full_checksum(frame)
     )
     at, labels = parse(frame).l3 + 12, Counter[int]()
     for number in range(FLOWS):
         client = struct.pack("!I", 0x0A000000 + number)
-        sent = one.apply(frame[:at] + client + frame[at + 4 :])
+        sent = outer.apply(frame[:at] + client + frame[at + 4 :])
         labels[int.from_bytes(sent[15:18]) & (BINS - 1)] += 1
     expected = FLOWS / BINS
     chi_square = sum((labels[value] - expected) ** 2 / expected for value in range(BINS))

@@ -39,7 +39,7 @@ VECTORS: Final = (
 
 # By chance, one of the 40 cases here exceeds this value once in a thousand runs.
 CHI_SQUARE_MAX: Final = 119.0
-WITH_PORTS = [one for one in FLAVOURS if one.name != "ipip"]
+WITH_PORTS = [flavour for flavour in FLAVOURS if flavour.name != "ipip"]
 
 
 LONGEST: Final = 36  # the longest hash input: two IPv6 addresses and two ports
@@ -94,7 +94,9 @@ def test_rss_spreads_the_tunnel_packets_of_many_flows(flavour: Flavour, kind: st
     assert chi_square(buckets) < CHI_SQUARE_MAX
 
 
-@pytest.mark.parametrize("flavour", [one for one in FLAVOURS if one.name == "ipip"], ids=name_of)
+@pytest.mark.parametrize(
+    "flavour", [flavour for flavour in FLAVOURS if flavour.name == "ipip"], ids=name_of
+)
 def test_rss_cannot_spread_ip_in_ip_flows(flavour: Flavour) -> None:
     template = built(flavour, ROUTES[PEER])
     frames = list(flow_frames("ports, IPv4"))[:100]

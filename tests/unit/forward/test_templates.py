@@ -162,18 +162,21 @@ def test_strip_inverts_apply(encapsulation: str, version: int) -> None:
 
 
 def test_strip_accepts_the_zero_checksum_of_earlier_releases_but_no_wrong_one() -> None:
-    one, frame = template(ROUTES[PEER]), bytes(ethernet() / ip(4) / tcp(State.OTHER))
-    sent, at = one.apply(frame), 14 + 20 + 6
+    outer, frame = template(ROUTES[PEER]), bytes(ethernet() / ip(4) / tcp(State.OTHER))
+    sent, at = outer.apply(frame), 14 + 20 + 6
     assert any(sent[at : at + 2])
-    assert one.strip(sent) == one.strip(patched(sent, at, bytes(2))) == frame[14:]
+    assert outer.strip(sent) == outer.strip(patched(sent, at, bytes(2))) == frame[14:]
     with pytest.raises(ValueError, match="this template"):
-        one.strip(patched(sent, at, bytes([sent[at] ^ 1])))
+        outer.strip(patched(sent, at, bytes([sent[at] ^ 1])))
 
 
 def test_ipv4_template_keeps_its_released_attributes_through_pack() -> None:
-    one = template(ROUTES[PEER])
-    assert (one.udp_checksum, one.sum) == (False, templates.ipv4_header_sum(one.header[14:34]))
-    assert HeaderTemplate.unpack(one.pack()) == one
+    outer = template(ROUTES[PEER])
+    assert (outer.udp_checksum, outer.sum) == (
+        False,
+        templates.ipv4_header_sum(outer.header[14:34]),
+    )
+    assert HeaderTemplate.unpack(outer.pack()) == outer
 
 
 @pytest.mark.parametrize("encapsulation", ["gue", "geneve", "vxlan", "ipip"])

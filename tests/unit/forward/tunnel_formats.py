@@ -23,7 +23,7 @@ def built(flavour: Flavour, route: Route) -> HeaderTemplate:
     if route is FLOOD:
         assert world.flood is not None
         return template(world.flood, world)
-    host = next(host for host, one in ROUTES.items() if one is route)
+    host = next(host for host, candidate in ROUTES.items() if candidate is route)
     return template(world.routes[host], world)
 
 

@@ -23,7 +23,7 @@ def pop_without_first() -> tuple[ScriptedPop, ScriptedHost, ScriptedHost]:
     pop.happens(second, event(OPEN, KEPT), event(OPEN, ENDED))
     pop.happens(first, event(OPEN, OWN))
     pop.run(10)
-    assert [first.owner(one) for one in (KEPT, ENDED, OWN)] == [2, 2, 1]
+    assert [first.owner(client) for client in (KEPT, ENDED, OWN)] == [2, 2, 1]
     first.runs = False
     return pop, first, second
 
@@ -40,10 +40,10 @@ def test_adopted_entries_count_until_the_owners_snapshot_omits_them() -> None:
     pop.happens(second, event(CLOSE, ENDED))
     pop.run(50)
     again = pop.start(1, adopted=first)
-    assert [again.owner(one) for one in (KEPT, ENDED, OWN)] == [2, 2, None]
+    assert [again.owner(client) for client in (KEPT, ENDED, OWN)] == [2, 2, None]
     pop.happens(again, event(OPEN, OWN))
     run_keeping(pop, again, 1500)
-    assert [again.owner(one) for one in (KEPT, ENDED, OWN)] == [2, None, 1]
+    assert [again.owner(client) for client in (KEPT, ENDED, OWN)] == [2, None, 1]
     assert again.states(2) == [MemberState.SUSPECT, MemberState.ALIVE]
     assert again.synced() == [False]
     assert second.owner(OWN) == 1
@@ -138,8 +138,8 @@ def test_second_restart_before_any_snapshot_loses_nothing() -> None:
     pop.happens(second, event(OPEN, 9))
     run_keeping(pop, again, 10)
     third_start = pop.start(1, adopted=again)
-    assert [third_start.owner(one) for one in (KEPT, ENDED, 9)] == [2, 2, 2]
+    assert [third_start.owner(client) for client in (KEPT, ENDED, 9)] == [2, 2, 2]
     run_keeping(pop, third_start, 300)
     pop.loses = lambda source, target, data: False
     run_keeping(pop, third_start, 5000)
-    assert [third_start.owner(one) for one in (KEPT, ENDED, 9)] == [2, None, 2]
+    assert [third_start.owner(client) for client in (KEPT, ENDED, 9)] == [2, None, 2]

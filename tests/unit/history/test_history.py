@@ -70,7 +70,7 @@ def test_search_returns_a_clients_events_and_the_global_events(path: Path) -> No
     change = store.event(EventKind.CHANGE, number=7)
     writer.append(record(port=1) + record(client=CLIENT6) + change + record(port=2))
     assert path.stat().st_mode & 0o777 == 0o600
-    rows = [(one.kind, one.client_port) for one in search(path, CLIENT4).events]
+    rows = [(event.kind, event.client_port) for event in search(path, CLIENT4).events]
     assert rows == [(EventKind.STRAYED, 1), (EventKind.CHANGE, 0), (EventKind.STRAYED, 2)]
     (_, only) = search(path, CLIENT4, port=2).events
     assert (only.vip, only.port, only.client) == (VIP4, 443, CLIENT4)
@@ -106,9 +106,9 @@ def test_history_is_bounded_and_reports_where_it_begins(
     begun = search(path, CLIENT4).begins_ms
     for port in range(1, 501):
         writer.append(record(port=port))
-    assert sum(one.stat().st_size for one in path.parent.iterdir()) <= 2 * 2000
+    assert sum(file.stat().st_size for file in path.parent.iterdir()) <= 2 * 2000
     found = search(path, CLIENT4)
-    ports = [one.client_port for one in found.events]
+    ports = [event.client_port for event in found.events]
     assert ports == list(range(ports[0], 501))
     assert len(ports) > 40
     assert found.begins_ms >= begun
@@ -121,7 +121,7 @@ def test_restart_appends_to_the_history_and_marks_the_gap(path: Path) -> None:
     with path.open("ab") as file:
         file.write(b"cut")  # a partial record, as after a power failure
     HistoryWriter(path, SERVICES).append(record(port=2))
-    kinds = [one.kind for one in search(path, CLIENT4).events]
+    kinds = [event.kind for event in search(path, CLIENT4).events]
     assert kinds == [EventKind.STRAYED, EventKind.GAP, EventKind.STRAYED]
 
 
@@ -130,11 +130,16 @@ def test_records_keep_their_service_when_slots_change(path: Path) -> None:
     writer.append(record(port=1))
     writer.change_services({0: Service(VIP4, 80, "tcp")})
     writer.append(record(port=2))
-    assert [one.port for one in search(path, CLIENT4).events] == [443, 80]
+    assert [event.port for event in search(path, CLIENT4).events] == [443, 80]
     writer.close()
     # The new agent has different services in the slots.
     HistoryWriter(path, SERVICES).append(record(port=3))
-    assert [one.port for one in search(path, CLIENT4).events] == [443, 80, 0, 443]  # 0 is the gap.
+    assert [event.port for event in search(path, CLIENT4).events] == [
+        443,
+        80,
+        0,
+        443,
+    ]  # 0 is the gap.
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -152,9 +157,9 @@ def test_changes_of_the_services_keep_all_events(path: Path, restarts: bool) -> 
         writer.append(b"".join(record(slot=slot) for slot in services))
         written += ports
     found = search(path, CLIENT4)
-    assert [one.port for one in found.events if one.kind != EventKind.GAP] == written
+    assert [event.port for event in found.events if event.kind != EventKind.GAP] == written
     assert found.begins_ms == begun
-    assert [one.stat().st_mode & 0o777 for one in path.parent.iterdir()] == [0o600]
+    assert [file.stat().st_mode & 0o777 for file in path.parent.iterdir()] == [0o600]
 
 
 def test_removed_services_without_events_take_no_space(path: Path) -> None:
@@ -186,7 +191,7 @@ def test_records_keep_their_service_without_space_for_a_copy(
     monkeypatch.setattr(Path, "write_bytes", Mock(side_effect=OSError(errno.ENOSPC, "full")))
     writer.change_services({0: Service(VIP4, 80, "tcp")})
     writer.append(record())
-    assert [one.port for one in search(path, CLIENT4).events] == [443, 80]
+    assert [event.port for event in search(path, CLIENT4).events] == [443, 80]
     assert not list(path.parent.glob("*.new"))
 
 
@@ -201,7 +206,7 @@ def test_search_is_not_disturbed_by_a_change_of_the_services(
         return records(*arguments)
 
     monkeypatch.setattr(store, "_records", change_and_read)
-    assert [one.port for one in search(path, CLIENT4).events] == [443] * 1000
+    assert [event.port for event in search(path, CLIENT4).events] == [443] * 1000
 
 
 @pytest.mark.parametrize("content", [b"", b"no json\n", b"[]\n", b'{"begins_ms": 1}\n'])
@@ -300,9 +305,9 @@ def timeline(**hosts: list[bytes]) -> str:
     """Returns the timeline text for the records of the hosts h1, h2 and so on."""
     found = []
     for name, records in hosts.items():
-        rows = [store._to_anomaly(EventRecord.unpack(one), SERVICES, 0) for one in records]
+        rows = [store._to_anomaly(EventRecord.unpack(record), SERVICES, 0) for record in records]
         found.append(
-            {"host": int(name[1:]), "begins": 0, "events": [anomaly_dict(one) for one in rows]}
+            {"host": int(name[1:]), "begins": 0, "events": [anomaly_dict(row) for row in rows]}
         )
     return "\n".join(format_timeline({"hosts": found, "mute": []}, lambda at: f"{at:g}"))
 

@@ -157,9 +157,9 @@ class Handler(BaseHTTPRequestHandler):
         since, version = int(query["resourceVersion"]), str(self.server.version)
         events: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self.server.watches.append((plural, events))
-        for one in list(self.server.objects[plural].values()):
-            if int(one["metadata"]["resourceVersion"]) > since:
-                events.put({"type": "MODIFIED", "object": one})
+        for item in list(self.server.objects[plural].values()):
+            if int(item["metadata"]["resourceVersion"]) > since:
+                events.put({"type": "MODIFIED", "object": item})
         if query.get("allowWatchBookmarks") == "true":
             empty = {"metadata": {"resourceVersion": version}, **BOOKMARKS.get(plural, {})}
             events.put({"type": "BOOKMARK", "object": empty})

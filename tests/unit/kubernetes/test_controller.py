@@ -64,24 +64,26 @@ def endpoints(service: str, *ends: tuple[str, str, bool]) -> dict[str, Any]:
         "metadata": {"namespace": "default", "labels": {SERVICE_NAME: service}},
         "addressType": "IPv4",
         "endpoints": [
-            {"addresses": [one], "nodeName": node, "conditions": {"ready": up, "serving": up}}
-            for one, node, up in ends
+            {"addresses": [address], "nodeName": node, "conditions": {"ready": up, "serving": up}}
+            for address, node, up in ends
         ],
     }
 
 
 def services_of(objects: Any, node: Any, *, keep_all: bool) -> set[Service]:
-    return {one for each in select(objects, node, keep_all=keep_all) for one in each.services}
+    return {
+        service for each in select(objects, node, keep_all=keep_all) for service in each.services
+    }
 
 
 class FakeKernel:
     """Has a route that leads 198.51.100.66 away, and rules of kube-proxy unless .77 is a VIP."""
 
     def unreachable(self, services: Any) -> dict[Service, str]:
-        return {one: "a route" for one in services if str(one.vip) == "198.51.100.66"}
+        return {service: "a route" for service in services if str(service.vip) == "198.51.100.66"}
 
     def has_unknown_data_plane(self, services: Any) -> bool:
-        return any(str(one.vip) == "198.51.100.77" for one in services)
+        return any(str(service.vip) == "198.51.100.77" for service in services)
 
 
 class FakeAgent:
@@ -99,7 +101,7 @@ class FakeAgent:
         return decide(facts, [], Decision()).label
 
     def reload(self) -> dict[str, Any]:
-        self.vips = [str(one.vip) for one in Config.load(self._config).services]
+        self.vips = [str(service.vip) for service in Config.load(self._config).services]
         return {}
 
     def set_backends(self, *, gone: Any, unserved: Any) -> None:
@@ -112,7 +114,7 @@ class FakeAgent:
         return state | {"sessions": 7, "problems": [{"code": "alone", "text": "no gossip"}]}
 
     def forget(self, host: int) -> None:
-        self.members = [one for one in self.members if one["host"] != host]
+        self.members = [member for member in self.members if member["host"] != host]
 
 
 @pytest.fixture
@@ -193,10 +195,12 @@ def test_service_is_selected_by_its_annotation_or_the_setting(
 
 def test_services_are_the_usable_addresses_and_ports() -> None:
     ports = [{"port": 53, "protocol": "UDP"}, {"port": 9, "protocol": "SCTP"}]
-    one = balancer("2001:db8::1", ports=ports, externalIPs=["192.0.2.1", "239.0.0.1", "010.0.0.1"])
+    manifest = balancer(
+        "2001:db8::1", ports=ports, externalIPs=["192.0.2.1", "239.0.0.1", "010.0.0.1"]
+    )
     ingress = [{"hostname": "lb.example"}, {"ip": "192.0.2.9", "ipMode": "Proxy"}]
-    one["status"]["loadBalancer"]["ingress"] += ingress
-    assert texts(one, one) == {"udp [2001:db8::1]:53", "udp 192.0.2.1:53"}
+    manifest["status"]["loadBalancer"]["ingress"] += ingress
+    assert texts(manifest, manifest) == {"udp [2001:db8::1]:53", "udp 192.0.2.1:53"}
 
 
 @pytest.mark.parametrize(
@@ -214,7 +218,7 @@ def test_hand_off_checks_the_health_port_of_kube_proxy(settings, hand_off, check
     files.services = list(services_of([service], OWN, keep_all=False))
     files.write()
     config = Config.load(files.config, with_keys=False)
-    assert (config.dataplane.hand_off, {one.check for one in config.services}) == (
+    assert (config.dataplane.hand_off, {service.check for service in config.services}) == (
         hand_off,
         {check},
     )
@@ -229,7 +233,7 @@ def test_a_service_is_skipped_whole_and_displaces_none_that_is_kept() -> None:
     selected = select(map(core_v1.Service.from_dict, objects), OWN, keep_all=False)
 
     def kept(present: Any) -> set[int]:
-        return {len(one.services) for one in admit(selected, present, {})} - {0}
+        return {len(admitted.services) for admitted in admit(selected, present, {})} - {0}
 
     assert kept(()) == {sizes["small"], sizes["medium"]}
     assert kept(selected[2].services) == {sizes["small"], sizes["large"]}
@@ -245,10 +249,10 @@ def test_growing_service_takes_no_place_of_a_larger_one() -> None:
 
     def admitted(size: int) -> list[tuple[int, bool]]:
         found = admit(selected(size, large), present, {})
-        return [(len(one.services), bool(one.obstacle)) for one in found]
+        return [(len(admitted.services), bool(admitted.obstacle)) for admitted in found]
 
     large = SERVICES_MAX - 100
-    present = {one for each in selected(10, large) for one in each.services}
+    present = {service for each in selected(10, large) for service in each.services}
     assert admitted(100) == [(100, False), (large, False)]
     assert admitted(101) == [(10, True), (large, False)]
 
@@ -267,7 +271,8 @@ def test_each_skipped_service_gets_one_event_and_the_others_are_kept(
     wait_for(lambda: "unknown_data_plane" in lease(api)[1], "the check of the rules")
     wait_for(lambda: len(api.objects["events"]) >= 3, "the Events")
     reasons = [
-        (one["involvedObject"]["name"], one["reason"]) for one in api.objects["events"].values()
+        (event["involvedObject"]["name"], event["reason"])
+        for event in api.objects["events"].values()
     ]
     assert sorted(reasons) == [(name, "NotKept") for name in ("misspelt", "routed", "sctp")]
     assert "service_skipped" in lease(api)[1]
@@ -372,7 +377,7 @@ def test_foreign_key_is_reported_and_blocks_no_reload(api: FakeApi, start: Start
 
 def test_services_and_members_follow_the_api(api: FakeApi, start: Start) -> None:
     made, agent = start()
-    ends = [(one, "node", False) for one in ("10.8.0.12", str(OWN), "fd08::12")]
+    ends = [(address, "node", False) for address in ("10.8.0.12", str(OWN), "fd08::12")]
     api.put("endpointslices", "a", endpoints(NAME, *ends))
     api.put("services", "other", balancer("198.51.100.2"))
     api.delete("services", "web")
@@ -408,7 +413,7 @@ def test_next_watch_begins_at_the_last_bookmark(
 
     def has_advanced() -> bool:
         paths = [path for _, path in api.requests if "/services" in path]
-        return any(int(one) >= version for one in re.findall(r"Version=(\d+)", paths[-1]))
+        return any(int(number) >= version for number in re.findall(r"Version=(\d+)", paths[-1]))
 
     wait_for(has_advanced, "a watch from a later version")
     assert sum("/services" in path and "watch" not in path for _, path in api.requests) == 1
@@ -528,7 +533,9 @@ def with_janitor(api: FakeApi, steps: Callable[[], None]) -> None:
 def test_janitor_removes_the_label_after_a_reboot_unless_it_is_the_last(api: FakeApi) -> None:
     def labelled() -> set[str]:
         return {
-            name for name, one in api.objects["nodes"].items() if READY in one["metadata"]["labels"]
+            name
+            for name, node in api.objects["nodes"].items()
+            if READY in node["metadata"]["labels"]
         }
 
     def reboot() -> None:

@@ -24,7 +24,7 @@ def test_a_line_is_a_record_of_the_programs_logging(
         log.debug("not asked for")
         log.warning("member state changed", other=4, state="dead")
         log.info("100 % of it", rate="%d")
-    found = [(one.name, one.levelname, one.getMessage()) for one in caplog.records]
+    found = [(record.name, record.levelname, record.getMessage()) for record in caplog.records]
     assert found == [
         (name or "pyxdp_gossip", "WARNING", LINE),
         (name or "pyxdp_gossip", "INFO", "100 % of it host=1 rate='%d'"),

@@ -17,7 +17,7 @@ def test_every_log_call_uses_a_listed_event() -> None:
 def test_the_reference_page_has_each_event_with_its_fields() -> None:
     page = PAGE.read_text().partition("\n| event | fields | meaning |\n")[2]
     rows = ["|---|---|---|"]
-    for event, fields in sorted(log_calls.events().items(), key=lambda one: one[0].lower()):
+    for event, fields in sorted(log_calls.events().items(), key=lambda entry: entry[0].lower()):
         names = ", ".join(f"`{name}`" for name in fields)
         rows.append(f"| `{event}` | {names} | {EVENTS[event][:1].upper()}{EVENTS[event][1:]}. |")
     print(*rows, sep="\n")  # On a failure, paste this output into the page.

@@ -85,7 +85,7 @@ def test_batch_has_the_same_effect_as_its_sections_applied_singly(
     assert followed.clock == CLOCK
     assert followed.sessions == (sessions if has_beat else None)
     assert followed.digest_matches
-    total = [sum(one[place] for one in results) for place in range(5)]
+    total = [sum(result[place] for result in results) for place in range(5)]
     assert followed.applied == total[0]
     if any(total[1:]):
         assert isinstance(followed.partial_result, ApplyResult)

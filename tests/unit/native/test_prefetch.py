@@ -38,7 +38,9 @@ def prefetches(functions: dict[str, list[str]], name: str) -> int:
     lines = functions[name]
     called = {found[1] for line in lines if (found := CALL.search(line))}
     return sum(
-        bool(PREFETCH.search(line)) for one in {name, *called} for line in functions.get(one, ())
+        bool(PREFETCH.search(line))
+        for function in {name, *called}
+        for line in functions.get(function, ())
     )
 
 

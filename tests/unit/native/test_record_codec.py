@@ -127,7 +127,7 @@ def test_a_lingering_session_is_not_revived_by_a_claim_but_by_an_open() -> None:
 def test_unannounced_session_leaves_no_entry_when_it_closes(end: int, calls: int) -> None:
     host = Host(3)
     events = [(OPEN, V4), (end, V4)]
-    for call in [events] if calls == 1 else [[one] for one in events]:
+    for call in [events] if calls == 1 else [[single] for single in events]:
         host.absorb(*call)
     assert (host.entry(V4), host.flush(), host.log.cancelled) == (None, [], 1)
 

@@ -33,7 +33,7 @@ def test_schedule_is_deterministic_and_has_no_conflicting_faults(seed: int) -> N
         for fault in faults[: later.number - 1]:
             if fault.host == later.host and set(fault.kind.parts) & set(later.kind.parts):
                 assert max(fault.end_s, fault.announced_s) < later.begin_s, f"{fault} and {later}"
-        lasting = [one for one in faults[: later.number - 1] if one.end_s >= later.begin_s]
+        lasting = [fault for fault in faults[: later.number - 1] if fault.end_s >= later.begin_s]
         assert len(lasting) < AT_ONCE or later.hops
     times = [event.at_s for event in situation(seed, faults, History()).events]
     assert times == sorted(times)
@@ -61,13 +61,13 @@ def verdict_of(
     later.
     """
     begin = 5.0 - lasts_s
-    one = Fault(1, kind(fault), host, begin, 5.0)
+    injected = Fault(1, kind(fault), host, begin, 5.0)
     history = History({1: BOOT + begin}, {1: BOOT + 5.0})
     seen = [Answer(BOOT - 1, 1, PORT, False), Answer(BOOT + 5, reset_by, PORT, True)]
     incident = Incident(
         BOOT + 5 + found_s, "reset", "web", PORT, BOOT - 1.01, 0.1, 0.1, list(alive_on)
     )
-    lines, broken = report(Run([one], history, seen, [incident]), with_waits=False)
+    lines, broken = report(Run([injected], history, seen, [incident]), with_waits=False)
     return "\n".join(lines), broken
 
 
@@ -113,7 +113,7 @@ def test_router_capture_identifies_the_replying_host(tmp_path: Path) -> None:
         "2001:db8:100::1.80 > 2001:db8:200::11.10002: Flags [R], seq 1, win 0, length 0\n"
     )
     found = answers.read(log, range(1, HOSTS + 1))
-    assert [(one.host, one.port, one.is_reset) for one in found] == [
+    assert [(incident.host, incident.port, incident.is_reset) for incident in found] == [
         (2, 10001, False),
         (1, 10002, True),
     ]

@@ -27,34 +27,34 @@ def play_of(*waits_s: float) -> Play:
 
 
 def test_situation_names_are_unique_and_events_are_sorted() -> None:
-    listed = [one for group in GROUPS.values() for one in group]
+    listed = [situation for group in GROUPS.values() for situation in group]
     assert len(listed) == len(SITUATIONS) >= 40
-    for one in listed:
-        times = [event.at_s for event in one.events]
-        assert times == sorted(times), one.name
-        groups = [group.name for group in (*one.clients, *one.mix)]
-        assert len(set(groups)) == len(groups), one.name
-        assert one.mix == (() if one in WITH_OWN_CLIENTS else MIX), one.name
+    for situation in listed:
+        times = [event.at_s for event in situation.events]
+        assert times == sorted(times), situation.name
+        groups = [group.name for group in (*situation.clients, *situation.mix)]
+        assert len(set(groups)) == len(groups), situation.name
+        assert situation.mix == (() if situation in WITH_OWN_CLIENTS else MIX), situation.name
 
 
 def test_each_situation_can_be_selected_alone_by_its_name() -> None:
-    for name, one in SITUATIONS.items():
-        assert runner.select(name) == [one]
+    for name, situation in SITUATIONS.items():
+        assert runner.select(name) == [situation]
 
 
 def test_shared_baseline_has_the_same_box_clients_and_duration() -> None:
-    sharing = [one for one in SITUATIONS.values() if one.baseline]
+    sharing = [situation for situation in SITUATIONS.values() if situation.baseline]
     assert sharing
-    for one in sharing:
-        other = SITUATIONS[one.baseline]
+    for situation in sharing:
+        other = SITUATIONS[situation.baseline]
         for name in ("hosts", "box", "clients", "before", "scheduled_s", "is_busy"):
-            assert getattr(one, name) == getattr(other, name), (one.name, name)
+            assert getattr(situation, name) == getattr(other, name), (situation.name, name)
 
 
 def test_interrupted_run_keeps_its_rows_and_resumes_with_the_others(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    busy = [name for name, one in SITUATIONS.items() if one.is_busy]
+    busy = [name for name, situation in SITUATIONS.items() if situation.is_busy]
     red, last, played = busy[0], busy[-1], []
 
     def play_with_faults(_module: str, name: str, how: str, *_: object) -> Play:
@@ -117,9 +117,9 @@ def test_page_has_each_row_and_the_reason_for_a_red_one() -> None:
     ],
 )
 def test_row_names_the_settings_that_init_does_not_write(name: str, addition: str) -> None:
-    one = SITUATIONS[name]
-    text = page({name: Row.of(one, play_of(0.1), play_of(0.1))}, GROUPS, {}, {}, MACHINE)
-    assert f"| **{name}**: {one.sentence}{addition} | 0 |" in text
+    situation = SITUATIONS[name]
+    text = page({name: Row.of(situation, play_of(0.1), play_of(0.1))}, GROUPS, {}, {}, MACHINE)
+    assert f"| **{name}**: {situation.sentence}{addition} | 0 |" in text
 
 
 def test_only_clients_that_are_not_timed_get_a_dash() -> None:
@@ -130,7 +130,7 @@ def test_only_clients_that_are_not_timed_get_a_dash() -> None:
 
 def test_slow_proxy_is_a_service_only_where_it_has_clients() -> None:
     def ports(name: str) -> list[int]:
-        return [one["port"] for one in settings_of(SITUATIONS[name], True)["service"]]
+        return [service["port"] for service in settings_of(SITUATIONS[name], True)["service"]]
 
     assert ports("next hops changed once") == [80, 80, 81]
     assert ports("new clients while a proxy hangs") == [80, 80]

@@ -37,7 +37,7 @@ def test_bond_port_is_refused_with_the_name_of_its_bond() -> None:
         assert host.run(objection, "port0") == expected
         assert host.run(objection, "bond0") == ("", "")
         ports = host.run(lambda: netlink.xdp_ports(netlink.link("bond0")))
-        assert [one.name for one in ports] == ["port0"]
+        assert [port.name for port in ports] == ["port0"]
 
 
 def test_program_for_sockets_is_generic_on_a_bond() -> None:

@@ -56,7 +56,7 @@ def test_strays_are_encapsulated_in_place_and_counters_equal_the_rings(link: Lin
     assert verdicts_since(link, before) == MANY
     looped = risen["handed_over"]
     assert looped > 0
-    assert [producer(ring) for ring in (at.rx, at.tx)] == [one + looped for one in rings]
+    assert [producer(ring) for ring in (at.rx, at.tx)] == [index + looped for index in rings]
     counted = socket.statistics()
     assert (counted.rx_dropped, counted.rx_invalid_descs, counted.tx_invalid_descs) == (0, 0, 0)
 

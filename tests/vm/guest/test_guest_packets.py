@@ -38,8 +38,8 @@ def test_packets_go_there_and_back_in_zero_copy_mode(pair: Pair) -> None:
                 count = far.receive_into(places)
                 back += far.send_from(places[: 2 * count])
             assert [bytes(packet) for packet in islice(near.packets(), BURST)] == frames
-        for one in (near, far):
-            assert one.statistics().lost == 0
+        for end in (near, far):
+            assert end.statistics().lost == 0
 
 
 def test_auto_is_zero_copy_only_if_the_host_needs_no_frames_of_the_socket(pair: Pair) -> None:

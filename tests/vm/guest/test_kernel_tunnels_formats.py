@@ -161,7 +161,11 @@ def test_xdp_program_decapsulates_packets_from_the_kernels_tunnel(
 def verdicts_since(host: HostUnderTest, before: object) -> dict[str, int]:
     """Returns how many tunnel packets got each verdict since the statistics `before`."""
     risen = host.plane.reports.statistics().since(before)  # type: ignore[arg-type]
-    names = (one for one in VERDICTS if one.startswith(("tunnel", "delivered", "misdirected")))
+    names = (
+        verdict
+        for verdict in VERDICTS
+        if verdict.startswith(("tunnel", "delivered", "misdirected"))
+    )
     return {name: risen[name] for name in names if risen[name]}
 
 

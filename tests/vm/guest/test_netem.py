@@ -46,8 +46,8 @@ def test_strays_through_a_bad_network_are_forwarded_as_they_arrive(host_link: En
             before = host.plane.reports.statistics()
             dropped = driver_drops(inside)
             sent = [numbered(frame, at, number) for number in range(STRAYS)]
-            for one in sent:
-                link.send(one)
+            for outgoing in sent:
+                link.send(outgoing)
             came = forwarded(link)
             risen = host.plane.reports.statistics().since(before)
             dropped = driver_drops(inside) - dropped
@@ -58,10 +58,10 @@ def test_strays_through_a_bad_network_are_forwarded_as_they_arrive(host_link: En
     assert counted["handed_over"] + counted.get("loop_behind", 0) == counted["stray_forwarded"]
     assert counted["stray_forwarded"] == len(came) + dropped, counted
     assert dropped <= counted.get("loop_behind", 0), "what the loop sends is not dropped"
-    inner = [one[14 + OUTER_BYTES :] for one in came]
-    known = {one[at:] for one in sent}
+    inner = [frame[14 + OUTER_BYTES :] for frame in came]
+    known = {outgoing[at:] for outgoing in sent}
     assert set(inner) <= known
-    numbers = [int.from_bytes(one[SEQUENCE : SEQUENCE + 4]) for one in inner]
+    numbers = [int.from_bytes(packet[SEQUENCE : SEQUENCE + 4]) for packet in inner]
     assert len(set(numbers)) < STRAYS, "none was lost"
     assert max(Counter(numbers).values()) == 2, "none came twice"
     assert numbers != sorted(numbers), "all came in order"

@@ -83,7 +83,7 @@ def serving(pop, kind):
     with space.run(lambda: subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE)) as server:
         try:
             assert server.stdout.readline() == b"ready\n"
-            assert [one["zero_copy"] for one in space.run(xdp_sockets)] == [True]
+            assert [sock["zero_copy"] for sock in space.run(xdp_sockets)] == [True]
             nodes.wait_for_state(pop.node, 1, MemberState.ALIVE)
             yield
         finally:
@@ -113,11 +113,11 @@ def bypasses_the_stack(pop, port, ask):
 
 def assert_clients_are_kept(pop, port, sockets, ask):
     """Moves the next hop, and drains the owner. `ask` asserts that the owner serves all clients."""
-    sessions = [Session.udp(one.getsockname(), (VIP, port)) for one in sockets]
+    sessions = [Session.udp(sock.getsockname(), (VIP, port)) for sock in sockets]
 
     def has_sessions():
         ask()
-        return all(pop.node.owner(one) == 1 for one in sessions)
+        return all(pop.node.owner(session) == 1 for session in sessions)
 
     wait_for(has_sessions, "the sessions")
     lead_to(pop.other, pop.router)
@@ -159,4 +159,4 @@ def test_aioquic_keeps_its_clients_in_zero_copy_mode(pop):
         def ask():
             assert {client.ask() for client in clients for _ in range(2)} == {1}
 
-        assert_clients_are_kept(pop, HTTP3_PORT, [one.socket for one in clients], ask)
+        assert_clients_are_kept(pop, HTTP3_PORT, [client.socket for client in clients], ask)

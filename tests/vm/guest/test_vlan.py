@@ -108,8 +108,8 @@ def test_bound_proxy_on_a_vlan_of_a_bond_keeps_its_connections(tmp_path: Path, m
             second.stop(stay_attached=True)
             time.sleep(HEARTBEAT_LIMIT_NS / 1e9)
             assert works(*outlives), "only the XDP programs run now"
-        for one in (listener, *control, *stays, *moves, *outlives, *handed_off):
-            one.close()
+        for sock in (listener, *control, *stays, *moves, *outlives, *handed_off):
+            sock.close()
 
 
 def test_stacked_vlans_and_802_1ad_are_refused() -> None:

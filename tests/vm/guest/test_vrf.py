@@ -75,7 +75,9 @@ def test_connection_that_is_bound_to_the_vrf_is_kept(hosts: Pair) -> None:
         listener.bind((VIP, PORT))
         listener.listen()
         findings = server.namespace.run(lambda: examine(build_context(server.config, None)))
-        assert not [one for one in findings if one.state == "problem" and VIP in one.text]
+        assert not [
+            finding for finding in findings if finding.state == "problem" and VIP in finding.text
+        ]
         there.connect((VIP, PORT))
         with listener.accept()[0] as here, running(server) as node:
             there.sendall(SENT)

@@ -44,4 +44,4 @@ def test_xdpdump_captures_strays(
         assert dump.communicate()[0]
         assert dump.returncode == 0
     with Capture(written) as capture:
-        assert stray.frame in [one.frame for one in capture.read(FRAMES)]
+        assert stray.frame in [captured.frame for captured in capture.read(FRAMES)]

@@ -11,9 +11,9 @@ FRAMES = 2000
 BURST = 64
 
 
-def upper(one: End) -> list[int]:
+def upper(side: End) -> list[int]:
     """Returns the addresses of the UMEM frames that `end` did not put into the fill ring."""
-    return [n * one.umem.frame_size for n in range(one.umem.frames // 2, one.umem.frames)]
+    return [n * side.umem.frame_size for n in range(side.umem.frames // 2, side.umem.frames)]
 
 
 @pytest.mark.parametrize("mode", ["zero-copy", "auto"])
@@ -32,7 +32,7 @@ def test_frames_go_round_through_all_four_rings_in_order(pair: Pair, mode: str) 
             frames = [payload(n, 60 + n % 1400) for n in range(first, first + BURST)]
             send(near.socket, near.umem, frames, upper(near)[:BURST])
             assert receive(far.socket, far.umem, BURST) == frames
-        for one in (near, far):
-            counted = one.socket.statistics()
+        for side in (near, far):
+            counted = side.socket.statistics()
             assert (counted.rx_dropped, counted.rx_ring_full) == (0, 0)
             assert (counted.rx_invalid_descs, counted.tx_invalid_descs) == (0, 0)

@@ -97,7 +97,9 @@ def name_of(flavour: Flavour) -> str:
     return f"{flavour.name}-IPv{flavour.version}" + ("-checksum" if flavour.checksum else "")
 
 
-@pytest.mark.parametrize("flavour", [one for one in FLAVOURS if one != GUE_IPV4], ids=name_of)
+@pytest.mark.parametrize(
+    "flavour", [flavour for flavour in FLAVOURS if flavour != GUE_IPV4], ids=name_of
+)
 def test_golden_packets_get_their_verdicts_in_each_tunnel_format(
     host_link: Ends, flavour: Flavour
 ) -> None:
@@ -114,7 +116,7 @@ def test_sockops_program_reports_open_and_close() -> None:
             inside.run(host.plane.attachments.attach_sessions)
             assert inside.run(host.plane.attach_packets) == "native"
             events, port = connection_events(host, inside, outside)
-    assert [(one.kind.split("_")[0], one.client, one.port) for one in events] == [
+    assert [(event.kind.split("_")[0], event.client, event.port) for event in events] == [
         ("OPEN", CLIENTS[4], port),
         ("CLOSE", CLIENTS[4], port),
     ]
@@ -135,7 +137,9 @@ def test_existing_connections_are_tracked_only_if_opened_under_sockops() -> None
                 ports.append(open_sockets.enter_context(client).getsockname()[1])
                 open_sockets.enter_context(listener.accept()[0])
             found = unpack_records(b"".join(inside.run(host.plane.reports.read_sockets)))
-    assert {one.client_port: one.host for one in found} == dict(zip(ports, (1, 0), strict=True))
+    assert {event.client_port: event.host for event in found} == dict(
+        zip(ports, (1, 0), strict=True)
+    )
 
 
 def test_resets_are_counted() -> None:

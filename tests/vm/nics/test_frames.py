@@ -19,7 +19,9 @@ def received(near: End, count: int) -> list[bytes]:
     """Receives `count` of the test's own frames, and skips any that a kernel sent."""
     found: list[bytes] = []
     while len(found) < count:
-        found += [one for one in receive(near.socket, near.umem, 1) if one[12:14] == ETHERTYPE]
+        found += [
+            frame for frame in receive(near.socket, near.umem, 1) if frame[12:14] == ETHERTYPE
+        ]
     return found
 
 
@@ -47,5 +49,5 @@ def test_frames_of_every_length_arrive_intact(
         until(lambda: is_up(inside, DEVICE))
         far.send(*frames)
         got = received(near, len(frames))
-        assert [len(one) for one in got] == list(LENGTHS)
+        assert [len(frame) for frame in got] == list(LENGTHS)
         assert got == frames

@@ -36,7 +36,7 @@ MODES: Final = [  # Each row has the NIC model, the configured mode and the mode
 Linked = tuple[Link, Ends]
 
 
-@pytest.fixture(scope="module", params=MODES, ids=lambda one: f"{one[0]}-{one[2]}")
+@pytest.fixture(scope="module", params=MODES, ids=lambda case: f"{case[0]}-{case[2]}")
 def nic(link_of: Callable[[str], Ends], request: pytest.FixtureRequest) -> Iterator[Linked]:
     """Yields a host whose data path is attached to a VLAN device on the NIC."""
     model, requested, mode = request.param

@@ -32,7 +32,7 @@ def test_second_igb_queue_gets_a_loop_and_both_forward_their_flows(
         inside.exec(f"ethtool -L {DEVICE} combined 2")
         inside.run(link.host.plane.xsk.check, 2)
         link.wait_for_carrier()
-        rings = [one.addresses.tx for one in link.sockets]
+        rings = [sock.addresses.tx for sock in link.sockets]
         before = [producer(ring) for ring in rings]
         for port in range(FIRST_PORT, FIRST_PORT + FLOWS):
             link.host.put(CLIENTS[4], port, slot, Entry(PEER))
@@ -55,7 +55,7 @@ def test_zero_copy_sockets_follow_the_size_of_the_rx_ring(link_of: Callable[[str
 
         def reserved() -> list[int]:
             inside.run(link.host.plane.xsk.check, 1)
-            return [one._umem.frames - FRAMES_PER_QUEUE for one in link.sockets]
+            return [sock._umem.frames - FRAMES_PER_QUEUE for sock in link.sockets]
 
         assert reserved() == [512]
         inside.exec(f"ethtool -G {DEVICE} rx 4096")

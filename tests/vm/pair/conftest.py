@@ -33,7 +33,7 @@ def guests() -> Iterator[Pair]:
 def pop(guests: Pair) -> Iterator[Pair]:
     """Yields the guests once their agents are alive to each other and use zero-copy loops."""
     for host in guests.hosts:  # Both agents start in parallel, because starting is slow.
-        host.start([one for one in guests.hosts if one is not host])
+        host.start([other for other in guests.hosts if other is not host])
     for host in guests.hosts:
         host.ask("ready")
     wait_for(lambda: both_alive(guests), "both agents to know each other", poll_s=POLL_S)

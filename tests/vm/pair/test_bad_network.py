@@ -68,9 +68,9 @@ def test_connections_survive_a_bad_network(pop: Pair, kind: str) -> None:
             """Changes the next hops under traffic; returns whether every netem had an effect."""
             for hops in ([pop.a], [pop.b], [pop.a, pop.b], [pop.b, pop.a]):
                 pop.route(*hops)
-                for one in made:
-                    deliver(one, os.urandom(20_000))
-            counts = [one for host in pop.hosts for one in netem_counts(host)]
+                for connection in made:
+                    deliver(connection, os.urandom(20_000))
+            counts = [count for host in pop.hosts for count in netem_counts(host)]
             assert len(counts) == 4
             return all(sent > FLOWS and (dropped or kind != "loss") for sent, dropped in counts)
 

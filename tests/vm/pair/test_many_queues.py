@@ -75,9 +75,9 @@ def test_each_queue_gets_a_zero_copy_socket_and_the_host_keeps_receiving(
     host.ask("ready")
     sockets = host.wait_for_loops()
     assert len(sockets) >= queues  # virtio-net adds a queue for each CPU if it can.
-    assert all(one["zero_copy"] for one in sockets)
+    assert all(sock["zero_copy"] for sock in sockets)
     # The driver counts each time that it finds the fill ring empty, as it would at the bind.
-    assert [one["fill_empty"] for one in sockets] == [0] * len(sockets)
+    assert [sock["fill_empty"] for sock in sockets] == [0] * len(sockets)
     for size in (UPLOAD_BYTES, *[1000] * FLOWS):
         with client.run(socket.create_connection, (VIP, VIP_PORT), PATIENCE_S) as connection:
             deliver(connection, bytes(size))
@@ -97,7 +97,7 @@ def test_queues_that_only_xdp_can_send_on_get_no_loop_in_copy_mode(
     host.counters()  # The agent answers after the step that opens sockets.
     assert host.ask("rx_queues") == 3 + CPUS
     wait_for(lambda: len(host.ask("xdp_sockets")) >= 3, "the loops")
-    assert [one["queue"] for one in host.ask("xdp_sockets")] == [0, 1, 2]
+    assert [sock["queue"] for sock in host.ask("xdp_sockets")] == [0, 1, 2]
     assert host.ask("run", words=[sys.executable, "-c", SEND_ON_EXTRA_QUEUE]).strip() == "1"
     assert host.ask("stop_agent") == []
 

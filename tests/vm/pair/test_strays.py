@@ -59,7 +59,7 @@ def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int)
 @contextmanager
 def only_from(pop: Pair, connections: list[socket.socket]) -> Iterator[None]:
     """Drops the late packets of earlier tests' connections, which no host would deliver."""
-    ports = ",".join(str(one.getsockname()[1]) for one in connections)
+    ports = ",".join(str(connection.getsockname()[1]) for connection in connections)
     rule = f"type filter hook forward priority 0; ip daddr {VIP} tcp sport != {{ {ports} }} drop;"
     pop.router.exec(f"nft table ip only {{ chain clients {{ {rule} }}; }}")
     try:
@@ -84,9 +84,9 @@ def upload(number: int, connection: socket.socket, length: int) -> None:
 def socket_losses(pop: Pair, number: int) -> list[dict[str, int]]:
     """Returns the loss counters of each queue's AF_XDP socket, which must be in zero-copy mode."""
     sockets = pop.hosts[number].ask("xdp_sockets")
-    assert [one["queue"] for one in sockets] == list(range(QUEUES))
-    assert all(one["zero_copy"] for one in sockets)
-    return [{name: one[name] for name in LOSSES} for one in sockets]
+    assert [sock["queue"] for sock in sockets] == list(range(QUEUES))
+    assert all(sock["zero_copy"] for sock in sockets)
+    return [{name: sock[name] for name in LOSSES} for sock in sockets]
 
 
 def test_queue_count_change_is_refused_and_forwarding_continues(pop: Pair) -> None:
@@ -95,8 +95,8 @@ def test_queue_count_change_is_refused_and_forwarding_continues(pop: Pair) -> No
         pop.route(pop.a)
         with pytest.raises(AssertionError, match="Invalid argument"):
             pop.a.run("ethtool -L xg0 combined 1")
-        for one in made:
-            deliver(one, bytes(5000))
+        for connection in made:
+            deliver(connection, bytes(5000))
         assert a.refresh().program["stray_forwarded"] > FLOWS
         a.check_one_verdict_per_frame()
         assert socket_losses(pop, 0)

@@ -101,7 +101,7 @@ class Host:
 
         The loop sends a copy of each flood to each peer, because this driver drops XDP_TX frames.
         """
-        members = [one.address for one in others]
+        members = [other.address for other in others]
         tables = {
             "host": {"id": self.number, "interface": DEVICE},
             "gossip": {
@@ -196,7 +196,7 @@ class Pair:
 
     def route(self, *hosts: Host) -> None:
         """Makes these hosts the VIP's next hops, in this order."""
-        hops = " ".join(f"nexthop via {one.address} dev br0" for one in hosts)
+        hops = " ".join(f"nexthop via {host.address} dev br0" for host in hosts)
         self.router.ip(f"route replace {VIP}/32 {hops}")
 
     def connect(self, mss: int = 0) -> socket.socket:

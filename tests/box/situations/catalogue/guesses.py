@@ -109,7 +109,9 @@ def quic_visitors(ports: Sequence[int]) -> Action:
 
 
 def quic_server_hangs(stage: Stage) -> None:
-    next(one for one in stage.box.processes_on(1) if "quic" in one.name).send(signal.SIGSTOP)
+    next(process for process in stage.box.processes_on(1) if "quic" in process.name).send(
+        signal.SIGSTOP
+    )
 
 
 @causes("answers_unseen")
@@ -131,8 +133,8 @@ def unseen_replies_are_reported(stage: Stage) -> None:
 
 
 SITUATIONS: Final = tuple(
-    replace(one, mix=(), settle_s=SETTLE_S)
-    for one in (
+    replace(situation, mix=(), settle_s=SETTLE_S)
+    for situation in (
         Situation(
             "one proxy is full",
             "140 lasting connections reach a HAProxy with `maxconn 30`. The others get visitors.",

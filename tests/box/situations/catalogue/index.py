@@ -35,7 +35,7 @@ GROUPS: Final = {
     "Python servers on AF_XDP": xdp.SITUATIONS,
     "With 100,000 connections": size.SITUATIONS,
 }
-SITUATIONS: Final = {one.name: one for group in GROUPS.values() for one in group}
+SITUATIONS: Final = {situation.name: situation for group in GROUPS.values() for situation in group}
 NOT_PLAYED: Final = {
     "agent killed by its cgroup's memory limit": "the kernel sends it SIGKILL, as in *agent "
     "killed*; an allocation that fails is *agent out of memory*.",

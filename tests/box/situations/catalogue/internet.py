@@ -54,7 +54,9 @@ def sent_syn_cookies(stage: Stage) -> None:
 def in_background(*events: Event) -> tuple[Event, ...]:
     """Adds the background traffic to these events. Once a second, the next host's proxy pauses."""
     pauses = [Event(second + 0.5, proxy_pauses(1 + second % 4)) for second in range(PAUSES)]
-    return tuple(sorted([Event(0, scans_and_floods), *events, *pauses], key=lambda one: one.at_s))
+    return tuple(
+        sorted([Event(0, scans_and_floods), *events, *pauses], key=lambda event: event.at_s)
+    )
 
 
 CHANGES: Final = in_background(Event(6, next_hops(1, 2, 3)), Event(8, next_hops(2, 3, 4)))

@@ -100,7 +100,7 @@ def clients_use_all_processors(stage: Stage) -> None:
 def switch_filters_nothing(stage: Stage) -> None:
     """Stops br_netfilter from passing bridged packets to netfilter, which costs the hosts CPU."""
     switch = "/proc/sys/net/bridge/bridge-nf-call-ip"
-    script = f"for one in {switch}*; do [ ! -e $one ] || echo 0 > $one; done"
+    script = f"for file in {switch}*; do [ ! -e $file ] || echo 0 > $file; done"
     stage.box.run_in(stage.box.router_namespace(), ["sh", "-ec", script])
 
 

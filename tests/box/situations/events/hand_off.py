@@ -49,10 +49,10 @@ def visitors_arrive(
     def act(stage: Stage) -> None:
         with paused_proxies(stage, paused):
             group = stage.visitors[name] = Visitors(name, stage.box.client_namespace(1), ports)
-        stage.outcomes += [one.outcome for one in group.members]
+        stage.outcomes += [member.outcome for member in group.members]
         visitors_are_served(name)(stage)
-        for one in group.members if stay else ():
-            one.outcome.owner = one.host
+        for member in group.members if stay else ():
+            member.outcome.owner = member.host
 
     return act
 
@@ -117,7 +117,9 @@ def proxy_stops(host: int) -> Action:
     @causes(*NO_PROXY)
     def act(stage: Stage) -> None:
         proxy_drained(host)(stage)
-        slow_proxy = next(one for one in stage.box.processes_on(host) if "slow" in one.name)
+        slow_proxy = next(
+            process for process in stage.box.processes_on(host) if "slow" in process.name
+        )
         wait_for(lambda: not is_listening(slow_proxy.pid, names.VIP_PORT), "the listeners' end")
 
     return act
@@ -186,7 +188,11 @@ def expect_status(
 
 
 def _web_service(status: dict[str, Any]) -> dict[str, Any]:
-    return next(one for one in status["services"] if one["service"].endswith(f":{names.VIP_PORT}"))
+    return next(
+        service
+        for service in status["services"]
+        if service["service"].endswith(f":{names.VIP_PORT}")
+    )
 
 
 def takers_known(host: int) -> Action:
@@ -200,7 +206,7 @@ def drains_known(host: int, count: int) -> Action:
     """Waits until a host lists this many members as draining."""
 
     def lists_them(status: dict[str, Any]) -> bool:
-        return [one["state"] for one in status["members"]].count("draining") == count
+        return [member["state"] for member in status["members"]].count("draining") == count
 
     return lambda stage: expect_status(stage, host, lists_them, "draining peers")
 

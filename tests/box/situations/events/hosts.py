@@ -79,7 +79,7 @@ def next_hops_by_family(hosts4: Iterable[int], hosts6: Iterable[int]) -> Action:
         pairs += [(names.VIP6, [names.host_address(host).ipv6 for host in hosts6])]
         lines = ""
         for vip, gateways in pairs:
-            hops = " ".join(f"nexthop via {one} dev {names.BRIDGE}" for one in gateways)
+            hops = " ".join(f"nexthop via {gateway} dev {names.BRIDGE}" for gateway in gateways)
             lines += f"route replace {vip} {hops}\n"
         stage.box.run_in(stage.box.router_namespace(), ["ip", "-batch", "-"], lines)
 

@@ -54,5 +54,5 @@ def quic_clients_change_ids(stage: Stage) -> None:
     with ThreadPoolExecutor(len(stage.quic_clients)) as pool:
         outcomes = list(pool.map(change_id, stage.quic_clients))
     stage.outcomes += outcomes
-    stalled = sum(one.gave_up for one in outcomes)
+    stalled = sum(outcome.gave_up for outcome in outcomes)
     stage.expect(not stalled, f"{stalled} of {len(outcomes)} QUIC connections stalled")

@@ -40,8 +40,10 @@ def xdp_servers(kind: str, vip: str = names.VIP4, *, has_node: bool) -> Action:
             )
             argv += ["--node"] if has_node and stage.has_agents else []
             started.append(box.start_on_host(host, kind, argv))
-        for one in started:
-            one.wait_until(lambda one=one: "ready\n" in one.log.read_text(), "it", WAIT_TIMEOUT_S)
+        for process in started:
+            process.wait_until(
+                lambda process=process: "ready\n" in process.log.read_text(), "it", WAIT_TIMEOUT_S
+            )
         if stage.has_agents:
             wait_until_joined(box)
 
@@ -53,7 +55,7 @@ def wait_until_joined(box: LabBox) -> None:
 
     def has_joined(host: int) -> bool:
         members = box.status(host)["members"]
-        return sum(bool(one["ready"]) for one in members) == len(box.host_ids) - 1
+        return sum(bool(member["ready"]) for member in members) == len(box.host_ids) - 1
 
     wait_for(lambda: all(map(has_joined, box.host_ids)), "the nodes to join", poll_s=POLL_S)
 
@@ -88,8 +90,8 @@ def replies_bypass_the_stack(host: int, port: int) -> Action:
                 stage.expect(False, f"host {host} sent {bypassed} replies of {port} by AF_XDP")
                 break
             time.sleep(POLL_S)
-        for one in (router, space):
-            box.run_in(one, ["nft", "delete table inet replies"])
+        for namespace in (router, space):
+            box.run_in(namespace, ["nft", "delete table inet replies"])
 
     return act
 
@@ -99,7 +101,9 @@ def http3_is_handed_off(host: int, ports: Sequence[int]) -> Action:
 
     def has_takers(status: dict[str, Any]) -> bool:
         endpoint = f"{names.VIP4}:{HTTP3_PORT}"
-        return any(endpoint in one["service"] and one["takers"] for one in status["services"])
+        return any(
+            endpoint in service["service"] and service["takers"] for service in status["services"]
+        )
 
     def host_of(box: LabBox, port: int) -> int:
         dial = dialer(box.client_namespace(1), names.VIP4, HTTP3_PORT, lambda: port)
@@ -119,7 +123,7 @@ def all_are_kept(groups: Sequence[Clients]) -> Action:
     """Requires that these groups lose no client with agents, and that each loses some without."""
 
     def act(stage: Stage) -> None:
-        lost = Counter(one.group for one in stage.outcomes if not one.has_survived)
+        lost = Counter(outcome.group for outcome in stage.outcomes if not outcome.has_survived)
         for name in (group.name for group in groups):
             assert lost[name] or stage.has_agents, f"the events moved no client of {name!r}"
             stage.expect(not lost[name], f"{lost[name]} {name} were lost")

@@ -28,7 +28,7 @@ def harm(without: Play, played: Play) -> list[str]:
     found += [f"the plays differ: {n} {group} opened on another host" for group, n in moved.items()]
     innocent = [] if played.reported else list(resets_of_live_owners(played))
     if innocent:
-        owners = ", ".join(sorted({"unknown" if one is None else str(one) for one in innocent}))
+        owners = ", ".join(sorted({"unknown" if host is None else str(host) for host in innocent}))
         found.append(f"{len(innocent)} resets or losses though host {owners} could be reached")
     if wrong := sum(outcome.wrong for outcome in played.outcomes):
         found.append(f"{wrong} wrong answers")
@@ -79,9 +79,13 @@ def broken_only_with_agents(without: Play, played: Play) -> Iterator[str]:
 
 def lost_with_live_owner(outcomes: Sequence[Outcome], gone: Container[int]) -> Iterator[str]:
     """Yields the group of each connection that broke or hung although its host is not excused."""
-    for one in outcomes:
-        if (host := one.owner or one.host) and host not in gone and not one.has_survived:
-            yield one.group
+    for outcome in outcomes:
+        if (
+            (host := outcome.owner or outcome.host)
+            and host not in gone
+            and not outcome.has_survived
+        ):
+            yield outcome.group
 
 
 def resets_of_live_owners(play: Play) -> Iterator[int | None]:

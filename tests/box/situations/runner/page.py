@@ -97,10 +97,10 @@ def page(
         earlier: The previous page's rows from `lines_of`, for situations not played in this run.
     """
     lines = dict(earlier or {}) | {
-        one.name: _line(rows[one.name], one)
+        situation.name: _line(rows[situation.name], situation)
         for group in groups.values()
-        for one in group
-        if one.name in rows
+        for situation in group
+        if situation.name in rows
     }
     harmed = sum(row.harmed for row in rows.values())
     red = {name: "; ".join(row.reasons) for name, row in rows.items() if row.is_red}
@@ -131,7 +131,7 @@ def lines_of(text: str) -> dict[str, str]:
 def _table(title: str, group: Sequence[Situation], lines: Mapping[str, str]) -> Iterator[str]:
     yield f"\n## {title}\n"
     yield HEAD
-    yield from (lines[one.name] for one in group if one.name in lines)
+    yield from (lines[situation.name] for situation in group if situation.name in lines)
 
 
 def _line(row: Row, situation: Situation) -> str:
@@ -142,7 +142,11 @@ def _line(row: Row, situation: Situation) -> str:
 
 def description(situation: Situation) -> str:
     """Returns a situation's sentence, followed by the settings that the sentence does not name."""
-    more = [one for one in dict.fromkeys(_settings(situation)) if one not in situation.sentence]
+    more = [
+        setting
+        for setting in dict.fromkeys(_settings(situation))
+        if setting not in situation.sentence
+    ]
     if len(more) > 2:
         more = [", ".join(more[:-1]), more[-1]]
     return situation.sentence + (f" The agents have {' and '.join(more)}." if more else "")

@@ -46,7 +46,7 @@ def play(module: str, name: str, how: str, timeout_s: float, stop: Event) -> Pla
             raise PlayError(f"{how}: no end after {timeout_s} s")
     if child.returncode != 0:
         lines = errors.splitlines() or ["no message"]
-        place = next((one.strip() for one in reversed(lines) if one.startswith("  File ")), "")
+        place = next((line.strip() for line in reversed(lines) if line.startswith("  File ")), "")
         # The message may be published on the page, so its paths are relative to the checkout.
         raise PlayError(f"{how}: {lines[-1]} {place}".replace(f"{ROOT}/", ""))
     return Play.from_json(json.loads(output))
@@ -65,12 +65,14 @@ def run(
         how: The kind of play with agents, as a key of `stage.PLAYS`.
         module: The module that plays a situation by its name.
     """
-    light = [one for one in chosen if not one.is_busy]
-    light.sort(key=lambda one: (one.timeout_s, one.scheduled_s), reverse=True)
+    light = [situation for situation in chosen if not situation.is_busy]
+    light.sort(key=lambda situation: (situation.timeout_s, situation.scheduled_s), reverse=True)
     with ThreadPoolExecutor(jobs) as baselines, ThreadPoolExecutor(jobs) as others:
         yield from compare(module, light, how, baselines, others)
     with ThreadPoolExecutor(1) as alone:
-        yield from compare(module, [one for one in chosen if one.is_busy], how, alone, alone)
+        yield from compare(
+            module, [situation for situation in chosen if situation.is_busy], how, alone, alone
+        )
 
 
 def compare(
@@ -81,17 +83,20 @@ def compare(
     with_agents: dict[Future[Play], Situation] = {}
     stop = Event()
     try:
-        for one in chosen:
-            if (name := one.baseline or one.name) not in without:
-                without[name] = baselines.submit(play, module, name, "without", one.timeout_s, stop)
-            with_agents[others.submit(play, module, one.name, how, one.timeout_s, stop)] = one
+        for situation in chosen:
+            if (name := situation.baseline or situation.name) not in without:
+                without[name] = baselines.submit(
+                    play, module, name, "without", situation.timeout_s, stop
+                )
+            job = others.submit(play, module, situation.name, how, situation.timeout_s, stop)
+            with_agents[job] = situation
         for job in as_completed(with_agents):
-            one = with_agents.pop(job)
+            situation = with_agents.pop(job)
             try:
-                baseline = without[one.baseline or one.name].result()
-                yield one.name, Row.of(one, baseline, job.result())
+                baseline = without[situation.baseline or situation.name].result()
+                yield situation.name, Row.of(situation, baseline, job.result())
             except PlayError as error:
-                yield one.name, error
+                yield situation.name, error
     finally:
         for job in (*without.values(), *with_agents):
             job.cancel()

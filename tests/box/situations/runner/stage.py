@@ -71,9 +71,14 @@ def settings_of(situation: Situation, hand_off: bool) -> dict[str, Any]:
     for name, own in situation.settings.items():
         tables[name] = own if isinstance(own, list) else tables.get(name, {}) | own
     # The slow proxy runs only for its clients. Without it, its service would lack a listener.
-    ports = {names.VIP_PORT, *(one.vip_port for one in (*situation.clients, *situation.mix))}
-    services = [*(one for one in SERVICES if one["port"] in ports), *tables.get("service", ())]
-    by_address = {(one["vip"], one["port"], one["protocol"]): one for one in services}
+    ports = {names.VIP_PORT, *(group.vip_port for group in (*situation.clients, *situation.mix))}
+    services = [
+        *(service for service in SERVICES if service["port"] in ports),
+        *tables.get("service", ()),
+    ]
+    by_address = {
+        (service["vip"], service["port"], service["protocol"]): service for service in services
+    }
     tables["service"] = list(by_address.values())
     return copy.deepcopy(tables)
 
@@ -122,12 +127,12 @@ class Stage:
     def prepare_clients(self, groups: Sequence[Clients]) -> None:
         """Sets up the route to the lwIP clients, and the slow proxies, if a group needs them."""
         box = self.box
-        if any(one.is_lwip for one in groups):
+        if any(group.is_lwip for group in groups):
             gateway = f"via {names.client_address(1).ipv4} dev {names.client_port(1)}"
             box.run_in(box.router_namespace(), f"ip route add {lwip.NETWORK} {gateway}".split())
             box.run_in(box.client_namespace(1), ["sysctl", "-qw", "net.ipv4.ip_forward=1"])
             lwip.relay_program()
-        if any(one.vip_port == SLOW_PROXY_PORT for one in groups):
+        if any(group.vip_port == SLOW_PROXY_PORT for group in groups):
             self.start_slow_proxies(box.host_ids)
 
     def throttle_slow_link(self) -> None:
@@ -189,7 +194,7 @@ def announce_anyway(agent: Agent) -> None:
 def logged_problems(box: LabBox) -> list[str]:
     """Returns the codes in the agents' logs, without the hosts' ids."""
     logs = (box.agent(host).log for host in box.host_ids)
-    text = "".join(one.read_text(errors="replace") for one in logs if one.exists())
+    text = "".join(log.read_text(errors="replace") for log in logs if log.exists())
     return sorted(set(re.findall(r" code='([a-z_]*[a-z])", text)))
 
 
@@ -217,7 +222,7 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
         stage.start_agents([host for host in box.host_ids if host not in situation.late])
         clients = stage.start_clients(groups, situation.crowd)
         clients.wait_for("ready")
-        if any(one.has_slow_link for one in groups):
+        if any(group.has_slow_link for group in groups):
             stage.throttle_slow_link()
         opened = time.monotonic()
         for event in situation.events:

@@ -118,10 +118,10 @@ def main() -> None:
         process.stdin.write("finish\n")
         process.stdin.flush()
     found = [
-        asdict(one)
+        asdict(outcome)
         for process in processes
         if process.stdout is not None
-        for one in outcomes(group.name, process.stdout)
+        for outcome in outcomes(group.name, process.stdout)
     ]
     print(json.dumps({"event": "result", "outcomes": found + others.outcomes()}), flush=True)
 

@@ -90,11 +90,11 @@ class Visitors:
         """Sends one request on each connection, and counts the results."""
 
         async def of_all() -> None:
-            await asyncio.gather(*(one.request() for one in self.members))
+            await asyncio.gather(*(member.request() for member in self.members))
 
         asyncio.run(of_all())
-        return Counter(one.result for one in self.members)
+        return Counter(member.result for member in self.members)
 
     def close(self) -> None:
-        for one in self.members:
-            one.socket.close()
+        for member in self.members:
+            member.socket.close()

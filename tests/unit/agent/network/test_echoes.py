@@ -43,7 +43,7 @@ def test_one_broken_host_among_many_is_found_with_few_requests() -> None:
     peers = Peers(range(2, 12))
     peers.works[7] = {Echo.BY_PROGRAM}
     assert peers.probe(2000) == {"way_from_7"}
-    healthy = [one for one in peers.requests if one[0] != 7]
+    healthy = [request for request in peers.requests if request[0] != 7]
     assert len(healthy) <= 2 * (peers.now // INTERVAL_NS + 1)
     assert len({flow for host, _, flow in peers.requests if host == 7}) == 1
     peers.works[7].add(Echo.BY_LOOP)

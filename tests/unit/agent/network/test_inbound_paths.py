@@ -30,7 +30,7 @@ class Host:
 
     def probes(self, host, sizes, largest, now=0):
         rows = (EventRecord(EventKind.PATH, 4, 0, 0, host, n, largest, bytes(16), 0) for n in sizes)
-        self.inbound.on_path_probes(b"".join(one.pack() for one in rows), now)
+        self.inbound.on_path_probes(b"".join(row.pack() for row in rows), now)
 
 
 def test_new_host_counts_with_1500_until_its_probes_arrive():

@@ -19,7 +19,7 @@ def lost_client(client: int, host: int = 3) -> bytes:
 def due(follow_ups: FollowUps, since_ms: int, until_ms: int) -> dict[int, Due]:
     """Polls every 100 ms, and returns the due clients by the time in milliseconds."""
     found = {ms: follow_ups.pop_due(ms * NS_PER_MS) for ms in range(since_ms, until_ms, 100)}
-    return {ms: one for ms, one in found.items() if one}
+    return {ms: due_now for ms, due_now in found.items() if due_now}
 
 
 def test_held_client_is_tickled_twice_after_the_grace_period() -> None:
@@ -58,7 +58,7 @@ def test_newest_clients_are_tickled_first() -> None:
     follow_ups.add(lost_client(1), 0)
     follow_ups.add(lost_client(2), 1)
     follow_ups.set_policy(3, RESET, NS_PER_S)
-    assert {one.to_tickle for one in due(follow_ups, 0, 9000).values()} == {
+    assert {batch.to_tickle for batch in due(follow_ups, 0, 9000).values()} == {
         lost_client(2) + lost_client(1)
     }
 

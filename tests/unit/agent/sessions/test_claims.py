@@ -44,8 +44,8 @@ def test_renewal_extends_a_claim() -> None:
     claims.renew(session(1), 0)
     claims.renew(session(2), 100)
     claims.renew(session(1), 200)
-    assert [one.client_port for one in closed(claims, 100 + IDLE)] == [3]
-    assert [one.client_port for one in closed(claims, 200 + IDLE)] == [2]
+    assert [event.client_port for event in closed(claims, 100 + IDLE)] == [3]
+    assert [event.client_port for event in closed(claims, 200 + IDLE)] == [2]
 
 
 def test_released_claim_does_not_expire_again() -> None:
@@ -66,7 +66,7 @@ def test_oldest_claims_expire_when_capacity_is_exceeded() -> None:
     claims = Claims(IDLE, 2)
     for number in range(5):
         claims.renew(session(number), number)
-    assert [one.client_port for one in closed(claims, 5)] == [1, 2, 3]
+    assert [event.client_port for event in closed(claims, 5)] == [1, 2, 3]
     assert len(claims) == 2
 
 
@@ -107,8 +107,8 @@ def test_claims_match_a_dictionary_of_deadlines(
             deadlines.pop(number, None)
         else:
             due = {number for number, deadline in deadlines.items() if deadline <= now}
-            assert {one.client_port - 1 for one in closed(claims, now)} == due
-            deadlines = {one: at for one, at in deadlines.items() if one not in due}
+            assert {event.client_port - 1 for event in closed(claims, now)} == due
+            deadlines = {claim: at for claim, at in deadlines.items() if claim not in due}
         assert len(claims) == len(deadlines)
 
 

@@ -42,8 +42,8 @@ class FakeClientMap:
 
     def answer(self, sessions: UdpSessions, at: int) -> None:
         """Records a reply to the client of every session, at the time `at`."""
-        for one in list(sessions._check_at):
-            self.values[sessions._key(one)] = at.to_bytes(8, sys.byteorder)
+        for session in list(sessions._check_at):
+            self.values[sessions._key(session)] = at.to_bytes(8, sys.byteorder)
 
 
 def claim(slot: int, port: int) -> bytes:
@@ -82,7 +82,7 @@ def test_session_expires_without_replies_for_the_idle_time(
     for now in (IDLE_NS // 2, IDLE_NS, IDLE_NS + IDLE_NS // 2 - 1):
         assert sessions.poll(now) == b""
     ended = unpack_records(sessions.poll(2 * IDLE_NS))
-    assert [(one.kind, one.slot, one.client_port) for one in ended] == [
+    assert [(event.kind, event.slot, event.client_port) for event in ended] == [
         (EventKind.CLOSE, 4, 1000), (EventKind.CLOSE, 5, 2000),
     ]  # fmt: skip
     assert (len(sessions), memory.values) == (0, {})
@@ -92,7 +92,7 @@ def test_new_agent_adopts_the_active_sessions(sessions: UdpSessions, memory: Fak
     memory.answer(sessions, IDLE_NS)
     later = UdpSessions(lambda: memory, SERVICES, 1)  # type: ignore[arg-type]
     found = unpack_records(later.initial_sessions(IDLE_NS + 1))
-    assert {(one.kind, one.slot, one.client) for one in found} == {
+    assert {(event.kind, event.slot, event.client) for event in found} == {
         (EventKind.OPEN, slot, client) for slot, client in CLIENTS.items()
     }
     assert later.sessions() == sessions.sessions()
@@ -109,7 +109,7 @@ def test_a_drain_ends_busy_sessions_after_the_idle_time(
     assert sessions.poll(IDLE_NS + 4) == b""
     assert not sessions.is_drained(IDLE_NS + 4)
     ended = unpack_records(sessions.poll(IDLE_NS + 5))
-    assert [(one.kind, one.client_port) for one in ended] == [
+    assert [(event.kind, event.client_port) for event in ended] == [
         (EventKind.CLOSE, 1000), (EventKind.CLOSE, 2000),
     ]  # fmt: skip
     assert sessions.is_drained(IDLE_NS + 5)

@@ -25,7 +25,7 @@ def anomaly(number: int) -> Anomaly:
 
 
 def answer(pop: ScriptedPop, host: ScriptedHost, events: int) -> None:
-    (received,) = (one for one in host.events if isinstance(one, HistoryQueryReceived))
+    (received,) = (event for event in host.events if isinstance(event, HistoryQueryReceived))
     assert received.question == QUERY
     rows = [anomaly(number) for number in range(events)]
     host.core.handle_event(HistoryFound(received.address, 7, 500, rows), pop.now)
@@ -42,7 +42,9 @@ def test_history_reply_is_complete_or_keeps_the_latest_events() -> None:
     replies = [event for event in one.events if isinstance(event, HistoryReplyReceived)]
     (empty,) = (event.answer for event in replies if event.host == 2)
     assert (empty.parts, empty.begins_ms, empty.events) == (1, 500, ())
-    parts = sorted((event.answer for event in replies if event.host == 3), key=lambda one: one.part)
+    parts = sorted(
+        (event.answer for event in replies if event.host == 3), key=lambda reply: reply.part
+    )
     assert [part.part for part in parts] == list(range(parts[0].parts))
     assert [row.at_ms for part in parts for row in part.events] == list(range(5, EVENTS_MAX + 5))
 

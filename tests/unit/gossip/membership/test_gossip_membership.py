@@ -179,7 +179,7 @@ def test_isolated_host_keeps_its_members_and_catches_up() -> None:
     pop = ScriptedPop()
     hosts = pop.start_all(1, 2, 3, 4)
     for number, host in enumerate(hosts):
-        pop.happens(host, *(event(OPEN, 10 * number + one) for one in range(5)))
+        pop.happens(host, *(event(OPEN, 10 * number + offset) for offset in range(5)))
     pop.run(20)
     cut(pop, *both_ways(hosts[:1], hosts[1:]))
     pop.run(1000)
@@ -420,7 +420,9 @@ def test_keys_rotate_on_a_live_group_without_losing_a_batch() -> None:
                 pop.run(2)
     pop.run(5)
     for host in hosts:
-        assert [host.owner(one) for one in range(client)] == [one % 3 + 1 for one in range(client)]
+        assert [host.owner(other) for other in range(client)] == [
+            other % 3 + 1 for other in range(client)
+        ]
         counters = host.core.counters
         assert (counters.unknown_key, counters.bad_seal, counters.batches_missed) == (0, 0, 0)
     late = pop.start(4, keys=(OLD,))

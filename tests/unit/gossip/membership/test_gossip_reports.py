@@ -37,7 +37,7 @@ def test_unchanged_report_is_resent_periodically() -> None:
     first, second = pop.start_all(1, 2)
     received = [publish_report(pop, first, second, REPORT) for _ in range(2 * RESEND_EVERY + 1)]
     assert [
-        one is not before for before, one in zip([None, *received], received, strict=False)
+        report is not before for before, report in zip([None, *received], received, strict=False)
     ] == [number == 1 or number % RESEND_EVERY == 0 for number in range(2 * RESEND_EVERY + 1)]
 
 
@@ -121,7 +121,7 @@ def test_report_does_not_displace_members_from_a_welcome() -> None:
     third = pop.start(3)
     pop.run(50)
     assert third.active() == {1, 2, 3, *ids}
-    assert all(one.report for one in third.core.members() if one.host == 2)
+    assert all(member.report for member in third.core.members() if member.host == 2)
 
 
 def test_hosts_with_one_key_file_have_one_fingerprint() -> None:
@@ -168,12 +168,12 @@ def test_newcomer_gets_the_problem_texts_with_the_next_report() -> None:
         publish_report(pop, first, second, replace(REPORT, problems=1, details=wrong))
     third = pop.start(3)
     pop.run(1500)
-    received = {one.host: one.report for one in third.core.members()}[1]
+    received = {member.host: member.report for member in third.core.members()}[1]
     assert received is not None
     assert (received.problems, received.details) == (1, ())
     publish_report(pop, first, second, replace(REPORT, problems=1, details=wrong))
     for host in (second, third):
-        received = {one.host: one.report for one in host.core.members()}[1]
+        received = {member.host: member.report for member in host.core.members()}[1]
         assert received is not None
         assert received.details == wrong
 

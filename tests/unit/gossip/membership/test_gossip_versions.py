@@ -154,7 +154,7 @@ def heartbeat_count(pop: ScriptedPop, host: int) -> int:
     pop.recorded.clear()
     pop.run(3000)
     headers = map(decode_header, pop.recorded)
-    return sum((one.sender, one.type) == (host, DatagramType.LOG) for one in headers)
+    return sum((header.sender, header.type) == (host, DatagramType.LOG) for header in headers)
 
 
 def test_heartbeat_interval_follows_the_host_with_the_shortest_timeout() -> None:

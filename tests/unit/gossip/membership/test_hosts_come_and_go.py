@@ -16,11 +16,15 @@ ELSEWHERE = "10.8.0.99"
 
 
 def members(host: ScriptedHost) -> dict[int, tuple[str, MemberState]]:
-    return {one.host: (str(one.address), one.state) for one in host.core.members()}
+    return {member.host: (str(member.address), member.state) for member in host.core.members()}
 
 
 def refusals(host: ScriptedHost) -> set[str]:
-    return {one.address[0] for one in host.events if isinstance(one, DuplicateHost) and one.fatal}
+    return {
+        event.address[0]
+        for event in host.events
+        if isinstance(event, DuplicateHost) and event.fatal
+    }
 
 
 def power_off(host: ScriptedHost) -> None:
@@ -126,7 +130,7 @@ def test_drain_is_remembered_until_the_host_serves_again() -> None:
     pop.run(100)
     power_off(second)
     pop.run(3000)
-    assert [(one.state, one.was_draining) for one in first.core.members()] == [
+    assert [(member.state, member.was_draining) for member in first.core.members()] == [
         (MemberState.DEAD, True)
     ]
     pop.start(2)

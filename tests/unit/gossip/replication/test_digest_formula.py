@@ -97,13 +97,13 @@ def test_digest_matches_the_documented_formula(
     owner = log_of(OWNER, OWNER_SLOTS, buckets, salt)
     receiver = log_of(RECEIVER, RECEIVER_SLOTS, buckets, salt)
     translation = array("H", RECEIVER_SLOTS)
-    records = [(1, "OPEN", one) for one in sorted(stay | go)]
-    records += [(2, "CLOSE", one) for one in sorted(go - stay)]
-    for position, (kind, meaning, one) in enumerate(records, 1):
-        owner.absorb(event(kind, one), clock=1, position=position, now_ms=0)
+    records = [(1, "OPEN", session) for session in sorted(stay | go)]
+    records += [(2, "CLOSE", session) for session in sorted(go - stay)]
+    for position, (kind, meaning, number) in enumerate(records, 1):
+        owner.absorb(event(kind, number), clock=1, position=position, now_ms=0)
         while owner.pending:
             owner.encode(1400)
-        data = write_records([(meaning, *one)])
+        data = write_records([(meaning, *number)])
         receiver.apply(OWNER, data[0], data[4:], translation, clock=1, position=position, now_ms=0)
     expected = sums_of(salt, stay, buckets)
     for log in (owner, receiver):

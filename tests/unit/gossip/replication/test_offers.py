@@ -9,7 +9,9 @@ from tests.unit.gossip.scripted_pop import HTTP, HTTPS, ScriptedPop
 
 
 def offered(host, by):
-    events = [one for one in host.events if isinstance(one, OffersChanged) and one.host == by]
+    events = [
+        event for event in host.events if isinstance(event, OffersChanged) and event.host == by
+    ]
     return set(events[-1].slots) if events else set()
 
 
@@ -72,7 +74,7 @@ def test_a_host_that_never_offers_sends_nothing():
 
 def test_idle_offers_are_translated_repeated_and_replaced_with_their_offers():
     def last_change(host):
-        return [one for one in host.events if isinstance(one, OffersChanged)][-1]
+        return [event for event in host.events if isinstance(event, OffersChanged)][-1]
 
     pop = ScriptedPop()
     first = pop.start(1)

@@ -23,7 +23,7 @@ def storm(pop: ScriptedPop, host: ScriptedHost) -> list[int]:
     records = b"".join(event(EventKind.MISS, client).pack() for client in STORM)
     host.core.handle_event(Misses(records), pop.now)
     pop.run(700)
-    return [one.as_of for one in host.events if isinstance(one, TablesComplete)]
+    return [event.as_of for event in host.events if isinstance(event, TablesComplete)]
 
 
 def test_healthy_tables_are_complete_as_of_the_storms_beginning() -> None:
@@ -37,7 +37,7 @@ def test_single_miss_starts_no_completeness_check() -> None:
     pop, (first, _) = settled(1, 2)
     miss(pop, first, 5)
     pop.run(1000)
-    assert not any(isinstance(one, TablesComplete) for one in first.events)
+    assert not any(isinstance(event, TablesComplete) for event in first.events)
 
 
 @pytest.mark.parametrize("stopped_for_ms", [0, 2000])
@@ -77,7 +77,7 @@ def test_a_full_table_is_not_complete(are_own: bool) -> None:
     pop, (first, second) = settled(1, 2)
     owner = first if are_own else second
     for start in range(0, first.table.capacity + 1, 1000):
-        pop.happens(owner, *(event(EventKind.OPEN, start + one) for one in range(1000)))
+        pop.happens(owner, *(event(EventKind.OPEN, start + offset) for offset in range(1000)))
         pop.run(10)
     assert first.table.refused
     assert not storm(pop, first)
@@ -87,7 +87,7 @@ def test_table_that_refused_an_entry_is_complete_again_once_it_has_room() -> Non
     pop, (first, second) = settled(1, 2)
     for kind in (EventKind.OPEN, EventKind.CLOSE):
         for start in range(0, first.table.capacity + 1, 1000):
-            pop.happens(second, *(event(kind, start + one) for one in range(1000)))
+            pop.happens(second, *(event(kind, start + offset) for offset in range(1000)))
             pop.run(10)
         pop.run(1000)
     assert first.table.refused

@@ -20,8 +20,8 @@ def helped(host: ScriptedHost) -> set[int]:
 
     After a prompt, the XDP program sees the client's retransmission.
     """
-    records = [one.record for one in host.events if isinstance(one, ResetWanted)]
-    records += [one.records for one in host.events if isinstance(one, RetransmitWanted)]
+    records = [event.record for event in host.events if isinstance(event, ResetWanted)]
+    records += [event.records for event in host.events if isinstance(event, RetransmitWanted)]
     return {row.client_port for row in unpack_records(b"".join(records))}
 
 
@@ -50,8 +50,10 @@ def test_storm_of_data_leaves_queries_for_keepalive_clients() -> None:
     records = [*map(miss, range(1, CLIENTS)), *(miss(port, host=1) for port in keep_alives)]
     first.core.handle_event(Misses(b"".join(records)), pop.now)
     pop.run(1000)
-    reset = [EventRecord.unpack(one.record) for one in first.events if isinstance(one, ResetWanted)]
-    assert {one.client_port for one in reset} >= set(keep_alives)
+    reset = [
+        EventRecord.unpack(event.record) for event in first.events if isinstance(event, ResetWanted)
+    ]
+    assert {event.client_port for event in reset} >= set(keep_alives)
 
 
 def test_client_without_data_is_reset_after_a_storm_while_the_tables_were_incomplete() -> None:
@@ -63,8 +65,10 @@ def test_client_without_data_is_reset_after_a_storm_while_the_tables_were_incomp
     records = [*map(miss, range(1, CLIENTS)), *(miss(port, host=1) for port in window_updates)]
     first.core.handle_event(Misses(b"".join(records)), pop.now)
     pop.run(LATEST_MS)
-    reset = [EventRecord.unpack(one.record) for one in first.events if isinstance(one, ResetWanted)]
-    assert {one.client_port for one in reset} >= set(window_updates)
+    reset = [
+        EventRecord.unpack(event.record) for event in first.events if isinstance(event, ResetWanted)
+    ]
+    assert {event.client_port for event in reset} >= set(window_updates)
 
 
 def test_short_stalls_do_not_keep_the_tables_incomplete() -> None:
@@ -76,9 +80,9 @@ def test_short_stalls_do_not_keep_the_tables_incomplete() -> None:
     first.runs = True
     first.core.handle_event(Misses(b"".join(map(miss, range(1, CLIENTS)))), pop.now)
     pop.run(600)
-    assert not [one for one in first.events if isinstance(one, TablesComplete)]
+    assert not [event for event in first.events if isinstance(event, TablesComplete)]
     pop.run(400)
-    assert [one for one in first.events if isinstance(one, TablesComplete)]
+    assert [event for event in first.events if isinstance(event, TablesComplete)]
 
 
 @pytest.mark.parametrize("are_complete", [True, False])
@@ -95,7 +99,7 @@ def test_query_limit_for_data_is_higher_while_tables_are_incomplete(
     clients = 300
     first.core.handle_event(Misses(b"".join(map(miss, range(1, clients + 1)))), pop.now)
     pop.run(1000)
-    resets = sum(isinstance(one, ResetWanted) for one in first.events)
+    resets = sum(isinstance(event, ResetWanted) for event in first.events)
     assert resets == (DATA_QUERIES_BURST // 2 if are_complete else clients)
 
 
@@ -110,7 +114,7 @@ def test_retries_do_not_use_up_the_query_limit_for_data() -> None:
     clients = DATA_QUERIES_BURST // 2
     first.core.handle_event(Misses(b"".join(map(miss, range(1, clients + 1)))), pop.now)
     pop.run(pop.timing.silence_ms + 1000)
-    assert sum(isinstance(one, ResetWanted) for one in first.events) == clients
+    assert sum(isinstance(event, ResetWanted) for event in first.events) == clients
 
 
 def miss(port: int, host: int = 0) -> bytes:

@@ -262,7 +262,9 @@ def test_client_beyond_the_check_limit_is_reset_when_it_retransmits(
     pop.run(500)
     owner.runs = owner.up = False
     pop.run(2000)
-    there = [event(EventKind.RETRANSMIT_REMOTE, CLIENT + one)._replace(host=4) for one in (0, 1)]
+    there = [
+        event(EventKind.RETRANSMIT_REMOTE, CLIENT + offset)._replace(host=4) for offset in (0, 1)
+    ]
     for record in there:
         first.core.handle_event(Misses(record.pack(), are_repeated=True), pop.now)
     pop.run(pop.timing.silence_ms)
@@ -277,14 +279,16 @@ MANY = 5000
 
 def owned_by_many() -> tuple[ScriptedPop, list[ScriptedHost]]:
     pop, hosts = owned()
-    pop.happens(hosts[1], *(event(EventKind.OPEN, CLIENT + 1 + one) for one in range(MANY)))
+    pop.happens(hosts[1], *(event(EventKind.OPEN, CLIENT + 1 + offset) for offset in range(MANY)))
     pop.run(2000)
     return pop, hosts
 
 
 def all_retransmit(pop: ScriptedPop, host: ScriptedHost, kind: EventKind) -> None:
-    records = (event(kind, CLIENT + 1 + one)._replace(host=4, at=pop.now) for one in range(MANY))
-    host.core.handle_event(Misses(b"".join(one.pack() for one in records), True), pop.now)
+    records = (
+        event(kind, CLIENT + 1 + offset)._replace(host=4, at=pop.now) for offset in range(MANY)
+    )
+    host.core.handle_event(Misses(b"".join(record.pack() for record in records), True), pop.now)
 
 
 @pytest.mark.parametrize("kind", [EventKind.RETRANSMIT, EventKind.RETRANSMIT_REMOTE])
@@ -312,8 +316,8 @@ def test_dead_hosts_clients_at_an_agentless_host_are_all_reset_at_once() -> None
 def test_unknown_sessions_at_an_agentless_host_get_the_higher_query_limit() -> None:
     """That host's table may still list these sessions, so its XDP program resets no client."""
     pop, (first, *_) = owned()
-    there = (event(EventKind.RETRANSMIT_REMOTE, CLIENT + 1 + one) for one in range(200))
-    first.core.handle_event(Misses(b"".join(one.pack() for one in there), True), pop.now)
+    there = (event(EventKind.RETRANSMIT_REMOTE, CLIENT + 1 + offset) for offset in range(200))
+    first.core.handle_event(Misses(b"".join(record.pack() for record in there), True), pop.now)
     pop.run(1000)
     assert reset_count(first) == 200
 

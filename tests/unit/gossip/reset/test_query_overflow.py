@@ -32,7 +32,9 @@ class Storm:
         self._as_of = complete_as_of
         self.events.clear()
         self.overflow.handle_timer(now)
-        return b"".join(one.records for one in self.events if isinstance(one, RetransmitWanted))
+        return b"".join(
+            event.records for event in self.events if isinstance(event, RetransmitWanted)
+        )
 
 
 def test_client_is_prompted_only_if_the_tables_cover_its_session() -> None:

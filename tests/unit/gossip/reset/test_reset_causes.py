@@ -28,7 +28,7 @@ def causes(pop: ScriptedPop, host: ScriptedHost, kind: EventKind) -> list[tuple[
     record = event(kind, CLIENT)._replace(at=pop.now)
     host.core.handle_event(Misses(record.pack(), are_repeated=kind != EventKind.MISS), pop.now)
     pop.run(2 * pop.timing.silence_ms)
-    return [(one.cause, one.host) for one in host.events if isinstance(one, ResetWanted)]
+    return [(event.cause, event.host) for event in host.events if isinstance(event, ResetWanted)]
 
 
 @pytest.mark.parametrize(

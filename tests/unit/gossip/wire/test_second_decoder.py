@@ -56,7 +56,9 @@ def offers_fields(offers: m.Offers | m.IdleOffers) -> dict[str, Any]:
     bitmap = bytearray(max(offers.indexes, default=-1) // 8 + 1)
     for index in offers.indexes:
         bitmap[index // 8] |= 1 << index % 8
-    return attributes("generation", "serial")(offers) | {"rows": [{"bits": one} for one in bitmap]}
+    return attributes("generation", "serial")(offers) | {
+        "rows": [{"bits": bits} for bits in bitmap]
+    }
 
 
 def serving_fields(report: m.ServingReport) -> dict[str, Any]:
@@ -65,7 +67,7 @@ def serving_fields(report: m.ServingReport) -> dict[str, Any]:
         packed[index // 4] |= state << 2 * (index % 4)
     return attributes("generation", "serial", "request", "reply_to")(report) | {
         "standing": report.is_available + 2 * report.is_ready + 4 * report.is_draining,
-        "rows": [{"states": one} for one in packed],
+        "rows": [{"states": states} for states in packed],
     }
 
 
@@ -145,10 +147,10 @@ PLAIN: dict[type, tuple[str, Callable[[Any], dict[str, Any]]]] = {
             attributes("number", "part", "parts", "begins_ms")(s)
             | {
                 "rows": [
-                    attributes("at_ms", "number", "kind", "detail", "host")(one)
-                    | attributes("client_port", "port", "protocol")(one)
-                    | {"client": packed16(one.client), "vip": packed16(one.vip)}
-                    for one in s.events
+                    attributes("at_ms", "number", "kind", "detail", "host")(event)
+                    | attributes("client_port", "port", "protocol")(event)
+                    | {"client": packed16(event.client), "vip": packed16(event.vip)}
+                    for event in s.events
                 ]
             }
         ),
@@ -164,7 +166,7 @@ def decode_with_package(payload: bytes) -> list[Section] | None:
         decoded = codec.decode_payload(payload)
     except PeerError:
         return None
-    return [(PLAIN[type(one)][0], PLAIN[type(one)][1](one)) for one in decoded]
+    return [(PLAIN[type(message)][0], PLAIN[type(message)][1](message)) for message in decoded]
 
 
 def decode_with_second_decoder(payload: bytes) -> list[Section] | None:
@@ -281,7 +283,7 @@ def test_decoders_agree_on_arbitrary_bytes(payload: bytes) -> None:
 @pytest.mark.parametrize("fill", [0x00, 0x01, 0x06, 0xFF])
 def test_decoders_agree_on_bodies_of_every_size(layout: Layout, fill: int) -> None:
     """Tries every size up to three rows, and every size around the maximum number of rows."""
-    (kind,) = (kind for kind, one in LAYOUTS.items() if one is layout)
+    (kind,) = (kind for kind, candidate in LAYOUTS.items() if candidate is layout)
     head, row = size_of(layout.head), size_of(layout.row)
     last = head + row * layout.max_rows
     for size in (*range(head + 3 * row + 10), *range(last - row, last + row + 2)):
@@ -289,7 +291,7 @@ def test_decoders_agree_on_bodies_of_every_size(layout: Layout, fill: int) -> No
         assert decode_with_package(payload) == decode_with_second_decoder(payload), size
 
 
-@pytest.mark.parametrize("layout", [one for one in LAYOUTS.values() if one.row],
+@pytest.mark.parametrize("layout", [layout for layout in LAYOUTS.values() if layout.row],
                          ids=lambda layout: layout.name)  # fmt: skip
 def test_decoders_accept_exactly_the_documented_number_of_rows(layout: Layout) -> None:
     usual = {

@@ -115,12 +115,12 @@ swanctl {{
 def host_is_added(pop: Pop) -> Counts:
     """After host 3 is added, the old clients establish their IKE SAs again, and new ones join."""
     box = pop.box
-    addresses = {f"client{n}": one for n, one in enumerate(pop.hash_addresses(2 * CLIENTS))}
+    addresses = {f"client{n}": address for n, address in enumerate(pop.hash_addresses(2 * CLIENTS))}
     for host in box.host_ids:
         start, gateway = partial(box.start_on_host, host), connection("gateway", VIP, "%any")
         Charon(pop, box.host_namespace(host), box.host_folder(host), start, gateway)
     pop.start_agents(*PORTS)
-    connections = "".join(connection(name, one, VIP) for name, one in addresses.items())
+    connections = "".join(connection(name, address, VIP) for name, address in addresses.items())
     start = partial(box.start_on_client, 1)
     clients = Charon(pop, box.client_namespace(1), box.folder, start, connections)
     old, new = list(addresses)[:CLIENTS], list(addresses)[CLIENTS:]

@@ -69,7 +69,11 @@ class Pop:
         A service keeps the keys that the situation's settings give it.
         """
         for settings in self._stage.settings.values():
-            own = {one["port"]: one for one in settings["service"] if one["protocol"] == "udp"}
+            own = {
+                service["port"]: service
+                for service in settings["service"]
+                if service["protocol"] == "udp"
+            }
             settings["service"] = [own.get(port) or service_on(port) for port in ports]
         self._stage.start_agents(HOSTS)
 
@@ -89,7 +93,7 @@ class Pop:
             That many further addresses, which the clients' namespace now has.
         """
         addresses = [f"192.0.2.{number}" for number in range(1, clients + 1)]
-        lines = "".join(f"address replace {one}/32 dev eth0\n" for one in addresses)
+        lines = "".join(f"address replace {address}/32 dev eth0\n" for address in addresses)
         self.box.run_in(self.box.client_namespace(1), ["ip", "-batch", "-"], lines)
         link = f"via {names.client_address(1).ipv4} dev {names.client_port(1)} onlink"
         self.on_router(f"ip route replace 192.0.2.0/24 {link}")
@@ -166,11 +170,11 @@ def situation(
 
     def act(stage: Stage) -> None:
         counts = scene(Pop(stage))
-        assert all(one.of for one in counts.values()), f"a group is empty: {counts}"
-        is_harmed = any(one.harmed for one in counts.values())
+        assert all(count.of for count in counts.values()), f"a group is empty: {counts}"
+        is_harmed = any(count.harmed for count in counts.values())
         assert stage.has_agents or is_harmed == needs_agents, f"the control has {counts}"
-        for harm, one in counts.items():
-            stage.count_broken(harm, one.harmed)
+        for harm, tally in counts.items():
+            stage.count_broken(harm, tally.harmed)
 
     box, events = {"proxy": "none"}, (Event(0, act),)
     plain = Situation(name, sentence, events, len(HOSTS), mix=(), box=box, settle_s=0, late=HOSTS)

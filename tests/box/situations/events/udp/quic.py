@@ -64,7 +64,7 @@ def open_on_each_host(pop: Pop, clients: QuicGroup) -> None:
 def wait_sessions(pop: Pop, clients: QuicGroup, connections: list[QuicClient]) -> None:
     """Sends requests until all agents have the sessions of the connections."""
     deadline = time.monotonic() + PATIENCE_S
-    while not pop.knows_owners({one.socket: one.host for one in connections}):
+    while not pop.knows_owners({connection.socket: connection.host for connection in connections}):
         assert time.monotonic() < deadline, "the sessions are not in all tables"
         assert not clients.unanswered(connections)
         clients.run(REPLY_GAP_S / 2)
@@ -91,7 +91,7 @@ def route_flaps(
     if not agents_start_late:
         pop.start_agents(port)
     clients = group_of(pop, port)
-    connections = [one for one in clients.open(CONNECTIONS) if one.host == 3]
+    connections = [connection for connection in clients.open(CONNECTIONS) if connection.host == 3]
     if agents_start_late:
         clients.run(REPLY_GAP_S)  # The last acknowledgements pass before the agents start.
         pop.start_agents(port)
@@ -100,8 +100,8 @@ def route_flaps(
         wait_sessions(pop, clients, connections)
     with link_down(pop, 3) if loses_link else nullcontext():
         pop.box.set_next_hops([1, 2])
-        for one in connections:
-            one.send_request()
+        for connection in connections:
+            connection.send_request()
         clients.run(LINK_DOWN_S if loses_link else FLAP_S)
     pop.box.set_next_hops(pop.box.host_ids)
     return {"connections break": Count(len(clients.unanswered(connections)), len(connections))}
@@ -121,10 +121,10 @@ def switch_drops(pop: Pop, match: str) -> Iterator[None]:
 def change_ports(clients: QuicGroup, connections: list[QuicClient]) -> None:
     """Sends one request from a new port on each connection, which is then slow to retransmit."""
     for first in range(0, len(connections), REBINDS_AT_ONCE):
-        for one in connections[first : first + REBINDS_AT_ONCE]:
-            one.rebind()
-            one.send_request()
-            one.silent_until = time.monotonic() + RETRANSMIT_S
+        for connection in connections[first : first + REBINDS_AT_ONCE]:
+            connection.rebind()
+            connection.send_request()
+            connection.silent_until = time.monotonic() + RETRANSMIT_S
         clients.run(REBIND_PAUSE_S)
 
 
@@ -134,7 +134,9 @@ def count_stalls(pop: Pop, clients: QuicGroup, connections: list[QuicClient]) ->
     broken = []
     for host in pop.box.host_ids:
         pop.box.set_next_hops([host])
-        broken += clients.unanswered(one for one in stalled if one.host == host)
+        broken += clients.unanswered(
+            connection for connection in stalled if connection.host == host
+        )
     return {
         "connections stall": Count(len(stalled), len(connections)),
         "they stall even when routed to their own host": Count(len(broken), len(connections)),
@@ -170,7 +172,7 @@ def floods_are_lost(pop: Pop) -> Counts:
 
 
 def _state_of_3(pop: Pop) -> str:
-    return next(one["state"] for one in pop.box.status(1)["members"] if one["host"] == 3)
+    return next(member["state"] for member in pop.box.status(1)["members"] if member["host"] == 3)
 
 
 def _drain_host_3(pop: Pop) -> None:
@@ -181,22 +183,22 @@ def _drain_host_3(pop: Pop) -> None:
 def one_socket(pop: Pop) -> Counts:
     """Clients of the draining host 3 open a second connection from the same socket, to host 1."""
     clients, connections = open_known(pop, CONNECTIONS)
-    first = [one for one in connections if one.host == 3]
+    first = [connection for connection in connections if connection.host == 3]
     if pop.has_agents:
         _drain_host_3(pop)
     pop.box.set_next_hops([1])
     second = clients.open_beside(first)
-    elsewhere = sum(one.host != 1 for one in second)
+    elsewhere = sum(connection.host != 1 for connection in second)
     counts = {"second connections miss host 1": Count(elsewhere, len(second))}
 
     def count_broken(when: str) -> None:
         # A host that claims the address needs two replies and its gossip to take the client.
-        for one in (*first, *second):
-            one.send_request()
+        for connection in (*first, *second):
+            connection.send_request()
         clients.run(REPLY_GAP_S)
         broken = clients.unanswered(first + second, PATIENCE_S if pop.has_agents else HOPELESS_S)
         for name, group in (("first", first), ("second", second)):
-            harmed = sum(one in broken for one in group)
+            harmed = sum(connection in broken for connection in group)
             counts[f"{name} connections break {when}"] = Count(harmed, len(group))
 
     if not pop.has_agents:
@@ -204,8 +206,8 @@ def one_socket(pop: Pop) -> Counts:
     count_broken("at host 1")
     pop.box.set_next_hops([2])
     count_broken("at host 2")
-    for one in second:
-        one.change_id()
+    for connection in second:
+        connection.change_id()
     count_broken("after the second's new id")
     return counts
 
@@ -213,13 +215,13 @@ def one_socket(pop: Pop) -> Counts:
 def second_is_handed_off(pop: Pop) -> Counts:
     """Each socket of host 3's clients connects again, by way of host 2. Both hosts drain."""
     clients, connections = open_known(pop, CONNECTIONS)
-    first = [one for one in connections if one.host == 3]
+    first = [connection for connection in connections if connection.host == 3]
     pop.box.set_next_hops([2])
     if pop.has_agents:
         request(pop.box, 2, "drain")
         _drain_host_3(pop)
     second = clients.open_beside(first)
-    missed = sum(one.host != (1 if pop.has_agents else 2) for one in second)
+    missed = sum(connection.host != (1 if pop.has_agents else 2) for connection in second)
     counts = {"second connections stall or miss their host": Count(missed, len(second))}
     for when, pause_s in (("at once", 0), ("later", HAND_OFF_S)):
         clients.run(pause_s)
