@@ -69,7 +69,7 @@ static __always_inline void count_reset(const struct net *net, const struct endp
 	slot = service->slot;
 	counts = bpf_map_lookup_elem(&outcomes, &slot);
 	if (counts)
-		__sync_fetch_and_add(by_agent ? &counts->told : &counts->resets, 1);
+		__sync_fetch_and_add(by_agent ? &counts->agent_resets : &counts->resets, 1);
 }
 
 static __always_inline int is_from_here(const struct sk_buff *skb)

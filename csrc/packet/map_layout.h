@@ -168,12 +168,12 @@ struct xg_counters {
 #define XG_URGENT_OF_AGENT 0x5847
 
 /* The outcomes of one service's sessions. The BPF programs write these counts, and the agent adds
- * the resets that it sends itself to `told`. */
+ * the resets that it sends itself to `agent_resets`. */
 struct xg_outcomes {
 	/* Local sessions that survived because other hosts forwarded their packets here. */
 	__u64 kept;
 	__u64 resets;	/* Resets that the kernel sent from the service's address and port. */
-	__u64 told;	/* Resets that the agent triggered for sessions that no host has. */
+	__u64 agent_resets;	/* Resets that the agent triggered for sessions that no host has. */
 	__u64 handed_off;	/* Connections that were sent to a taker, and opened there. */
 	__u64 taken;	/* Local sessions that other hosts have handed to this host. */
 };

@@ -14,12 +14,12 @@ from pyxdp_gossip._native.structs import codec_of, offset_of
 from pyxdp_gossip.bpf.libbpf import BpfMap
 from pyxdp_gossip.session import Address, Service
 
-_ROW: Final = codec_of("xg_outcomes", "kept", "resets", "told", "handed_off", "taken")
+_ROW: Final = codec_of("xg_outcomes", "kept", "resets", "agent_resets", "handed_off", "taken")
 _KEY: Final = codec_of("xg_strayed_key", "address", "port_be", "slot", "family")
 # The length of a row and the places of its counts, in 64-bit words.
 FIELDS: Final = _ROW.size // 8
 RESETS, AGENT_RESETS, HANDED_OFF = (
-    offset_of("xg_outcomes", name) // 8 for name in ("resets", "told", "handed_off")
+    offset_of("xg_outcomes", name) // 8 for name in ("resets", "agent_resets", "handed_off")
 )
 
 
