@@ -116,13 +116,9 @@ def route_request(
     return build_request(RTM_GETROUTE, 0, body, values)
 
 
-def table_request(family: int, table: int, kind: int = 0) -> bytes:
-    """Builds the request for all routes of a table. The socket needs NETLINK_GET_STRICT_CHK.
-
-    Args:
-        kind: The only route type to return, such as RTN_LOCAL, or 0 for all.
-    """
-    fixed = ROUTE.pack(family, 0, 0, 0, 0, 0, 0, kind, 0)
+def table_request(family: int, table: int) -> bytes:
+    """Builds the request for all routes of a table. The socket needs NETLINK_GET_STRICT_CHK."""
+    fixed = ROUTE.pack(family, 0, 0, 0, 0, 0, 0, 0, 0)
     return build_request(RTM_GETROUTE, NLM_F_DUMP, fixed, {RTA_TABLE: u32(table)})
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import collapse_addresses, ip_address, ip_network
 from typing import Any, Final, NamedTuple
@@ -27,7 +28,7 @@ from pyxdp_gossip.netlink.messages import (
     u32,
 )
 from pyxdp_gossip.netlink.route_messages import family_of, table_request
-from pyxdp_gossip.netlink.routes import NEIGHBOUR_PROTOCOL, RTN_LOCAL
+from pyxdp_gossip.netlink.routes import FIRST_ROUTES, NEIGHBOUR_PROTOCOL, RTN_LOCAL
 from pyxdp_gossip.netlink.socket import (
     NETLINK_GET_STRICT_CHK,
     NETLINK_ROUTE,
@@ -52,6 +53,10 @@ RTN_BROADCAST, RTN_BLACKHOLE = 3, 6
 RT_TABLE_UNSPEC: Final = 0
 RT_TABLE_DEFAULT, RT_TABLE_MAIN, RT_TABLE_LOCAL = 253, 254, 255
 LOOPBACK_IFINDEX: Final = 1
+ALL_ADDRESSES: Final[dict[int, Prefix]] = {
+    socket.AF_INET: ip_network("0.0.0.0/0"),
+    socket.AF_INET6: ip_network("::/0"),
+}
 NO_SUCH_TABLE: Final = (errno.ENOENT, errno.EINVAL)
 NO_SUCH_ROUTE: Final = (errno.ESRCH, errno.ENOENT)
 
@@ -122,7 +127,7 @@ def loopback_prefixes() -> list[Prefix]:
 
 
 def diverted_prefixes() -> list[Prefix]:
-    """Returns the local routes that only a policy rule selects, as TPROXY needs them.
+    """Returns the prefixes that a policy rule may deliver locally, as TPROXY needs it.
 
     Raises:
         HostError: The kernel rejected the query.
@@ -136,23 +141,42 @@ def diverted_prefixes() -> list[Prefix]:
     # struct fib_rule_hdr has the size of struct rtmsg, and FRA_TABLE equals RTA_TABLE.
     tables = {number(read(rule, ROUTE)[1].get(RTA_TABLE)) for rule in rules}
     return [
-        ip_network((_read(message).address, read(message, ROUTE)[0][1]))
+        prefix
         for table in tables - {RT_TABLE_UNSPEC, RT_TABLE_DEFAULT, RT_TABLE_MAIN, RT_TABLE_LOCAL}
-        for message in _dump(table, RTN_LOCAL)
+        for family in ALL_ADDRESSES
+        for prefix in _maybe_local(table, family)
     ]
 
 
-def _dump(table: int, kind: int = 0) -> list[memoryview]:
-    found: list[memoryview] = []
+def _maybe_local(table: int, family: int) -> Iterator[Prefix]:
+    """Yields a table's local routes, or all addresses if the table is too large to read.
+
+    A dump that is filtered by type would not help, because the kernel still visits every route
+    (fib_table_dump()). For a full BGP table, that stops the agent for 0.3 s.
+    """
+    messages = _dump_family(table, family, FIRST_ROUTES)
+    if len(messages) == FIRST_ROUTES:
+        yield ALL_ADDRESSES[family]
+        return
+    for message in messages:
+        (_, length, _, _, _, _, _, kind, _), _ = read(message, ROUTE)
+        if kind == RTN_LOCAL:
+            yield ip_network((_read(message).address, length))
+
+
+def _dump(table: int) -> list[memoryview]:
+    return [message for family in ALL_ADDRESSES for message in _dump_family(table, family)]
+
+
+def _dump_family(table: int, family: int, limit: int | None = None) -> list[memoryview]:
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
         netlink.socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)
-        for family in (socket.AF_INET, socket.AF_INET6):
-            try:
-                found += netlink.dump_all(table_request(family, table, kind))
-            except NetlinkError as error:
-                if error.errno not in NO_SUCH_TABLE:
-                    raise host_error(error, f"read the routing table {table}") from error
-    return found
+        try:
+            return netlink.dump_all(table_request(family, table), limit)
+        except NetlinkError as error:
+            if error.errno in NO_SUCH_TABLE:
+                return []
+            raise host_error(error, f"read the routing table {table}") from error
 
 
 def _read(message: memoryview) -> TableRoute:

@@ -12,6 +12,8 @@ from pyxdp_gossip import netlink
 from pyxdp_gossip.agent.serving.addresses import LOST_AFTER_NS, AddressCheck
 from pyxdp_gossip.config.host import HostConfig
 from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.routes import FIRST_ROUTES
+from pyxdp_gossip.netlink.table_routes import TableRoute, add_route
 from tests.kernel.namespaces import Namespace, connect
 from tests.kernel.shortage import no_descriptors
 from tests.waiting import wait_for
@@ -33,6 +35,28 @@ def run_check(host: Namespace, addresses: AddressCheck, now: int) -> set[str]:
     """Runs the check, and returns the codes of the problems that it finds."""
     host.run(addresses.check, [VIP, CONTAINERS_VIP], now)
     return set(addresses.problems())
+
+
+@pytest.mark.parametrize("pattern", ["203.0.113.{}", "2001:db8:9::{}"], ids=["IPv4", "IPv6"])
+def test_large_table_of_a_policy_rule_is_not_read_and_may_divert_any_vip(
+    host: Namespace, pattern: str
+) -> None:
+    *others, vip = (ip_address(pattern.format(number)) for number in range(FIRST_ROUTES))
+    addresses, option = AddressCheck(HostConfig(1, "eth0"), ADDRESS, 0), f"-{vip.version}"
+
+    def is_unrouted() -> bool:
+        host.run(addresses.check, [vip], 0)
+        return vip in addresses.unrouted(0)
+
+    host.ip(f"{option} rule add fwmark 1 lookup 100")
+    host.ip(f"route add local {vip} dev lo table 100")
+    assert not is_unrouted()
+    host.ip(f"route del local {vip} dev lo table 100")
+    for other in others:
+        host.run(add_route, 100, TableRoute(other, 1))
+    assert is_unrouted()
+    host.run(add_route, 100, TableRoute(others[0], 2))
+    assert not is_unrouted()
 
 
 def test_only_a_vip_that_was_local_is_reported_as_gone(host: Namespace) -> None:
