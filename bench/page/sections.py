@@ -21,12 +21,14 @@ class Section:
         benchmark: the name of the benchmark whose rows the table shows.
         lines: maps the name of each line to the values that identify its row.
         method: the paragraph below the table, on the set-up and on what limits the results.
+        summary: a sentence that replaces the table, with fields for its lowest and highest ratio.
     """
 
     title: str
     benchmark: str
     lines: Mapping[str, Mapping[str, Any]]
     method: str
+    summary: str = ""
 
     def named(self, rows: Sequence[Row]) -> Iterator[tuple[str, Row]]:
         """Yields each line that was measured, with its row."""
@@ -81,11 +83,9 @@ OWN_TRAFFIC: Final = Section(
     "announced, so they cost no table entry and no gossip. The agent has the file that `init` "
     "writes. The POP has one host: [scaling.md](scaling.md) has what each further host adds.\n\n"
     "The comparison with an empty XDP program shows this project's own cost. The one with no "
-    "program adds the driver's cost of XDP, which on a veth includes a copy of each packet.\n\n"
-    "A separate run of 0.4.0, with one part removed at a time, divided the own cost of a new "
-    "connection: about a third is the XDP program, a quarter the sockops program, and a fifth the "
-    "agent. Each of the two tc filters is at most an eighth. This host has a UDP service, so it "
-    "would have both filters on a real NIC too.",
+    "program adds the driver's cost of XDP, which on a veth includes a copy of each packet. The "
+    "own cost is that of the XDP and sockops programs, the agent, and two tc filters. This host "
+    "has a UDP service, so it would have both filters on a real NIC too.",
 )
 PACKETS: Final = Section(
     "One packet in the XDP program",
@@ -205,7 +205,8 @@ FORMATS: Final = Section(
             ("gue-ipv6", "GUE over IPv6"),
         )
     },
-    "A higher ratio is better. The set-up is the [steady load](#forwarding-under-a-steady-load).",
+    "The set-up is the [steady load](#forwarding-under-a-steady-load).",
+    summary="With GUE, Geneve or VXLAN, both planes reach {} to {} times their rate with IP-in-IP.",
 )
 GOSSIP: Final = Section(
     "Gossip",
