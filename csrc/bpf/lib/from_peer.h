@@ -341,6 +341,16 @@ handle_new_connection(struct xdp_md *ctx, const struct xg_tunnel *tunnel,
 	return delivered;
 }
 
+/* Passes a finished reply to the loop if the driver would drop it. A peer whose probes stay
+ * unanswered forwards nothing to this host (is_own_reply() in forward/dispatch.h). */
+static __always_inline enum xg_verdict send_reply(struct xdp_md *ctx, const struct xg_config *cfg,
+						  enum xg_verdict verdict)
+{
+	if (verdict == XG_COUNT_probe_answered && cfg->only_loops_send && try_redirect(ctx, 1))
+		return XG_REDIRECTED;
+	return verdict;
+}
+
 /* Authenticates a tunnel packet, and dispatches it by its type. */
 static __always_inline enum xg_verdict handle_from_peer(struct xdp_md *ctx, struct xg_config *cfg,
 							struct xg_packet *packet,
@@ -354,10 +364,10 @@ static __always_inline enum xg_verdict handle_from_peer(struct xdp_md *ctx, stru
 	if (xg_is_path_probe(tunnel))
 		return handle_path_probe(ctx, cfg, packet, tunnel);
 	if (xg_is_query(tunnel))
-		return reply_to_socket_query(ctx, packet, tunnel);
+		return send_reply(ctx, cfg, reply_to_socket_query(ctx, packet, tunnel));
 	if (tunnel->shim.is_probe) {
 		record_probe(tunnel->host);
-		return reply_to_probe(ctx, packet, tunnel);
+		return send_reply(ctx, cfg, reply_to_probe(ctx, packet, tunnel));
 	}
 	verdict = predict_from_peer(ctx, cfg, packet, tunnel);
 	if (verdict != XG_NO_VERDICT)

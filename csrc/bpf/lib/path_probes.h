@@ -37,7 +37,8 @@ static __always_inline enum xg_verdict report_probe(__u8 kind, const struct xg_p
 	return XG_COUNT_path_probed;
 }
 
-/* Forwards a probe to its sender. Like a stray, it is sent from here if no loop accepts it. */
+/* Forwards a probe to its sender. Like a stray, it is sent from here if no loop accepts it. That
+ * holds with `only_loops_send` too, because a queue without a loop is not in zero-copy mode. */
 static __always_inline enum xg_verdict echo_probe(struct xdp_md *ctx, const struct xg_config *cfg,
 						  const struct xg_packet *probe, __u16 host,
 						  int by_loop)
@@ -52,8 +53,6 @@ static __always_inline enum xg_verdict echo_probe(struct xdp_md *ctx, const stru
 	if ((by_loop || cfg->only_loops_send) &&
 	    redirect_with_note(ctx, probe, index, XG_MARK_ECHO))
 		return XG_REDIRECTED;
-	if (cfg->only_loops_send)
-		return XG_COUNT_path_probed;
 	return encapsulate(ctx, probe, index, XG_MARK_ECHO, XG_COUNT_probe_answered);
 }
 
