@@ -321,11 +321,12 @@ def queues(device: Link) -> tuple[int, int] | None:
 
 
 def stack_tx_queues(device: Link) -> int | None:
-    """Returns on how many queues the stack, and so an AF_XDP socket in copy mode, can send.
+    """Returns on how many queues the stack, and so an AF_XDP socket, can send.
 
     virtio_net adds queue pairs for an XDP program. ethtool counts them and they receive, but only
     XDP_TX sends on them (virtnet_xdp_set()). A socket there binds, and then silently sends nothing
-    (__xsk_generic_xmit()). Before Linux 6.8, only sysfs has the real number.
+    (__xsk_generic_xmit(), and virtnet_poll_tx() in zero-copy mode). Before Linux 6.8, only sysfs
+    has the real number.
 
     Returns None if sysfs lacks the device, as it does if it belongs to another network namespace.
     """

@@ -197,6 +197,12 @@ def rx_queues() -> int:
 
 
 @call
+def tx_queues() -> int:
+    """Returns the number of the stack's TX queues, which excludes those added for XDP."""
+    return len(list(Path("/sys/class/net", DEVICE, "queues").glob("tx-*")))
+
+
+@call
 def xdp_sockets() -> list[dict[str, Any]]:
     """Returns the queue, the zero-copy flag and the statistics of each AF_XDP socket."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as netlink:

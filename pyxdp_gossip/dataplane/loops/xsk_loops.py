@@ -145,8 +145,8 @@ class XskLoops:
         Args:
             queues: The number of the device's pairs of an RX and a TX queue.
         """
-        if self._mode != "zero-copy":
-            queues = min(queues, netlink.stack_tx_queues(device) or queues)
+        # A loop that cannot send would lose its strays, which the XDP program can forward instead.
+        queues = min(queues, netlink.stack_tx_queues(device) or queues)
         plan = plan_for(replace(device, mtu=netlink.current_mtu(device)), self._mode)
         if self.plane and self.plane.plan == plan:
             self.plane.interface = device.name

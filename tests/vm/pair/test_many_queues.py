@@ -11,12 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.kernel.namespaces import Namespace
-from tests.vm.pair.world import PATIENCE_S, VIP, VIP_PORT, Host, deliver, single
+from tests.vm.pair.world import CPUS, PATIENCE_S, VIP, VIP_PORT, Host, deliver, single
 from tests.vm.remote import DEVICE
 from tests.waiting import wait_for
 
 QUEUES_MAX = 128
-CPUS = 2
 FLOWS = 32
 # More than all the frames of a queue, so that the driver must reuse those of passed packets.
 UPLOAD_BYTES = 4 << 20
@@ -74,7 +73,7 @@ def test_each_queue_gets_a_zero_copy_socket_and_the_host_keeps_receiving(
     host.start([])
     host.ask("ready")
     sockets = host.wait_for_loops()
-    assert len(sockets) >= queues  # virtio-net adds a queue for each CPU if it can.
+    assert len(sockets) == queues
     assert all(sock["zero_copy"] for sock in sockets)
     # The driver counts each time that it finds the fill ring empty, as it would at the bind.
     assert [sock["fill_empty"] for sock in sockets] == [0] * len(sockets)

@@ -14,10 +14,11 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.vm.pair.world import POLL_S, QUEUES, VIP, Change, Pair, deliver
+from tests.vm.pair.world import CPUS, POLL_S, QUEUES, VIP, Change, Pair, deliver
 from tests.waiting import wait_for
 
 FLOWS = 16  # The chance that one of the queues gets no flow is 1 in 2^15.
+SPREAD_FLOWS = 40  # The chance that they all miss half of the queues is 1 in 2^40.
 MSS = 256
 TIMESTAMPS = 12  # The bytes of the TCP timestamp option in each segment.
 # The limit per connection. All connections together fit into the tap devices' queues.
@@ -46,9 +47,9 @@ def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int)
     assert b.tunnelled() == b.program["delivered_stray"] + b.program["delivered_flood"], b.program
     # The XDP program sends strays itself while a loop is behind, and this driver drops and counts
     # those. So every stray that arrived was sent by a loop. TCP retransmits the dropped segments.
+    assert dropped_by_driver(a) == a.driver["rx_xdp_tx"]
     for change in (a, b):
         change.check_one_verdict_per_frame()
-        assert dropped_by_driver(change) == change.driver["rx_xdp_tx"]
     a.check_the_loops()
     assert [socket_losses(pop, number) for number in range(2)] == losses
     each = [a.driver[f"rx{queue}_xdp_redirects"] for queue in range(QUEUES)]
@@ -100,3 +101,29 @@ def test_queue_count_change_is_refused_and_forwarding_continues(pop: Pair) -> No
         assert a.refresh().program["stray_forwarded"] > FLOWS
         a.check_one_verdict_per_frame()
         assert socket_losses(pop, 0)
+
+
+def test_strays_on_the_queues_that_the_driver_adds_are_forwarded(pop: Pair) -> None:
+    """No socket can send on those queues, so the XDP program must forward their strays."""
+    with pop.connections(SPREAD_FLOWS, owner=pop.a) as made:
+        b = Change(pop.b)
+        pop.route(pop.b)
+        for connection in made:
+            deliver(connection, bytes(5000))
+        sent = b.refresh().driver
+    assert sum(sent[f"rx{queue}_xdp_tx"] for queue in range(QUEUES, QUEUES + CPUS)) > 0
+    assert socket_losses(pop, 1)
+
+
+def test_host_that_was_declared_dead_forwards_to_its_accuser_again(pop: Pair) -> None:
+    """It does so only once the accuser has answered a probe, which needs a loop here."""
+    rule = f"type filter hook forward priority 0; ether saddr {pop.b.mac} drop;"
+    pop.router.exec(f"nft table bridge mute {{ chain peers {{ {rule} }}; }}")
+    try:
+        wait_for(lambda: pop.a.counters()["members"]["2"] == "dead", "the verdict", poll_s=POLL_S)
+    finally:
+        pop.router.exec("nft delete table bridge mute")
+    with pop.connections(FLOWS, owner=pop.a) as made:
+        pop.route(pop.b)
+        for connection in made:
+            deliver(connection, bytes(5000))

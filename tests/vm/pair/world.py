@@ -35,6 +35,7 @@ PATIENCE_S: Final = 300.0
 # The polling interval. It is long, so that polling does not load the emulated guest.
 POLL_S: Final = 0.1
 QUEUES: Final = 2
+CPUS: Final = 2  # virtio-net adds this many queues for an XDP program, if the NIC has spare ones.
 TAP_LENGTH: Final = 16384  # The number of frames that can be queued for a slow guest.
 ROUTER, CLIENT, CLIENT_ROUTER = "10.8.0.1", "192.0.2.2", "192.0.2.1"
 SEEN: Final = "rx_xdp_packets"  # The ethtool counter of the frames passed to the XDP program.
@@ -117,9 +118,9 @@ class Host:
         self.ask("start_agent", config=to_toml(tables), key=KEY)
 
     def wait_for_loops(self) -> list[dict[str, Any]]:
-        """Waits until each RX queue has an AF_XDP socket, and returns the sockets."""
-        queues = self.ask("rx_queues")
-        wait_for(lambda: len(self.ask("xdp_sockets")) == queues, "all loops", poll_s=POLL_S)
+        """Waits until each queue that can send has an AF_XDP socket, and returns the sockets."""
+        queues = self.ask("tx_queues")
+        wait_for(lambda: len(self.ask("xdp_sockets")) >= queues, "all loops", poll_s=POLL_S)
         found: list[dict[str, Any]] = self.ask("xdp_sockets")
         return found
 
@@ -213,10 +214,12 @@ class Pair:
         return self.client.run(make)
 
     @contextmanager
-    def connections(self, count: int, mss: int = 0) -> Iterator[list[socket.socket]]:
-        """Yields connections that host B has accepted and that are in host A's session table."""
+    def connections(
+        self, count: int, mss: int = 0, owner: Host | None = None
+    ) -> Iterator[list[socket.socket]]:
+        """Yields connections that are in both session tables. Host B is the default owner."""
         self._wait_for_tables(0)
-        self.route(self.b)
+        self.route(owner or self.b)
         with ExitStack() as stack:
             made = [stack.enter_context(self.connect(mss)) for _ in range(count)]
             self._wait_for_tables(count)
@@ -257,12 +260,12 @@ def _network(router: Namespace, client: Namespace) -> None:
     router.exec("sysctl -qw net.ipv4.conf.all.send_redirects=0")
 
 
-def _boot(router: Namespace, number: int, stack: ExitStack, queues: int | None = None) -> Host:
+def _boot(router: Namespace, number: int, stack: ExitStack, queues: int) -> Host:
     host = Host(number, None)  # type: ignore[arg-type]
     router.ip(f"tuntap add dev {host.tap} mode tap multi_queue")
     router.ip(f"link set {host.tap} master br0 txqueuelen {TAP_LENGTH} up")
     parts = debian_packages.parts()
-    nics = tap_nic(host.tap, host.mac, queues or QUEUES)
+    nics = tap_nic(host.tap, host.mac, queues)
     images = image.build(parts)
     name = f"console-{number}"
     host.machine = stack.enter_context(Machine(parts, images, _job(), nics, router.name, name))
@@ -271,15 +274,15 @@ def _boot(router: Namespace, number: int, stack: ExitStack, queues: int | None =
 
 @contextmanager
 def _guests(
-    count: int, queues: int, server: str
+    queues: Sequence[int], server: str
 ) -> Iterator[tuple[Namespace, Namespace, list[Host]]]:
-    """Boots guests without agents, and yields the router, the client and the hosts."""
+    """Boots a guest for each number of queues, and yields the router, the client and the hosts."""
     if not Path("/dev/net/tun").exists():
         raise CannotRunError("these guests need /dev/net/tun, and this machine has none")
     with own_namespaces() as make, ExitStack() as stack:
         router, client = make("r"), make("c")
         _network(router, client)
-        hosts = [_boot(router, number + 1, stack, queues) for number in range(count)]
+        hosts = [_boot(router, number, stack, count) for number, count in enumerate(queues, 1)]
         for host in hosts:
             messages = host.machine.messages(BOOT_S)
             while (message := next(messages))["kind"] != "ready":
@@ -291,8 +294,8 @@ def _guests(
 
 @contextmanager
 def pair() -> Iterator[Pair]:
-    """Boots and yields two guests without agents. The VIP is routed to both."""
-    with _guests(2, QUEUES, "serve") as (router, client, (a, b)):
+    """Boots and yields two guests without agents. The VIP is routed to both. B has spare queues."""
+    with _guests((QUEUES, QUEUES + CPUS), "serve") as (router, client, (a, b)):
         made = Pair(router, client, (a, b))
         made.route(a, b)
         yield made
@@ -301,6 +304,6 @@ def pair() -> Iterator[Pair]:
 @contextmanager
 def single(queues: int, server: str = "serve") -> Iterator[tuple[Host, Namespace]]:
     """Boots one guest whose NIC has up to `queues` queues, and yields it and the client."""
-    with _guests(1, queues, server) as (router, client, (host,)):
+    with _guests((queues,), server) as (router, client, (host,)):
         router.ip(f"route add {VIP}/32 via {host.address}")
         yield host, client
