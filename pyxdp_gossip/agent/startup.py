@@ -44,8 +44,8 @@ def dataplane_settings(config: Config, services: Mapping[Service, int]) -> Datap
         HostError: the interface is missing, or has no address.
     """
     _check_interfaces(config)
-    gossip, plane = config.gossip, config.dataplane
-    check_hand_off(plane.encapsulation, plane.hand_off, plane.hand_off_exempt)
+    gossip, options = config.gossip, config.dataplane
+    check_hand_off(options.encapsulation, options.hand_off, options.hand_off_exempt)
     address = underlay_address(config)
     same_family = f"must be in the same address family as this host's address, {address}"
     if gossip.group and gossip.group.version != address.version:

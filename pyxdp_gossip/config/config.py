@@ -380,8 +380,8 @@ class Config:
         if host.interfaces and gossip.group:
             what = "multicast does not work with several [host] interfaces; set `members` instead"
             raise gossip_table.reject("group", what)
-        plane = top.table("dataplane", optional=True)
-        dataplane = config_dataplane.read(plane, host.name)
+        dataplane_table = top.table("dataplane", optional=True)
+        dataplane = config_dataplane.read(dataplane_table, host.name)
         services = read_services(top.tables("service", SERVICES_MAX), dataplane.forward)
         if host.id == config_host.AUTO_ID and any(service.quic for service in services):
             what = (
@@ -394,19 +394,19 @@ class Config:
         quic, quic_warnings = config_quic.read_layouts(layout_tables, services, folder, label)
         if dataplane.tunnel_port == gossip.port:
             what = f"{gossip.port} is also the gossip's port; use two different ports"
-            raise plane.reject("tunnel_port", what)
+            raise dataplane_table.reject("tunnel_port", what)
         if gossip.group is None and dataplane.plane == "xdp":
             what = (
                 '"xdp" needs multicast to send packets to all hosts; use "xsk" with [gossip] '
                 "members"
             )
-            raise plane.reject("plane", what)
+            raise dataplane_table.reject("plane", what)
         if gossip.group is None and not ENCAPSULATIONS[dataplane.encapsulation].is_marked:
             what = (
                 'needs multicast to send packets to all hosts; use "gue" or "geneve" with [gossip] '
                 "members"
             )
-            raise plane.reject("encapsulation", f'"{dataplane.encapsulation}" {what}')
+            raise dataplane_table.reject("encapsulation", f'"{dataplane.encapsulation}" {what}')
         simple = {
             name: top.table(name, optional=True).values(TABLES[name].keys)
             for name in ("table", "control", "metrics")
@@ -464,9 +464,9 @@ def _udp_sessions(config: Config, other: Config) -> dict[Service, Sessions | Non
     return {service: service.sessions for service in config.services if service in both}
 
 
-def _default_limits(plane: DataplaneConfig) -> list[bool]:
+def _default_limits(options: DataplaneConfig) -> list[bool]:
     """Returns whether each limit on floods is a default, which its value does not show."""
-    limits = plane.flood_rate_pps, plane.flood_new_rate_pps
+    limits = options.flood_rate_pps, options.flood_new_rate_pps
     return [isinstance(limit, DefaultLimit) for limit in limits]
 
 

@@ -106,9 +106,9 @@ class Attachments:
 
     def attach_sessions(self) -> None:
         """Attaches the sockops program to the cgroup, and detaches the previous agent's program."""
-        pin, plane = self._pins / "sockops", self._config.dataplane
+        pin, options = self._pins / "sockops", self._config.dataplane
         fd = self._maps.sessions.program_fd("xg_sessions")
-        cgroup = plane.cgroup or mounts.cgroup2_mount()
+        cgroup = options.cgroup or mounts.cgroup2_mount()
         old = PinnedLink.find(pin)
         self._sockops = links.attach_sockops(pin, fd, cgroup)
         # The new program gets its own link, because it may be on a different cgroup than the old

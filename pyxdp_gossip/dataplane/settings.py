@@ -135,14 +135,14 @@ def config_for_programs(
         is_tracked: Whether conntrack tracks any connection. If so, some of those connections may
             be sessions of a proxy behind NAT.
     """
-    plane, gossip = settings.config.dataplane, settings.config.gossip
+    options, gossip = settings.config.dataplane, settings.config.gossip
     group = gossip.flood_group
-    overhead = plane.tunnel.overhead(settings.address.version)
-    mss4, mss6 = announced_mss(plane.mss, mtu, overhead)
+    overhead = options.tunnel.overhead(settings.address.version)
+    mss4, mss6 = announced_mss(options.mss, mtu, overhead)
     rates_pps = (
-        floods_per_s(plane.flood_new_rate_pps, len(copies)),
-        floods_per_s(plane.flood_rate_pps, len(copies)),
-        plane.too_big_rate_pps,
+        floods_per_s(options.flood_new_rate_pps, len(copies)),
+        floods_per_s(options.flood_rate_pps, len(copies)),
+        options.too_big_rate_pps,
         0,
     )
     return ConfigStruct(
@@ -151,17 +151,17 @@ def config_for_programs(
         rate_burst_ns=int(settings.flood_burst_s * NS_PER_S),
         address_be=packed16(settings.address),
         flood_group_be=packed16(group) if group else bytes(16),
-        tunnel_port_be=plane.tunnel_port.to_bytes(2, "big"),
+        tunnel_port_be=options.tunnel_port.to_bytes(2, "big"),
         host=settings.config.host.id,
         flood_template=flood_template,
         mac=mac,
-        encapsulation=ENCAPSULATIONS[plane.encapsulation].number,
+        encapsulation=ENCAPSULATIONS[options.encapsulation].number,
         flood_copies=len(copies),
         has_loops=has_loops,
         relays=() if group else tuple(copies[:RELAYS]),
         mss4=mss4,
         mss6=mss6,
-        silence_s=plane.silence_s,
+        silence_s=options.silence_s,
         is_prompt=gossip.timing.is_prompt,
         is_untracked=not is_tracked,
         only_loops_send=only_loops_send,

@@ -69,7 +69,7 @@ class Peers:
     ) -> None:
         self._address = address
         self._config = config
-        self._plane = config.dataplane
+        self._options = config.dataplane
         # Without a multicast group, gossip is sent to these addresses from the start.
         self._configured: Sequence[Address] | None = (
             None if config.gossip.group else config.gossip.members
@@ -144,14 +144,14 @@ class Peers:
         elif event.closed is UnreachableReason.FOREIGN:
             text = (
                 f"host {event.host} uses a different tunnel format: set the same [dataplane] "
-                f'encapsulation on all hosts; this host uses "{self._plane.encapsulation}"'
+                f'encapsulation on all hosts; this host uses "{self._options.encapsulation}"'
             )
             self._log.error("tunnel differs", text=text, peer=event.host)
 
     @property
     def _tunnel(self) -> str:
         """The traffic that a firewall must allow for the tunnel."""
-        name, port = self._plane.encapsulation, self._plane.tunnel_port
+        name, port = self._options.encapsulation, self._options.tunnel_port
         return f"UDP port {port}" if ENCAPSULATIONS[name].has_udp else f"{name.upper()} packets"
 
     def problems(self) -> Faults:
@@ -189,14 +189,14 @@ class Peers:
 
     def _fit(self, host: int, mtu: int) -> Fit:
         """Judges the path to a host, which is assumed to have the same `[dataplane] mss`."""
-        added = self._plane.tunnel.overhead(self._address.version)
+        added = self._options.tunnel.overhead(self._address.version)
         if mtu >= CLIENT_MTU + added:
             return Fit.ALWAYS
         if self._fits_mss_to_paths.get(host):
             fitted = max(mtu, MTU_MIN)
         else:  # In earlier releases, "auto" follows only the MTU of the host's own interface.
             fitted = max(self._routing.mtu, self._inbound.route_mtu(host))
-        return Fit.CLAMPED if mss_fits(self._plane.mss, fitted, mtu, added) else Fit.NO
+        return Fit.CLAMPED if mss_fits(self._options.mss, fitted, mtu, added) else Fit.NO
 
     def live_paths(self) -> dict[int, Fit]:
         """Maps each live host that has a path to how clients' largest packets fit into it."""

@@ -62,11 +62,11 @@ def _feature(context: CheckContext, feature: Feature) -> Finding:
         )
     if feature.state == "yes":
         return Finding(feature.name, "ok", str(feature))
-    plane = context.config.dataplane if context.config else None
-    mode = plane.mode if plane else "auto"
+    options = context.config.dataplane if context.config else None
+    mode = options.mode if options else "auto"
     remedy = f"it needs {feature.needs}"
     if feature.name in REQUIRED_FEATURES or (
-        feature.name == "af-xdp" and plane and plane.plane == "xsk"
+        feature.name == "af-xdp" and options and options.plane == "xsk"
     ):
         return Finding(feature.name, "problem", "no", remedy)
     if feature.name == "native-xdp" and mode in ("native", "copy", "zero-copy"):

@@ -16,7 +16,7 @@ from pyxdp_gossip.session import Address, Service
 
 
 def small_mtu(
-    plane: DataplaneConfig, what: str, mtu: int, own_mtu: int, version: int, advice: str = "",
+    options: DataplaneConfig, what: str, mtu: int, own_mtu: int, version: int, advice: str = "",
     *, mtu_max: int = 0,
 ) -> Fault | None:  # fmt: skip
     """Returns a fault if a client's largest packet exceeds the MTU once it is encapsulated.
@@ -28,9 +28,9 @@ def small_mtu(
         advice: Extra instructions for raising the MTU, if any are needed.
         mtu_max: The largest MTU with which the driver keeps native XDP, or 0 for no limit.
     """
-    overhead = plane.tunnel.overhead(version)
+    overhead = options.tunnel.overhead(version)
     needed = CLIENT_MTU + overhead
-    if mtu >= needed or mss_fits(plane.mss, own_mtu, mtu, overhead):
+    if mtu >= needed or mss_fits(options.mss, own_mtu, mtu, overhead):
         return None
     mss4, mss6 = announced_mss("auto", mtu, overhead)
     mss = f"{min(mss4, mss6)}" if mtu < own_mtu else f'"auto" ({mss4} over IPv4, {mss6} over IPv6)'

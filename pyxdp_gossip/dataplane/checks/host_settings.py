@@ -107,10 +107,10 @@ def mtu(setup: Setup) -> Iterator[SettingFault]:
     if setup.config is None:
         return
     name, size = setup.uplink.name, setup.uplink.link.mtu
-    plane, devices = setup.config.dataplane, _native_devices(setup)
+    options, devices = setup.config.dataplane, _native_devices(setup)
     advice = max((mtu_advice(device, setup.mode) for device in devices), default="")
     limit = largest_mtu(devices)
-    if fault := small_mtu(plane, name, size, size, setup.version, advice, mtu_max=limit):
+    if fault := small_mtu(options, name, size, size, setup.version, advice, mtu_max=limit):
         yield SettingFault(fault.text, fault.remedy, {"mtu": size})
 
 
@@ -204,13 +204,13 @@ def kept_mode(setup: Setup) -> Iterator[SettingFault]:
     """
     if setup.config is None:
         return
-    plane, device = setup.config.dataplane, setup.uplink.device
-    wanted = ATTACH_MODES[plane.mode]
-    if wanted == "auto" or not os.path.exists(plane.pins):
+    options, device = setup.config.dataplane, setup.uplink.device
+    wanted = ATTACH_MODES[options.mode]
+    if wanted == "auto" or not os.path.exists(options.pins):
         return
     if (found := query_state(device.index).attached) and found.mode != wanted:
         yield SettingFault(
-            f'[dataplane] mode is "{plane.mode}", but the XDP program on {device.name} runs in '
+            f'[dataplane] mode is "{options.mode}", but the XDP program on {device.name} runs in '
             f"mode {found.mode}, which a restart keeps",
             "on one host at a time, drain, run `pyxdp-gossip leave`, start the agent, and undrain",
         )
@@ -229,8 +229,8 @@ def hidden_headers(setup: Setup) -> Iterator[SettingFault]:
 
 def zero_copy(setup: Setup) -> Iterator[SettingFault]:
     """Checks whether the agent refuses the configured zero-copy mode on this device."""
-    plane = setup.config.dataplane if setup.config else None
-    is_wanted = plane is not None and (plane.plane, plane.mode) == ("xsk", "zero-copy")
+    options = setup.config.dataplane if setup.config else None
+    is_wanted = options is not None and (options.plane, options.mode) == ("xsk", "zero-copy")
     if is_wanted and (reason := zero_copy_fault(setup.uplink.device, running_release())):
         yield SettingFault(reason, USE_COPY_MODE)
 

@@ -32,7 +32,7 @@ def advice_to_add(config: Config, names: Sequence[str], traffic: str) -> str:
     Args:
         traffic: describes what must be rerouted if the agent cannot serve those interfaces too.
     """
-    host, plane = config.host, config.dataplane
+    host, options = config.host, config.dataplane
     wanted = [*host.uplinks, *names]
     try:
         obstacle = why_not_together(wanted)
@@ -45,9 +45,9 @@ def advice_to_add(config: Config, names: Sequence[str], traffic: str) -> str:
         changes.append("[host] address")
     if config.gossip.group:
         changes.append("[gossip] members without `group` on all hosts")
-    if plane.plane == "xdp":
+    if options.plane == "xdp":
         changes.append('[dataplane] plane = "xsk"')
-    if not ENCAPSULATIONS[plane.encapsulation].is_marked:
+    if not ENCAPSULATIONS[options.encapsulation].is_marked:
         changes.append('[dataplane] encapsulation = "gue" on all hosts')
     return f"set {', '.join(changes)}, and restart the agent"
 

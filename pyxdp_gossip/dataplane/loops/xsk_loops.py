@@ -194,7 +194,7 @@ class XskLoops:
             plane.close()
 
     def _make_loop(self, number: int, socket: XskSocket, umem: Umem, driver_frames: int) -> XskLoop:
-        settings, maps, plane = self._settings, self._maps, self._settings.config.dataplane
+        settings, maps, options = self._settings, self._maps, self._settings.config.dataplane
         rings = socket.addresses
         return XskLoop(
             host=settings.config.host.id,
@@ -206,9 +206,9 @@ class XskLoops:
             quic=maps.quic,
             flood=self._flood,
             address=packed16(settings.address),
-            encapsulation=ENCAPSULATIONS[plane.encapsulation].number,
-            tunnel_port=plane.tunnel_port,
-            too_big_rate_pps=plane.too_big_rate_pps,
+            encapsulation=ENCAPSULATIONS[options.encapsulation].number,
+            tunnel_port=options.tunnel_port,
+            too_big_rate_pps=options.too_big_rate_pps,
             queue=maps.queues[number * QUEUE_BYTES : (number + 1) * QUEUE_BYTES],
             fill=rings.fill,
             completion=rings.completion,
@@ -220,7 +220,7 @@ class XskLoops:
             frame_size=umem.frame_size,
             driver_frames=driver_frames,
             fd=socket.fd,
-            busy_poll=plane.busy_poll,
+            busy_poll=options.busy_poll,
             buffers=socket.buffers,
             vlan=self._vlan or 0,
             keep=(socket, umem),

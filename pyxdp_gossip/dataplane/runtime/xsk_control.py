@@ -180,9 +180,9 @@ class XskControl:
         return Loan.LENT
 
     def _refusal(self, uplink: Uplink) -> str:
-        plane = self._settings.config.dataplane
+        options = self._settings.config.dataplane
         is_dispatched = self._attachments.for_uplink(uplink).is_dispatched
-        if plane.next_program or plane.run_priority is not None or is_dispatched:
+        if options.next_program or options.run_priority is not None or is_dispatched:
             return (
                 "the agent shares the interface with another XDP program: let that program "
                 "redirect the frames, pass its socket map as xskmap=, and set [dataplane] plane = "
