@@ -48,7 +48,11 @@ def refused(host: Namespace, address: Address) -> Iterator[None]:
 
 
 class Sender:
-    """Sends a frame repeatedly until it is stopped."""
+    """Sends a frame repeatedly until it is stopped, and discards the frames that return.
+
+    Unread frames would use up the far NIC's buffers. QEMU then holds back the host's TX queue,
+    whose watchdog logs an error.
+    """
 
     def __init__(self, link: Link, frame: bytes) -> None:
         self._link = link
@@ -62,6 +66,8 @@ class Sender:
         while not self._stopped.wait(PAUSE_S):
             self._link.far.send(self._frame)
             self._sent += 1
+            while self._link.far.receive(0):
+                pass
 
     def wait_for(self, count: int) -> None:
         """Waits until `count` more frames have been sent."""
