@@ -341,8 +341,8 @@ handle_new_connection(struct xdp_md *ctx, const struct xg_tunnel *tunnel,
 	return delivered;
 }
 
-/* Passes a finished reply to the loop if the driver would drop it. A peer whose probes stay
- * unanswered forwards nothing to this host (is_own_reply() in forward/dispatch.h). */
+/* Passes a finished reply to the loop (is_own_reply() in forward/dispatch.h) if the driver would
+ * drop it. A peer whose probes stay unanswered forwards nothing to this host. */
 static __always_inline enum xg_verdict send_reply(struct xdp_md *ctx, const struct xg_config *cfg,
 						  enum xg_verdict verdict)
 {
