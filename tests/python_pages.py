@@ -37,10 +37,9 @@ def shell(script: str, prefix: Sequence[str], folder: Path) -> subprocess.Popen[
     """Starts a script of a page with this environment's Python, behind the command `prefix`."""
     programs = shlex.quote(str(Path(sys.executable).parent))
     script = script.replace("sudo ", "").replace("~/venv/bin", programs)
-    variables = "PYTHONUNBUFFERED=1", "PYTEST_ADDOPTS="  # A page may show pytest's output.
     script = script.replace(" dig ", f" dig +timeout={WAIT_TIMEOUT_S:.0f} ")  # For a busy machine.
     return subprocess.Popen(
-        [*prefix, "env", "-C", str(folder), *variables, "bash", "-ec", script],
+        [*prefix, "env", "-C", str(folder), "PYTHONUNBUFFERED=1", "bash", "-ec", script],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

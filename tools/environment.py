@@ -13,7 +13,8 @@ from tools.paths import ROOT
 
 KEPT: Final = re.compile(
     r"""HOME | USER | LOGNAME | PATH | TMPDIR | LD_LIBRARY_PATH | PYTHONPATH | PYENV_.*
-    | CI | STRICT | ZEROCOPY | EXAMPLES | XG_.* | PYTEST_.*  # The tests' own switches.
+    | CI | STRICT | ZEROCOPY | EXAMPLES | XG_.*  # The tests' own switches.
+    | PYTEST_(?!ADDOPTS).*  # The user's options would also apply to a pytest that a test runs.
     | STORAGE_DRIVER  # buildah needs it in a container.
     """,
     re.VERBOSE,
