@@ -47,9 +47,10 @@ def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int)
     assert b.tunnelled() == b.program["delivered_stray"] + b.program["delivered_flood"], b.program
     # The XDP program sends strays itself while a loop is behind, and this driver drops and counts
     # those. So every stray that arrived was sent by a loop. TCP retransmits the dropped segments.
-    assert dropped_by_driver(a) == a.driver["rx_xdp_tx"]
     for change in (a, b):
         change.check_one_verdict_per_frame()
+        on_loops_queues = (change.driver[f"rx{queue}_xdp_tx"] for queue in range(QUEUES))
+        assert dropped_by_driver(change) == sum(on_loops_queues)
     a.check_the_loops()
     assert [socket_losses(pop, number) for number in range(2)] == losses
     each = [a.driver[f"rx{queue}_xdp_redirects"] for queue in range(QUEUES)]
