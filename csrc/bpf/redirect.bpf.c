@@ -273,7 +273,9 @@ static __always_inline void watch_arrival(struct xdp_md *ctx, const struct xg_pa
 					  __u32 slot, const struct found *found,
 					  enum xg_decision decision)
 {
-	note_arrival(packet, slot, xg_is_syn(packet) || decision == XG_DECIDE_NEW_UDP);
+	if (decision != XG_DECIDE_OWN)
+		note_arrival(packet, slot, xg_is_syn(packet) || decision == XG_DECIDE_NEW_UDP);
+	/* A handed-off connection may reuse the port of a closed one that the table still has. */
 	if (has_recent_hand_offs())
 		confirm_hand_off(ctx, packet, slot, found->hash, found->meta);
 }
@@ -305,8 +307,7 @@ static __noinline enum xg_verdict handle_session(struct xdp_md *ctx, struct xg_p
 
 	/* Make a preliminary decision from the table, and check it against the local sockets. */
 	decision = xg_decide(packet, found->meta, cfg->host);
-	if (decision != XG_DECIDE_OWN)
-		watch_arrival(ctx, packet, service->slot, found, decision);
+	watch_arrival(ctx, packet, service->slot, found, decision);
 	switch (hand_off_if_new(ctx, packet, service, found, decision, by_id)) {
 	case NOT_HANDED_OFF:
 		break;

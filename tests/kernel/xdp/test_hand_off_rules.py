@@ -80,24 +80,33 @@ def test_host_without_an_agent_takes_nothing(host):
     assert host.run(handed).ending == "syn_returned"
 
 
-def test_hand_off_counts_against_its_taker_until_the_handshake_completes(host):
-    def state():
-        failures = read_failures(host.plane.maps.by_name["taker_failures"], host.clock.now_ns)
-        return sum(failure.clients for failure in failures), host.plane.maps.outcomes.handed_off(
-            SLOT
-        )
+def failed_and_opened(host):
+    maps = host.plane.maps
+    failures = read_failures(maps.by_name["taker_failures"], host.clock.now_ns)
+    return sum(failure.clients for failure in failures), maps.outcomes.handed_off(SLOT)
 
+
+def test_hand_off_counts_against_its_taker_until_the_handshake_completes(host):
     rule(host, [PEER])
     for port in (1, 2, 3):
         from_router(host, "S", port=port)
-    assert state() == (3, 0)
+    assert failed_and_opened(host) == (3, 0)
     from_router(host, "R", port=1)  # A scanner has received the SYN-ACK.
-    assert state() == (0, 0)
+    assert failed_and_opened(host) == (0, 0)
     from_router(host, "S", port=4)
-    assert state() == (1, 0)
+    assert failed_and_opened(host) == (1, 0)
     for _ in range(2):
         assert from_router(host, "A", port=4).ending == "handed_off"
-        assert state() == (0, 1)
+        assert failed_and_opened(host) == (0, 1)
+
+
+@pytest.mark.parametrize("earlier", [State.OWN, State.OWN_LINGERING, State.OTHER_LINGERING])
+def test_hand_off_succeeds_on_the_port_of_a_closed_connection(host, earlier):
+    rule(host, [VLAN_PEER])
+    for flags, expected in (("S", (1, 0)), ("A", (0, 1))):
+        verdict = from_router(host, flags, port=earlier.client_port)
+        assert (verdict.ending, verdict.frame[:6]) == ("handed_off", mac(VLAN_PEER))
+        assert failed_and_opened(host) == expected
 
 
 @pytest.mark.parametrize("answer", [INITIAL, HANDSHAKE])
