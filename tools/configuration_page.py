@@ -15,7 +15,8 @@ HEAD = """\
 
 Each host has one TOML file. `pyxdp-gossip config example` writes one with every key, `config check
 FILE` lists the errors, and `config show FILE` prints services and each `[section]`'s
-effective values.
+effective values. `config check` accepts a file for any host; `doctor` also checks it against this
+host's interfaces.
 
 `pyxdp-gossip reload` adds and removes services, and applies changes of keys marked *live*.
 Others need a restart, and `mode` may need [`leave`](network.md#nic-drivers).
