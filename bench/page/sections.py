@@ -154,8 +154,7 @@ FORWARDING: Final = Section(
     "`receive_into`, `forward_in_place` and `send_from`, behind a filter for the service's port. "
     "`Forwarder.run` replaces these three calls. Both take bursts of 256, and DPDK of 64, which is "
     "the limit of its bulk lookup. Ours sleep while idle, whereas DPDK spins. A veth signals a "
-    "sleeping socket for each frame, which takes about 150 ns and more than explains DPDK's lead "
-    "over `run`.\n\n"
+    "sleeping socket for each frame, so only our times include that cost.\n\n"
     "A veth has no zero-copy mode. The loop's time includes the XDP program, which must look up "
     "each frame to keep the host's own traffic out of the loop. The bare redirect skips that "
     "lookup, as testpmd does; an agent never runs that way.",
@@ -291,7 +290,7 @@ CALLS: Final = Section(
             ("`XskSocket.send`, one frame", "XskSocket.send, one frame", "AF_PACKET socket"),
             ("`XskSocket.send`, 64 frames", "XskSocket.send, 64 frames", "AF_PACKET socket"),
             ("`RemoteNode.stats()`, 2 services", "RemoteNode.stats(), 2 services", AS_JSON),
-            ("the same with 2,049 services", "RemoteNode.stats(), 2,049 services", AS_JSON),
+            ("the same with 2,048 services", "RemoteNode.stats(), 2,048 services", AS_JSON),
         )
     },
     "A lower ratio is better. The frames have 60 bytes, and the headers are GUE over IPv4. scapy "
