@@ -39,8 +39,17 @@ from pyxdp_gossip.session import Address
 
 RTM_GETROUTE, RTM_GETNEIGH = 26, 30
 RTAX_MTU: Final = 2
-NEXT_HOP: Final = Struct("=Hxxi")  # The length and the interface index of struct rtnexthop.
+NEXT_HOP: Final = Struct("=HBxi")  # The length, flags and interface index of struct rtnexthop.
+RTNH_F_DEAD: Final = 1
 VIA_FAMILY: Final = 2  # The size of the family field that precedes the address in RTA_VIA.
+
+
+@dataclass(frozen=True, slots=True)
+class Hop:
+    """One next hop of a multipath route."""
+
+    index: int
+    gateway: Address | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +64,8 @@ class RouteReply:
         table: The route's table, if the request had RTM_F_LOOKUP_TABLE.
         source: The route's `src`, if the request had RTM_F_FIB_MATCH.
         next_hops: The unparsed next hops or their group's id, which distinguish multipath routes.
-        hop_indexes: The interfaces of a multipath route's next hops.
+        hops: The usable next hops of a multipath route. The kernel lists those of a group only
+            with net.ipv4.nexthop_compat_mode = 1, which is the default.
     """
 
     kind: int
@@ -67,7 +77,7 @@ class RouteReply:
     metric: int
     source: Address | None
     next_hops: bytes
-    hop_indexes: tuple[int, ...] = ()
+    hops: tuple[Hop, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,26 +139,31 @@ def parse_route(message: memoryview) -> RouteReply:
         struct.error: The message is truncated.
     """
     (_, prefix_len, _, _, _, _, _, kind, _), values = read(message, ROUTE)
-    via = values.get(RTA_GATEWAY) or values.get(RTA_VIA, b"")[VIA_FAMILY:]
     return RouteReply(
         kind=kind,
         prefix_len=prefix_len,
         index=number(values.get(RTA_OIF)),
-        gateway=ip_address(via) if via else None,
+        gateway=_gateway(values),
         mtu=number(nested(values.get(RTA_METRICS)).get(RTAX_MTU)) or None,
         table=number(values.get(RTA_TABLE)),
         metric=number(values.get(RTA_PRIORITY)),
         source=ip_address(values[RTA_PREFSRC]) if RTA_PREFSRC in values else None,
         next_hops=values.get(RTA_NH_ID) or values.get(RTA_MULTIPATH, b""),
-        hop_indexes=tuple(_hop_indexes(values.get(RTA_MULTIPATH, b""))),
+        hops=tuple(_hops(values.get(RTA_MULTIPATH, b""))),
     )
 
 
-def _hop_indexes(next_hops: bytes) -> Iterator[int]:
+def _gateway(values: dict[int, bytes]) -> Address | None:
+    via = values.get(RTA_GATEWAY) or values.get(RTA_VIA, b"")[VIA_FAMILY:]
+    return ip_address(via) if via else None
+
+
+def _hops(next_hops: bytes) -> Iterator[Hop]:
     offset = 0
     while offset + NEXT_HOP.size <= len(next_hops):
-        length, index = NEXT_HOP.unpack_from(next_hops, offset)
-        yield index
+        length, flags, index = NEXT_HOP.unpack_from(next_hops, offset)
+        if not flags & RTNH_F_DEAD:
+            yield Hop(index, _gateway(nested(next_hops[offset + NEXT_HOP.size : offset + length])))
         offset += max(NEXT_HOP.size, (length + 3) & ~3)
 
 
