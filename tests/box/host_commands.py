@@ -33,6 +33,11 @@ def announcer(box: LabBox) -> Iterator[None]:
         thread.join()
 
 
+def enable_mptcp(box: LabBox, host: int) -> None:
+    """Enables MPTCP in a host's namespace. Some kernels have it off by default."""
+    box.shell(host, set_sysctls([("mptcp/enabled", 1)]))
+
+
 def set_tcp_syncookies(box: LabBox, host: int, value: int) -> None:
     """Sets a host's SYN cookie mode: 0 (never), 1 (when the backlog overflows) or 2 (always).
 

@@ -8,8 +8,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from pyxdp_gossip.popbox import Box, names
+from pyxdp_gossip.popbox import names
+from tests.box.host_commands import enable_mptcp
 from tests.box.kept import MakeBox
+from tests.box.lab import LabBox
 from tests.box.pop import AGENTS, RunningPop
 from tests.box.traffic import Connection
 from tools import debian_packages
@@ -30,10 +32,11 @@ CADDYFILE = """
 
 
 @contextmanager
-def caddies(box: Box) -> Iterator[None]:
+def caddies(box: LabBox) -> Iterator[None]:
     """Runs Caddy on each host."""
     program = debian_packages.fetch_program("caddy") / "usr/bin/caddy"
     for host in HOSTS:
+        enable_mptcp(box, host)
         file = box.host_folder(host) / "Caddyfile"
         file.write_text(CADDYFILE.format(host=host, body="x" * 200))
         argv = [str(program), "run", "--config", str(file), "--adapter", "caddyfile"]

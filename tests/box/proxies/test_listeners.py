@@ -18,7 +18,7 @@ import pytest
 
 from pyxdp_gossip.popbox import names
 from pyxdp_gossip.popbox.namespaces import inside
-from tests.box.host_commands import set_tcp_syncookies
+from tests.box.host_commands import enable_mptcp, set_tcp_syncookies
 from tests.box.kept import POP_CACHE
 from tests.box.lab import LabBox
 from tests.box.pop import AGENTS, RunningPop
@@ -149,6 +149,8 @@ def listening(box: LabBox, kind: str, family: int = 4) -> Iterator[None]:
     script, address, port = STEERING.get(kind, ("", "0.0.0.0" if family == 4 else "::", 80))
     with ExitStack() as stack:
         for host in HOSTS:
+            if kind == "mptcp":
+                enable_mptcp(box, host)
             words = [SERVER, str(host), kind, address, str(port)]
             container = ["unshare", "--net"] if kind == "routed" else []
             name = f"{kind}-{next(_new_ports)}"

@@ -49,6 +49,7 @@ def host(pair: Pair) -> Iterator[HostUnderTest]:
 
 def test_mptcp_handshake_is_recognized_by_its_accepted_syn(host: HostUnderTest, pair: Pair) -> None:
     """The kernel's lookup does not return the half-open sockets of an MPTCP listener."""
+    pair[0].exec("sysctl -qw net.mptcp.enabled=1")  # Some kernels have it off by default.
     handshake = HalfOpen(pair, 4, next(_ports), socket.IPPROTO_MPTCP)
     host.remembers_syns = True
     try:
