@@ -113,7 +113,7 @@ quick-setup: setup bpftool
 test-setup: quick-setup
 	@$(REQUIRE) $(DEBIAN_SLOW)
 
-## Run lint and the tests for each commit (3 minutes).
+## Run lint and the tests for each commit (4 minutes).
 test: quick-setup lint
 	@$(REGRESSION) -m "not slow and not full" tests
 
