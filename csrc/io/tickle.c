@@ -8,6 +8,7 @@
 #include <string.h>
 
 #define DATA_OFFSET 0x50
+#define SYN 0x02
 #define RST 0x04
 #define ACK 0x10
 #define SEQ_HALF 0x80000000u
@@ -59,7 +60,7 @@ static void add_segment(struct xg_raw_burst *burst, const struct xg_service *ser
 }
 
 __u32 xg_tickle_send(const struct xg_raw_sender *sender, const void *keys, __u32 count, __u32 share,
-		     __u32 shares)
+		     __u32 shares, int with_syn)
 {
 	const size_t key_len =
 		sender->family == 4 ? sizeof(struct xg_key4) : sizeof(struct xg_key6);
@@ -78,9 +79,13 @@ __u32 xg_tickle_send(const struct xg_raw_sender *sender, const void *keys, __u32
 		service = xg_service_by_slot(sender, slot);
 		if (!service || crc32(key, key_len) % shares != share)
 			continue;
-		for (int i = 0; i < XG_TICKLE_SEGMENTS; i++)
-			add_segment(&burst, service, key, address_len, port_be,
-				    tickle(i & 1 ? SEQ_HALF : 0, i & 2 ? SEQ_HALF : 0));
+		for (int i = 0; i < XG_TICKLE_SEGMENTS; i++) {
+			struct segment tcp = tickle(i & 1 ? SEQ_HALF : 0, i & 2 ? SEQ_HALF : 0);
+
+			if (with_syn)
+				tcp.flags |= SYN;
+			add_segment(&burst, service, key, address_len, port_be, tcp);
+		}
 		clients++;
 	}
 	xg_raw_burst_send(&burst);

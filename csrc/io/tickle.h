@@ -26,9 +26,14 @@
  * The hosts divide the clients into `shares` groups, at least 1, by the CRC-32 of their key modulo
  * `shares`. This host tickles the group with the number `share`.
  *
+ * `with_syn` sends SYN-ACKs, for sessions that have a DNAT entry on this host. Conntrack would take
+ * a plain ACK for a new connection, which clashes with that entry and so gets another source port.
+ * A SYN-ACK creates no entry, and conntrack on the path lets it pass (tcp_conntracks in
+ * nf_conntrack_proto_tcp.c). The client replies with a challenge ACK (RFC 5961 section 4.2).
+ *
  * Returns the number of clients tickled. Packets that the kernel rejects are dropped. */
 __u32 xg_tickle_send(const struct xg_raw_sender *sender, const void *keys, __u32 count, __u32 share,
-		     __u32 shares);
+		     __u32 shares, int with_syn);
 
 /* Tickles the clients of `count` packet events, regardless of the share. An event contains the
  * client's sequence and acknowledgement numbers, so only one of the four segments is needed: the

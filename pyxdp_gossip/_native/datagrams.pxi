@@ -79,7 +79,7 @@ cdef xg_raw_sender raw_sender(int fd, int family, const u8[::1] services) except
 
 
 def tickle_clients(int fd, int family, services not None, keys not None, u32 share=0,
-                   int shares=1):
+                   int shares=1, bint with_syn=False):
     """Sends tickles (out-of-window segments) to TCP clients, which reply with an ACK.
 
     Args:
@@ -90,6 +90,7 @@ def tickle_clients(int fd, int family, services not None, keys not None, u32 sha
         keys: (n * 8,) or (n * 24,) bytes of session keys.
         share, shares: divide the clients among several sending hosts. Only the clients for which
             `crc32(key) % shares == share` are tickled.
+        with_syn: sends SYN-ACKs, which this host's NAT leaves unchanged.
 
     Returns:
         The number of clients that were tickled.
@@ -104,7 +105,7 @@ def tickle_clients(int fd, int family, services not None, keys not None, u32 sha
     if shares < 1:
         raise ValueError(f"shares is {shares}, expected 1 or more")
     with nogil:
-        count = xg_tickle_send(&sender, start(key_view), count, share, shares)
+        count = xg_tickle_send(&sender, start(key_view), count, share, shares, with_syn)
     return count
 
 

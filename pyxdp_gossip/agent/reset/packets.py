@@ -72,7 +72,14 @@ class ClientPackets(Closing):
             ) from None
 
     def tickle_all(
-        self, family: int, keys: bytes | bytearray, services: bytes, share: int = 0, shares: int = 1
+        self,
+        family: int,
+        keys: bytes | bytearray,
+        services: bytes,
+        share: int = 0,
+        shares: int = 1,
+        *,
+        with_syn: bool = False,
     ) -> int:
         """Tickles many clients for which only the session keys are known.
 
@@ -81,6 +88,8 @@ class ClientPackets(Closing):
             services: the service rows, as returned by `tcp_rows()`.
             share, shares: the clients are split by key into `shares` parts, and only the part
                 with the index `share` is tickled.
+            with_syn: sends SYN-ACKs, as sessions with a DNAT entry on this host require
+                (csrc/io/tickle.h).
 
         Returns:
             The number of clients to which a segment was sent.
@@ -88,7 +97,7 @@ class ClientPackets(Closing):
         if family not in self._sockets:
             return 0
         fd = self._sockets[family].fileno()
-        return tickle_clients(fd, family, services, keys, share, shares)
+        return tickle_clients(fd, family, services, keys, share, shares, with_syn)
 
     def tickle_known(self, records: bytes, services: bytes) -> None:
         """Tickles clients from which a packet was seen.

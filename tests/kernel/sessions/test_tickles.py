@@ -164,6 +164,23 @@ def test_each_idle_client_replies_to_a_tickle(
         wait_for(all_did, f"{len(expected)} answers")
 
 
+def test_tickle_with_syn_passes_the_hosts_own_nat_and_breaks_nothing(spaces, listener, family):
+    clients, _, server = spaces
+    vip, published = listener.getsockname()[0], PORT + 1
+    server.exec("nft add table inet t")
+    server.exec("nft add chain inet t p { type nat hook prerouting priority dstnat ; }")
+    server.exec(f"nft add rule inet t p tcp dport {published} redirect to :{PORT}")
+    services = pack_services({0: Service(ip_address(vip), published, "tcp")})
+    with clients.run(socket.create_connection, (vip, published), WAIT_TIMEOUT_S) as client:
+        accepted, (address, port, *_) = listener.accept()
+        key = PACK_KEY[family](ip_address(address).packed, port, 0)
+        with accepted, server.run(ClientPackets) as packets, server.run(sniffer) as sniffed:
+            packets.tickle_all(family, key, services, with_syn=True)
+            wait_for(lambda: port in ports_of(sniffed), "the answer")
+            accepted.sendall(b"x")
+            assert client.recv(1) == b"x"
+
+
 @pytest.mark.parametrize(
     ("number", "is_dropped"),
     [(HALF - MAX_CLIENT_WINDOW, False), (HALF - 1000, True), (HALF, False), (2**32 - 1000, True)],
