@@ -7,10 +7,9 @@
 
 #include <string.h>
 
+#include "packet/packet_parse.h"
+
 #define DATA_OFFSET 0x50
-#define SYN 0x02
-#define RST 0x04
-#define ACK 0x10
 #define SEQ_HALF 0x80000000u
 /* The window that a tickle advertises, which must not be zero. lwIP accepts a segment's window
  * before it checks the sequence number, and afterwards ignores the server's real window updates as
@@ -39,7 +38,7 @@ static __u32 crc32(const __u8 *data, size_t len)
 
 static struct segment tickle(__u32 seq, __u32 ack)
 {
-	return (struct segment){ .seq_be = htonl(seq), .ack_be = htonl(ack), .flags = ACK,
+	return (struct segment){ .seq_be = htonl(seq), .ack_be = htonl(ack), .flags = XG_TCP_ACK,
 				 .window_be = htons(WINDOW) };
 }
 
@@ -83,7 +82,7 @@ __u32 xg_tickle_send(const struct xg_raw_sender *sender, const void *keys, __u32
 			struct segment tcp = tickle(i & 1 ? SEQ_HALF : 0, i & 2 ? SEQ_HALF : 0);
 
 			if (with_syn)
-				tcp.flags |= SYN;
+				tcp.flags |= XG_TCP_SYN;
 			add_segment(&burst, service, key, address_len, port_be, tcp);
 		}
 		clients++;
@@ -102,7 +101,7 @@ void xg_tickle_send_known(const struct xg_raw_sender *sender, const struct xg_ev
 	burst.count = 0;
 	for (const struct xg_event *event = events; event < events + count; event++) {
 		const struct xg_service *service = xg_service_by_slot(sender, event->slot);
-		struct segment reset = { .seq_be = htonl(event->ack), .flags = RST };
+		struct segment reset = { .seq_be = htonl(event->ack), .flags = XG_TCP_RST };
 
 		if (service && event->family == sender->family)
 			add_segment(&burst, service, event->address, address_len, event->port_be,
