@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Tests how `make test-linux61` judges and keeps results, without booting a guest."""
+"""Tests how `make test-linux61` selects tests and keeps their results, without booting a guest."""
 
 import pytest
 
 from tests.not_run import NOT_RUN
+from tests.vm.quick.__main__ import collect
 from tests.vm.quick.reporter import result_of
 from tests.vm.quick.results import FAILED, PASSED, Results
 
@@ -31,3 +32,10 @@ def test_interrupted_run_resumes_with_what_has_not_passed(tmp_path):
     assert resumed.not_passed() == ["b", "c", "d"]
     assert resumed.counts() == {PASSED: 1, FAILED: 1, NOT_RUN: 1, "not reached": 1}
     assert Results(path, nodeids, resume=False).not_passed() == nodeids
+
+
+@pytest.mark.slow
+def test_selection_has_the_pops_that_the_manual_names():
+    files = {nodeid.partition("::")[0] for nodeid in collect(["tests/box"])}
+    assert len(files) >= 34
+    assert {"tests/box/popbox/test_demo.py", "tests/box/commands/test_tutorial.py"} <= files

@@ -24,7 +24,7 @@ from tests.box.traffic import Connection, session_of, start_storm
 from tests.kernel.tc_programs import tc_programs
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 STORM_PACKETS = 150_000
 STORM_RATE_LIMIT_PPS = 500

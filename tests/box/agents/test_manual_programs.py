@@ -86,6 +86,7 @@ def host_of(client, number):
 
 
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, key_file):
     box, page = make_box(hosts=2, proxy="none"), "docs/python-udp.md"
     servers = [start_program(box, host, key_file, page, page) for host in box.host_ids]
@@ -116,6 +117,7 @@ def test_udp_server_keeps_its_clients_through_a_change_of_next_hops(make_box, ke
 
 
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_node_example_prints_its_events(make_box, key_file):
     box = make_box(hosts=2, proxy="none")
     program = start_program(box, 1, key_file, "docs/python-node.md", "README.md")

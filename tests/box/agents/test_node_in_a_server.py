@@ -118,6 +118,7 @@ def connect():
     [WITH, ASYNC_WITH, NO_STOP],
     ids=["with", "async with", "exit"],
 )
+@pytest.mark.linux61
 def test_deployment_with_on_stop_stay_keeps_other_hosts_clients(make_box, connect, main):
     box = make_box(hosts=2, proxy="none")
     server, _ = serve(box, main, on_stop="stay")
@@ -131,6 +132,7 @@ def test_deployment_with_on_stop_stay_keeps_other_hosts_clients(make_box, connec
     assert set(map(reply_to, clients)) == {2}
 
 
+@pytest.mark.linux61
 def test_deployment_without_on_stop_detaches_and_warns(make_box, connect):
     box = make_box(hosts=3, proxy="none")
     forwarder, _, bystander = serve(box)
@@ -161,6 +163,7 @@ def test_unexpected_end_is_logged_as_an_error(make_box, cause, reason):
     assert reason in server.log.read_text().partition("ERROR ended")[2].splitlines()[0]
 
 
+@pytest.mark.linux61
 def test_second_process_is_pointed_to_remote_node(make_box):
     box = make_box(hosts=1, proxy="none")
     [first] = serve(box, WITH + "\nprint(node)")
@@ -174,6 +177,7 @@ def test_second_process_is_pointed_to_remote_node(make_box):
 
 
 @pytest.mark.parametrize("patched", ["", "select=False"])
+@pytest.mark.linux61
 def test_gevent_is_pointed_to_remote_node(make_box, patched):
     patch = f"from gevent import monkey; monkey.patch_all({patched})"
     server = launch(make_box(hosts=1, proxy="none"), 1, patch + SERVER + WITH)

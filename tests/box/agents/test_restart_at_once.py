@@ -37,6 +37,7 @@ def announced(box: LabBox) -> list[int]:
     return [host for host in box.host_ids if box.agent(host).ready.exists()]
 
 
+@pytest.mark.linux61
 def test_restart_of_all_agents_keeps_the_ready_files(make_box, fetch):
     box = make_box(hosts=3)
     box.start_agents(settings=init_settings())
@@ -88,6 +89,7 @@ def test_restart_with_a_typo_keeps_the_pop_and_its_commands(make_box, fetch, typ
     assert set(fetch(box, 4, 40)) == {1, 2}
 
 
+@pytest.mark.linux61
 def test_connection_that_ends_during_a_restart_leaves_no_waiting_client(make_box):
     def is_in_table():
         return request(box, 2, "owner", client=names.client_address(1).ipv4)

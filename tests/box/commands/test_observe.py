@@ -17,7 +17,7 @@ from tests.box.lab import LabBox
 from tests.box.traffic import Connection
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 OBSERVE = {"dataplane": {"forward": "observe"}}
 CONNECTIONS = 40

@@ -15,7 +15,7 @@ from tests.pages import code_blocks
 from tests.waiting import WAIT_TIMEOUT_S
 from tools.paths import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.M | re.S)
 """Matches a block of commands, and the block of output that directly follows it."""

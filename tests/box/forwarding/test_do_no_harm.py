@@ -26,6 +26,7 @@ def test_idle_clients_survive_an_outage_of_their_host() -> None:
     assert harm(without, with_agents) == []
 
 
+@pytest.mark.linux61
 def test_slow_and_quiet_clients_survive_forwarding_with_and_without_an_agent() -> None:
     situation = SITUATIONS["slow clients, one agent stopped"]
     without, with_agents = play(situation, has_agents=False), play(situation, has_agents=True)

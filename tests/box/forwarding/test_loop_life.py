@@ -14,7 +14,7 @@ from tests.box.pop import RunningPop, nothing_misdelivered
 from tests.box.traffic import Connection, session_of
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 OWNER, OTHER = 1, 2
 STALE_S = 2.5  # This exceeds the two seconds after which the loop drops waiting frames.

@@ -100,6 +100,7 @@ def test_ack_scan_does_not_switch_forwarding_off(
 
 
 @pytest.mark.parametrize("family", [4, 6])
+@pytest.mark.linux61
 def test_syn_cookie_is_accepted_after_a_flood_has_overwritten_its_syn(
     make_box: MakeBox, stack: ExitStack, family: int
 ) -> None:
@@ -120,6 +121,7 @@ def test_syn_cookie_is_accepted_after_a_flood_has_overwritten_its_syn(
 
 
 @pytest.mark.parametrize("mode", [AGENTS, "no agent at the old host", NO_AGENT])
+@pytest.mark.linux61
 def test_clients_of_a_stopped_proxy_reconnect_from_the_same_ports(
     make_box: MakeBox, stack: ExitStack, mode: str
 ) -> None:
@@ -157,6 +159,7 @@ def test_connections_behind_nat_survive_a_conntrack_flush(
     assert [connection.ask() for connection in connections] == [1] * CLIENTS
 
 
+@pytest.mark.linux61
 def test_port_reused_behind_nat_survives_the_return_of_its_first_host(
     make_box: MakeBox, stack: ExitStack
 ) -> None:
@@ -171,6 +174,7 @@ def test_port_reused_behind_nat_survives_the_return_of_its_first_host(
     assert [connection.ask() for connection in connections] == [2] * CLIENTS
 
 
+@pytest.mark.linux61
 def test_host_without_its_vip_gives_up_its_sessions_until_the_vip_returns(
     make_box: MakeBox, stack: ExitStack
 ) -> None:

@@ -24,7 +24,7 @@ from tests.box.sockets import VIPS
 from tests.box.traffic import Connection, RawClient, hide_raw_ports, lost, new_port, session_of
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 DELIVERED = ("delivered_stray", "delivered_flood")
 SHORT_CONNECTIONS = 2000

@@ -22,7 +22,7 @@ from tests.box.pop import AGENTS, RunningPop
 from tests.box.quic_client import NoReplyError, QuicClient, dialer
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 PORT = 4433
 HOSTS = 3

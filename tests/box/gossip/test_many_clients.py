@@ -19,7 +19,7 @@ from tests.box.situations.runner.situation import Event
 from tests.box.situations.runner.stage import Stage, play
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 SHARE = 5  # The test uses a fifth of the situation's 100,000 clients.
 SAMPLE = 20  # Up to one client in this many may be queried.

@@ -13,7 +13,7 @@ from tests.box.pop import RunningPop, assert_nothing_broke, change_hops, nothing
 from tests.box.traffic import Connection, RawClient, hide_raw_ports, lost, new_port, session_of
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 GOSSIP = "udp dport 7946"  # An nftables match for the gossip.
 # These settings select a separate POP, because the entries that the tests write into the tables

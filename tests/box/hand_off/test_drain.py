@@ -22,6 +22,7 @@ while True:
 """
 
 
+@pytest.mark.linux61
 def test_drain_with_static_routes(make_box):
     pop = Pop(make_box(hosts=2))
     pop.start_agents()
@@ -49,6 +50,7 @@ def test_drain_with_static_routes(make_box):
         assert not clients.finish().failed
 
 
+@pytest.mark.linux61
 def test_drain_without_the_key_admits_that_connections_still_arrive(make_box):
     pop = Pop(make_box(hosts=2))
     pop.box.start_agents()

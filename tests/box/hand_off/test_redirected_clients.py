@@ -10,7 +10,7 @@ from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 PAGE_PORT = 8099
 RULE = f"""nft 'add table ip page

@@ -20,7 +20,7 @@ from tests.kernel.tc_programs import requires_tcx, tc_programs
 from tests.waiting import wait_for
 from tools.paths import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 PIDFD_GETFD = 438
 LEVELS = (socket.SOL_SOCKET, socket.IPPROTO_IP, socket.IPPROTO_IPV6, socket.IPPROTO_TCP)

@@ -14,7 +14,7 @@ from pyxdp_gossip.popbox import Box, names
 from tests.box.http3.pop import is_bound
 from tests.box.kept import MakeBox
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 HOSTS = 3
 DNS: Final = {"vip": names.VIP4, "port": 53, "protocol": "udp"}

@@ -11,7 +11,7 @@ from tests.box.kept import SETTINGS, KeepPop
 from tests.box.pop import assert_nothing_broke, change_hops, nothing_misdelivered
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 VICTIM = 2
 

@@ -12,7 +12,7 @@ from tests.box.pop import AGENTS, RunningPop
 from tests.box.traffic import lost
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 # The tunnel packets that contain a request for an echo by the loop: after the outer UDP header come
 # 16 bytes of GUE, 28 of inner IP and UDP headers, 16 of GUE, and 4 with the largest size.

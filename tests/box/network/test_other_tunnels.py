@@ -18,7 +18,7 @@ from tests.box.kept import SETTINGS, KeepPop
 from tests.kernel.cases import full
 from tests.waiting import WAIT_TIMEOUT_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 PORT: Final = 6080
 INNER: Final = bytes(IP(src="10.244.2.5", dst="10.244.1.7") / TCP(dport=8080))

@@ -20,7 +20,7 @@ from tests.box.sockets import VIPS
 from tests.box.static_host import services
 from tests.box.traffic import Connection, session_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 OWNER, OTHER = 1, 2
 DATAGRAM_BYTES = 4000  # This makes three fragments at the client's MTU of 1500.

@@ -18,7 +18,7 @@ from tests.box.sockets import FAMILIES, VIPS
 from tests.model.formats import checksum
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 PROTOCOL: Final = {4: socket.IPPROTO_ICMP, 6: socket.IPPROTO_ICMPV6}
 REQUEST: Final = {4: 8, 6: 128}

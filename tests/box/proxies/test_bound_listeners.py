@@ -25,7 +25,7 @@ from tests.box.proxies.listener import MACVLAN
 from tests.box.traffic import Connection, session_of
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 SERVER: Final = str(Path(__file__).with_name("listener.py"))
 OWNER, OTHER = 1, 2

@@ -92,6 +92,7 @@ def test_client_that_reuses_its_port_leaves_a_drained_backend(make_box):
 
 
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_director_forgets_only_idle_connections(make_box, tmp_path):
     path = tmp_path / "table"
     with Director(make_box(hosts=3), f"--table={path}", "--idle-s=10") as director:

@@ -27,7 +27,7 @@ from tests.box.traffic import Connection, RawClient, hide_raw_ports, new_port, s
 from tests.kernel.cases import full
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 SERVER: Final = str(Path(__file__).with_name("listener.py"))
 HOSTS: Final = (1, 2)

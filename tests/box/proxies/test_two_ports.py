@@ -10,7 +10,7 @@ from pyxdp_gossip.popbox.namespaces import inside
 from tests.box.hand_off.pop import Pop
 from tests.waiting import WAIT_TIMEOUT_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 SECOND_PORT = 8000
 RULE = f"""nft 'add table ip t; add chain ip t n {{ type nat hook prerouting priority dstnat; }}

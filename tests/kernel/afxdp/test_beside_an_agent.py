@@ -18,7 +18,11 @@ from tests.kernel.agent_host import DEVICE, AgentHost
 from tests.kernel.example_programs import socket_in, start
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces", "btf", "cgroups")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.linux61,
+    pytest.mark.needs("namespaces", "btf", "cgroups"),
+]
 
 host, hosts = nodes.host, nodes.hosts
 

@@ -24,7 +24,7 @@ from tests.kernel.xsk_link import FAR
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 from tools import needs
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 PORT = 7
 

@@ -19,7 +19,7 @@ from tests.kernel.afxdp.udp_endpoint import Endpoint
 from tests.kernel.xsk_link import FAR
 from tests.waiting import WAIT_TIMEOUT_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 PORT, CONTROL_PORT = 7, 8
 REPEATS = 6  # The first replies to a client go through the stack.

@@ -20,7 +20,7 @@ from tests.kernel.dataplane_fixture import own_namespaces
 from tests.kernel.xsk_link import FAR
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs("namespaces")]
+pytestmark = [pytest.mark.slow, pytest.mark.linux61, pytest.mark.needs("namespaces")]
 
 LEASE_S = 1.25 + 0.02  # The coarse clock lags by a tick.
 TICK_S = 0.02  # A sender reads the kernel's notifications once in each tick.

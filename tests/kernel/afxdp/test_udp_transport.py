@@ -21,7 +21,7 @@ from tests.kernel.afxdp import udp_link as net
 from tests.kernel.xsk_link import FAR, make_pair
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 PORT = 7
 SO_RCVBUFFORCE = 33

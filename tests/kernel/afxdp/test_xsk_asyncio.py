@@ -170,6 +170,7 @@ def test_unread_packets_do_not_keep_the_event_loop_busy(scene):
 
 
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_removal_of_the_interface_ends_a_waiting_task(scene, run):
     async def main():
         async with scene.opened, asyncio.timeout(WAIT_TIMEOUT_S):

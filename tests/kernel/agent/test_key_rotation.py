@@ -15,7 +15,7 @@ from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.nodes import Pair
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 hosts = nodes.hosts
 

@@ -9,7 +9,7 @@ from tests.kernel import nodes
 from tests.kernel.agent_settings import status
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 hosts = nodes.hosts
 BY_FILE = {"group": None, "port": 7946, "members_file": "members"}

@@ -23,7 +23,7 @@ from tests.kernel.commands import run_command, start_command
 from tests.kernel.namespaces import command
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 
 @pytest.fixture

@@ -35,6 +35,7 @@ def end(process: subprocess.Popen[str], how: signal.Signals = signal.SIGTERM) ->
     return str(stderr).splitlines()
 
 
+@pytest.mark.linux61
 def test_service_added_by_reload_does_not_prevent_map_adoption(lone_agent: AgentHost) -> None:
     process = lone_agent.start_synced()
     program = lone_agent.called_program()
@@ -50,6 +51,7 @@ def test_service_added_by_reload_does_not_prevent_map_adoption(lone_agent: Agent
     assert any("maps adopted" in line for line in log)
 
 
+@pytest.mark.linux61
 def test_order_and_choice_of_services_do_not_prevent_map_adoption(lone_agent: AgentHost) -> None:
     other = OLD | {"port": 81}
     configure(lone_agent, OLD, other, NEW)
@@ -62,6 +64,7 @@ def test_order_and_choice_of_services_do_not_prevent_map_adoption(lone_agent: Ag
     assert any("maps adopted" in line for line in end(process))
 
 
+@pytest.mark.linux61
 def test_agent_starts_without_services_and_reload_adds_and_removes_them(
     lone_agent: AgentHost,
 ) -> None:
@@ -119,6 +122,7 @@ def test_refused_key_file_shows_in_status_until_it_is_restored(lone_agent: Agent
     end(process)
 
 
+@pytest.mark.linux61
 def test_reload_applies_expect(lone_agent: AgentHost) -> None:
     control = lone_agent.folder / "control.sock"
     process = lone_agent.start_synced()

@@ -13,7 +13,7 @@ from tests.kernel.host_commands import lines
 from tests.kernel.namespaces import Namespace, connect
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 ROUTED = "the VIP is routed out through c0 (`ip route get 198.51.100.1`)"
 

@@ -19,7 +19,7 @@ from pyxdp_gossip.gossip.wire.messages import Duplicate
 from tests.kernel.agent_host import DEVICE, EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.namespaces import Namespace
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 KEY: Final = Key(1, bytes(range(32)))  # This is the default key of `agent_host`.
 OTHER: Final = "10.8.0.99"

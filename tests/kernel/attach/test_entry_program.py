@@ -24,7 +24,7 @@ from tests.kernel.dataplane_fixture import OUTSIDE, opened, successor
 from tests.kernel.jumbo_link import JumboLink, jumbo_link
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 STRAY = bytes(ethernet() / ip(4) / tcp(State.OTHER))
 

@@ -11,7 +11,7 @@ from tests.kernel.agent_host import WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.commands import run_command
 from tests.kernel.host_commands import lines
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 
 @pytest.mark.parametrize(("old", "new"), [("auto", "skb"), ("skb", "native")])

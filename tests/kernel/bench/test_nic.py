@@ -108,6 +108,7 @@ def refusal(server: Namespace, *names: str) -> str:
     ],
     ids=["ipv4", "ipv6", "master", "upper", "route", "neighbour", "qdisc"],
 )
+@pytest.mark.linux61
 def test_port_in_use_is_refused(server: Namespace, commands: str, reason: str) -> None:
     assert server.run(refusals.check, A, "spare") == (A, B)
     for line in commands.replace("PORT", B).split(";"):
@@ -116,12 +117,14 @@ def test_port_in_use_is_refused(server: Namespace, commands: str, reason: str) -
     assert refusal(server, B, A).startswith(f"{B} {reason}")
 
 
+@pytest.mark.linux61
 def test_port_below_a_device_of_another_namespace_is_refused(server: Namespace) -> None:
     with own_namespaces() as make:
         server.ip(f"link add on0 link {A} netns {make('c').name} type macvlan")
         assert refusal(server, A, B).startswith(f"{A} has the upper device on0 in ")
 
 
+@pytest.mark.linux61
 def test_port_with_an_xdp_program_is_refused(server: Namespace) -> None:
     server.ip(f"link set {A} mtu 1500")
     server.exec(f"ethtool -L {B} rx 4")  # A veth needs a queue for each one of its peer.
@@ -147,6 +150,7 @@ def wrap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, str]
     return write
 
 
+@pytest.mark.linux61
 def test_port_with_virtual_functions_is_refused(server: Namespace, wrap: Any) -> None:
     lists = {A: "[]", B: '[{"vf":0}]'}
     edits = ";".join(f's/"ifname":"{name}"/&,"vfinfo_list":{lists[name]}/' for name in lists)
@@ -154,6 +158,7 @@ def test_port_with_virtual_functions_is_refused(server: Namespace, wrap: Any) ->
     assert refusal(server, A, B).startswith(f"{B} has virtual functions")
 
 
+@pytest.mark.linux61
 def test_busy_channels_name_irdma_and_ports_are_restored(server: Namespace, wrap: Any) -> None:
     before = settings_of(server)
     wrap("ethtool", '[ "$1" = -L ] && echo "netlink error: Device or resource busy" >&2 && exit 1')
@@ -185,6 +190,7 @@ def test_sender_gets_the_queue_of_its_cpu_or_uses_af_xdp(
     assert settings_of(server) == before
 
 
+@pytest.mark.linux61
 def test_speed_is_that_of_a_real_link(server: Namespace) -> None:
     server.ip(f"link add on0 link {B} type macvlan")  # It reports the speed of the veth.
     server.ip("link add br0 type bridge")
@@ -193,6 +199,7 @@ def test_speed_is_that_of_a_real_link(server: Namespace) -> None:
 
 
 @pytest.mark.parametrize(("speed_mbps", "marks"), [(1000, 2), (10_000, 0)])
+@pytest.mark.linux61
 def test_table_marks_the_rates_that_fill_the_link(
     capsys: pytest.CaptureFixture[str], speed_mbps: int, marks: int
 ) -> None:
@@ -210,12 +217,14 @@ def test_table_marks_the_rates_that_fill_the_link(
     assert (table.count("(link)"), bool(note)) == (marks, bool(marks))
 
 
+@pytest.mark.linux61
 def test_names_that_are_not_two_ethernet_ports_are_refused(server: Namespace) -> None:
     assert "named twice" in refusal(server, B, "spare")
     assert "no interface 'typo'" in refusal(server, A, "typo")
     assert "lo is no Ethernet port" in refusal(server, "lo", B)
 
 
+@pytest.mark.linux61
 def test_ports_without_a_cable_get_only_probes_and_are_restored(server: Namespace) -> None:
     """Each port leads to a stranger instead of to the other port."""
     server.ip("link add other type veth peer name stranger")
@@ -318,6 +327,7 @@ def flipping_the_last_bit(setting: Setting) -> Iterator[Running]:
             thread.join()
 
 
+@pytest.mark.linux61
 def test_checks_notice_a_damaged_frame_and_missing_traffic(server: Namespace) -> None:
     with inside(server.name), rounds.cabled((A, B), 1, QUICK) as (bench, setting):
         result = rounds.Measured()

@@ -19,7 +19,7 @@ from tests.kernel.agent_host import DEVICE, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.commands import run_command
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 hosts = nodes.hosts
 

@@ -27,7 +27,7 @@ from tests.golden.world import CLIENTS, PEER, QUIC_SESSIONS_PORT, SERVICES, Stat
 from tests.kernel.dataplane_fixture import HOUR_NS, TCP_SLOTS, HostUnderTest, Pair, host_under_test
 from tests.model.data_path import Entry
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 FLOODED, PASSED, WAITS = "miss_flooded", "passed_lost", "miss_waits"
 UNOWNED_VERDICT: Final = "passed_unowned"

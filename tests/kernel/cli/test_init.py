@@ -108,6 +108,7 @@ def test_agent_runs_on_two_unnumbered_uplinks_with_the_file_of_init(
     [(b"exporter", "'exporter'"), (b"\n[x]\r\x1b\x7f\xff", r"'\n[x]\r\x1b\x7f\ufffd'")],
 )
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_guessed_port_is_protected_and_withdraws_no_vip(
     lone_agent: AgentHost, name: bytes, shown: str
 ) -> None:

@@ -18,7 +18,7 @@ from tests.kernel.loop.loop_site import MARKER, STRAY, Site
 from tests.kernel.wire import wired_host
 from tests.kernel.xsk_link import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 STALE_S = 2.1  # A loop that has not run for 2 s drops the frames in its ring (STALE_NS).
 SOME = 100

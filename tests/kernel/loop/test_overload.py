@@ -43,7 +43,7 @@ from pyxdp_gossip.forward.stats import NAMES, VERDICTS, Statistics
 from tests.kernel.cases import full
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 CLIENT = "client"  # This namespace has its own link to the host.
 CLIENT_ADDRESS = "203.0.113.1"

@@ -11,7 +11,7 @@ from pyxdp_gossip.dataplane.loops.loop_socket import LoopSocket
 from tests.kernel.agent_host import DEVICE
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 
 @pytest.mark.parametrize("cause", ["MTU", "borrower", "interface"])

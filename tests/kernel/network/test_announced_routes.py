@@ -54,6 +54,7 @@ def shown(host: Namespace) -> list[str]:
     return [line.partition(" pref ")[0].strip() for line in lines]
 
 
+@pytest.mark.linux61
 def test_change_of_metric_never_leaves_a_vip_without_a_route(host: Namespace) -> None:
     monitor = host.run(socket.socket, socket.AF_NETLINK, socket.SOCK_RAW, 0)
     with monitor:
@@ -68,6 +69,7 @@ def test_change_of_metric_never_leaves_a_vip_without_a_route(host: Namespace) ->
     ]
 
 
+@pytest.mark.linux61
 def test_routes_of_other_programs_are_never_touched(host: Namespace) -> None:
     host.ip(f"route add blackhole 198.51.100.1 table {TABLE} proto static metric 100")
     host.ip(f"route add blackhole 198.51.100.9 table {TABLE} proto bird")
@@ -115,6 +117,7 @@ def failure(target: Target | None, timeout_s: float = WAIT_TIMEOUT_S) -> str:
 
 
 @pytest.mark.needs
+@pytest.mark.linux61
 def test_tcp_check_is_invisible_to_the_proxy() -> None:
     """A TCP check never reaches accept(), because HAProxy would log each connection.
 
@@ -142,6 +145,7 @@ PORTS: list[int] = []
 
 
 @pytest.mark.needs
+@pytest.mark.linux61
 def test_http_check_sends_the_name_in_sni_and_host_header(tmp_path: Path) -> None:
     certificate, key = write_certificate(tmp_path)
     tls, fake_check = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
@@ -165,6 +169,7 @@ def test_http_check_sends_the_name_in_sni_and_host_header(tmp_path: Path) -> Non
 
 
 @pytest.mark.needs
+@pytest.mark.linux61
 def test_failed_check_reports_the_reason() -> None:
     with http_server() as port, socket.create_server(("127.0.0.1", 0)) as mute:
         url, silent = f"http://127.0.0.1:{port}", mute.getsockname()[1]
@@ -248,6 +253,7 @@ def test_deleted_route_is_restored_without_a_timer(
     assert not log.errors
 
 
+@pytest.mark.linux61
 def test_vip_is_withdrawn_with_its_service_and_flushed_routes_come_back(
     host: Namespace,
 ) -> None:
@@ -273,6 +279,7 @@ def test_vip_is_withdrawn_with_its_service_and_flushed_routes_come_back(
     assert log.restored == [two]
 
 
+@pytest.mark.linux61
 def test_hold_down_outlasts_a_reload_but_not_a_recheck(host: Namespace) -> None:
     service, config = Service(VIPS[0], 80, "tcp"), AnnounceConfig(TABLE, fall=1, hold_down_s=3600)
     with listener(host, VIPS[0]):
@@ -289,6 +296,7 @@ def test_hold_down_outlasts_a_reload_but_not_a_recheck(host: Namespace) -> None:
     second.stop()
 
 
+@pytest.mark.linux61
 def test_announcer_survives_an_unexpected_error(
     host: Namespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -309,6 +317,7 @@ def test_announcer_survives_an_unexpected_error(
     assert any("ZeroDivisionError" in reason for reason in log.errors)
 
 
+@pytest.mark.linux61
 def test_vips_of_a_wildcard_listener_share_one_check(
     host: Namespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -334,6 +343,7 @@ def test_vips_of_a_wildcard_listener_share_one_check(
     assert checked == {shared[0], missing}
 
 
+@pytest.mark.linux61
 def test_delay_of_the_agent_does_not_fail_a_check(host: Namespace) -> None:
     async def check_while_stalled() -> str | None:
         check = asyncio.create_task(run_check(Target("tcp", VIPS[0], 80), 0.2, 0))
@@ -349,6 +359,7 @@ def test_delay_of_the_agent_does_not_fail_a_check(host: Namespace) -> None:
 # ---- routes after the agent has ended ----
 
 
+@pytest.mark.linux61
 def test_start_clears_routes_from_a_table_that_is_no_longer_configured(
     lone_agent: AgentHost,
 ) -> None:
@@ -368,6 +379,7 @@ def test_start_clears_routes_from_a_table_that_is_no_longer_configured(
     assert shown(host) == []
 
 
+@pytest.mark.linux61
 def test_vips_stay_announced_after_stop_and_detach(lone_agent: AgentHost) -> None:
     host, config = lone_agent.namespace, ("--config", str(lone_agent.config))
     lone_agent.configure({"announce": {"table": TABLE, "check": "none"}})
@@ -387,6 +399,7 @@ def test_vips_stay_announced_after_stop_and_detach(lone_agent: AgentHost) -> Non
     assert shown(host) == []
 
 
+@pytest.mark.linux61
 def test_last_host_is_withdrawn_with_force(lone_agent: AgentHost) -> None:
     lone_agent.configure({"announce": {"table": TABLE, "check": "none"}})
     agent = lone_agent.start_synced()
@@ -399,6 +412,7 @@ def test_last_host_is_withdrawn_with_force(lone_agent: AgentHost) -> None:
 
 @pytest.mark.needs
 @pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.linux61
 def test_check_that_times_out_resets_its_connection(scheme):
     with socket.create_server(("127.0.0.1", 0)) as proxy:
         assert "no response" in failure(Target(scheme, HERE, proxy.getsockname()[1]), 0.5)

@@ -16,7 +16,7 @@ from tests.kernel.commands import run_command
 from tests.kernel.nodes import Pair, hosts
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 __all__ = ["hosts"]
 

@@ -17,7 +17,7 @@ from tests.kernel import nodes
 from tests.kernel.agent_host import EVERYTHING, WAIT_TIMEOUT_S, AgentHost
 from tests.kernel.nodes import QUIC4, Pair, assert_nothing_is_left, node_of, running
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 hosts = nodes.hosts
 host = nodes.host

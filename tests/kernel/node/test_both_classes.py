@@ -18,7 +18,7 @@ from tests.kernel import nodes
 from tests.kernel.nodes import QUIC4, QUIC6
 from tests.waiting import WAIT_TIMEOUT_S, wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 hosts = nodes.hosts
 OTHER_SERVICE = "udp 203.0.113.9:1 -> 198.51.100.1:53"

@@ -28,6 +28,7 @@ def command(host: AgentHost, *words: str) -> subprocess.CompletedProcess[str]:
     return run_command(*words, "--config", str(host.config), namespace=host.namespace.name)
 
 
+@pytest.mark.linux61
 def test_commands_reach_the_node_until_it_stops(hosts: nodes.Pair) -> None:
     host = hosts[0]
     with nodes.both(hosts) as (node, _):
@@ -39,6 +40,7 @@ def test_commands_reach_the_node_until_it_stops(hosts: nodes.Pair) -> None:
     assert not node.config.control_socket.exists()
 
 
+@pytest.mark.linux61
 def test_exporter_reads_the_nodes_status(host: AgentHost) -> None:
     def metrics() -> bytes:
         try:
@@ -56,6 +58,7 @@ def test_exporter_reads_the_nodes_status(host: AgentHost) -> None:
             exporter.kill()
 
 
+@pytest.mark.linux61
 def test_node_without_control_has_no_socket(host: AgentHost) -> None:
     node = xg.Node(host.config, control=False)
     host.namespace.run(node.start)
@@ -88,6 +91,7 @@ def test_worker_claims_and_releases_sessions(hosts: nodes.Pair, inherits_the_nod
         assert released is None or released.is_closed
 
 
+@pytest.mark.linux61
 def test_worker_learns_that_its_node_has_stopped(host: AgentHost) -> None:
     def is_refused() -> bool:
         try:
@@ -102,6 +106,7 @@ def test_worker_learns_that_its_node_has_stopped(host: AgentHost) -> None:
     wait_for(is_refused, "the error")
 
 
+@pytest.mark.linux61
 def test_running_node_accepts_single_values_and_tuples(host):
     session, web = "udp 203.0.113.9:1 -> 198.51.100.1:4433", ("198.51.100.1", 80)
     host.namespace.ip(f"addr replace {web[0]}/32 dev lo")

@@ -145,6 +145,7 @@ def test_echo_answers_an_ordinary_sockets_udp_packet(pair: Pair) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_proxy_answers_each_packet_and_keeps_each_client(hosts: nodes.Pair) -> None:
     serve_through_proxy(hosts)
 

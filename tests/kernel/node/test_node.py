@@ -321,6 +321,7 @@ def test_host_that_stayed_attached_is_silent_until_its_next_node_starts(
 
 
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_sighup_ends_the_agent_and_leaves_the_programs_attached(host: AgentHost) -> None:
     agent = host.start_synced()
     link, program = host.xdp_link(), host.called_program()

@@ -14,7 +14,7 @@ from tests.kernel import nodes
 from tests.kernel.agent_host import AgentHost
 from tests.kernel.cases import full
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 hosts = nodes.hosts
 host = nodes.host

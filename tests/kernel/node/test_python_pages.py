@@ -41,6 +41,7 @@ def machine(tmp_path):
 
 
 @pytest.mark.parametrize("topic", ["udp", "frames", pytest.param("node", marks=pytest.mark.slow)])
+@pytest.mark.linux61
 def test_python_page_shows_the_output_of_its_programs(machine, tmp_path, topic):
     assert follow(f"docs/python-{topic}.md", tmp_path, machine) > 0
 

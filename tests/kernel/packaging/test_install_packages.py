@@ -73,6 +73,7 @@ def test_existing_policy_rc_d_is_used_and_kept(tmp_path: Path) -> None:
 @pytest.mark.parametrize("lock", ["lists/lock", "lock-frontend", "archives/lock"])
 @pytest.mark.needs("capabilities", "apt")
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_installation_waits_while_apt_is_locked(tmp_path: Path, lock: str) -> None:
     """The real apt runs on empty folders. The lock ends when apt has failed to get it."""
     for name in ("lists/partial", "archives/partial", "empty"):

@@ -37,7 +37,7 @@ from tests.kernel.sessions.conntrack_table import flush_conntrack
 from tests.model.data_path import Entry
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 CONTAINER = "172.17.0.2"
 RULES = (

@@ -31,7 +31,7 @@ from tests.kernel.dataplane_fixture import (
 from tests.kernel.namespaces import Namespace, command
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 SERVICES = settings("").services
 SESSIONS = settings("").sessions_max[4]

@@ -33,7 +33,7 @@ from tests.model.data_path import Entry
 from tests.waiting import wait_for
 from tools.needs import require_linux
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 SECOND_PORT, CLIENT_PORT = 8000, 20000
 

@@ -31,6 +31,7 @@ def backoff(live: Connection) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.linux61
 def test_client_retransmits_at_once_when_its_backoff_is_reverted(pair: Pair, family: int) -> None:
     inside = pair[0]
     with connected(pair, family, next(_ports)) as live, inside.run(ClientPackets) as packets:

@@ -21,7 +21,7 @@ from tests.kernel.cases import IPV4_SUFFICES, IPV6_SUFFICES, full
 from tests.kernel.dataplane_fixture import LINK_MTU, OUTSIDE, Pair, host_under_test
 from tests.kernel.live_connection import WAIT_TIMEOUT_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 HEADERS: Final = {4: 40, 6: 60}  # The bytes of the IP and TCP headers.
 OVERHEAD: Final = 44

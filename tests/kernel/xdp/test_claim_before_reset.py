@@ -21,7 +21,7 @@ from tests.kernel.dataplane_fixture import HOUR_NS, TCP_SLOTS, HostUnderTest
 from tests.kernel.peer_messages import fail_peer
 from tests.model.data_path import Entry
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.linux61]
 
 _ports = itertools.count(52_000)
 

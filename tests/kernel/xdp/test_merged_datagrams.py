@@ -27,7 +27,7 @@ from tests.kernel.merging_device import MergingDevice, merging_device, with_part
 from tests.model.data_path import World, run
 from tests.unit.forward.tunnel_formats import name_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs(linux="6.2")]
+pytestmark = [pytest.mark.slow, pytest.mark.linux61, pytest.mark.needs(linux="6.2")]
 
 DATA: Final = random.Random(122).randbytes(65_000)
 FULL_SIZE: Final = 1452  # The payload of quinn's largest datagram.

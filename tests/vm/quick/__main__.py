@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
-"""Runs the tests of `make test` on Debian 12's kernel, in a guest that sees this machine's files.
+"""Runs tests on Debian 12's kernel, in a guest that sees this machine's files.
 
+They are those of `make test`, and the slow ones that are marked `linux61`.
 Further arguments, such as folders, select the tests as they do for pytest.
 """
 
@@ -28,12 +29,13 @@ NAME: Final = "linux61"
 # This old processor spares QEMU the emulation of AVX and of five levels of page tables.
 HARDWARE: Final = ("-m", "6G", "-smp", "1", "-icount", "shift=0", "-cpu", "Westmere,+rdrand")
 PYTEST: Final = "-m pytest -p tests.vm.quick.reporter -v --tb=short --color=no"
+SELECTION: Final = "(linux61 or not slow) and not full"
 LIMIT_S: Final = 48 * 3600
 
 
 def collect(arguments: Sequence[str]) -> list[str]:
     """Returns the ids of the selected tests. This also caches their bytecode for the guest."""
-    command = [sys.executable, "-m", "pytest", "--co", "-q", "-m", "not slow and not full"]
+    command = [sys.executable, "-m", "pytest", "--co", "-q", "-m", SELECTION]
     done = subprocess.run([*command, *arguments], cwd=ROOT, capture_output=True, text=True)
     if done.returncode:
         raise CannotRunError((done.stdout + done.stderr).strip())
