@@ -180,7 +180,7 @@ test-zerocopy: guest
 # TESTS has folders, files or other arguments of pytest. SAMPLE=1 takes only the first test of each
 # file. RESUME=1 keeps the results in build/vm/linux61.txt, and runs what has not passed there.
 TESTS ?= tests/kernel tests/box
-## Run the tests of `make test` on Debian 12's kernel, in an emulator: TESTS=tests/box (hours).
+## Run the tests of hosts and POPs on Debian 12's kernel, in an emulator: TESTS=tests/box (hours).
 test-linux61: quick-setup
 	@$(NEEDS) debian
 	@$(REQUIRE) kmod

@@ -206,6 +206,11 @@ def slot_in(record: bytes) -> int:
     return int.from_bytes(record[2:4], sys.byteorder)
 
 
+def time_in(record: bytes) -> int:
+    """Returns the `at_ns` field of a packed record."""
+    return int.from_bytes(record[32:40], sys.byteorder)
+
+
 def host_in(record: bytes) -> int:
     """Returns the `host` field of a packed record."""
     return int.from_bytes(record[6:8], sys.byteorder)

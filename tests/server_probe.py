@@ -16,7 +16,8 @@ class ServerProbe:
     def __init__(self, services, kind=Servers):
         self.behind_nat, self.resets = set(), Counter()
         self.slots = {service: slot for slot, service in enumerate(services)}
-        maps = SimpleNamespace(outcomes=SimpleNamespace(kernel_resets=self.resets.__getitem__))
+        resets = self.resets.__getitem__  # Earlier releases read `kernel_resets`.
+        maps = SimpleNamespace(outcomes=SimpleNamespace(refused_at=resets, kernel_resets=resets))
         plane = SimpleNamespace(settings=SimpleNamespace(services=self.slots), maps=maps)
         errors = SimpleNamespace(catch=suppress)
         context = SimpleNamespace(plane=plane, slots=self.slots, errors=errors)

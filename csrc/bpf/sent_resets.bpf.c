@@ -49,6 +49,7 @@ struct endpoint {
 	__u32 address_be[4];
 	__u16 port_be;
 	__u16 urgent_be;	/* The urgent pointer of the segment that caused the reset. */
+	__u32 is_refusal;	/* That segment is a SYN, and has found no socket. */
 };
 
 /* Counts one reset for the service at `vip`. `by_agent` means that the agent triggered the
@@ -59,6 +60,7 @@ static __always_inline void count_reset(const struct net *net, const struct endp
 	struct xg_config *cfg = the_config();
 	struct xg_outcomes *counts;
 	struct xg_service *service;
+	__u64 *refused_at;
 	__u32 slot;
 
 	if (!cfg || !net || BPF_CORE_READ(net, net_cookie) != cfg->netns_cookie)
@@ -70,6 +72,9 @@ static __always_inline void count_reset(const struct net *net, const struct endp
 	counts = bpf_map_lookup_elem(&outcomes, &slot);
 	if (counts)
 		__sync_fetch_and_add(by_agent ? &counts->agent_resets : &counts->resets, 1);
+	refused_at = vip->is_refusal ? bpf_map_lookup_elem(&refusals, &slot) : NULL;
+	if (refused_at)
+		*refused_at = monotonic_ns();
 }
 
 static __always_inline int is_from_here(const struct sk_buff *skb)
@@ -86,10 +91,11 @@ static __always_inline int is_from_agent(const struct endpoint *vip)
 /* Counts the reset for a segment without a socket. A segment from this host itself, such as a
  * health check, is ignored. */
 static __always_inline void count_socketless_reset(const struct sk_buff *skb,
-						   const struct endpoint *vip)
+						   struct endpoint *vip, int flags)
 {
 	const struct net_device *dev = BPF_CORE_READ(skb, dev);
 
+	vip->is_refusal = (flags & (XG_TCP_SYN | XG_TCP_ACK)) == XG_TCP_SYN;
 	if (dev && !is_from_here(skb))
 		count_reset(BPF_CORE_READ(dev, nd_net.net), vip, is_from_agent(vip));
 }
@@ -130,18 +136,19 @@ int xg_sent_reset(__u64 *ctx)
 	const struct sock *sk = (void *)ctx[0];
 	const struct sk_buff *skb = (void *)ctx[1];
 	struct endpoint vip = {};
+	int flags = 0;
 
 	if (!skb) {
 		if (!sk)
 			return 0;
 		local_endpoint(sk, &vip);
-	} else if (destination_of(skb, &vip) < 0) {
+	} else if ((flags = destination_of(skb, &vip)) < 0) {
 		return 0;
 	}
 	if (sk)
 		count_reset(BPF_CORE_READ(sk, __sk_common.skc_net.net), &vip, is_from_agent(&vip));
 	else
-		count_socketless_reset(skb, &vip);
+		count_socketless_reset(skb, &vip, flags);
 	return 0;
 }
 
@@ -174,7 +181,7 @@ int xg_answered_by_reset(__u64 *ctx)
 		return 0;
 	flags = destination_of(skb, &vip);
 	if (flags >= 0 && !(flags & XG_TCP_RST))
-		count_socketless_reset(skb, &vip);
+		count_socketless_reset(skb, &vip, flags);
 	return 0;
 }
 

@@ -6,6 +6,7 @@ table and exports the routes by BGP.
 
     policy.py         decides on the routes, the ready file, the node's label and a drain
     facts.py          defines the inputs of that decision
+    debounce.py       decides how long a fault must last before the policy acts on it
     report_table.py   arranges the peers' reports by service
     silence.py        times how long a withdrawn host waits for a silent peer
     announcer.py      maintains the routes

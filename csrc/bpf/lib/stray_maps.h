@@ -57,6 +57,16 @@ struct {
 	__type(value, struct xg_outcomes);
 } outcomes SEC(".maps");
 
+/* When the kernel last answered a client's SYN with a reset, for each service (CLOCK_MONOTONIC).
+ * Other resets show nothing about the server, because late segments of served clients get them. */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, XG_SERVICES);
+	__type(key, __u32);
+	__type(value, __u64);
+} refusals SEC(".maps");
+
 /* Increments a field of a service's struct xg_outcomes. */
 #define COUNT_OUTCOME(slot, field)                                                      \
 	({                                                                              \

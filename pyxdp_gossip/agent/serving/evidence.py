@@ -38,9 +38,9 @@ class Server(Enum):
     MAYBE_NAT = auto()
     """A DNAT rule may serve it: its VIP is not local, or it has had no listener since that rule."""
     MAYBE_NOTHING = auto()
-    """Like MAYBE_NAT, but a client was reset or a listener closed, and none was redirected since.
+    """Like MAYBE_NAT, but a client was refused or a listener closed, and none was redirected since.
 
-    The strays of dead connections are reset too, so this starts no hand-off.
+    A rule may redirect only some clients, so this starts no hand-off.
     """
     NOTHING = auto()
 

@@ -12,6 +12,7 @@ from typing import Final
 from pyxdp_gossip._native import EventStruct, increment
 from pyxdp_gossip._native.structs import codec_of, offset_of
 from pyxdp_gossip.bpf.libbpf import BpfMap
+from pyxdp_gossip.event_records import each_record
 from pyxdp_gossip.session import Address, Service
 
 _ROW: Final = codec_of("xg_outcomes", "kept", "resets", "agent_resets", "handed_off", "taken")
@@ -58,17 +59,22 @@ class OutcomeCounter:
     """Counts the outcomes that only the agent sees, and reads those that the BPF programs count.
 
     Args:
-        outcomes, strayed: The maps with these names.
+        outcomes, refusals, strayed: The maps with these names.
     """
 
-    def __init__(self, outcomes: BpfMap, strayed: BpfMap) -> None:
+    def __init__(self, outcomes: BpfMap, refusals: BpfMap, strayed: BpfMap) -> None:
         self.rows = memoryview(outcomes.memory())
         self._counts = self.rows.cast("Q")
+        self._refused_at = memoryview(refusals.memory()).cast("Q")
         self._strayed = strayed
 
     def kernel_resets(self, slot: int) -> int:
         """Returns the number of resets that this host's kernel has sent for a service."""
         return self._counts[FIELDS * slot + RESETS]
+
+    def refused_at(self, slot: int) -> int:
+        """Returns when the kernel last reset a client's SYN, in ns of CLOCK_MONOTONIC, or 0."""
+        return self._refused_at[slot]
 
     def count_agent_reset(self, slot: int) -> None:
         """Counts a reset that the agent itself has sent."""
@@ -102,6 +108,14 @@ class OutcomeCounter:
             address, port, slot, family = _KEY.unpack(key)
             client = ip_address(address[:4] if family == 4 else address)
             yield slot, client, int.from_bytes(port, "big")
+
+    def with_strays(self, records: bytes) -> list[bytes]:
+        """Returns the `struct xg_event` records whose sessions other hosts have forwarded here."""
+        return [
+            record
+            for record in each_record(records)
+            if self._strayed.lookup(_key_of(EventStruct.unpack(record))) is not None
+        ]
 
     def unmark_closed(self, records: bytes) -> None:
         """Removes closed sessions from the map `strayed`.

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Finds, on demand, the VIPs that a route may lead to TPROXY or to a container."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Set
+from contextlib import suppress
+from typing import Final
+
+from pyxdp_gossip.errors import HostError
+from pyxdp_gossip.netlink.routes import host_routes
+from pyxdp_gossip.netlink.table_routes import diverted_prefixes
+from pyxdp_gossip.session import Address
+
+READ_SHARE: Final = 50
+"""After a read, the next one waits this many times the CPU time that it took.
+
+A host may have hundreds of policy tables, and a network that changes many times a second.
+"""
+
+
+class Diversions:
+    """Caches what the policy tables and the host routes show. Times are in ns of CLOCK_MONOTONIC.
+
+    Args:
+        vrf: index of the VRF device through which packets arrive, or 0.
+    """
+
+    def __init__(self, vrf: int) -> None:
+        self._vrf = vrf
+        self._vips: Set[Address] = frozenset()
+        self._undiverted: frozenset[Address] = frozenset()
+        self._is_current = True
+        self._read_at = self._next_read_at = 0
+
+    def on_network_changed(self, vips: Set[Address]) -> None:
+        """Makes the next query read the routes of these VIPs again."""
+        self._vips, self._is_current = vips, False
+
+    def undiverted(self, vips: Set[Address], now: int) -> frozenset[Address]:
+        """Returns those of the VIPs that no such route was found to cover at the last read."""
+        if vips and not self._is_current and now >= self._next_read_at:
+            began = time.thread_time_ns()
+            with suppress(HostError, OSError):  # A later query tries again.
+                self._read(now)
+            self._next_read_at = now + READ_SHARE * (time.thread_time_ns() - began)
+        return self._undiverted.intersection(vips)
+
+    def known_at(self, now: int) -> int:
+        """Returns when the result of `undiverted` was last known to be true."""
+        return now if self._is_current else self._read_at
+
+    def _read(self, now: int) -> None:
+        prefixes = diverted_prefixes()
+        others = {vip for vip in self._vips if not any(vip in prefix for prefix in prefixes)}
+        self._undiverted = frozenset(others.difference(host_routes(others, self._vrf)))
+        self._is_current, self._read_at = True, now

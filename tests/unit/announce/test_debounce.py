@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: BSD-2-Clause
+"""Tests how long each fault must last before the policy acts on it."""
+
+from dataclasses import fields, replace
+
+import pytest
+
+from pyxdp_gossip.announce.debounce import LOST_AFTER_NS, Debouncer
+from pyxdp_gossip.announce.facts import Facts, ServiceFacts
+from pyxdp_gossip.announce.policy import READY, Decision, Route
+from tests.unit.announce.pop_model import DOWN, SERVES, UP, VIPS, State, facts_of
+
+HEALTHY = facts_of(1, State((SERVES,)))
+ANNOUNCED = Decision({VIPS[0]: Route(READY)}, "", ready_file=True)
+
+
+def with_service(**changes):
+    return replace(HEALTHY, services=(replace(HEALTHY.services[0], **changes),))
+
+
+FAULTS = {
+    "missing": replace(HEALTHY, missing="its address"),
+    "accepts": with_service(accepts=False),
+    "lacks_vip": with_service(lacks_vip=True),
+}
+AT_ONCE = {
+    "is_draining": replace(HEALTHY, is_draining=True),
+    "wants_drain": replace(HEALTHY, wants_drain=True),
+    "is_stopping": replace(HEALTHY, is_stopping=True),
+    "check": with_service(check=DOWN),  # It has already failed `fall` times.
+}
+SETTINGS_AND_JOIN = {"host", "services", "slot", "vip", "if_all_fail", "is_synced", "waits_for"}
+each_fault = pytest.mark.parametrize("faulty", FAULTS.values(), ids=FAULTS)
+
+
+def test_each_fact_is_either_delayed_or_no_observed_fault():
+    names = {field.name for kind in (Facts, ServiceFacts) for field in fields(kind)}
+    assert names == FAULTS.keys() | AT_ONCE.keys() | SETTINGS_AND_JOIN
+
+
+@each_fault
+def test_fault_counts_once_it_has_lasted_without_a_pause(faulty):
+    debouncer, limit = Debouncer(), LOST_AFTER_NS
+    for now, observed, lasting in [
+        (0, faulty, HEALTHY),
+        (limit - 1, faulty, HEALTHY),
+        (limit, HEALTHY, HEALTHY),
+        (limit + 1, faulty, HEALTHY),
+        (2 * limit + 1, faulty, faulty),
+        (2 * limit + 2, HEALTHY, HEALTHY),
+    ]:
+        assert debouncer.lasting(observed, ANNOUNCED, now, now) == lasting
+
+
+@each_fault
+def test_fault_does_not_grow_older_while_the_kernel_is_not_read(faulty):
+    debouncer, late = Debouncer(), 10 * LOST_AFTER_NS
+    assert all(debouncer.lasting(faulty, ANNOUNCED, now, 0) == HEALTHY for now in (0, late))
+    assert debouncer.lasting(faulty, ANNOUNCED, late, late) == faulty
+
+
+@each_fault
+def test_fault_counts_at_once_where_nothing_is_announced(faulty):
+    assert Debouncer().lasting(faulty, Decision(), 0, 0) == faulty
+
+
+@pytest.mark.parametrize("facts", AT_ONCE.values(), ids=AT_ONCE)
+def test_orders_and_failed_checks_are_not_delayed(facts):
+    assert Debouncer().lasting(facts, ANNOUNCED, 0, 0) == facts
+
+
+@pytest.mark.parametrize(("check", "counts"), [(UP, True), (DOWN, False)])
+def test_refusal_counts_with_the_check_that_it_takes_down(check, counts):
+    debouncer, stopped = Debouncer(), with_service(accepts=False, check=DOWN)
+    debouncer.lasting(with_service(check=check), ANNOUNCED, 0, 0)
+    assert (debouncer.lasting(stopped, ANNOUNCED, 1, 1) == stopped) == counts
