@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -70,6 +71,16 @@ def write_json(path: Path, value: Any) -> None:
         path.write_text(f"{text}\n")
     except OSError as error:
         raise HostError(f"--json {path}: {error.strerror}; name another file") from None
+
+
+def warn_ignored(options: Mapping[str, object], reason: str) -> None:
+    """Prints a warning for each of these options whose value is true.
+
+    A refusal would change the exit status of a command line that an earlier release accepted.
+    """
+    for name, is_given in options.items():
+        if is_given:
+            click.echo(f"warning: {name} is ignored, because {reason}", err=True)
 
 
 def parse_duration(text: str) -> float:
