@@ -25,6 +25,7 @@ from pyxdp_gossip.session import Address, Service, unpacked16
 
 TCP_CLOSE, TCP_LISTEN = 7, 10  # An unconnected UDP socket is in the state TCP_CLOSE.
 DIAG_LEN, SKV6ONLY = 88, 11  # The size of the headers, and INET_DIAG_SKV6ONLY.
+SHUTDOWN, RCV_SHUTDOWN = 8, 1  # INET_DIAG_SHUTDOWN, and its bit for shutdown(SHUT_RD).
 BOUND_TO: Final = struct.Struct("=I")  # The field idiag_if, which follows the fields of RECORD.
 INODE: Final = struct.Struct("=84xI")  # The field idiag_inode, which ends the headers.
 WILDCARDS: Final = {4: V4_MAPPED + bytes(4), 6: NO_ADDRESS}
@@ -107,8 +108,11 @@ def listener_devices(protocol: str, ports: Collection[int]) -> dict[tuple[Addres
 
 
 def listener_inodes(protocol: str) -> Iterator[tuple[Address, int, int]]:
-    """Yields each listener's address, port and inode number."""
-    for family, _, port, raw, inode in _dump(protocol, None):
+    """Yields each listener's address, port and inode number.
+
+    Sockets that are shut down for reading are omitted. HAProxy sends its log from such sockets.
+    """
+    for family, _, port, raw, inode in _dump(protocol, None, only_readable=True):
         yield _address(family, raw), int.from_bytes(port), inode
 
 
@@ -117,7 +121,7 @@ def _address(family: int, raw: bytes) -> Address:
 
 
 def _dump(
-    protocol: str, ports: Collection[int] | None
+    protocol: str, ports: Collection[int] | None, *, only_readable: bool = False
 ) -> Iterator[tuple[int, int, bytes, bytes, int]]:
     """Yields each listener's family, device, port, address and inode, twice if it is dual-stack."""
     number = socket.IPPROTO_TCP if protocol == "tcp" else socket.IPPROTO_UDP
@@ -133,6 +137,8 @@ def _dump(
         for message in messages:
             port, address = RECORD.unpack_from(message)
             if ports is not None and int.from_bytes(port) not in ports:
+                continue
+            if only_readable and values_of(message, DIAG_LEN)[SHUTDOWN][0] & RCV_SHUTDOWN:
                 continue
             (bound_to,) = BOUND_TO.unpack_from(message, RECORD.size)
             (inode,) = INODE.unpack_from(message)

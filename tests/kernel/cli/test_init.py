@@ -8,6 +8,8 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -73,6 +75,35 @@ def test_init_finds_the_services_and_never_overwrites(lone_agent: AgentHost) -> 
     process = lone_agent.start_synced()
     assert lone_agent.counters(process)["host"] == 11  # These are the low bits of 10.8.0.11.
     lone_agent.stop(process)
+
+
+def udp_socket(address: str, port: int) -> socket.socket:
+    made = socket.socket(type=socket.SOCK_DGRAM)
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    made.bind((address, port))
+    return made
+
+
+def test_init_separates_udp_servers_from_log_sockets(lone_agent: AgentHost) -> None:
+    space, settings = lone_agent.namespace, Path("/proc/sys/net/ipv4")
+    space.ip("addr replace 198.51.100.1/32 dev lo")
+    space.run((settings / "ip_local_port_range").write_text, "1024 65000")
+    space.run((settings / "ip_local_reserved_ports").write_text, "7000,7010-7020")
+    servers = {443, 7000, 7020, 8443, 9443, 20000, 40000, 51820, 65001}
+    with ExitStack() as stack:
+        for port in 80, 9443:
+            stack.enter_context(space.run(socket.create_server, ("", port)))
+        for port in *(servers - {40000}), 20000, 12345, 45678:
+            stack.enter_context(space.run(udp_socket, "", port))
+        stack.enter_context(space.run(udp_socket, "198.51.100.1", 40000))
+        like_haproxy = stack.enter_context(space.run(udp_socket, "", 23456))
+        with suppress(OSError):  # The call takes effect, although it reports ENOTCONN.
+            like_haproxy.shutdown(socket.SHUT_RD)
+        status, output = init(lone_agent)
+    assert status == 0, output
+    services = Config.load(lone_agent.folder / "etc" / "pop.toml").services
+    assert {service.port for service in services if service.protocol == "udp"} == servers
+    assert "left out: 12345, 45678." in output
 
 
 def test_agent_runs_on_two_unnumbered_uplinks_with_the_file_of_init(

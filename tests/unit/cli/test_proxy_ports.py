@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip.cli.proxy_ports import ListeningProcess, guessed_ports
+from pyxdp_gossip.cli.proxy_ports import ListeningProcess, doubtful_udp_ports, guessed_ports
 
 ANY, VIP = ip_address("0.0.0.0"), ip_address("198.51.100.1")
 SYSTEMD, NGINX = ListeningProcess(1, "systemd"), ListeningProcess(2, "nginx")
@@ -38,3 +38,21 @@ def test_process_that_binds_a_vip_is_a_proxy() -> None:
 def test_only_program_is_a_guess_if_the_proxy_may_be_behind_nat() -> None:
     listeners = {("tcp", ANY, 9113): [EXPORTER]}
     assert guessed_ports(listeners, has_nat=True) == {("tcp", 9113): "'python3'"}
+
+
+@pytest.mark.parametrize(
+    ("port", "holders", "is_server"),
+    [
+        (27015, [EXPORTER], True),
+        (27015, [NGINX], True),
+        (27015, [], True),
+        (27015, [PROXY], False),
+        (45678, [EXPORTER], False),
+    ],
+)
+def test_udp_port_in_the_local_range_is_a_guess(
+    port: int, holders: list[ListeningProcess], is_server: bool
+) -> None:
+    listeners = {("tcp", ANY, 80): [PROXY], ("tcp", ANY, 81): [NGINX], ("udp", ANY, port): holders}
+    assert doubtful_udp_ports(listeners, range(1024, 65536)) == {port: is_server}
+    assert doubtful_udp_ports(listeners, range(50000, 65536)) == {}

@@ -98,7 +98,7 @@ def found_services(prefixes: list[str], *listeners: tuple[str, str, int]) -> tup
 
 def test_init_describes_wildcard_listeners_in_one_table() -> None:
     proxy = [(name, "::", port) for name in ("tcp", "udp") for port in (80, 443)]
-    own = [("tcp", "0.0.0.0", 22), ("udp", "0.0.0.0", 50000), ("tcp", "127.0.0.1", 8080)]
+    own = [("tcp", "0.0.0.0", 22), ("udp", "0.0.0.0", 123), ("tcp", "127.0.0.1", 8080)]
     assert found_services(SERVICE["vip"], *proxy, *own) == ([SERVICE], [])
 
 
