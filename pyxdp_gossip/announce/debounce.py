@@ -14,9 +14,10 @@ short fault is over, and the peers have reported a longer one.
     the host lacks its address or its routes      LOST_AFTER_NS
 
 The end of a fault counts at once. So does a fault where there is nothing to withdraw, so that a
-host that boots without its VIP is never announced. The remaining facts are the operator's orders,
-the settings and the state of the join. tests/unit/announce/test_debounce.py fails for a new fact
-until it is either delayed here or listed as one of those.
+host that boots without its VIP is never announced, and one that a new agent finds, so that a
+restart hides no fault. The remaining facts are the operator's orders, the settings and the state of
+the join. tests/unit/announce/test_debounce.py fails for a new fact until it is either delayed here
+or listed as one of those.
 """
 
 from __future__ import annotations
@@ -27,9 +28,8 @@ from typing import Final
 
 from pyxdp_gossip.announce.facts import Facts, ServiceFacts
 from pyxdp_gossip.announce.policy import Decision, Route
-from pyxdp_gossip.units import NS_PER_S
 
-LOST_AFTER_NS: Final = 5 * NS_PER_S
+LOST_AFTER_NS: Final = 5_000_000_000
 """This outlasts the reload of a firewall or a network manager, and each peer's next poll."""
 
 HOST_LACKS: Final = "missing"
@@ -63,11 +63,13 @@ class Debouncer:
         """
         if observed == self._observed and not self._pending:
             return observed
+        is_starting = self._observed is None or not self._observed.is_synced
         self._observed = observed
         lasting, pending = set(), {}
         for fault, counts_at_once in self._faults(observed, before):
             since = self._pending.get(fault, now)
-            if counts_at_once or fault in self._lasting or observed_at - since >= LOST_AFTER_NS:
+            has_lasted = fault in self._lasting or observed_at - since >= LOST_AFTER_NS
+            if has_lasted or counts_at_once or is_starting:
                 lasting.add(fault)
             else:
                 pending[fault] = since

@@ -18,6 +18,12 @@ def with_service(**changes):
     return replace(HEALTHY, services=(replace(HEALTHY.services[0], **changes),))
 
 
+def running():
+    debouncer = Debouncer()
+    debouncer.lasting(HEALTHY, ANNOUNCED, 0, 0)
+    return debouncer
+
+
 FAULTS = {
     "missing": replace(HEALTHY, missing="its address"),
     "accepts": with_service(accepts=False),
@@ -40,7 +46,7 @@ def test_each_fact_is_either_delayed_or_no_observed_fault():
 
 @each_fault
 def test_fault_counts_once_it_has_lasted_without_a_pause(faulty):
-    debouncer, limit = Debouncer(), LOST_AFTER_NS
+    debouncer, limit = running(), LOST_AFTER_NS
     for now, observed, lasting in [
         (0, faulty, HEALTHY),
         (limit - 1, faulty, HEALTHY),
@@ -54,23 +60,30 @@ def test_fault_counts_once_it_has_lasted_without_a_pause(faulty):
 
 @each_fault
 def test_fault_does_not_grow_older_while_the_kernel_is_not_read(faulty):
-    debouncer, late = Debouncer(), 10 * LOST_AFTER_NS
+    debouncer, late = running(), 10 * LOST_AFTER_NS
     assert all(debouncer.lasting(faulty, ANNOUNCED, now, 0) == HEALTHY for now in (0, late))
     assert debouncer.lasting(faulty, ANNOUNCED, late, late) == faulty
 
 
 @each_fault
 def test_fault_counts_at_once_where_nothing_is_announced(faulty):
-    assert Debouncer().lasting(faulty, Decision(), 0, 0) == faulty
+    assert running().lasting(faulty, Decision(), 0, 0) == faulty
+
+
+@each_fault
+def test_restart_of_the_agent_hides_no_fault(faulty):
+    debouncer = Debouncer()
+    debouncer.lasting(replace(HEALTHY, is_synced=False), ANNOUNCED, 0, 0)
+    assert debouncer.lasting(faulty, ANNOUNCED, 1, 1) == faulty
 
 
 @pytest.mark.parametrize("facts", AT_ONCE.values(), ids=AT_ONCE)
 def test_orders_and_failed_checks_are_not_delayed(facts):
-    assert Debouncer().lasting(facts, ANNOUNCED, 0, 0) == facts
+    assert running().lasting(facts, ANNOUNCED, 0, 0) == facts
 
 
 @pytest.mark.parametrize(("check", "counts"), [(UP, True), (DOWN, False)])
 def test_refusal_counts_with_the_check_that_it_takes_down(check, counts):
-    debouncer, stopped = Debouncer(), with_service(accepts=False, check=DOWN)
+    debouncer, stopped = running(), with_service(accepts=False, check=DOWN)
     debouncer.lasting(with_service(check=check), ANNOUNCED, 0, 0)
     assert (debouncer.lasting(stopped, ANNOUNCED, 1, 1) == stopped) == counts
