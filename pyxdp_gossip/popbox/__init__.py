@@ -7,6 +7,7 @@ The entry point is the context manager `Box`, in `box.py`.
 * Network: `names.py` defines names and addresses, `network.py` writes the set-up scripts, and
   `routes.py` writes the router's ECMP routes. `bgp.py` runs BIRD instead of static routes, and
   `observer.py` counts the hosts' replies at the router. `namespaces.py` creates the namespaces.
+  `distance.py` delays and drops a client's packets.
 * Processes: `commands.py` runs short commands, and `processes.py` runs long-lived processes in the
   cgroups of `cgroups.py`. `agents.py` and `proxy.py` configure the agents and the proxies, and
   `certificate.py` writes a TLS certificate.

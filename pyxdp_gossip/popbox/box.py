@@ -4,23 +4,34 @@
 Usage: `with Box(hosts=4, clients=1, proxy="nginx") as box: box.set_next_hops([1, 2, 3])`.
 """
 
+import json
 import os
 import shutil
 import signal
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
 from pyxdp_gossip.descriptors.limit import raise_file_limit
-from pyxdp_gossip.popbox import cgroups, commands, leftovers, names, network, proxy, routes
+from pyxdp_gossip.popbox import (
+    cgroups,
+    commands,
+    distance,
+    leftovers,
+    names,
+    network,
+    proxy,
+    routes,
+)
 from pyxdp_gossip.popbox.agents import Agent, Settings, write_key_file
 from pyxdp_gossip.popbox.commands import script_in
 from pyxdp_gossip.popbox.failures import BoxError
 from pyxdp_gossip.popbox.namespaces import create_namespaces
 from pyxdp_gossip.popbox.observer import Observed, Observer
-from pyxdp_gossip.popbox.processes import Process, is_listening
+from pyxdp_gossip.popbox.processes import Process, is_listening, python_command
 
 
 class Box:
@@ -272,6 +283,15 @@ class Box:
                 raise BoxError(f"there is no host {host}; the box has {len(self.host_ids)} hosts")
         lines = "".join(f"{line}\n" for line in routes.change(chosen, kind))
         self.run_in(self.router_namespace(), ["ip", "-batch", "-"], lines)
+
+    def set_distance(self, client: int, path: distance.Distance) -> None:
+        """Puts a client behind a path with delay, jitter and loss, for as long as the box lasts."""
+        if client not in self.client_ids:
+            raise BoxError(f"there is no client {client}; the box has {len(self.client_ids)}")
+        argv = python_command(distance.__name__, str(client), json.dumps(asdict(path)))
+        process = self.start_on_router(distance.device_of(client), argv)
+        process.wait_until(lambda: distance.READY in process.log_tail(), "its device")
+        self.run_in(self.router_namespace(), ["sh", "-ec", distance.router_script(client)])
 
     def observed(self) -> Observed:
         """Returns the router's counts of the hosts' replies so far."""

@@ -15,11 +15,11 @@ from pyxdp_gossip.popbox.routes import Kind as HopKind
 from tests.box.chaos.faults import KINDS, NEXT_HOPS, WHOLE_HOST, Kind
 from tests.box.situations.events.hosts import CATCH_UP_S, PAUSE_S, next_hops, proxy_pauses
 from tests.box.situations.events.network import clients_far_away
-from tests.box.situations.runner.situation import Action, Clients, Event, Situation
+from tests.box.situations.runner.situation import Action, Clients, Event, Situation, spread
 from tests.box.situations.runner.stage import Stage
 
 HOSTS: Final = 4
-CLIENTS: Final = (
+CLIENTS: Final = spread(
     Clients("busy, IPv6", "asks", 10, family=6),
     Clients("mostly idle", "asks", 10, pause_s=6),
     Clients("behind a NAT", "opens", 4, pause_s=0.2, ports=4),
@@ -130,7 +130,7 @@ def situation(
 ) -> Situation:
     """Converts a schedule into a situation, which fills `history` while it is played.
 
-    The IPv4 clients retransmit as distant clients do, and the IPv6 clients as nearby ones.
+    Even the nearby IPv4 clients retransmit as distant clients do.
     """
     events = sorted(_events(faults, history), key=lambda event: event.at_s)
     # Restore the original next hops at the end. The final request of an idle client then reaches

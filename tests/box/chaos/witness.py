@@ -75,7 +75,7 @@ class Kernels:
 
     @staticmethod
     def _read() -> dict[int, list[int]]:
-        box = Client.space.rpartition("-")[0]
+        box = Client.spaces[0].rpartition("-")[0]
         hosts: dict[int, list[int]] = {}
         for path in NETNS_ROOT.glob(f"{box}-h*"):
             argv = [*in_namespace(path.name), *LIVE_SOCKETS]

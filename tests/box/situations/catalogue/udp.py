@@ -25,12 +25,12 @@ from tests.box.situations.events.hosts import (
 )
 from tests.box.situations.events.servers import UDP_SETTINGS, udp_servers
 from tests.box.situations.runner.judge import lost_with_live_owner
-from tests.box.situations.runner.situation import UNTIL_THE_END_S, Clients, Event, Situation
+from tests.box.situations.runner.situation import UNTIL_THE_END_S, Clients, Event, Situation, spread
 from tests.box.situations.runner.stage import Stage
 from tests.box.situations.traffic.servers import RANDOM_PORT
 
 QUIC: Final = Clients("QUIC", "speaks QUIC", 8, pause_s=0.5)
-UDP_MIX: Final = (
+UDP_MIX: Final = spread(
     QUIC,
     replace(QUIC, name="QUIC, idle", pause_s=UNTIL_THE_END_S),
     replace(QUIC, name="QUIC, greased", is_greased=True),

@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from pyxdp_gossip.popbox import names
+from pyxdp_gossip.popbox.distance import Distance
 
 if TYPE_CHECKING:
     from tests.box.situations.runner.stage import Stage
@@ -59,6 +60,7 @@ class Clients:
         body: The size in bytes of the request's body, which the proxy discards.
         keepalive_s: The interval of TCP keep-alive probes, or 0 for none.
         has_slow_link: Whether the clients are in the namespace behind the slow link.
+        is_spread: Whether two clients in three are distant, on the paths of `DISTANT` in turn.
         is_lwip: Whether the clients use lwIP's TCP stack instead of Linux's.
         is_greased: Whether the clients clear QUIC's fixed bit.
         is_http3: Whether the QUIC clients use the server of `xdp_servers.py`.
@@ -77,6 +79,7 @@ class Clients:
     vip_port: int = names.VIP_PORT
     keepalive_s: int = 0
     has_slow_link: bool = False
+    is_spread: bool = False
     is_lwip: bool = False
     is_greased: bool = False
     is_http3: bool = False
@@ -102,6 +105,21 @@ class Event:
     do: Action
 
 
+def spread(*groups: Clients) -> tuple[Clients, ...]:
+    """Returns the groups with distant clients."""
+    return tuple(replace(group, is_spread=True) for group in groups)
+
+
+SLOW_CLIENT: Final = 2  # The number of the client namespace behind the slow link.
+DISTANT: Final = {
+    3: Distance(80, jitter_ms=4),
+    4: Distance(300, jitter_ms=15),
+    5: Distance(80, jitter_ms=4, loss=0.01),
+    6: Distance(300, jitter_ms=15, loss=0.01),
+}
+"""Maps the number of each distant client namespace to its path."""
+SPREAD: Final = (1, 3, 4, 1, 5, 6)
+"""The namespaces of a spread group's clients, in turn."""
 SLOW_PROXY_PORT: Final = 81
 UNTIL_THE_END_S: Final = 3600.0
 
@@ -115,9 +133,10 @@ SLOW_UPLOADS: Final = Clients("slow uploads", "asks", 6, 0, padding=7000, has_sl
 TO_SLOW_PROXY: Final = Clients("uploads to a slow proxy", "uploads", 8, 3, vip_port=SLOW_PROXY_PORT)
 LWIP: Final = Clients("lwIP", "asks", 12, pause_s=UNTIL_THE_END_S, is_lwip=True)
 MIX: Final = (
-    BUSY, DOWNLOADS, IDLE, KEEP_ALIVES, PAUSED, SLOW_DOWNLOADS, SLOW_UPLOADS, TO_SLOW_PROXY, LWIP,
+    *spread(BUSY, DOWNLOADS, IDLE, KEEP_ALIVES, PAUSED), SLOW_DOWNLOADS, SLOW_UPLOADS,
+    *spread(TO_SLOW_PROXY), LWIP,
 )  # fmt: skip
-"""The standard clients, which every situation has by default."""
+"""The standard clients, which every situation has by default. Half of them are distant."""
 VANISHING: Final = Clients("vanishing", "vanishes", 40, pause_s=0.5, ports=1)
 
 

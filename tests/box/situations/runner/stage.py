@@ -32,7 +32,13 @@ from tests.box.lab import LabBox
 from tests.box.other_agents import other_agents
 from tests.box.situations.runner.measured import Outcome, Play
 from tests.box.situations.runner.row import Row
-from tests.box.situations.runner.situation import SLOW_PROXY_PORT, Clients, Situation
+from tests.box.situations.runner.situation import (
+    DISTANT,
+    SLOW_CLIENT,
+    SLOW_PROXY_PORT,
+    Clients,
+    Situation,
+)
 from tests.box.situations.traffic import lwip
 from tests.box.situations.traffic.crowd import Plan
 from tests.box.situations.traffic.visitors import Visitors
@@ -53,7 +59,6 @@ SERVICES: Final = [
     )
 ]
 """The default services, to which a situation's own services are added."""
-SLOW_CLIENT: Final = 2  # The number of the client namespace behind the slow link.
 SLOW_LINK: Final = "tbf rate 1mbit burst 3kb limit 15kb"
 PLAYS: Final = {
     "without": {"has_agents": False},
@@ -125,8 +130,10 @@ class Stage:
             self.gone.setdefault(host, time.monotonic())
 
     def prepare_clients(self, groups: Sequence[Clients]) -> None:
-        """Sets up the route to the lwIP clients, and the slow proxies, if a group needs them."""
+        """Sets up the distant paths, the route to lwIP and the slow proxies, as far as needed."""
         box = self.box
+        for client in DISTANT.keys() & box.client_ids:
+            box.set_distance(client, DISTANT[client])
         if any(group.is_lwip for group in groups):
             gateway = f"via {names.client_address(1).ipv4} dev {names.client_port(1)}"
             box.run_in(box.router_namespace(), f"ip route add {lwip.NETWORK} {gateway}".split())
@@ -175,8 +182,8 @@ class Stage:
     def start_clients(self, groups: Iterable[Clients], module: str) -> Client:
         content = self.box.content
         sha256 = {"/small": content.small_sha256, "/long": content.long_sha256}
-        spaces = map(self.box.client_namespace, (1, SLOW_CLIENT))
-        plan = Plan([asdict(group) for group in groups], sha256, *spaces)
+        spaces = list(map(self.box.client_namespace, self.box.client_ids))
+        plan = Plan([asdict(group) for group in groups], sha256, spaces)
         argv = python_command(module, json.dumps(asdict(plan)))
         return Client(self.box.start_on_client(1, "clients", argv))
 
@@ -207,15 +214,15 @@ def play(situation: Situation, has_agents: bool, hand_off: bool = True) -> Play:
     Raises:
         BoxError: The box, an agent or the clients could not be started.
     """
-    begin = time.monotonic()
+    begin, groups = time.monotonic(), (*situation.clients, *situation.mix)
+    spaces = max(DISTANT) if any(group.is_spread for group in groups) else SLOW_CLIENT
     with (
-        LabBox(hosts=situation.hosts, clients=SLOW_CLIENT, **situation.box) as box,
+        LabBox(hosts=situation.hosts, clients=spaces, **situation.box) as box,
         ExitStack() as stack,
     ):
         box.run_in(box.router_namespace(), ["sh", "-ec", SAME_HASH])
         stage = Stage(box, situation, has_agents, hand_off)
         stack.push(stage.cleanup)
-        groups = (*situation.clients, *situation.mix)
         stage.prepare_clients(groups)
         for action in situation.before:
             action(stage)

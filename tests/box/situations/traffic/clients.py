@@ -9,12 +9,13 @@ import socket
 import termios
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 from pyxdp_gossip.popbox.namespaces import enter
 from tests.box.situations.runner.measured import LIMIT_S, Clock, Outcome, UntimedClock
-from tests.box.situations.runner.situation import Clients
+from tests.box.situations.runner.situation import SLOW_CLIENT, SPREAD, Clients
 from tests.box.situations.traffic.lwip import LwipSocket
 from tests.box.situations.traffic.slow_proxy import UPLOAD_BYTES
 from tests.box.sockets import FAMILIES, VIPS
@@ -56,10 +57,8 @@ class Client(threading.Thread):
             hosts.
     """
 
-    space = ""
-    """The network namespace of this process."""
-    slow_space = ""
-    """The network namespace behind the slow link."""
+    spaces: Sequence[str] = ()
+    """The clients' network namespaces, by number from 1."""
 
     def __init__(
         self,
@@ -72,6 +71,8 @@ class Client(threading.Thread):
         super().__init__(daemon=True)
         self._group = group
         self._number = number
+        place = SPREAD[number % len(SPREAD)] if group.is_spread else 1
+        self.space = self.spaces[(SLOW_CLIENT if group.has_slow_link else place) - 1]
         self._path = "/long" if group.habit in ("downloads", "pauses", "half-closes") else "/small"
         self._sha256 = sha256[self._path]
         self._ports = range(FIRST_PORT + number, FIRST_PORT + PORTS, total)
@@ -86,8 +87,7 @@ class Client(threading.Thread):
         self.ready = threading.Event()
 
     def run(self) -> None:
-        if self._group.has_slow_link:
-            enter(self.slow_space)
+        enter(self.space)
         self._ask()
         self.ready.set()
         while not self._finish.wait(self._group.pause_s):

@@ -33,14 +33,12 @@ class Plan:
     Attributes:
         groups: The `Clients` groups, each as a dictionary.
         sha256: Maps the path of each requested file to its digest.
-        space: The network namespace of the process.
-        slow_space: The network namespace behind the slow link.
+        spaces: The clients' network namespaces, by number from 1. The process runs in the first.
     """
 
     groups: list[dict[str, Any]]
     sha256: dict[str, str]
-    space: str
-    slow_space: str
+    spaces: list[str]
 
 
 class Crowd:
@@ -51,7 +49,7 @@ class Crowd:
     """
 
     def __init__(self, plan: Plan, http: type[Client] = Client) -> None:
-        Client.space, Client.slow_space = plan.space, plan.slow_space
+        Client.spaces = plan.spaces
         groups = [Clients(**group) for group in plan.groups]
         chosen = [group for group in groups for _ in range(group.count)]
         self.finish = threading.Event()
