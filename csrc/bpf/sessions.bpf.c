@@ -10,8 +10,8 @@
 #include <bpf/bpf_helpers.h>
 #include <bpf/bpf_endian.h>
 
+#include "bpf/lib/closed_sockets.h"
 #include "bpf/lib/maps.h"
-#include "bpf/lib/open_sockets.h"
 #include "bpf/lib/socket_iter.h"
 #include "bpf/lib/session_close.h"
 #include "bpf/lib/session_maps.h"
@@ -67,10 +67,10 @@ static __always_inline void fill_client(struct bpf_sock_ops *skops, struct xg_ev
 	event->port_be = bpf_htons((__u16)bpf_ntohl(skops->remote_port));
 }
 
-/* Sets or clears the connection's mark (lib/open_sockets.h). Returns true if the connection opens
- * while the table assigns its session to another host, which means that the client has reused its
- * port. Packets that still go to that host would be handled as part of the old connection, so the
- * new session must be announced quickly. */
+/* Marks the connection as open or closed (lib/open_sockets.h, lib/closed_sockets.h). Returns true
+ * if it opens while the table assigns its session to another host, which means that the client has
+ * reused its port. Packets that still go to that host would be handled as part of the old
+ * connection, so the new session must be announced quickly. */
 static __always_inline int update_mark(struct bpf_sock_ops *skops, const struct xg_event *event,
 				       __u16 own_host)
 {
@@ -82,8 +82,10 @@ static __always_inline int update_mark(struct bpf_sock_ops *skops, const struct 
 		packet.source_be[3] = packet.source_be[0];
 	found.hash = session_hash(&packet, event->slot);
 	mark_closed(found.hash);
-	if (event->kind != XG_EVENT_OPEN)
+	if (event->kind != XG_EVENT_OPEN) {
+		record_closed_socket(found.hash, FIELD(snd_una), FIELD(snd_nxt), FIELD(rcv_nxt));
 		return 0;
+	}
 	mark_open(found.hash, FIELD(snd_una), NO_FORWARDER, 0);
 	find_session(&packet, event->slot, &found);
 	return found.meta && xg_meta_owner(found.meta) != own_host;
@@ -91,14 +93,12 @@ static __always_inline int update_mark(struct bpf_sock_ops *skops, const struct 
 
 static __always_inline void emit_socket_event(struct bpf_sock_ops *skops,
 					      const struct xg_config *config_, __u8 kind,
-					      __u16 slot, struct xg_event *event)
+					      struct xg_event *event)
 {
 	int is_urgent;
 
 	event->kind = kind;
-	event->slot = slot;
 	event->at_ns = monotonic_ns();
-	fill_client(skops, event);
 	is_urgent = update_mark(skops, event, config_->host);
 	count(bpf_ringbuf_output(&socket_events, event, sizeof(*event),
 				 wakeup_flags(config_, &socket_events, is_urgent)) ?
@@ -107,12 +107,17 @@ static __always_inline void emit_socket_event(struct bpf_sock_ops *skops,
 
 /* Returns the event kind for a close. A socket that enters CLOSE from one of the states below
  * leaves a TIME_WAIT socket or an orphan behind. The client's last FIN or ACK has yet to arrive, so
- * the session's table entry lingers. */
-static __always_inline __u8 close_kind(__u32 old_state)
+ * the session's table entry lingers. So does that of a session with strays, however it closes,
+ * because the forwarding host would flood its late segments. */
+static __always_inline __u8 close_kind(const struct xg_event *event, __u32 old_state)
 {
-	return old_state == BPF_TCP_FIN_WAIT1 || old_state == BPF_TCP_FIN_WAIT2 ||
-	       old_state == BPF_TCP_CLOSING || old_state == BPF_TCP_TIME_WAIT ?
-		       XG_EVENT_CLOSE_LINGER : XG_EVENT_CLOSE;
+	struct xg_strayed_key key;
+
+	if (old_state == BPF_TCP_FIN_WAIT1 || old_state == BPF_TCP_FIN_WAIT2 ||
+	    old_state == BPF_TCP_CLOSING || old_state == BPF_TCP_TIME_WAIT)
+		return XG_EVENT_CLOSE_LINGER;
+	key_of(event, &key);
+	return mark_of(&key) ? XG_EVENT_CLOSE_LINGER : XG_EVENT_CLOSE;
 }
 
 /* Returns whether the callback reports an accepted connection or a close. The kernel calls the
@@ -141,6 +146,8 @@ int xg_sessions(struct bpf_sock_ops *skops)
 	service = service_at(local_be, bpf_htons((__u16)skops->local_port), PROTO_TCP);
 	if (!service)
 		return 1;
+	event.slot = service->slot;
+	fill_client(skops, &event);
 	if (skops->op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB) {
 		struct bpf_sock *sk = skops->sk;
 
@@ -149,11 +156,11 @@ int xg_sessions(struct bpf_sock_ops *skops)
 		/* Keep the flags that other programs have set. */
 		bpf_sock_ops_cb_flags_set(skops, (int)FIELD(bpf_sock_ops_cb_flags) |
 							 BPF_SOCK_OPS_STATE_CB_FLAG);
-		emit_socket_event(skops, config_, XG_EVENT_OPEN, service->slot, &event);
+		emit_socket_event(skops, config_, XG_EVENT_OPEN, &event);
 	} else {
 		__u32 old_state = skops->args[0];
 
-		emit_socket_event(skops, config_, close_kind(old_state), service->slot, &event);
+		emit_socket_event(skops, config_, close_kind(&event, old_state), &event);
 		record_close(skops, &event, old_state);
 	}
 	return 1;

@@ -42,7 +42,9 @@ VIEWS: Final = {  # Maps the XDP action that xg_query returns to its meaning.
     "pass": KernelView.FULL,
     "tx": KernelView.TRANSIENT,
     "drop": KernelView.ABSENT,
+    "redirect": KernelView.ABSENT,
 }
+KNOWN: Final = ("pass", "tx", "redirect")  # The last is for a late segment of a closed socket.
 FLOOD_STEPS: Final = ("flood_headers", "flood_no_headers")
 # The XDP program has its own code for the packets with these steps, without the reset rules.
 OTHER_PATHS: Final = frozenset(("tunnel", "icmp_error", "taker"))
@@ -120,8 +122,8 @@ def explain_live(
     """
     found = explain(frame, forwarder)
     if found.asks_kernel:
-        view = kernel_view(query_fd, found.question, ifindex)
-        found = explain(frame, forwarder, kernel_knows=view >= KernelView.TRANSIENT)
+        run = libbpf.run_program(query_fd, found.question, ifindex=ifindex)
+        found = explain(frame, forwarder, kernel_knows=run.action in KNOWN)
     return LiveState(maps).complete(found, frame, forwarder)
 
 

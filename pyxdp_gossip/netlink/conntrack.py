@@ -281,7 +281,7 @@ class ConntrackListener:
                     continue
                 state = _look_up(netlink, family, client, port, *endpoints[slot])
                 if state in (None, TIME_WAIT, CLOSED):
-                    kind = EVENT_CLOSE_LINGER if state == TIME_WAIT else EVENT_CLOSE
+                    kind = EVENT_CLOSE if state is None else EVENT_CLOSE_LINGER
                     events.append(pack_event(kind, family, slot, port, client, now))
         return b"".join(events)
 

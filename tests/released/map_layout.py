@@ -28,6 +28,7 @@ LAYOUT_ID = 0x{LAYOUT_ID:016X}
 """
 TYPES = (
     "struct xg_table_header", "struct xg_key4", "struct xg_key6", "union open_mark",
+    "union closed_socket",
     "enum xg_encapsulation", "enum xg_refusal", "enum xg_listener", "enum xg_udp_server",
 )  # fmt: skip
 MACROS = (

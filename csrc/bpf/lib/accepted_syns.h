@@ -17,7 +17,7 @@
 #include <linux/tcp.h>
 
 #include "bpf/lib/bound_devices.h"
-#include "bpf/lib/open_sockets.h"
+#include "bpf/lib/closed_sockets.h"
 #include "bpf/lib/socket_lookup.h"
 #include "bpf/lib/udp_owner.h"
 
@@ -105,12 +105,12 @@ static __always_inline int is_reachable_elsewhere(enum xg_decision decision,
 /* Marks a session as possibly local, so that its packets get a socket lookup even if another host
  * claims the session. The mark has no other effect: its sequence number is deliberately wrong by
  * 2^31, so matches_accepted_syn() never takes it for an accepted SYN. An existing entry for an
- * accepted SYN is kept. */
+ * accepted SYN or a closed socket is kept. */
 static __always_inline void mark_maybe_local(const struct xg_packet *packet, __u64 hash)
 {
 	__u64 *at = accepted_syn_slot(hash);
 
-	if (at && !is_maybe_local(hash))
+	if (at && !is_maybe_local(hash) && !is_closed_socket(*(volatile __u64 *)at, hash))
 		*(volatile __u64 *)at = (hash & SYN_TAG) | (packet->seq ^ 0x80000000u);
 }
 

@@ -123,7 +123,8 @@ static __always_inline enum xg_sock_state check_conntrack(const struct nf_conn *
 	/* Behind a synproxy, the client's numbers match neither the socket's nor conntrack's. */
 	if ((ct->status & XG_STATUS_SEQ_ADJUST) && is_open)
 		return is_nat ? open_state : XG_SOCK_TRANSIENT;
-	if (!is_nat || state >= XG_CT_CLOSE || (xg_is_syn(packet) && state != XG_CT_ESTABLISHED))
+	/* After a reset, the entry keeps its numbers for ten seconds, for the late segments. */
+	if (!is_nat || state > XG_CT_CLOSE || (xg_is_syn(packet) && state != XG_CT_ESTABLISHED))
 		return XG_SOCK_NONE;
 	if (!(packet->tcp_flags & XG_TCP_ACK))
 		return XG_SOCK_TRANSIENT;

@@ -54,7 +54,7 @@ union open_mark {
 /* The cached words of the sessions that hash to one slot. Most packets read either the accepted SYN
  * or the marks, so they share a cache line and one prefetch serves both. */
 struct flow_slot {
-	__u64 accepted_syn;	/* accepted_syns.h describes this word. */
+	__u64 accepted_syn;	/* accepted_syns.h and closed_sockets.h describe this word. */
 	__u64 open_marks[MARKS_PER_SLOT];
 };
 
