@@ -120,6 +120,13 @@ def opener() -> Path:
     return target
 
 
+def late_client() -> Path:
+    """Compiles the client that sends late segments if needed, and returns its path."""
+    target = BUILD / "late_client"
+    _compile(target, HERE / "csrc" / "late_client.c", [*C, "-Werror"])
+    return target
+
+
 def churn() -> Path:
     """Compiles the program that opens connections at full speed if needed, and returns its path."""
     target = BUILD / "churn"

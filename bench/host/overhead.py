@@ -2,8 +2,9 @@
 """Measures the overhead that our BPF programs and a real agent add to a host's nginx traffic.
 
 There are three hosts. The first runs our agent and programs, once with each tunnel format. All
-sessions in its table are its own, as in a POP of one host. The second has an XDP program that
-only returns XDP_PASS. The third has nothing attached. The agent has the file that `init` writes.
+sessions in its table are its own, and only one variant gives it a peer. The second has an XDP
+program that only returns XDP_PASS. The third has nothing attached. The agent has the file that
+`init` writes.
 """
 
 from __future__ import annotations
@@ -27,8 +28,12 @@ from bench.harness.machine import counts_irq_time_apart, paired
 from bench.harness.world import inside
 from bench.host.own_traffic import (
     ALL_LOADS,
+    ANNOUNCED,
+    CLIENT,
     DEVICE,
+    LATE,
     LOADS,
+    PEER,
     PORT,
     Figure,
     Load,
@@ -47,7 +52,7 @@ BOUND_BY: Final = (
     "client, nginx, veth, programs and agent. added_us: what ours adds to it. Native XDP on a veth "
     "switches GSO off at the peer and linearises what arrives: the driver's cost, so the fair peer "
     "is XDP_PASS. The figures include the tc filters that a UDP service needs. The POP has "
-    "one host, so no other agent's gossip is counted."
+    "one host, except for ours-xsk-pair, whose second agent gets no clients and is not counted."
 )
 IRQ_TIME: Final = (
     "this kernel counts the time of interrupts, and of the XDP programs in them, apart: boot it "
@@ -165,6 +170,37 @@ def ours(plane: str, encapsulation: str) -> Attach:
     return attach
 
 
+@contextmanager
+def beside_a_peer(scene: Scene, hand_off: bool) -> Iterator[Counters]:
+    """Runs our agent in a POP of two, whose second host shares the client's end of the link.
+
+    A veth receives the frames of XDP_TX only if it has an XDP program itself. The baseline's link
+    gets one too, so that both pay for it.
+    """
+    world, host, traffic = scene.world, scene.hosts[OURS_HOST], programs.load("traffic")
+    folder, cgroup = world.folder / PEER, world.cgroup / PEER
+    folder.mkdir()
+    cgroup.mkdir()
+    link = f"link {host.client_device} netns {world.namespace(PEER)} type macvlan"
+    world.ip(CLIENT, f"link add name {DEVICE} {link}")
+    world.ip(PEER, f"link set {DEVICE} up")
+    world.ip(PEER, f"addr add 10.8.{host.number}.3/24 dev {DEVICE}")
+    peer = Agent(2, folder, world.namespace(PEER), cgroup, world.pins / "host-2")
+    with ExitStack() as stack:
+        stack.callback(world.ip, PEER, f"link del {DEVICE}")
+        for name in (OURS_HOST, PASS_HOST):
+            index = world.call(CLIENT, socket.if_nametoindex, scene.hosts[name].client_device)
+            attach = programs.attached(traffic.program_fd("bench_pass"), index)
+            world.call(CLIENT, stack.enter_context, attach)
+        peer.spawn(settings_of(host.vip, "xdp", DEFAULT, hand_off))
+        stack.callback(peer.stop)
+        peer.wait_ready()
+        counters = stack.enter_context(ours("xsk", DEFAULT)(scene, hand_off))
+        yield counters
+        if not peer.stats()["dataplane"]["probe_answered"]:
+            raise RuntimeError("the two agents have not formed a POP")
+
+
 def spawn_on(cpu: int, agent: Agent, settings: Settings) -> None:
     """Starts an agent that is pinned to one CPU, by inheriting the calling thread's affinity."""
     os.sched_setaffinity(0, {cpu})
@@ -182,6 +218,7 @@ VARIANTS: Final = (
     Variant("ours-xdp", ours("xdp", DEFAULT), encapsulation=DEFAULT),
     Variant("ours-xsk", ours("xsk", DEFAULT), encapsulation=DEFAULT, loads=ALL_LOADS),
     Variant("ours-xsk-crowded", ours("xsk", DEFAULT), encapsulation=DEFAULT, is_crowded=True),
+    Variant("ours-xsk-pair", beside_a_peer, DEFAULT, ("XDP_PASS",), (ANNOUNCED, LATE)),
     *map(of_format, OTHER_FORMATS),
     Variant("assess", assess, peers=("nothing",)),
 )
@@ -290,5 +327,5 @@ def run(seed: int, effort: Effort | None = None, no_hand_off: bool = False) -> l
             rows += [
                 row(load, variant, peer, rounds) for load in variant.loads for peer in variant.peers
             ]
-    order = [load.what for load in ALL_LOADS]
+    order = [load.what for load in (*ALL_LOADS, LATE)]
     return sorted(rows, key=lambda found: order.index(found["what"]))

@@ -12,12 +12,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from bench.harness import programs
 from bench.harness.world import World
 from pyxdp_gossip.popbox.certificate import write_certificate
 from pyxdp_gossip.popbox.processes import Process, is_listening
 from tools import udp_programs
 
 CLIENT: Final = "client"
+PEER: Final = "peer"  # The namespace of a second host of the POP, which gets no clients.
 DEVICE: Final = "eth0"  # The interface name on every host.
 PORT, TLS_PORT, RESUMED_PORT = 80, 443, 444
 # A command prefix that ignores the machine's OpenSSL configuration, which may select key exchange
@@ -60,6 +62,7 @@ class Load:
         port: the server port. On 443 each connection does a full TLS handshake, and on 444 each
             connection resumes a TLS session.
         script: the name of wrk's Lua script.
+        is_late: whether the client's last segments arrive after the proxy's socket is gone.
     """
 
     what: str
@@ -72,6 +75,7 @@ class Load:
     streams: int = 0
     is_http3: bool = False
     script: str = "report.lua"
+    is_late: bool = False
 
     @property
     def protocol(self) -> str:
@@ -89,6 +93,8 @@ class Load:
         if self.is_http3:
             urls = f"{self.url(vip)}?[1-{seconds * HTTP3_REQUESTS_PER_S}]"
             return [*udp_programs.debian_command("bin/curl"), *HTTP3, str(self.connections), urls]
+        if self.is_late:
+            return [*map(str, (programs.late_client(), vip, self.port, self.connections, seconds))]
         size = ("-t1", f"-c{self.connections}")
         if self.streams:
             return ["h2load", *size, f"-m{self.streams}", f"-D{seconds}", self.url(vip)]
@@ -113,9 +119,13 @@ LOADS: Final = (
     Load("bulk", "bulk", 4, "Gbit/s", in_gbit=True),
     Load("connections", "small", 16, "connections/s", CLOSE),
 )
+ANNOUNCED: Final = Load(
+    "announced connections", "small", 900, "connections/s", CLOSE, script="delay.lua"
+)
+LATE: Final = Load("connections with late packets", "small", 900, "connections/s", is_late=True)
 ALL_LOADS: Final = (
     *LOADS,
-    Load("announced connections", "small", 900, "connections/s", CLOSE, script="delay.lua"),
+    ANNOUNCED,
     Load("HTTPS connections", "small", 16, "connections/s", CLOSE, port=TLS_PORT),
     Load("resumed HTTPS connections", "small", 16, "connections/s", CLOSE, port=RESUMED_PORT),
     Load("HTTP/2 requests", "small", 4, "requests/s", port=TLS_PORT, streams=8),
@@ -141,6 +151,11 @@ class Host:
     def vip(self) -> str:
         """The address of nginx. On the first host, this equals the agent's default VIP."""
         return f"198.51.100.{self.number}"
+
+    @property
+    def client_device(self) -> str:
+        """The client's end of the link to this host."""
+        return f"{DEVICE}-{self.number}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +200,7 @@ http {{
 
 def make_link(world: World, host: Host) -> None:
     """Connects the client and a host with a veth pair, and adds their addresses and routes."""
-    network, outside = f"10.8.{host.number}", f"{DEVICE}-{host.number}"
+    network, outside = f"10.8.{host.number}", host.client_device
     world.ip(
         CLIENT,
         f"link add {outside} mtu {LINK_MTU} type veth "
@@ -235,7 +250,7 @@ def run_nginx(scene: Scene, host: Host, name: str, program: list[str], servers: 
 @contextmanager
 def scene_of(*names: str) -> Iterator[Scene]:
     """Creates hosts with the given names, each with nginx and a link to the client."""
-    with World(CLIENT, *names) as world:
+    with World(CLIENT, PEER, *names) as world:
         hosts = {
             name: Host(name, number, world.cgroup / name, world.cgroup / f"{CLIENT}-{name}")
             for number, name in enumerate(names, 1)

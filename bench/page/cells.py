@@ -21,6 +21,7 @@ COLUMNS: Final = ("what", "ours", "unit", "compared with", "theirs", "ratio", "q
 DISPLAY_NAMES: Final = {
     "ours-xdp": "XDP program",
     "ours-xsk-crowded": "AF_XDP loop, beside 100,000 open connections",
+    "ours-xsk-pair": "AF_XDP loop, in a POP of two",
     "ours-xsk": "AF_XDP loop",
     "ours-xsk-loop": "AF_XDP loop, without the XDP program's overflow",
     "ours-xsk-alone": "AF_XDP loop behind a bare redirect",
