@@ -135,3 +135,11 @@ def test_missing_listener_is_a_false_alarm_also_without_the_slow_proxy() -> None
     alarmed = replace(play_of(QUICK), problems=["no_listener"])
     situation = Situation("name", "sentence", (), mix=())
     assert Row.of(situation, play_of(QUICK), alarmed).reasons == ["false alarm: no_listener"]
+
+
+@pytest.mark.parametrize("is_lossy", [False, True])
+@pytest.mark.parametrize("was_silent", [False, True])
+def test_long_wait_is_left_to_chance_only_if_silent_on_a_lossy_path(is_lossy, was_silent):
+    waits = Outcome("web", served_s=15, notified_s=15, is_lossy=is_lossy, was_silent=was_silent)
+    late = delays(Play([Outcome("web")], {}, 0, 1), Play([waits], {}, 0, 1))
+    assert bool(late) != (is_lossy and was_silent)

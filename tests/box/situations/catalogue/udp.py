@@ -30,13 +30,16 @@ from tests.box.situations.runner.stage import Stage
 from tests.box.situations.traffic.servers import RANDOM_PORT
 
 QUIC: Final = Clients("QUIC", "speaks QUIC", 8, pause_s=0.5)
-UDP_MIX: Final = spread(
-    QUIC,
-    replace(QUIC, name="QUIC, idle", pause_s=UNTIL_THE_END_S),
-    replace(QUIC, name="QUIC, greased", is_greased=True),
-    replace(QUIC, name="QUIC, new ids", habit="rotates"),
-    replace(QUIC, name="QUIC, migrating", habit="migrates", count=12, pause_s=UNTIL_THE_END_S),
-    Clients("fixed port", "sends", 12),
+UDP_MIX: Final = (
+    *spread(
+        QUIC,
+        replace(QUIC, name="QUIC, idle", pause_s=UNTIL_THE_END_S),
+        replace(QUIC, name="QUIC, greased", is_greased=True),
+        replace(QUIC, name="QUIC, new ids", habit="rotates"),
+        replace(QUIC, name="QUIC, migrating", habit="migrates", count=12, pause_s=UNTIL_THE_END_S),
+        Clients("fixed port", "sends", 12),
+    ),
+    # These never retransmit, so a lossy path would lose their requests without agents too.
     Clients("one-shot", "sends once", 4),
     Clients("random bytes", "sends once", 4, vip_port=RANDOM_PORT),
 )

@@ -46,10 +46,15 @@ def delays(without: Play, played: Play) -> dict[str, str]:
 
     The waits of a group are sorted in both plays, and compared rank by rank. It therefore does not
     matter which client happened to send at the worst moment.
+
+    A client on a lossy path is left out if it waited in silence in either play. Chance decides
+    whether it loses a dying host's last segment, or the one reset that it is sent.
     """
-    found = {}
-    for group in dict.fromkeys(outcome.group for outcome in played.outcomes):
-        before, after = _of_group(without, group), _of_group(played, group)
+    found, pairs = {}, list(zip(without.outcomes, played.outcomes, strict=True))
+    pairs = [pair for pair in pairs if not any(each.is_lossy and each.was_silent for each in pair)]
+    for group in dict.fromkeys(outcome.group for _, outcome in pairs):
+        before = [outcome for outcome, _ in pairs if outcome.group == group]
+        after = [outcome for _, outcome in pairs if outcome.group == group]
         clients = f"clients ({group}) were"
         late = _describe_delay(f"{clients} notified", _notified(before), _notified(after))
         if late := late or _describe_delay(f"{clients} served", _served(before), _served(after)):
@@ -107,10 +112,6 @@ def _pairs(without: Play, played: Play) -> Iterator[tuple[Outcome, Outcome]]:
     for before, after in zip(without.outcomes, played.outcomes, strict=True):
         if before.owner is not None and after.owner is not None:
             yield before, after
-
-
-def _of_group(play: Play, group: str) -> list[Outcome]:
-    return [outcome for outcome in play.outcomes if outcome.group == group]
 
 
 def _served(outcomes: Sequence[Outcome]) -> list[float]:

@@ -34,6 +34,7 @@ class Outcome:
         host: The host of a connection that a hand-off may have placed, in place of `owner`.
         gave_up: The number of waits that timed out.
         has_slow_link: Whether the client is behind the slow link.
+        is_lossy: Whether the client's path loses packets at random.
         was_silent: Whether the client gave up on a request that its host had acknowledged, so
             that it sent nothing while it waited.
         segment_bytes: The payload of the client's full segments, or 0 if it was not measured.
@@ -50,6 +51,7 @@ class Outcome:
     host: int | None = None
     gave_up: int = 0
     has_slow_link: bool = False
+    is_lossy: bool = False
     was_silent: bool = False
     segment_bytes: int = 0
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from pyxdp_gossip.popbox.namespaces import enter
 from tests.box.situations.runner.measured import LIMIT_S, Clock, Outcome, UntimedClock
-from tests.box.situations.runner.situation import SLOW_CLIENT, SPREAD, Clients
+from tests.box.situations.runner.situation import DISTANT, SLOW_CLIENT, SPREAD, Clients
 from tests.box.situations.traffic.lwip import LwipSocket
 from tests.box.situations.traffic.slow_proxy import UPLOAD_BYTES
 from tests.box.sockets import FAMILIES, VIPS
@@ -83,6 +83,7 @@ class Client(threading.Thread):
         self._socket: Any = None
         self._owner: int | None = None
         self.outcome = Outcome(group.name, has_slow_link=group.has_slow_link)
+        self.outcome.is_lossy = place in DISTANT and DISTANT[place].loss > 0
         self._clock = Clock(self.outcome) if group.is_timed else UntimedClock(self.outcome, finish)
         self.ready = threading.Event()
 
