@@ -68,12 +68,13 @@ static __always_inline int is_closed_socket(__u64 word, __u64 hash)
 
 /* Returns whether a reset without ACK is older than the SYN that is recorded in `word`. A client
  * that reuses its port at once still resets the earlier connection's segments, after its new SYN
- * has replaced the record. No stack answers a reset. */
+ * has replaced the record. The new initial number is higher, because it follows a clock (RFC 6528).
+ * No stack answers a reset. */
 static __always_inline int precedes_syn(const struct xg_packet *packet, __u64 word, __u64 hash)
 {
 	return !((word ^ hash) & SYN_TAG) && !(word & SYN_NAT) &&
 	       (packet->tcp_flags & (XG_TCP_RST | XG_TCP_ACK)) == XG_TCP_RST &&
-	       packet->seq - (__u32)word > XG_SEQ_DISTANCE_MAX;
+	       (__s32)(packet->seq - (__u32)word) < 0;
 }
 
 /* Returns whether a packet belongs to a connection whose socket has closed here. The function is

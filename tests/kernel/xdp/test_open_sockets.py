@@ -118,6 +118,7 @@ def test_sockops_program_sets_and_clears_the_mark(pair: Pair, family: int) -> No
     with host_under_test(pair[0]) as host:
         host.namespace.run(host.plane.attachments.attach_sessions)
         with own_session(pair, host, family) as session:
-            assert session.verdict(1) == "passed_own"
+            assert session.verdict(3 * UNIT) == "passed_own"
             session.abort()
-            assert session.verdict(0).startswith("miss_")
+            assert session.verdict(0) == "passed_own", "a late segment needs no mark"
+            assert session.verdict(3 * UNIT).startswith("miss_")
