@@ -71,10 +71,6 @@ OWN_TRAFFIC: Final = Section(
         "new connections that close at once": _load("connections"),
         "the same, compared with no XDP program": _load("connections", peer="nothing"),
         "new connections that live long enough to be announced": _load("announced connections"),
-        "the same in a POP of two": _load("announced connections", "ours-xsk-pair"),
-        "the same, with two packets after the proxy's close": _load(
-            "connections with late packets", "ours-xsk-pair"
-        ),
         "new HTTPS connections": _load("HTTPS connections"),
         "new HTTPS connections, compared with no XDP program": _load(
             "HTTPS connections", peer="nothing"
