@@ -12,21 +12,16 @@ from array import array
 from contextlib import suppress
 from typing import Final
 
-from pyxdp_gossip import HostError, XskSocket, netlink
+from pyxdp_gossip import HostError, XskSocket
 
 BURST: Final = 64
 PORT: Final = 443  # This repeats veth/link.py, which takes long to import in an emulated machine.
-# In zero-copy mode, these drivers may deliver a buffer twice once the fill ring has run empty, as
-# it does when the load exceeds the reflector's rate. After a short allocation at the end of the RX
-# ring, igb_alloc_rx_buffers_zc() leaves the old length in the next descriptor.
-REPEATS_BUFFERS: Final = frozenset({"igb"})
 
 
 def opened(interface: str) -> XskSocket:
     """Opens a socket for the strays alone, in zero-copy mode if that is possible."""
-    if netlink.link(interface).kind not in REPEATS_BUFFERS:
-        with suppress(HostError):
-            return XskSocket.open(interface, 0, tcp=PORT, mode="zero-copy")
+    with suppress(HostError):
+        return XskSocket.open(interface, 0, tcp=PORT, mode="zero-copy")
     return XskSocket.open(interface, 0, tcp=PORT, mode="copy")
 
 

@@ -32,12 +32,10 @@ ratios.
 A virtio NIC sends frames of 60 bytes at full speed, which overloads each forwarder. The forwarder
 and its port's NAPI thread share one CPU, and the CPU time is that of both, divided by the frames
 that return. It includes the work on frames that are dropped, and the baseline's polling. The XDP
-program sends what the loop does not take, except on [virtio-net in zero-copy
-mode](../../tests/vm/README.md#virtio-net-drops-xdp_tx-in-zero-copy-mode). The losses are those of a
+program sends what the loop does not take. The losses are those of a
 second load, at 70 % of the rate just measured, and include the sender's own. Each turn also
 compares returned packets byte for byte, and uploads to a TCP server on the host, which the baseline
-cuts off. The Python programs use copy mode on igb, because of
-[a fault of that driver](../../pyxdp_gossip/drivers/README.md).
+cuts off.
 
 Measured by `{command}`, with Linux {guest_kernel} under QEMU on {cpu}. The command
 `python -m bench nic PORT PORT` runs [the same on your own NIC](../../bench/nic/README.md)."""

@@ -87,6 +87,7 @@ ffibuilder.cdef(
     int libbpf_probe_bpf_helper(int type, int helper, const void *options);
     int xg_probe_xdp(void);
     int xg_probe_kernel_read(void);
+    int xg_probe_adjust_meta(void);
     int xg_probe_multi_buffer(void);
     int xg_chain_to(int program_fd);
     int xg_may_chain(int chain_fd, uint32_t flags);
@@ -350,6 +351,19 @@ ffibuilder.set_source(
         };
 
         return probed(bpf_prog_load(BPF_PROG_TYPE_XDP, "xg_probe", "GPL", read, 7, NULL));
+    }
+
+    /* Probes whether XDP programs may call bpf_xdp_adjust_meta(). Returns 0 or -errno. */
+    static int xg_probe_adjust_meta(void)
+    {
+        static const struct bpf_insn adjust[] = {
+            { .code = BPF_ALU64 | BPF_MOV | BPF_K, .dst_reg = 2, .imm = -4 },
+            { .code = BPF_JMP | BPF_CALL, .imm = BPF_FUNC_xdp_adjust_meta },
+            { .code = BPF_ALU64 | BPF_MOV | BPF_K, .dst_reg = 0, .imm = XDP_PASS },
+            { .code = BPF_JMP | BPF_EXIT },
+        };
+
+        return probed(bpf_prog_load(BPF_PROG_TYPE_XDP, "xg_probe", "GPL", adjust, 4, NULL));
     }
 
     /* Probes for XDP_USE_SG by binding to a nonexistent device. The kernel validates the flags

@@ -6,7 +6,9 @@ from __future__ import annotations
 from typing import Final, Literal
 
 from pyxdp_gossip._native import BUFFERS_MAX
-from pyxdp_gossip.afxdp.umem import FRAME_SIZES, frame_capacity
+from pyxdp_gossip.afxdp.umem import FRAME_SIZES, WHOLE_KIB_DRIVERS, frame_capacity
+from pyxdp_gossip.drivers.zero_copy import NEEDS_PAGE_FRAMES
+from pyxdp_gossip.netlink import Link
 from pyxdp_gossip.netlink.device import query_netdev
 
 MultiBufferMode = bool | Literal["long"]
@@ -32,6 +34,13 @@ def frame_size_for(mtu: int, whole_kib: bool = False) -> int:
     """Returns the UMEM frame size in bytes that holds the headroom and a packet of this MTU."""
     small, large = FRAME_SIZES
     return small if fits_one_buffer(mtu, small, whole_kib) else large
+
+
+def zero_copy_frame_size(device: Link) -> int:
+    """Returns the UMEM frame size in bytes that a device needs in zero-copy mode."""
+    if device.kind in NEEDS_PAGE_FRAMES:
+        return max(FRAME_SIZES)
+    return frame_size_for(device.mtu, device.kind in WHOLE_KIB_DRIVERS)
 
 
 def needs_multi_buffer(wanted: MultiBufferMode, zero_copy: bool, mtu: int, frame_size: int) -> bool:

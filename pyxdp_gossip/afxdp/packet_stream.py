@@ -37,6 +37,7 @@ def wait_for_any(sockets: Sequence[WaitableSocket], timeout_s: float | None) -> 
             return False
         for socket in sockets:
             socket.check_bound()
+            socket.prepare_wait()
 
 
 class PacketStream(PacketReader, Iterator[memoryview], AsyncIterator[memoryview]):

@@ -59,7 +59,7 @@ class XskBinding(Closing):
     mode = ""  # Another thread may close the Umem, and so the socket, during the constructor.
     buffers = 1
     _handle: Any = None
-    _need_wakeup_flag: int = lib.XDP_USE_NEED_WAKEUP  # Only a benchmark overrides this with 0.
+    _need_wakeup_flag: int = lib.XDP_USE_NEED_WAKEUP
 
     def __init__(
         self,

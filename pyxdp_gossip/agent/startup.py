@@ -12,6 +12,7 @@ from pathlib import Path
 
 from pyxdp_gossip import netlink
 from pyxdp_gossip._native import OwnershipLog
+from pyxdp_gossip.afxdp.tx_headroom import copy_mode_notice
 from pyxdp_gossip.bpf.links import attached_names
 from pyxdp_gossip.config.config import Config
 from pyxdp_gossip.config.dataplane import check_hand_off
@@ -193,6 +194,9 @@ def log_attachment(plane: Dataplane, uplink: Uplink, log: Logger) -> None:
             f"AF_XDP is not in use, so the XDP program forwards all strays itself: {missing.reason}"
         )
         (log.info if missing.is_inherent else log.warning)("no AF_XDP", text=text, interface=name)
+    is_replaced = (plane.settings.config.dataplane.mode, plane.forwarding) == ("zero-copy", "copy")
+    if is_replaced:
+        log.warning("config warning", text=copy_mode_notice(device))
     if attached.refused_native:
         text = f"the XDP program runs in generic mode, which is slower: {attached.refused_native}"
         if needs_generic_mode(device, plane.settings.config):

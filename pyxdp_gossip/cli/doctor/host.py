@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from pyxdp_gossip.afxdp.tx_headroom import copy_mode_notice
 from pyxdp_gossip.bpf import mounts
 from pyxdp_gossip.capabilities.report import Feature
 from pyxdp_gossip.cli.doctor.finding import CheckContext, Finding
@@ -53,6 +54,9 @@ def features(context: CheckContext) -> Iterator[Finding]:
         mode = found.auto or "a mode that cannot be predicted"
         text = f'"auto" selects {mode}: {found.auto_because}'
         yield Finding("mode", "ok", text)
+        is_wanted = context.config is not None and context.config.dataplane.mode == "zero-copy"
+        if is_wanted and (notice := copy_mode_notice(device_of(context.link))):
+            yield Finding("zero-copy", "warning", notice, 'use another kernel, or mode = "auto"')
 
 
 def _feature(context: CheckContext, feature: Feature) -> Finding:
