@@ -87,14 +87,15 @@ def take_nic(mac: str) -> None:
 
 
 @call
-def start_agent(config: str, key: str) -> None:
-    """Starts the agent without waiting for it. Call `ready` to wait."""
+def start_agent(config: str, key: str, prelude: str = "") -> None:
+    """Starts the agent after the statements of `prelude`, without waiting. Call `ready` to wait."""
     CONFIG.write_text(config)
     key_file = FOLDER / "gossip.key"
     key_file.touch(0o600)
     key_file.write_text(f"1 {base64.b64encode(bytes.fromhex(key)).decode()}\n")
     READY.unlink(missing_ok=True)
-    words = ["-m", "pyxdp_gossip", "run", "--config", str(CONFIG), "--ready-file", str(READY)]
+    main = f"{prelude}\nimport runpy; runpy.run_module('pyxdp_gossip', run_name='__main__')"
+    words = ["-c", main, "run", "--config", str(CONFIG), "--ready-file", str(READY)]
     with LOG.open("wb") as log:
         _agents.append(subprocess.Popen([sys.executable, *words], stdout=log, stderr=log))
 
@@ -125,13 +126,19 @@ def counters() -> Any:
 
 
 @call
-def stop_agent() -> list[str]:
-    """Stops the agent with SIGTERM, and returns a line for each sign of a failure.
+def signal_agent(called: str) -> None:
+    """Sends a signal, such as "SIGSTOP", to the agent."""
+    _agents[-1].send_signal(signal.Signals[called])
+
+
+@call
+def stop_agent(called: str = "SIGTERM") -> list[str]:
+    """Stops the agent with a signal, and returns a line for each sign of a failure.
 
     These are the errors in its log, any output that is not a log line, and a nonzero exit status.
     """
     agent = _agents.pop()
-    agent.send_signal(signal.SIGTERM)
+    agent.send_signal(signal.Signals[called])
     status = agent.wait(WAIT_S)
     lines = LOG.read_text().splitlines()
     errors = [line for line in lines if "level=error" in line or not line.startswith("timestamp=")]

@@ -70,17 +70,11 @@ def silent(namespace: Namespace, device: str) -> Iterator[None]:
 
 
 class Link:
-    """Sends frames over the link to the host, and checks their verdicts.
-
-    Attributes:
-        program_sends: whether the driver transmits the XDP program's own output (XDP_TX).
-            virtio-net drops and counts such frames while its queue is in zero-copy mode.
-    """
+    """Sends frames over the link to the host, and checks their verdicts."""
 
     def __init__(self, host: HostUnderTest, far: Wire) -> None:
         self.host = host
         self.far = far
-        self.program_sends = True
 
     def check_verdict(self, row: Row) -> dict[str, int]:
         """Sends a frame, asserts its verdict, and returns the counters that increased."""
@@ -108,18 +102,9 @@ class Link:
 
     def check(self, row: Row) -> None:
         """Sends a frame, and asserts its verdict and the bytes of the frame that comes back."""
-        risen = self.check_verdict(row)
-        if VERDICTS[row.ending] == "tx" and (self.program_sends or "handed_over" in risen):
-            assert self.far.receive_tunnelled(OWN_MAC) == row.output, row.description
-
-    def find_out_whether_the_program_sends(self) -> None:
-        """Sets `program_sends` by causing a flood, which must arrive or be counted as dropped."""
-        dropped = driver_drops(self.host.namespace)
-        row = first("miss_flooded")
         self.check_verdict(row)
-        self.program_sends = driver_drops(self.host.namespace) == dropped
-        if self.program_sends:
-            assert self.far.receive_tunnelled(OWN_MAC) == row.output
+        if VERDICTS[row.ending] == "tx":
+            assert self.far.receive_tunnelled(OWN_MAC) == row.output, row.description
 
     def wait_for_carrier(self) -> None:
         """Waits for the carrier, which real drivers drop when they reset the NIC.

@@ -23,8 +23,6 @@ BURST = 50
 def link(host_link: Ends, request: pytest.FixtureRequest) -> Iterator[Link]:
     """Yields a link that the tests share, with the loop in each mode that the driver supports."""
     with linked(host_link, request.param) as made:
-        made.find_out_whether_the_program_sends()
-        assert made.program_sends or request.param == "zero-copy"
         yield made
 
 
@@ -42,14 +40,9 @@ def test_strays_are_encapsulated_in_place_and_counters_equal_the_rings(link: Lin
     at = socket.addresses
     rings = [producer(ring) for ring in (at.rx, at.tx)]
     for start in range(0, MANY, BURST):
-        behind = link.host.plane.reports.statistics().loop_behind
         link.far.send(*[row.frame] * BURST)
         until(lambda sent=start + BURST: verdicts_since(link, before) == sent)
-        # In a slow guest, the loop may be behind. The XDP program then forwards by itself.
-        lost = (
-            0 if link.program_sends else link.host.plane.reports.statistics().loop_behind - behind
-        )
-        for number in range(BURST - lost):
+        for number in range(BURST):
             assert link.far.receive_tunnelled(OWN_MAC) == row.output, f"{start + number}"
     risen = link.host.plane.reports.statistics().since(before)
     assert risen["handed_over"] + risen["loop_behind"] == risen["stray_forwarded"] == MANY

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: BSD-2-Clause
 """Tests that servers on zero-copy AF_XDP keep their clients through a change and a drain.
 
-The server's host has a virtio NIC. The host that forwards has a veth, because virtio-net drops what
-an XDP program sends in zero-copy mode.
+The server's host has a virtio NIC, and the host that forwards has a veth.
 """
 
 import signal

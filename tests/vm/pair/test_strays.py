@@ -40,17 +40,14 @@ def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int)
 
         def arrived() -> bool:
             strays = a.refresh().sent() - a.program["probe_answered"]
-            return strays - a.program["loop_behind"] == b.refresh().tunnelled() + lost
+            return strays == b.refresh().tunnelled() + lost
 
         wait_for(arrived, "all to arrive", poll_s=POLL_S)
     assert b.tunnelled() >= packets
     assert b.tunnelled() == b.program["delivered_stray"] + b.program["delivered_flood"], b.program
-    # The XDP program sends strays itself while a loop is behind, and this driver drops and counts
-    # those. So every stray that arrived was sent by a loop. TCP retransmits the dropped segments.
     for change in (a, b):
         change.check_one_verdict_per_frame()
-        on_loops_queues = (change.driver[f"rx{queue}_xdp_tx"] for queue in range(QUEUES))
-        assert dropped_by_driver(change) == sum(on_loops_queues)
+        assert change.driver["tx_xdp_tx_drops"] == 0
     a.check_the_loops()
     assert [socket_losses(pop, number) for number in range(2)] == losses
     each = [a.driver[f"rx{queue}_xdp_redirects"] for queue in range(QUEUES)]
@@ -68,11 +65,6 @@ def only_from(pop: Pair, connections: list[socket.socket]) -> Iterator[None]:
         yield
     finally:
         pop.router.exec("nft delete table ip only")
-
-
-def dropped_by_driver(change: Change) -> int:
-    """Returns how many frames the XDP program sent itself and the driver dropped."""
-    return change.driver["tx_xdp_tx_drops"]
 
 
 def upload(number: int, connection: socket.socket, length: int) -> None:
@@ -117,14 +109,23 @@ def test_strays_on_the_queues_that_the_driver_adds_are_forwarded(pop: Pair) -> N
 
 
 def test_host_that_was_declared_dead_forwards_to_its_accuser_again(pop: Pair) -> None:
-    """It does so only once the accuser has answered a probe, which needs a loop here."""
+    """It does so only once the accuser has answered a probe. All of A's queues are zero-copy."""
+    refutations = pop.b.counters()["gossip"]["refutations"]
     rule = f"type filter hook forward priority 0; ether saddr {pop.b.mac} drop;"
     pop.router.exec(f"nft table bridge mute {{ chain peers {{ {rule} }}; }}")
     try:
         wait_for(lambda: pop.a.counters()["members"]["2"] == "dead", "the verdict", poll_s=POLL_S)
+        wait_for(
+            lambda: pop.b.counters()["gossip"]["refutations"] > refutations, "the accusation",
+            poll_s=POLL_S,
+        )  # fmt: skip
+        a, b = (Change(host) for host in pop.hosts)
     finally:
         pop.router.exec("nft delete table bridge mute")
+    wait_for(lambda: a.refresh().program["probe_answered"], "the answer", poll_s=POLL_S)
     with pop.connections(FLOWS, owner=pop.a) as made:
         pop.route(pop.b)
         for connection in made:
             deliver(connection, bytes(5000))
+    assert a.refresh().driver["tx_xdp_tx_drops"] == 0
+    assert b.refresh().program["stray_forwarded"] >= FLOWS, "floods have delivered the strays"

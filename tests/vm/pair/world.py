@@ -98,10 +98,7 @@ class Host:
         self.ask(server, address=VIP, port=VIP_PORT)
 
     def start(self, others: Sequence[Host], mode: str = "zero-copy", plane: str = "xsk") -> None:
-        """Starts the agent, by default with its AF_XDP loops in zero-copy mode.
-
-        The loop sends a copy of each flood to each peer, because this driver drops XDP_TX frames.
-        """
+        """Starts the agent, by default with its AF_XDP loops in zero-copy mode."""
         members = [other.address for other in others]
         tables = {
             "host": {"id": self.number, "interface": DEVICE},
