@@ -51,11 +51,13 @@ def features(context: CheckContext) -> Iterator[Finding]:
         yield _feature(context, feature)
     found = context.features
     if context.link is not None:
+        configured = context.config.dataplane.mode if context.config else "auto"
         mode = found.auto or "a mode that cannot be predicted"
         text = f'"auto" selects {mode}: {found.auto_because}'
-        yield Finding("mode", "ok", text)
-        is_wanted = context.config is not None and context.config.dataplane.mode == "zero-copy"
-        if is_wanted and (notice := copy_mode_notice(device_of(context.link))):
+        yield Finding(
+            "mode", "ok", text if configured == "auto" else f'"{configured}" is configured'
+        )
+        if configured == "zero-copy" and (notice := copy_mode_notice(device_of(context.link))):
             yield Finding("zero-copy", "warning", notice, 'use another kernel, or mode = "auto"')
 
 

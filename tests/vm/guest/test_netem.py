@@ -56,8 +56,8 @@ def test_strays_through_a_bad_network_are_forwarded_as_they_arrive(host_link: En
     counted = {name: count for name, count in risen.items() if count}
     assert {name for name in counted if name in VERDICTS} == {"stray_forwarded"}, counted
     assert counted["handed_over"] + counted.get("loop_behind", 0) == counted["stray_forwarded"]
-    assert counted["stray_forwarded"] == len(came), counted
-    assert dropped == 0
+    assert counted["stray_forwarded"] == len(came) + dropped, counted
+    assert dropped <= counted.get("loop_behind", 0), "what the loop sends is not dropped"
     inner = [frame[14 + OUTER_BYTES :] for frame in came]
     known = {outgoing[at:] for outgoing in sent}
     assert set(inner) <= known

@@ -51,13 +51,6 @@ def set_draining(is_draining):
 
 
 @remote.call
-def command(words):
-    """Runs a command of pyxdp-gossip, and returns its output whatever its status is."""
-    argv = [sys.executable, "-m", "pyxdp_gossip", *words, "--config", str(remote.CONFIG)]
-    return subprocess.run(argv, capture_output=True, text=True, check=False).stdout
-
-
-@remote.call
 def start_program(words, folder="."):
     with OUTPUT.open("wb") as log:
         argv = [sys.executable, "-u", *words]

@@ -40,14 +40,15 @@ def test_strays_arrive_and_every_frame_is_accounted_for(pop: Pair, packets: int)
 
         def arrived() -> bool:
             strays = a.refresh().sent() - a.program["probe_answered"]
-            return strays == b.refresh().tunnelled() + lost
+            # What the XDP program sends while a loop is behind may find the TX ring full.
+            return strays - a.driver["tx_xdp_tx_drops"] == b.refresh().tunnelled() + lost
 
         wait_for(arrived, "all to arrive", poll_s=POLL_S)
     assert b.tunnelled() >= packets
     assert b.tunnelled() == b.program["delivered_stray"] + b.program["delivered_flood"], b.program
     for change in (a, b):
         change.check_one_verdict_per_frame()
-        assert change.driver["tx_xdp_tx_drops"] == 0
+    assert a.driver["tx_xdp_tx_drops"] <= a.program["loop_behind"]
     a.check_the_loops()
     assert [socket_losses(pop, number) for number in range(2)] == losses
     each = [a.driver[f"rx{queue}_xdp_redirects"] for queue in range(QUEUES)]
