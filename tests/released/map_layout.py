@@ -146,11 +146,13 @@ def describe(tree: Path) -> str:
     maps = [built.describe_map(name) for name in names]
     with TemporaryDirectory() as folder:
         target = Path(folder, "probe")
-        variables = "".join(f"{name} listed{index};" for index, name in enumerate(TYPES))
+        source = compile_probe(tree / "csrc", "", "-E")
+        types = [name for name in TYPES if f"{name} {{" in source]  # A release lacks later ones.
+        variables = "".join(f"{name} listed{index};" for index, name in enumerate(types))
         compile_probe(tree / "csrc", variables, "-target", "bpf", "-O2", "-g", "-c", "-o", target)
         probe = Declarations(target)
         values = constants(tree / "csrc", target)
-    for index in range(len(TYPES)):
+    for index in range(len(types)):
         probe.name_of(probe.variables[f"listed{index}"])
     structs = [lines for _, lines in sorted((probe.structs | built.structs).items())]
     return "".join("\n" + "\n".join(lines) + "\n" for lines in (maps, *structs, values))
