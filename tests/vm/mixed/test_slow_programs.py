@@ -3,14 +3,14 @@
 
 import re
 import socket
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 
 from tests.vm.mixed import programs
 from tests.vm.mixed.clients import COUNT, new_connections
 from tests.vm.mixed.wire import Wire
-from tests.vm.mixed.world import ADDRESS, GUEST, PORT, mixed_pop
+from tests.vm.mixed.world import ADDRESS, GUEST, PORT, mixed_pop, running
 from tests.vm.pair.world import POLL_S
 from tests.vm.remote import DEVICE
 from tests.waiting import wait_for
@@ -26,21 +26,6 @@ def pop(request):
     with mixed_pop(request.param) as made:
         made.guest.ask("listen", host=GUEST, address=ADDRESS.ipv4, port=PORT)
         yield made
-
-
-@contextmanager
-def running(pop, *words, folder="."):
-    """Yields a list that receives the program's output after its end."""
-    output = []
-    pop.guest.ask("start_program", words=words, folder=folder)
-    try:
-        wait_for(lambda: "ready" in pop.guest.ask("program_output"), "the program", poll_s=POLL_S)
-        assert pop.guest.ask("xdp_sockets")[0]["zero_copy"]
-        yield output
-    finally:
-        output.append(pop.guest.ask("stop_program"))
-        print(*output)
-        wait_for(lambda: not pop.guest.ask("xdp_sockets"), "the sockets' end", poll_s=POLL_S)
 
 
 def refused(pop):

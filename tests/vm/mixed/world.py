@@ -147,3 +147,18 @@ def mixed_pop(nic, queues=2):
             guest.run(command)
         guest.ask("set_clock", seconds=time.time())
         yield Pop(nic, box, guest)
+
+
+@contextmanager
+def running(pop, *words, folder="."):
+    """Runs a zero-copy program in the guest. The yielded list gets its output at its end."""
+    output = []
+    pop.guest.ask("start_program", words=words, folder=folder)
+    try:
+        wait_for(lambda: "ready" in pop.guest.ask("program_output"), "the program", poll_s=POLL_S)
+        assert pop.guest.ask("xdp_sockets")[0]["zero_copy"]
+        yield output
+    finally:
+        output.append(pop.guest.ask("stop_program"))
+        print(*output)
+        wait_for(lambda: not pop.guest.ask("xdp_sockets"), "the sockets' end", poll_s=POLL_S)

@@ -6,9 +6,8 @@ from contextlib import closing
 import pytest
 
 from tests.vm.mixed import programs
-from tests.vm.mixed.test_slow_programs import running
 from tests.vm.mixed.wire import Wire
-from tests.vm.mixed.world import mixed_pop
+from tests.vm.mixed.world import mixed_pop, running
 from tests.vm.pair.world import CPUS
 from tests.vm.remote import DEVICE
 
