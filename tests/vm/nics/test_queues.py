@@ -16,7 +16,9 @@ from tests.vm.rows import Row
 from tests.waiting import wait_for
 
 FLOWS = 32
-FIRST_PORT = 20_000
+# The RSS hash is linear, and its key is random. Ports that differed in only five bits would share a
+# queue in one of 32 boots.
+PORTS = range(20_000, 20_000 + 1237 * FLOWS, 1237)
 SOURCE_PORT = slice(34, 36)  # The source port's bytes after an IPv4 header without options.
 
 
@@ -34,7 +36,7 @@ def test_second_igb_queue_gets_a_loop_and_both_forward_their_flows(
         link.wait_for_carrier()
         rings = [sock.addresses.tx for sock in link.sockets]
         before = [producer(ring) for ring in rings]
-        for port in range(FIRST_PORT, FIRST_PORT + FLOWS):
+        for port in PORTS:
             link.host.put(CLIENTS[4], port, slot, Entry(PEER))
             frame = bytearray(stray.frame)
             frame[SOURCE_PORT] = port.to_bytes(2)
