@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from pyxdp_gossip.cli.proxy_ports import ListeningProcess, doubtful_udp_ports, guessed_ports
+from pyxdp_gossip.cli.proxy_ports import ListeningProcess, guess_udp_servers, guessed_ports
 
 ANY, VIP = ip_address("0.0.0.0"), ip_address("198.51.100.1")
 SYSTEMD, NGINX = ListeningProcess(1, "systemd"), ListeningProcess(2, "nginx")
@@ -54,5 +54,5 @@ def test_udp_port_in_the_local_range_is_a_guess(
     port: int, holders: list[ListeningProcess], is_server: bool
 ) -> None:
     listeners = {("tcp", ANY, 80): [PROXY], ("tcp", ANY, 81): [NGINX], ("udp", ANY, port): holders}
-    assert doubtful_udp_ports(listeners, range(1024, 65536)) == {port: is_server}
-    assert doubtful_udp_ports(listeners, range(50000, 65536)) == {}
+    assert guess_udp_servers(listeners, range(1024, 65536)) == {port: is_server}
+    assert guess_udp_servers(listeners, range(50000, 65536)) == {}
