@@ -12,9 +12,11 @@
 /* ---- bpf/xsk_filter.bpf.c ---- */
 
 #define XG_BITMAP_BYTES (65536 / 8)
+/* With this flag, the ports also match the session that an ICMP error quotes. */
+#define XG_FILTER_ICMP_ERRORS 0x80000000u
 
 struct xg_frame_filter {
-	__u32 ifindex;
+	__u32 ifindex;	/* An index has 31 bits, which leaves one for XG_FILTER_ICMP_ERRORS. */
 	__u8 udp[XG_BITMAP_BYTES];
 	__u8 tcp[XG_BITMAP_BYTES];
 	__u8 ether_types[XG_BITMAP_BYTES];

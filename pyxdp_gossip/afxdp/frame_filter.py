@@ -24,6 +24,7 @@ FILTER: Final = codec_of(
     "xg_frame_filter", "ifindex", "udp", "tcp", "ether_types", "addresses_digest"
 )
 ADDRESS_KEY: Final = codec_of("xg_frame_filter_key", "prefix_len", "family", "address_be")
+ICMP_ERRORS: Final = 1 << 31  # XG_FILTER_ICMP_ERRORS
 IP_ETHER_TYPES: Final = (0x0800, 0x86DD)
 MAPPED: Final = bytes(10) + b"\xff\xff"
 
@@ -49,6 +50,7 @@ class FrameFilter:
     Attributes:
         bitmaps: the three bitmaps of `struct xg_frame_filter`.
         address_keys: the keys of the map `addresses`, sorted.
+        icmp_errors: whether the ports also match the session that an ICMP error quotes.
     """
 
     OBJECT: ClassVar[str] = "xsk_filter"
@@ -56,6 +58,7 @@ class FrameFilter:
 
     bitmaps: tuple[bytes, bytes, bytes]
     address_keys: tuple[bytes, ...]
+    icmp_errors: bool = False
 
     @property
     def selects_tcp(self) -> bool:
@@ -66,11 +69,12 @@ class FrameFilter:
     def pack(self, ifindex: int) -> bytes:
         """Returns the `struct xg_frame_filter`."""
         digest = int.from_bytes(hashlib.sha256(b"".join(self.address_keys)).digest()[:4]) | 1
-        return FILTER.pack(ifindex, *self.bitmaps, digest * bool(self.address_keys))
+        flagged_index = ifindex | ICMP_ERRORS * self.icmp_errors
+        return FILTER.pack(flagged_index, *self.bitmaps, digest * bool(self.address_keys))
 
 
 def make_filter(
-    udp: Numbers, tcp: Numbers, ether_type: Numbers, address: Addresses
+    udp: Numbers, tcp: Numbers, ether_type: Numbers, address: Addresses, icmp_errors: bool = False
 ) -> FrameFilter | None:
     """Returns the filter, or None if all arguments are None.
 
@@ -78,8 +82,9 @@ def make_filter(
         TypeError: an argument is neither a number nor an iterable of numbers.
         ValueError: a number or an address is invalid, or the filter would select nothing.
     """
-    if address is not None and udp is None and tcp is None:
-        raise ValueError("address= needs udp= or tcp= as well")
+    if (address is not None or icmp_errors) and udp is None and tcp is None:
+        name = "icmp_errors" if icmp_errors else "address"
+        raise ValueError(f"{name}= needs udp= or tcp= as well")
     if udp is None and tcp is None and ether_type is None:
         return None
     bitmaps = _bitmap("udp", udp), _bitmap("tcp", tcp), _bitmap("ether_type", ether_type)
@@ -87,7 +92,8 @@ def make_filter(
         raise ValueError(
             "udp=, tcp= and ether_type= are empty, so the socket would receive nothing"
         )
-    return FrameFilter(bitmaps, tuple(sorted(set(map(_address_key, prefixes_of(address))))))
+    address_keys = tuple(sorted(set(map(_address_key, prefixes_of(address)))))
+    return FrameFilter(bitmaps, address_keys, bool(icmp_errors))
 
 
 def prefixes_of(address: Addresses) -> list[IpPrefix]:

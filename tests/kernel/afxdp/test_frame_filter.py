@@ -11,7 +11,7 @@ from itertools import islice
 
 import pytest
 from scapy.layers.inet import ICMP, IP, TCP, UDP
-from scapy.layers.inet6 import IPv6, IPv6ExtHdrDestOpt, IPv6ExtHdrFragment
+from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6, IPv6ExtHdrDestOpt, IPv6ExtHdrFragment
 from scapy.layers.l2 import ARP, Dot1AD, Dot1Q, Ether
 
 import pyxdp_gossip as xg
@@ -46,6 +46,16 @@ PASSED = [
     ETHER / V6 / IPv6ExtHdrFragment(m=1) / DNS,
     bytes(ETHER / V4 / DNS)[:36],
 ]
+BACK4, BACK6 = IP(src=V4.dst, dst="192.0.2.1"), IPv6(src=V6.dst, dst="2001:db8::1")
+TOO_BIG4, TOO_BIG6 = ETHER / V4 / ICMP(type=3, code=4), ETHER / V6 / ICMPv6PacketTooBig()
+QUOTING = [TOO_BIG4 / BACK4 / TCP(sport=80, dport=9), TOO_BIG6 / BACK6 / UDP(sport=53, dport=9)]
+NOT_QUOTING = [
+    TOO_BIG4 / BACK4 / TCP(sport=9, dport=80),
+    TOO_BIG6 / BACK6 / UDP(sport=80, dport=9),
+    TOO_BIG4 / IP(src="10.9.0.8") / TCP(sport=80),
+    ETHER / V4 / ICMP() / BACK4 / TCP(sport=80),
+    bytes(QUOTING[0])[:64],
+]
 ETH_P_ALL = 3
 
 
@@ -67,18 +77,21 @@ def received(source: xg.XskSocket | xg.XskSockets, count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("mode", ["auto", "skb"])
-def test_socket_gets_the_selected_frames_and_the_host_all_others(pair, near, mode) -> None:
+@pytest.mark.parametrize("icmp_errors", [False, True])
+def test_socket_gets_the_selected_frames_and_the_host_all_others(pair, near, mode, icmp_errors):
     def capture() -> socket.socket:
         made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
         made.bind((FAR, ETH_P_ALL))
         made.settimeout(WAIT_TIMEOUT_S)
         return made
 
-    far = pair.far.run(lambda: xg.XskSocket.open(FAR, mode=mode, **FILTER))
+    far = pair.far.run(lambda: xg.XskSocket.open(FAR, mode=mode, icmp_errors=icmp_errors, **FILTER))
+    selected = SELECTED + QUOTING * icmp_errors
+    passed = PASSED + NOT_QUOTING + QUOTING * (not icmp_errors)
     with far, pair.far.run(capture) as host:
-        near.send(SELECTED + PASSED)
-        assert [host.recv(200) for _ in PASSED] == list(map(bytes, PASSED))
-        assert received(far, len(SELECTED)) == list(map(bytes, SELECTED))
+        near.send(selected + passed)
+        assert [host.recv(200) for _ in passed] == list(map(bytes, passed))
+        assert received(far, len(selected)) == list(map(bytes, selected))
 
 
 def test_filter_applies_to_all_queues(netns: Callable[[str], Namespace]) -> None:
@@ -115,7 +128,8 @@ def test_responder_shares_its_interface_with_ping_and_tcp(netns) -> None:
 
 @pytest.mark.parametrize("form", ["map", "descriptor", "pin"])
 def test_socket_joins_the_map_of_the_users_program(pair: Pair, near, form: str) -> None:
-    index, pin = pair.far.run(netlink.link, FAR).index, mounts.BPFFS / f"{pair.far.name}-xsks"
+    index = pair.far.run(netlink.link, FAR).index
+    pin = mounts.ensure_bpffs(mounts.BPFFS) / f"{pair.far.name}-xsks"
     with closing(libbpf.BpfObject("xsk_all")) as own:
         xsks = own.maps["xsks"]
         link, _ = pair.far.run(
@@ -142,6 +156,7 @@ def test_socket_joins_the_map_of_the_users_program(pair: Pair, near, form: str) 
         ({"tcp": [80, -1]}, ValueError, "tcp .* -1"),
         ({"udp": "53"}, TypeError, "udp is '53'"),
         ({"udp": True}, TypeError, "udp is True"),
+        ({"ether_type": 1, "icmp_errors": True}, ValueError, "icmp_errors= needs"),
         ({"udp": []}, ValueError, "empty"),
         ({"udp": 53, "receive": False}, ValueError, "receive=False"),
         ({"udp": 53, "xskmap": 0}, ValueError, "xskmap= cannot"),
